@@ -40,18 +40,20 @@ struct barrier {
   /* counters */
   uint64_t closes, drain_timeouts, forced_opens, delayed, passed, duplicates, backpressure_events;
 
-  uint64_t barrier_id;             /* The id from close_barrier. */
-  struct neap_peer *exempt_peer;   /* Owned reference, or NULL. Its unicasts pass. */
+  uint64_t barrier_id; /* The id from close_barrier. */
+  /* Owned reference, or NULL. Unicasts from this member pass even a closed barrier. */
+  struct neap_peer *exempt_peer;
   struct neap_batch replayed_msgs; /* Multicasts replayed for a state transfer. */
   struct neap_batch new_msgs;      /* Messages received for the first time. */
   bool caught_up_pending;          /* Send replay_caught_up when the barrier opens. */
   bool replay_end_pending;         /* Send replay_end when the barrier opens. */
-  bool backpressure;               /* The buffer is full, so acks and votes are withheld. */
-  bool delivery_suspended;         /* Send resume_delivery when the barrier opens. */
+  bool backpressure; /* The buffer is full, so multicast acks and stability votes are withheld. */
+  bool delivery_suspended; /* Send resume_delivery when the barrier opens. */
   struct neap_timer drain_timer, max_close_timer;
 };
 
-/* High bits that keep this layer's hold and barrier ids distinct from those of other layers. */
+/* High bits for the ids in this layer's `hold` and `close_barrier` events, so that they cannot
+ * collide with the ids chosen by other layers. */
 #define BACKPRESSURE_HOLD ((uint64_t)1 << 43)
 #define MANUAL_CLOSE ((uint64_t)1 << 44) /* The barrier was closed by the `close` operation. */
 
@@ -118,8 +120,9 @@ static void set_backpressure(struct barrier *b, bool backpressure)
   neap_event_down(&b->layer, &event);
 }
 
-/* True if the original of the replayed multicast m is buffered. Regular multicasts arrive in order,
- * so one comparison is enough; an OOB multicast needs a search. */
+/* For a multicast m that a state transfer redelivers, returns true if its first copy is still
+ * buffered. Regular multicasts arrive in order, so one seqno comparison is enough; an OOB multicast
+ * needs a search. */
 static bool is_buffered(const struct barrier *b, const struct neap_msg *m)
 {
   const struct peer *p = neap_peer_state_find(&b->layer, m->from);
@@ -130,7 +133,8 @@ static bool is_buffered(const struct barrier *b, const struct neap_msg *m)
   return buffered != NULL;
 }
 
-/* Buffers a message, or drops it if it replays a buffered one. Takes ownership of m. */
+/* Buffers a message, or drops it if it is a redelivered copy of a buffered message. Takes ownership
+ * of m. */
 static void buffer_message(struct barrier *b, struct neap_msg *m)
 {
   bool is_replay = m->marks & NEAP_REPLAYED;
@@ -279,7 +283,8 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
     if (!b->closed || !(b->barrier_id & MANUAL_CLOSE) || event->replay_caught_up.code < 0)
       return NEAP_PASS;
-    b->caught_up_pending = true; /* The event must not overtake the buffered replays. */
+    /* Defer the event, which must not overtake the replayed multicasts in the buffer. */
+    b->caught_up_pending = true;
     return NEAP_STOP;
   case NEAP_EVENT_REPLAY_END:
     if (!b->closed) return NEAP_PASS;

@@ -28,9 +28,11 @@
 enum {
   HEARTBEAT_HEADER_CLASS = 62, /* The JGroups class id (magic number) of the header. */
   HISTORY_SIZE = 20,           /* Entries retained for the `history` operation. */
-  /* A live member multicasts at least every second tick, which is then within half a timeout. */
+  /* The heartbeat interval is at most timeout / 4. A live member multicasts at least once in two
+   * intervals, and thus within half a timeout. */
   MIN_TICKS_PER_TIMEOUT = 4,
-  /* Longer than the 2.5 timeouts that the coordinator may need to suspect the same member. */
+  /* Warn about a suspect that is still in the view after this many timeouts of silence. The
+   * coordinator may need 2.5 timeouts to suspect the same member. */
   WARN_AFTER_TIMEOUTS = 3,
 };
 
@@ -61,7 +63,7 @@ struct fd_all {
   uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed;
   uint64_t suspects, suspected, unsuspected, local_pauses, non_members_seen;
 
-  uint64_t tick_due;   /* When the next tick should fire; used to detect a local pause. */
+  uint64_t tick_due;   /* When the tick should fire; a late tick reveals a process pause. */
   bool sent_multicast; /* An upper layer has sent a multicast since the last tick. */
   uint64_t history_count;
   struct history_entry history[HISTORY_SIZE]; /* Ring indexed by history_count. */

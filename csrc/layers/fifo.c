@@ -186,7 +186,7 @@ static void fifo_peer_gone(struct neap_layer *layer, struct neap_peer *peer, voi
   }
 }
 
-/* Asserts the invariants. In tests, the engine calls this when a turn leaves the stack idle. */
+/* Asserts the invariants. In tests, the engine calls this each time it has run the stack. */
 static void fifo_check(const struct neap_layer *layer)
 {
   const struct fifo *f = (const struct fifo *)layer;
@@ -201,7 +201,8 @@ static void fifo_check(const struct neap_layer *layer)
 }
 
 /* The layer's definition. `requires`, `provides` and `breaks` name guarantees, which are checked
- * when a stack is built. JGroups does not know the fifo header, so the layer breaks "jgroups5". */
+ * when a stack is built. JGroups does not know the fifo header, so the layer breaks "jgroups5"
+ * (wire compatibility with JGroups 5). */
 const struct neap_class neap_fifo = {
   .name = "fifo",
   .doc = "Delivers each sender's multicasts in FIFO order, without retransmission.",

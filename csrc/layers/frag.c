@@ -31,10 +31,11 @@
 #include "schema/protocols.h"
 #include "wire/packet.h"
 
-/* At the minimum size a 16 MB message has 65,536 fragments, which still fit a send window. */
+/* At the minimum fragment size a 16 MB message has 65,536 fragments, which still fit a send
+ * window. */
 enum { FRAG_SIZE_MIN = 256, FRAG_COUNT_MAX = 1 << 16 };
 
-/* Bits of partial.kind. Messages of one sender with the same bits form one stream. */
+/* Bits of partial.kind. A sender's messages are ordered only among those of the same kind. */
 enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
 
 /* A message that is being reassembled. */
@@ -44,7 +45,7 @@ struct partial {
   struct peer *peer;           /* Borrowed. */
   uint64_t id, bytes;          /* Message id from the header; payload bytes received. */
   uint32_t count, received;    /* Fragments expected and received. */
-  uint32_t stored;             /* Fragments announced by a `stored` event. */
+  uint32_t stored;             /* Fragments that a lower layer reported as received (`stored`). */
   uint32_t stored_in_order;    /* Fragments announced as stored with no gap before them. */
   uint8_t kind;                /* KIND_* bits. */
   bool tagged;                 /* A `stored` event arrived for some fragment. */
@@ -60,7 +61,7 @@ struct partial {
 /* Per-sender state. */
 struct peer {
   struct partial *first;    /* List of the sender's partial messages. */
-  struct neap_peer *sender; /* Held with neap_peer_hold while the list is not empty. */
+  struct neap_peer *sender; /* Kept alive with neap_peer_hold while `first` is set. */
   uint64_t nonmember_since; /* Time at which the sender was found outside the view, or 0. */
 };
 
@@ -238,7 +239,7 @@ static struct partial *get_partial(
   if (!p->first) {
     p->sender = m->from;
     neap_peer_hold(&f->layer, p->sender);
-    /* If the sender is about to join, the next view cancels the expiry. */
+    /* A non-member's fragments expire, unless a view admits the sender first. */
     if (!neap_in_view(f->layer.view, p->sender)) schedule_expiry(f, p);
   }
   p->first = t;
@@ -268,8 +269,8 @@ static void on_view(struct frag *f)
   }
 }
 
-/* Partial unicasts from an earlier connection can never be completed, and would withhold the
- * sender's flow control credits. */
+/* Discards the peer's partly reassembled unicasts when it opens a new connection. They can never be
+ * completed, and would tie up the sender's flow control credits. */
 static void on_connection_opened(struct frag *f, struct neap_peer *peer)
 {
   struct peer *p = neap_peer_state_find(&f->layer, peer);
@@ -279,8 +280,8 @@ static void on_connection_opened(struct frag *f, struct neap_peer *peer)
   }
 }
 
-/* A replay can end in the middle of a message. The original fragments complete that message, so the
- * replayed ones are not needed. */
+/* Discards incomplete messages whose fragments were redelivered for a state transfer. Redelivery
+ * can end in the middle of a message, which the original fragments then complete. */
 static void on_replay_end(struct frag *f)
 {
   struct peer *p;
@@ -307,8 +308,8 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Fragmentation ---- */
 
-/* Splits `len` bytes at `at` into fragments of m, appends them to `out` and frees m. The amount
- * the send gate charged for m is divided among the fragments. */
+/* Splits `len` bytes at `at` into fragments of m, appends them to `out` and frees m. m->charge, the
+ * bytes that count against the send window, is divided among the fragments. */
 static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, bool encoded, struct neap_batch *out)
 {
@@ -376,7 +377,8 @@ static void frag_down(struct neap_layer *layer, struct neap_batch *batch)
 
 /* ---- Reassembly ---- */
 
-/* Stores a fragment and takes ownership of it. For a duplicate, only returns false. */
+/* Stores a fragment and takes ownership of it. Returns false for a duplicate, which the caller must
+ * free. */
 static bool insert_fragment(struct frag *f, struct partial *t, struct neap_msg *m, uint32_t index)
 {
   struct neap_msg **at = &t->frags;
@@ -408,7 +410,8 @@ static struct neap_msg *decode(struct frag *f, const struct partial *t, struct n
   }
   neap_msg_set_from(whole, t->first_frag->from);
   neap_msg_set_to(whole, t->first_frag->to);
-  whole->slab = neap_slab_ref(slab); /* Header fields point into it even if there is no body. */
+  /* Decoded header fields point into the buffer, so keep it even if there is no body. */
+  whole->slab = neap_slab_ref(slab);
   return whole;
 }
 
@@ -437,7 +440,8 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   if (whole) {
     whole->seqno = t->first_frag->seqno;
     whole->marks |= t->first_frag->marks & NEAP_REPLAYED;
-    whole->fragments = t->frags; /* The fragments and their receipts are freed with the message. */
+    /* Keep the fragments until the whole message is freed, so that they are not acked earlier. */
+    whole->fragments = t->frags;
     t->frags = t->first_frag = NULL;
     f->reassembled++;
   } else {
@@ -449,9 +453,9 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   return whole;
 }
 
-/* True if fragment 0 precedes the seqno at which this member joined the sender's stream, so the
- * message can never be completed. A digest can fall inside a message because a member that fetches
- * a state acks fragments individually. The fragments of a message have consecutive seqnos. */
+/* True if fragment 0 precedes the first seqno that this member receives from the sender, so the
+ * message can never be completed. Fragments have consecutive seqnos, and a digest can point between
+ * two of them, because they are acked individually during a state transfer. */
 static bool missed_first_fragment(const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
   return !m->to && m->receipts && !neap_seqno_after(m->seqno - hdr->index, m->receipts->start);
@@ -513,7 +517,8 @@ static void send_stored(struct frag *f, struct partial *t, bool in_order)
   neap_event_up(&f->layer, &event);
 }
 
-/* Counts the `stored` event of a fragment, and sends one up when all fragments are stored. */
+/* Handles a lower layer's report that a fragment of an RSVP message is in the receive window. Once
+ * all fragments are, sends a `stored` event up for the whole message. */
 static void on_stored(struct frag *f, const struct neap_stored_event *event)
 {
   const struct neap_frag_hdr *hdr = neap_frag_hdr_get(event->msg, &f->layer);
@@ -525,7 +530,7 @@ static void on_stored(struct frag *f, const struct neap_stored_event *event)
     t->seqno = event->seqno;
     t->conn_id = event->conn_id;
   }
-  /* A fragment that arrives after a gap is announced again when the gap is filled. */
+  /* A fragment behind a gap gets a second `stored` event when the gap is filled; count it once. */
   if (event->is_new || !event->in_order) t->stored++;
   if (event->in_order) t->stored_in_order++;
   if (t->stored_in_order == t->count && t->event_msg) {

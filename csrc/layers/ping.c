@@ -31,8 +31,8 @@ enum { BUFFER_SIZE = 32768, MAX_LOOKUP_MEMBERS = 800 };
 /* Flags in a discovery record. */
 enum { PING_JOINED = 1, PING_COORDINATOR = 2 };
 
-/* After a coordinator responds, the round continues for LINGER_FACTOR times the elapsed time,
- * since other members probably have a similar latency. MIN_LINGER allows for scheduling delays. */
+/* After a coordinator responds, discovery continues for LINGER_FACTOR times the elapsed time, since
+ * other members probably have a similar latency. MIN_LINGER allows for scheduling delays. */
 enum { LINGER_FACTOR = 2 };
 #define MIN_LINGER NEAP_MS(1)
 
@@ -49,11 +49,11 @@ NEAP_HEADER_ACCESSORS(neap_ping_ext_hdr, 1);
 struct ping_peer {
   struct neap_peer *peer;         /* Borrowed. */
   struct neap_addr physical_addr; /* Its kind is 0 while the address is unknown. */
-  uint64_t round;                 /* Number of the last round that discovered the peer. */
+  uint64_t round;                 /* Number of the last discovery round that found the peer. */
   uint32_t view_size;             /* As last reported by the peer; 0 if unknown. */
   uint8_t flags;                  /* PING_JOINED and PING_COORDINATOR. */
   bool lookup_queued;             /* The next lookup request will list this peer. */
-  bool lookup_sent;               /* The peer's next record will raise peer_resolved. */
+  bool lookup_sent;               /* A lookup was sent; the response will raise peer_resolved. */
 };
 
 struct ping {
@@ -67,15 +67,15 @@ struct ping {
 
   struct neap_addr physical_addr; /* This member's IP address and port. */
   bool leaving;                   /* This member is leaving and no longer answers requests. */
-  struct neap_timer lookup_timer; /* Combines the lookups of one turn into one request. */
+  struct neap_timer lookup_timer; /* Zero-delay timer that batches lookups into one request. */
 
   /* The current or most recent discovery round. Times are in nanoseconds. */
   struct {
     uint64_t number;
     uint64_t timeout, started_at, deadline;
     uint64_t interval;  /* Time between requests. */
-    uint64_t timer_due; /* When the timer should fire; used to detect a local pause. */
-    bool requested;     /* The round starts when the transport reports the physical address. */
+    uint64_t timer_due; /* When the timer should fire; lateness reveals a process pause. */
+    bool requested;     /* Discovery starts once the transport reports our physical address. */
     bool running;
     bool wait_for_all; /* Do not end early when a coordinator responds. */
     bool found_coordinator;
@@ -221,15 +221,15 @@ static struct ping_peer *cache_record(
 
 /* ---- Discovery rounds ---- */
 
-/* Adds a peer to the result of the current round. */
+/* Adds a peer to the result of the current discovery round. */
 static void mark_found(
   struct ping *p, struct ping_peer *entry, const struct neap_ping_record *record)
 {
   entry->flags = (uint8_t)record->bits & PING_JOINED;
   if (record->bits & PING_COORDINATOR) entry->flags = PING_JOINED | PING_COORDINATOR;
   entry->round = p->round.number;
-  neap_peer_hold(
-    &p->layer, entry->peer); /* Non-members could otherwise expire during a long round. */
+  /* Keep the peer alive: a non-member could otherwise expire before discovery ends. */
+  neap_peer_hold(&p->layer, entry->peer);
 }
 
 static bool is_found(const struct ping *p, const struct ping_peer *entry)
@@ -283,7 +283,7 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void start_round(struct ping *p)
 {
   struct ping_peer *entry;
-  neap_each_peer (&p->layer, entry) /* Discard the results of a round that is still running. */
+  neap_each_peer (&p->layer, entry) /* Discard the results of an unfinished discovery. */
     if (is_found(p, entry)) neap_peer_release(&p->layer, entry->peer);
   p->discoveries++;
   p->round.number++;
@@ -300,7 +300,8 @@ static void query_physical_addr(struct ping *p)
   neap_query_down(&p->layer, &NEAP_EVENT(get_physical_addr));
 }
 
-/* The local physical address can change, so it is queried before every round. */
+/* Requests a discovery round. It starts when the transport has reported the local physical address,
+ * which may have changed. */
 static void on_find_members(struct ping *p, const struct neap_find_members_event *event)
 {
   p->round.timeout = event->timeout;
@@ -309,7 +310,7 @@ static void on_find_members(struct ping *p, const struct neap_find_members_event
   query_physical_addr(p);
 }
 
-/* Shortens the round after a coordinator has responded, unless the full timeout was requested. */
+/* Shortens discovery after a coordinator has responded, unless the full timeout was requested. */
 static void on_coordinator_found(struct ping *p)
 {
   uint64_t now = neap_now(&p->layer), linger = LINGER_FACTOR * (now - p->round.started_at);
@@ -324,7 +325,7 @@ static void on_coordinator_found(struct ping *p)
 
 /* ---- Lookups ---- */
 
-/* Sends one request for the queued lookups, and restarts the timer if some did not fit. */
+/* Sends one request for the queued address lookups, and restarts the timer if some did not fit. */
 static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct ping *p = (struct ping *)layer;
@@ -376,9 +377,9 @@ static bool is_self_wanted(const struct ping *p, struct neap_slice wanted)
   return false;
 }
 
-/* True if this member need not answer discovery requests because it is joining too, and either its
- * own next request will announce it or a coordinator is known to exist. This avoids a quadratic
- * number of responses when many members start together. */
+/* True if this member, which is itself still discovering, need not answer a discovery request. That
+ * is the case if its own next request will announce it, or if it has found a coordinator. This
+ * avoids a quadratic number of responses when many members start together. */
 static bool can_skip_response(const struct ping *p)
 {
   bool will_request_again = neap_now(&p->layer) + p->round.interval < p->round.deadline;
@@ -474,7 +475,7 @@ static int ping_open(struct neap_layer *layer, struct neap_error *err)
   p->physical_addr.kind = NEAP_ADDR_NONE;
   neap_timer_init(layer, &p->round.timer, on_round_timer);
   neap_timer_init(layer, &p->lookup_timer, on_lookup_timer);
-  query_physical_addr(p); /* Needed to answer requests that arrive before the first round. */
+  query_physical_addr(p); /* Our address is needed to answer other members' requests. */
   return 0;
 }
 

@@ -38,11 +38,13 @@
 #define RANK_DELAY NEAP_US(50)
 /* Minimum time between two votes, per member of the view: 4000 votes a second in total. */
 #define MEMBER_SPACING NEAP_US(250)
-/* Backoff limits for repeated votes and repeated requests for a round; both are guesses. */
+/* Backoff limits for repeated votes and repeated requests for a stability round; both are
+ * guesses. */
 #define MAX_VOTE_BACKOFF NEAP_S(10)
 #define MAX_REQUEST_BACKOFF NEAP_S(1)
 
-/* Far more than the joins, merges and state transfers that can be in progress at once. */
+/* Limit on concurrent requests to delay stability. It is far more than the joins, merges and state
+ * transfers that can be in progress at once. */
 enum { HOLDS_MAX = 4096 };
 
 enum { VOTE_FLAGS = NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY };
@@ -65,22 +67,24 @@ struct progress {
   uint64_t applied, received;
 };
 
-/* A hold, which caps this member's votes at a digest, or a suspension, which stops them. */
+/* A request to delay stability. A hold caps this member's votes at a digest, so that later messages
+ * are not purged. A suspension stops its votes altogether. */
 struct hold {
   struct hold *next;
-  const struct neap_layer *origin; /* The requesting layer, borrowed; NULL for `suspend`. */
-  uint64_t id;                     /* Unique per origin. */
-  uint64_t since, until;           /* Creation and expiry time. */
-  struct neap_digest *digest;      /* Owned; NULL in a suspension or until the digest is known. */
+  /* Borrowed requesting layer; NULL for the `suspend` operation. */
+  const struct neap_layer *origin;
+  uint64_t id;                /* Unique among the requests of the layer `origin`. */
+  uint64_t since, until;      /* Creation and expiry time. */
+  struct neap_digest *digest; /* Owned; NULL in a suspension or until the digest is known. */
   bool suspends;
   bool timed; /* The requester chose the duration, so expiry is normal. */
   char origin_name[NEAP_NAME_MAX];
 };
 
-/* A pending request for a round, in increasing order of strength. */
+/* Kinds of pending request for a stability round. A higher value supersedes a lower one. */
 enum request {
   REQUEST_NONE,
-  REQUEST_ROUND, /* Satisfied by any completed round. */
+  REQUEST_ROUND, /* Satisfied by any completed stability round. */
   REQUEST_SPACE, /* Repeated until a round lets this member purge, or it has nothing to purge. */
 };
 
@@ -95,46 +99,46 @@ struct stable {
 
   /* All arrays in this struct are owned, sized for this view and indexed by rank. */
   struct neap_view *view; /* Owned reference; NULL before the first view. */
-  struct progress *input; /* The digest being processed: received, or the local vote. */
+  struct progress *input; /* Scratch digest: one just received, or this member's own vote. */
   uint8_t *scratch;       /* Buffer for encoding a message. */
 
-  /* The round in progress at the coordinator. */
+  /* The stability round in progress at the coordinator. */
   struct progress *combined; /* Minimum applied and maximum received seqnos of the votes so far. */
-  uint64_t *slowest;         /* For each sender, the rank of the voter with the minimum. */
+  uint64_t *slowest;         /* For each sender, the rank of the member that is furthest behind. */
   uint64_t *voted;           /* Nonzero for the members that have voted in this round. */
-  uint64_t *voted_at;        /* Time + 1 of each member's last vote, or of the view change. */
-  uint32_t votes;            /* Number of members that have voted in this round. */
-  bool collecting;           /* This round was started on request, with COLLECT. */
+  uint64_t *voted_at; /* 1 + the time of each member's last vote, or else of the view change. */
+  uint32_t votes;     /* Number of members that have voted in this round. */
+  bool collecting;    /* The coordinator has asked for this round's votes with COLLECT. */
 
-  /* The last round that the coordinator completed in this view. */
+  /* The last stability round that the coordinator completed in this view. */
   bool has_result;
   struct progress *result;
-  uint64_t *result_slowest; /* `slowest` at the end of the round. */
+  uint64_t *result_slowest; /* For each sender, the rank of the member that was furthest behind. */
   uint64_t *stalled_since;  /* For each sender, when its stable seqno last changed. */
 
   /* The local member's votes. */
   bool repeating_vote;  /* A vote triggered by max_bytes is waiting for STABILITY. */
   bool awaiting_digest; /* A GET_DIGEST query is outstanding. */
   bool digest_retried;  /* The last digest was unusable and is being queried once more. */
-  bool vote_deferred;   /* A vote became due while a hold or suspension blocked it. */
+  bool vote_deferred;   /* A vote became due while is_voting_blocked() was true. */
   uint64_t last_vote_time;
   uint64_t vote_backoff;            /* Delay until the vote is next repeated. */
   struct neap_timer periodic_timer; /* Votes every `interval` on average. */
   struct neap_timer vote_timer;     /* Sends and repeats a vote triggered by max_bytes. */
-  struct neap_timer reply_timer;    /* Sends a single vote for a requested round. */
+  struct neap_timer reply_timer;    /* Sends one vote for an on-demand stability round. */
 
-  /* Rounds on request. */
+  /* Stability rounds that are started on demand instead of periodically. */
   enum request request;
   uint64_t request_backoff; /* Delay until the request is next repeated. */
   uint64_t own_sent;        /* Highest local seqno at the time of the last vote. */
   uint64_t own_stable;      /* Highest local seqno that is stable. */
   struct neap_timer request_timer;
 
-  struct hold *hold_list;       /* Holds and suspensions; owned. */
-  bool was_suspended;           /* Votes may have been dropped, so a new round is needed. */
-  struct neap_timer hold_timer; /* Expires holds and suspensions. */
+  struct hold *hold_list;       /* Owned list of the active requests to delay stability. */
+  bool was_suspended;           /* Votes may have been dropped during a suspension. */
+  struct neap_timer hold_timer; /* Expires the entries of hold_list. */
 
-  /* The answer to GET_LAGGARDS, kept until held_back_by runs. */
+  /* The slow receivers reported by nakack, kept for the held_back_by diagnostic operation. */
   struct neap_member_list *laggards; /* Owned, or NULL. */
   uint64_t laggards_highest_sent;
 };
@@ -218,14 +222,16 @@ static bool is_coordinator(const struct stable *s)
   return s->view && s->view->members[0] == neap_self(&s->layer);
 }
 
-/* Returns true if this member takes no part in rounds. JGroups has suspensions but no holds, so a
- * hold acts as a suspension while the view has a JGroups member. */
+/* Returns true if this member takes no part in stability rounds. A hold normally only caps the
+ * votes at a digest, but JGroups has no such mechanism, so it suspends voting while the view has a
+ * JGroups member. */
 static bool is_suspended(const struct stable *s)
 {
   return s->suspensions || (s->hold_list && s->view && !neap_view_all_neap(s->view));
 }
 
-/* Returns true if this member is suspended or has a hold whose digest is not known yet. */
+/* Returns true if stability is suspended, or if votes must be capped at a digest that is not known
+ * yet. */
 static bool is_voting_blocked(const struct stable *s)
 {
   for (const struct hold *h = s->hold_list; h; h = h->next)
@@ -300,7 +306,8 @@ static void send_digest(
   neap_pass_down_msg(&s->layer, m);
 }
 
-/* Sends a WANTED or COLLECT message to `to`, or to all other members if `to` is NULL. */
+/* Sends a request for a stability round (WANTED) or for votes (COLLECT) to `to`, or to all other
+ * members if `to` is NULL. */
 static void send_request(struct stable *s, struct neap_peer *to, unsigned type)
 {
   struct neap_slice view;
@@ -376,7 +383,8 @@ static void schedule_request_retry(struct stable *s)
   s->request_backoff = neap_min(2 * s->request_backoff, MAX_REQUEST_BACKOFF);
 }
 
-/* Passes the result of a round down as a STABLE event, and stops the retries that it satisfies. */
+/* Passes the result of a stability round down as a STABLE event, and stops repeating the votes and
+ * requests that it satisfies. */
 static void apply_result(struct stable *s, const struct progress *entries)
 {
   struct neap_event stable = NEAP_EVENT(stable, .digest = neap_digest_new(member_count(s)));
@@ -402,8 +410,8 @@ static void apply_result(struct stable *s, const struct progress *entries)
   }
 }
 
-/* Counts s->input as the vote of member `rank`, and completes the round if it is the last one. The
- * coordinator votes last, so that its own vote is as recent as possible. */
+/* Counts s->input as the vote of member `rank`, and completes the stability round if it is the last
+ * one. The coordinator votes last, so that its own vote is as recent as possible. */
 static void count_vote(struct stable *s, uint32_t rank)
 {
   uint32_t count = member_count(s);
@@ -505,8 +513,9 @@ static void on_periodic_timer(struct neap_layer *layer, struct neap_timer *timer
   restart_periodic_timer(s);
 }
 
-/* Fills s->input from the local digest, capped by all holds. Returns false if the digest omits a
- * member of the view or yields an invalid range. */
+/* Fills s->input with this member's vote: the local digest, lowered to any digest that is retained
+ * for a join or state transfer. Returns false if the digest omits a member of the view or yields an
+ * invalid range. */
 static bool build_vote(struct stable *s, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < member_count(s); i++) {
@@ -519,7 +528,7 @@ static bool build_vote(struct stable *s, const struct neap_digest *digest)
       if (cap && neap_seqno_after(s->input[i].applied, cap->delivered))
         s->input[i].applied = cap->delivered;
     }
-    /* A forged digest can move a stream far away from a hold that was taken earlier. */
+    /* After a forged digest, `received` can be implausibly far above the capped `applied`. */
     if (!neap_seqno_range_valid(s->input[i].applied, s->input[i].received)) return false;
   }
   return true;
@@ -554,7 +563,7 @@ static void on_digest(struct stable *s, const struct neap_event *event)
 
 /* ---- Rounds on request ---- */
 
-/* Starts a new round with COLLECT, or on a retry sends COLLECT to the members yet to vote. */
+/* Starts a stability round by asking all members for votes. A retry asks only those yet to vote. */
 static void collect_votes(struct stable *s)
 {
   bool is_retry = s->collecting;
@@ -586,7 +595,8 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
     schedule_vote(s, &s->reply_timer);
 }
 
-/* Requests a round as soon as possible. A request that is already pending is only strengthened. */
+/* Requests a stability round as soon as possible. If a request is already pending, only upgrades it
+ * from REQUEST_ROUND to REQUEST_SPACE where necessary. */
 static void request_round(struct stable *s, enum request request)
 {
   if (s->request == REQUEST_NONE) {
@@ -609,7 +619,7 @@ static void request_round(struct stable *s, enum request request)
  * RELEASE ends a hold and RESUME_STABLE a suspension; both also expire. If any votes became due in
  * the meantime, a single one is sent afterwards. */
 
-/* Unlinks and frees the hold that *link points to. */
+/* Unlinks and frees the entry of hold_list that *link points to. */
 static void hold_free(struct stable *s, struct hold **link)
 {
   struct hold *h = *link;
@@ -624,7 +634,8 @@ static void hold_free(struct stable *s, struct hold **link)
   free(h);
 }
 
-/* Sends the vote and the request that were deferred, unless voting is still blocked. */
+/* Sends any vote or request for a stability round that was deferred while voting was blocked. Does
+ * nothing if it still is. */
 static void resume_voting(struct stable *s)
 {
   if (is_voting_blocked(s)) return;
@@ -633,10 +644,11 @@ static void resume_voting(struct stable *s)
     neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
   if (!s->was_suspended) return;
   s->was_suspended = false;
-  if (is_coordinator(s)) request_round(s, REQUEST_ROUND); /* Collect the dropped votes again. */
+  /* Votes that arrived during the suspension were dropped, so collect them again. */
+  if (is_coordinator(s)) request_round(s, REQUEST_ROUND);
 }
 
-/* Warns that a hold or suspension has expired, unless its requester chose the duration. */
+/* Warns that a request to delay stability has expired, unless its requester chose the duration. */
 static void warn_expired(struct stable *s, const struct hold *h)
 {
   if (h->timed) return;
@@ -667,7 +679,7 @@ static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
   resume_voting(s);
 }
 
-/* Returns the hold or suspension with this origin and id, creating it if necessary. */
+/* Returns the entry of hold_list with this origin and id, creating it if necessary. */
 static struct hold *find_or_add_hold(
   struct stable *s, const struct neap_layer *origin, uint64_t id, bool suspends)
 {
@@ -708,7 +720,8 @@ static void remove_hold(
   resume_voting(s);
 }
 
-/* Handles HOLD. Repeating an id replaces the digest and restarts the timeout. */
+/* Handles a HOLD event, which caps this member's votes at a digest so that later messages are not
+ * purged. Repeating an id replaces the digest and restarts the timeout. */
 static void on_hold(struct stable *s, const struct neap_event *event)
 {
   struct hold *h = find_or_add_hold(s, event->origin, event->hold.hold_id, false);
@@ -742,7 +755,8 @@ static uint64_t floor_to_ms(uint64_t ns)
   return ns - ns % NEAP_MS(1);
 }
 
-/* Opens a record of held_back_by. The caller adds further fields and closes it. */
+/* Starts a result record that names a member that delays stability, and the reason. The caller adds
+ * further fields and ends the record. */
 static void begin_blocker(
   struct neap_result *result, const struct neap_peer *member, const char *reason)
 {
@@ -820,7 +834,7 @@ static void free_laggards(struct stable *s)
   s->laggards = NULL;
 }
 
-/* Takes the member list out of the answer to GET_LAGGARDS. */
+/* Takes ownership of the list of slow receivers in nakack's answer to GET_LAGGARDS. */
 static void on_laggards(struct stable *s, struct neap_get_laggards_event *event)
 {
   free_laggards(s);
@@ -893,7 +907,8 @@ static const struct neap_op stable_ops[] = {
 
 /* ---- Message and event handlers ---- */
 
-/* Counts a vote at the coordinator. A repeated vote is answered with the last result. */
+/* Counts a vote at the coordinator. A repeated vote is answered with the last STABILITY message,
+ * which the voter may have missed. */
 static void on_vote(struct stable *s, const struct neap_msg *m, int rank)
 {
   if (!is_coordinator(s) || rank < 1 || !decode_digest(s, m)) {
@@ -941,7 +956,8 @@ static void on_message(struct stable *s, const struct neap_msg *m)
   }
 }
 
-/* Discards the round in progress, and repeats any pending vote or request in the new view. */
+/* Discards the stability round in progress, and repeats any pending vote or request in the new
+ * view. */
 static void on_view(struct stable *s, struct neap_view *view)
 {
   set_view(s, view);
@@ -955,7 +971,7 @@ static void on_view(struct stable *s, struct neap_view *view)
   if (was_repeating) schedule_vote(s, &s->vote_timer);
   if (s->request != REQUEST_NONE)
     neap_timer_reduce(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
-  resume_voting(s); /* Holds stop acting as suspensions once no JGroups member is left. */
+  resume_voting(s); /* The last JGroups member may have left; see is_suspended(). */
 }
 
 static int stable_open(struct neap_layer *layer, struct neap_error *err)
@@ -965,7 +981,8 @@ static int stable_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &s->periodic_timer, on_periodic_timer);
   neap_timer_init_background(layer, &s->vote_timer, on_vote_timer);
   neap_timer_init_background(layer, &s->hold_timer, on_hold_timer);
-  /* A requested round is pending work, so these two are not background timers. */
+  /* These two are not background timers: a simulation must not count as idle while a requested
+   * stability round is pending. */
   neap_timer_init(layer, &s->reply_timer, on_vote_timer);
   neap_timer_init(layer, &s->request_timer, on_request_timer);
   restart_periodic_timer(s);
@@ -1057,7 +1074,8 @@ static void stable_changed(struct neap_layer *layer, const struct neap_attr *att
   neap_timer_stop(&s->vote_timer);
 }
 
-/* Queries nakack before held_back_by runs, because an operation cannot wait for an answer. */
+/* Asks nakack for the slow receivers before the held_back_by operation runs, because an operation
+ * cannot wait for an answer. */
 static void stable_prepare_op(struct neap_layer *layer, const struct neap_op *op)
 {
   if (op->run == held_back_by) neap_query_down(layer, &NEAP_EVENT(get_laggards));

@@ -36,10 +36,10 @@ NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
 /* Per-peer state. */
 struct verification {
-  struct neap_peer *peer;       /* Borrowed; held with neap_peer_hold() while pending. */
+  struct neap_peer *peer;       /* Borrowed; kept alive by neap_peer_hold() while pending. */
   uint64_t started_at;          /* When the suspect's time to respond began. */
   bool pending;                 /* The suspicion has been neither confirmed nor withdrawn. */
-  bool repeated;                /* The requests were resent because another suspect responded. */
+  bool repeated;                /* ARE_YOU_DEAD was resent as another suspect responded. */
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
 };
 
@@ -51,7 +51,7 @@ struct verify_suspect {
   uint64_t pending_verifications, requests_sent, responses_sent;
   uint64_t confirmed, confirmed_port_closed, unsuspected, local_pauses;
 
-  uint64_t timer_due; /* When the timer should fire; used to detect a local pause. */
+  uint64_t timer_due; /* When the timer should fire; lateness reveals a process pause. */
   struct neap_timer timer;
 };
 
@@ -123,7 +123,8 @@ static bool clear_suspicion(struct verify_suspect *v, const struct neap_peer *pe
   struct verification *entry;
   if (!end_verification(v, neap_peer_state_find(&v->layer, peer))) return false;
   v->unsuspected++;
-  /* The local network may just have recovered, in which case the other requests were lost too. */
+  /* Ask the other suspects once more: the local network may just have recovered, in which case the
+   * ARE_YOU_DEAD requests to them were lost. */
   neap_each_peer (&v->layer, entry) {
     if (!entry->pending || entry->repeated) continue;
     entry->repeated = true;
@@ -158,7 +159,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
       start_verification(v, entry);
       continue;
     }
-    if (now - entry->started_at < v->timeout) continue; /* Decided when the timer next fires. */
+    /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
+    if (now - entry->started_at < v->timeout) continue;
     confirm_suspicion(v, entry, "");
   }
   if (v->pending_verifications) start_timer(v);
@@ -228,7 +230,7 @@ static void on_suspect(struct verify_suspect *v, struct neap_suspect_event *even
   neap_query_down(&v->layer, &NEAP_EVENT(probe_port, .peer = neap_peer_ref(peer)));
 }
 
-/* Confirms a suspicion immediately if the transport found the suspect's local port closed. */
+/* Confirms a suspicion immediately if the suspect ran on this host and its port is closed. */
 static void on_port_probed(struct verify_suspect *v, const struct neap_event *event)
 {
   struct verification *entry = neap_peer_state_find(&v->layer, event->probe_port.peer);

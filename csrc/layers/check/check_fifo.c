@@ -28,16 +28,20 @@ enum stream { MCAST, UCAST, STREAMS };
 
 /* Receiver state for the multicasts or the unicasts of one sender. */
 struct stream_state {
-  uint64_t incarnation, oob_incarnation; /* Latest seen on regular and on OOB messages. */
-  uint64_t next;                         /* Position expected of the next regular message. */
-  bool started;                          /* A regular message of this incarnation was received. */
-  uint64_t oob_end;                      /* Highest OOB position received, plus 1. */
-  uint64_t seen[SEEN_MAX / 64];          /* Circular bitmap of the OOB positions received. */
+  /* Latest incarnation seen on regular and on OOB messages. A sender starts a new incarnation
+   * whenever it restarts its numbering. */
+  uint64_t incarnation, oob_incarnation;
+  uint64_t next;                /* Number expected on the next regular message. */
+  bool started;                 /* A regular message has arrived, so `next` is valid. */
+  uint64_t oob_end;             /* Highest OOB message number received, plus 1. */
+  uint64_t seen[SEEN_MAX / 64]; /* Circular bitmap of the OOB message numbers received. */
 };
 
 struct peer {
   uint64_t sent, sent_oob; /* Unicasts sent to this member. */
-  uint64_t incarnation;    /* Time of the first unicast to this member, plus 1; 0 if none. */
+  /* Distinguishes the current numbering of unicasts to this member from earlier ones. It is the
+   * time of the first unicast plus 1, or 0 if none was sent. */
+  uint64_t incarnation;
   struct stream_state rx[STREAMS];
 };
 
@@ -99,20 +103,22 @@ static void check_regular(struct neap_layer *layer, struct stream_state *rx,
   if (position < rx->next)
     neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu",
       name, kind, (unsigned long long)position, (unsigned long long)rx->next);
-  else if (position > rx->next && !m->from->self) /* Local messages may skip loopback. */
+  /* Gaps in own messages may be due to NO_LOOPBACK. */
+  else if (position > rx->next && !m->from->self)
     neap_checker_violation(layer, "%s's %s #%llu was delivered after a gap, expected #%llu", name,
       kind, (unsigned long long)position, (unsigned long long)rx->next);
   if (position >= rx->next) rx->next = position + 1;
 }
 
-/* Detects duplicate OOB messages. Those of an older incarnation may be late and are not checked. */
+/* Detects duplicate OOB messages. Messages from before the sender restarted its numbering (an older
+ * incarnation) may arrive late and are not checked. */
 static void check_oob(struct neap_layer *layer, struct stream_state *rx, const struct neap_msg *m,
   const struct neap_check_fifo_hdr *hdr)
 {
   char name[NEAP_ADDR_TEXT];
   uint64_t position = hdr->position;
   if (hdr->incarnation < rx->oob_incarnation || position > UINT64_MAX / 2)
-    return; /* A position this large is forged and could overflow the loop below. */
+    return; /* A message number above UINT64_MAX / 2 is forged and could overflow the loop below. */
   if (hdr->incarnation > rx->oob_incarnation) {
     rx->oob_end = 0;
     memset(rx->seen, 0, sizeof rx->seen);

@@ -35,7 +35,7 @@ static uint32_t checksum(const struct neap_msg *m)
   return sum;
 }
 
-/* True if m has no payload. Only byte messages distinguish that from an empty payload. */
+/* True if m has a null payload, as opposed to an empty one. Only byte messages can have one. */
 static bool has_null_body(const struct neap_msg *m)
 {
   return m->type == NEAP_TYPE_BYTES && m->marks & NEAP_NULL_BODY;
@@ -53,7 +53,8 @@ static void check_frag_down(struct neap_layer *layer, struct neap_batch *batch)
   struct check_frag *c = (struct check_frag *)layer;
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (m->to ? !m->to->generation : !all_neap) continue; /* JGroups cannot decode the header. */
+    /* Skip messages that reach a JGroups member (generation 0), which cannot decode the header. */
+    if (m->to ? !m->to->generation : !all_neap) continue;
     *neap_check_frag_hdr_put(m, layer) =
       (struct neap_check_frag_hdr){.len = m->len, .sum = checksum(m), .bare = has_null_body(m)};
     c->marked++;

@@ -41,8 +41,8 @@ struct request {
   uint32_t request_id;
   uint8_t ack_on;
   bool without_self;
-  bool ended;                      /* The send succeeded, but a target must be checked again. */
-  struct neap_member_list *exempt; /* Owned reference. Targets that are not checked. */
+  bool ended; /* The send succeeded, but a receiver must be checked again later. */
+  struct neap_member_list *exempt; /* Owned reference. Receivers that are not checked. */
 };
 
 struct check_rsvp {
@@ -55,7 +55,8 @@ struct check_rsvp {
   struct neap_timer recheck_timer;
 };
 
-/* Longer than gms can delay a view, and the messages behind it, to wait for member names. */
+/* Delay before checking again that a receiver has passed a message up. It exceeds the time for
+ * which gms can queue messages while it looks up the names of new members. */
 #define RECHECK_INTERVAL NEAP_S(2)
 
 #define AT(member) offsetof(struct check_rsvp, member)
@@ -132,7 +133,7 @@ static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_even
 static bool is_exempt(const struct neap_member_list *exempt, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; exempt && i < exempt->count; i++)
-    /* It left, or acks by its own ack_on setting. */
+    /* A listed member has left the view, or acked according to its own ack_on setting. */
     if (exempt->entries[i].peer == peer) return true;
   return false;
 }
@@ -142,7 +143,8 @@ static bool is_target(const struct request *req, const struct neap_peer *member)
   return (!req->to || req->to == member) && !(req->without_self && member->self);
 }
 
-/* Describes how a target falls short of the ack_on level of a send, or returns NULL. */
+/* Returns NULL if a receiver's progress `rec` satisfies the send's ack_on condition. Otherwise
+ * returns a phrase for the violation report. */
 static const char *describe_violation(const struct request *req, const struct record *rec)
 {
   if (!rec || (req->ack_on >= NEAP_ACK_ON_COMPLETION && !rec->in_order && !rec->passed_up))
@@ -151,7 +153,8 @@ static const char *describe_violation(const struct request *req, const struct re
   return rec->passed_up ? "is still processing it" : "has not received it";
 }
 
-/* Checks one target and reports any violation. Returns false if it must be checked again later. */
+/* Checks one receiver of a successful synchronous send and reports any violation. Returns false if
+ * it must be checked again later. */
 static bool check_target(struct check_rsvp *c, const struct request *req, struct neap_peer *target)
 {
   struct neap_layer *layer = &c->layer;
@@ -186,7 +189,7 @@ static void free_records(const struct check_rsvp *c, uint32_t request_id)
   }
 }
 
-/* Checks all targets of a send. Returns true if none must be checked again. */
+/* Checks all receivers of a synchronous send. Returns true if none must be checked again. */
 static bool check_targets(struct check_rsvp *c, const struct request *req)
 {
   bool all = true;
@@ -202,7 +205,7 @@ static bool check_targets(struct check_rsvp *c, const struct request *req)
 static void on_done(struct check_rsvp *c, const struct neap_rsvp_done_event *event)
 {
   struct request **at = find_request(c, event->request_id), *req = *at;
-  if (!req) return; /* Not a tracked send; for example, a wait for earlier messages. */
+  if (!req) return; /* The request was not tracked, for example because it is a flush. */
   if (event->code >= 0) {
     c->requests_checked++;
     req->exempt = event->members;

@@ -11,7 +11,8 @@
 
 #include <string.h>
 
-/* Older requests, and the bytes of a table beyond this size, are not checked. */
+/* The checker remembers only the last REQUESTS_MAX change requests, and compares only the first
+ * TABLE_BYTES bytes of a settings table. */
 enum { REQUESTS_MAX = 16, TABLE_BYTES = 4096 };
 
 struct request {
@@ -68,7 +69,7 @@ static void check_table(struct check_settings *c, const struct neap_settings_cha
   }
 }
 
-/* Checks a change that was reported as applied by all members. */
+/* Verifies that a settings change reported as applied by all members is in effect at each. */
 static void check_applied(struct check_settings *c, const struct neap_settings_done_event *event)
 {
   const struct neap_view *local_view = c->layer.view;

@@ -15,18 +15,20 @@
 
 #include <stdlib.h>
 
-/* A multicast that was passed up and is not applied yet. */
+/* A multicast that was passed up and that the application has not finished processing. */
 struct pending {
   struct pending *next;
   uint64_t seqno;
-  bool exempt; /* Pending during a state transfer, so it may be acked before it is applied. */
+  /* A state transfer began or ran meanwhile, so the multicast may be acked before it is
+   * processed. */
+  bool exempt;
 };
 
 struct peer {
   struct pending *pending; /* Owned list, unordered. */
 };
 
-/* An active hold, identified by the layer that placed it and an id. */
+/* A request not to purge the multicasts after a digest, identified by its layer and an id. */
 struct hold {
   struct hold *next;
   const struct neap_layer *origin;
@@ -108,7 +110,8 @@ static void on_consumed(struct check_stable *c, const struct neap_msg_consumed_e
 
 /* ---- Holds ---- */
 
-/* Reports each hold of `holder` that forbids purging the sender's multicasts up to this seqno. */
+/* Reports a violation if the member `holder` has asked to retain (has a hold on) any of the
+ * sender's multicasts up to highest_purged. */
 static void check_holds(struct check_stable *c, const struct neap_layer *holder,
   const struct neap_peer *sender, uint64_t highest_purged)
 {
@@ -125,7 +128,8 @@ static void check_holds(struct check_stable *c, const struct neap_layer *holder,
   }
 }
 
-/* If this member has purged its send window, checks the purge against the holds of all members. */
+/* If this member has purged its send window, checks that no member had asked to retain the purged
+ * multicasts. */
 static void check_stable_end_turn(struct neap_layer *layer)
 {
   struct check_stable *c = (struct check_stable *)layer;
@@ -140,7 +144,7 @@ static void check_stable_end_turn(struct neap_layer *layer)
   }
 }
 
-/* Removes one hold, or all holds if `origin` is NULL. */
+/* Forgets the hold (request to retain multicasts) with this id, or all if `origin` is NULL. */
 static void remove_hold(struct check_stable *c, const struct neap_layer *origin, uint64_t hold_id)
 {
   for (struct hold **at = &c->first; *at;) {
@@ -156,7 +160,7 @@ static void remove_hold(struct check_stable *c, const struct neap_layer *origin,
   }
 }
 
-/* Records a hold and checks that the senders have not already purged the messages it protects. */
+/* Records a request to retain multicasts, and checks that they have not been purged already. */
 static void add_hold(struct check_stable *c, const struct neap_event *event)
 {
   remove_hold(c, event->origin, event->hold.hold_id);
@@ -179,7 +183,8 @@ static void add_hold(struct check_stable *c, const struct neap_event *event)
 
 /* ---- Stability ---- */
 
-/* Checks one entry of a stability digest against a member's holds and unapplied multicasts. */
+/* Checks that one entry of a stability digest covers no multicast that the member `remote` is still
+ * processing or has asked to retain. */
 static void check_entry(
   struct check_stable *c, const struct neap_checker *remote, const struct neap_digest_entry *entry)
 {

@@ -13,7 +13,7 @@
 
 #include <stdlib.h>
 
-/* A multicast that was passed up and is not applied yet. */
+/* A multicast that was passed up and that the application has not finished processing. */
 struct pending {
   struct pending *next;
   uint64_t seqno;
@@ -22,15 +22,19 @@ struct pending {
 struct peer {
   struct pending *pending; /* Owned list, unordered. */
   uint64_t highest_applied;
-  uint64_t applied_last_turn; /* Saved because digests are taken between turns. */
+  /* highest_applied when the engine last finished running the stack, which is when digests are
+   * taken. */
+  uint64_t applied_last_turn;
 };
 
 struct check_state {
   struct neap_layer layer;
   uint64_t unapplied, delivered, states_sent, states_received;
   bool fetching;
-  struct neap_digest *start_digest, *end_digest; /* Owned. Of the last installed state. */
-  struct neap_digest *next_start, *next_end;     /* Owned. Of the transfer in progress. */
+  /* Owned. The provider's digests from before and after it read the last installed state. */
+  struct neap_digest *start_digest, *end_digest;
+  /* Owned. The start and end digests of the transfer in progress. */
+  struct neap_digest *next_start, *next_end;
   struct neap_checker judge;
 };
 

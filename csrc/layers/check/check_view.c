@@ -25,7 +25,7 @@ static const struct neap_attr check_view_attrs[] = {
   {NEAP_END},
 };
 
-/* Returns true unless `list` has exactly the members of `a` that are not in `b`, in order. */
+/* Returns true if `list` differs from the members of `a` that are not in `b`, in view order. */
 static bool differs(const struct neap_view *a, const struct neap_view *b,
   struct neap_peer *const *list, uint32_t count)
 {

@@ -130,7 +130,8 @@ static void delay_batch(
       neap_batch_push(&out, m);
       continue;
     }
-    neap_delay_queue_pass(queue, &out); /* Earlier messages go before any that enqueue releases. */
+    /* Pass on the undelayed messages first: enqueue() emits a message if the queue is full. */
+    neap_delay_queue_pass(queue, &out);
     enqueue(d, queue, m, delay);
   }
   neap_delay_queue_pass(queue, &out);

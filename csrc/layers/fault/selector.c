@@ -49,8 +49,9 @@ bool neap_selector_match(
 
 /* ---- Parsing ---- */
 
-/* Applies and removes the `direction` key (deprecated name: `way`), which the generic matcher does
- * not know. Returns the number of remaining terms, or a negative code. */
+/* Stores a rule's `direction=up|down` term (deprecated name: `way`) in the selector and removes it
+ * from `terms`, because debug/match.h does not know that key. Returns the number of remaining
+ * terms, or a negative code. */
 static int extract_direction(struct neap_selector *selector, struct neap_rule_term *terms,
   int count, char *reason, size_t size)
 {

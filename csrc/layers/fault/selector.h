@@ -1,9 +1,9 @@
 /* Helpers for the fault injection layers drop, dupl, delay and shuffle.
  *
  * A selector decides which messages a layer affects. It is a match rule (debug/match.h) with the
- * syntax of sim:drop and one more key, `direction`, which is up or down. An outgoing message has only the
- * headers of the layers above; an incoming one has all its headers. Unlike in sim:drop, `from` and
- * `to` also accept addresses, and `to` never matches an outgoing multicast.
+ * syntax of sim:drop and one more key, `direction`, which is up or down. An outgoing message has
+ * only the headers of the layers above; an incoming one has all its headers. Unlike in sim:drop,
+ * `from` and `to` also accept addresses, and `to` never matches an outgoing multicast.
  *
  * A delay queue is a bounded priority queue for the messages that travel in one direction. Its
  * layer flushes it before passing on a view, so that messages stay in the view they belong to.
@@ -36,7 +36,8 @@ void neap_selector_free(struct neap_selector *selector);
 bool neap_selector_match(
   struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up);
 
-/* Parses the `when` parameter of a layer that opens. Returns 0, or a negative code and sets err. */
+/* Initializes a selector from the rule in the layer's `when` parameter. Returns 0, or returns a
+ * negative code and sets err. */
 int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector, const char *when,
   struct neap_error *err);
 
@@ -48,7 +49,8 @@ void neap_selector_set(struct neap_layer *layer, struct neap_selector *selector,
 int neap_selector_validate(const struct neap_layer *layer, const struct neap_attr *attr,
   const struct neap_value *value, char *reason, size_t size);
 
-/* Shared attributes. `owner` is a struct type with members `when` and `declare_breaks`. */
+/* Attribute table entries shared by the fault injection layers. `owner` is the layer's struct type,
+ * which must have the members `when` and `declare_breaks`. */
 #define NEAP_FAULT_ATTR_WHEN(owner)                                                                \
   {                                                                                                \
     NEAP_PARAM, "when", offsetof(owner, when), "",                                                 \
@@ -73,7 +75,8 @@ struct neap_delay_queue {
   uint64_t next_id;
   uint64_t max_key; /* Highest key ever pushed. */
   bool up;          /* The queue holds incoming messages. */
-  /* Background traffic uses its own timer so that it does not keep a simulation from settling. */
+  /* Periodic traffic, such as heartbeats, uses background_timer, which the simulator ignores when
+   * it decides whether the group is idle. */
   struct neap_timer timer, background_timer;
 };
 
@@ -84,7 +87,8 @@ void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *la
 /* Sets the capacity, 1 to NEAP_DELAY_QUEUE_MAX. Excess messages are passed on, lowest key first. */
 void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity);
 
-/* Takes ownership of m and makes a timer fire within `delay` ns. The queue must not be full. */
+/* Queues m under `key`, taking ownership, and makes the queue's timer fire within `delay` ns. The
+ * queue must not be full. */
 void neap_delay_queue_push(
   struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay);
 

@@ -69,7 +69,7 @@ static void on_background_timer(struct neap_layer *layer, struct neap_timer *tim
     (struct shuffle *)layer, NEAP_CONTAINER_OF(timer, struct neap_delay_queue, background_timer));
 }
 
-/* Sets the batch size, first releasing the collected messages if they already reach it. */
+/* Sets how many messages are shuffled together. If that many are queued, passes them on first. */
 static void resize(struct shuffle *s, struct neap_delay_queue *queue, uint64_t size)
 {
   if (queue->count >= size) release_shuffled(s, queue);

@@ -65,7 +65,8 @@ static uint64_t low_water_mark(const struct neap_flow *f)
   return neap_min(low, f->credits);
 }
 
-/* Converts a credit limit to a gate position, which also counts free messages, and sets it. */
+/* Makes application sends block when the stream's `spent` reaches `limit`. The send gate
+ * (core/gate.h) also counts bytes that cost no credits, so the limit is converted to its count. */
 static void set_gate_limit(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
 {
   int64_t left = credits_left(s, limit);
@@ -123,9 +124,9 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
 
 /* ---- Receiver ---- */
 
-/* Returns the owed credits if they have reached the threshold. The threshold is at most half of
- * max_credits, because the gate admits an oversized message only when half of the credits are
- * available; with a higher threshold, such a message could block forever. */
+/* Sends the peer credits for the bytes processed here, once they reach a threshold. The threshold
+ * is at most max_credits / 2: a send larger than the remaining credits waits until half of
+ * max_credits is available, and could otherwise block forever. */
 static void replenish(struct neap_flow *f, struct flow_peer *c)
 {
   uint64_t threshold = f->credits - low_water_mark(f), half = f->credits / 2;
@@ -133,13 +134,15 @@ static void replenish(struct neap_flow *f, struct flow_peer *c)
   int64_t owed = (int64_t)(c->applied->bytes + backlog - c->replenished);
   if (threshold > half) threshold = half;
   if (c->small_request && threshold > c->small_request / 2) threshold = c->small_request / 2;
-  if (c->backlog) threshold /= 4; /* Replenish sooner so that a repair does not stall the sender. */
+  /* While a lost message is being retransmitted, replenish sooner so the sender does not stall. */
+  if (c->backlog) threshold /= 4;
   if (owed <= 0 || owed < (int64_t)threshold) return;
   c->replenished += (uint64_t)owed;
   send_credit_msg(f, c, NEAP_FC_REPLENISH, (uint64_t)owed);
 }
 
-/* Grants a credit request, minus the unapplied bytes, which are replenished after processing. */
+/* Grants the `missing` credits that a sender requests, minus the bytes that the application has yet
+ * to process. Credits for those are sent after processing. */
 static void on_credit_request(struct neap_flow *f, struct flow_peer *c, uint64_t missing)
 {
   uint64_t unapplied = c->applied ? c->arrived - c->applied->bytes : 0;
@@ -187,7 +190,7 @@ static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t byte
   }
 }
 
-/* Requests the missing credits from each of the stream's receivers at which they are low. */
+/* Sends a credit request to each receiver for which this sender is low on credits. */
 static void request_credits(struct neap_flow *f, struct flow_stream *s)
 {
   struct flow_peer *c;
@@ -199,7 +202,8 @@ static void request_credits(struct neap_flow *f, struct flow_stream *s)
   }
 }
 
-/* Warns once about a long-blocked send, whichever layer limits it, because it looks like a hang. */
+/* Warns once about a send that has been blocked for a long time, by this layer or any other,
+ * because it looks like a hang to the user. */
 static void warn_if_stalled(struct neap_flow *f, struct flow_stream *s)
 {
   if (neap_now(&f->layer) < s->warn_at) return;
@@ -211,7 +215,7 @@ static void warn_if_stalled(struct neap_flow *f, struct flow_stream *s)
 }
 
 /* Requests credits after a send has been blocked for max_block_time. Retries use a background
- * timer, so that a permanently blocked send does not keep a simulation from settling. */
+ * timer, so that a permanently blocked send does not keep a simulation from becoming idle. */
 static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
@@ -228,7 +232,8 @@ static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     layer, &NEAP_CONTAINER_OF(timer, struct flow_stream, retry_timer)->request_timer);
 }
 
-/* Starts the request timer when the gate blocks a send. The cause may be another layer's limit. */
+/* Starts the credit request timer when an application send blocks, even if another layer has
+ * blocked it. */
 static void on_send_blocked(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
 {
   f->blocked += is_low_on_credits(f, s, limit);
@@ -306,8 +311,9 @@ static bool costs_credits(const struct neap_msg *m)
   return m->len && !(m->flags & NEAP_NO_FC) && !(m->marks & NEAP_REPLAYED);
 }
 
-/* Spends credits for multicasts. The gate limit changes only if a message's cost differs from its
- * gate charge, so the common case needs no update. */
+/* Spends credits for multicasts. The send limit needs an update only in the rare case that a
+ * message's cost in credits differs from the bytes that the send gate counted for it
+ * (m->charge). */
 static void spend_mcast(struct neap_flow *f, const struct neap_batch *batch)
 {
   uint64_t charged = 0, spent = 0, mismatch = 0;
@@ -364,8 +370,8 @@ static void on_credit_msg(struct neap_flow *f, struct neap_msg *m)
   neap_msg_free(m);
 }
 
-/* Attaches the sender's byte counter to `m` and its successors, up to the next credit message.
- * Returns that message, or NULL if there is none. */
+/* Attaches the sender's counter of processed bytes to `m` and the following messages, stopping at
+ * the first REPLENISH or REQUEST. Returns that message, or NULL if there is none. */
 static struct neap_msg *count_received(struct neap_flow *f, struct neap_msg *m)
 {
   struct neap_layer *layer = &f->layer;
@@ -439,7 +445,8 @@ void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr)
     if (c->is_member) c->limit += delta;
     if (c->is_member && c->sent_request && (int64_t)delta > 0) {
       c->sent_request = false;
-      send_credit_msg(f, c, NEAP_FC_REQUEST, 0); /* Resets small_request at the peer. */
+      /* A request for 0 credits tells the peer to return to its normal replenishment threshold. */
+      send_credit_msg(f, c, NEAP_FC_REQUEST, 0);
     }
     if (c->is_member && !f->multicast) update_gate(f, c);
     if (c->applied) replenish(f, c);

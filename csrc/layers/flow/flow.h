@@ -34,15 +34,15 @@
 #include "schema/protocols.h"
 #include "core/layer.h"
 
-/* Outgoing traffic with one limit at the send gate: all multicasts, or the unicasts to one peer. */
+/* Outgoing traffic that shares one send limit: all multicasts, or the unicasts to one peer. */
 struct flow_stream {
   struct neap_layer *layer; /* Borrowed. */
   struct neap_peer *peer;   /* Borrowed destination; NULL for multicasts. */
   uint64_t spent;           /* Total bytes sent that cost credits. */
-  uint64_t charged;         /* Total gate charge of the messages that have passed this layer. */
-  uint64_t gate_limit;      /* Limit last set at the gate; UINT64_MAX for none. */
+  uint64_t charged;         /* Total bytes sent, as counted by the send gate (core/gate.h). */
+  uint64_t gate_limit;      /* Sends block when `charged` reaches this; UINT64_MAX for no limit. */
   uint64_t warn_at;         /* Time after which a send that is still blocked causes a warning. */
-  /* Send the first and the subsequent credit requests while a send is blocked. */
+  /* Timers for the first and the subsequent credit requests while a send is blocked. */
   struct neap_timer request_timer, retry_timer;
 };
 
@@ -52,8 +52,9 @@ struct flow_peer {
   bool is_member;
 
   /* Sending to the peer. */
-  uint64_t limit;            /* The peer allows the stream's `spent` to reach this value. */
-  bool sent_request;         /* A credit request may have set small_request at the peer. */
+  uint64_t limit; /* The peer allows the stream's `spent` to reach this value. */
+  /* A credit request was sent, which may have lowered the peer's replenishment threshold. */
+  bool sent_request;
   struct flow_stream stream; /* Unicasts to the peer; ufc only. */
 
   /* Receiving from the peer. */
@@ -62,7 +63,9 @@ struct flow_peer {
   uint64_t last_applied;             /* applied->bytes at the last bytes_consumed event. */
   uint64_t replenished;              /* Total bytes for which credits were returned. */
   uint64_t backlog, max_backlog;     /* Bytes buffered behind a gap, and their peak; mfc only. */
-  uint64_t small_request;            /* Last credit request below max_credits / 2, or 0. */
+  /* Size of the peer's last credit request below max_credits / 2, or 0. Such a request shows that
+   * the peer has a lower max_credits and must be replenished sooner. */
+  uint64_t small_request;
 };
 
 struct neap_flow {
@@ -80,7 +83,7 @@ struct neap_flow {
   uint64_t limit;           /* Lowest credit limit of any member; mfc only. */
 };
 
-/* The tables and callbacks of both layer classes; see struct neap_class. */
+/* The tables and callbacks of mfc and ufc; see struct neap_class. */
 extern const struct neap_attr neap_flow_attrs[];
 extern const struct neap_op neap_flow_ops[];
 

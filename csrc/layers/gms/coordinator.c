@@ -35,14 +35,15 @@ enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
 
 /* ---- Holds ---- */
 
-/* Places the newest hold at `digest`, or at the current position if `digest` is NULL. */
+/* Asks the lower layers to keep the multicasts after `digest` from being purged, for the join in
+ * progress. NULL stands for this member's current digest. */
 static void send_hold(struct gms *g, struct neap_digest *digest)
 {
   neap_event_down(
     &g->layer, &NEAP_EVENT(hold, .hold_id = g->last_hold_id, .digest = neap_digest_ref(digest)));
 }
 
-/* Returns the hold with this id, or NULL. An id of 0 finds a free slot. */
+/* Returns the entry of g->holds with this id, or NULL. An id of 0 finds a free slot. */
 static struct gms_hold *find_hold(struct gms *g, uint64_t id)
 {
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
@@ -147,11 +148,13 @@ static void start_sync(struct gms *g)
   neap_event_up(&g->layer, &event);
 }
 
-/* The outcome of the sync is ignored. It shows only that a member received the view, which may be
- * a delta that the member cannot apply, so the view acks are required in any case. */
+/* Whether the synchronous send after a view succeeded is ignored. Success shows only that members
+ * received the view, which may be a delta that they cannot apply, so view acks are still
+ * required. */
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event)
 {
-  if (!g->sync_id || event->sync_id != g->sync_id) return; /* Belongs to an earlier view. */
+  /* Ignore the result of a synchronous send that was started for an earlier view. */
+  if (!g->sync_id || event->sync_id != g->sync_id) return;
   g->sync_id = 0;
   gms_check_acks(g);
 }
@@ -183,7 +186,8 @@ void gms_on_view_ack(struct gms *g, struct neap_msg *m)
   /* A JGroups ack has no view number; assume that it refers to the current view. */
   uint64_t number = ext && ext->type == NEAP_GMS_INSTALLED ? ext->number : gms_view(g)->number;
   g->acks_received++;
-  if (number > gms_view(g)->number) { /* The ack overtook a view from another coordinator. */
+  if (number > gms_view(g)->number) {
+    /* The ack is for another coordinator's view, which has not arrived here yet. */
     p->early_ack = number;
     return;
   }
@@ -232,7 +236,7 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
   if (neap_in_view(gms_view(g), m->from)) {
     p->needs_join_rsp = true;
   } else if (m->from->generation && !p->joining && gms_notify_former_member(g, m->from)) {
-    return; /* The joiner was admitted and excluded unawares. It must retry under a new address. */
+    return; /* The joiner was already admitted and excluded. It must use a new address. */
   } else if (gms_view(g)->count + g->pending_joins >= g->max_members) {
     gms_log_decision(g, m->from, "refused", "the group is full");
     reject_join(g, m->from, "the group is full");
@@ -290,8 +294,9 @@ static uint32_t next_members(struct gms *g, bool with_joiners, struct neap_peer 
 {
   uint32_t count = default_members(g, with_joiners, members);
   if (!g->policy.decided) return count;
-  /* JGroups members ack a view only to its sender, so this member's holds might never be released
-   * after a handover. The coordinator therefore stays first unless all members run Neap. */
+  /* Unless all members run Neap, the policy cannot replace the coordinator. JGroups members would
+   * ack later views only to the new coordinator, so this member could wait in vain for acks while
+   * it retains messages for joiners. */
   uint32_t first = all_neap(members, count) ? 0 : 1;
   for (uint32_t i = first + 1; i < count; i++) {
     struct neap_peer *peer = members[i];
@@ -362,7 +367,7 @@ void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *ev
   bool is_valid = m && m->len == view->count * sizeof index;
   for (uint32_t i = 0; is_valid && i < view->count; i++) {
     memcpy(&index, m->body + i * sizeof index, sizeof index);
-    /* The channel has validated the indexes. */
+    /* The index is in range: the channel validated the policy's answer before sending the event. */
     gms_peer_state(g, view->members[index])->policy_rank = i + 1;
   }
   if (is_valid)
@@ -398,7 +403,8 @@ static struct neap_digest *digest_for_view(
   return ordered;
 }
 
-/* Writes each stream's epoch and retransmission mode, which a JGroups digest does not carry. */
+/* Writes each sender's retransmission mode (ack or nak) and its epoch (the count of mode changes),
+ * which a JGroups digest does not carry. */
 static void write_epochs(struct neap_writer *w, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
@@ -437,7 +443,8 @@ static void send_join_rsp(
   struct neap_msg *m = gms_msg_new(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   m->len = len;
-  /* The extension's data follows the payload in the same slab, so it lives as long as m. */
+  /* For a Neap joiner, add the extension header. Its fields point into m's buffer, after the
+   * payload, so they live as long as m. */
   if (to->generation)
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
       .type = NEAP_GMS_EPOCHS,
@@ -493,7 +500,8 @@ static void answer_joiners(struct gms *g, const struct neap_digest *digest)
 
 /* Answers members that repeated JOIN_REQ because their response was lost. Senders expect such a
  * member to receive everything since the view that admitted it, so it must get the original digest.
- * If that is no longer held, for example after a change of coordinator, the member must rejoin. */
+ * If that digest is no longer available, for example after a change of coordinator, the member must
+ * rejoin. */
 static void resend_join_rsps(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
@@ -501,7 +509,7 @@ static void resend_join_rsps(struct gms *g)
     struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
     if (!p || !p->needs_join_rsp) continue;
     p->needs_join_rsp = false;
-    if (p->acked) continue; /* Its view ack shows that the first response did arrive. */
+    if (p->acked) continue; /* The member has acked a view, so its first JOIN_RSP did arrive. */
     struct neap_digest *digest = NULL;
     for (unsigned k = 0; k < GMS_MAX_HOLDS; k++)
       if (g->holds[k].digest && g->holds[k].view == p->joined_in) digest = g->holds[k].digest;
@@ -586,14 +594,16 @@ void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct gms_hold *hold = neap_list_empty(&g->joiners) ? NULL : find_hold(g, 0);
   if (!hold && !any_departing(g) && !g->must_renumber) return;
   if (consult_policy(g, hold != NULL)) return;
-  if (!hold) { /* There are no joiners, or they must wait until a hold slot is free. */
+  if (!hold) {
+    /* Admit nobody: there are no joiners, or GMS_MAX_HOLDS earlier joins are unfinished. */
     commit_view(g, NULL);
     return;
   }
   *hold = (struct gms_hold){.id = ++g->last_hold_id, .view = VIEW_PENDING, .deadline = UINT64_MAX};
   g->active_holds++;
   g->awaiting_digest = true;
-  send_hold(g, NULL); /* Hold first, so that nothing above the digest can be purged meanwhile. */
+  /* Stop purging before fetching the digest, so that the messages after it stay available. */
+  send_hold(g, NULL);
   neap_query_down(layer, &NEAP_EVENT(get_digest, .query_id = g->last_hold_id));
 }
 

@@ -518,10 +518,10 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
       neap_batch_push(&out, m);
       continue;
     }
-    gms_deliver_messages(
-      g, &out); /* Earlier messages must be delivered before a view that m may install. */
+    /* Earlier messages must be delivered before a view that m may install. */
+    gms_deliver_messages(g, &out);
     if (m->marks & NEAP_REPLAYED)
-      g->replayed++; /* A state transfer replays messages for the application only. */
+      g->replayed++; /* Ignore GMS messages that a state transfer redelivers. */
     else if (hdr)
       dispatch(g, m, hdr);
     else if (ext->type == NEAP_GMS_EXCLUDED)
@@ -581,7 +581,8 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   case NEAP_EVENT_REPLAY_BEGIN:
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
   case NEAP_EVENT_REPLAY_END:
-    gms_flush_deferred(g); /* Deferred messages must not be overtaken by the replay events. */
+    /* These state transfer events must not overtake messages that are queued behind a view. */
+    gms_flush_deferred(g);
     return NEAP_PASS;
   default:
     return NEAP_PASS;
@@ -653,7 +654,8 @@ static void gms_check(const struct neap_layer *layer)
   NEAP_ASSERT(!g->deferred.view || g->deferred.view == gms_view(g));
   if (g->state == GMS_MEMBER || g->state == GMS_LEAVING) {
     check_member(g);
-    NEAP_ASSERT(first == UINT64_MAX || g->hold_timer.armed); /* Every hold eventually expires. */
+    /* Messages are never retained for a joiner without a timeout. */
+    NEAP_ASSERT(first == UINT64_MAX || g->hold_timer.armed);
   } else if (g->state != GMS_LEFT) {
     NEAP_ASSERT(!gms_view(g) && !holds && !g->has_delivered_view);
     NEAP_ASSERT(g->join.timer.armed == (g->state == GMS_BACKOFF || g->state == GMS_JOINING));
@@ -676,7 +678,8 @@ const struct neap_class neap_gms = {
   .readonly = "decisions status history",
   .open = gms_open,
   .up = gms_up,
-  .bypass = NEAP_BYPASS_UP_UCAST, /* Multicasts must be checked for non-member senders. */
+  /* Only incoming unicasts may skip this layer; multicasts from non-members must be dropped. */
+  .bypass = NEAP_BYPASS_UP_UCAST,
   .event = gms_event,
   .close = gms_close,
   .check = gms_check,

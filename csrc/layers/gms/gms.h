@@ -21,7 +21,7 @@ NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_gms_ext_hdr, 1);
 
 enum {
-  GMS_MAX_HOLDS = 8,           /* Concurrent holds on join digests; further joiners must wait. */
+  GMS_MAX_HOLDS = 8, /* Views with joiners that can await acks at once; further joiners wait. */
   GMS_MAX_FORMER_MEMBERS = 64, /* Upper limit of num_prev_mbrs. */
   GMS_MAX_PAST_VIEWS = 32,     /* Upper limit of num_prev_views. */
   GMS_MAX_DECISIONS = 32,      /* Entries retained in the decision log. */
@@ -51,13 +51,13 @@ struct gms_peer {
   uint32_t policy_rank;       /* 1-based position chosen by the membership policy; 0 if none. */
   bool joining;               /* The peer's join request is queued in gms.joiners. */
   bool needs_join_rsp;        /* The peer is in the view but has repeated its JOIN_REQ. */
-  bool resolved;              /* The discovery layer has reported peer_resolved for it. */
+  bool resolved;              /* Discovery has reported the peer's name or physical address. */
 
   /* Reasons to remove the peer from the next view. */
-  bool leaving;        /* A LEAVE_REQ for it arrived, directly or forwarded. */
-  bool suspected;      /* Failure detection has reported it. */
-  bool diverged;       /* It belongs to a competing view that excludes this member. */
-  bool join_cancelled; /* Its join digest is no longer held, so it must rejoin. */
+  bool leaving;        /* A LEAVE_REQ for the peer arrived, directly or forwarded. */
+  bool suspected;      /* Failure detection suspects the peer. */
+  bool diverged;       /* The peer belongs to a competing view that excludes this member. */
+  bool join_cancelled; /* Multicasts that the joiner needs may be purged, so it must rejoin. */
 };
 
 /* A hold on a join digest. While it exists, multicasts above the digest are not purged, so the
@@ -75,14 +75,14 @@ struct gms_former {
   uint64_t number;
 };
 
-/* An entry of the `history` operation. */
+/* A previously installed view, as listed by the `history` operation. */
 struct gms_past_view {
   char id[GMS_TEXT_SIZE];
   char names[GMS_TEXT_SIZE]; /* Space-separated; truncated in a large view. */
   uint32_t size;
 };
 
-/* An entry of the `decisions` operation. */
+/* A logged membership decision, such as an exclusion, as listed by the `decisions` operation. */
 struct gms_decision {
   const char *action; /* A string literal. Programs compare it, so it is part of the API. */
   char member[NEAP_ADDR_TEXT], reason[GMS_TEXT_SIZE];
@@ -97,7 +97,7 @@ struct gms {
   uint64_t max_members, num_prev_mbrs, num_prev_views, view_ack;
   bool use_delta_views;
 
-  /* Gauges. The two strings point to the buffers that follow them. */
+  /* Gauges. The string gauges point to the char arrays in this struct. */
   uint64_t members, active_holds, pending_joins, install_time;
   bool is_coordinator;
   char *view_text, *coordinator_text;
@@ -118,7 +118,7 @@ struct gms {
   struct {
     uint64_t attempts;        /* Attempts counted against max_join_attempts. */
     struct neap_peer *target; /* Owned; destination of the last JOIN_REQ, or NULL. */
-    struct neap_timer timer;  /* Ends GMS_BACKOFF or GMS_JOINING. */
+    struct neap_timer timer;  /* Ends the retry delay or the wait for JOIN_RSP. */
   } join;
 
   /* Periodic discovery while this member is alone in its view. */
@@ -132,7 +132,7 @@ struct gms {
   struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */
   bool awaiting_digest;     /* The get_digest query for a join is outstanding. */
   bool awaiting_acks;       /* The current view has not been acked by all members yet. */
-  uint64_t sync_id;         /* View number of the outstanding sync event, or 0. */
+  uint64_t sync_id;         /* Number of the view whose RSVP confirmation is pending, or 0. */
   uint64_t view_sent_at;    /* When this member last multicast a view. */
   bool must_renumber;       /* A conflict requires a new view even if the members are the same. */
   bool can_send_delta;      /* This member multicast the current view, so a delta can follow. */
@@ -146,7 +146,7 @@ struct gms {
     bool decided;               /* The policy has answered the proposal or has timed out. */
     struct neap_view *proposal; /* Owned; the view submitted to the policy, or NULL. */
     uint64_t proposal_id;
-    uint64_t deadline; /* Shared by all proposals for one view change; 0 if there is none. */
+    uint64_t deadline; /* When policy_timeout expires for this view change; 0 if not started. */
     struct neap_timer timer;
   } policy;
 
@@ -174,10 +174,11 @@ struct gms {
 
   /* The view that is waiting for member names, and the traffic queued behind it. */
   struct {
-    struct neap_view *view;                 /* Owned; NULL if no view is waiting. */
-    struct neap_batch messages;             /* Owned. */
-    struct neap_event *events, *last_event; /* Owned list of `stored` events. */
-    unsigned lookups_left;                  /* Attempts before delivering without the names. */
+    struct neap_view *view;     /* Owned; NULL if no view is waiting. */
+    struct neap_batch messages; /* Owned. */
+    /* Owned list of deferred `stored` events, which report that an RSVP message was received. */
+    struct neap_event *events, *last_event;
+    unsigned lookups_left; /* Name lookups left before the view is delivered anyway. */
     struct neap_timer timer;
   } deferred;
   bool has_delivered_view; /* At least one view has been passed up the stack. */
@@ -209,8 +210,8 @@ static inline bool gms_is_departing(const struct gms_peer *p)
 /* Like gms_is_departing(), but looks up the state of `peer`. */
 bool gms_peer_is_departing(const struct gms *g, const struct neap_peer *peer);
 
-/* Returns the first member of the view that is not departing (borrowed), or NULL if all are.
- * Requires an installed view. */
+/* Returns the first member of the view that is not leaving or being excluded (borrowed), or NULL if
+ * all are. Requires an installed view. */
 struct neap_peer *gms_acting_coordinator(const struct gms *g);
 
 /* True if this member is responsible for creating the next view. */
@@ -263,7 +264,8 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
 /* Discards all queued join requests. The joiners time out and repeat discovery. */
 void gms_clear_joiners(struct gms *g);
 
-/* If this member is the acting coordinator, schedules a view change for the next turn. */
+/* If this member is the acting coordinator, schedules a view change with zero delay, so that
+ * requests that arrive together share one view. */
 void gms_schedule_view_change(struct gms *g);
 
 /* Starts a view change if one is needed, none is in progress and this member is responsible. */
@@ -278,17 +280,18 @@ void gms_on_view_ack(struct gms *g, struct neap_msg *m);
 /* Handles the end of the synchronous send that follows a view when view_ack is "rsvp". */
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
 
-/* Releases the holds whose views are fully acked, and completes the current view change if no ack
- * is outstanding. Call it when an ack arrives or is no longer required. */
+/* Stops retaining multicasts for joiners whose view all members have acked, and completes the
+ * current view change if no ack is outstanding. Call it when an ack arrives or is no longer
+ * required. */
 void gms_check_acks(struct gms *g);
 
 /* Stops waiting for view acks and unicasts the view to remaining members that have not acked. */
 void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Releases expired holds and schedules the exclusion of the joiners that depended on them. */
+/* After hold_timeout, stops retaining multicasts for joiners and schedules their exclusion. */
 void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Frees the digests of all holds without sending release events. Used when the layer closes. */
+/* Frees the retained join digests without notifying lower layers. Used when the layer closes. */
 void gms_free_holds(struct gms *g);
 
 /* Continues a view change with the member order chosen by the membership policy. */
@@ -305,8 +308,9 @@ void gms_cancel_proposal(struct gms *g);
 /* Starts a graceful leave. It completes immediately if this member has not joined yet. */
 void gms_leave(struct gms *g);
 
-/* While this member is leaving, sends all known leave requests to the acting coordinator if that
- * has changed. Completes the leave if no member is staying. Does nothing in other states. */
+/* Advances this member's leave; does nothing unless the state is GMS_LEAVING. If the acting
+ * coordinator has changed, sends it all known leave requests. If all members are leaving, completes
+ * the leave. */
 void gms_continue_leave(struct gms *g);
 
 /* Enters GMS_LEFT and sends the disconnected event, unless the state is GMS_LEFT already. */
@@ -318,7 +322,8 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
 /* Handles LEAVE_RSP: completes this member's leave. */
 void gms_on_leave_rsp(struct gms *g, struct neap_msg *m);
 
-/* Fires after half of leave_timeout to try another member, and at the deadline to leave anyway. */
+/* Fires after half of leave_timeout to send LEAVE_REQ to the coordinator's successor, and at the
+ * deadline to leave anyway. */
 void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Returns a static string for the decision log that explains why a member is departing. */
@@ -372,7 +377,8 @@ void gms_send_excluded(
  * returns true. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
 
-/* Handles an exclusion notice: rejoins, or requests the sender's view if the notice is doubtful. */
+/* Handles a notice that this member was excluded. Rejoins if the excluding view's creator had the
+ * authority to do so; otherwise requests the sender's view. */
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
 
 /* Stops the layer and asks the channel to rejoin under a new address, giving a printf-style reason.
@@ -395,8 +401,8 @@ void gms_deliver_view(struct gms *g, struct neap_view *view);
  * messages and leaves `batch` empty. */
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
 
-/* If `event` is a `stored` event and messages are being deferred, moves its contents into the queue
- * and returns true. */
+/* While messages are queued behind an undelivered view, queues their `stored` (RSVP message
+ * received) events too. Returns true if it took over the contents of `event`. */
 bool gms_defer_event(struct gms *g, struct neap_event *event);
 
 /* If a view is waiting for names, delivers it now, followed by the queued events and messages. */
@@ -405,7 +411,8 @@ void gms_flush_deferred(struct gms *g);
 /* Frees the queued events without delivering them. */
 void gms_free_deferred_events(struct gms *g);
 
-/* Prevents unicasts from bypassing this layer for as long as messages must be deferred. */
+/* Incoming application unicasts normally skip this layer. Disables that shortcut while messages
+ * must be queued behind an undelivered view. */
 void gms_update_bypass(struct gms *g);
 
 /* Marks `peer` as resolved and delivers the deferred view if no other member is unresolved. */

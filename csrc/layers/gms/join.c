@@ -19,7 +19,8 @@
 
 #include "base/minmax.h"
 
-/* Encoded size of one stream's epoch (32 bits) and mode (8 bits) in a join response. */
+/* Encoded size of one sender's retransmission mode (8 bits) and mode change count (epoch, 32 bits)
+ * in a join response. */
 enum { EPOCH_ENTRY_SIZE = 5 };
 
 static void discover(struct gms *g, bool wait_for_all)
@@ -207,8 +208,8 @@ void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
 
 /* ---- Join responses ---- */
 
-/* Reads the Neap extension of a join response, if present: copies each stream's epoch and
- * retransmission mode into `digest`, and sets the member names that are not known yet. */
+/* Reads the Neap extension of a join response, if present: copies each sender's retransmission mode
+ * and mode change count (epoch) into `digest`, and sets the member names that are not known yet. */
 static void read_join_extension(struct gms *g, struct neap_msg *m, struct neap_digest *digest)
 {
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);

@@ -37,7 +37,8 @@ void gms_finish_leave(struct gms *g)
   neap_event_up(&g->layer, &event);
 }
 
-/* No member is staying to create a view, so answers the other leavers and completes the leave. */
+/* Sends LEAVE_RSP to the other leavers and completes this member's leave. Used when no member stays
+ * to create the next view. */
 static void dissolve_group(struct gms *g)
 {
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {

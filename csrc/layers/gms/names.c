@@ -14,7 +14,7 @@
 #include <stdlib.h>
 
 enum {
-  MAX_LOOKUPS = 4,     /* Lookups are unreliable, so several are spread over name_timeout. */
+  MAX_LOOKUPS = 4,     /* Name lookups can be lost, so several are spread over name_timeout. */
   MAX_DEFERRED = 1024, /* Queue length at which unreliable messages are dropped. */
 };
 
@@ -24,7 +24,8 @@ static bool is_resolved(const struct gms *g, const struct neap_peer *peer)
   return peer->self || (peer->name[0] && p && p->resolved);
 }
 
-/* Checks only new members, so that an unresolved member does not also delay later views. */
+/* True if the view's new members need no name or address lookup. Older members are not checked, so
+ * that one failed lookup does not delay every later view. */
 static bool all_resolved(const struct gms *g, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->joined_count; i++)

@@ -36,8 +36,8 @@ static bool created_by(const struct neap_view *view, const struct neap_peer *pee
   return neap_addr_equal(&view->creator, &peer->addr);
 }
 
-/* Validates a view id from the network. The number is a Java long; a larger one could wrap around
- * when the next view is created. */
+/* Validates a view id from the network. The number must fit a Java long; a larger one could wrap
+ * around when the next view is created. */
 static bool is_valid_view_id(const struct neap_addr *creator, uint64_t number)
 {
   return creator->kind == NEAP_ADDR_UUID && number <= INT64_MAX;
@@ -85,7 +85,7 @@ void gms_send_view(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
-/* Join and leave requests need no such handling, because they have their own timeouts. */
+/* Only views and view acks are resent; join and leave requests have their own timeouts. */
 void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
 {
   const struct neap_view *view = gms_view(g);
@@ -147,7 +147,8 @@ void gms_rejoin(struct gms *g, const char *format, ...)
 void gms_send_excluded(
   struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number)
 {
-  if (!peer->generation) return; /* The notice is a Neap extension; JGroups relies on merging. */
+  /* JGroups members (generation 0) have no exclusion notice and rely on merging instead. */
+  if (!peer->generation) return;
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
   *neap_gms_ext_hdr_put(m, &g->layer) =
     (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED, .number = number, .creator = *creator};
@@ -167,9 +168,9 @@ bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
   return false;
 }
 
-/* True if the view with this id has the authority to exclude this member. It must be a later view
- * from the creator of the current view, a view from the acting coordinator or, if this member has
- * taken over, a later view from the coordinator that it replaced. */
+/* True if the view with this id has the authority to exclude this member. The acting coordinator's
+ * views do, and so do newer views from the creator of the current view. If this member has taken
+ * over as coordinator, newer views from its predecessor do too. */
 static bool can_exclude(const struct gms *g, const struct neap_addr *creator, uint64_t number)
 {
   const struct neap_view *view = gms_view(g);
@@ -195,14 +196,15 @@ void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ex
     return;
   }
   if (!can_exclude(g, &hdr->creator, hdr->number)) {
-    gms_request_view(
-      g, m->from); /* The sender's view will show which side of the split is larger. */
+    /* The sender's view will show which side of the split is larger. */
+    gms_request_view(g, m->from);
     return;
   }
   gms_rejoin(g, "excluded according to %s", neap_peer_text(m->from, name));
 }
 
-/* Handles a view that omits this member: either rejoins or marks its members for removal. */
+/* Handles a view that omits this member: either rejoins or marks that view's members for
+ * removal. */
 static void on_view_without_self(
   struct gms *g, const struct neap_peer *from, const struct neap_view *view)
 {
@@ -240,12 +242,12 @@ static void on_newer_view(
     struct neap_peer *old_creator = neap_peer_find(g->layer.stack, &gms_view(g)->creator);
     gms_install_view(g, neap_view_ref(view), digest);
     gms_send_ack(g, m->from);
-    /* After a handover by the membership policy, the previous coordinator may still need this ack
-     * to release a hold. */
+    /* Ack to the previous coordinator too if it is still a member. It may be retaining multicasts
+     * for a joiner until it gets this ack. */
     if (old_creator && old_creator != m->from && neap_in_view(view, old_creator))
       gms_send_ack(g, old_creator);
   } else if (gms_is_acting_coordinator(g)) {
-    /* The sender has a view from a coordinator that was removed here. Supersede that view. */
+    /* The view's creator is no longer in our view. Override it with a higher-numbered view. */
     g->conflicts++;
     g->must_renumber = true;
     gms_schedule_view_change(g);
@@ -324,7 +326,7 @@ static struct neap_view *read_view(
   struct neap_merge_view_parts merged;
   struct neap_delta_view_parts delta;
   struct neap_view *view = NULL;
-  /* Zeroes payload on error. */
+  /* A decoding error zeroes `payload`, so the result need not be checked. */
   neap_view_digest_read((struct neap_slice){m->body, m->len}, payload);
   if (payload->delta_view.at && neap_delta_view_parts_read(payload->delta_view, &delta)) {
     if (delta.number > gms_view(g)->number &&
@@ -368,7 +370,7 @@ static void leave_foreign_view(struct gms *g, struct neap_msg *m)
   struct neap_view_digest payload;
   struct neap_view_parts parts;
   struct neap_addr addr;
-  /* Zeroes payload on error. */
+  /* A decoding error zeroes `payload`, so the result need not be checked. */
   neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
   if (!payload.view.at || !neap_view_parts_read(payload.view, &parts)) return;
   if (!neap_addr_equal(&parts.creator, &m->from->addr)) return;
@@ -429,8 +431,9 @@ static void record_view(struct gms *g, const struct neap_view *view)
       (struct gms_former){view->left[i]->addr, view->creator, view->number};
 }
 
-/* Updates the ack state after installing another coordinator's view. Acks that overtook the view
- * now count. Its joiners ack only to that coordinator, so our holds must not wait for them. */
+/* Updates the ack state after installing another coordinator's view. Counts the acks that arrived
+ * before the view, and records when its joiners joined, so that no ack for an earlier view is
+ * expected from them. */
 static void reconcile_acks(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);

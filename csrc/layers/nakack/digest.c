@@ -57,8 +57,9 @@ static void redeliver(
   neap_batch_push(out, m);
 }
 
-/* Replays the messages after `from` that need no NAK: local multicasts and OOB placeholders. Other
- * seqnos in that range were never passed up and are marked as done. */
+/* Redelivers, for a state transfer, the messages after `from` that are still in the window: this
+ * member's own multicasts, or OOB messages that were delivered ahead of a gap. The other seqnos in
+ * the range were never delivered and are skipped. */
 static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
 {
   struct stream *replay = s->replay;
@@ -78,17 +79,20 @@ static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
   neap_pass_up(&n->layer, &out);
 }
 
-/* Starts replaying the delivered messages after seqno `from`, replacing any earlier replay. */
+/* Starts delivering the messages after seqno `from` a second time, because the state being fetched
+ * does not include them. Replaces any earlier replay. */
 static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
 {
   bool own = s == n->own;
   uint64_t last = highest_passed_up(n, s);
   nakack_end_replay(n, s, true);
-  if (own) from = neap_max(from, s->win.low); /* Every state includes the purged messages. */
-  /* `from` comes from the network and may be too distant for comparison by signed difference. */
+  /* Purged messages were processed by all members, so any transferred state includes them. */
+  if (own) from = neap_max(from, s->win.low);
+  /* Compare directly: `from` is untrusted and may be too distant for neap_seqno_after(). */
   if (from >= last) return;
   if (last - from >= NEAP_RECEIPTS_SPAN) {
-    /* No sender retains this much. It will answer the NAK with PURGED, which ends the replay. */
+    /* No sender retains this many messages, so clamp the range. The sender will answer the NAK with
+     * PURGED, which ends the replay. */
     n->stats.malformed++;
     from = last - (NEAP_RECEIPTS_SPAN - 1);
   }
@@ -119,7 +123,8 @@ bool nakack_replay_accept(
   if (is_xmit) nakack_on_repaired(n, replay, seqno);
   while ((m = neap_window_pop(&replay->win))) {
     n->stats.buffered--;
-    if (neap_nak_ext_hdr_get(m, &n->layer)) { /* A MODE message has already taken effect. */
+    if (neap_nak_ext_hdr_get(m, &n->layer)) {
+      /* Do not redeliver a mode change message; it took effect when it first arrived. */
       neap_receipt_release(replay->receipts, replay->win.hd);
       neap_msg_free(m);
     } else {
@@ -137,7 +142,8 @@ void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted)
   if (!replay) return;
   s->replay = NULL;
   if (!aborted) {
-    if (s->replay_receipts) neap_receipts_close(s->replay_receipts); /* From a superseded state. */
+    /* Stop tracking the messages that were redelivered for an earlier state transfer. */
+    if (s->replay_receipts) neap_receipts_close(s->replay_receipts);
     s->replay_receipts = replay->receipts;
     s->replay_last = replay->replay_last;
     replay->receipts = NULL;
@@ -148,8 +154,8 @@ void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted)
 
 /* ---- Reading the digest ---- */
 
-/* Adds the entry for `peer`. Its seqno does not go back during a replay, because senders may have
- * purged everything that this member confirmed earlier. */
+/* Adds the digest entry for `peer`. Its seqno does not go back when a state transfer redelivers
+ * messages, because senders may have purged everything that this member confirmed earlier. */
 static void add_entry(struct nakack *n, struct neap_digest *digest, struct neap_peer *peer)
 {
   struct stream *s = neap_peer_state_find(&n->layer, peer);
@@ -266,7 +272,8 @@ void nakack_set_digest(
   n->replay_caught_up = false;
   struct stream *s;
   neap_each_peer (&n->layer, s)
-    if (s->is_open) nakack_on_progress(n, s); /* Everything passed up can now be acked. */
+    /* While the state is awaited, messages can be acked as soon as they have been passed up. */
+    if (s->is_open) nakack_on_progress(n, s);
   nakack_notify_if_caught_up(n);
 }
 
@@ -322,7 +329,8 @@ uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer)
   return limit;
 }
 
-/* Recomputes the hold limit of every stream after a hold was added or released. */
+/* Recomputes how far each sender's messages may be acked or purged, after a request to retain
+ * messages (a hold) was added or released. */
 static void update_hold_limits(struct nakack *n)
 {
   struct stream *s;

@@ -22,10 +22,10 @@
 
 #include "layers/nakack/nakack.h"
 
-/* The value of gap_delay = "tick". */
+/* Represents the setting gap_delay = "tick": send NAKs every xmit_interval, as JGroups does. */
 #define GAP_DELAY_TICK UINT64_MAX
 
-/* Retry interval until the RTT is measured; longer than a round trip on any LAN. */
+/* NAK retry interval until the RTT is measured; longer than a round trip on any LAN. */
 #define DEFAULT_RETRY_INTERVAL NEAP_MS(10)
 /* Shorter retry intervals would be exceeded by scheduling delays on a busy host. */
 #define MIN_RETRY_INTERVAL NEAP_MS(2)
@@ -41,8 +41,8 @@
 enum {
   JITTER_RTTS = 10,          /* Multicast NAKs are spread over this many round trips. */
   MAX_BACKOFF = 6,           /* NAK delays are doubled at most this many times. */
-  BACKOFF_DECAY_REPAIRS = 8, /* This many successful repairs undo one doubling. */
-  MAX_NAKS_PER_ROUND = 2,    /* NAK messages sent at once; further gaps wait for a later round. */
+  BACKOFF_DECAY_REPAIRS = 8, /* This many successful retransmissions halve a NAK delay again. */
+  MAX_NAKS_PER_ROUND = 2,    /* NAK messages sent at once; further gaps are requested later. */
   LARGE_GROUP = 32,          /* View size from which use_mcast_xmit_req = "auto" multicasts. */
 };
 
@@ -56,10 +56,11 @@ static bool use_multicast_naks(const struct nakack *n)
   return n->all_neap && n->layer.view->count >= LARGE_GROUP;
 }
 
-/* Returns true if the sender's stream was seen to grow within THIRD_PARTY_XMIT_TIMEOUT. */
+/* Returns true if the sender's highest known seqno rose within THIRD_PARTY_XMIT_TIMEOUT. */
 static bool recently_advanced(struct nakack *n, struct neap_peer *sender)
 {
-  struct stream *s = neap_peer_state(&n->layer, sender); /* The main stream, even for a replay. */
+  /* Use the sender's live stream; a stream that is replayed for a state transfer never grows. */
+  struct stream *s = neap_peer_state(&n->layer, sender);
   uint64_t end = neap_max(s->nak.highest_known, s->win.high), now = neap_now(&n->layer);
   if (end != s->nak.advanced_to) s->nak.advanced_at = now;
   s->nak.advanced_to = end;
@@ -114,8 +115,8 @@ static uint32_t count_missing(const struct stream *s, uint64_t from, uint64_t *e
   return count;
 }
 
-/* Requests the missing seqnos in [from, to], oldest first, within the limits on outstanding seqnos
- * and NAKs per round. Returns the seqno up to which the range was covered. */
+/* Requests the missing seqnos in [from, to], oldest first, within max_outstanding and
+ * MAX_NAKS_PER_ROUND. Returns the seqno up to which the range was covered. */
 static uint64_t request_range(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
   uint32_t allowed =
@@ -161,7 +162,8 @@ static uint64_t retry_interval(const struct nakack *n, const struct stream *s)
   return neap_min(delay << s->nak.retry_backoff, n->config.xmit_interval);
 }
 
-/* Adds a round and sets its retry time. If the table is full, merges it with the last entry. */
+/* Records a requested seqno range and sets the time at which its NAK is retried. If nak.rounds is
+ * full, merges the range with the last one. */
 static void add_round(struct nakack *n, struct stream *s, struct nak_round r)
 {
   r.due = neap_now(&n->layer) + r.interval + (use_multicast_naks(n) ? nak_jitter(n, s) : 0);
@@ -176,7 +178,8 @@ static void add_round(struct nakack *n, struct stream *s, struct nak_round r)
 }
 
 /* Congestion control for retransmissions, which on a slow link would otherwise keep displacing each
- * other. Halves max_outstanding if less than half of a round arrived; doubles it if all did. */
+ * other. Halves max_outstanding if less than half of the requested messages arrived; doubles it if
+ * all did. */
 static void adapt_max_outstanding(struct stream *s, uint32_t requested, uint32_t arrived)
 {
   if (arrived < requested / 2)
@@ -185,7 +188,8 @@ static void adapt_max_outstanding(struct stream *s, uint32_t requested, uint32_t
     s->nak.max_outstanding *= 2;
 }
 
-/* Removes the completed rounds. Returns the remaining round that is due first, or NULL. */
+/* Forgets the requested ranges that have fully arrived. Returns the remaining range whose retry is
+ * due first, or NULL. */
 static struct nak_round *next_round(struct stream *s)
 {
   struct nak_round *first = NULL;
@@ -232,7 +236,7 @@ void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent)
   } else if (neap_seqno_after(limit, s->nak.highest_requested) &&
              s->nak.outstanding < s->nak.max_outstanding) {
     if (s->nak.gap_timer.armed && !urgent)
-      return; /* New gaps are scheduled after the timer fires. */
+      return; /* NAKs for the new gaps are scheduled once the running gap timer has fired. */
     s->nak.highest_scheduled = limit;
     neap_timer_reduce(&n->layer, &s->nak.gap_timer, first_nak_delay(n, s, urgent));
   } else if (!s->nak.retry_timer.armed && !s->nak.gap_timer.armed) {
@@ -270,8 +274,8 @@ void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool
   if (neap_seqno_after(seqno, max)) seqno = max;
   start_repair_sample(n, s, seqno);
   if (neap_seqno_after(seqno, s->nak.highest_known)) s->nak.highest_known = seqno;
-  /* In tick mode, request an announced seqno immediately, as JGroups does. Earlier gaps are left to
-   * the following ticks. */
+  /* With gap_delay = "tick", request a seqno that the sender announced as its highest immediately,
+   * as JGroups does. Earlier gaps are left to the periodic timer. */
   bool can_request = !s->nak.unrecoverable && !s->backpressured && n->config.xmit_interval;
   if (urgent && n->config.gap_delay == GAP_DELAY_TICK && neap_seqno_after(seqno, s->win.high) &&
       can_request)
@@ -291,8 +295,8 @@ void nakack_on_window_advanced(struct nakack *n, struct stream *s)
 
 /* ---- Rounds and retries ---- */
 
-/* Starts timing the first request for `seqno`, unless a probe is in progress. The time from an
- * overheard NAK to the retransmission is taken to be half a round trip. */
+/* Starts an RTT measurement with the first NAK for `seqno`, unless one is in progress. If another
+ * member multicast the NAK (`overheard`), the measured time counts as half a round trip. */
 static void start_rtt_probe(struct nakack *n, struct stream *s, uint64_t seqno, bool overheard)
 {
   if (s->nak.probe_start) return;
@@ -301,7 +305,8 @@ static void start_rtt_probe(struct nakack *n, struct stream *s, uint64_t seqno, 
   s->nak.probe_start = neap_now(&n->layer);
 }
 
-/* Tick mode: requests all messages that were already missing at the previous tick. */
+/* Periodic task for gap_delay = "tick": requests the messages that were already missing when it
+ * last ran. */
 static void run_tick(struct nakack *n, struct stream *s)
 {
   clear_rounds(s);
@@ -310,7 +315,7 @@ static void run_tick(struct nakack *n, struct stream *s)
   s->nak.highest_scheduled = highest_requestable(n, s);
 }
 
-/* Sends the first NAKs for the scheduled gaps and starts a round to retry them. */
+/* Sends the first NAKs for the gaps up to highest_scheduled, and schedules their retry. */
 static void start_round(struct nakack *n, struct stream *s)
 {
   uint64_t from = neap_seqno_after(s->nak.highest_requested, s->win.hd)
@@ -351,8 +356,9 @@ static void expedite_retries(struct nakack *n, struct stream *s)
   schedule_retry(n, s);
 }
 
-/* Requests the messages of a round that are still missing, and doubles its interval if none has
- * arrived. Any part that exceeds the request limits becomes a separate round. */
+/* Repeats the NAK for the messages of range `r` that are still missing, and doubles the retry
+ * interval if none has arrived. Seqnos beyond the request limits are split off for a later
+ * retry. */
 static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
 {
   uint64_t end = r.to;
@@ -381,7 +387,7 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, nak.retry_timer);
   if (!n->config.xmit_interval) return;
   struct nak_round *next = next_round(s);
-  /* gap_delay may have been changed to "tick", which does not use rounds, while the timer ran. */
+  /* Skip the retry if gap_delay has since been set to "tick", where gap_timer repeats NAKs. */
   if (n->config.gap_delay != GAP_DELAY_TICK && next) {
     struct nak_round r = *next;
     *next = s->nak.rounds[--s->nak.round_count];
@@ -445,7 +451,8 @@ void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
   }
 }
 
-/* A multicast retransmission looks like the original, so after a multicast NAK either counts. */
+/* With multicast NAKs, any arrival of `seqno` ends the measurement, because a multicast
+ * retransmission cannot be distinguished from the original. */
 void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
 {
   if (!s->nak.probe_start || s->nak.probe_seqno != seqno || !(is_xmit || use_multicast_naks(n)))
@@ -454,7 +461,7 @@ void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool 
   bool first = !s->nak.rtt;
   if (first)
     s->nak.rtt = neap_max(elapsed, 1);
-  else /* Rise quickly and fall slowly, because an underestimate causes spurious retries. */
+  else /* The estimate rises fast and falls slowly: too low an RTT causes spurious retries. */
     s->nak.rtt = elapsed > s->nak.rtt ? (s->nak.rtt + elapsed) / 2 : (7 * s->nak.rtt + elapsed) / 8;
   s->nak.probe_start = 0;
   if (first) expedite_retries(n, s);
@@ -498,7 +505,8 @@ void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, 
   nakack_schedule_nak(n, s, false);
 }
 
-/* Stops NAKs if a seqno up to `low` is missing. Returns true if this call stopped them. */
+/* Stops NAKs for the stream if it lacks a message that the sender has purged (a seqno up to `low`).
+ * Returns true if this call stopped them. */
 static bool mark_unrecoverable(struct stream *s, uint64_t low)
 {
   if (s->nak.unrecoverable || !neap_seqno_after(low, s->win.hd)) return false;
@@ -511,7 +519,7 @@ static bool mark_unrecoverable(struct stream *s, uint64_t low)
 void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low)
 {
   n->stats.purge_notices_received++;
-  /* The state provider's hold has ended too early for the replay, so the transfer must restart. */
+  /* If messages to be redelivered on top of the new state are purged, restart the transfer. */
   if (s->replay && nakack_has_gap(s->replay) && mark_unrecoverable(s->replay, low))
     neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up, .code = NEAP_RESET));
   if (!mark_unrecoverable(s, low)) return;

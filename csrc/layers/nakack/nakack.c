@@ -279,7 +279,8 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   neap_timer_stop(&s->nak.retry_timer);
   neap_timer_stop(&s->ack.timer);
   neap_window_deinit(&s->win);
-  if (s->receipts) neap_receipts_close(s->receipts); /* A committed replay has handed them over. */
+  /* `receipts` is NULL if nakack_end_replay() has moved it to the sender's live stream. */
+  if (s->receipts) neap_receipts_close(s->receipts);
   if (s->replay_receipts) neap_receipts_close(s->replay_receipts);
   *s = (struct stream){0};
 }
@@ -299,7 +300,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
  *
  * Invariant: mode_change.seqno is nonzero only while a member of the view has not acked it. */
 
-/* Returns a new list of the members that have not acked the latest MODE message. */
+/* Returns a new list of the members that have not acked the latest ack/nak mode change. */
 static struct neap_member_list *pending_members(const struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
@@ -344,7 +345,7 @@ void nakack_update_mode_change(struct nakack *n)
   if (!n->mode_change.seqno && n->mode_change.awaited) finish_mode_change(n, NEAP_OK);
 }
 
-/* Sends the pending MODE message, provided that every member of the view understands it. */
+/* Multicasts a pending ack/nak mode change, unless the view has a JGroups member. */
 static void send_pending_mode(struct nakack *n)
 {
   if (!n->mode_change.unsent || !n->layer.view || !n->all_neap) return;
@@ -357,7 +358,8 @@ static void send_pending_mode(struct nakack *n)
   nakack_update_mode_change(n);
 }
 
-/* Handles an assignment to `retransmission`. RECONFIG_DONE follows even if the value is equal. */
+/* Handles an assignment to the `retransmission` parameter. A RECONFIG_DONE event reports completion
+ * even if the value did not change. */
 static void change_mode(struct nakack *n)
 {
   n->mode_change.awaited = true;
@@ -388,7 +390,7 @@ void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint
   s->ack.due_seqno = neap_max(s->ack.due_seqno, seqno);
   neap_receipt_release(s->receipts, seqno);
   neap_msg_free(m);
-  nakack_on_progress(n, s); /* In ack mode, messages applied earlier now need an ack. */
+  nakack_on_progress(n, s); /* After a switch to ack mode, ack what was already processed. */
 }
 
 /* ---- Views ---- */
@@ -413,7 +415,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   if (s->remote.in_view) return false;
   s->remote.in_view = true;
   s->remote.highest_received =
-    n->own->win.high; /* Earlier messages are not in flight to a joiner. */
+    n->own->win.high; /* Earlier multicasts do not count as in transit to the joiner. */
   return true;
 }
 
@@ -515,8 +517,8 @@ static const struct neap_op nakack_ops[] = {
   {0},
 };
 
-/* Adds the member to the event's list if it has not confirmed all local multicasts. Its seqno is
- * exact only while acks are solicited; otherwise it is a lower bound. */
+/* Adds the member to the event's list if it has not confirmed all local multicasts. The reported
+ * seqno is exact only while this sender requests acks; otherwise it is a lower bound. */
 static void add_if_lagging(
   const struct nakack *n, struct neap_get_laggards_event *event, const struct stream *s)
 {
@@ -706,7 +708,8 @@ static void nakack_peer_gone(struct neap_layer *layer, struct neap_peer *peer, v
 
 /* ---- Invariants ---- */
 
-/* Checking a window takes linear time, so large windows are checked only every few turns. */
+/* Checking a window takes linear time, so large windows are checked only once in CHECK_EVERY_TURNS
+ * runs of the stack. */
 enum { ALWAYS_CHECK_SPAN = 64, CHECK_EVERY_TURNS = 64 };
 
 static void check_window(const struct nakack *n, const struct neap_window *w)
@@ -728,7 +731,8 @@ static void check_remote(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured ||
               !n->config.xmit_interval || s->nak.gap_timer.armed || s->nak.retry_timer.armed);
   NEAP_ASSERT(!s->backpressured || n->receiver.backpressure_timer.armed);
-  /* Every ack that is due is scheduled, unless an APPLIED event is still queued. */
+  /* Every ack that is due is scheduled, unless this layer has yet to be notified that the
+   * application processed the messages. */
   NEAP_ASSERT(!s->ack.solicited || s->ack.timer.armed);
   NEAP_ASSERT(!notified || s->mode != NAKACK_ACK || s->ack.timer.armed ||
               !neap_seqno_after(nakack_ackable(n, s), s->ack.last_seqno));
@@ -745,12 +749,13 @@ static void check_own(const struct nakack *n)
   NEAP_ASSERT(n->stats.current_seqno == w->high && n->stats.highest_purged == w->low);
   NEAP_ASSERT(!n->mode_change.seqno || neap_seqno_after(n->mode_change.seqno, n->sender.min_acked));
   NEAP_ASSERT(!n->mode_change.awaited || n->mode_change.timer.armed || !n->config.mode_timeout);
-  /* Announcements continue for as long as a solicited ack is missing. */
+  /* The highest seqno keeps being announced for as long as a solicited ack is missing. */
   NEAP_ASSERT(
     !nakack_solicits_acks(n) || !nakack_announcement_needed(n) || n->announce.timer.armed);
 }
 
-/* A replay requests only messages that were already delivered, and keeps requesting them. */
+/* Asserts that redelivery for a state transfer requests only messages that were delivered before,
+ * and that a NAK timer runs while any of them is missing. */
 static void check_replay(const struct nakack *n, const struct stream *s)
 {
   const struct stream *r = s->replay;

@@ -38,13 +38,13 @@ enum {
   NAKACK_MAX_WINDOW_SPAN = 1 << 20,
 };
 
-/* Table sizes and limits, all of them guesses. */
+/* Array sizes and limits. The values are guesses, not the result of measurements. */
 enum {
   NAKACK_RECENT_XMITS = 1024,    /* Sent retransmissions remembered to suppress repeats. */
   NAKACK_RECENT_REPAIRS = 64,    /* Received retransmissions remembered per stream. */
   NAKACK_MAX_OUTSTANDING = 2048, /* Seqnos per stream that are requested but not received. */
-  NAKACK_MAX_CHECKPOINTS = 16,   /* Announcements tracked for pacing. */
-  NAKACK_MAX_ROUNDS = 32,        /* NAK rounds in progress per stream. */
+  NAKACK_MAX_CHECKPOINTS = 16,   /* Unconfirmed highest-seqno announcements remembered. */
+  NAKACK_MAX_ROUNDS = 32,        /* Seqno ranges per sender that await retransmission. */
 };
 
 /* Indexes of the JGroups header and of Neap's extension header. */
@@ -70,7 +70,7 @@ struct nak_state {
   uint64_t stability_high;       /* Highest seqno at any member, according to stability rounds. */
   bool unrecoverable;            /* The sender purged a missing message; no NAKs are sent. */
   struct neap_timer gap_timer;   /* Sends the first NAK for new gaps. */
-  struct neap_timer retry_timer; /* Retries the round that is due first. */
+  struct neap_timer retry_timer; /* Repeats the NAK whose retry is due first. */
 
   struct nak_round rounds[NAKACK_MAX_ROUNDS];
   uint32_t round_count;
@@ -83,15 +83,17 @@ struct nak_state {
   bool probe_overheard;  /* The RTT probe started with another member's multicast NAK. */
   uint64_t repair_seqno; /* The missing message that is being timed for repair_time. */
   uint64_t repair_start; /* When repair_seqno was found missing; 0 if none is being timed. */
-  uint64_t advanced_to;  /* Highest known seqno at the last NAK (xmit_from_random_member). */
-  uint64_t advanced_at;  /* When advanced_to last changed. */
+  /* Highest known seqno at the last NAK. With xmit_from_random_member, an increase shows that the
+   * sender is still alive. */
+  uint64_t advanced_to;
+  uint64_t advanced_at; /* When advanced_to last changed. */
 
   uint64_t repaired[NAKACK_RECENT_REPAIRS]; /* Seqnos recently received as retransmissions. */
   uint8_t gap_backoff;                      /* gap_delay is scaled by 2^gap_backoff. */
-  uint8_t gap_successes;                    /* Repairs counted towards lowering gap_backoff. */
+  uint8_t gap_successes;                    /* Gaps filled, counted towards lowering gap_backoff. */
   uint8_t retry_backoff;                    /* The retry interval is scaled by 2^retry_backoff. */
-  uint8_t retry_successes;                  /* Repairs counted towards lowering retry_backoff. */
-  bool retry_backed_off; /* retry_backoff was already raised since the last retry. */
+  uint8_t retry_successes; /* Gaps filled, counted towards lowering retry_backoff. */
+  bool retry_backed_off;   /* retry_backoff was already raised since the last retry. */
 };
 
 /* The acks that this member sends for one stream. */
@@ -106,7 +108,7 @@ struct ack_state {
 /* What is known about another member as a receiver of this member's multicasts. */
 struct remote_receiver {
   bool in_view;              /* The member is in the current view, so its acks count. */
-  bool has_acked;            /* An ack or a stability round has covered it since it joined. */
+  bool has_acked;            /* Since joining, the member has acked or voted for stability. */
   bool lacks_stable;         /* The member declared that it takes no part in stability rounds. */
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced. */
@@ -117,20 +119,24 @@ struct remote_receiver {
 /* The multicasts of one member. For the local member, `win` is the send window. */
 struct stream {
   struct neap_peer *peer; /* The sender; borrowed. */
-  bool is_open;           /* The window, receipts and timers are initialized. */
+  bool is_open;           /* nakack_stream_open() has initialized this struct. */
   bool backpressured;     /* A message was dropped because the application is behind. */
   uint8_t mode;           /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
   uint32_t epoch;         /* Number of the mode change that set `mode`. */
   struct neap_window win;
-  struct neap_receipts *receipts; /* Tracks the highest applied seqno; owned. */
-  uint64_t hold_limit;            /* Highest seqno that holds allow to be acked or purged. */
-  uint64_t highest_published;     /* Highest seqno ever confirmed in an ack or a digest. */
-  uint64_t backlog_bytes;         /* Value sent in the last BACKLOG event. */
-  uint64_t copy_bytes;            /* Delivered bytes retained for xmit_from_random_member. */
+  struct neap_receipts *receipts; /* Owned. Tracks how far the application has processed. */
+  /* Do not ack or purge beyond this seqno: a joiner or a state transfer needs the later
+   * messages. */
+  uint64_t hold_limit;
+  uint64_t highest_published; /* Highest seqno ever confirmed in an ack or a digest. */
+  uint64_t backlog_bytes;     /* Bytes behind a gap, as last reported to flow control. */
+  uint64_t copy_bytes;        /* Delivered bytes retained for xmit_from_random_member. */
 
-  struct stream *replay; /* Messages to redeliver on top of a state; owned, or NULL. */
-  struct neap_receipts *replay_receipts; /* Owned; tracks a committed replay until applied. */
-  uint64_t replay_last;                  /* Last seqno of the replay. */
+  struct stream *replay; /* Messages to redeliver after a state transfer; owned, or NULL. */
+  /* Owned, or NULL. After a state transfer, tracks how far the application has processed the
+   * redelivered messages. */
+  struct neap_receipts *replay_receipts;
+  uint64_t replay_last; /* Last seqno to redeliver after a state transfer. */
 
   struct ack_state ack;
   struct remote_receiver remote;
@@ -162,14 +168,14 @@ struct nakack_stats {
   uint64_t malformed;
 };
 
-/* Mode and accounting of the send window. Bytes are counted as charged by the send gate. */
+/* Retransmission mode and send window accounting. Byte counts are sums of neap_msg.charge. */
 struct nakack_sender {
   uint8_t mode;                       /* NAKACK_NAK or NAKACK_ACK. */
   uint32_t epoch;                     /* Incremented by each mode change. */
   uint64_t sent;                      /* Number of seqnos assigned so far. */
   uint64_t retained, retained_bytes;  /* Messages and bytes in the send window. */
-  uint64_t max_bytes;                 /* window_bytes with `auto` resolved. */
-  struct neap_gate_position released; /* Total gate charges of messages no longer retained. */
+  uint64_t max_bytes;                 /* Effective window_bytes; computed if that is `auto`. */
+  struct neap_gate_position released; /* Total bytes and messages sent and no longer retained. */
   uint64_t min_acked;                 /* Lowest ack of the other members; UINT64_MAX if alone. */
   bool overflowed;                    /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners;           /* Neap members that have not acked since they joined. */
@@ -182,13 +188,14 @@ struct checkpoint {
 
 /* Limits the data in flight, which is sent but not yet received by every member. */
 struct nakack_pacing {
-  uint64_t max_bytes; /* max_in_flight_bytes with `auto` resolved; includes headers. */
-  uint64_t limit;     /* max_bytes, capped at the size of the send window. */
+  uint64_t max_bytes;               /* Effective max_in_flight_bytes, including headers. */
+  uint64_t limit;                   /* max_bytes, capped at the size of the send window. */
   struct neap_gate_position budget; /* max_bytes converted to body bytes and messages. */
   uint64_t mean_len;                /* Mean body length used for `budget`; 0 if unknown. */
   uint64_t received_bytes, received_messages; /* Totals known to have reached every member. */
-  struct checkpoint checkpoints[NAKACK_MAX_CHECKPOINTS]; /* Ring of unconfirmed announcements. */
-  uint32_t first, count;                                 /* Start and length of the ring. */
+  /* Ring of the highest-seqno announcements that not all members have confirmed. */
+  struct checkpoint checkpoints[NAKACK_MAX_CHECKPOINTS];
+  uint32_t first, count; /* Start and length of the ring. */
 };
 
 /* Timing of the announcements of the highest sent seqno. */
@@ -198,31 +205,33 @@ struct nakack_announce {
   uint64_t mean_send_gap; /* Smoothed time between sends; 0 at the start of a burst. */
   uint64_t unacked_since; /* Since when some multicast has been unacked; 0 if none is. */
   uint64_t bytes_sent;    /* Bytes counted towards resend_last_seqno_bytes. */
-  uint64_t poll_seqno; /* Highest seqno when acks were last polled for space; 0 if not polling. */
+  /* Highest seqno sent when acks were last requested because sends were about to block; else 0. */
+  uint64_t poll_seqno;
   uint64_t poll_bytes; /* Total bytes sent up to poll_seqno. */
   struct neap_timer timer;
 };
 
-/* A local change of `retransmission` that is in progress. */
+/* A change of this sender's `retransmission` mode (ack or nak) that is in progress. */
 struct nakack_mode_change {
   bool unsent;             /* The MODE message waits for a view that has only Neap members. */
-  bool awaited;            /* A RECONFIG_DONE event has yet to be sent. */
+  bool awaited;            /* Completion has yet to be reported with RECONFIG_DONE. */
   uint64_t seqno;          /* Seqno of the latest MODE message; 0 once all have acked it. */
   struct neap_timer timer; /* Expires after mode_timeout. */
 };
 
 /* Receive state that is shared by all streams. */
 struct nakack_receiver {
-  uint64_t capacity;         /* Receive window advertised to each sender, in bytes. */
-  uint64_t turn, turn_bytes; /* An engine turn and the bytes passed up during it. */
-  uint8_t votes;             /* Cached NAKACK_VOTES_* value of the local stack. */
+  uint64_t capacity; /* Receive window advertised to each sender, in bytes. */
+  /* turn_bytes counts the bytes passed up during the engine's run number `turn` (stack->turns). */
+  uint64_t turn, turn_bytes;
+  uint8_t votes; /* Cached NAKACK_VOTES_*: whether this stack votes for stability. */
   uint64_t votes_checked_at;
   struct neap_batch early;              /* Messages received before the first view; owned. */
   struct neap_timer backpressure_timer; /* Polls until the application has caught up. */
   struct neap_timer stability_timer;    /* Delays NAKs for gaps revealed by a stability round. */
 };
 
-/* A recent retransmission. Members are stored as peer slot + 1, so that 0 means none. */
+/* A recent retransmission. Members are stored as their peer table index + 1; 0 is none. */
 struct recent_xmit {
   uint64_t seqno, time;
   uint32_t stream;        /* The original sender. */
@@ -230,7 +239,8 @@ struct recent_xmit {
   bool multicast;         /* The message was retransmitted to all members. */
 };
 
-/* A digest handed to another member. Acks and purging do not pass it until it is released. */
+/* A digest given to a joiner or state requester, which needs the messages after it. Until the hold
+ * is released, this member neither acks nor purges those messages. */
 struct hold {
   uint64_t id;
   struct neap_digest *digest; /* Owned; NULL if the slot is free. */
@@ -251,7 +261,7 @@ struct nakack {
   struct nakack_announce announce;
   struct nakack_mode_change mode_change;
   struct nakack_receiver receiver;
-  struct hold *holds; /* Owned array. The layers that place holds limit their number. */
+  struct hold *holds; /* Owned array of requests to retain messages; grows on demand. */
   uint32_t hold_capacity;
   struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
@@ -268,21 +278,24 @@ static inline void nakack_set_type(struct nakack *n, struct neap_msg *m, int8_t 
   neap_nak_hdr_put_variant(m, &n->layer, neap_nak_hdr_variant(m, &n->layer))->type = type;
 }
 
-/* Returns the seqno up to which the stream is applied, including any committed replay. */
+/* Returns the seqno up to which the application has processed the sender's messages, including any
+ * that were redelivered after a state transfer. */
 static inline uint64_t nakack_highest_applied(const struct stream *s)
 {
   uint64_t applied = s->receipts->applied;
   return s->replay_receipts ? neap_min(applied, s->replay_receipts->applied) : applied;
 }
 
-/* Returns the seqno up to which this member needs no retransmission, normally the highest applied.
- * During a state transfer a higher layer queues all messages, so passing them up is enough. */
+/* Returns the seqno up to which this member needs no retransmission, normally the highest that the
+ * application has processed. During a state transfer a higher layer queues all messages, so passing
+ * them up is enough. */
 static inline uint64_t nakack_progress(const struct nakack *n, const struct stream *s)
 {
   return n->awaiting_state && s != n->own ? s->win.hd : nakack_highest_applied(s);
 }
 
-/* Returns the highest seqno that may be acked: nakack_progress(), limited by holds. */
+/* Returns the highest seqno that may be acked: nakack_progress(), or less while messages are
+ * retained for a joiner or a state transfer. */
 static inline uint64_t nakack_ackable(const struct nakack *n, const struct stream *s)
 {
   return neap_min(nakack_progress(n, s), s->hold_limit);
@@ -312,7 +325,8 @@ void nakack_stream_close(struct nakack *n, struct stream *s);
 /* Counts the members that have not acked the local mode change; completes it if there are none. */
 void nakack_update_mode_change(struct nakack *n);
 
-/* Applies another member's MODE message when it is next in order. Takes ownership of `m`. */
+/* Applies another sender's switch between ack and nak mode when it is next in order. Takes
+ * ownership of `m`. */
 void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
 
 /* ---- sender.c ---- */
@@ -332,7 +346,7 @@ void nakack_update_limits(struct nakack *n);
 /* Updates the limits and purges the send window after the set of receivers has changed. */
 void nakack_sender_on_view(struct nakack *n);
 
-/* Returns true if announcements currently ask the receivers for an ack. */
+/* Returns true if highest-seqno announcements currently ask the receivers for an ack. */
 bool nakack_solicits_acks(const struct nakack *n);
 
 /* Returns true if another member has not acked all multicasts and xmit_interval is not 0. */
@@ -346,13 +360,13 @@ void nakack_announce(struct nakack *n);
  * to obtain their first ack. */
 void nakack_announce_to_joiners(struct nakack *n);
 
-/* Restarts the series of announcements, as after a send. */
+/* Restarts the repeated announcement of the highest sent seqno, as if a message had been sent. */
 void nakack_restart_announcements(struct nakack *n);
 
 /* Stops the announcement timer if everything is acked, or starts it if acks must be solicited. */
 void nakack_update_announce_timer(struct nakack *n);
 
-/* Timer callback that sends the next announcement. */
+/* Timer callback that announces the highest sent seqno. */
 neap_timer_fn nakack_on_announce_timer;
 
 /* Handles the ack `m` for `seqno`. `s` is the acking member's stream, or NULL if it has none. */
@@ -383,8 +397,8 @@ bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, 
 /* Frees the messages up to seqno `to` that were retained for xmit_from_random_member. */
 void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to);
 
-/* Reacts to a possible change of nakack_ackable(): purges the local stream, or sends or schedules
- * an ack for a remote one. */
+/* Call it when the seqno that may be acked (nakack_ackable) may have changed. Purges the send
+ * window if `s` is this member's own stream; otherwise sends or schedules an ack. */
 void nakack_on_progress(struct nakack *n, struct stream *s);
 
 /* Handles the result of a stability round. In each entry, `delivered` is the minimum over all
@@ -403,7 +417,8 @@ void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent);
 /* Records that the stream extends at least to `seqno`, then calls nakack_schedule_nak(). */
 void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent);
 
-/* Updates the NAK timers after win.hd has advanced, and stops them if no gap remains. */
+/* Updates the NAK timers after the highest delivered seqno has advanced, and stops them if no gap
+ * remains. */
 void nakack_on_window_advanced(struct nakack *n, struct stream *s);
 
 /* Requests the stream's missing messages without waiting for a timer. */
@@ -412,11 +427,12 @@ void nakack_send_naks_now(struct nakack *n, struct stream *s);
 /* Stops or restarts NAKs and announcements after a change of xmit_interval. */
 void nakack_on_xmit_interval_changed(struct nakack *n);
 
-/* Updates repair_time if the message being timed has arrived. nak.repair_start must be set. */
+/* Updates the repair_time gauge (from detecting a gap to filling it) if the message being timed has
+ * arrived. nak.repair_start must be set. */
 void nakack_sample_repair_time(struct nakack *n, struct stream *s);
 
-/* Updates the RTT estimate if `seqno`, which has just arrived, is being timed. Here and below,
- * `is_xmit` is true if the message arrived as a unicast retransmission. */
+/* Updates the RTT estimate if `seqno`, which has just arrived, is being timed. `is_xmit` is true if
+ * the message arrived as a unicast retransmission. */
 void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
 
 /* Counts a retransmission that filled a gap, and gradually lowers the NAK backoff. */
@@ -442,35 +458,39 @@ neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
 struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member);
 
 /* Installs a digest. `kind` is NEAP_EVENT_SET_DIGEST, _MERGE_DIGEST or _OVERWRITE_DIGEST. With
- * `for_state`, the digest describes a state that is about to arrive, and a replay starts. */
+ * `for_state`, the digest describes a state that is about to arrive, and the messages after it are
+ * delivered again. */
 void nakack_set_digest(
   struct nakack *n, unsigned kind, const struct neap_digest *digest, bool for_state);
 
-/* Returns true if no state is awaited and every seqno in past acks and digests has been applied. */
+/* Returns true if this member can serve a state request: it is not fetching a state itself, and its
+ * application has processed every message that it has confirmed in an ack or digest. */
 bool nakack_can_provide_state(const struct nakack *n);
 
-/* Creates or replaces the hold `id`. Takes ownership of `digest`. */
+/* Keeps the messages after `digest` from being acked or purged until nakack_release(id). Replaces
+ * an earlier hold with the same id. Takes ownership of `digest`. */
 void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest);
 
-/* Ends the hold `id`, if it exists. */
+/* Undoes nakack_hold(), so that acks and purging can advance. Ignores an unknown id. */
 void nakack_release(struct nakack *n, uint64_t id);
 
-/* Returns the lowest seqno that any hold has for the stream of `peer`, or UINT64_MAX. */
+/* Returns the seqno after which nakack_hold() retains the messages of `peer`, or UINT64_MAX. */
 uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer);
 
-/* Offers a duplicate to the stream's replay. If the replay needs it, takes ownership of `m`,
- * appends the messages that became deliverable to `out` and returns true. */
+/* Checks whether the duplicate `m` must be redelivered for a state transfer. If so, takes ownership
+ * of `m`, appends the messages that became deliverable to `out` and returns true. */
 bool nakack_replay_accept(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out);
 
-/* Frees the stream's replay, if any. Unless `aborted`, its receipts limit the stream's progress
- * until the replayed messages are applied. */
+/* Ends the redelivery of messages for a state transfer, if any. Unless `aborted`, further acks wait
+ * until the application has processed the redelivered messages. */
 void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
 
-/* Sends REPLAY_CAUGHT_UP, once per state transfer, when no replay is missing a message. */
+/* Sends REPLAY_CAUGHT_UP, once per state transfer, when all messages to redeliver have arrived. */
 void nakack_notify_if_caught_up(struct nakack *n);
 
-/* Updates acks and the replay status after messages were passed up during a state transfer. */
+/* Sends the acks and the REPLAY_CAUGHT_UP event that may be due after messages were passed up
+ * during a state transfer. */
 void nakack_on_transfer_progress(struct nakack *n);
 
 /* Returns to normal operation after the awaited state was installed or its transfer `aborted`. */

@@ -40,8 +40,8 @@ bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, 
 
 /* ---- Backpressure ---- */
 
-/* Returns true if the application's queue has more than `bytes` free. Messages passed up during
- * this turn have not reached the queue yet and are counted separately. */
+/* Returns true if the application's queue has more than `bytes` free. Messages passed up in the
+ * current run of the stack have not reached the queue yet and are counted separately. */
 static bool has_rx_space(struct nakack *n, uint64_t bytes)
 {
   uint64_t turn = n->layer.stack->turns;
@@ -99,7 +99,8 @@ static void notify_if_rsvp(struct nakack *n, struct neap_msg *m, bool in_order, 
   nakack_notify_stored(n, m, neap_nak_hdr_get(m, &n->layer)->seqno, in_order, is_new);
 }
 
-/* Appends the next in-order message to `out`, or consumes it if it is a placeholder or MODE. */
+/* Appends the next in-order message to `out`. Consumes it instead if it is a mode change or the
+ * placeholder of an OOB message that was already delivered. */
 static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, struct neap_batch *out)
 {
   const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
@@ -118,11 +119,13 @@ static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, stru
   neap_batch_push(out, m);
 }
 
-/* Accounts for `m` staying in the window for other members' NAKs. Returns a clone to deliver. */
+/* Counts `m` as kept in the window to answer other members' NAKs (xmit_from_random_member). Returns
+ * a clone to deliver. */
 static struct neap_msg *retain_copy(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   struct neap_msg *up = neap_msg_clone(m);
-  nakack_set_type(n, m, NEAP_NAK_MSG); /* `m` may be an OOB placeholder. */
+  /* Restore the header type, which is TYPE_PLACEHOLDER for an OOB message delivered earlier. */
+  nakack_set_type(n, m, NEAP_NAK_MSG);
   s->copy_bytes += m->len;
   n->stats.third_party_copies++;
   return up;
@@ -137,7 +140,8 @@ void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to)
   s->copy_bytes -= bytes - w->bytes;
 }
 
-/* Limits the retained copies to one send window, since no member can be further behind. */
+/* Limits the messages kept for xmit_from_random_member to one send window, since no member can be
+ * further behind. */
 static void trim_copies(struct nakack *n, struct stream *s)
 {
   const struct neap_window *w = &s->win;
@@ -201,8 +205,8 @@ static void notify_backlog(struct nakack *n, struct stream *s)
   neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = bytes));
 }
 
-/* Returns true if a message is too far ahead to accept: beyond the range of the receipts, or out of
- * order by more than twice the send window. */
+/* Returns true if a message is too far ahead to accept: more than two send windows beyond a gap, or
+ * so far ahead of the application that s->receipts cannot track it. */
 static bool is_out_of_window(
   const struct nakack *n, const struct stream *s, uint64_t seqno, uint32_t len)
 {
@@ -267,7 +271,8 @@ static void on_unknown_sender(struct nakack *n, struct neap_msg *m)
   }
 }
 
-/* Handles and frees a message with only the extension header, which must be a PURGED notice. */
+/* Handles and frees a sender's notice that requested messages are already purged. It is the only
+ * valid message that has Neap's extension header but no NAKACK header. */
 static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
@@ -329,7 +334,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
     on_unknown_sender(n, m);
   } else {
     bool is_xmit = hdr->type == NEAP_NAK_XMIT_RSP;
-    if (is_xmit) { /* Higher layers must see the original multicast. */
+    if (is_xmit) { /* Make the unicast retransmission look like the original multicast. */
       neap_msg_set_to(m, NULL);
       nakack_set_type(n, m, NEAP_NAK_MSG);
       n->stats.xmit_rsps_received++;
@@ -338,7 +343,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
   }
 }
 
-/* JGroups members send no MODE message; their header variant shows which mode they use. */
+/* Infers whether a JGroups sender expects acks from its header: NAKACK4 does, NAKACK2 does not. */
 static void infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
   if (m->from->generation || !has_header(n, m, NAKACK_HDR)) return;
@@ -350,7 +355,7 @@ static void infer_jgroups_mode(struct nakack *n, struct stream *s, const struct 
 
 /* ---- Fast path for runs of consecutive seqnos ---- */
 
-/* Matches the messages for which (present & mask) == expected. */
+/* Selects messages by the headers that they carry: (m->present & mask) == expected. */
 struct header_filter {
   uint64_t mask, expected;
 };
@@ -364,8 +369,9 @@ static inline bool continues_run(
          hdr->seqno == seqno && !(m->flags & NEAP_RSVP);
 }
 
-/* Moves the leading run of `batch` that starts at win.hd + 1 to `out`, bypassing the window.
- * Returns false if the run is empty. Without loss, it is usually the whole batch. */
+/* Moves the messages at the front of `batch` to `out`, without storing them, as long as each is the
+ * next to deliver. Without loss, that is usually the whole batch. Returns false if none was
+ * moved. */
 static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter filter,
   struct neap_batch *batch, struct neap_batch *out)
 {
@@ -388,7 +394,8 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   return true;
 }
 
-/* Buffers the leading run of `batch`, which starts beyond win.high. Returns false if empty. */
+/* Buffers the messages at the front of `batch` that have consecutive seqnos from `first`, which is
+ * above any seqno received so far. Returns false if there are none. */
 static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter filter,
   struct neap_batch *batch, uint64_t first)
 {
@@ -404,8 +411,9 @@ static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter 
   return true;
 }
 
-/* Delivers or buffers the leading run of `batch` in one step. Returns false if the first message
- * needs the general path, for example because it is OOB, fills a gap or exceeds a limit. */
+/* Delivers or buffers the consecutively numbered messages at the front of `batch` in one step.
+ * Returns false if the first message needs the general path, for example because it is OOB, fills a
+ * gap or exceeds a limit. */
 static bool try_fast_path(
   struct nakack *n, struct stream *s, struct neap_batch *batch, struct neap_batch *out)
 {

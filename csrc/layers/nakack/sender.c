@@ -18,7 +18,8 @@ enum {
   MIN_RECEIVE_WINDOW = 64000,
   /* More data in flight does not raise throughput, and retransmissions would queue behind it. */
   MAX_AUTO_IN_FLIGHT = 2000000,
-  /* About the amount that a loopback interface carries in the time needed to repair two losses. */
+  /* Send window for window_bytes = auto: about what a loopback interface carries in the time needed
+   * to recover from two losses. */
   AUTO_WINDOW_BYTES = 12000000,
 };
 
@@ -42,7 +43,7 @@ enum {
 /* Estimated wire bytes of a message's headers, and of a whole message whose size is unknown. */
 enum { HEADER_OVERHEAD = 80, ASSUMED_MESSAGE_SIZE = 256 };
 
-/* Returns the total bytes that the gate has charged for the multicasts sent so far. */
+/* Returns the total bytes of the multicasts sent so far, whether purged or still retained. */
 static uint64_t total_bytes_sent(const struct nakack *n)
 {
   return n->sender.released.bytes + n->sender.retained_bytes;
@@ -65,17 +66,19 @@ static uint64_t messages_in_flight(const struct nakack *n)
   return neap_min(n->sender.sent - n->pacing.received_messages, n->sender.retained);
 }
 
-/* Returns the mean body length of the retained messages, or 0 (unknown) if nothing is in flight.
- * A stale mean from small messages could leave a budget that a large message never fits into. */
+/* Returns the mean body length in the send window, or 0 (unknown) if all members have received
+ * everything. An outdated mean from small messages could make pacing.budget so low that a large
+ * message is never sent. */
 static uint64_t mean_len(const struct nakack *n)
 {
   if (!bytes_in_flight(n) && !messages_in_flight(n)) return 0;
   return n->sender.retained ? n->sender.retained_bytes / n->sender.retained : n->pacing.mean_len;
 }
 
-/* Recomputes pacing.budget and returns the gate limit that follows from it. The gate counts only
- * bodies, but headers fill a socket buffer too, so the byte budget is reduced by their share. While
- * the mean body length is unknown, the number of messages is limited instead. */
+/* Recomputes pacing.budget, the data allowed in transit, and returns the totals of bytes and
+ * messages at which sends must block. Those totals count only bodies, but headers fill a socket
+ * buffer too, so the byte budget is reduced by their share. While the mean body length is unknown,
+ * the number of messages is limited instead. */
 static struct neap_gate_position compute_pacing_limit(struct nakack *n)
 {
   struct neap_gate_position limit = {UINT64_MAX, UINT64_MAX};
@@ -96,21 +99,22 @@ static struct neap_gate_position compute_pacing_limit(struct nakack *n)
   return limit;
 }
 
-/* Returns true if the mean body length is over 25 % away from the one used for the budget. */
+/* Returns true if the mean body length is over 25 % away from the one used for pacing.budget. */
 static bool mean_len_changed(const struct nakack *n)
 {
   uint64_t mean = mean_len(n), previous = n->pacing.mean_len;
   return mean > previous + previous / 4 || mean + previous / 4 < previous;
 }
 
-/* Returns true if more than a quarter of the in-flight budget is in use. */
+/* Returns true if the data not yet received by all members exceeds a quarter of its limit. */
 static bool in_flight_above_high_water(const struct nakack *n)
 {
   return bytes_in_flight(n) > neap_min(n->pacing.limit, n->pacing.budget.bytes) / 4 ||
          messages_in_flight(n) > n->pacing.budget.messages / 4;
 }
 
-/* Limits the send gate to the lower of the send window limit and the pacing limit. */
+/* Tells the send gate (core/gate.h) when to block application multicasts: when the send window is
+ * full or too much data is in transit, whichever comes first. */
 static void update_gate(struct nakack *n)
 {
   struct neap_gate_position pace = compute_pacing_limit(n);
@@ -119,7 +123,8 @@ static void update_gate(struct nakack *n)
     neap_min(n->sender.released.messages + n->config.window_messages, pace.messages));
 }
 
-/* Records a checkpoint at the highest sent seqno. In a full ring it replaces the newest one. */
+/* Records the highest sent seqno with the totals sent so far, so that an ack for it can be
+ * converted to bytes received. If the ring is full, replaces the newest checkpoint. */
 static void add_checkpoint(struct nakack *n)
 {
   struct nakack_pacing *p = &n->pacing;
@@ -143,7 +148,7 @@ static uint64_t received_by_all(const struct nakack *n)
   return received;
 }
 
-/* Removes the checkpoints that all members have reached, and opens the gate accordingly. */
+/* Updates the totals that all members have received, which lets the application send more. */
 static void advance_checkpoints(struct nakack *n)
 {
   struct nakack_pacing *p = &n->pacing;
@@ -161,7 +166,7 @@ static void advance_checkpoints(struct nakack *n)
   if (p->received_messages != before) update_gate(n);
 }
 
-/* The automatic limits follow the smallest receive window among the other members. A member that
+/* Limits set to `auto` follow the smallest receive window among the other members. A member that
  * has not advertised one is assumed to have the same as this member. */
 void nakack_update_limits(struct nakack *n)
 {
@@ -209,9 +214,11 @@ static bool near_send_limit(const struct nakack *n)
  *
  * Invariant: the timer is running while a solicited ack is missing, unless xmit_interval is 0. */
 
-/* Delay per rank after a view change, when simultaneous announcements could overflow a switch. */
+/* Delay per rank after a view change, when simultaneous highest-seqno announcements could overflow
+ * a switch. */
 #define ANNOUNCE_STAGGER NEAP_US(100)
-/* Initial announcement interval when sends are about to block; roughly a LAN round trip. */
+/* Initial interval between highest-seqno announcements when sends are about to block; roughly a LAN
+ * round trip. */
 #define URGENT_INTERVAL NEAP_MS(1)
 enum {
   MAX_DOUBLINGS = 20,       /* Keeps the backoff shift from overflowing. */
@@ -232,7 +239,7 @@ bool nakack_announcement_needed(const struct nakack *n)
   return neap_seqno_after(n->own->win.high, n->sender.min_acked);
 }
 
-/* Returns true if the current series of announcements is not finished. */
+/* Returns true if the highest sent seqno should be announced again. */
 static bool should_announce(const struct nakack *n)
 {
   if (nakack_solicits_acks(n) || near_send_limit(n)) return true;
@@ -241,9 +248,9 @@ static bool should_announce(const struct nakack *n)
            !n->config.resend_last_seqno_max_times);
 }
 
-/* Returns the delay from the last send to the first announcement. It exceeds the usual time between
- * sends, because the next message would reveal a gap anyway. Near a send limit the delay is short:
- * the sender may be idle only because it is blocked and an ack was lost. */
+/* Returns the delay from the last send to the first highest-seqno announcement. It exceeds the
+ * usual time between sends, because the next message would reveal a gap anyway. Near a send limit
+ * the delay is short: the sender may be idle only because it is blocked and an ack was lost. */
 static uint64_t first_announce_delay(const struct nakack *n)
 {
   uint64_t delay = neap_min(
@@ -251,8 +258,9 @@ static uint64_t first_announce_delay(const struct nakack *n)
   return near_send_limit(n) ? neap_min(delay, URGENT_INTERVAL) : delay;
 }
 
-/* Returns the delay until the next announcement. A missing ack is usually a single lost packet, so
- * the delay starts small and doubles. Near a send limit it does not exceed xmit_interval. */
+/* Returns the delay until the next highest-seqno announcement. A missing ack is usually a single
+ * lost packet, so the delay starts small and doubles. Near a send limit it does not exceed
+ * xmit_interval. */
 static uint64_t next_announce_delay(const struct nakack *n)
 {
   uint64_t doublings = neap_min(n->announce.count, MAX_DOUBLINGS);
@@ -292,7 +300,7 @@ void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer
   if (should_announce(n)) neap_timer_start(layer, timer, next_announce_delay(n));
 }
 
-/* Starts a new series of announcements after multicasts of `bytes` in total were sent. */
+/* Schedules the announcement of the highest seqno after sending multicasts of `bytes` in total. */
 static void announce_after_send(struct nakack *n, uint64_t bytes)
 {
   struct nakack_announce *a = &n->announce;
@@ -317,7 +325,7 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
 void nakack_announce_to_joiners(struct nakack *n)
 {
   if (!nakack_announcement_needed(n)) return;
-  /* If the series had already ended, extend it by a single announcement. */
+  /* If the highest seqno is no longer being announced, announce it just once more. */
   uint64_t max_times = n->config.resend_last_seqno_max_times;
   if (!n->announce.timer.armed) n->announce.count = max_times > 1 ? max_times - 1 : 0;
   neap_timer_reduce(
@@ -343,11 +351,10 @@ void nakack_update_announce_timer(struct nakack *n)
 
 /* ---- Sending ---- */
 
-/* Returns true if the window can take `count` more messages. Otherwise the caller must drop them.
- *
- * Internal multicasts bypass the gate, so a member that stays in the view but never acks can fill
- * the window. Dropping a message breaks the stream, so this member sends nothing further on it and
- * rejoins under a new address. */
+/* Returns true if the send window can take `count` more messages; if not, the caller drops them.
+ * Multicasts from other layers never block, so a member that stays in the view but never acks can
+ * fill the window. A drop breaks reliability, so this member then stops multicasting and rejoins
+ * under a new address. */
 static bool reserve_window(struct nakack *n, uint64_t count)
 {
   if (n->sender.overflowed) return false;
@@ -409,7 +416,8 @@ void nakack_send_internal(struct nakack *n, struct neap_msg *m)
   announce_after_send(n, 0);
 }
 
-/* An unreliable multicast is not retained, so its gate charge is released immediately. */
+/* Handles an unreliable multicast: gives back the send window space reserved for it, since it is
+ * not retained, and adds a clone to `loopback` if it is to be delivered locally. */
 static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap_batch *loopback)
 {
   n->sender.released.bytes += m->charge;
@@ -418,7 +426,8 @@ static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap
     neap_batch_push(loopback, neap_msg_clone(m));
 }
 
-/* Near a send limit, announces each time another quarter of the in-flight budget is used. */
+/* When sends are close to blocking, requests acks by announcing the highest seqno. Repeats this
+ * each time another quarter of the data allowed in transit has been sent. */
 static void poll_for_acks(struct nakack *n)
 {
   uint64_t high = n->own->win.high;
@@ -488,7 +497,7 @@ void nakack_purge(struct nakack *n)
   n->sender.released.bytes += bytes;
   n->sender.released.messages += messages;
   n->stats.highest_purged = w->low;
-  /* Receivers are making progress and space is still short, so reset the announcement backoff. */
+  /* Receivers are making progress and sends may still block, so reset the announcement backoff. */
   if (near_send_limit(n)) n->announce.count = 0;
   if (messages) update_gate(n);
 }
@@ -534,7 +543,7 @@ static void raise_acked(struct nakack *n, struct stream *s, uint64_t seqno)
   s->remote.acked_at = neap_now(&n->layer);
 }
 
-/* Records a member's ack. The view is rescanned only if the ack can change the outcome. */
+/* Records a member's ack. Recomputes the minimum over all members only if the ack can matter. */
 static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   if (neap_seqno_after(seqno, n->own->win.high)) {
@@ -608,7 +617,8 @@ void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
  * A retransmission keeps the header variant of the original. With xmit_from_random_member, a member
  * also retransmits other senders' messages, under the original sender's address. */
 
-/* Hold-off used when the round-trip time is unknown or shorter; roughly a LAN round trip. */
+/* Repeated NAKs for a message are ignored for one round trip, but at least for this long, which is
+ * roughly a LAN round trip. */
 #define MIN_HOLD_OFF NEAP_MS(1)
 /* All streams share recent_xmits. A prime offset per stream keeps equal seqnos from colliding. */
 enum { STREAM_STRIDE = 97 };
@@ -621,7 +631,8 @@ struct requester {
   bool by_multicast;
 };
 
-/* Decides how to answer a request for `seqno`, and records the decision for the hold-off period. */
+/* Decides whether to retransmit `seqno` by unicast, by multicast or not at all. Remembers the
+ * decision in order to suppress repeats within one round trip. */
 static enum xmit_method choose_xmit_method(
   struct nakack *n, const struct stream *stream, uint64_t seqno, struct requester requester)
 {
@@ -662,7 +673,8 @@ static void xmit_multicast(struct nakack *n, struct neap_msg *m)
 {
   bool own = m->from->self;
   struct neap_msg *copy = own ? neap_msg_ref_or_clone(m) : neap_msg_clone(m);
-  if (!own) nakack_set_type(n, copy, NEAP_NAK_MSG); /* `m` may be an OOB placeholder. */
+  /* Restore the header type, which is overwritten in a stored OOB message once it is delivered. */
+  if (!own) nakack_set_type(n, copy, NEAP_NAK_MSG);
   copy->marks |= NEAP_RETRANSMITTED;
   n->stats.xmit_rsps_sent++;
   n->stats.xmit_rsps_multicast++;
@@ -700,7 +712,8 @@ static uint64_t retransmit(
   return m->len + 1u;
 }
 
-/* Returns true if the message is stored and had no unknown header, which a copy would lack. */
+/* Returns true if the message is in the window and intact. A message that arrived with an unknown
+ * header was stored without it and must not be retransmitted. */
 static bool can_retransmit(const struct stream *stream, uint64_t seqno)
 {
   const struct neap_msg *m = neap_window_get(&stream->win, seqno);

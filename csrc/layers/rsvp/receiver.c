@@ -25,7 +25,8 @@
 
 #include <stdlib.h>
 
-/* The tag of a msg_consumed event holds the 16-bit request id, plus this bit for `has_ext`. */
+/* A msg_consumed event's tag is the 16-bit request id, plus this bit if the request had Neap's
+ * extension header. */
 enum { TAG_HAS_EXT = 1 << 16 };
 
 /* Returns the request's record if its state is in the mask `states`, or NULL. `p` may be NULL. */
@@ -61,7 +62,7 @@ static void free_matching(struct rsvp *r, struct peer *p, unsigned states, uint3
   }
 }
 
-/* The header fields of a received request or beacon. */
+/* The header fields of a received RSVP request or beacon (a reminder to ack). */
 struct request_info {
   uint16_t id;
   uint64_t number;
@@ -88,10 +89,12 @@ static bool parse_request(
 static void add_record(
   struct rsvp *r, struct neap_peer *peer, const struct request_info *info, unsigned state)
 {
-  /* A non-member's gaps may never be filled, so a record that waits for that would leak. */
+  /* Do not track a non-member's message that waits behind a gap: the gap may never be filled, and
+   * the record would leak. */
   if (state & (OOB_STORED | ACKED_EARLY | OOB_DELIVERED) && !neap_in_view(r->layer.view, peer))
     return;
-  /* Bound the records that can outlive their message. A beacon recovers the ack later. */
+  /* Bound the records that can outlive their message. If one is dropped, the sender's next reminder
+   * (beacon) triggers the ack. */
   if (state & (OOB_STORED | OOB_DELIVERED | DEFERRED) && r->pending_acks >= RSVP_IDS) {
     r->dropped_acks++;
     return;
@@ -107,8 +110,8 @@ static void add_record(
   neap_link_init(&record->link);
   neap_link_insert_before(&p->records, &record->link);
   r->pending_acks++;
-  /* A buffered message never gets here if its connection is reset, so evict the oldest record.
-   * At worst this causes a duplicate ack. */
+  /* A message acked while buffered in a lower layer never reaches this layer if its connection is
+   * reset, so limit such records by evicting the oldest. At worst this causes a duplicate ack. */
   if (state == ACKED_EARLY && ++p->early_acks > RSVP_MAX_EARLY_ACKS)
     free_matching(r, p, ACKED_EARLY, 1);
 }
@@ -131,7 +134,8 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
   neap_pass_down_msg(&r->layer, m);
 }
 
-/* Sends an ack that relies on the receive window's position; defers it during a state transfer. */
+/* Acks a message because it is in the receive window. During a state transfer the window is ahead
+ * of the application's state, so the ack is deferred until the transfer ends. */
 static void ack_or_defer(struct rsvp *r, struct neap_peer *peer, const struct request_info *info)
 {
   if (r->awaiting_state && !peer->self)
@@ -153,7 +157,7 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   }
   if (!m || !parse_request(r, m, NEAP_RSVP_REQUEST, &info) || info.ack_on >= NEAP_ACK_ON_DELIVERY)
     return;
-  /* An OOB message reaches this layer in the same turn and is acked then. */
+  /* An OOB message is passed up right after this event, and is acked when it gets here. */
   if (info.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return;
   if (info.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order) {
     if (neap_oob(m) && event->is_new) add_record(r, m->from, &info, OOB_STORED);
@@ -168,7 +172,8 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   } else if (oob) {
     free_record(r, p, oob);
   } else if (event->is_new || !neap_oob(m)) {
-    /* An OOB message that is not new has already been passed up and needs no record. */
+    /* Remember the ack so that it is not repeated when the message is passed up. An OOB message
+     * that is reported for the second time has been passed up already. */
     add_record(r, m->from, &info, ACKED_EARLY);
   }
 }

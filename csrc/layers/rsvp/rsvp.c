@@ -135,8 +135,9 @@ static void rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Handles a beacon, an ack or an ack loss notice (an extension header alone). Returns false if `m`
- * must be passed up. Control messages replayed after a state transfer were handled before. */
+/* Handles an ack, a beacon (a reminder to ack) or a notice that acks were lost. Returns false if
+ * `m` is none of these and must be passed up. Ignores control messages that a state transfer
+ * redelivers. */
 static bool handle_control(struct rsvp *r, struct neap_msg *m)
 {
   const struct neap_rsvp_hdr *hdr = neap_rsvp_hdr_get(m, &r->layer);
@@ -173,7 +174,8 @@ static void rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, has_rsvp_headers ? &out : batch);
 }
 
-/* Forwards a copy of `event` now, so that upper layers see it before the completions it causes. */
+/* Forwards a copy of `event` now, so that upper layers see it before the results of any synchronous
+ * sends that it completes. */
 static void forward_first(struct neap_layer *layer, const struct neap_event *event)
 {
   struct neap_event copy = neap_event_copy(event);

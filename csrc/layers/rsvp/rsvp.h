@@ -11,18 +11,20 @@
 NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_rsvp_ext_hdr, 1);
 
-/* In the order of the `resend` attribute's choices. */
+/* What to send while acks are missing, in the order of the `resend` attribute's choices. */
 enum resend { RESEND_AUTO, RESEND_BEACON, RESEND_PAYLOAD, RESEND_OFF };
 
 enum {
-  RSVP_BUCKETS = 256,         /* Hash buckets; 16 requests each at the default max_pending. */
-  RSVP_IDS = 1 << 16,         /* The id in the JGroups header has 16 bits. */
-  RSVP_MAX_EARLY_ACKS = 4096, /* ACKED_EARLY records per peer; equals the default max_pending. */
+  RSVP_BUCKETS = 256, /* Hash buckets; 16 requests each at the default max_pending. */
+  RSVP_IDS = 1 << 16, /* The id in the JGroups header has 16 bits. */
+  /* Messages per peer that are remembered as acked but not yet passed up. Equals the default
+   * max_pending. */
+  RSVP_MAX_EARLY_ACKS = 4096,
 };
 
 /* ---- Sender state ---- */
 
-/* LEFT: the target left the view or was suspected. SPLIT: it is absent from a merge view. */
+/* LEFT: the receiver left the view or was suspected. SPLIT: it is absent from a merge view. */
 enum target_state { WAITING, ACKED, LEFT, SPLIT };
 
 /* A member that is expected to ack a request. */
@@ -31,7 +33,8 @@ struct target {
   uint8_t state;          /* enum target_state */
 };
 
-/* A synchronous send, flush or view sync started by this member. */
+/* An operation of this member that waits for acks: a synchronous send, a flush of earlier messages,
+ * or the confirmation of a view for gms. */
 struct request {
   struct neap_link link;       /* In rsvp.requests, oldest first. */
   struct request *bucket_next; /* Next request in the same hash bucket. */
@@ -42,24 +45,24 @@ struct request {
   uint64_t seqno;              /* Assigned to the message by the reliability layer; 0 if unknown. */
   uint64_t started_at;
   uint64_t deadline;       /* Time at which the request fails; 0 for no timeout. */
-  uint64_t beacon_at;      /* Time of the next beacon; 0 if beacons are disabled. */
-  uint64_t interval;       /* Current interval between beacons. */
-  uint64_t sync_id;        /* View number if a `sync` event started the request, else 0. */
+  uint64_t beacon_at;      /* Time of the next beacon (reminder to ack); 0 if disabled. */
+  uint64_t interval;       /* Current interval between reminders to ack. */
+  uint64_t sync_id;        /* Number of the view that the request confirms for gms, or 0. */
   uint32_t request_id;     /* Identifies the request to the channel. */
   uint32_t count, waiting; /* Number of targets, and of those in state WAITING. */
   uint16_t id;             /* Id in the JGroups header; reused after the request is freed. */
   uint8_t ack_on;          /* enum neap_ack_on */
-  bool id_only;            /* A target runs JGroups, so no extension header is sent. */
+  bool id_only;            /* A receiver runs JGroups, so no extension header is sent. */
   bool in_flight;          /* The request has been sent. */
-  bool finished;           /* The result is reported; the request only reserves its id. */
-  bool ack_mode;           /* The reliability layer is in ack mode and repairs tail losses. */
+  bool finished; /* The result was reported; kept so that late acks cannot match a reused id. */
+  bool ack_mode; /* nakack or unicast uses acks, and so resends a lost last message itself. */
 };
 
 /* ---- Receiver state ---- */
 
 /* The values are bits so that a lookup can match several states. */
 enum ack_state {
-  ACKED_EARLY = 1,   /* Acked while buffered below; has not reached this layer yet. */
+  ACKED_EARLY = 1,   /* Acked while buffered in a lower layer; not passed up to rsvp yet. */
   OOB_DELIVERED = 2, /* OOB and passed up; the ack waits for earlier messages. */
   PROCESSING = 4,    /* Passed up; the ack waits for the application. */
   DEFERRED = 8,      /* The ack waits for the end of a state transfer. */
@@ -76,7 +79,7 @@ struct ack_record {
 };
 
 struct peer {
-  struct neap_peer *peer;   /* NULL before first use; held while `records` is not empty. */
+  struct neap_peer *peer;   /* NULL before first use; kept alive while it has records. */
   struct neap_link records; /* Owned list of struct ack_record. */
   uint32_t early_acks;      /* Number of records in state ACKED_EARLY. */
 };
@@ -91,72 +94,76 @@ struct rsvp {
   uint64_t acks_sent, dropped_acks, beacons_acked, stale, refused, payloads_sent, payloads_skipped,
     ack_loss_notices;
 
-  uint64_t admitted; /* Total number of requests received through the send gate. */
+  uint64_t admitted; /* Total number of requests that the application has submitted. */
   uint64_t next_number;
   uint16_t next_id;
   bool awaiting_state; /* A state transfer has set the digest but not yet installed the state. */
   struct neap_link requests;
   struct request *buckets[RSVP_BUCKETS];
-  struct neap_timer timer; /* Fires at the earliest deadline or beacon time of any request. */
+  struct neap_timer timer; /* Fires when the next request times out or needs a reminder. */
 };
 
 /* ---- sender.c ---- */
 
 /* Creates the request for a synchronous send. Its message must follow in neap_rsvp_send. */
 void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_event *event);
-/* Selects the targets of the request for `m` and adds the headers. The caller passes `m` down. */
+/* Determines which members must ack `m` and adds the headers. The caller passes `m` down. */
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m);
-/* Starts a request that completes when the targets have received all earlier messages. */
+/* Starts a request that completes when the destinations have received all earlier messages. */
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
-/* Like neap_rsvp_flush, for the members of event->view. The result goes down as `synced`. */
+/* Like neap_rsvp_flush, for the members of event->view. Sends the result down to gms in a `synced`
+ * event. */
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
 /* Records an ack from `peer`, or counts it as stale. `number` is valid only with `has_ext`. */
 void neap_rsvp_record_ack(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, bool has_ext, uint64_t number);
-/* Returns the ack condition of the local request `id`, or the default if there is none. */
+/* Returns the ack_on setting of the local request `id`, or the default if there is none. */
 uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id);
-/* Stops waiting for targets that are not in the layer's current view. */
+/* Stops waiting for acks from members that are not in the layer's current view. */
 void neap_rsvp_on_view(struct rsvp *r);
 /* Stops waiting for `peer` in all requests, recording `state` (enum target_state) as the reason. */
 void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsigned state);
 /* Handles a reset of the connection to `peer`: fails the unicast requests to it, and notifies it
  * that acks from this member may have been lost. */
 void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer);
-/* Schedules a beacon for each request that waits for `peer`, whose acks may have been lost. */
+/* Schedules a reminder for each request that waits for `peer`, whose acks may have been lost. */
 void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer);
 /* Records the seqno of a request's message, for `list_pending`. */
 void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event);
-/* Handles the response to a get_xmit_mode query by adjusting the request's beacon interval. */
+/* Handles the reliability layer's answer to whether it uses ack or nak mode, which determines how
+ * often the request's receivers are reminded to ack. */
 void neap_rsvp_on_xmit_mode(struct rsvp *r, const struct neap_event *event);
 /* Handles a change between ack and nak mode for unicasts to `peer`, or for multicasts if NULL. */
 void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_peer *peer);
-/* Reschedules all beacons after a change of `resend` or `resend_interval`. */
+/* Reschedules all reminders to ack after a change of `resend` or `resend_interval`. */
 void neap_rsvp_reschedule_beacons(struct rsvp *r);
-/* Sets how many more requests the send gate may admit, given max_pending and the free ids. */
+/* Sets how many more synchronous sends can start without blocking, given max_pending and the free
+ * ids. */
 void neap_rsvp_update_gate(struct rsvp *r);
 /* Frees all requests without reporting results. */
 void neap_rsvp_free_requests(struct rsvp *r);
 /* Implements the `list_pending` operation. Always returns 0. */
 int neap_rsvp_list_pending(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
-/* Fails the requests that have timed out and sends the beacons that are due. */
+/* Fails the requests that have timed out and sends the reminders to ack that are due. */
 neap_timer_fn neap_rsvp_on_timer;
 
 /* ---- receiver.c ---- */
 
-/* Acks a request that the reliability layer has stored, if that meets its ack condition. */
+/* Acks a request that the reliability layer has stored, if that meets its ack_on setting. */
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event);
 /* Acks or starts tracking `m` if it is a request. Call it before passing `m` up. */
 void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m);
 /* Acks a request with ack_on = delivery once the application has processed its message. */
 void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event *event);
-/* Acks a beacon, unless its request is waiting for the application or for a state transfer. */
+/* Answers a beacon (the sender's reminder to ack) with an ack, unless the original message is still
+ * waiting for the application or for a state transfer. */
 void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
-/* Frees the records of non-members, except for messages that the application is processing. */
+/* Frees the ack records of non-members, except for messages that the application is processing. */
 void neap_rsvp_prune_records(struct rsvp *r);
 /* Marks the start or end of a state transfer. At the end, sends the deferred acks. */
 void neap_rsvp_set_awaiting_state(struct rsvp *r, bool awaiting_state);
-/* Frees all records of `p` without acking them. */
+/* Frees all ack records of peer `p` without sending the acks. */
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p);
 
 #endif

@@ -28,8 +28,8 @@
 #include "base/text.h"
 #include "layers/rsvp/rsvp.h"
 
-/* Range of the beacon backoff for resend = auto in ack mode. Lost acks are rare there, so the
- * intervals are long; the values are guesses. */
+/* Backoff range for beacons (reminders to ack) when resend = auto and the reliability layer is in
+ * ack mode. Lost acks are rare then, so the intervals are long; the values are guesses. */
 #define MIN_BEACON_BACKOFF NEAP_S(2)
 #define MAX_BEACON_BACKOFF NEAP_S(60)
 
@@ -118,7 +118,8 @@ static struct neap_member_list *list_exceptions(const struct request *req)
   return members;
 }
 
-/* Reports `code` as the result. Frees the request unless its id must stay reserved. */
+/* Reports `code` as the result. Frees the request unless a late ack could be mistaken for that of a
+ * newer request with the same id. */
 static void finish_request(struct rsvp *r, struct request *req, int code)
 {
   struct neap_member_list *members = list_exceptions(req);
@@ -138,7 +139,7 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   neap_rsvp_update_gate(r);
 }
 
-/* Stops waiting for target `t`. If it was the last one, finishes and frees the request. */
+/* Stops waiting for the ack of `t`. If it was the last one, finishes and frees the request. */
 static void resolve_target(struct rsvp *r, struct request *req, struct target *t, unsigned state)
 {
   t->state = (uint8_t)state;
@@ -153,7 +154,7 @@ static void resolve_target(struct rsvp *r, struct request *req, struct target *t
     request_free(r, req);
     neap_rsvp_update_gate(r);
   } else if (!req->to || state == ACKED) {
-    finish_request(r, req, 0); /* A multicast succeeds even if some targets have left. */
+    finish_request(r, req, 0); /* A multicast succeeds even if some receivers have left. */
   } else {
     finish_request(r, req, state == LEFT ? NEAP_LEFT : NEAP_SPLIT);
   }
@@ -201,7 +202,7 @@ void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
       expedite_beacon(r, req);
     }
   }
-  /* The reset may also have discarded our acks; ask the peer to send beacons. */
+  /* The reset may also have discarded our acks; ask the peer to request them again. */
   if (peer->self || !peer->generation || !neap_in_view(r->layer.view, peer)) return;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_OOB);
   *neap_rsvp_ext_hdr_put(m, &r->layer) = (struct neap_rsvp_ext_hdr){.number = 0};
@@ -256,7 +257,7 @@ static void add_target(struct request *req, struct neap_peer *peer)
   req->id_only |= !peer->generation;
 }
 
-/* Makes `to` the only target, or all members of `view` if `to` is NULL. */
+/* Sets the members that must ack: `to`, or all members of `view` if `to` is NULL. */
 static void set_targets(
   struct request *req, const struct neap_view *view, struct neap_peer *to, bool without_self)
 {
@@ -270,7 +271,7 @@ static void set_targets(
   }
 }
 
-/* Starts waiting for acks. A request without targets is finished and freed immediately. */
+/* Starts waiting for acks. A request that needs none is finished and freed immediately. */
 static void start_request(struct rsvp *r, struct request *req)
 {
   req->in_flight = true;
@@ -284,7 +285,7 @@ static void start_request(struct rsvp *r, struct request *req)
 static void refuse_request(struct rsvp *r, struct request *req)
 {
   r->refused++;
-  req->id_only = false; /* No ack will arrive, so the request must not linger. */
+  req->id_only = false; /* No ack will arrive, so the id need not stay reserved. */
   finish_request(r, req, NEAP_REFUSED);
 }
 
@@ -309,7 +310,8 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
   start_request(r, req);
 }
 
-/* Starts a request without a message. Refused for JGroups targets, which do not ack beacons. */
+/* Starts a flush or view confirmation, which sends only a beacon (an empty message that asks for an
+ * ack). Refused if a destination runs JGroups, which does not ack beacons. */
 static void start_beacon_request(struct rsvp *r, struct request *req)
 {
   bool has_targets = req->waiting;
@@ -349,9 +351,11 @@ void neap_rsvp_on_view(struct rsvp *r)
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
     struct request *req = request_of(at);
     next = at->next;
-    /* A view sync ignores older views, which may not contain all of its targets yet. */
+    /* A request that confirms view number sync_id ignores older views, which may lack some of the
+     * members that it waits for. */
     if (!req->in_flight || view->number < req->sync_id) continue;
-    uint32_t unvisited = req->waiting; /* Copied: resolving the last target frees the request. */
+    /* Use a local count, because resolve_target() frees the request after its last target. */
+    uint32_t unvisited = req->waiting;
     for (uint32_t i = 0; unvisited; i++) {
       if (req->targets[i].state != WAITING) continue;
       unvisited--;
@@ -418,13 +422,13 @@ static bool uses_backoff(const struct rsvp *r, const struct request *req)
   return r->resend == RESEND_AUTO && req->ack_mode;
 }
 
-/* Returns the delay before a request's first beacon, or 0 if beacons are disabled. */
+/* Returns the delay before the first beacon (reminder to ack), or 0 if beacons are disabled. */
 static uint64_t initial_interval(const struct rsvp *r, const struct request *req)
 {
   if (r->resend == RESEND_OFF || !r->resend_interval) return 0;
   uint64_t interval = r->resend_interval;
   if (uses_backoff(r, req)) return neap_max(interval, MIN_BEACON_BACKOFF);
-  /* If the request would time out before its first beacon, use a third of the timeout. */
+  /* If the request would time out before its first reminder, use a third of the timeout. */
   uint64_t third = req->deadline ? (req->deadline - req->started_at) / 3 : 0;
   return third && interval >= 3 * third ? third : interval;
 }
@@ -436,7 +440,8 @@ static void schedule_beacon(struct rsvp *r, struct request *req)
   if (req->beacon_at) neap_timer_reduce(&r->layer, &r->timer, req->interval);
 }
 
-/* Resets the backoff and makes a beacon due immediately, unless beacons are disabled. */
+/* Resets the backoff and makes a beacon (reminder to ack) due immediately, unless beacons are
+ * disabled. */
 static void expedite_beacon(struct rsvp *r, struct request *req)
 {
   if (req->finished || !req->in_flight || !req->beacon_at) return;
@@ -445,7 +450,8 @@ static void expedite_beacon(struct rsvp *r, struct request *req)
   neap_timer_reduce(&r->layer, &r->timer, 0);
 }
 
-/* Returns a new copy of the request's message, charged to the send gate; NULL if that is full. */
+/* Returns a new copy of the request's message for resending, or NULL if a send would block. The
+ * copy counts against the send limits like an application message. */
 static struct neap_msg *new_payload_beacon(struct rsvp *r, const struct request *req)
 {
   struct neap_stack *stack = r->layer.stack;
@@ -462,8 +468,9 @@ static struct neap_msg *new_payload_beacon(struct rsvp *r, const struct request 
   return m;
 }
 
-/* Returns a new empty beacon, or NULL if the send gate is full. Beacons are charged to the gate,
- * because those to an unresponsive member would otherwise accumulate without bound. */
+/* Returns a new empty beacon (reminder to ack), or NULL if a send would block. Beacons count
+ * against the send limits, because those to an unresponsive member would otherwise accumulate
+ * without bound. */
 static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *req)
 {
   struct neap_stack *stack = r->layer.stack;
@@ -473,7 +480,7 @@ static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *r
   return m;
 }
 
-/* Sends a beacon if the gate admits it, and sets the time of the next one. */
+/* Reminds the receivers to ack, unless a send would block, and schedules the next reminder. */
 static void send_beacon(struct rsvp *r, struct request *req)
 {
   bool with_payload = req->payload && r->resend == RESEND_PAYLOAD;

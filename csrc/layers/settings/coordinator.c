@@ -137,7 +137,7 @@ static void close_round(struct settings *s)
   settings_clear_prepared(s);
 }
 
-/* Ends a round in the prepare phase and fails its request. */
+/* Aborts the two-phase commit in its prepare phase, and fails the request that started it. */
 static void abort_round(struct settings *s, int code, const char *text)
 {
   struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_ABORT, .round = s->round.number};
@@ -147,7 +147,7 @@ static void abort_round(struct settings *s, int code, const char *text)
   fail_request(s, first_request(s), code, text);
 }
 
-/* Ends a committed round. `missing` lists the members that have not confirmed it, if any. */
+/* Ends the commit phase. `missing` lists the members that have not confirmed the change, if any. */
 static void finish_round(struct settings *s, const char *missing)
 {
   struct request *r = first_request(s);
@@ -195,7 +195,8 @@ static void commit_round(struct settings *s)
   settings_adopt(s, &s->round.table);
 }
 
-/* Aborts, commits or finishes the round once all members have responded in the current phase. */
+/* Aborts, commits or finishes the settings change once all members have responded in the current
+ * phase of the two-phase commit. */
 static void advance_round(struct settings *s)
 {
   if (s->missing_responses) return;
@@ -237,7 +238,8 @@ static void start_round(struct settings *s, const struct request *r)
   advance_round(s);
 }
 
-/* Refuses the request and returns true if a member's first status is overdue. */
+/* Refuses the request and returns true if a member seems to lack the settings layer: it has never
+ * sent STATUS, and the view is older than `timeout`. */
 static bool refuse_if_layer_missing(struct settings *s, struct request *r)
 {
   char text[SETTINGS_REASON_SIZE], name[NEAP_ADDR_TEXT];
@@ -289,7 +291,8 @@ void settings_on_withdrawal(
 
 /* ---- Responses and statuses ---- */
 
-/* Records a member's response. Returns false for a duplicate, or for another round or phase. */
+/* Records a member's VOTE or DONE. Returns false if it is a duplicate or does not belong to the
+ * current phase of the current two-phase commit. */
 static bool accept_response(
   struct settings *s, struct neap_peer *from, uint64_t round, bool committed)
 {
@@ -333,15 +336,17 @@ static void send_table_to_rank(struct settings *s, uint32_t rank)
   if (!s->layer.view->members[rank]->self) send_table(s, s->layer.view->members[rank], false);
 }
 
-/* Nothing is sent in the commit phase. A member answers COMMIT only if the table is new to it, so a
- * TABLE message that overtook the COMMIT would suppress its DONE. */
+/* The settings table is not resent in the commit phase. A member answers COMMIT only if the table
+ * is new to it, so a TABLE message that overtook the COMMIT would suppress its DONE. */
 void settings_resend_table(struct settings *s, struct neap_peer *to)
 {
   const struct peer *p = neap_peer_state(&s->layer, to);
   if (p->has_status && s->epoch && !s->round.committed) send_table(s, to, false);
 }
 
-/* The current table is now the newest in the view, so orphaned requests can be resolved. */
+/* Called when every member has reported its settings, so the coordinator has the newest. They
+ * reveal the outcome of requests made to an earlier coordinator, so send them to those
+ * requesters. */
 static void on_all_statuses(struct settings *s)
 {
   settings_resolve_orphans(s);
@@ -380,7 +385,8 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
 
 /* ---- View changes and timeouts ---- */
 
-/* Aborts an uncommitted round. A committed round only stops waiting for members that have left. */
+/* After a view change, aborts a settings change that is not committed yet. A committed change only
+ * stops waiting for members that have left. */
 static void update_round_for_view(struct settings *s)
 {
   if (!s->round.committed) {

@@ -69,7 +69,7 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   while (s->requests[slot].request_id) slot++;
   s->requests[slot] = (struct local_request){.request_id = event->request_id,
     .coordinator = coordinator->addr,
-    .deadline = neap_now(&s->layer) + 2 * timeout + GRACE_PERIOD}; /* One timeout for each phase. */
+    .deadline = neap_now(&s->layer) + 2 * timeout + GRACE_PERIOD}; /* Prepare and commit phases. */
   s->pending++;
   if (coordinator->self) {
     settings_on_request(s, coordinator, &hdr, text);
@@ -97,7 +97,7 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   neap_event_up(&s->layer, &event);
 }
 
-/* True if the current table resulted from this local request. */
+/* True if the current group settings resulted from this local request. */
 static bool is_committed(const struct settings *s, uint32_t request_id)
 {
   return request_id == s->current.request_id &&
@@ -194,7 +194,8 @@ void settings_send_status(struct settings *s)
   else if (coordinator->generation)
     settings_send(s, coordinator, &hdr, settings_table_body(&s->current));
   else
-    settings_resolve_orphans(s); /* A JGroups coordinator will not send a newer table. */
+    /* A JGroups coordinator sends no settings, so decide the outcome from the local ones. */
+    settings_resolve_orphans(s);
 }
 
 void settings_member_on_view(struct settings *s)

@@ -184,13 +184,14 @@ static bool has_table(unsigned type)
          type == NEAP_SETTINGS_COMMIT || type == NEAP_SETTINGS_TABLE;
 }
 
-/* A table may store only UUIDs: other kinds of address can point into the received packet. */
+/* A settings table may store only UUIDs: other kinds of address can point into the received
+ * packet. */
 static bool is_uuid(const struct neap_addr *addr)
 {
   return addr->kind == NEAP_ADDR_UUID;
 }
 
-/* Copies the table out of a message. Returns false if it is malformed. */
+/* Copies the settings table out of a message. Returns false if it is malformed. */
 static bool read_table(
   const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr, struct table *table)
 {
@@ -275,7 +276,8 @@ static void update_timer(struct settings *s)
   if (s->prepared.deadline) due = neap_min(due, s->prepared.deadline);
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
     const struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
-    if (s->round.active && at == s->queue.next) continue; /* Covered by the round's deadline. */
+    /* The request being served times out at round.deadline instead of its own deadline. */
+    if (s->round.active && at == s->queue.next) continue;
     due = neap_min(due, r->deadline);
     if (s->missing_statuses && status_deadline > now) due = neap_min(due, status_deadline);
   }
@@ -328,14 +330,16 @@ static void settings_up(struct neap_layer *layer, struct neap_batch *batch)
   if (has_header) update_timer(s);
 }
 
-/* Passes a view up early, so that the application sees it before any request that it ends. */
+/* Passes a view up early, so that the application sees it before the result of any settings request
+ * that the view change ends. */
 static void pass_view(struct neap_layer *layer, const struct neap_event *event)
 {
   struct neap_event copy = neap_event_copy(event);
   neap_event_up(layer, &copy);
 }
 
-/* Resends a STATUS or TABLE message that may have been lost. Unlike rounds, they have no timeout. */
+/* Resends a STATUS or TABLE message that may have been lost. Unlike the two-phase commit, these
+ * messages have no timeout to recover from a loss. */
 static void on_connection_reset(struct settings *s, struct neap_peer *peer)
 {
   int rank = neap_rank(s->layer.view, peer);
@@ -388,7 +392,8 @@ static void settings_check(const struct neap_layer *layer)
   NEAP_ASSERT(s->is_coordinator || (!queued && !s->round.active));
   NEAP_ASSERT(
     !s->round.active || (queued && missing && !s->missing_statuses) || s->round.committed);
-  NEAP_ASSERT(!queued || s->round.active || s->missing_statuses); /* The queue is never stalled. */
+  /* Requests wait only for a change in progress or for members to report their settings. */
+  NEAP_ASSERT(!queued || s->round.active || s->missing_statuses);
   NEAP_ASSERT(!(pending || queued) || s->timer.armed);
 }
 

@@ -16,14 +16,14 @@
 #include "core/layer.h"
 
 enum {
-  SETTINGS_TEXT_SIZE = 4096,   /* Buffer size for the text of a table or a request. */
-  SETTINGS_MAX_CHANGES = 128,  /* Parameters that adopting one table can change. */
+  SETTINGS_TEXT_SIZE = 4096,   /* Buffer size for the text of a settings table or request. */
+  SETTINGS_MAX_CHANGES = 128,  /* Maximum parameters modified by one settings update. */
   SETTINGS_MAX_QUEUED = 256,   /* Upper limit of max_queued. */
   SETTINGS_MAX_PENDING = 16,   /* Unfinished requests per member. */
   SETTINGS_REASON_SIZE = 1024, /* Buffer size for the explanation of a failure. */
 };
 
-/* Explanations that both the coordinator and the requester can produce. */
+/* Failure messages that both the coordinator and the requester can produce. */
 #define SETTINGS_VIEW_CHANGED "the view changed before all had agreed: nothing was changed"
 #define SETTINGS_NOT_NEAP_FORMAT "%s: does not run Neap and cannot apply group settings"
 
@@ -31,14 +31,14 @@ enum {
 struct table {
   uint64_t epoch;             /* Version number; 0 until the first change. */
   struct neap_addr creator;   /* The coordinator that committed this version. */
-  struct neap_addr requester; /* With request_id, identifies the request that led to it. */
+  struct neap_addr requester; /* With request_id, identifies the request for this version. */
   uint32_t request_id;
   bool undo; /* The request reverted an earlier change. */
   uint32_t len;
   char text[SETTINGS_TEXT_SIZE]; /* NUL-terminated. */
 };
 
-/* The local parameter changes that are needed to adopt a table. */
+/* The local parameter changes that are needed to adopt a version of the group settings. */
 struct plan {
   struct neap_change changes[SETTINGS_MAX_CHANGES];
   unsigned count;
@@ -78,10 +78,10 @@ struct outcome {
 
 /* The coordinator's state for each member. */
 struct peer {
-  bool has_layer;        /* It has sent a status in some view, so its stack has this layer. */
-  bool has_status;       /* It has sent its status in the current view. */
-  bool has_orphans;      /* It is waiting for the outcome of requests to an earlier coordinator. */
-  bool response_pending; /* It has not yet responded in the current phase. */
+  bool has_layer;        /* The member has ever sent STATUS, so its stack has this layer. */
+  bool has_status;       /* The member has reported its settings (STATUS) in this view. */
+  bool has_orphans;      /* The member awaits the outcome of requests to an earlier coordinator. */
+  bool response_pending; /* The member has not yet answered the current PREPARE or COMMIT. */
 };
 
 struct settings {
@@ -94,13 +94,15 @@ struct settings {
   uint64_t statuses_received, apply_failures, stale, malformed;
 
   struct table current;
-  char local_values[SETTINGS_TEXT_SIZE]; /* The values that group settings replaced, as a table. */
+  /* This member's own values of the parameters that group settings replaced, as name=value
+   * lines. */
+  char local_values[SETTINGS_TEXT_SIZE];
   struct local_request requests[SETTINGS_MAX_PENDING];
   uint32_t max_payload;    /* Longest text that fits in one packet. */
-  uint64_t finished_round; /* Highest round seen to commit or abort in the current view. */
+  uint64_t finished_round; /* Number of the last two-phase commit that ended in this view. */
 
-  /* The change that this member has voted for. While stack->prepared points to `set`, the stack
-   * rejects local changes that would make it invalid. */
+  /* The settings change that this member has voted for. While stack->prepared points to `set`, the
+   * stack rejects local parameter changes that would make it invalid. */
   struct {
     struct plan plan;
     struct neap_set set;
@@ -108,8 +110,9 @@ struct settings {
   } prepared;
 
   bool is_coordinator;
-  struct neap_link queue;    /* Owned requests, oldest first. */
-  uint32_t missing_statuses; /* Members that have not sent their status in the current view. */
+  struct neap_link queue; /* Owned requests, oldest first. */
+  /* Members that have not reported their settings in the current view. */
+  uint32_t missing_statuses;
   uint64_t view_installed_at;
 
   /* The coordinator's two-phase commit for the first request in the queue. */
@@ -156,28 +159,30 @@ struct neap_peer *settings_find_jgroups_member(const struct settings *s);
 
 /* ---- table.c ---- */
 
-/* Orders two tables by epoch, then by creator. The sign of the result is as for strcmp(). */
+/* Orders two settings tables by version (epoch), then by creator. The sign of the result is as for
+ * strcmp(). */
 int settings_compare(const struct table *a, const struct table *b);
 
-/* Sets the text and length of `into` to those of `table` with the request text `change` applied.
- * Returns false if the result does not fit. */
+/* Applies the name=value lines of `change` to the settings in `table`, and writes the resulting
+ * text and length to `into`. Returns false if the result does not fit. */
 bool settings_merge(const struct table *table, const char *change, struct table *into);
 
 /* True if every line of `text` ends in a newline and has a name of the form layer.parameter. */
 bool settings_is_valid(const char *text);
 
-/* Returns the number of entries in the text of a table. */
+/* Returns the number of entries in the text of a settings table. */
 uint32_t settings_count(const char *text);
 
 /* Appends a record with `name` and `value` to `result` for each setting in `text`. */
 void settings_describe(const char *text, struct neap_result *result);
 
-/* Computes the local changes needed to go from the current table to the well-formed table `text`.
- * Entries that are invalid for this stack are omitted and reported in plan->problems. */
+/* Computes the local parameter changes needed to go from the current group settings to the
+ * well-formed table `text`. Entries that are invalid for this stack are omitted and reported in
+ * plan->problems. */
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);
 
-/* Makes a copy of `table` the current table, applies it and sends settings_changed. Entries that
- * cannot be applied to this stack are skipped with a warning. */
+/* Makes a copy of `table` the current group settings, applies it and sends settings_changed.
+ * Entries that cannot be applied to this stack are skipped with a warning. */
 void settings_adopt(struct settings *s, const struct table *table);
 
 /* ---- member.c ---- */
@@ -190,7 +195,7 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
 void settings_complete(struct settings *s, const struct outcome *outcome);
 
 /* Completes the local requests that were sent to an earlier coordinator. Call it only when the
- * current table is known to be the newest in the view. */
+ * local copy of the group settings is known to be the newest in the view. */
 void settings_resolve_orphans(struct settings *s);
 
 /* Withdraws the local requests whose deadline has passed and fails them with NEAP_TIMEOUT. */
@@ -200,23 +205,25 @@ void settings_expire_local_requests(struct settings *s, uint64_t now);
  * negative error code with an explanation appended to `reason`. */
 int settings_prepare(struct settings *s, const struct table *table, struct neap_text *reason);
 
-/* Discards the prepared change, if any, so that it no longer restricts local changes. */
+/* Forgets the settings change that this member voted for, if any, so that it no longer blocks
+ * conflicting local parameter changes. */
 void settings_clear_prepared(struct settings *s);
 
 /* Handles PREPARE from the coordinator: prepares `table` and replies with VOTE. */
 void settings_on_prepare(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table);
 
-/* Sends this member's current table to the coordinator, which ignores repeats within a view. */
+/* Sends this member's settings table to the coordinator, which ignores repeats within a view. */
 void settings_send_status(struct settings *s);
 
-/* Handles a new view: discards the prepared change, marks orphaned requests and sends a status. */
+/* Handles a new view: discards any uncommitted settings change, marks the requests whose
+ * coordinator was replaced, and reports this member's settings to the coordinator. */
 void settings_member_on_view(struct settings *s);
 
 /* ---- coordinator.c ---- */
 
-/* Handles REQUEST: queues a copy of the request, or fails it if this member is not the coordinator, the
- * queue is full or the text is malformed. */
+/* Handles REQUEST: queues a copy of the request, or fails it if this member is not the
+ * coordinator, the queue is full or the text is malformed. */
 void settings_on_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text);
 
@@ -224,8 +231,8 @@ void settings_on_request(struct settings *s, struct neap_peer *requester,
 void settings_on_withdrawal(
   struct settings *s, const struct neap_peer *requester, uint32_t request_id);
 
-/* Handles a member's status: adopts and distributes its table if that is newer than the current
- * one, or sends it the current table if its own is older. */
+/* Handles STATUS, in which a member reports its settings table. If that table is newer than the
+ * coordinator's, adopts and distributes it. If it is older, sends the member the current one. */
 void settings_on_status(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table);
 
@@ -237,24 +244,24 @@ void settings_on_vote(struct settings *s, struct neap_peer *from,
 void settings_on_done(
   struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *hdr);
 
-/* Resends the current table, which may have been lost when the connection to `to` was reset. */
+/* Resends the settings table, which may have been lost when the connection to `to` was reset. */
 void settings_resend_table(struct settings *s, struct neap_peer *to);
 
-/* Unicasts the active round's PREPARE or COMMIT to the members that have not responded. */
+/* Unicasts the current PREPARE or COMMIT to the members that have not responded. */
 void settings_resend_phase(struct settings *s);
 
-/* Starts or rejects queued requests until a round is active, the queue is empty or a member's
- * status must be awaited. */
+/* Starts the two-phase commit for the next queued request, failing invalid requests on the way.
+ * Waits if a change is in progress or a member has not reported its settings in this view. */
 void settings_process_queue(struct settings *s);
 
-/* Times out the active round and the queued requests if their deadlines have passed. */
+/* Times out the change in progress and the queued requests if their deadlines have passed. */
 void settings_expire_queue(struct settings *s, uint64_t now);
 
 /* Frees all queued requests without notifying their requesters. */
 void settings_free_queue(struct settings *s);
 
-/* Handles a new view: aborts an uncommitted round, removes obsolete requests and starts to collect
- * statuses. Every member must call it, before settings_member_on_view(). */
+/* Handles a new view: aborts an uncommitted settings change, removes obsolete requests and starts
+ * to collect the members' settings. Every member must call it, before settings_member_on_view(). */
 void settings_coordinator_on_view(struct settings *s);
 
 #endif

@@ -18,7 +18,7 @@
 /* Buffer size for one formatted parameter value or one error message. */
 enum { VALUE_SIZE = 256 };
 
-/* One line of a table or request. The slices point into its text. */
+/* One name=value line of a settings table or request. The slices point into its text. */
 struct entry {
   struct neap_slice name, value;
   bool is_removal; /* The line has no value. */
@@ -161,7 +161,8 @@ static bool find_attr(const struct settings *s, struct neap_slice name, struct n
   return false;
 }
 
-/* Parses `value` and adds the change to the plan, or records the problem. */
+/* Parses `value` and appends the parameter change to plan->changes, or an error to
+ * plan->problems. */
 static void add_change(struct plan *plan, struct neap_change change, struct neap_slice value)
 {
   char reason[VALUE_SIZE];
@@ -197,7 +198,8 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
     struct neap_change change = {0};
     bool known = find_entry(s->current.text, entry.name, &old);
     bool unchanged = known && !compare_slices(old.value, entry.value);
-    /* An unchanged entry that this stack lacks was already reported; it must not block changes. */
+    /* Report a parameter that this stack lacks only if its setting is new or changed. Otherwise it
+     * would make this member refuse every later change. */
     if (!find_attr(s, entry.name, &change, unchanged ? NULL : &plan->problems)) continue;
     if (unchanged && slice_equals(entry.value, format_current_value(&change, value))) continue;
     change.is_local = !known;
@@ -216,8 +218,9 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
 
 /* ---- Adopting a table ---- */
 
-/* Rebuilds local_values for the new table `text`, adding the present values of its new entries. A
- * value that does not fit is not saved, so removing its entry leaves the parameter unchanged. */
+/* Saves the local value of each parameter that the new group settings `text` override for the first
+ * time, so that it can be restored when the setting is removed. A value that does not fit in
+ * local_values is not saved, and so is never restored. */
 static void save_local_values(struct settings *s, const char *text)
 {
   char saved[SETTINGS_TEXT_SIZE], value[VALUE_SIZE];
@@ -248,7 +251,8 @@ static void warn_not_applied(struct settings *s, const char *reason)
   neap_warn(&s->layer, NULL, "cannot apply a group setting at this member: %s", reason);
 }
 
-/* Applies the plan atomically. If the stack refuses that, applies each change that it accepts. */
+/* Applies the planned parameter changes atomically. If the stack refuses that, applies each change
+ * that it accepts. */
 static void apply_plan(struct settings *s, const struct plan *plan, const struct table *table)
 {
   char name[NEAP_ADDR_TEXT], reason[SETTINGS_REASON_SIZE];

@@ -24,7 +24,8 @@ static void serve_next(struct state_transfer *s);
 
 /* ---- Holds ---- */
 
-/* Caps this member's acks and votes at `digest`, or at their current values if it is NULL. */
+/* Keeps senders from purging the multicasts after `digest`, by capping this member's acks and
+ * stability votes there. NULL caps them at their current values. */
 static void set_hold(struct state_transfer *s, struct neap_digest *digest)
 {
   neap_event_down(
@@ -98,7 +99,8 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
   refuse_current(s, NEAP_RESET, "it took too long: the digest is void");
 }
 
-/* The refusal is permanent: if they retried, two slow requesters would evict each other forever. */
+/* Aborts the transfer to a stalled requester, with a code that prevents a retry here. Otherwise two
+ * slow requesters could evict each other forever. */
 void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   (void)timer;
@@ -130,7 +132,8 @@ static void notify_application(struct state_transfer *s)
 
 static void start_request(struct state_transfer *s)
 {
-  if (state_is_fetching(s)) { /* A fetch started while the request waited for its view. */
+  if (state_is_fetching(s)) {
+    /* This member began to fetch a state itself while the request was waiting. */
     send_refusal(
       s, s->current.peer, s->current.number, NEAP_REFUSED, "it waits for a state itself");
     finish_request(s);
@@ -153,7 +156,8 @@ uint64_t state_next_request(const struct state_transfer *s)
   return index;
 }
 
-/* Records a transfer number. Returns false for an old request, repeated by a new connection. */
+/* Records the number of the peer's latest state request. Returns false if it is not new, which
+ * happens when a reopened unicast connection delivers a request again. */
 static bool record_request(struct state_transfer *s, struct neap_peer *peer, uint32_t number)
 {
   if (!neap_in_view(s->layer.view, peer)) return true;
@@ -168,7 +172,7 @@ static void serve_next(struct state_transfer *s)
   uint64_t index = state_next_request(s);
   if (s->provide_step || index == s->queued) return;
   s->current = s->queue[index];
-  /* The requester may have joined the view since its request was queued. */
+  /* Record the request again, in case the requester was not yet a member when it arrived. */
   record_request(s, s->current.peer, s->current.number);
   s->queued--;
   for (uint64_t i = index; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
@@ -230,7 +234,8 @@ void state_provide_on_view(struct state_transfer *s)
   serve_next(s);
 }
 
-/* REFUSE is sent even for a finished transfer, because the reset may have lost its last messages. */
+/* REFUSE is sent even for a finished transfer, because the connection reset may have lost its last
+ * messages. */
 void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
@@ -253,7 +258,8 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
 
 /* ---- Sending the state ---- */
 
-/* Sends the start digest and grants the first window. NULL means no valid digest is available. */
+/* Called when the application starts to read its state. Sends `digest` to the requester and lets
+ * the application write the first window_bytes. Refuses the request if `digest` is NULL. */
 static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
 {
   if (!digest) {
@@ -278,8 +284,9 @@ static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
     s, NEAP_EVENT(state_credit, .request_id = s->provide_id, .max_bytes = s->send_limit));
 }
 
-/* Builds the end digest. For a sender that left while the state was read, the last seqno included
- * is unknown, so its entry covers all its multicasts. */
+/* Builds the end digest, which lists the multicasts that the state may include. For a sender that
+ * left while the state was read, the last seqno included is unknown, so its entry covers all its
+ * multicasts. */
 static void on_read_end(struct state_transfer *s, const struct neap_digest *seen)
 {
   struct neap_digest *start_digest = s->provided_digest;

@@ -47,7 +47,8 @@ static bool is_reliable_mcast(const struct neap_msg *m)
   return !m->to && (m->receipts || m->fragments);
 }
 
-/* Returns true if the installed state includes m. Flags m as replayed if it only might. */
+/* Returns true if the installed state certainly includes the multicast m. If the state may or may
+ * not include it, marks m as NEAP_REPLAYED and returns false. */
 static bool in_state(struct state_transfer *s, struct neap_msg *m)
 {
   struct state_peer *p = neap_peer_state_find(&s->layer, m->from);
@@ -61,7 +62,9 @@ static bool in_state(struct state_transfer *s, struct neap_msg *m)
     s->replayed++;
     m->marks |= NEAP_REPLAYED;
   } else if (!neap_oob(m)) {
-    state_stop_filtering(s, p); /* Regular multicasts are FIFO, so all later ones are new too. */
+    /* Regular multicasts are FIFO, so the state includes none of this sender's later ones
+     * either. */
+    state_stop_filtering(s, p);
   }
   return false;
 }
@@ -85,7 +88,8 @@ void state_advance_digest(const struct state_transfer *s, struct neap_digest *di
   }
 }
 
-/* Passes a batch up, except multicasts included in the state and replays of an aborted transfer. */
+/* Passes a batch up, except multicasts included in the state and those redelivered for an aborted
+ * transfer. */
 static void filter_and_pass_up(struct state_transfer *s, struct neap_batch *batch)
 {
   struct neap_batch out = {0};
@@ -152,8 +156,8 @@ static struct state_peer *start_filtering(struct state_transfer *s, struct neap_
   return p;
 }
 
-/* Records the seqnos of both digests per sender. A sender that is only in the end digest keeps
- * start_seqno 0, because the state is not certain to include any of its multicasts. */
+/* Records, per sender, which multicasts the state certainly includes (start digest) and which it
+ * may include (end digest). A sender that is only in the end digest keeps start_seqno 0. */
 static void record_digests(struct state_transfer *s)
 {
   struct state_peer *p;
@@ -170,7 +174,8 @@ static void record_digests(struct state_transfer *s)
       start_digest->entries[i].delivered;
 }
 
-/* Delivers the buffered multicasts that the new state does not include, and ends the rewind. */
+/* Delivers the buffered multicasts that the new state does not include, and tells nakack that the
+ * state is installed. */
 static void commit_rewind(struct state_transfer *s)
 {
   record_digests(s);
@@ -178,7 +183,8 @@ static void commit_rewind(struct state_transfer *s)
   neap_event_down(&s->layer, &NEAP_EVENT(commit_digest));
 }
 
-/* Delivers the buffered multicasts as if there had been no transfer, and undoes the rewind. */
+/* Delivers the buffered multicasts as if there had been no transfer, and tells nakack to stop
+ * redelivering old ones. */
 static void abort_rewind(struct state_transfer *s)
 {
   s->aborted = true;
@@ -241,7 +247,8 @@ static void fail(struct state_transfer *s, int code, const char *reason)
   state_notify(s, notification);
 }
 
-/* Aborts the current attempt and sends a new request. Fails if a named provider has left. */
+/* Aborts the current attempt and sends a new request. Fails if the application chose the provider
+ * and that member has left. */
 static void restart(struct state_transfer *s, const char *reason, int code)
 {
   struct neap_peer *last = neap_peer_ref(s->provider);
@@ -304,8 +311,8 @@ static void send_request(struct state_transfer *s)
                                     .view = s->layer.view->number}));
 }
 
-/* Only warns, because a request that waits in the provider's queue cannot be distinguished from one
- * that its stack has dropped. */
+/* Warns but does not fail the transfer: a request that waits in the provider's queue cannot be
+ * distinguished from one that the provider's stack has dropped. */
 void state_on_response_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
@@ -365,7 +372,9 @@ static void rewind_streams(struct state_transfer *s)
     &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(s->start_digest), .replay = true));
 }
 
-/* Takes the next step towards the rewind. The digest is valid only in the provider's view. */
+/* Has nakack redeliver the multicasts after the provider's digest. First waits for the view in
+ * which the digest was taken and, in barrier mode, for the barrier to close. Restarts the transfer
+ * if that view is already outdated. */
 static void prepare_rewind(struct state_transfer *s)
 {
   uint64_t local_view = s->layer.view->number;

@@ -142,8 +142,9 @@ static void update_status(struct state_transfer *s)
   state_update_stall_timer(s);
 }
 
-/* A digest in a DIGEST or END payload has the standard encoding, followed by a u32 epoch and a u8
- * mode for each entry, in the same order. This size is enough for NEAP_MEMBERS_MAX entries. */
+/* A digest in a DIGEST or END payload has the standard encoding, followed by a u32 epoch (mode
+ * change count) and a u8 retransmission mode for each entry, in the same order. This size is enough
+ * for NEAP_MEMBERS_MAX entries. */
 enum { DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)

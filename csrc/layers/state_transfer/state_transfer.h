@@ -21,10 +21,10 @@ enum { STATE_QUEUE_MAX = 64 }; /* Capacity of the provider's request queue; a gu
 /* Steps of the requester. The code relies on their order. */
 enum fetch_step {
   FETCH_IDLE,       /* No transfer is in progress. */
-  FETCH_REQUESTED,  /* The request was sent; waiting for the start digest. */
-  FETCH_AWAIT_VIEW, /* Waiting for the view in which the start digest was taken. */
+  FETCH_REQUESTED,  /* The request was sent; waiting for the provider's digest. */
+  FETCH_AWAIT_VIEW, /* Waiting for the view in which the provider took its digest. */
   FETCH_CLOSING,    /* Waiting for the barrier to close. */
-  FETCH_REWIND,     /* Waiting for nakack to rewind to the start digest. */
+  FETCH_REWIND,     /* Waiting for nakack to start redelivering from the provider's digest. */
   FETCH_READING,    /* Passing chunks to the application and buffering multicasts. */
   FETCH_INSTALLING, /* Waiting for the application to install the complete state. */
 };
@@ -36,7 +36,7 @@ enum provide_step {
   PROVIDE_CLOSING,    /* Waiting for the barrier to close. */
   PROVIDE_AWAIT_APP,  /* Waiting for the application to start reading its state. */
   PROVIDE_READING,    /* The start digest was sent; sending chunks. */
-  PROVIDE_ENDED,      /* END was sent; waiting for the requester's STORED. */
+  PROVIDE_ENDED,      /* All state was sent; the requester is still refetching multicasts. */
 };
 
 /* A state request received by the provider. */
@@ -50,11 +50,11 @@ struct request {
 /* Per-member state. */
 struct state_peer {
   bool declined;                  /* The member refused during the current get_state call. */
-  uint32_t last_request_sent;     /* Number of the last transfer requested from it, or 0. */
-  uint32_t last_request_received; /* Number of the last transfer requested by it, or 0. */
-  bool filtering;                 /* Multicasts up to end_seqno may still arrive. */
-  uint64_t start_seqno;           /* The installed state includes its multicasts up to here. */
-  uint64_t end_seqno;             /* The installed state may include its multicasts up to here. */
+  uint32_t last_request_sent;     /* Number of the last transfer requested from the member, or 0. */
+  uint32_t last_request_received; /* Number of the last transfer requested by the member, or 0. */
+  bool filtering;                 /* Multicasts that the state covers may still arrive. */
+  uint64_t start_seqno;           /* The state includes the member's multicasts up to this seqno. */
+  uint64_t end_seqno;             /* The state may also include those up to this seqno. */
 };
 
 struct state_transfer {
@@ -75,11 +75,11 @@ struct state_transfer {
   bool fixed_provider;        /* The application named the provider. */
   bool begin_sent;            /* state_begin was sent to the application. */
   bool app_ready;             /* The application has processed the messages before state_begin. */
-  bool rewound;               /* nakack has rewound to the start digest; multicasts are buffered. */
+  bool rewound;               /* nakack redelivers from start_digest; multicasts are buffered. */
   bool caught_up;             /* All multicasts that must be replayed have arrived. */
   bool end_received;          /* The provider's END has arrived. */
   uint8_t fetch_mode;         /* Mode of the transfer, as confirmed by the provider. */
-  uint8_t connection_resets;  /* During the current get_state call. */
+  uint8_t connection_resets;  /* Connection resets during the current get_state call. */
   uint32_t request_id;        /* The application's id for the get_state call. */
   uint32_t number;            /* Transfer number, incremented for each request sent. */
   uint64_t provider_view;     /* Number of the view in which the start digest was taken. */
@@ -93,26 +93,28 @@ struct state_transfer {
   /* Requester: multicasts buffered during a transfer */
   struct neap_batch new_msgs;      /* Multicasts received for the first time. */
   struct neap_batch replayed_msgs; /* Earlier multicasts, replayed by nakack. */
-  bool backpressure;               /* The buffer is full, so acks and votes are withheld. */
+  bool backpressure;               /* The buffer is full; acks and stability votes are withheld. */
   bool replaying;                  /* Replayed multicasts may still arrive from below. */
-  bool aborted;                    /* The transfer was aborted, so replays are dropped. */
+  bool aborted;                    /* The transfer was aborted; drop redelivered multicasts. */
   uint64_t filtered_senders;       /* Number of members with `filtering` set. */
 
   /* Provider */
   uint8_t provide_step; /* enum provide_step */
   struct request current, queue[STATE_QUEUE_MAX];
   uint32_t provide_id;  /* Identifies the current request to the application and the barrier. */
-  uint64_t hold_id;     /* The active hold, or 0. */
-  uint64_t last_hold;   /* Counter from which hold ids are made. */
+  uint64_t hold_id;     /* Id of the hold that retains multicasts for the requester, or 0. */
+  uint64_t last_hold;   /* Counter from which hold_id is generated. */
   uint64_t send_offset; /* Bytes of the current state sent so far. */
   uint64_t send_limit;  /* The application may write the state up to this offset. */
   uint64_t send_window; /* Value of window_bytes when the transfer started. */
-  struct neap_digest *provided_digest; /* Owned. The start digest, later the end digest. */
-  struct neap_timer hold_timer;        /* Enforces hold_timeout. */
-  struct neap_timer stall_timer;       /* Enforces stall_timeout. */
+  /* Owned. The digest from when the application began to read its state; replaced when it ends. */
+  struct neap_digest *provided_digest;
+  struct neap_timer hold_timer;  /* Enforces hold_timeout. */
+  struct neap_timer stall_timer; /* Enforces stall_timeout. */
 };
 
-/* High bits that keep this layer's hold and barrier ids distinct from those of other layers. */
+/* High bits for the ids in this layer's `hold` and `close_barrier` events, so that they cannot
+ * collide with the ids chosen by other layers. */
 #define STATE_PROVIDER_HOLD ((uint64_t)1 << 40)
 #define STATE_BACKPRESSURE_HOLD ((uint64_t)1 << 41)
 #define STATE_REQUESTER_BARRIER ((uint64_t)1 << 42)
@@ -133,7 +135,7 @@ void state_notify(struct state_transfer *s, struct neap_event event);
 struct neap_msg *state_msg_new(
   struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
 
-/* Encodes a digest, with the epoch and mode of each entry, as the payload of m. */
+/* Encodes a digest, with each sender's retransmission mode and epoch, as the payload of m. */
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
 
 /* Decodes the payload of m into a digest owned by the caller. Returns NULL and counts the message
@@ -171,13 +173,15 @@ void state_fetch_on_barrier(struct state_transfer *s, int code);
 /* Recovers from a reset of the connection to `peer`, which may have lost messages sent to it. */
 void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer);
 
-/* Restarts the transfer if `peer` is the provider and opens a new connection in the middle. */
+/* Restarts the transfer if `peer` is the provider and opens a new connection mid-transfer. */
 void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer *peer);
 
-/* Handles replay_begin: nakack has rewound, so the application can start to receive the state. */
+/* Handles replay_begin: nakack now redelivers the multicasts after the provider's digest, so the
+ * application can start to receive the state. */
 void state_fetch_on_rewound(struct state_transfer *s);
 
-/* Handles replay_caught_up: sends STORED, or restarts the transfer if `code` is negative. */
+/* Called when all multicasts after the provider's digest have been refetched. Tells the provider
+ * (STORED) that they may be purged, or restarts the transfer if `code` is negative. */
 void state_fetch_on_caught_up(struct state_transfer *s, int code);
 
 /* Warns that the provider has not responded within stall_timeout. */
@@ -214,8 +218,8 @@ void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer);
 /* Continues once the barrier has closed (code 0), or refuses the request with a negative code. */
 void state_provide_on_barrier(struct state_transfer *s, int code);
 
-/* Handles the application's state_read_*, state_write* and state_refuse events. Moves the message
- * out of a state_write event if it sends it. */
+/* Handles the application's state_read_*, state_write* and state_refuse events. Takes ownership of
+ * a state_write event's message if that chunk is sent. */
 void state_provide_on_event(struct state_transfer *s, struct neap_event *event);
 
 /* Returns the index of the first queued request from a member of the view, or s->queued if none. */
@@ -224,7 +228,7 @@ uint64_t state_next_request(const struct state_transfer *s);
 /* Runs the stall timer while chunks are unacknowledged and another requester is waiting. */
 void state_update_stall_timer(struct state_transfer *s);
 
-/* Abort the outgoing transfer when hold_timeout or stall_timeout expires. */
+/* Timer callbacks that abort the outgoing transfer when hold_timeout or stall_timeout expires. */
 neap_timer_fn state_on_hold_timeout, state_on_stall_timeout;
 
 #endif

@@ -15,7 +15,8 @@
 
 #include <stdio.h>
 
-#define REAP_INTERVAL NEAP_S(60) /* Coarse, because entries expire after minutes by default. */
+/* Interval between scans for expired addresses. It is long because they last minutes by default. */
+#define REAP_INTERVAL NEAP_S(60)
 
 static void add_address(
   struct neap_transport *t, struct neap_peer *peer, const struct neap_addr *addr)

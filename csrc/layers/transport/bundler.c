@@ -14,8 +14,8 @@
 
 #include "layers/transport/transport.h"
 
-/* A slab is reused only if this many bytes are free. Small packets such as acks can then share most
- * of a slab, while bulk traffic is not split into tiny packets. */
+/* A packet buffer (slab) is used for another packet only if this many bytes are free. Small packets
+ * such as acks can then share most of a slab, while bulk traffic is not split into tiny packets. */
 enum { SPARE_MIN = 8192 };
 
 enum {
@@ -26,7 +26,8 @@ enum {
   COUNT_BYTES = 4,      /* The message count of a list. */
   DEST_OFFSET = 3,      /* Offset of the destination in a list, after version and bits. */
 };
-enum { DESTINATION = 1, SOURCE = 2 }; /* Bits of a message's leading byte. */
+/* Bits of an encoded message's leading byte, which tell which addresses are present. */
+enum { DESTINATION = 1, SOURCE = 2 };
 
 static void recycle_slab(struct neap_transport *t, struct neap_slab *slab)
 {
@@ -36,7 +37,7 @@ static void recycle_slab(struct neap_transport *t, struct neap_slab *slab)
     neap_slab_free(neap_world_of(&t->layer), slab);
 }
 
-/* Releases the slab of a packet. The bundle keeps its destination. */
+/* Releases the buffer of the bundle's packet. The bundle keeps its destination. */
 static void packet_close(struct neap_transport *t, struct neap_bundle *b)
 {
   b->slab->used = (uint32_t)(b->w.at - b->slab->at + 7) & ~7u;
@@ -53,7 +54,8 @@ static void open_list(struct neap_transport *t, struct neap_bundle *b)
   uint32_t len = b->to ? t->ucast_hdr_len : t->mcast_hdr_len;
   memcpy(b->begin, b->to ? t->ucast_hdr : t->mcast_hdr, len);
   if (b->to) neap_write_addr(&w, &b->to->addr);
-  NEAP_ASSERT(len <= (size_t)(b->w.end - b->w.at)); /* The header fits NEAP_PACKET_MIN. */
+  /* Even the smallest packet (NEAP_PACKET_MIN) has space for the header. */
+  NEAP_ASSERT(len <= (size_t)(b->w.end - b->w.at));
   b->w.at += len;
   b->count_at = b->w.at - COUNT_BYTES;
 }
@@ -228,7 +230,8 @@ static void loop_back(struct neap_transport *t, struct neap_msg *m, struct neap_
   neap_batch_push(up, neap_msg_clone(m));
 }
 
-/* Encodes and frees the leading multicasts of a batch, as many as the fast path accepts. */
+/* Encodes and frees the multicasts at the front of a batch, as long as they fit the open packet and
+ * can reuse the cached encoding of an earlier message's headers. */
 static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
 {
   struct neap_bundle *b = &t->bundles[0];

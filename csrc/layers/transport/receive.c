@@ -17,7 +17,8 @@ const struct neap_header neap_transport_headers[] = {
   {0},
 };
 
-/* Returns the peer for `src` (borrowed), or NULL if the address is null or no slot is free. */
+/* Returns the peer for `src` (borrowed), or NULL if the address is null or the peer table is
+ * full. */
 static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_addr *src)
 {
   if (t->sender && neap_addr_equal(&t->sender->addr, src)) return t->sender;
@@ -44,7 +45,8 @@ static enum neap_fault validate_msg(const struct neap_transport *t, const struct
   const struct neap_msg *m, const struct neap_decode_info *arrival)
 {
   const struct neap_tp_hdr *hdr = neap_tp_hdr_get(m, &t->layer);
-  if (p->bits & NEAP_PACKET_LIST) return NEAP_FAULT_NONE; /* open_packet has checked the list. */
+  /* For a message list, open_packet() has already checked the cluster and destination. */
+  if (p->bits & NEAP_PACKET_LIST) return NEAP_FAULT_NONE;
   if (hdr && hdr->cluster.at && is_other_cluster(t, hdr->cluster)) return NEAP_FAULT_CLUSTER;
   return is_other_target(t, &arrival->dest) ? NEAP_FAULT_TARGET : NEAP_FAULT_NONE;
 }
@@ -69,7 +71,8 @@ static inline void accept_msg(
   neap_batch_push(batch, m);
 }
 
-/* Decodes the next message into m, which it owns. Returns false to drop the rest of the packet. */
+/* Decodes the next message into m and takes ownership of m. Returns false to drop the rest of the
+ * packet. */
 static bool read_next(
   struct neap_transport *t, struct neap_packet *p, struct neap_batch *batch, struct neap_msg *m)
 {
@@ -77,8 +80,8 @@ static bool read_next(
   bool decoded = neap_packet_next(p, m, &arrival);
   enum neap_fault fault = decoded ? validate_msg(t, p, m, &arrival) : p->r.fault;
   if (!decoded || fault) {
-    neap_fastpath_reset(
-      &t->rx_fastpath); /* The fast path would accept similar messages unchecked. */
+    /* Forget the cached header layout, or the fast path would accept similar messages unchecked. */
+    neap_fastpath_reset(&t->rx_fastpath);
     drop(m, &t->bad[fault]);
     return false;
   }
@@ -96,7 +99,8 @@ static bool read_next(
   return true;
 }
 
-/* Passes a batch up. Its messages inherit the background mark of the packet. */
+/* Passes a batch up. If the packet was background traffic, such as heartbeats, marks its messages
+ * as such, so that they do not keep a simulation from becoming idle. */
 static void pass_batch_up(
   struct neap_transport *t, struct neap_batch *batch, const struct neap_slab *slab)
 {
@@ -117,7 +121,8 @@ static void read_all(struct neap_transport *t, struct neap_packet *p, struct nea
     uint32_t run = from ? neap_packet_read_batch(p, BATCH, &list, &batch) : 0;
     t->messages_received += run;
     if (batch.count >= BATCH) pass_batch_up(t, &batch, slab);
-    if (run == BATCH || p->left <= 0) continue; /* The fast path handled all of them. */
+    /* Use the general decoder below only for a message that the fast path could not decode. */
+    if (run == BATCH || p->left <= 0) continue;
     struct neap_msg *m = neap_msg_new_received(from ? from : self, list.to, slab);
     if (!read_next(t, p, &batch, m)) break;
   }

@@ -19,7 +19,7 @@ enum {
   NEAP_PACKET_OVERHEAD = 1024,  /* Reserved for the packet header and one message's headers. */
   NEAP_PACKET_MAX = 65507,      /* Largest UDP payload over IPv4. */
   NEAP_PACKET_AUTO_MAX = 61440, /* Limit for max_packet=auto; fits a full fragment. */
-  NEAP_BUNDLES = 32             /* Packets open at once; one bit each in `open`. */
+  NEAP_BUNDLES = 32             /* Packets being filled at once; one bit each in the `open` mask. */
 };
 
 /* A packet being written. */
@@ -31,12 +31,12 @@ struct neap_bundle {
   uint8_t *begin;            /* Start of the message list header. */
   uint8_t *count_at, *first; /* Positions of the message count and of the first message. */
   uint32_t count;            /* Messages in the packet. */
-  bool background;           /* All messages in the packet are background traffic. */
+  bool background;           /* The packet has only periodic traffic, such as heartbeats. */
 };
 
 /* Per-member state: an entry of the address cache. */
 struct neap_addr_entry {
-  struct neap_peer *peer; /* Held with neap_peer_hold while the address is known. */
+  struct neap_peer *peer; /* Kept alive by neap_peer_hold while the address is known. */
   struct neap_addr physical_addr;
   bool known;           /* physical_addr is valid. */
   uint8_t bundle;       /* Index of the bundle open for this member, or 0. */
@@ -68,8 +68,8 @@ struct neap_transport {
   struct neap_bundle bundles[NEAP_BUNDLES]; /* Bundle 0 is for multicasts. */
   uint32_t open;                            /* Bit i is set if bundle i has an open packet. */
   uint32_t last_assigned;                   /* Unicast bundles are assigned round-robin. */
-  bool urgent;                  /* Flush the socket without waiting for the turn to end. */
-  struct neap_slab *spare_slab; /* Owned, or NULL. Has space left for another packet. */
+  bool urgent; /* Flush the socket now instead of when the stack has finished running. */
+  struct neap_slab *spare_slab; /* Owned, or NULL. A buffer with space for another packet. */
   struct neap_peer *sender;     /* Owned. Caches the sender of the previous packet. */
   struct neap_fastpath rx_fastpath, tx_fastpath;
   /* Pre-encoded message list headers. */
@@ -156,7 +156,8 @@ extern const struct neap_header neap_transport_headers[];
  * physical_addr, version, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t);
 
-/* Sends the open packets and releases the shared state. Call it before closing the socket. */
+/* Sends the partly filled packets and releases the shared state. Call it before closing the
+ * socket. */
 void neap_transport_close(struct neap_transport *t);
 
 /* Asserts the invariants of the address cache and the bundler. */
@@ -178,16 +179,16 @@ void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
 /* The `down` handler: encodes and frees the messages, and loops back those for this member. */
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch);
 
-/* Sends all open packets. */
+/* Sends all partly filled packets. */
 void neap_transport_flush(struct neap_transport *t);
 
-/* Sends the open packet for one member, if there is one. */
+/* Sends the partly filled packet for one member, if there is one. */
 void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p);
 
 /* Pre-encodes the message list headers. `cluster` and `version` must be set. */
 void neap_transport_bundler_open(struct neap_transport *t);
 
-/* Sends all open packets and frees the spare slab. */
+/* Sends all partly filled packets and frees the spare packet buffer. */
 void neap_transport_bundler_close(struct neap_transport *t);
 
 /* Asserts the invariants of the bundler. */
@@ -201,7 +202,7 @@ void neap_transport_cache_open(struct neap_transport *t);
 /* The `event` handler: handles add_physical_addr and get_physical_addr, and passes other events. */
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up);
 
-/* The `peer_gone` handler: sends the member's open packet and removes its cache entry. */
+/* The `peer_gone` handler: sends the member's pending packet and removes its cache entry. */
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
 
 /* Returns the cache entry of `to` (borrowed). If the address is unknown, returns NULL and asks the

@@ -162,7 +162,7 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
     (unsigned long long)(u->warned.receive_overflow - before.receive_overflow));
 }
 
-/* Copies the counters from the port and schedules a warning if they show new losses. */
+/* Copies the socket counters and schedules a warning if they show new losses. */
 static void update_counters(struct udp *u)
 {
   u->counts = u->port->counts;
@@ -188,7 +188,7 @@ static void on_packet(struct neap_layer *layer, struct neap_slab *slab, const ui
   update_counters(u);
 }
 
-/* Converts the parameters, which were validated when the stack was loaded, to a port spec. */
+/* Converts the parameters, which were validated when the stack was loaded, to socket options. */
 static void make_port_spec(struct udp *u, struct neap_port_spec *spec)
 {
   *spec = (struct neap_port_spec){

@@ -39,20 +39,23 @@
 
 #include "base/minmax.h"
 
-/* Interval at which a deferred close is retried. Only a fallback: `applied` events retry it too. */
+/* Interval between attempts to close a connection that still has unprocessed messages. This is a
+ * fallback: the close is also retried whenever the application has processed a message. */
 #define CLOSE_RETRY_INTERVAL NEAP_S(1)
 
 enum {
   /* Maximum number of non-members whose state is retained. They share the peer table's non-member
    * slots with joiners, so half are left free. */
   DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2,
-  /* Limit on sync requests to a non-member or JGroups member, which may never respond. A guess. */
+  /* Limit on requests for the first seqno that are sent to a non-member or JGroups member, which
+   * may never respond. A guess. */
   MAX_SYNC_ATTEMPTS = 5,
-  /* Source addresses are easy to forge, so the early messages of all peers together are limited to
-   * this multiple of max_buffered_early. */
+  /* Source addresses are easy to forge, so the messages buffered for unknown connections, over all
+   * peers, are limited to this multiple of max_buffered_early. */
   EARLY_TOTAL_FACTOR = 16,
-  /* Maximum id changes per connection: far below half the id space, where comparisons become
-   * ambiguous. Later handshakes keep the id and rely on timestamps. */
+  /* Maximum number of times that resynchronization handshakes can change one connection's id. It is
+   * far below half the id space, where comparisons become ambiguous. Later handshakes keep the id
+   * and detect stale acks by their timestamps. */
   MAX_ID_CHANGES = 1024,
 };
 
@@ -101,8 +104,9 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
-  /* The gate admits sends to a member only after the view that creates this state, so no admitted
-   * message is still on its way to this layer. */
+  /* Start the window accounting at the totals that the send gate has admitted for this peer. None
+   * of those messages is still in a higher layer, because the application can send to a member only
+   * after the view that creates this state. */
   p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
   neap_unicast_update_gate(u, p);
   return p;
@@ -126,7 +130,8 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   out->was_opened = out->open = true;
   out->confirmed = out->mark_next_first = out->syncing = false;
   out->mode = (uint8_t)neap_unicast_send_mode(p);
-  out->epoch = out->mode == NEAP_UNI_NAK_MODE; /* Epoch 0 always means ack mode. */
+  /* Receivers assume ack mode at epoch 0, so a connection in nak mode starts at epoch 1. */
+  out->epoch = out->mode == NEAP_UNI_NAK_MODE;
   out->backoff = out->rtt_seqno = out->last_nak_at = out->mode_seqno = 0;
   out->nonce = out->unacked_modes = 0;
   out->last_used = neap_now(&u->layer);
@@ -185,7 +190,8 @@ static void free_recv_window(struct unicast *u, struct peer *p)
   neap_timer_stop(&in->ack_timer);
 }
 
-/* Opens a new receive window at `start`, or later if a tombstone shows that more was applied. */
+/* Opens a new receive window at `start`. If the same connection was closed here earlier, resumes
+ * after the last message processed then, to avoid duplicates. */
 static void open_recv(struct unicast *u, struct peer *p, const struct window_start *start)
 {
   struct recv_conn *in = &p->in;
@@ -220,7 +226,8 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   u->buffered -= in->window.waiting;
   neap_window_purge(&in->window, low, true);
   u->buffered += in->window.waiting;
-  neap_receipts_close(in->receipts); /* Outstanding receipts are for messages already acked. */
+  /* Stop tracking the messages that are still being processed; they have been acked already. */
+  neap_receipts_close(in->receipts);
   in->receipts = neap_receipts_new(&u->layer, p->peer, low);
   in->highest_acked = low;
   if (in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, low)) in->ack_at_seqno = low + 1;
@@ -259,7 +266,8 @@ void neap_unicast_on_window_start(
   /* Ack the first message promptly: the sender retransmits until it sees an ack. */
   if (is_new && in->mode == NEAP_UNI_NAK_MODE) in->ack_at_seqno = in->window.hd + 1;
   neap_unicast_deliver_ready(u, p, in->window.hd, up);
-  /* A pending handshake is not ended by a window start that repeats the current id. */
+  /* End resynchronization if the connection id is new. An unchanged id ends it only if no handshake
+   * is waiting for SYNC_OK. */
   if (!same_id || (in->syncing && !in->nonce)) drain_early(u, p, up);
 }
 
@@ -267,8 +275,9 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
   if (!in->open) return;
-  /* The tombstone covers only applied messages, so one that is still being processed could be
-   * delivered twice. A buffered message may already have been acked by rsvp or delivered OOB. */
+  /* Defer the close while a message is being processed: only fully processed messages are
+   * remembered afterwards, so it could be delivered twice. Also wait for buffered messages, which
+   * may already have been acked by rsvp or delivered OOB. */
   bool busy = in->receipts->completion.outstanding ||
               (in->window.stored && p->is_member && !in->sender_closed);
   if (busy) {
@@ -289,7 +298,7 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p)
   neap_unicast_schedule_expiry(u, p);
 }
 
-/* Frees the early messages and stops sending sync requests. */
+/* Frees the messages buffered for an unknown connection and stops asking for its first seqno. */
 static void cancel_sync(struct unicast *u, struct peer *p)
 {
   u->buffered_early -= p->in.early.count;
@@ -335,7 +344,8 @@ void neap_unicast_on_view(struct unicast *u)
   neap_each_peer (&u->layer, p) {
     if (p->peer) set_member(u, p, neap_in_view(view, p->peer));
   }
-  /* Give every member a limit at the send gate before the application sees the view. */
+  /* Create every member's state, which sets its send limit, before the application sees the
+   * view. */
   for (uint32_t i = 0; i < view->count; i++) neap_unicast_peer(u, view->members[i]);
   neap_unicast_update_mode_pending(u); /* A mode change does not wait for departed members. */
   evict_departed(u);
@@ -348,7 +358,8 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
   if (!p->peer) return;
   free_send_window(u, p);
   neap_unicast_discard_recv(u, p);
-  if (p->in.receipts) neap_receipts_close(p->in.receipts); /* Loopback has no window. */
+  /* The local member has `receipts` but no receive window, so they were not closed above. */
+  if (p->in.receipts) neap_receipts_close(p->in.receipts);
   neap_timer_stop(&p->expiry_timer);
   if (!peer->self) neap_gate_clear_limit(layer, peer);
 }
@@ -382,7 +393,8 @@ static uint64_t recv_expiry(const struct unicast *u, const struct peer *p)
   return idle_expiry(u, p, in->last_used);
 }
 
-/* Returns the time at which a non-member's remaining state, including the id counter, expires. */
+/* Returns the time at which a non-member's remaining state, including the last connection id,
+ * expires. */
 static uint64_t peer_expiry(const struct unicast *u, const struct peer *p)
 {
   if (p->is_member || !p->held || p->out.open || p->in.open || p->in.has_tombstone)
@@ -421,7 +433,7 @@ static void release_peer(struct unicast *u, struct peer *p)
   neap_peer_release(&u->layer, p->peer);
 }
 
-/* Releases the longest-departed non-members until at most DEPARTED_MAX remain. */
+/* Frees the state of non-members, earliest leaver first, until at most DEPARTED_MAX remain. */
 static void evict_departed(struct unicast *u)
 {
   for (;;) {
@@ -451,7 +463,8 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Resynchronization ---- */
 
-/* Schedules a sync request after `wait`, but at least sync_min_interval after the previous one. */
+/* Schedules a request for the sender's first seqno after `wait`, but at least sync_min_interval
+ * after the previous one. */
 static void schedule_sync(struct unicast *u, struct peer *p, uint64_t wait)
 {
   struct recv_conn *in = &p->in;
@@ -466,7 +479,7 @@ void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_ms
   if (in->early.count >= u->max_buffered_early ||
       u->buffered_early >= EARLY_TOTAL_FACTOR * u->max_buffered_early) {
     u->dropped_early++;
-    in->syncing = true; /* A sync request is needed even if nothing is buffered. */
+    in->syncing = true; /* Ask for the sender's first seqno even if nothing is buffered. */
     neap_msg_free(m);
   } else {
     u->buffered_early++;
@@ -538,7 +551,8 @@ void neap_unicast_sync_now(struct unicast *u, struct peer *p)
   request_sync(u, p);
 }
 
-/* Ends resynchronization. Stores the early messages of the open connection and drops the rest. */
+/* Ends resynchronization. Of the messages buffered meanwhile, moves those of the now open
+ * connection to the receive window and drops the rest. */
 static void drain_early(struct unicast *u, struct peer *p, struct neap_batch *up)
 {
   struct neap_batch early = p->in.early;
@@ -677,7 +691,8 @@ void neap_unicast_on_sync_ok(
   in->completed_nonce = in->nonce;
   neap_unicast_on_window_start(u, p, &start, up);
   drain_early(u, p, up);
-  /* Request at most the two windows that can be buffered; later traffic reveals the rest. */
+  /* Request at most 2 * window_messages, since no more can be buffered. Later traffic reveals the
+   * remaining gap. */
   if (span > 2 * u->window_messages) span = 2 * u->window_messages;
   if (neap_seqno_after(ext->low + span, in->highest_known)) in->highest_known = ext->low + span;
   neap_unicast_nak_now(u, p);

@@ -39,7 +39,7 @@ static void emit_stored(
                  .conn_id = p->in.base, .in_order = in_order, .is_new = is_new));
 }
 
-/* Attaches a receipt to `m` and moves it to `up`. */
+/* Appends `m` to `up`, with a receipt that notifies this layer when `m` has been processed. */
 static void deliver(struct unicast *u, struct recv_conn *in, struct neap_msg *m, uint64_t seqno,
   struct neap_batch *up)
 {
@@ -70,8 +70,9 @@ void neap_unicast_deliver_ready(
   }
 }
 
-/* Returns true, and counts a drop, if `m` is more than two windows ahead or its receipt could not
- * be tracked. Raises highest_known, by at most two windows, so that NAKs recover the message. */
+/* Returns true, and counts a drop, if `m` is more than two windows ahead or too far ahead of the
+ * application for in->receipts to track. Raises highest_known, by at most two windows, so that NAKs
+ * recover the message. */
 static bool reject_out_of_window(
   struct unicast *u, struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
 {
@@ -85,7 +86,8 @@ static bool reject_out_of_window(
   return true;
 }
 
-/* True if the application's queue can take more than `bytes` on top of this turn's deliveries. */
+/* True if the application's queue can take more than `bytes` on top of the messages that were
+ * passed up but have not reached it yet. */
 static bool has_rx_space(struct unicast *u, uint64_t bytes)
 {
   uint64_t turn = u->layer.stack->turns;
@@ -111,7 +113,8 @@ void neap_unicast_store(
 {
   struct recv_conn *in = &p->in;
   struct neap_msg *entry = m;
-  /* MODE is always consumed in order by this layer, whatever flags the sender has set. */
+  /* A mode change message is always consumed in order by this layer, whatever flags the sender has
+   * set. */
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
   if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
     u->duplicates++;
@@ -143,13 +146,14 @@ void neap_unicast_store(
   neap_unicast_deliver_ready(u, p, seqno, up);
 }
 
-/* True if `conn` is the open connection's id, or was before a handshake. */
+/* True if `conn` is the open connection's id, or an id that it had before a resynchronization. */
 static bool is_current_conn(const struct recv_conn *in, uint16_t conn)
 {
   return in->open && conn_in_range(in->base, in->conn, conn);
 }
 
-/* Returns the window start announced by a DATA message that is flagged `first`. */
+/* Returns the connection id, mode and starting seqno announced by a DATA message that is flagged
+ * `first`. */
 static struct window_start window_start_of(struct unicast *u, const struct neap_msg *m)
 {
   const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
@@ -202,7 +206,8 @@ static bool is_fast_path_batch(
     const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
     if (!hdr || hdr->type != NEAP_UNI_DATA || hdr->seqno != next++) return false;
     if ((uint16_t)hdr->conn != in->conn || neap_oob(m) || has_rsvp_flag(m)) return false;
-    if (m->receipts) return false; /* Already sequenced by a lower layer. */
+    /* A lower reliability layer already tracks this message; the general path rejects it. */
+    if (m->receipts) return false;
   }
   return true;
 }
@@ -328,7 +333,8 @@ void neap_unicast_nak_now(struct unicast *u, struct peer *p)
 
 /* ---- Acks ---- */
 
-/* Acks the applied seqno with ACK, or in nak mode with STABLE, which adds highest_known. */
+/* Acks the messages that the application has processed. Sends ACK in ack mode; in nak mode sends
+ * STABLE, which also carries the highest seqno known to exist. */
 static void send_ack(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;

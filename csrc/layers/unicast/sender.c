@@ -78,7 +78,8 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   struct send_conn *out = &p->out;
   if (!out->open) neap_unicast_open_send(u, p);
   uint64_t seqno = out->window.high + 1;
-  /* Cannot overflow: the gate limits application messages; neap_unicast_send checks the rest. */
+  /* The window cannot overflow: application sends block before that, and neap_unicast_send() checks
+   * for space for the messages of other layers. */
   NEAP_ASSERT(neap_window_add(&out->window, seqno, m) == NEAP_ADDED);
   out->charged.bytes += m->charge;
   out->charged.messages += m->charge_count;
@@ -92,8 +93,8 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
 void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
   struct send_conn *out = &p->out;
-  /* Replies from other layers bypass the gate, so a peer that sends requests and never acks can
-   * fill the window. Reset the connection in that case. */
+  /* Replies from other layers never block, so a peer that sends requests and never acks can fill
+   * the window. Reset the connection in that case. */
   if (out->window.stored == NEAP_UNI_SEQNOS) neap_unicast_close_send(u, p, true);
   bool is_new = !out->open;
   uint64_t seqno = add_to_window(u, p, m);
@@ -105,8 +106,8 @@ void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m)
   out->mark_next_first = false;
   out->backoff = 0;
   out->xmit_deadline = out->last_used + u->max_retransmit_time;
-  if (!out->rtt_seqno &&
-      out->mode == NEAP_UNI_ACK_MODE) { /* Nak mode delays acks too long to time them. */
+  if (!out->rtt_seqno && out->mode == NEAP_UNI_ACK_MODE) {
+    /* Sample the RTT only in ack mode; nak mode delays its acks too long. */
     out->rtt_seqno = seqno;
     out->rtt_start = out->last_used;
   }
@@ -326,7 +327,8 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
   } else if (p->peer->generation) {
     neap_unicast_send_status(u, p, out->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
   } else {
-    out->mark_next_first = true; /* JGroups has no EMPTY message. */
+    /* A JGroups peer cannot be told that the window is empty, so flag the next message instead. */
+    out->mark_next_first = true;
   }
 }
 

@@ -246,7 +246,7 @@ static bool awaits_mode_ack(const struct peer *p)
   return p->peer && p->is_member && p->out.open && p->out.mode_seqno;
 }
 
-/* Returns a new list of the members that have not acked their newest MODE message. */
+/* Returns a new list of the members that have not acked the latest ack/nak mode change. */
 static struct neap_member_list *list_mode_pending(const struct unicast *u)
 {
   const struct neap_view *view = u->layer.view;
@@ -286,7 +286,7 @@ void neap_unicast_update_mode_pending(struct unicast *u)
   if (!u->mode_pending && u->reconfig_pending) finish_mode_change(u, NEAP_OK);
 }
 
-/* Sends a MODE message with the connection's current mode and epoch. */
+/* Tells the peer the connection's new mode (ack or nak) in a reliable, ordered MODE message. */
 static void send_mode_msg(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
@@ -302,7 +302,8 @@ static void send_mode_msg(struct unicast *u, struct peer *p)
   neap_pass_down_msg(&u->layer, m);
 }
 
-/* Changes the mode for sending to `p`, and informs the peer if a connection is open. */
+/* Changes the mode (ack or nak) for sending to `p`, and informs the peer if a connection is
+ * open. */
 static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mode)
 {
   struct send_conn *out = &p->out;
@@ -322,7 +323,7 @@ static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mo
                              .uses_acks = mode == NEAP_UNI_ACK_MODE));
 }
 
-/* Applies `retransmission` to all peers and starts waiting for their acks. */
+/* Applies the `retransmission` mode (ack or nak) to all peers and starts waiting for their acks. */
 static void change_all_modes(struct unicast *u)
 {
   struct peer *p;
@@ -338,7 +339,7 @@ void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *
   const struct send_conn *out = &p->out;
   const struct neap_uni_ext_hdr *existing = neap_uni_ext_hdr_get(m, &u->layer);
   struct neap_uni_ext_hdr ext = {.type = NEAP_UNI_EPOCH, .epoch = out->epoch, .mode = out->mode};
-  /* A MODE message keeps its original epoch and mode, because they belong to its seqno. */
+  /* A retransmitted MODE message must announce its original mode change, not the latest one. */
   if (existing && existing->type == NEAP_UNI_MODE) ext = *existing;
   if (!existing && (!p->peer->generation || (!out->epoch && out->base == out->conn))) return;
   ext.conn = (int16_t)out->conn;
@@ -370,7 +371,8 @@ void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m,
 {
   const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
   p->in.ack_at_seqno = seqno;
-  neap_receipt_release(p->in.receipts, seqno); /* The resulting `applied` event triggers the ack. */
+  /* Mark the MODE message as processed, which triggers its ack. */
+  neap_receipt_release(p->in.receipts, seqno);
   neap_unicast_adopt_mode(u, p, ext->epoch, ext->mode);
   neap_msg_free(m);
 }
@@ -713,7 +715,7 @@ static void dispatch(struct unicast *u, struct peer *p, struct neap_msg *m, stru
   neap_msg_free(m);
 }
 
-/* Returns false if `m` could start a receive window at a position from which seqnos wrap around. */
+/* Returns false if `m` announces a first seqno that is invalid or so high that it could wrap. */
 static bool has_valid_start(const struct neap_layer *layer, const struct neap_msg *m)
 {
   const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, layer);
@@ -741,8 +743,8 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
     if (!hdr && !ext) {
       neap_batch_push(&up, m);
     } else if (p->peer->self || m->receipts || !has_valid_start(layer, m)) {
-      /* Forged: messages from the local member never cross the network, and a message that has a
-       * receipt was already sequenced by another layer. */
+      /* Only a forged message gets here: it claims to come from this member, is already tracked by
+       * another reliability layer, or has an invalid first seqno. */
       u->malformed++;
       neap_msg_free(m);
     } else if (hdr) {
@@ -831,7 +833,7 @@ static void check_send_conn(const struct unicast *u, const struct peer *p)
   NEAP_ASSERT(out->charged.messages - out->freed.messages == held.messages);
   NEAP_ASSERT(
     !out->mode_seqno || (neap_seqno_after(out->mode_seqno, out->window.low) && out->open));
-  /* Unacked messages have a retransmission timer, until a non-member's deadline passes. */
+  /* Unacked messages have a retransmission timer; for a non-member, only until xmit_deadline. */
   if (needs_timer && !p->peer->self && (p->is_member || neap_now(&u->layer) < out->xmit_deadline))
     NEAP_ASSERT(out->tail_timer.armed);
 }

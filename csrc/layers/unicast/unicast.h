@@ -12,8 +12,8 @@
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
-/* Capacity of a window in seqnos: enough for the largest message in the smallest fragments plus
- * the largest window_messages. Slots are allocated on demand. */
+/* Capacity of a window in seqnos. It covers the maximum window_messages plus the 65,536 fragments
+ * that one message can have. Slots are allocated on demand. */
 enum { NEAP_UNI_SEQNOS = 1 << 18 };
 
 /* Number of connection ids. They are 15 bits wide and wrap around. */
@@ -21,14 +21,14 @@ enum { NEAP_UNI_CONNS = 1 << 15 };
 
 /* Message types of the extension header, which only Neap members receive. */
 enum neap_uni_ext_type {
-  NEAP_UNI_MODE = 1,     /* Mode change; sequenced like a data message. */
-  NEAP_UNI_STABLE = 2,   /* Ack in nak mode: `low` is applied, `high` is the highest known. */
+  NEAP_UNI_MODE = 1,     /* Switch between ack and nak mode; has a seqno like DATA. */
+  NEAP_UNI_STABLE = 2,   /* Ack in nak mode: processed up to `low`, seen up to `high`. */
   NEAP_UNI_EMPTY = 3,    /* The send window is empty; the next seqno is `high` + 1. */
   NEAP_UNI_NONE = 4,     /* Response to a sync request: the sender has no open connection. */
-  NEAP_UNI_SYNC = 5,     /* Handshake request from the receiver. */
+  NEAP_UNI_SYNC = 5,     /* The receiver asks to resynchronize the connection. */
   NEAP_UNI_SYNC_OK = 6,  /* Handshake response: new connection id and window bounds. */
   NEAP_UNI_SYNC_ACK = 7, /* The receiver confirms SYNC_OK. */
-  NEAP_UNI_EPOCH = 8,    /* Base id, epoch and mode, added to DATA that is flagged `first`. */
+  NEAP_UNI_EPOCH = 8,    /* Adds the original connection id and mode to DATA flagged `first`. */
 };
 
 /* Values are sent on the wire and index the choices of the `retransmission` attribute. */
@@ -43,27 +43,28 @@ enum neap_uni_sync { NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE };
 /* Connection id in a SYNC from a receiver that knows no connection. */
 enum { NEAP_UNI_NO_CONN = -1 };
 
-/* Maximum number of unacked MODE messages per connection. They bypass the send gate, so they need
- * their own limit. The value is arbitrary but small compared with NEAP_UNI_SEQNOS. */
+/* Maximum number of unacked mode change messages per connection. A full send window does not block
+ * them, so they need their own limit. The value is arbitrary but small compared with
+ * NEAP_UNI_SEQNOS. */
 enum { NEAP_UNI_MAX_UNACKED_MODES = 1024 };
 
 /* The outgoing connection to a peer. */
 struct send_conn {
   struct neap_window window; /* Unacked messages; low: highest acked, high: highest sent. */
   uint16_t conn;             /* Connection id. Kept after closing, to derive the next id. */
-  uint16_t base;             /* Id at opening; handshakes advance `conn` but not `base`. */
+  uint16_t base;             /* Original connection id; resynchronization changes only `conn`. */
   uint8_t mode;              /* enum neap_uni_mode */
   uint32_t epoch;            /* Number of mode changes on this connection. */
   uint64_t mode_seqno;       /* Seqno of the newest unacked MODE message, or 0. */
-  uint32_t unacked_modes;    /* MODE messages sent since mode_seqno was last 0. */
+  uint32_t unacked_modes;    /* MODE messages sent since all of them were last acked. */
   bool open;
   bool was_opened;        /* A connection has existed, so `conn` is valid. */
   bool mark_next_first;   /* Set the `first` flag on the next message. */
-  bool confirmed;         /* The peer has responded under the current id. */
+  bool confirmed;         /* The peer has responded under the current connection id. */
   bool has_stamp;         /* A timestamp has been received from the peer. */
   uint32_t stamp;         /* Newest timestamp in the peer's acks and sync requests. */
   uint64_t last_used;     /* Time of the last send, excluding retransmissions. */
-  uint64_t xmit_deadline; /* Time at which tail retransmission to a non-member stops. */
+  uint64_t xmit_deadline; /* When to stop resending the last message to a non-member. */
   uint64_t last_progress; /* Time of the last send, purge or tail retransmission. */
   uint64_t backoff;       /* Retransmission timeout; 0: derive it from the RTT. */
   /* The message being timed for an RTT sample (0: none), and when it was sent. */
@@ -73,7 +74,7 @@ struct send_conn {
   bool syncing;           /* SYNC_OK was sent and is not yet confirmed. */
   uint32_t nonce;         /* Nonce of the latest handshake, or 0. */
   uint64_t sync_deadline; /* Time at which SYNC_OK is no longer retransmitted. */
-  /* Cumulative gate charges of the messages that entered and left the window. */
+  /* Total bytes and messages that have entered (`charged`) and left (`freed`) the send window. */
   struct neap_gate_position charged, freed;
   struct neap_timer tail_timer; /* Retransmits the last message or SYNC_OK. */
 };
@@ -89,10 +90,10 @@ struct tombstone {
 /* The incoming connection from a peer. */
 struct recv_conn {
   struct neap_window window;      /* Out-of-order messages; hd: highest delivered in order. */
-  struct neap_receipts *receipts; /* Owned. Tracks the applied seqno, also for loopback. */
+  struct neap_receipts *receipts; /* Owned. Tracks how far the application has processed. */
   uint16_t conn, base;            /* The sender's current and original connection id. */
   uint8_t mode;                   /* enum neap_uni_mode */
-  uint32_t epoch;                 /* Epoch of the last mode change adopted. */
+  uint32_t epoch;                 /* The sender's number for the last mode change adopted. */
   bool open;
   bool closing;                  /* Close once no message is buffered or being processed. */
   bool sender_closed;            /* The sender has closed, so gaps will never be filled. */
@@ -112,8 +113,8 @@ struct recv_conn {
   struct tombstone tombstone;
 
   struct neap_batch early;  /* Owned. Messages that arrived before their connection opened. */
-  bool syncing;             /* Repeat the sync request even if `early` is empty. */
-  uint64_t last_sync_at;    /* Time of the last sync request, or 0. */
+  bool syncing;             /* Keep asking for the first seqno even if `early` is empty. */
+  uint64_t last_sync_at;    /* Time of the last request for the first seqno, or 0. */
   uint32_t stamp;           /* Logical timestamp of the last sync request. */
   uint32_t nonce;           /* Nonce of the handshake in progress, or 0. */
   uint32_t completed_nonce; /* Nonce of the last completed handshake, or 0. */
@@ -124,7 +125,7 @@ struct recv_conn {
 struct peer {
   struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
   uint8_t variant;        /* Header variant the peer last sent (UNICAST3 or 4); used for sending. */
-  uint8_t mode;           /* Send mode set by `retransmission` or the ack and nak operations. */
+  uint8_t mode;           /* Configured mode (ack or nak) for sending to this peer. */
   bool is_member;         /* The peer is in the current view. */
   bool held;              /* neap_peer_hold keeps this state alive outside the view. */
   uint64_t left_at;       /* Time the peer left the view, or was first seen. */
@@ -153,11 +154,12 @@ struct unicast {
   uint64_t duplicates, stale, dropped_backpressure, dropped_out_of_window, dropped_early, resets,
     send_connections_closed, receive_connections_closed, window_skips, malformed;
 
-  uint64_t max_bytes;    /* window_bytes, with auto resolved. */
+  uint64_t max_bytes;    /* Effective window_bytes; computed if that is `auto`. */
   bool reconfig_pending; /* A change of `retransmission` awaits its reconfig_done event. */
   struct neap_timer mode_timer;
   uint32_t stamp; /* Logical timestamp of the last ack or sync request sent to any peer. */
-  /* Bytes passed up during turn `delivery_turn`, which neap_rx_space does not reflect yet. */
+  /* Bytes passed up during the engine's run number `delivery_turn`. They have not reached the
+   * application's queue, so neap_rx_space does not reflect them yet. */
   uint64_t bytes_this_turn, delivery_turn;
   /* Owned. Occupies the window slots of OOB messages that have already been delivered. */
   struct neap_msg *placeholder;
@@ -185,8 +187,9 @@ static inline bool has_rsvp_flag(const struct neap_msg *m)
   return (m->flags & (NEAP_RSVP | NEAP_RSVP_NB)) != 0;
 }
 
-/* Makes `timer` fire within `delay`. If background activity started the timer and foreground
- * activity now needs it, restarts it, so that the simulator does not consider the group idle. */
+/* Makes `timer` fire within `delay`. The simulator ignores timers started by periodic (background)
+ * traffic when it decides whether the group is idle, so such a timer is restarted when other
+ * traffic needs it. */
 static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
 {
   if (timer->armed && timer->background_now && !timer->background &&
@@ -209,7 +212,8 @@ static inline bool neap_unicast_has_unacked(const struct send_conn *out)
   return out->open && out->window.low != out->window.high;
 }
 
-/* The start of a send window, as announced by DATA flagged `first`, EMPTY or SYNC_OK. */
+/* Where a receiver should start its window. The sender announces this in an EMPTY or SYNC_OK
+ * message, or in a DATA message flagged `first`. */
 struct window_start {
   uint16_t conn, base;
   uint8_t mode;
@@ -236,11 +240,13 @@ void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer
  * The caller must have rejected stale connection ids. */
 void neap_unicast_on_window_start(
   struct unicast *u, struct peer *p, const struct window_start *announced, struct neap_batch *up);
-/* True if `conn` is older than the id of the open connection or of its tombstone. */
+/* True if `conn` is older than the id of the open connection or of the last closed one. */
 bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn);
-/* Replaces the incoming connection with a tombstone, as soon as that cannot cause duplicates. */
+/* Closes the incoming connection as soon as that cannot cause duplicates. Keeps its id and last
+ * processed seqno (a tombstone) in case the sender continues it. */
 void neap_unicast_close_recv(struct unicast *u, struct peer *p);
-/* Immediately discards the incoming connection, its tombstone and any early messages. */
+/* Immediately discards all receive state for the peer, including buffered messages and the record
+ * of a closed connection. */
 void neap_unicast_discard_recv(struct unicast *u, struct peer *p);
 /* Sets the peer's expiry timer to its earliest deadline. */
 void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p);
@@ -252,18 +258,21 @@ void neap_unicast_on_view(struct unicast *u);
 void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
 
 /* Buffers a message of an unknown connection, or drops it if the buffer is full, and schedules a
- * sync request. Takes ownership of `m`. */
+ * request for the sender's first seqno. Takes ownership of `m`. */
 void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* Sends a sync request immediately, even if the incoming connection is open. */
+/* Asks for the sender's first seqno immediately, even if the incoming connection is open. */
 void neap_unicast_sync_now(struct unicast *u, struct peer *p);
 /* Handles SEND_FIRST_SEQNO: announces the start of the send window unless `stamp` is stale. */
 void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp);
-/* Handles EMPTY: starts the receive window after the sender's highest seqno. */
+/* Handles EMPTY (the sender has no unacked messages): starts the receive window after the sender's
+ * highest seqno. */
 void neap_unicast_on_empty(
   struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
-/* Handles NONE: if `stamp` matches the last sync request, gives up the incoming connection. */
+/* Handles NONE (the sender has no open connection): if `stamp` matches the last sync request, gives
+ * up the incoming connection. */
 void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp);
-/* Handles SYNC: advances the connection id once per nonce and responds with SYNC_OK. */
+/* Handles a receiver's request to resynchronize: advances the connection id once per nonce and
+ * responds with SYNC_OK. */
 void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
 /* Handles SYNC_OK: adopts the new id, requests missing messages and responds with SYNC_ACK. */
 void neap_unicast_on_sync_ok(
@@ -280,35 +289,41 @@ void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m);
 /* Stores a message to the local member and delivers a copy. Takes ownership of `m`. */
 void neap_unicast_loopback(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
-/* Returns the gate charge of an unreliable message, which never enters the send window. */
+/* Gives back the send window space reserved for an unreliable message, which is never stored. */
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m);
-/* Sets the peer's limit at the send gate to one window beyond the purged messages. */
+/* Lets the application send up to one window beyond the messages that the peer has acked. */
 void neap_unicast_update_gate(struct unicast *u, struct peer *p);
-/* Frees sent messages up to and including `seqno`. Does not update the gate. */
+/* Frees sent messages up to and including `seqno`. Blocked sends resume only after
+ * neap_unicast_update_gate(). */
 void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno);
-/* Records `stamp` and returns true if it is the peer's newest; otherwise counts it as stale. */
+/* Records the timestamp of an ack or sync request and returns true if it is the peer's newest.
+ * Otherwise counts the message as stale. */
 bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp);
-/* Applies a validated ack: purges up to `seqno` and updates the RTT, the gate and the timer. */
+/* Applies a validated ack: purges up to `seqno` and updates the RTT, the send limit and the
+ * retransmission timer. */
 void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
 /* Handles ACK. Returns false if it was ignored because of its id, timestamp or seqno. */
 bool neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno);
-/* Handles STABLE like ACK, and retransmits the last message if the receiver has not seen it. */
+/* Handles STABLE, the ack of nak mode. Also retransmits the last message if the receiver has not
+ * seen it. */
 void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
 /* Handles XMIT_REQ: retransmits the seqnos listed in the body of `m`. */
 void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m);
-/* Announces the start of the send window with the lowest unacked message, or else with EMPTY or
- * NONE. `stamp` is the timestamp of the request, or 0. */
+/* Tells the receiver where to start by resending the lowest unacked message. Sends EMPTY instead if
+ * all are acked, or NONE if no connection is open. `stamp` is the timestamp of the request, or
+ * 0. */
 void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t stamp);
-/* Sends EMPTY, NONE or SYNC_OK with the ids, mode and bounds of the send window. `stamp` and
- * `nonce` echo the request, or are 0. */
+/* Describes the outgoing connection (ids, mode and window bounds) to the receiver in an EMPTY, NONE
+ * or SYNC_OK message. `stamp` and `nonce` echo the request, or are 0. */
 void neap_unicast_send_status(
   struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce);
 /* Retransmits the last message. The connection must have unacked messages. */
 void neap_unicast_resend_tail(struct unicast *u, struct peer *p);
-/* Starts the tail timer if a message or SYNC_OK is unacked and may still be retransmitted. */
+/* Starts the retransmission timer if a message or SYNC_OK is unacked and may still be
+ * retransmitted. */
 void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p);
-/* Callback of send_conn.tail_timer. */
+/* Timer callback that retransmits the last message, or SYNC_OK, when its ack is overdue. */
 neap_timer_fn neap_unicast_on_tail_timer;
 
 /* ---- receiver.c ---- */
@@ -323,8 +338,8 @@ void neap_unicast_on_data(
  * delivers the messages that are now in order. Takes ownership of `m`. */
 void neap_unicast_store(
   struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, struct neap_batch *up);
-/* Delivers buffered messages up to the next gap. Emits `stored` for the RSVP messages among them,
- * except for `seqno`, for which the caller has just done so. */
+/* Delivers buffered messages up to the next gap. Sends a `stored` event for each RSVP message among
+ * them except message `seqno`, which the caller has already reported. */
 void neap_unicast_deliver_ready(
   struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up);
 /* Starts a NAK timer if messages are missing, and otherwise stops both NAK timers. */
@@ -342,11 +357,12 @@ neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_u
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
 /* Recomputes the mode_pending gauge, and completes a pending mode change if it reaches 0. */
 void neap_unicast_update_mode_pending(struct unicast *u);
-/* Adds base id, epoch and mode to a message flagged `first`, unless they have default values. */
+/* Adds an extension header with the connection's original id, mode and mode change count (epoch) to
+ * a message flagged `first`. Omits it if all three have their default values. */
 void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* True if `m` is a MODE message, which has a seqno but is never passed up. */
+/* True if `m` is an ack/nak mode change, which has a seqno but is never passed up. */
 bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m);
-/* Handles a MODE message that is next in order. Takes ownership of `m`. */
+/* Handles an ack/nak mode change that is next in order. Takes ownership of `m`. */
 void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno);
 /* Switches the incoming connection to `mode` if `epoch` is newer than its current epoch. */
 void neap_unicast_adopt_mode(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode);
