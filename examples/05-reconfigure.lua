@@ -55,7 +55,7 @@ end
 
 print("mode  " .. ("%13s"):rep(#KINDS):format(unpack(KINDS)) .. "   (packets in 2 s)")
 measure "nak"
-members.ann.nakack.retransmission = "ack" -- Messages are still in flight.
+members.ann.nakack.retransmission = "ack" -- Switch while messages are still in transit.
 measure "ack"
 members.ann.nakack.retransmission = "nak"
 measure "nak"

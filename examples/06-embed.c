@@ -33,7 +33,7 @@ static void on_message(struct neap_member *m, const struct neap_message *message
   printf("%s: %.*s\n", message->from, (int)message->len, (const char *)message->body);
 }
 
-/* Called when a synchronous send or a group-wide change has completed. */
+/* Called when a synchronous send or a group-wide parameter change has completed. */
 static void on_done(
   struct neap_member *m, int request_id, int code, const char *missing, void *context)
 {

@@ -63,7 +63,8 @@ for _, ack_on in ipairs { "reception", "completion", "delivery" } do
   measure(ack_on, sim, members.ann, { rsvp = ack_on })
 end
 
--- cho loses the message and all of nakack's announcements, so only rsvp can trigger the recovery.
+-- cho loses the message and nakack's announcements of the highest seqno. It therefore sees no gap,
+-- and only a resend by the rsvp layer can trigger the recovery.
 print_heading "resend"
 for _, resend in ipairs { "auto", "beacon", "payload", "off" } do
   local sim, members = new_group { resend = resend, resend_interval = "100ms", timeout = "400ms" }

@@ -33,7 +33,7 @@ local function send_messages(count)
 end
 
 send_messages(1200)
-members.ann.nakack.retransmission = "ack" -- Messages are still in flight.
+members.ann.nakack.retransmission = "ack" -- Switch while messages are still in transit.
 send_messages(1200)
 members.ann.nakack.retransmission = "nak"
 send_messages(1200)

@@ -1,4 +1,5 @@
--- Finds a bug in a layer with a random schedule, and shrinks the schedule to a few steps.
+-- Finds a bug in a layer by simulating a random sequence of sends and faults, then shrinks that
+-- sequence to the few steps that reproduce the bug.
 --
 --     neap run examples/17-scenario.lua
 --

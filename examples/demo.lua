@@ -18,8 +18,8 @@ local me, group = arg[1] or "ann", arg[2] or "demo-" .. pid
 
 local channel
 local sent, delivered, misordered = 0, 0, 0
-local last_number = {} -- Last number delivered, by sender.
-local reports = {} -- At ann: the latest report of each member.
+local last_number = {} -- The number in the last multicast delivered from each sender.
+local reports = {} -- Used by ann only: the counters that each member last reported.
 local finished = false
 
 local function printf(format, ...)
@@ -96,7 +96,7 @@ end
 local function join()
   channel = assert(neap.join(group, {
     stack = "lossy", name = me, on = { message = on_message },
-    with = { -- No loss until step 2, and fast failure detection for step 5.
+    with = { -- Start without packet loss, and detect the crash at the end of the demo quickly.
       discard = { up = 0 },
       fd_all = { timeout = "2s", interval = "250ms" },
       verify_suspect = { timeout = "300ms" },

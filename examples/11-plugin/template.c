@@ -77,7 +77,7 @@ static int template_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct template_layer *t = (struct template_layer *)layer;
   (void)err; /* To fail, return neap_error(err, NEAP_SYSTEM, "reason"). */
-  /* A background timer does not keep sim:settle() waiting. */
+  /* Mark the periodic timer as background work, so that sim:settle() does not wait for it. */
   neap_timer_init_background(layer, &t->tick, on_tick);
   schedule(t);
   return 0;
@@ -140,7 +140,8 @@ static void template_peer_gone(struct neap_layer *layer, struct neap_peer *peer,
   (void)state;
 }
 
-/* Asserts the invariants. It runs after every turn in a simulation and must not change anything. */
+/* Asserts the invariants, without side effects. In a simulation, it runs whenever the stack has
+ * processed its pending input. */
 static void template_check(const struct neap_layer *layer)
 {
   const struct template_layer *t = (const struct template_layer *)layer;

@@ -18,7 +18,8 @@ local stdin = require "neap.runtime.stdin"
 
 local neap = {}
 
--- Returns the world of the running coroutine, or else that of the live REPL.
+-- Returns the world (event loop or simulation) that runs the calling coroutine. Falls back to the
+-- world of a REPL on the real network, and raises a usage error if there is neither.
 local function world_for(operation)
   local world = World.current() or neap.repl_world
   if not world then

@@ -60,7 +60,7 @@ function embed.join(id, group, stack, name)
   -- Report "closed" when the channel closes, whatever the cause.
   world:spawn(function()
     local private = channel[PRIVATE]
-    -- It may have closed or failed before this coroutine first runs.
+    -- The channel may have closed or failed before this coroutine first runs.
     if not private.closed and not private.layer_error then
       local waiter = world:waiter()
       table.insert(private.leavers, waiter)
@@ -82,7 +82,7 @@ local function next_request_id()
   return last_request_id
 end
 
--- Reports "done" when a synchronous send completes. Returns the request id.
+-- Calls the C `done` callback when a synchronous send completes. Returns the request id.
 local function watch_send(id, handle)
   local request_id = next_request_id()
   world:spawn(function()
@@ -130,7 +130,7 @@ function embed.set(id, path, value)
   layer[name] = tonumber(value) or value
 end
 
---- Starts a group-wide parameter change, whose outcome is reported as "done".
+--- Starts changing a parameter at all members. The C `done` callback receives the outcome.
 ---@param id integer member id
 ---@param path string "layer.parameter"
 ---@param value string

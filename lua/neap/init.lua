@@ -26,7 +26,8 @@ local stdin = require "neap.runtime.stdin"
 ---@param sim? neap.Sim the simulation to control
 function neap.repl(sim) return require "neap.repl.here"(sim) end
 
--- Returns whether to start a REPL server, or its time limit per chunk in nanoseconds.
+-- Returns whether neap.run should accept REPL connections. If the `repl` option is a duration,
+-- returns that instead, in nanoseconds: the time that one REPL input may block the process.
 local function repl_setting(options)
   options = Options.check("run", aliases.translate(aliases.options.run, options), { repl = "any" })
   if options.repl ~= nil then

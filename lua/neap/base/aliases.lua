@@ -9,7 +9,7 @@
 
 local aliases = {}
 
--- Paths for `require`. They work once any part of Neap that uses this module has been loaded.
+-- Renamed module paths. `require` accepts an old path only after this file has been loaded.
 aliases.modules = {
   ["neap.follow"] = "neap.debug.follow",
   ["neap.ladder"] = "neap.debug.ladder",
@@ -18,7 +18,7 @@ aliases.modules = {
   ["neap.report.beside"] = "neap.report.compare",
 }
 
--- Parameters and metrics, by layer name.
+-- Renamed parameters and metrics, grouped by layer name.
 aliases.attributes = {
   barrier = {
     again = "duplicates", closings = "closes", held = "buffered_bytes", held_messages = "buffered",
@@ -150,7 +150,7 @@ aliases.attributes = {
 aliases.attributes.fifo_lua = aliases.attributes.fifo
 aliases.attributes.ufc = aliases.attributes.mfc
 
--- Layer operations, by layer name.
+-- Renamed layer operations, grouped by layer name.
 aliases.operations = {
   check_fifo = { settled = "check_complete" },
   fd_all = { ages = "last_heard" },
@@ -161,7 +161,7 @@ aliases.operations = {
   unicast = { forget = "drop_receiver", lose = "drop_sender" },
 }
 
--- Keys of the table that is passed to neap.layer, and of the declarations in it.
+-- Renamed keys of the table that is passed to neap.layer, and of the declarations in it.
 aliases.layer_keys = {
   ask = "prepare_op",
   falling_all = "down_mcast",
@@ -178,7 +178,7 @@ aliases.layer_keys = {
   unseen = "bypass",
 }
 
--- Methods of `self` in a Lua layer.
+-- Renamed methods of `self` in a Lua layer.
 aliases.layer_methods = {
   asks = "set_rsvp_limit",
   complain = "violation",
@@ -193,12 +193,12 @@ aliases.layer_methods = {
   will_be = "pending_value",
 }
 
--- Fields of a message.
+-- Renamed fields of a message.
 aliases.message_fields = {
   ticket = "request_id",
 }
 
--- Kinds of the events that layers exchange.
+-- Renamed kinds of the events that layers exchange.
 aliases.layer_events = {
   acked = "rsvp_ack",
   agree = "settings_request",
@@ -247,7 +247,7 @@ aliases.layer_events = {
   wanted = "send_blocked",
 }
 
--- Fields of those events, by the current name of the event.
+-- Renamed fields of layer events, grouped by the current name of the event.
 aliases.event_fields = {
   all = { by = "origin", none = "unhandled", ticket = "request_id" },
   add_physical_addr = { place = "addr" },
@@ -294,10 +294,10 @@ aliases.event_fields = {
   xmit_mode_changed = { flag = "uses_acks" },
 }
 
--- Fields of the entries in an event's member list.
+-- Renamed fields of the per-member records that some layer events carry.
 aliases.event_member_fields = { number = "seqno", time = "stalled_for" }
 
--- State transfer events, by the numbers that older recordings contain.
+-- Older recordings identify state transfer events by number. This maps the numbers to names.
 aliases.state_opcodes = {
   "get_state", "state_cancel", "state_consumed", "state_installed", "state_begin", "state_chunk",
   "state_end", "state_aborted", "state_failed", "state_request", "state_read_begin",
@@ -305,7 +305,7 @@ aliases.state_opcodes = {
   "state_ready",
 }
 
--- Event names for channel:on.
+-- Renamed event names for channel:on.
 aliases.channel_events = {
   trouble = "warning",
 }

@@ -1,5 +1,7 @@
--- cdef: the C side by FFI.  The declarations come from C itself, so there is no copy to keep in
--- step; what is declared stays for the life of the process, however often this file is loaded.
+-- Returns the FFI namespace of Neap's C library.
+--
+-- The C library generates the declarations (csrc/bind/cdef.c), so Lua has no copy to maintain. FFI
+-- types cannot be declared twice; the typedef neap_is_declared detects a second load of this file.
 
 local core = require "neap.core"
 local ffi = require "ffi"

@@ -15,13 +15,13 @@ errors.source_prefix = debug.getinfo(1, "S").source:match "^(.*/)base/errors%.lu
 errors.rethrown = nil
 
 local PREFIX, LAYERS_PREFIX = errors.source_prefix, errors.source_prefix .. "layers/"
-local MAX_FRAMES = 60 -- More than any call chain inside Neap.
+local MAX_FRAMES = 60 -- Limit on the call stack walk; deeper than any call chain inside Neap.
 
 local function is_internal(source)
   return source:sub(1, #PREFIX) == PREFIX and source:sub(1, #LAYERS_PREFIX) ~= LAYERS_PREFIX
 end
 
---- Finds the innermost stack frame that belongs to the application.
+--- Finds the innermost Lua call frame that belongs to the application rather than to Neap.
 ---@param boundary? function stop and return nil on reaching a frame of this function
 ---@return string? location "file:line", or "?" if all frames are internal
 ---@return string? file
@@ -39,7 +39,7 @@ function errors.where(boundary)
   return "?", "?", 0
 end
 
-local location_override -- Set for the duration of errors.at().
+local location_override -- While errors.at() runs: the "file:line" that usage errors report.
 
 --- Raises a usage error, prefixed with the application's file and line.
 ---@param format string as for string.format
@@ -49,7 +49,7 @@ function errors.raise(format, ...)
 end
 
 --- Calls f(...) and reports its usage errors at `location`. This is needed when the application's
---- frame is no longer on the stack, for example after a tail call. f must not yield.
+--- frame is no longer on the call stack, for example after a tail call. f must not yield.
 ---@param location string "file:line"
 ---@param f function
 ---@return any result the first result of f

@@ -26,7 +26,7 @@ end
 ---@return any
 function keys.unknown(t, known)
   local found
-  for key in pairs(t) do -- any order: the minimum does not depend on it
+  for key in pairs(t) do -- any order: the smallest unknown key is the same in every order
     if not known[key] and (found == nil or tostring(key) < tostring(found)) then found = key end
   end
   return found

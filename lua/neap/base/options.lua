@@ -24,7 +24,8 @@ local function raise_first_invalid(operation, options, schema)
   for _, name in ipairs(keys.sorted(options)) do
     local types = schema[name] or schema["*"]
     if not types then
-      local names = { unpack(keys.sorted(schema), #schema + 1) } -- Omits positional entries.
+      -- Skip the schema's integer keys, which sort first and are not option names.
+      local names = { unpack(keys.sorted(schema), #schema + 1) }
       errors.raise("%s: unknown option '%s'%s", operation, tostring(name),
         suggest.choices(name, names))
     elseif not accepts(types, options[name]) then

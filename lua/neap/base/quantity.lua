@@ -195,8 +195,8 @@ function quantity.is(value) return kind_of(value) ~= nil end
 ---@return "ns"|"bytes"
 function quantity.unit(q) return kind_of(q).unit end
 
---- Converts a duration argument to nanoseconds, or raises a usage error. The upper limit ensures
---- that adding the result to a clock value cannot overflow.
+--- Converts a duration argument to nanoseconds. Raises a usage error if it is invalid, or so large
+--- that adding it to a clock value could overflow.
 ---@param value string|neap.Duration|0
 ---@return number ns exact up to 2^53 (104 days)
 function quantity.ns(value)
@@ -209,7 +209,7 @@ end
 
 --- Converts a size argument to bytes, or raises a usage error.
 ---@param value string|neap.Size|0
----@return number|ffi.cdata* bytes a uint64_t above 2^53
+---@return number|ffi.cdata* bytes a Lua number, or a uint64_t if the value exceeds 2^53
 function quantity.bytes(value) return exact(read_or_raise(kinds.bytes, value)) end
 
 --- Converts a duration or size to its base unit without raising errors.

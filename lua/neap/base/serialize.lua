@@ -18,7 +18,7 @@ local quantity = require "neap.base.quantity"
 
 local serialize = {}
 
-local MAX_DEPTH = 32 -- Also stops the encoder on a cyclic table.
+local MAX_DEPTH = 32 -- Maximum nesting of tables. It also stops the encoder on a cyclic table.
 local MAX_BYTES = 1000000 -- Larger data should use state transfer or several messages.
 
 local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"

@@ -26,11 +26,11 @@ Map.__index = Map
 -- Key of a map's private state.
 local REPLICA = setmetatable({}, { __tostring = function() return "(private)" end })
 
-local MIN_TOMBSTONES = 1024 -- The newest tombstones are retained regardless of their age.
-local TOMBSTONE_TTL = 600e9 -- Nanoseconds; far longer than failure detection takes.
+local MIN_TOMBSTONES = 1024 -- This many of the newest removals are remembered, whatever their age.
+local TOMBSTONE_TTL = 600e9 -- Time (ns) to remember a removal; far longer than failure detection.
 local BATCH_BYTES = 8000 -- Approximate size of a message that carries many entries.
-local MAX_ATTEMPTS, RETRY_NS = 100, 100e6 -- Used while state transfer is refused.
-local STATE_TIMEOUT = "30s" -- Per attempt.
+local MAX_ATTEMPTS, RETRY_NS = 100, 100e6 -- Retries of get_state while the provider refuses it.
+local STATE_TIMEOUT = "30s" -- Time limit for each get_state attempt.
 
 -- ---- Encoding -----------------------------------------------------------------------------------
 
@@ -70,14 +70,15 @@ local function notify(map, key, value, before, by)
   end
 end
 
--- Reports the errors of watchers. They are deferred so that they cannot interrupt an update.
+-- Reports errors from map:watch callbacks, which were saved so as not to interrupt an update.
 local function report_errors(replica)
   while replica.channel and #replica.problems > 0 do
     replica.channel[PRIVATE].dispatcher:report(table.remove(replica.problems, 1))
   end
 end
 
--- Tracks a tombstone and expires old ones. Skipped while joining: the state replaces all entries.
+-- Queues the tombstone of a removed key for expiry, and deletes expired ones. Does nothing while
+-- joining, because the state transfer then replaces the whole map.
 local function add_tombstone(replica, key, entry)
   if not replica.channel then return end
   local removed, now = replica.removed, replica.channel[PRIVATE].world:now()
@@ -108,8 +109,8 @@ local function members_of(view)
   return keys.set(view.addresses)
 end
 
--- Encodes the orphans that are not yet announced and are newer than those in `known`. Marks all
--- orphans as announced.
+-- Encodes the orphans (map entries written by members that have left) that must be multicast: those
+-- not announced before and newer than their version in `known`. Marks all orphans as announced.
 local function orphans(map, known)
   local replica, list = map[REPLICA], {}
   local in_view = members_of(replica.channel:view())
@@ -138,12 +139,13 @@ end
 
 local receive = {}
 
--- Applies ordinary updates.
+-- Applies the updates in a "put" message, as sent by map:put and map:remove.
 function receive.put(map, text)
   each_entry(text, function(key, entry) apply(map, key, entry) end)
 end
 
--- Applies announced orphans and remembers which versions the coordinator has.
+-- Applies map entries that were multicast again because their writers have left. Remembers the
+-- versions that came from the coordinator, for receive.differences.
 function receive.orphans(map, text, from)
   local replica = map[REPLICA]
   each_entry(text, function(key, entry)
@@ -152,7 +154,8 @@ function receive.orphans(map, text, from)
   end)
 end
 
--- The coordinator has announced all its orphans. Announces those that it lacks.
+-- Called when the coordinator has multicast all its map entries written by departed members.
+-- Multicasts any such entries that the coordinator lacks or has in an older version.
 function receive.differences(map)
   local replica = map[REPLICA]
   local encoded = orphans(map, replica.known)
@@ -178,7 +181,8 @@ local function catch_up(map)
   report_errors(replica)
 end
 
--- Detects a rejoin or a new coordinator. If members left, the coordinator announces its orphans.
+-- Detects a rejoin or a new coordinator. If members left, the coordinator multicasts the map
+-- entries that they wrote, because their last updates may not have reached every member.
 local function on_view(map, view)
   local replica = map[REPLICA]
   local channel = replica.channel

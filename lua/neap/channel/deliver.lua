@@ -27,8 +27,9 @@ function Dispatcher.new(channel)
   local private = channel[PRIVATE]
   return setmetatable({
     channel = channel, private = private, world = private.world, handlers = private.handlers,
-    rpc = private.rpc, -- consumes RPC requests and replies
-    workers = {}, top = -1, -- by the sender's peer slot; `top` is the highest slot in use
+    rpc = private.rpc, -- handles RPC requests and replies, which message callbacks never see
+    -- One delivery coroutine per sender, indexed by peer.slot; `top` is the highest index in use.
+    workers = {}, top = -1,
     busy = 0,               -- workers whose callback has not returned
     errors = 0, called = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
@@ -57,7 +58,8 @@ end
 
 -- ---- Workers ------------------------------------------------------------------------------------
 
--- Numbers the callback invocations, so that send.lua can detect one that waits for its own send.
+-- Returns a new id for an invocation of the message callback. send.lua uses it to detect a callback
+-- that would deadlock by waiting for the delivery of a message that it sent to its own member.
 local function next_callback_id(self)
   self.called = self.called + 1
   return self.called
@@ -75,7 +77,8 @@ local function finished(worker)
   end
 end
 
--- Starts a delivery. Returns the recorder's token for it, if the run is being recorded.
+-- Counts the delivery of a message or batch that is about to start. If the simulation is being
+-- recorded, returns a token to pass to end_delivery.
 local function begin_delivery(self, worker)
   local recorder = self.world.recorder
   self.deliveries = self.deliveries + 1
@@ -83,7 +86,7 @@ local function begin_delivery(self, worker)
   return recorder and recorder:begin_delivery(self.private.label, self.deliveries)
 end
 
--- Ends a delivery: frees its messages, then reports the callback's error, if any.
+-- Cleans up after a message callback: frees its messages, then reports its error, if any.
 local function end_delivery(self, worker, token, ok, text)
   local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
   if token then recorder:callback_returned(token) end
@@ -120,15 +123,15 @@ local function deliver_one(self, worker, handler)
   return end_delivery(self, worker, token, ok, text)
 end
 
--- Delivers a batch; returns false if there is none. The handler may modify `list`, so the boxes to
--- invalidate afterwards are tracked separately.
+-- Delivers a batch of the sender's messages; returns false if there are none. The handler may
+-- modify `list`, so `boxes` keeps a second list of the message objects to invalidate afterwards.
 local function deliver_batch(self, worker, handler)
   local boxes, list, call = {}, {}, nil
   while #boxes < BATCH_MAX do
     local m = C.neap_bind_in_flight_take(worker.hand, worker.slot)
     if m == nil then break end
     if is_rpc(m) then
-      call = m -- Ends the batch and is handled after it, to preserve the order.
+      call = m -- An RPC message ends the batch and is handled after it, to preserve the order.
       break
     end
     worker.from_self = m.from.self
@@ -157,7 +160,7 @@ local function next_is_rpc(self, slot)
   return m ~= nil and is_rpc(m)
 end
 
--- The body of a worker coroutine.
+-- The main loop of the coroutine that delivers one sender's messages.
 local function work(self, worker)
   local handlers = self.handlers
   while true do
@@ -195,8 +198,8 @@ local function worker_of(self, slot)
   return worker
 end
 
---- Starts delivering a sender's messages, unless its worker is already busy.
----@param slot integer the sender's peer slot
+--- Starts delivering a sender's messages, unless a callback for that sender is still running.
+---@param slot integer the sender's index in the peer table
 function Dispatcher:on_messages(slot)
   if self.private.closed then return end
   if self.handlers.message or self.handlers.batch or next_is_rpc(self, slot) then
@@ -222,8 +225,8 @@ function Dispatcher:deliver_waiting()
   end
 end
 
--- Returns, by slot, the message count that each worker reaches once all currently deliverable
--- messages are processed. Returns nil if messages are waiting and there is no handler.
+-- Computes what Dispatcher:drain waits for: per sender, the total number of messages processed once
+-- those deliverable now are done. Returns nil if messages are waiting and there is no handler.
 local function drain_targets(self)
   local slot, targets = ffi.new "uint32_t[1]", {}
   for at = 0, self.top do
@@ -255,7 +258,8 @@ function Dispatcher:drain()
   return not self.private.closed
 end
 
---- Ends all workers when the stack closes or restarts. A busy one ends when its callback returns.
+--- Ends the per-sender delivery coroutines when the stack closes or restarts. A coroutine that is
+--- inside a message callback ends when the callback returns.
 function Dispatcher:retire()
   for slot = 0, self.top do
     local worker = self.workers[slot]
@@ -268,7 +272,7 @@ function Dispatcher:retire()
   self.workers, self.top = {}, -1
 end
 
---- Returns the worker whose callback is running in the calling coroutine.
+--- If called from a message callback, returns the per-sender delivery state; otherwise nil.
 ---@return table|nil worker
 function Dispatcher:current()
   local co = coroutine.running()

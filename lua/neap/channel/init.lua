@@ -54,7 +54,8 @@ local Channel = {}
 ---@class neap.Handlers
 ---@field message? function `f(msg)` for each neap.Message. If it yields, later messages of the same
 ---  sender wait, but other senders and views do not.
----@field batch? function `f(list)` with up to 256 messages of one sender. Excludes `message`.
+---@field batch? function `f(list)` with up to 256 messages of one sender. It cannot be combined
+---  with a `message` handler.
 ---@field view? function `f(view)` for each new neap.View, in order.
 ---@field warning? function `f { text, peer }` for a problem that may need an operator's attention.
 ---@field error? function `f(text)` when a callback or a Lua layer raises an error. Without this
@@ -116,7 +117,7 @@ local function refresh_address(channel)
   if pointer.stack ~= nil then channel.address = message.address(pointer.stack.self) end
 end
 
---- Opens a channel without yielding. It joins the group as the world is driven.
+--- Opens a channel without yielding. The join proceeds when the event loop next runs.
 ---@param world table
 ---@param cluster string group name
 ---@param options neap.JoinOptions
@@ -149,7 +150,8 @@ function Channel.open(world, cluster, options)
     label = label and label[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     views = {}, -- views not yet passed to the view handler
-    peers = {}, by_address = {}, -- peers of the current view: lists by name, and by address
+    -- Members of the current view. `peers` maps a name to a list, as names need not be unique.
+    peers = {}, by_address = {},
     pending_sends = {}, -- synchronous sends, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
@@ -190,7 +192,8 @@ local function private_of(channel, method)
   return channel[PRIVATE]
 end
 
--- Records whether a handler is present, for the handlers whose presence affects the stack.
+-- Adds the setting or removal of a handler to the simulation's recording. Only message, batch and
+-- membership handlers are recorded, because their presence changes what the protocol stack does.
 local function record_handler(private, event, present)
   if event == "message" or event == "batch" then
     private.world:input { "takes", private.label, event, present }
@@ -362,7 +365,8 @@ local function wake_all(list, ...)
   while #list > 0 do table.remove(list, 1).wake(...) end
 end
 
--- Indexes the members by name and address. The retained view event keeps the peers alive.
+-- Indexes the members of a view by name and address. The peer pointers stay valid because the
+-- channel keeps the view event, which references them.
 local function index_peers(channel, pointer)
   local private = channel[PRIVATE]
   private.peers, private.by_address = {}, {}
@@ -376,7 +380,8 @@ local function index_peers(channel, pointer)
   end
 end
 
--- By event name: function(channel, payload, event). A handler returns true if it keeps the event.
+-- Handlers for events from the stack, by event name: function(channel, payload, event). A handler
+-- returns true if it takes ownership of the event.
 local on_event = {}
 
 function on_event.view(channel, payload, event)
@@ -384,7 +389,8 @@ function on_event.view(channel, payload, event)
   private.view = view_of(payload.view)
   index_peers(channel, payload.view)
   C.neap_bind_retain_view(private.pointer, event)
-  -- Take the local address from the view, because the stack may have restarted since.
+  -- Take the local address from the view, not from the stack: the member may have rejoined under a
+  -- new address since this event was queued.
   for index = 1, payload.view.count do
     local peer = payload.view.members[index - 1]
     if peer.self then channel.address = message.address(peer) end
@@ -459,7 +465,8 @@ end
 function on_event.order_view(channel, payload)
   local private = channel[PRIVATE]
   local handler = private.handlers.membership
-  if not handler then return end -- The stack was notified when the handler was removed.
+  -- If the handler was removed meanwhile, the stack already knows and expects no answer.
+  if not handler then return end
   local ranks = policy.run(payload, handler, function(text) private.dispatcher:report(text) end)
   local proposal_id = tonumber(payload.proposal_id)
   if private.world.tracks_input then
@@ -500,14 +507,14 @@ function on_event.rejoin(channel)
   refresh_address(channel)
 end
 
---- Called by the world when a sender's inbox has deliverable messages.
+--- Called by the event loop when messages from a sender are ready for delivery.
 ---@package
----@param slot integer the sender's peer slot
+---@param slot integer the sender's index in the peer table
 function Channel:on_messages(slot)
   self[PRIVATE].dispatcher:on_messages(slot)
 end
 
---- Called by the world for each event from the stack.
+--- Called by the event loop for each event that leaves the top of the protocol stack.
 ---@package
 ---@param event ffi.cdata* struct neap_event; this function takes ownership
 function Channel:on_event(event)
@@ -554,7 +561,7 @@ function Channel:shut()
   private.world:defer(function() Channel.destroy(self) end)
 end
 
---- Closes the Lua side of the channel when the world ends. The world frees the C channel.
+--- Closes the Lua side of the channel during World:finish, which frees the C channel itself.
 ---@package
 function Channel:abandon()
   Channel.shut(self)
@@ -562,7 +569,8 @@ function Channel:abandon()
   self[PRIVATE].pointer = nil
 end
 
---- Frees a closed C channel. Does nothing while a callback is active; its worker calls again later.
+--- Frees a closed C channel. Does nothing while a message callback is still running; the dispatcher
+--- calls this again when the callback returns.
 ---@package
 function Channel:destroy()
   local private = self[PRIVATE]
@@ -574,7 +582,7 @@ end
 
 -- ---- Metamethods --------------------------------------------------------------------------------
 
--- Methods take precedence over layer names.
+-- Resolves channel.KEY. A channel method takes precedence over a layer of the same name.
 function Channel.__index(channel, key)
   local method = methods[key] or Channel[key]
   if method ~= nil then return method end

@@ -29,7 +29,7 @@ local function without(list, name)
   return rest
 end
 
---- Converts the per-member outcomes of a request from C.
+--- Converts the C list that says how a request, such as a synchronous send, ended at each member.
 ---@param list ffi.cdata* may be NULL
 ---@return table[] outcomes each `{ name, left, split, by_own_setting }`
 ---@package
@@ -48,7 +48,7 @@ function PendingSend.read_outcomes(list)
   return outcomes
 end
 
---- Creates a handle.
+--- Creates the handle that tracks the acknowledgements of one synchronous send.
 ---@param world table
 ---@param targets string[] names of the members that must acknowledge
 ---@return neap.PendingSend handle

@@ -15,7 +15,7 @@ local view_of = require "neap.runtime.view"
 
 local policy = {}
 
---- Validates the result of a policy and converts it to a permutation.
+--- Validates the member list that a "membership" handler returned and converts it to a permutation.
 ---@param members string[] names in the default order
 ---@param addresses string[] addresses in the same order
 ---@param answer any the result of the policy
@@ -53,7 +53,7 @@ function policy.ranks(members, addresses, answer)
   end
 end
 
---- Runs a policy on a proposed view.
+--- Calls the application's "membership" handler to order the members of a proposed view.
 ---@param payload ffi.cdata* of the order_view event
 ---@param handler function the policy
 ---@param report function called with a message if the policy raises or its result is invalid
@@ -75,7 +75,7 @@ function policy.run(payload, handler, report)
   return ranks or {}
 end
 
---- Passes the chosen order to the stack.
+--- Tells the gms layer in which order to list the members of the proposed view.
 ---@param pointer ffi.cdata* struct neap_channel
 ---@param number integer identifies the proposed view
 ---@param ranks integer[]

@@ -1,9 +1,9 @@
 -- Changes the parameters of a running stack: assignment, stack:set, stack:undo and stack:journal.
 --
--- Each new value is first parsed into a plan, by the rules of stack files, and all problems are
--- raised together. C then applies the plans atomically: at once for a local change, or through the
--- settings layer for a group-wide one, whose result arrives later as an event. C also maintains the
--- journal, from which undo takes the previous values.
+-- Each new value is first parsed, by the rules of stack files, into a "plan": a record of the
+-- layer, the parameter and the value. All problems are raised together. C then applies the plans
+-- atomically: at once for a local change, or through the settings layer for a group-wide one, whose
+-- result arrives later as an event. C also keeps a journal of changes, which undo reads.
 --
 -- A change of retransmission mode is complete only when the receivers have switched too. stack:set
 -- waits for that if the caller can yield.
@@ -32,7 +32,8 @@ local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) en
 
 -- ---- Validation ---------------------------------------------------------------------------------
 
--- Validates one new value. Returns its plan, or nil and an error message.
+-- Validates a new value for one parameter. Returns a record of the layer, the parameter and the
+-- parsed value, or nil and an error message.
 local function plan(channel, layer_name, name, given)
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
@@ -53,7 +54,7 @@ local function plan(channel, layer_name, name, given)
   return {
     layer = layer_name, name = name, given = given, pointer = layer, attr = attr, type = value.type,
     number = value.number, real = value.real,
-    -- C borrows this string, so the plan must keep it alive.
+    -- C will point into this string without copying it, so keep a reference to it here.
     text = value.type == C.NEAP_TEXT and tostring(given) or nil,
   }
 end
@@ -64,7 +65,7 @@ local function raise_all(problems)
   errors.raise("set has %d problems:\n  %s", #problems, table.concat(problems, "\n  "))
 end
 
--- Converts { layer = { parameter = value } } to a list of plans, in alphabetical order.
+-- Validates { layer = { parameter = value } }. Returns one record per parameter, sorted by name.
 local function plans_of(channel, values)
   if type(values) ~= "table" then
     errors.raise("set: expected parameters by layer, such as { stable = { interval = \"5s\" } }")
@@ -92,7 +93,7 @@ end
 
 -- ---- Submitting ---------------------------------------------------------------------------------
 
--- Records a change with the values as the application gave them.
+-- Adds a parameter change to the simulation's recording, with the values still unparsed.
 local function record_change(private, plans, options)
   local items = {}
   for index, item in ipairs(plans) do
@@ -102,7 +103,8 @@ local function record_change(private, plans, options)
     timeout = options.timeout and Recorder.plain(options.timeout) }
 end
 
--- Passes the plans to C. Returns a result code (the request id, if group-wide) and an error text.
+-- Asks C to apply validated parameter values. Returns a result code and an error text. For a change
+-- at all members, the code on success is the request id.
 local function submit(channel, plans, options)
   local private = channel[PRIVATE]
   if private.world.tracks_input then record_change(private, plans, options) end
@@ -120,7 +122,7 @@ end
 
 -- ---- Journal ------------------------------------------------------------------------------------
 
---- One change in the journal; `tostring` formats it as a line. Its array part has one
+--- One parameter change in stack:journal(); `tostring` formats it as a line. Its array part has one
 --- `{ layer, name, from, to, effect }` per parameter, where `effect` says when the value applies.
 ---@class neap.JournalEntry
 ---@field time number When the change was applied, in nanoseconds.
@@ -139,9 +141,9 @@ local function format_value(given)
   return quantity.is(given) and quantity.short(given) or tostring(given)
 end
 
-local MS = 1e6 -- ns
+local MS = 1e6 -- One millisecond, in nanoseconds.
 
--- Formats the time of an entry, rounded to milliseconds.
+-- Formats the time of a journal entry, rounded to milliseconds.
 local function format_time(entry)
   return tostring(quantity.time(math.floor(tonumber(entry.time) / MS + 0.5) * MS))
 end
@@ -172,7 +174,7 @@ local function entry_of(item)
   }, Entry)
 end
 
---- Reads the journal. C stores one record per parameter; this groups them by change.
+--- Returns the history of parameter changes. Parameters that were set together form one entry.
 ---@param channel neap.Channel
 ---@return neap.JournalEntry[] entries oldest first
 function reconfig.journal(channel)
@@ -207,7 +209,7 @@ local function last_entry(channel, predicate)
   end
 end
 
--- Marks the change with the given number as reverted.
+-- Marks a parameter change as reverted in the journal. `set` is the number of that change.
 local function undone(channel, set)
   local private = channel[PRIVATE]
   if private.world.tracks_input then
@@ -218,8 +220,8 @@ end
 
 -- ---- Mode switches ------------------------------------------------------------------------------
 
--- Returns the name of a changed layer whose mode switch is still in progress, or nil if there is
--- none. Returns nil, "closed" if the stack no longer exists.
+-- Returns the name of a layer in `plans` that is still switching between NAK-based and ACK-based
+-- retransmission, or nil if there is none. Returns nil, "closed" if the stack no longer exists.
 local function switching_layer(channel, plans)
   local pointer = channel[PRIVATE].pointer
   for _, item in ipairs(plans) do
@@ -232,7 +234,8 @@ local function switching_layer(channel, plans)
   end
 end
 
--- Yields until all receivers have switched mode. Message callbacks do not wait.
+-- Yields until all receivers have confirmed a switch between NAK-based and ACK-based
+-- retransmission. Returns at once in a message callback or outside a coroutine.
 local function await_mode_switch(channel, plans)
   local private = channel[PRIVATE]
   if not private.world:can_wait() or private.dispatcher:current() then return true end
@@ -248,7 +251,7 @@ local function await_mode_switch(channel, plans)
   return true
 end
 
---- Wakes the coroutines that wait for a mode switch.
+--- Wakes the stack:set calls that wait for a switch of the retransmission mode (NAK or ACK).
 ---@param channel neap.Channel
 ---@param layer string|nil the layer whose switch ended; "" for any, nil if the stack is gone
 ---@param code? integer 0 or a negative error code
@@ -274,11 +277,11 @@ end
 
 -- ---- Group-wide changes -------------------------------------------------------------------------
 
--- The handle of a group-wide change that is in progress.
+-- The handle of a parameter change that is being applied at all members.
 local Request = {}
 Request.__index = Request
 
---- Yields until the change ends.
+--- Yields until the group-wide parameter change has succeeded or failed.
 ---@return any ... the results of stack:set
 function Request:wait()
   self.world:check_can_wait "wait"
@@ -319,7 +322,7 @@ local function finish(channel, request, code, epoch, text)
   request.waiter.wake()
 end
 
---- Completes a group-wide change with the result that the settings layer reported.
+--- Completes a group-wide parameter change with the result that the settings layer reported.
 ---@param channel neap.Channel
 ---@param payload ffi.cdata* of the settings_done event
 function reconfig.on_group_result(channel, payload)
@@ -331,7 +334,7 @@ function reconfig.on_group_result(channel, payload)
   if request then finish(channel, request, payload.code, tonumber(payload.epoch), text) end
 end
 
---- Fails all pending changes, because the stack has closed or restarted.
+--- Fails all pending parameter changes, because the stack has closed or restarted.
 ---@param channel neap.Channel
 ---@param code string
 function reconfig.reset(channel, code)
@@ -390,7 +393,7 @@ function reconfig.assign(channel, layer, name, given)
   if on_assign then on_assign(last_entry(channel, function() return true end)) end
 end
 
---- Repeats a recorded change.
+--- Repeats a parameter change while a recorded simulation is replayed.
 ---@param channel neap.Channel
 ---@param entry table a "change" entry of a recording
 function reconfig.replay(channel, entry)
@@ -415,7 +418,8 @@ function reconfig.set(channel, values, options)
   return apply(channel, plans, options)
 end
 
--- Returns an explanation if a parameter no longer has the value that a journal item gave it.
+-- Checks that the parameter change `item` can still be undone. Returns an error message if the
+-- parameter has been set to another value since.
 local function changed_since(channel, item)
   local _, now = attribute.read_text(channel, item.layer, item.name)
   if now == item.to_text then return end

@@ -36,8 +36,10 @@ local PENDING_MAX = 1024 -- Maximum number of outgoing calls in progress.
 local SERVING_MAX = 256 -- Maximum number of incoming requests in progress.
 local TIMEOUT = "5s"
 local OPTIONS = { timeout = "any", loopback = "any" }
-local INSPECT = "neap.look" -- Wire name of the service in debug/remote.lua.
-local SCAN_INTERVAL = 100e6 -- Minimum nanoseconds between full scans of a blocked inbox.
+-- The RPC service through which other members inspect this one; see debug/remote.lua.
+local INSPECT = "neap.look"
+-- Minimum time, in ns, between searches of undelivered messages for remote inspection requests.
+local SCAN_INTERVAL = 100e6
 
 --- Options of neap.call.
 ---@class neap.CallOptions
@@ -91,7 +93,8 @@ local function fail_call(self, call, code, detail)
   end
 end
 
--- Creates an empty result per target. Returns them as a list and by address, or nil, code, detail.
+-- Creates an empty result record for each member that a call goes to. Returns the records as a list
+-- and as a table by address, or nil, code, detail.
 local function targets(self, to, loopback)
   local results, by_address = {}, {}
   local function add(name, address)
@@ -154,7 +157,7 @@ function Rpc:call(to, name, args, options)
   if not results then return nil, by_address, detail end
   if #results == 0 then return outcome(to, results) end
   self.last, self.count = self.last + 1, self.count + 1
-  -- Negative ids let debug/trace.lua recognize inspection requests and their replies.
+  -- Remote inspection calls get negative ids, so that traces can tell them from application calls.
   local call = { id = name == INSPECT and -self.last or self.last, results = results,
     by_address = by_address, outstanding = #results, waiter = self.world:waiter(),
     inspects = name == INSPECT and to ~= nil }
@@ -179,7 +182,8 @@ function Rpc:serve(name, f)
   self.served[name] = f or false
 end
 
--- Remembers a reply for Rpc:on_reset. A caller never waits for more than PENDING_MAX replies.
+-- Remembers the id of an answered request, so that Rpc:on_reset can tell the caller that the reply
+-- may be lost. The last PENDING_MAX ids suffice, as no caller has more calls in progress.
 local function remember_reply(self, to, id)
   if not self.private.by_address[to] then return end
   local ring = self.replied[to] or { at = 0 }
@@ -299,8 +303,8 @@ local function pick_all(self, slot, kind)
   end
 end
 
--- Decides whether to scan an inbox for inspection requests. The inbox may be long, so it is scanned
--- only if its newest message is such a request, or once per SCAN_INTERVAL.
+-- Decides whether to search a sender's undelivered messages for remote inspection requests. There
+-- may be many, so search only if the newest one is such a request, or once per SCAN_INTERVAL.
 local function should_scan(self, slot)
   local last = C.neap_bind_inbox_last_matches(self.private.pointer, slot, PREFIX .. "@",
     HEADER_SIZE)
@@ -311,16 +315,18 @@ local function should_scan(self, slot)
   return true
 end
 
---- Handles the replies and inspection requests that wait behind a sender's undelivered messages.
----@param slot integer the sender's peer slot
+--- Handles a sender's RPC replies and remote inspection requests out of order, when they are queued
+--- behind messages that the application has not processed yet.
+---@param slot integer the sender's index in the peer table
 function Rpc:pick(slot)
   if self.count > 0 then pick_all(self, slot, "!") end
   if not self.private.closed and should_scan(self, slot) then pick_all(self, slot, "@") end
 end
 
---- Replays one removal by Rpc:pick. The message is discarded, since a replay has no application.
----@param slot integer the sender's peer slot
----@param kind string type character
+--- During a replay, removes the queued RPC message that Rpc:pick handled out of order in the
+--- recorded run. The message is discarded, because a replay does not run application code.
+---@param slot integer the sender's index in the peer table
+---@param kind string "!" for a reply, "@" for an inspection request
 function Rpc:replay_pick(slot, kind)
   local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind, HEADER_SIZE)
   if m ~= nil then C.neap_bind_msg_free(m) end

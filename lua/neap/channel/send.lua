@@ -1,6 +1,6 @@
 -- The send path of a channel: option handling, backpressure and flush_sent.
 --
--- A stream is either the multicasts ("all") or the unicasts to one address. When the send gate
+-- A stream is either the multicasts ("all") or the unicasts to one address. When flow control
 -- refuses a message, the message enters its stream's queue. An ordinary coroutine then yields until
 -- the message is accepted. A message callback continues instead, because blocking delivery could
 -- deadlock the group; it may queue up to QUEUE_MAX messages.
@@ -24,11 +24,12 @@ local suggest = require "neap.base.suggest"
 local Sender = {}
 Sender.__index = Sender
 
-local QUEUE_MAX = 64 -- Maximum number of messages that callbacks may queue per stream.
+local QUEUE_MAX = 64 -- Limit on the blocked sends that message callbacks may queue per destination.
 local ACK_ON = { reception = C.NEAP_ACK_ON_RECEPTION, completion = C.NEAP_ACK_ON_COMPLETION,
   delivery = C.NEAP_ACK_ON_DELIVERY }
 local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = C.NEAP_ACK_ON_DEFAULT, bit.bnot(0ULL)
-local NO_HANDLER_DELAY = 1e9 -- Nanoseconds a send is blocked before a missing handler is reported.
+-- After a send has been blocked this long (ns), warn if the channel has no message handler.
+local NO_HANDLER_DELAY = 1e9
 local SEND_OPTIONS = { to = "any", rsvp = "any", timeout = "any", wait = "boolean",
   oob = "boolean", loopback = "boolean", reliable = "boolean", block = "boolean" }
 local FLUSH_OPTIONS = { to = "any", timeout = "any" }
@@ -48,14 +49,14 @@ local NONE = {}
 ---@field timeout? string With `rsvp`: time limit from the call; 0 for none. Default: rsvp.timeout.
 ---@field wait? boolean With `rsvp`: if false, return a neap.PendingSend instead of waiting.
 
---- Creates the sender of a channel.
+--- Creates the object that sends a channel's messages and queues those that are blocked.
 ---@param channel neap.Channel
 ---@return table sender
 function Sender.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
-    used = {}, is_used = {}, -- unicast streams used since the last flush, as list and set
+    used = {}, is_used = {}, -- unicast destinations since the last flush_sent, as list and set
   }, Sender)
 end
 
@@ -103,7 +104,7 @@ local function ack_on_of(value, rsvp)
   return number
 end
 
--- Validates the arguments of a send. Returns an entry that can be queued, or nil, code, detail.
+-- Validates the arguments of channel:send. Returns a record of the send, or nil, code, detail.
 function Sender:entry(body, options)
   local entry = { body = text_of(body), flags = 0, stream = "all" }
   if options == NONE then return entry end
@@ -176,7 +177,7 @@ end
 
 -- ---- Sending ------------------------------------------------------------------------------------
 
--- Records every attempt, including those that the stack refuses.
+-- Adds a send attempt to the simulation's recording, even if the stack then refuses the message.
 local function record_send(self, entry, timeout)
   self.world:input {
     "send", self.private.label, body = entry.body, to = entry.to and message.address(entry.to),
@@ -186,7 +187,7 @@ local function record_send(self, entry, timeout)
   }
 end
 
---- Offers a message to the stack, bypassing the queues. Never yields.
+--- Tries to pass a message to the stack now, ignoring the queues of blocked sends. Never yields.
 ---@param entry table
 ---@return integer result 0, the request id of a synchronous send, or a negative error code
 function Sender:try(entry)
@@ -239,7 +240,7 @@ function Sender:outcome(entry, code)
   return handle
 end
 
--- Returns the queue of a stream, creating it on first use.
+-- Returns the queue of blocked sends for an address or "all" (multicasts), creating it if needed.
 function Sender:queue(stream)
   local queue = self.queues[stream]
   if not queue then
@@ -284,7 +285,7 @@ function Sender:limit(entry)
   return limit ~= 0 and limit or nil
 end
 
--- Fails a send and arranges for one "writable" event when the stream has capacity again.
+-- Fails a send with "would block", and arranges for one "writable" event when it can be retried.
 local function would_block(queue, entry)
   queue.writable_wanted = true
   queue.needs_rsvp_slot = queue.needs_rsvp_slot or entry.rsvp
@@ -308,7 +309,8 @@ function Sender:blocked(entry, may_block)
   local limit = entry.rsvp and self:limit(entry)
   if limit then entry.deadline = self.world:now() + limit end
   enqueue(queue, entry)
-  -- The inbox may still be empty, so check for a missing handler again later.
+  -- A channel without a message handler eventually blocks its own sends. Warn about that after a
+  -- delay, because the undelivered messages that reveal it may not have arrived yet.
   if not has_handler(self) and not self.private.warned_no_handler then
     self.world:spawn(function()
       self.world:wait(self.world:waiter(), NO_HANDLER_DELAY)
@@ -318,13 +320,14 @@ function Sender:blocked(entry, may_block)
   local result, code, detail = self.world:wait(entry.waiter, limit)
   if result or code ~= "timeout" then return result, code, detail end
   entry.expired = true
-  self:send_queued(queue) -- The expired entry may have been blocking later ones.
+  self:send_queued(queue) -- The send that timed out may have been blocking later ones.
   return nil, "timeout", { missing = self:targets(entry), left = {}, sent = false }
 end
 
 local function has_entries(queue) return queue and queue.first <= queue.last end
 
--- Sends an entry after those already queued. Returns true, a handle, or nil, code, detail.
+-- Sends a message, or queues it behind earlier blocked sends to the same destination. Returns true,
+-- a neap.PendingSend, or nil, code, detail.
 function Sender:push(entry, may_block)
   local code = C.NEAP_WOULD_BLOCK
   if not has_entries(self.queues[entry.stream]) then code = self:try(entry) end
@@ -336,7 +339,7 @@ end
 --- Implements channel:send, which documents the parameters and results.
 function Sender:send(body, options)
   options = options or NONE
-  -- For example while rejoining.
+  -- A channel can be without a protocol stack, for example between attempts to rejoin.
   if not self.private.closed and self.private.pointer.stack == nil then
     return nil, self.channel:is_open() and "not joined" or "closed"
   end
@@ -355,7 +358,7 @@ end
 
 -- ---- Backpressure -------------------------------------------------------------------------------
 
--- Emits "writable" if a send on this stream failed with "would block" and the queue is now empty.
+-- Emits "writable" if a send to this destination failed with "would block" and none is queued now.
 function Sender:notify_writable(queue)
   local handler, name = self.private.handlers.writable, queue.name
   if not queue.writable_wanted or has_entries(queue) then return end
@@ -364,7 +367,7 @@ function Sender:notify_writable(queue)
   self.world:start(function() self.private.dispatcher:call(handler, name) end)
 end
 
--- Sends queued entries until the queue is empty or the stack would block.
+-- Retries blocked sends in order, until the queue is empty or the stack would block again.
 function Sender:send_queued(queue)
   local had_entries = has_entries(queue)
   while has_entries(queue) do
@@ -387,7 +390,8 @@ function Sender:on_writable(peer)
     self:send_queued(named)
     self:notify_writable(named)
   end
-  -- All streams share the rsvp slots, so synchronous sends on other streams may proceed too.
+  -- The limit rsvp.max_pending is shared by all destinations, so synchronous sends that are queued
+  -- for other destinations may be able to proceed too.
   for _, stream in ipairs(self.streams) do
     local queue = self.queues[stream]
     if queue ~= named and has_entries(queue) and queue[queue.first].rsvp then
@@ -397,7 +401,7 @@ function Sender:on_writable(peer)
   end
 end
 
--- Returns `list` without the streams of departed members, and removes those from `set`.
+-- Returns `list` without the addresses of departed members, and removes those from `set`.
 local function prune(self, list, set)
   local rest = {}
   for _, stream in ipairs(list) do
@@ -451,7 +455,8 @@ end
 
 -- ---- flush_sent ---------------------------------------------------------------------------------
 
--- Starts flushing one stream. Returns a handle, or nil, code, detail.
+-- Requests an acknowledgement of all unicasts sent to `to` so far, or of all multicasts if `to` is
+-- nil. Returns a neap.PendingSend, or nil, code, detail.
 local function flush_one(self, to, timeout)
   local entry, code, detail = self:entry(nil,
     { to = to, rsvp = "completion", timeout = timeout, loopback = false })
@@ -467,14 +472,15 @@ local function add_names(list, known, names)
   end
 end
 
--- Flushes the multicast stream and all used unicast streams in parallel, and merges the results.
+-- Waits for the acknowledgement of all multicasts and unicasts sent so far. The destinations are
+-- asked in parallel and their results are merged.
 local function flush_all(self, timeout)
   local began, limit = self.world:now(), timeout ~= nil and quantity.ns(timeout) or nil
   local streams, handles, results = self.used, {}, {}
   self.used, self.is_used = {}, {}
   for index = 0, #streams do
     local left = limit and limit > 0 and math.max(limit - (self.world:now() - began), 1)
-    -- Index 0 is the multicast stream. Streams of departed members are skipped.
+    -- Index 0 stands for the multicasts. Unicast destinations that have left are skipped.
     if index == 0 or self.private.by_address[streams[index]] then
       local handle, code, detail = flush_one(self, streams[index],
         left and quantity.time(left) or timeout)
@@ -495,7 +501,8 @@ local function flush_all(self, timeout)
     add_names(merged.left, gone, detail.left)
   end
   if not failed then return true, { left = merged.left } end
-  for _, stream in ipairs(streams) do -- The next flush must cover these streams again.
+  -- The flush failed, so the next one must include these unicast destinations again.
+  for _, stream in ipairs(streams) do
     if not self.is_used[stream] then table.insert(self.used, stream) end
     self.is_used[stream] = true
   end

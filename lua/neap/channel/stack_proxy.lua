@@ -27,7 +27,7 @@ local Stack = {}
 
 local live_layer, read = attribute.layer, attribute.read
 
---- The key of a stack proxy's layer lookup function; see attribute.LAYER.
+--- channel.stack[Stack.layer](name) returns the proxy object of the named layer, or nil.
 Stack.layer = attribute.LAYER
 
 -- Iterates over the attribute definitions of a class and their names.
@@ -64,7 +64,7 @@ local function operation_names(class)
   return names
 end
 
--- Records a call of an operation. Read-only operations are recorded too.
+-- Adds a call of a layer operation to the simulation's recording, even if it is read-only.
 local function record_operation(private, layer, name, ...)
   local recorder, arguments = private.world.recorder, { ... }
   private.world:check_not_in_turn()
@@ -76,7 +76,8 @@ end
 -- ---- Layer proxies ------------------------------------------------------------------------------
 
 local LayerProxy, StackProxy = {}, {}
-local CHANNEL, LAYER_NAME = {}, {} -- Private keys of a proxy.
+-- Unique table keys, which cannot clash with a layer's attribute names.
+local CHANNEL, LAYER_NAME = {}, {}
 
 -- Raises a usage error if an operation was called with a dot instead of a colon.
 local function check_self(value, name)
@@ -99,7 +100,8 @@ function LayerProxy.__index(self, name)
       local private = layer_self[CHANNEL][PRIVATE]
       record_operation(private, layer_self[LAYER_NAME], name, ...)
       if instance.class.definition.prepare_op then
-        -- C calls prepare_op and runs a turn, in which the other layers answer its queries.
+        -- Have C call the layer's prepare_op and run the stack, so that the queries that prepare_op
+        -- sends to other layers are answered before the operation starts.
         core.op(private.world.handle, private.id, layer_self[LAYER_NAME], name, "")
       end
       return lua_layer.operate(instance, name, ...)
@@ -139,12 +141,12 @@ function LayerProxy.__tostring(self)
   return lines[1] and title .. "\n" .. format.columns(lines, WIDTH) or title
 end
 
---- Tests whether a value is a stack proxy.
+--- Tests whether a value is the `stack` field of a channel.
 ---@param value any
 ---@return boolean
 function Stack.is_stack(value) return debug.getmetatable(value) == StackProxy end
 
---- Returns the class name of the layer behind a layer proxy.
+--- Returns the class name of a layer, given its proxy object such as `channel.nakack`.
 ---@param value any
 ---@return string|nil name nil if the value is not a layer proxy
 function Stack.class_of(value)
@@ -189,7 +191,7 @@ local methods = {}
 ---
 --- A group-wide change needs the settings layer. The coordinator has every member validate the
 --- change and commits it if all agree. Members that join later adopt the group's settings. A local
---- change overrides them until they next change.
+--- change overrides the group's value until the group's settings next change.
 ---@api stack:set
 ---@param values table new values, by layer name and parameter name
 ---@param options? neap.SetOptions
@@ -206,9 +208,9 @@ function methods:set(values, options)
   return reconfig.set(self[CHANNEL], values, options)
 end
 
---- Reverts this member's most recent change that has not been reverted yet.
---- A group-wide change is reverted at all members: to the group's previous value, or to each
---- member's own if the group had none. Yields like stack:set.
+--- Reverts this member's most recent parameter change that has not been reverted yet.
+--- A group-wide change is reverted at all members. They return to the previous group-wide value or,
+--- if there was none, each to its own previous value. Yields like stack:set.
 ---@api stack:undo
 ---@return true|nil ok
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is

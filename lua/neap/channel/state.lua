@@ -46,7 +46,8 @@ function State.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
       last_request_id = 0,
-    queue = {}, busy = false, -- unprocessed requester events; whether a coroutine processes them
+    -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
+    queue = {}, busy = false,
     args = ffi.new "struct neap_state_args",
   }, State)
 end
@@ -79,7 +80,8 @@ end
 
 -- ---- Provider -----------------------------------------------------------------------------------
 
--- Yields until there is credit for a chunk, then sends it. Fails if the transfer was cancelled.
+-- Sends a chunk of state, after yielding until the requester has granted enough flow control
+-- credit. Fails if the transfer was cancelled.
 local function write_chunk(self, session, chunk)
   while not session.stopped and session.written + #chunk > session.credit_limit
     and session.written > session.consumed do
@@ -169,7 +171,8 @@ local function on_credit(self, payload)
   local session = self.session
   if not session or session.request_id ~= payload.request_id then return end
   session.credit_limit = tonumber(payload.max_bytes)
-  session.window = session.window or session.credit_limit -- The first credit is one window.
+  -- Nothing has been consumed when the first credit arrives, so its limit is the window size.
+  session.window = session.window or session.credit_limit
   session.consumed = session.credit_limit - session.window
   if session.waiter then session.waiter.wake(true) end
 end
@@ -286,7 +289,8 @@ local function on_requester_event(self, payload, kind)
   local fetch = self.fetch
   if not fetch or fetch.request_id ~= payload.request_id then return end
   local item = { kind = kind }
-  fetch.complete = fetch.complete or kind == "state_end" -- After this, it cannot time out.
+  -- Once all chunks have arrived, the timeout of get_state no longer applies.
+  fetch.complete = fetch.complete or kind == "state_end"
   if kind == "state_begin" then
     item.from = message.name(payload.peer)
   elseif kind == "state_chunk" then
@@ -306,7 +310,7 @@ local provider_events = { state_request = on_request, state_credit = on_credit,
 ---@param kind string event name
 ---@param payload ffi.cdata* borrowed
 function State:on_event(kind, payload)
-  -- A replay takes the application's responses from the recording.
+  -- During a replay, no state handlers run: their responses come from the recording.
   if self.world.player then return end
   local f = provider_events[kind]
   if f then return f(self, payload) end
@@ -396,7 +400,7 @@ function State:applied()
   return positions
 end
 
---- Ends the transfers in both roles, because the stack has closed, failed or restarted.
+--- Ends incoming and outgoing state transfers, because the stack has closed, failed or restarted.
 ---@param code string
 ---@param detail? string
 function State:reset(code, detail)

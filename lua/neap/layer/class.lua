@@ -49,19 +49,19 @@ local suggest = require "neap.base.suggest"
 ---@api layer.open
 ---@param self neap.Layer
 
---- Called when the stack closes. Afterwards, held messages are freed, timers are stopped, and
---- receipt trackers and byte counters are closed automatically.
+--- Called when the stack closes. Afterwards, Neap frees the messages retained with self:hold, stops
+--- the timers, and closes the objects from self:receipts and self:byte_counter.
 ---@api layer.close
 ---@param self neap.Layer
 
---- Handles a batch from the layer above. Messages that the handler neither passes on nor holds
---- are freed when it returns. Without `down` or `each_down`, all messages are passed down.
+--- Handles a batch from the layer above. Messages not passed on or retained with self:hold are
+--- freed when the handler returns. Without `down` or `each_down`, all messages are passed down.
 ---@api layer.down
 ---@param self neap.Layer
 ---@param batch table Iterate with batch:each().
 
---- Handles a batch from the layer below. Messages that the handler neither passes on nor holds
---- are freed when it returns. Without `up` or `each_up`, all messages are passed up.
+--- Handles a batch from the layer below. Messages not passed on or retained with self:hold are
+--- freed when the handler returns. Without `up` or `each_up`, all messages are passed up.
 ---@api layer.up
 ---@param self neap.Layer
 ---@param batch table Iterate with batch:each().
@@ -97,13 +97,13 @@ local suggest = require "neap.base.suggest"
 ---@param self neap.Layer
 ---@param state table
 
---- Called before an operation, to send the queries that it depends on. The answers reach `event`
---- before the operation runs, unless the stack is paused or suspended.
+--- Called before one of the layer's `ops` runs, so that it can query other layers first. The
+--- answers reach `event` before the operation runs, unless the stack is paused or suspended.
 ---@api layer.prepare_op
 ---@param self neap.Layer
 ---@param op string The operation's name.
 
---- Called when all mailboxes of the stack are empty, so that the layer can flush buffered output.
+--- Called when no layer has messages or events left to process. Flush buffered output here.
 ---@api layer.end_turn
 ---@param self neap.Layer
 
@@ -120,8 +120,8 @@ local suggest = require "neap.base.suggest"
 ---@param self neap.Layer
 ---@param name string
 
---- Asserts the layer's invariants, without side effects. Runs after each turn while checking is
---- enabled, which is the default in a simulation.
+--- Asserts the layer's invariants, without side effects. If checking is enabled, as it is by
+--- default in a simulation, it runs whenever the stack has processed its pending input.
 ---@api layer.check
 ---@param self neap.Layer
 
@@ -129,7 +129,7 @@ local KINDS = { param = C.NEAP_PARAM, gauge = C.NEAP_GAUGE, counter = C.NEAP_COU
 local LIVE = { no = C.NEAP_NEVER, now = C.NEAP_NOW, tick = C.NEAP_TICK, timer = C.NEAP_TIMER }
 local MAX_ATTRS = C.NEAP_BIND_ATTRS
 local VALUE_SIZE = ffi.sizeof "uint64_t" -- Size of an element of neap_bind_layer.values.
-local REAL_SCALE = 1e6 -- struct neap_attr stores real defaults and bounds in millionths.
+local REAL_SCALE = 1e6 -- C stores the default, min and max of a fractional parameter in millionths.
 
 local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
@@ -261,8 +261,8 @@ end
 
 local function pointer(f) return ffi.cast("void *", f) end
 
--- The first four callbacks maintain the Lua instance and are always needed. The others stay NULL
--- unless the layer defines them, which saves a call into Lua.
+-- Sets the C callbacks of the class. open, close, changed and peer_gone are always needed for
+-- bookkeeping. The others stay NULL unless the layer defines them, which saves a call into Lua.
 local function set_callbacks(c, definition)
   c.open, c.close = pointer(C.neap_bind_layer_open), pointer(C.neap_bind_layer_close)
   c.changed, c.peer_gone = pointer(C.neap_bind_layer_changed), pointer(C.neap_bind_layer_peer_gone)
@@ -290,8 +290,8 @@ local function build_ops(layer, ops)
   return list
 end
 
--- Returns the guarantees that the layer breaks. JGroups cannot parse a custom header, so declaring
--- one implicitly breaks "jgroups5".
+-- Returns the class's `breaks` list: the guarantees that do not hold above the layer. A custom
+-- header adds "jgroups5" (wire compatibility) to the list, because JGroups cannot parse it.
 local function broken_guarantees(definition, headers)
   local breaks, has_custom = definition.breaks or "", false
   for _, hdr in ipairs(headers) do has_custom = has_custom or hdr.custom_fields ~= nil end
@@ -328,7 +328,8 @@ return function(name, definition, methods)
   c.requires, c.requires_above = definition.requires or "", definition.requires_above or ""
   c.provides, c.bypass = definition.provides or "", parse_bypass(name, definition.bypass)
   c.size = ffi.sizeof "struct neap_bind_layer"
-  c.peer_size = 8 -- A placeholder: the state lives in Lua, but C must have some to call peer_gone.
+  -- Per-member state is kept in Lua, but C calls peer_gone only if it allocated some state too.
+  c.peer_size = 8
   class.attrs, class.metrics = build_attrs(name, class.attr_defs, methods)
   c.attrs = class.attrs
   class.header = {}

@@ -48,10 +48,10 @@ local view_of = require "neap.runtime.view"
 
 local event = {}
 
--- Marks a message handle whose message is owned by an event.
+-- The `index` of a Lua message object whose C message belongs to an event, not to the layer.
 event.IN_EVENT = -2
 
--- The plain fields of struct neap_member_info.
+-- The boolean and numeric fields of struct neap_member_info.
 local MEMBER_FLAGS = { "has_joined", "is_coordinator", "left", "split", "ignored_ack_on",
   "is_exact" }
 local MEMBER_NUMBERS = { "view_size", "seqno", "stalled_for" }
@@ -64,7 +64,7 @@ end
 
 local function identity(value) return value end
 
--- By field type: function(value, instance) that converts a C value other than NULL.
+-- Converters of event fields from C to Lua, by type: f(value, instance). `value` is never NULL.
 local readers = {
   boolean = identity, int = identity, u32 = identity,
   u64 = quantity.exact, duration = quantity.exact, peer = message.name, view = view_of,
@@ -142,8 +142,8 @@ end
 
 -- ---- From Lua to C ------------------------------------------------------------------------------
 
--- By field type: function(value, find_peer) that returns the converted value, or nil and a
--- description of what it expects. Lua cannot create the types that are missing here.
+-- Converters of event fields from Lua to C, by type. f(value, find_peer) returns the value, or nil
+-- and a description of what it expects. A Lua layer cannot set fields of any other type.
 local parsers = {}
 
 local function integer_parser(min, limit, expected)
@@ -230,7 +230,8 @@ function parsers.members(list, find_peer)
   end), "a list of members, each with a name or an address and only unsigned numbers"
 end
 
--- For the types that an event owns: turns a parsed value into a new reference. These cannot fail.
+-- For each field type that points to memory, a function that takes the reference or makes the copy
+-- that the event will own. The values are already validated, so these functions cannot fail.
 local acquire = { peer = C.neap_bind_peer_ref, message = C.neap_bind_msg_ref }
 
 function acquire.digest(entries)
@@ -265,7 +266,8 @@ local function parse_field(definition, field, given, find_peer)
   return parsed
 end
 
--- Stores either the result fields or all other fields of `given` in the C event.
+-- Copies fields from the table `given` to the C event `c`. If `results` is true, copies the fields
+-- that hold a query's answer; otherwise copies all the others.
 local function store_fields(c, given, results, find_peer)
   local payload, definition = events.payload(c)
   local values = {}
@@ -292,7 +294,8 @@ local function definition_named(name)
   errors.raise("unknown event '%s'%s", tostring(name), suggest.nearest(name, names))
 end
 
--- Keys that describe the event itself. They are accepted so that a received event can be resent.
+-- Keys that every received event has besides its declared fields. They are also accepted when
+-- sending, so that a layer can resend the table that it received.
 local COMMON_KEYS = keys.set { "kind", "query", "answered", "unhandled", "origin", "own" }
 
 -- Returns a copy of `fields` with deprecated names replaced. Raises on an unknown name.

@@ -43,7 +43,8 @@ end
 
 -- ---- Fields ----
 
--- Stores the field's `when` condition, if any, in its struct neap_field, `c`.
+-- Copies a field's `when` option to its struct neap_field, `c`. With when = { "kind", 1, 3 }, the
+-- field is sent only if the earlier field `kind` is 1 or 3.
 local function set_condition(layer, field, fields, c)
   local when = field.when
   if not when then return end
@@ -143,8 +144,8 @@ local function write_field(m, hdr, member, type_name, value)
   return 0
 end
 
--- Returns the functions that write and read a header, and its field names. The functions take the
--- header's registry slot and its offset in the message, because both depend on the stack.
+-- Returns the functions that write and read a header, and its field names. The header's index and
+-- its byte offset in a message differ between protocol stacks, so they are passed on each call.
 local function build_accessors(fields, struct)
   local pointer = ffi.typeof(struct .. " *")
   local names, members, types, all_scalar = {}, {}, {}, true
@@ -161,13 +162,14 @@ local function build_accessors(fields, struct)
     if type(value) == "cdata" then return to_lua(types[name], value) end
     return value
   end
-  -- Fails harmlessly if the type is shared and already has its metatable.
+  -- Headers with identical fields share an FFI type. Setting its metatable again fails harmlessly.
   pcall(ffi.metatype, ffi.typeof(struct), Header)
   local function put(m, slot, at, values)
     local start = ffi.cast("char *", m) + at
     local hdr = ffi.cast(pointer, start)
     m.present = bit.bor(m.present, bit.lshift(1ULL, slot))
-    start[-C.NEAP_SLOT_PREFIX] = 0 -- The variant number; Lua headers have only variant 0.
+    -- The prefix of a stored header selects one of its wire formats. Lua headers have only one.
+    start[-C.NEAP_SLOT_PREFIX] = 0
     if all_scalar then
       for index = 1, #names do hdr[members[names[index]]] = values[names[index]] or 0 end
       return

@@ -109,18 +109,19 @@ local function publish_metrics(instance)
   end
 end
 
--- Releases the messages that a callback neither passed on, held nor freed, and publishes the
--- metrics. Batch handlers collect these messages in `discarded`, so that C can trace the drops.
+-- Runs after each layer callback. Copies the metrics to C and frees the messages that the callback
+-- did not pass on or retain. If `discarded` is given, they go there instead, for C to trace.
 local function finish_call(instance, discarded)
   local current = instance.current
-  -- The current message is still linked into the input batch, which C cleans up.
+  -- The message that batch:each() returned last may still be in the input batch; C frees it.
   if current.index == IN_BATCH then current.m, current.index = nil, 0 end
   if instance.pending > 0 or instance.has_new_held then
     local boxes = instance.boxes
     for index = 1, instance.boxes_used do
       local box = boxes[index]
       if box.index > 0 then
-        boxes[index] = new_box() -- The layer holds the old box, so it cannot be reused.
+        -- The layer retained this message object with self:hold, so replace it in the pool.
+        boxes[index] = new_box()
       elseif box.m ~= nil then
         if discarded then C.neap_bind_batch_push(discarded, box.m) else free(box.m) end
         box.m = nil
@@ -178,7 +179,8 @@ end
 
 -- ---- Callbacks ----
 
--- Handlers by NEAP_CALLBACK_* constant. Their arguments are in fields of instance.c.
+-- The layer callbacks that C invokes, by NEAP_CALLBACK_* constant. C passes their arguments in the
+-- fields of the layer's struct neap_bind_layer.
 local callbacks = {}
 
 callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
@@ -259,7 +261,8 @@ callbacks[C.NEAP_CALLBACK_PREPARE_OP] = function(instance)
   finish_call(instance)
 end
 
---- Runs an operation outside a turn, then queues the messages that it passed on.
+--- Calls one of a Lua layer's `ops` directly from Lua. Messages that the operation passes up or
+--- down are queued for the neighbouring layers.
 ---@param instance LayerInstance
 ---@param name string the operation's name
 ---@param ... any its arguments
@@ -295,7 +298,8 @@ local function adopt(instance, class, replacements)
   for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check", "prepare_op" } do
     c_class[field] = class.class[field]
   end
-  instance.previous_class = instance.class -- Keeps alive the tables that the struct points to.
+  -- The C class still points to the old attribute and header tables, so keep them from the GC.
+  instance.previous_class = instance.class
   instance.class = setmetatable({ class = c_class }, { __index = class })
   set_batch_handlers(instance, class.definition)
   for number = 0, layer_api.MAX_TIMERS - 1 do

@@ -10,10 +10,11 @@
 --     n > 0      the layer, until it passes or frees the message; the box is instance.held[n]
 --
 -- Most layers pass most messages straight on, so that case needs no FFI call: the message stays in
--- the input batch and c.up_run or c.down_run is incremented. C later moves the whole run at once.
+-- the input batch and is only counted, in c.up_run or c.down_run. C later moves these consecutive
+-- messages to the output in one operation.
 --
--- Invariant: at most one of the two runs is non-empty, and it is moved before any other message is
--- output. Messages therefore leave in the order of the layer's calls.
+-- Invariant: at most one of the two counts is non-zero, and the counted messages are moved before
+-- any other message is output. Messages therefore leave in the order of the layer's calls.
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
@@ -27,7 +28,8 @@ local running = require "neap.layer.running"
 local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
---- The private state of a running Lua layer, stored as self[INSTANCE].
+--- The private state of a running Lua layer, stored as self[INSTANCE]. A "box" is the Lua object
+--- that wraps a C message.
 ---@class LayerInstance
 ---@field c ffi.cdata* the struct neap_bind_layer; borrowed
 ---@field class LayerClass
@@ -45,9 +47,10 @@ local view_of = require "neap.runtime.view"
 ---@field trackers table<string,table> open receipt trackers and byte counters, by C address
 
 local MAX_TIMERS = C.NEAP_BIND_TIMERS
-local PREALLOCATED_BOXES = 128 -- Enough for a typical batch.
+local PREALLOCATED_BOXES = 128 -- Initial pool of Lua message wrappers; enough for a typical batch.
 local MAX_RECEIPTS_AHEAD = 1000000 -- Must be below NEAP_RECEIPTS_SPAN in csrc/core/receipt.h.
--- Message options as { name, enum neap_flag, inverted }. An inverted flag is set by `false`.
+-- Maps message options to C flags, as { option, enum neap_flag, inverted }. If `inverted`, the flag
+-- is set when the option is false, as with reliable = false.
 local FLAGS = {
   { "oob", C.NEAP_OOB },
   { "bundle", C.NEAP_DONT_BUNDLE, true },
@@ -82,7 +85,7 @@ local function raise_missing_message()
     .. "message explicitly, as in self:pass_up(m)")
 end
 
--- Returns the struct neap_msg in a box. Raises a usage error if there is none.
+-- Returns the struct neap_msg that a Lua message wraps. Raises a usage error if it is invalid.
 local function unbox(box)
   if not box then raise_missing_message() end
   if box.m == nil then
@@ -93,7 +96,7 @@ local function unbox(box)
   return box.m
 end
 
--- Removes a box from instance.held by moving the last entry into its position.
+-- Removes a message from the list of those retained by self:hold. The last one fills the gap.
 local function unhold(instance, box)
   local held = instance.held
   local last = held[#held]
@@ -103,12 +106,14 @@ local function unhold(instance, box)
   box.index = 0
 end
 
--- Moves messages that were passed on, but are still in the input batch, to the output.
+-- As an optimization, pass_up and pass_down leave consecutive messages in the input batch and only
+-- count them (up_run, down_run). This moves the counted messages to the output batch.
 local function move_runs(c)
   if c.up_run > 0 or c.down_run > 0 then C.neap_bind_move_runs(c) end
 end
 
--- Unlinks the current message from the input batch, and swaps its box with one from the pool.
+-- Unlinks the message that batch:each() returned last from the input batch. The message keeps its
+-- Lua wrapper, `box`, so the iterator gets another wrapper from the pool.
 local function detach_current(instance, box)
   local boxes, count = instance.boxes, instance.boxes_used + 1
   C.neap_bind_detach_current(instance.c)
@@ -117,7 +122,7 @@ local function detach_current(instance, box)
   instance.boxes_used, instance.pending = count, instance.pending + 1
 end
 
--- Takes the message out of a box, which becomes invalid. The caller owns the result.
+-- Returns the C message, which the caller then owns, and invalidates its Lua wrapper, `box`.
 local function take_message(instance, box)
   local m = unbox(box)
   if box.index == IN_EVENT then
@@ -193,8 +198,8 @@ function Layer:hold(box)
   return box
 end
 
--- Wraps `m` in a box from the pool and takes ownership of it. In strict mode the pool is emptied
--- after each callback, so a stale box can never refer to another message.
+-- Takes ownership of the C message `m` and returns a Lua wrapper for it from the pool. If checking
+-- is enabled, wrappers are never reused, so that using a stale one always raises an error.
 local function wrap_message(instance, m)
   local count = instance.boxes_used + 1
   instance.boxes_used, instance.pending = count, instance.pending + 1
@@ -225,7 +230,7 @@ local function next_message(instance)
   return box
 end
 
--- Creates the pool. Filling it in advance keeps the allocation branch out of JIT traces.
+-- Creates the pool of Lua message wrappers. Filling it now keeps allocation out of JIT traces.
 local function preallocate_boxes(strict)
   local boxes = {}
   for index = 1, strict and 0 or PREALLOCATED_BOXES do boxes[index] = new_box() end
@@ -268,7 +273,8 @@ local function find_peer(instance, to, lenient)
   end
   peer = C.neap_bind_peer_find(pointer(instance), tostring(to))
   if peer ~= nil then return peer end
-  for slot = 0, instance.max_slot do -- Without views, only the per-member state has names.
+  -- Also search the members for which the layer has state: a stack without gms has no views.
+  for slot = 0, instance.max_slot do
     if instance.names[slot] == to then return instance.peers[slot] end
   end
   if lenient then return nil end
@@ -350,7 +356,7 @@ function Layer:clone(box, options)
   return wrap_message(instance, m)
 end
 
---- Creates a protocol message, which bypasses send limits and never reaches the application.
+--- Creates a protocol message, which is never blocked on sending or delivered to the application.
 --- It is a multicast unless the option `to` is given.
 ---
 ---     self:pass_down(self:put(self:new { to = m, oob = true }, { ack = seqno }))
@@ -397,7 +403,7 @@ function Layer:put(box, fields, name)
   local layer = instance.c.layer
   hdr.put(unbox(box), layer.slots[hdr.index], layer.at[hdr.index], fields)
   if box.index ~= IN_BATCH then return box end
-  -- The message is still in the input batch, whose summary of headers must include the new one.
+  -- A batch tracks which headers its messages carry. Update that if this message is still in it.
   local batch = instance.c.batch
   batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[hdr.index]))
   return box
@@ -548,7 +554,8 @@ function Layer:cancel(f)
   end
 end
 
---- Returns the monotonic time, which is virtual in a simulation and constant during a turn.
+--- Returns the monotonic time, which is virtual in a simulation. It does not advance during a
+--- callback.
 ---@api self:now
 ---@return number time Nanoseconds. Compare differences with a parameter as `self.timeout.ns`.
 function Layer:now()
@@ -585,7 +592,7 @@ end
 ---@api self:event_up
 ---@param kind string An event from csrc/core/EVENTS.md, or one that a layer has declared.
 ---@param fields? table The event's fields. A query also needs `query = true`; it comes back to this
----  layer's `event` callback with `answered` set, normally in the same turn.
+---  layer's `event` callback with `answered` set, normally before time advances.
 function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
 
 --- Sends an event to the layers below. Otherwise the same as self:event_up.
@@ -696,8 +703,8 @@ end
 local Receipts = {}
 Receipts.__index = Receipts
 
--- Records the use of `seqno`. A seqno that is reused or out of range raises a usage error here,
--- because it would fail an assertion in C. Entries up to `applied` are pruned first.
+-- Marks `seqno` as used in a receipt tracker, and forgets the seqnos already processed. Raises a
+-- usage error for a reused or out-of-range seqno, which would otherwise fail an assertion in C.
 local function claim_seqno(tracker, seqno)
   local applied = tracker:applied()
   while tracker.prune_from <= applied do
@@ -711,8 +718,8 @@ local function claim_seqno(tracker, seqno)
   tracker.claimed[seqno] = true
 end
 
---- Releases `seqno` when the message is freed. Raises an error if the message already has a
---- receipt or the seqno is invalid.
+--- Arranges for `seqno` to count as processed when the message is freed, normally after delivery.
+--- Raises an error if the message is already attached to a tracker or the seqno is invalid.
 ---@api receipts:attach
 ---@param m neap.Message
 ---@param seqno integer Not used before, and from 1 to 1,000,000 above receipts:applied().
@@ -724,7 +731,7 @@ function Receipts:attach(box, seqno)
   end
 end
 
---- Releases a seqno for which no message is passed up, such as that of a protocol message.
+--- Counts a seqno as processed now. Use it when no message is passed up for that seqno.
 ---@api receipts:mark
 ---@param seqno integer As for receipts:attach.
 function Receipts:mark(seqno)
@@ -732,15 +739,15 @@ function Receipts:mark(seqno)
   C.neap_bind_receipt_done(self.c, seqno)
 end
 
---- Returns the highest seqno up to which all seqnos have been released.
+--- Returns the highest seqno up to which all of the sender's messages have been processed.
 ---@api receipts:applied
 ---@return integer seqno
 function Receipts:applied() return quantity.exact(self.c.applied) end
 
---- Restarts the stream, possibly at a lower seqno.
+--- Restarts the tracking of processed messages at another seqno, which may be lower.
 ---@api receipts:reset
 ---@param applied integer The next seqno is `applied` + 1.
----@return boolean ok False if receipts are still outstanding; nothing is changed in that case.
+---@return boolean ok False, with nothing changed, if earlier seqnos are still outstanding.
 function Receipts:reset(applied)
   if not C.neap_bind_receipts_reset(self.c, applied) then return false end
   self.prune_from, self.claimed = applied + 1, {}
@@ -759,7 +766,8 @@ end
 local ByteCounter = {}
 ByteCounter.__index = ByteCounter
 
---- Counts the message's body when it is freed. Raises an error if it already has a byte counter.
+--- Arranges for the message's body length to be added to the counter when the message is freed.
+--- Raises an error if the message is already attached to a byte counter.
 ---@api byte_counter:attach
 ---@param m neap.Message
 function ByteCounter:attach(box)
@@ -780,7 +788,8 @@ function ByteCounter:close()
   C.neap_bind_byte_counter_close(self.c)
 end
 
--- Wraps a C tracker and registers it, so that events can refer to it and `close` can release it.
+-- Creates the Lua object for a C receipt tracker or byte counter. It is stored by C address, so
+-- that events can be mapped to it and it can be closed with the layer.
 local function new_tracker(instance, c, member, class)
   local tracker = { c = c, key = tostring(c), trackers = instance.trackers, address = member }
   setmetatable(tracker, class)
@@ -788,8 +797,8 @@ local function new_tracker(instance, c, member, class)
   return tracker
 end
 
---- Creates a receipt tracker for one sender's stream. Whenever receipts:applied() advances, the
---- layer gets an "applied" event with the tracker in `e.receipts`.
+--- Creates a tracker of the seqno up to which the application has processed a sender's messages.
+--- When that seqno advances, the layer gets an "applied" event with the tracker in `e.receipts`.
 ---@api self:receipts
 ---@param member string|neap.Message The sender.
 ---@param applied? integer The first seqno is `applied` + 1. Default: 0.
@@ -802,8 +811,8 @@ function Layer:receipts(member, applied)
   return tracker
 end
 
---- Creates a byte counter for flow control. After it has counted messages, the layer gets a
---- "bytes_consumed" event with the counter in `e.counter`.
+--- Creates a counter of the bytes that the application has processed, for flow control. When it
+--- increases, the layer gets a "bytes_consumed" event with the counter in `e.counter`.
 ---@api self:byte_counter
 ---@param member string|neap.Message The sender.
 ---@return neap.ByteCounter counter
@@ -815,7 +824,8 @@ end
 
 -- ---- Backpressure (see csrc/core/gate.h) ----
 
-local messages = ffi.new "uint64_t[1]" -- Output parameter of the gate functions.
+-- Receives the message count from the C calls in self:admitted and self:send_space.
+local messages = ffi.new "uint64_t[1]"
 
 --- Limits how much the application may send. Limits are cumulative, like the right edge of a TCP
 --- window: senders block when the totals of self:admitted reach the lowest limit of any layer.
@@ -828,7 +838,7 @@ function Layer:set_send_limit(bytes, count, to)
   C.neap_bind_gate_set_limit(pointer(instance), find_peer(instance, to), bytes, count)
 end
 
---- Returns the totals that the send gate has admitted so far.
+--- Returns the total bytes and messages accepted for sending so far; see self:set_send_limit.
 ---@api self:admitted
 ---@param to? string The unicast destination. Default: multicasts.
 ---@return integer bytes
@@ -839,7 +849,7 @@ function Layer:admitted(to)
   return quantity.exact(bytes), quantity.exact(messages[0])
 end
 
---- Returns how much more can be sent within the limits of all layers.
+--- Returns how much more the application can send before a layer's send limit blocks it.
 ---@api self:send_space
 ---@param to? string The unicast destination. Default: multicasts.
 ---@return integer bytes

@@ -19,7 +19,8 @@ local MAX_UPVALUES = 60 -- LuaJIT's limit per function.
 
 -- ---- Compatibility ----
 
--- Each signature is a string that must be the same in the old and the new class.
+-- The *_signature functions summarize a declaration as a string. A reload is refused if the strings
+-- differ between the old and the new version of the layer.
 local function attr_signature(def)
   return ("%s %s %s %s %s"):format(def.kind, def.name, tostring(def.unit), tostring(def.choices),
     tostring(def.type))
@@ -105,7 +106,8 @@ end
 -- Executes the layer's file again, and updates package.loaded so that `require` returns the result.
 local function run_file(class)
   local path = class.source:match "^@(.*)"
-  if not path then return end -- Defined in the REPL: the latest definition is already registered.
+  -- A layer defined in the REPL has no file, and its latest definition is already registered.
+  if not path then return end
   local chunk, err = loadfile(path)
   if not chunk then errors.raise("reload: cannot load layer %s: %s", class.name, err) end
   local result = chunk()

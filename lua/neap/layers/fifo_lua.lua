@@ -32,7 +32,7 @@ local function deliver_in_order(self, p)
 end
 
 -- Buffers a message, or drops it if it is a duplicate. Unlike in C, a message that a handler
--- neither passes on nor holds is freed automatically.
+-- neither passes on nor retains with self:hold is freed automatically.
 local function buffer_message(self, p, m, seqno)
   if p.slots[seqno] then
     self.stale = self.stale + 1
@@ -142,7 +142,7 @@ return neap.layer "fifo_lua" {
     end
   end,
 
-  -- Asserts the invariants. In tests, the engine calls this after every turn.
+  -- Asserts the invariants. In tests, it runs whenever the stack has processed its pending input.
   check = function(self)
     for p in self:peers() do
       assert(not p.slots[p.next_seqno], "the next expected message was buffered but not delivered")

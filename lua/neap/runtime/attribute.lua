@@ -9,8 +9,8 @@ local quantity = require "neap.base.quantity"
 
 local attribute = {}
 
---- Key of the lookup function in a stack proxy: stack[attribute.LAYER](name) returns a layer proxy
---- or nil. The key is a table so that it cannot clash with a layer name.
+--- The key under which channel.stack stores its layer lookup function: stack[attribute.LAYER](name)
+--- returns the layer's proxy object or nil. The key is a table, so no layer name can clash with it.
 attribute.LAYER = {}
 
 --- Describes when a new value takes effect, by the parameter's `live` setting.
@@ -35,7 +35,8 @@ function attribute.layer(channel, name)
   return layer
 end
 
--- Converts `reading` to a Lua value. Also returns its text form.
+-- Converts the attribute value that C last stored in the `reading` buffer to a Lua value. Also
+-- returns the value as text.
 local function convert_reading()
   local text = ffi.string(reading.text)
   if reading.type == C.NEAP_BOOL then return reading.number ~= 0, text end
@@ -120,7 +121,7 @@ end
 
 local parsed = ffi.new "struct neap_value"
 
---- Converts the text form of a parameter value, as stored in the journal, to a Lua value.
+--- Converts a parameter value from text, as stored in the journal of changes, to a Lua value.
 ---@param channel neap.Channel
 ---@param layer_name string
 ---@param name string

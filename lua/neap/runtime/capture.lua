@@ -1,8 +1,8 @@
 -- Packet capture to a pcapng file. Implements neap.capture and sim:capture on top of
 -- csrc/debug/capture.h.
 --
--- A simulation captures each packet once, when it is sent, even if the network then drops it. The
--- real world captures both sent and received packets.
+-- A simulation captures each packet once, when it is sent, even if the network then drops it. On
+-- a real network, both sent and received packets are captured.
 
 local Options = require "neap.base.options"
 local core = require "neap.core"
@@ -25,7 +25,7 @@ local function max_bytes(options)
   return bytes
 end
 
---- Starts or stops the capture of a world. See neap.capture for the parameters and results.
+--- Starts or stops capturing packets. See neap.capture for the parameters and results.
 return function(world, path, options)
   if path == false then
     local frames, bytes, dropped, problem = core.capture_stop(world.handle)

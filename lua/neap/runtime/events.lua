@@ -8,7 +8,7 @@ local ffi = require "ffi"
 
 local events = {}
 
--- Field types by number and by name: { id, name, ctype }.
+-- The types that an event field can have, each { id, name, ctype }, indexed by id and by name.
 events.types = {}
 for id = 0, C.NEAP_EVT_COUNT - 1 do
   local name = ffi.string(C.neap_bind_event_type_name(id))
@@ -50,7 +50,7 @@ local function read_definition(kind, c)
   }
 end
 
-local definitions = {} -- Cache, by kind and by name. Definitions never change.
+local definitions = {} -- Cache of the immutable event definitions, by event number and name.
 
 --- Looks up a built-in or registered event.
 ---@param key integer|string the event's kind or name

@@ -81,7 +81,9 @@ function fields.body(m)
 end
 
 local function no_field(key)
-  if type(key) == "table" then -- A layer method is looking up its private key in a message.
+  -- After self.pass_up(m), with a dot, the method takes the message for `self` and indexes it with
+  -- the layer's private key, which is a table.
+  if type(key) == "table" then
     errors.raise("layer methods must be called with a colon: self:pass_up(m)")
   end
   errors.raise("a message has no field '%s'%s", tostring(key),

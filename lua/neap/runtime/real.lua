@@ -1,11 +1,12 @@
--- The real world: libuv sockets and timers. Each neap.run or live REPL creates one.
+-- Creates the event loop ("world") that uses real sockets and timers, through libuv, instead of the
+-- simulator. Each neap.run, and each REPL on the real network, has one.
 
 local World = require "neap.runtime.world"
 local core = require "neap.core"
 
 local real = {}
 
---- Creates a real world. The caller releases it with World:finish.
+--- Creates an event loop with real sockets and timers. The caller releases it with World:finish.
 ---@return table world
 function real.new()
   local handle, env = core.real()

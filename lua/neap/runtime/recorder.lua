@@ -7,8 +7,8 @@
 --     { "run", to = 5000000 }
 --     { "send", "bob", body = "y", after = 12, by = "bob", call = 3 }
 --
--- Between drives, time does not advance and the order of the entries is sufficient. An entry made
--- during a drive also has a position:
+-- While the event loop (World:drive) is not running, time stands still and the order of the entries
+-- is sufficient. An input made while it runs also has fields that say when to replay it:
 --
 --     after = 12             after 12 items (events or inboxes) were passed to the application
 --     after = 12, at = 3e6   the same, and the application was then idle until this time
@@ -56,7 +56,8 @@ local function literal(value)
   if kind == "string" then return quoted(value) end
   if kind == "number" then return number_text(value) end
   if kind == "boolean" or kind == "nil" then return tostring(value) end
-  -- A function or userdata was rejected by the recorded call; "{}" is rejected on replay too.
+  -- A function or userdata cannot be written as text. The recorded call rejected it as an invalid
+  -- argument, so write "{}", which the replayed call rejects too.
   if kind ~= "table" then return tostring(value):match "^%-?%d+U?LL$" or "{}" end
   local parts, count = {}, #value
   for index = 1, count do parts[index] = literal(value[index]) end
@@ -71,7 +72,7 @@ local function literal(value)
 end
 Recorder.text = literal
 
---- Makes a deep copy of an argument, with channels replaced by their names and quantities by text.
+--- Deep-copies an argument, replacing channels by their names, and durations and sizes by text.
 ---@param value any
 ---@return any copy
 local function plain(value)
@@ -86,8 +87,8 @@ Recorder.plain = plain
 
 -- ---- Stacks and layers --------------------------------------------------------------------------
 
--- Tests whether source code ends by returning a layer. A program that merely defines a layer along
--- the way must not be embedded, because a replay would run the whole program.
+-- Tests whether source code ends by returning a layer. Only such files are copied into a recording:
+-- a replay executes the copy, and must not run a whole program that happens to define a layer.
 local function is_layer_file(text)
   local rest = ("\n" .. text):match "\nreturn [^\n]-layer%s*[\"'%(%[](.*)$"
   return rest and not rest:find "\n[%a_]"
@@ -106,7 +107,7 @@ local function source_of(class)
 end
 Recorder.source_of = source_of
 
--- Embeds the source of Lua layers, so that a replay does not need their files.
+-- Copies the source of a stack's Lua layers into the recording, so a replay needs no other files.
 local function add_layers(self, description)
   for _, layer in ipairs(description.layers) do
     local class = layer.class
@@ -164,7 +165,8 @@ function Recorder.new(world)
   return self
 end
 
--- Entries refer to a channel by a label: its name, or "bob#2" for the second channel named bob.
+-- Builds the recording entry for a join. It assigns the label by which later entries refer to the
+-- channel: the member's name, or "bob#2" for the second channel named bob.
 local function join_entry(self, name, cluster, description)
   local number = stack_number(self, description)
   self.names[name] = (self.names[name] or 0) + 1
@@ -172,7 +174,8 @@ local function join_entry(self, name, cluster, description)
   return { "join", label, name = name, cluster = cluster, stack = number }
 end
 
--- Records an input made by a run_until predicate as a halt, the input, and a new drive.
+-- Records an input, such as a send, that a sim:run_until predicate made between two simulator
+-- steps. A replay has no predicate, so this writes three entries: halt here, the input, continue.
 local function add_between(self, entry)
   local steps, items = core.sim_position(self.world.handle)
   table.insert(self.entries, { "halt", steps = steps, items = items })
@@ -181,7 +184,8 @@ local function add_between(self, entry)
   return entry
 end
 
---- Appends an entry and adds the current position to it.
+--- Appends an entry to the recording. If the event loop is running, also sets the fields that say
+--- when to replay the entry (`after`, `at`, `by`, `call` and `late`; see the top of this file).
 ---@param entry table owned by the recorder afterwards
 ---@return table entry as stored
 function Recorder:add(entry)
@@ -200,7 +204,8 @@ function Recorder:add(entry)
   return entry
 end
 
---- Appends a copy of an entry that is being replayed, with its position in the current run.
+--- Copies an entry of the recording that is being replayed into this recording. The fields that
+--- say when it happened are computed again.
 ---@param entry table
 function Recorder:add_replayed(entry)
   local copy = {}
@@ -210,7 +215,7 @@ function Recorder:add_replayed(entry)
   self:add(copy)
 end
 
---- Builds the entry for a call of a simulator method.
+--- Builds the recording entry for a call of a simulator method.
 ---@param name string method name
 ---@param ... any arguments; copied, because the caller may modify them later
 ---@return table entry
@@ -220,7 +225,7 @@ function Recorder.call(name, ...)
   return entry
 end
 
---- Records the start of a drive. The parameters are those of World:drive.
+--- Records that the simulation starts to run. The parameters are those of World:drive.
 function Recorder:drive(goal, settle)
   self.delivery = nil
   if not self.world.is_sim then return end
@@ -228,14 +233,15 @@ function Recorder:drive(goal, settle)
     or nil }
 end
 
---- Records that the drive halted at the given position (see sim:position).
+--- Records that the simulation halted early, for example at a breakpoint. `steps` and `items` are
+--- the progress counters of sim:position, which let a replay halt at the same point.
 function Recorder:halt(steps, items) self:add { "halt", steps = steps, items = items } end
 
 --- Records that an otherwise idle simulation advanced in order to wake a sleeping coroutine.
 ---@param limit number the time it advanced to
 function Recorder:idle(limit) self:add { "idle", to = limit } end
 
---- Records the error that ended a drive. Flushes the file, since the process may be about to exit.
+--- Records the error that stopped the simulation. Flushes the file, as the process may exit next.
 ---@param text string
 ---@param time? number when the error occurred (default: now)
 function Recorder:failed(text, time)
@@ -252,16 +258,18 @@ end
 
 -- ---- Deliveries ---------------------------------------------------------------------------------
 
---- Marks the start of a delivery. Subsequent entries are positioned inside it.
+--- Notes that a message or batch callback is about to be called. Inputs recorded from now on are
+--- tagged with this invocation, so that a replay repeats them at the same point.
 ---@param label string the channel's label
----@param call integer number of the delivery at that channel
+---@param call integer counts the deliveries at that channel, from 1
 ---@return table delivery
 function Recorder:begin_delivery(label, call)
   self.delivery = { by = label, call = call }
   return self.delivery
 end
 
---- Called when a resumed coroutine gives up control. Records whether it yielded inside a delivery.
+--- Called when a resumed coroutine yields or ends. If it yielded inside a message callback, records
+--- a "waits" entry, so that a replay suspends that delivery too.
 ---@param delivery? table the delivery that was current before the resume
 function Recorder:after_resume(delivery)
   if self.delivery == delivery then return end
@@ -269,7 +277,8 @@ function Recorder:after_resume(delivery)
   self.delivery = delivery
 end
 
---- Marks the return of the callback. Subsequent entries are `late`: the messages have been freed.
+--- Notes that a message callback has returned. Inputs recorded from now until end_delivery get the
+--- flag `late`, so that a replay repeats them after the callback's messages have been freed.
 ---@param delivery table
 function Recorder:callback_returned(delivery)
   if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end
@@ -277,7 +286,7 @@ function Recorder:callback_returned(delivery)
   self.delivery = delivery
 end
 
---- Marks the end of a delivery, including its error handling.
+--- Notes that a message callback has returned and that its error, if any, has been reported.
 ---@param delivery table
 function Recorder:end_delivery(delivery)
   if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end
@@ -308,7 +317,7 @@ local function end_entry(self)
     time = self.world:now() }
 end
 
---- Serializes all entries so far, followed by the current hash and time.
+--- Returns the recording so far as text. It ends with the simulation's current hash and time.
 ---@return string text
 function Recorder:contents()
   local lines = { FILE_HEADER }
@@ -334,7 +343,7 @@ function Recorder:stream_to(path)
   self:flush()
 end
 
---- Records the final hash and closes the file.
+--- Records the final sim:hash(), with which a replay can detect divergence, and closes the file.
 function Recorder:finish()
   recorders[self] = nil
   self:add(end_entry(self))

@@ -51,7 +51,7 @@ function stdin.read_line(world)
 end
 
 --- Dispatches pending input to attached REPLs, and to neap.repl or read_line.
---- The driver of a real world calls it before every step.
+--- On a real network, the event loop calls this before every iteration.
 ---@param world table
 function stdin.poll(world)
   if world.repl_server then world.repl_server:serve() end

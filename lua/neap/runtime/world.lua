@@ -1,4 +1,5 @@
--- The Lua side of a world: the event loop driver and the coroutine scheduler.
+-- The event loop and the coroutine scheduler. A world is the environment in which channels run: it
+-- provides the clock, timers and network, either real or simulated.
 --
 -- World:drive repeats three steps:
 --
@@ -25,13 +26,13 @@ World.__index = World
 local FOREVER = math.huge
 local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 
--- The world whose coroutine is running, or nil.
+-- The world (event loop or simulation) that resumed the running coroutine, or nil.
 local current
 
 -- Maps a coroutine to { failed = error handler }.
 local tasks = setmetatable({}, { __mode = "k" })
 
---- Returns the world of the running coroutine.
+--- Returns the world (event loop or simulation) that resumed the running coroutine.
 ---@return table|nil world
 function World.current() return current end
 
@@ -43,7 +44,7 @@ local function failed(failures)
   end
 end
 
---- Wraps a C world. The arguments are the results of core.real() or core.sim().
+--- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
 ---@param env table receives the functions that C calls when a Lua layer raises an error
 ---@return table world
@@ -53,18 +54,19 @@ function World.new(handle, env)
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
     row = ffi.new "struct neap_delivery",
     channels = {}, -- by channel id
-    items_taken = 0, -- items passed to channels so far; positions the entries of a recording
+    -- Counts the notifications from C to channels. A recording uses it to order its inputs.
+    items_taken = 0,
     quiet = true, -- the last engine step produced nothing for the application
     recorder = nil, -- records this run (recorder.lua)
     player = nil, -- replays a recording (sim/replay.lua)
-    tracks_input = false, -- external inputs must be reported to World:input
+    tracks_input = false, -- true if application calls, such as sends, must go to World:input
     open_channels = 0,
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     sleepers = heap(), -- waiters that have a deadline, earliest first
     layer_failures = {}, -- errors raised by Lua layers and not yet reported
     unhandled = {}, -- messages of the first unhandled errors
     unhandled_count = 0,
-    halted = false, -- the last drive ended at a breakpoint or after a single step
+    halted = false, -- World:drive last returned at a breakpoint or after a single step
     suspended = false, -- the engine is halted in the middle of a step
     traces = {}, -- active traces (debug/trace.lua)
   }, World)
@@ -107,7 +109,8 @@ function World:resume(co, ...)
   local before, recorder = current, self.recorder
   local delivery = recorder and recorder.delivery
   current = self
-  local guard = self.guards and self.guards[co] -- Enforces the time limit of a REPL chunk.
+  -- For a coroutine that evaluates REPL input, `guard` resumes it with a time limit.
+  local guard = self.guards and self.guards[co]
   local ok, problem
   if guard then ok, problem = guard(co, ...) else ok, problem = coroutine.resume(co, ...) end
   current = before
@@ -146,7 +149,7 @@ function World:start(f, ...)
   return co
 end
 
---- Queues a function to be called by the driver.
+--- Queues a function for the event loop to call, in order with the coroutines that are ready.
 ---@param f function must not yield
 function World:defer(f)
   push(self, { f = f })
@@ -237,7 +240,7 @@ function World:report_error(text)
   end
 end
 
--- Reports the errors that Lua layers have raised. Their stacks have already stopped.
+-- Reports the errors that Lua layers have raised. C has already paused their protocol stacks.
 local function report_layer_failures(world)
   while #world.layer_failures > 0 do
     local failure = table.remove(world.layer_failures, 1)
@@ -250,7 +253,8 @@ end
 
 --- Raises the first unhandled error, if there is one, and clears the list.
 function World:raise_errors()
-  report_layer_failures(self) -- A layer may have raised while closing, after the last drain.
+  -- A Lua layer may have raised an error while closing, after World:drain last checked.
+  report_layer_failures(self)
   local unhandled = self.unhandled
   if #unhandled == 0 then return end
   local more = self.unhandled_count > 1 and ("\n(and %d more)"):format(self.unhandled_count - 1)
@@ -282,7 +286,8 @@ function World:drain()
   if #self.layer_failures > 0 then report_layer_failures(self) end
 end
 
---- Delivers pending items and runs ready coroutines outside a drive, without running the engine.
+--- Passes pending events and messages to the application and runs the coroutines that are ready.
+--- Unlike World:drive, it processes no packets or timers.
 function World:deliver_pending()
   self.driving = true
   local ok, problem = pcall(function()
@@ -327,10 +332,10 @@ end
 
 --- Runs the event loop. Not reentrant. Raises "interrupted" after Ctrl-C in a REPL.
 ---@param goal number time at which to return, in nanoseconds; may be math.huge
----@param settle? boolean return when only background timers remain
----@param finished? function polled before every step; a true result ends the drive
----@param stepping? table simulation only: `once` halts after each step, `steps` and `items` halt at
----  that position, and `again()` continues after a halt by returning true
+---@param settle? boolean return when only background timers, such as heartbeats, remain
+---@param finished? function polled before every step; a true result makes this function return
+---@param stepping? table Simulation only. `once` halts after each step. `steps` and `items` halt
+---  when sim:position reaches these values. `again()` is called at each halt; true continues.
 ---@return string reason "time", "idle", "stop" (`finished` or World:stop) or "halt"
 function World:drive(goal, settle, finished, stepping)
   if self.finished then errors.raise("cannot run: the world is closed") end
@@ -339,7 +344,7 @@ function World:drive(goal, settle, finished, stepping)
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false
   local ok, result = pcall(run_loop, self, goal, settle, finished, stepping or {})
-  -- An error in stepping.again() also leaves the world halted.
+  -- between_steps is still set if the stepping.again callback raised. That counts as a halt too.
   self.halted = result == "halt" or self.between_steps == true
   self.driving, self.between_steps = false, false
   if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
@@ -348,7 +353,7 @@ function World:drive(goal, settle, finished, stepping)
   return result
 end
 
--- Runs the engine until `limit` at the latest, then prints the trace events it produced.
+-- Runs the C event loop until the time `limit` at the latest, then prints any new trace events.
 local function run_engine(world, limit, settle, stepping)
   limit = limit < FOREVER and limit or nil
   local outcome = world.is_sim
@@ -360,7 +365,7 @@ local function run_engine(world, limit, settle, stepping)
   return outcome
 end
 
--- Like run_engine, but pauses whenever the report collector is due to sample its metrics.
+-- Like run_engine, but pauses at regular times to sample the metrics for the HTML report.
 local function run_sampled(world, limit, settle, stepping)
   local collector = world.collector
   if not collector or limit == FOREVER then return run_engine(world, limit, settle, stepping) end
@@ -373,7 +378,8 @@ local function run_sampled(world, limit, settle, stepping)
   end
 end
 
--- Delivers pending items to the application. This counts as one step, so it can end in a halt.
+-- Passes pending events and messages to the application. The debugger counts this as one step, so
+-- the result is "halt" when single-stepping or when the requested step has been reached.
 local function deliver_step(world, stepping)
   world:drain()
   if stepping.once then return "halt" end
@@ -382,9 +388,10 @@ local function deliver_step(world, stepping)
   if stepping.steps == steps and stepping.items == items then return "halt" end
 end
 
---- Runs the engine once and delivers its output. See World:drive for the other parameters.
+--- Runs one iteration of World:drive, which documents the other parameters: lets C process packets
+--- and timers, then passes the resulting events and messages to the application.
 ---@param due number time at which the next sleeping coroutine must be woken
----@return string|nil reason nil if the drive continues
+---@return string|nil reason the result for World:drive, or nil to keep running
 function World:step(goal, due, settle, stepping)
   local player, recorder = self.player, self.recorder
   if player then due = math.min(due, player:next_time()) end
@@ -411,27 +418,28 @@ function World:step(goal, due, settle, stepping)
   end
 end
 
---- Ends the current drive before its next step.
+--- Makes the running event loop (World:drive) return before its next iteration.
 function World:stop()
   if self.tracks_input then self:input { "stop" } end
   self.stopping = true
 end
 
---- Raises a usage error inside a breakpoint condition. Conditions run in the middle of a turn,
---- where the stack must not be modified.
+--- Raises a usage error if called from a breakpoint's condition function. Those run while the
+--- protocol stack is processing messages, when it must not be modified.
 function World:check_not_in_turn()
   if not self.in_turn then return end
   errors.raise "a breakpoint condition may only read attributes; do this after the run has stopped"
 end
 
---- Reports an external input, such as a send, to the recorder. During a replay, an input that does
---- not come from the player ends the replay. Call it only if `tracks_input` is set.
+--- Records an application call that affects the simulation, such as a send. If the user makes such
+--- a call during a replay, the replay ends. Call this only if `tracks_input` is set.
 ---@param entry table recording entry
 ---@return table|nil entry as recorded
 function World:input(entry)
   self:check_not_in_turn()
   local player = self.player
-  if player and player.acting > 0 then return end -- The player records its own entries.
+  -- The replay itself made this call, and records it with Recorder:add_replayed.
+  if player and player.acting > 0 then return end
   if player then player:detach() end
   return self.recorder and self.recorder:add(entry)
 end

@@ -13,7 +13,8 @@ local checkers = {}
 -- multicasts, which check_fifo would report as duplicates.
 local OMIT_WITH = { check_fifo = "state" }
 
--- Returns the guarantees in a field of a class, as a set and as a list. Conditions are ignored.
+-- Returns the guarantee names in a layer class's `provides` or `requires`, as a set and as a list.
+-- Conditions are dropped: "stable(mode=nak)" counts as "stable".
 local function guarantees_of(class, field)
   local set, list = {}, {}
   local text = class.class[field]
@@ -24,7 +25,8 @@ local function guarantees_of(class, field)
   return set, list
 end
 
--- Returns the index of the layer to insert the checker above, or nil if a guarantee is missing.
+-- Returns the index of the layer above which a checker layer belongs, or nil if the stack does not
+-- provide all the guarantees that the checker verifies.
 local function insertion_index(checker, layers)
   local _, required = guarantees_of(checker, "requires")
   local top

@@ -37,7 +37,7 @@ Description.__index = Description
 -- ---- Problems ----
 
 local function report(problems, at, format, ...)
-  if at == "?" then -- There is no application frame, for example in `neap check`.
+  if at == "?" then -- No source location is known, for example when called by `neap check`.
     problems[#problems + 1] = format:format(...)
   else
     problems[#problems + 1] = ("%s: " .. format):format(at, ...)
@@ -52,7 +52,8 @@ end
 
 -- ---- Layers and edits ----
 
--- Converts a constructor's argument to a list of settings, sorted by name. Also returns `as`.
+-- Converts the table in `udp { ... }` to a list of parameter settings, sorted by name. Also returns
+-- the value of its key `as`, which gives the layer another name.
 local function parse_settings(class, params, at, problems)
   params = aliases.translate(attribute.renames(class.class), params)
   local settings, as = {}, nil
@@ -86,7 +87,7 @@ end
 
 local function is_layer(value) return type(value) == "table" and value.settings ~= nil end
 
--- Reports entries that ipairs would silently skip: those with a name and those after a nil.
+-- Reports elements of a layer list that ipairs would skip: those with a string key or after a nil.
 local function check_sequence(list, at, problems)
   for _, key in ipairs(keys.sorted(list)) do
     if type(key) ~= "number" then
@@ -98,7 +99,7 @@ local function check_sequence(list, at, problems)
   end
 end
 
--- Adds the summary and the layers in `list` to a new description.
+-- Copies the summary sentence and the layers from a stack file's list into `description`.
 local function add_entries(description, list, problems)
   check_sequence(list, description.at, problems)
   for index, entry in ipairs(list) do
@@ -157,7 +158,8 @@ local function copy(description)
   return new
 end
 
--- Returns the index and entry of the layer that an edit refers to, or reports that it is missing.
+-- Finds the layer that a change in extend() or the join option `with` names. Returns its index and its
+-- element of description.layers, or reports that it is missing.
 local function find_target(description, edit, name, problems)
   local index, layer = find_layer(description.layers, name)
   if not index then
@@ -220,7 +222,7 @@ for _, name in ipairs {
 ---@param name string
 ---@return table edit
 
--- Implements the four functions above: checks the arguments and returns an edit for apply_edit().
+-- Implements before, after, replace and remove: checks the arguments and returns an edit record.
 local function new_edit(kind, at, problems, name, layer)
   if kind ~= "remove" and layer == nil then name, layer = nil, name end
   if kind == "remove" then
@@ -323,7 +325,7 @@ local function env(name, default, at, problems)
   return default
 end
 
--- Returns the class from load(...). If that raises an error, reports it and returns nil, true.
+-- Calls load(...) to get a layer class. If it raises, adds to `problems` and returns nil, true.
 local function try_load(at, problems, load, ...)
   local ok, class = pcall(load, ...)
   if ok then return class end
@@ -336,7 +338,8 @@ local function constructor(class, locate, problems)
   return function(params) return new_layer(class, params, locate(), problems) end
 end
 
--- Returns a placeholder that can stand for a layer or for its constructor.
+-- Returns a dummy to use in place of an invalid layer or layer constructor, so that the stack file
+-- can continue and its other problems are found too.
 local function placeholder()
   return setmetatable({ invalid = true }, { __call = function(t) return t end })
 end
@@ -351,8 +354,8 @@ local function unknown_layer_hint(name)
   return (", and no %s.lua or %s.so in the stack file's directory"):format(name, name)
 end
 
--- Creates the globals of a stack file. locate() returns the file's current location. `stack_dir`
--- is its directory, or "" for the working directory.
+-- Creates the globals of a stack file. locate() returns the "file:line" being executed. `stack_dir`
+-- is the file's directory, or "" for the working directory.
 local function environment(file, problems, locate, stack_dir)
   local globals = {}
   function globals.stack(name)
@@ -405,8 +408,8 @@ local function environment(file, problems, locate, stack_dir)
   })
 end
 
---- Creates a layer entry for a constructor returned by neap.layer. Raises an error if the table is
---- malformed; the parameters themselves are validated later, with the stack.
+--- Implements `my_layer { ... }` for a layer defined with neap.layer. Raises an error if the table
+--- is malformed; the parameter values are validated later, with the whole stack.
 ---@param class LayerClass
 ---@param params table
 ---@return table layer an element of a description's `layers`
@@ -429,7 +432,7 @@ end
 local function evaluate(chunk, file, problems)
   local globals
   local function body()
-    local result = chunk(globals) -- Not a tail call: loader.monitor needs this stack frame.
+    local result = chunk(globals) -- Not a tail call: loader.monitor looks for this call frame.
     return result
   end
   local locate, call = loader.monitor(chunk, body)
@@ -441,7 +444,7 @@ local function evaluate(chunk, file, problems)
     return type(problem) == "string" and problem or errors.traceback(problem)
   end)
   if not ok then
-    -- An error that follows a reported problem was probably caused by its placeholder.
+    -- Report the Lua error only if it is the first problem; otherwise it is probably a consequence.
     if #problems == previous_count then problems[#problems + 1] = result end
     return nil
   end
@@ -525,7 +528,7 @@ end
 
 -- ---- Validation ----
 
--- Reports a layer below the transport, which never passes messages down.
+-- Reports an error if a layer is listed below the transport, where no message would reach it.
 local function check_bottom(layers, problems)
   for index = 2, #layers do
     local above, layer = layers[index - 1], layers[index]
@@ -536,8 +539,8 @@ local function check_bottom(layers, problems)
   end
 end
 
--- Validates a description in C. Returns its struct neap_stack_spec and the memory that it points
--- to. After earlier problems the spec is marked as partial, because entries may be missing.
+-- Validates a stack description in C. Returns its struct neap_stack_spec and the memory that it
+-- points to. If there were earlier problems, C is told that some layers may be missing.
 local function validate(description, problems)
   local partial = #problems > 0
   local spec, locations, anchors = native.build(description, function(at, ...)

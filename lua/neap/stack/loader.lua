@@ -118,9 +118,10 @@ function loader.monitor(chunk, body)
   end
   local function locate()
     if not running then return (errors.where()) end
-    restore_hook() -- Do not charge the stack walk to the file's instruction limit.
+    restore_hook() -- errors.where() must not count towards the stack file's instruction limit.
     local where = errors.where(body)
-    steps = steps + 1 -- Reinstalling the hook resets its instruction count, so charge a full step.
+    -- Reinstalling the hook resets Lua's instruction counter, so assume that it had run out.
+    steps = steps + 1
     install_hook()
     return where or ("%s:%d"):format(info.short_src,
       return_line(info.source, math.max(line, info.linedefined, 1)))

@@ -34,9 +34,10 @@ local pcap = require "neap.wire.pcap"
 local capture_reader = {}
 
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
-local FRAME_MAX = 16 * 1024 * 1024 -- A greater length is taken as a loss of framing.
--- A bare message starts with a byte of two flags. A packet starts with its version, whose first
--- byte is greater.
+-- A longer TCP frame is assumed to mean that the decoder has lost the frame boundaries.
+local FRAME_MAX = 16 * 1024 * 1024
+-- The first byte of a TCP frame tells its contents apart. A message without a packet header (sent
+-- by FD_SOCK2) starts with two flag bits. A packet starts with the JGroups version, a larger value.
 local BARE_FIRST_BYTE_MAX = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
 
 local function u16(text, at)
@@ -47,7 +48,7 @@ local function u32(text, at)
   return u16(text, at) * 65536 + u16(text, at + 2)
 end
 
--- Tests whether `bytes` could be the start of a greeting, a close marker or a version 5 frame.
+-- Tests whether TCP data could start with a JGroups 5 handshake, close marker or frame.
 local function looks_like_frame(bytes)
   local start = bytes:sub(1, 4)
   if #bytes < 7 then return start == COOKIE or start == CLOSE end
@@ -76,8 +77,8 @@ local function packet(bytes)
   return { kind = "packet", packet = decoded, fault = decoded.fault }
 end
 
--- Decodes the first item in a stream's buffer. Returns the item and its length, or nil if it is
--- incomplete.
+-- Decodes the handshake, frame or close marker at the start of a TCP stream's buffer. Returns a
+-- wire.Item and its length in bytes, or nil if more data is needed.
 local function next_item(stream, bytes)
   if #bytes < 4 then return nil end
   if bytes:sub(1, 4) == COOKIE then return decode_greeting(bytes) end
@@ -96,7 +97,7 @@ local function next_item(stream, bytes)
   return item, 4 + len
 end
 
--- Advances and returns the state of a stream:
+-- Decides whether a TCP stream carries JGroups traffic. Updates and returns its state:
 --
 --     new      -> jgroups   either direction started with a greeting (recorded in `greeted`)
 --     new      -> foreign   otherwise; this state is final

@@ -261,8 +261,9 @@ end
 ---@field values? integer[] the field is present if `when` equals one of these
 ---@field bits? integer[] the field is present if `when` has one of these bits set
 
--- Adds the presence condition, if any, to a field declaration. Bit 31 of the mask selects whether
--- its other bits stand for flags or for values.
+-- For a header field that is present only if an earlier field has certain values, adds that
+-- condition to `field`. Bit n of when_mask means "the earlier field equals n" or, if bit 31 is set,
+-- "the earlier field has bit n set".
 local function add_condition(field, value, fields)
   if value.when < 0 then return field end
   local from = value.when_mask >= 2 ^ 31 and "bits" or "values"
@@ -318,7 +319,7 @@ end
 ---  wire.FieldDeclaration) and optionally `type_names` (by number)
 function dissect.headers() return list_declarations(lib.neap_wire_known_header) end
 
---- Like headers(), but returns only the headers that the built-in layers declare for their use.
+--- Like headers(), but omits the headers that Neap can decode and no built-in layer declares.
 ---@return table[] headers
 function dissect.layer_headers() return list_declarations(lib.neap_wire_builtin_header) end
 

@@ -45,7 +45,8 @@ function Field.wire()
   return ffi.gc(lib.neap_wire_new(), lib.neap_wire_free)
 end
 
-local scratch = Field.wire() -- Shared by all encoders, which copy their output before returning.
+-- One codec context for all encoders. Each copies its output from it before returning.
+local scratch = Field.wire()
 Field.scratch = scratch
 
 --- Returns the name of a decoding error, such as "short" or "length".
@@ -173,8 +174,8 @@ local function new_struct(name)
   return header, memory
 end
 
--- Reads one value. Some names, such as "view", denote both a field type and a structure;
--- `as_struct` selects the structure.
+-- Decodes one value of the type `name`. Some names, such as "view", denote both a header field type
+-- and a payload structure; `as_struct` selects the payload structure.
 local function read_value(cursor, name, as_struct)
   local header, memory = new_struct(name)
   if header and (as_struct or not slices[name]) then
@@ -251,7 +252,8 @@ local nullable = { addrs = true, addrs32 = true, view_id_opt = true, view_opt = 
 ---@return table anchors must stay alive until the header has been encoded
 function Field.fill(wire, header, fields)
   local values, anchors, value = {}, {}, value_t()
-  -- Convert all values first, because converting a compound value resets the scratch context.
+  -- Convert all values before setting any field. Converting a view or digest resets the shared
+  -- codec context `scratch`, which may be the same object as `wire`.
   for n = 0, header.fields - 1 do
     lib.neap_wire_field(header, n, value)
     local input = fields[ffi.string(value.name)]
@@ -361,7 +363,8 @@ function builders.merge_view(view)
     { creator = view.creator, number = view.number, members = view.members, parts = parts }))
 end
 
--- A subgroup refers to a member by its index in the merged view, or by -1 and its address.
+-- Encodes a member of a MergeView subgroup: as its index in the merged view, or as -1 followed by
+-- its address.
 local function write_member_ref(member)
   if type(member) == "number" then return write("i16", member) end
   return write("i16", -1) .. write("addr", member)

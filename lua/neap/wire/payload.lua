@@ -23,7 +23,7 @@ local payload = {}
 
 local SERIALIZED = C.NEAP_SERIALIZED
 
--- Field types by JGroups class id. Objects of other classes are left as bytes.
+-- Maps a JGroups class id to the field type that decodes it. Other classes are left as bytes.
 local classes = { [C.NEAP_CLASS_IP] = "ip", [C.NEAP_CLASS_VIEW] = "view",
   [C.NEAP_CLASS_VIEW_ID] = "view_id", [C.NEAP_CLASS_MERGE_VIEW] = "merge_view",
   [C.NEAP_CLASS_RECORD] = "record", [C.NEAP_CLASS_JOIN_RSP] = "join_rsp",
@@ -44,7 +44,7 @@ for _, name in ipairs { "view_digest", "addrs", "view_id_opt" } do
 end
 kinds.long = field_codec "clong"
 
--- Returns the codec of a field that is preceded by a presence flag, which must be set.
+-- Returns a codec for the type `name` preceded by a "not null" byte. A null value is rejected.
 local function flagged_codec(name)
   return {
     read = function(bytes)
@@ -110,7 +110,7 @@ kinds.object = {
   end,
 }
 
--- Payload kinds by the type in the gms header.
+-- Maps the message type in a gms header to the format of the message's payload.
 local gms_kinds = { [C.NEAP_GMS_JOIN_RSP] = "join_rsp", [C.NEAP_GMS_VIEW] = "view_digest",
   [C.NEAP_GMS_MERGE_REQ] = "addrs", [C.NEAP_GMS_MERGE_RSP] = "view_digest",
   [C.NEAP_GMS_INSTALL_MERGE] = "view_digest", [C.NEAP_GMS_DIGEST_RSP] = "view_digest",

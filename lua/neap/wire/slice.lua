@@ -37,7 +37,7 @@ function slices.view_id(r, cursor)
   return { creator = r.read(cursor, "addr"), number = r.read(cursor, "clong") }
 end
 
--- A view field contains the payload structure of the same name.
+-- A header field of type "view" has the same encoding as a view in a message payload.
 function slices.view(r, cursor) return (r.read(cursor, "view", true)) end
 function slices.delta_view(r, cursor) return (r.read(cursor, "delta_view", true)) end
 
@@ -99,7 +99,7 @@ end
 
 slices.view_id_opt, slices.digest_opt = slices.view_id, slices.digest
 
---- Binds the parsers to a decoder.
+--- Returns the parsers of compound fields, set up to read primitive fields with `read`.
 ---@param read fun(cursor: any, type: string, as_struct: boolean?): any reads the next value
 ---@param add fun(seqno: any, offset: integer): any adds without rounding, even above 2^53
 ---@return table<string, fun(cursor: any): any> parsers by type name

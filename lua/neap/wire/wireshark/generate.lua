@@ -52,15 +52,16 @@ local function to_source(value, indent)
   return "{" .. separator .. table.concat(entries, "," .. separator) .. " }"
 end
 
--- Converts the value lists in presence conditions to sets, which the reader expects.
+-- A conditional header field lists the values of an earlier field for which it is present. Converts
+-- each such list to a set, as reader.lua expects.
 local function index_conditions(fields)
   for _, field in ipairs(fields) do field.values = field.values and keys.set(field.values) end
   return fields
 end
 
--- Builds the schema module. `headers` maps "protocol class" to a declaration and also lists these
--- keys in order. Consecutive declarations with the same fields are variants of one header. They
--- share a slot, and a message may have only one header per slot.
+-- Builds the table of header layouts that is embedded in the dissector. `headers` is keyed by
+-- "<protocol id> <class id>" and also lists these keys in order. Consecutive declarations with the
+-- same fields are variants of one header and get the same `slot`; a message may carry only one.
 local function build_schema()
   local headers, tables, slot, previous = {}, {}, 0, nil
   for index, header in ipairs(dissect.headers()) do

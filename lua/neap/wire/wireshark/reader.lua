@@ -157,7 +157,7 @@ local function read_compound(c, name)
   return slices[name](scalar.cursor(c.bytes, start, c.at - 1))
 end
 
--- Evaluates a field's presence condition against the fields that were read before it.
+-- Tests whether a header field is on the wire, which can depend on the fields read before it.
 local function is_present(field, fields)
   local value = field.when and fields[field.when]
   if not field.when then return true end

@@ -183,8 +183,8 @@ end
 local UUID, EXTENDED = C.NEAP_CLASS_UUID, C.NEAP_CLASS_EXTENDED_UUID
 local SITE, SITE_MASTER = C.NEAP_CLASS_SITE_UUID, C.NEAP_CLASS_SITE_MASTER
 local FLAGS, NUMBER = C.NEAP_CLASS_FLAGS_UUID, C.NEAP_CLASS_NUMBER
---- By class id, the function that skips an address's data after its UUID; false for the numeric
---- address, which has no UUID.
+--- Maps the class id of a JGroups address to a function that skips the bytes following its UUID.
+--- The value is false for the address class that is a plain number and has no UUID.
 scalar.addr_classes = { [UUID] = function() end, [EXTENDED] = skip_extension, [SITE] = skip_site,
   [SITE_MASTER] = skip_site, [FLAGS] = function(c) scalar.compressed(c, 4) end, [NUMBER] = false }
 
@@ -225,7 +225,7 @@ function scalar.addr(c)
   end
 end
 
--- Java values with a type byte. See object.lua for the dialects.
+-- Java values, each preceded by a type byte. wire/object.lua describes the two encodings.
 
 local kinds = { [C.NEAP_VALUE_NULL] = "null", [C.NEAP_VALUE_BOOL] = "bool",
   [C.NEAP_VALUE_BYTE] = "byte", [C.NEAP_VALUE_CHAR] = "char", [C.NEAP_VALUE_DOUBLE] = "double",
@@ -290,7 +290,7 @@ end
 ---@return wire.Object?
 function scalar.object(c, dialect, skip, depth)
   local code = scalar.u8(c)
-  -- Each primitive type has two consecutive codes.
+  -- Each Java primitive type has two consecutive codes (boxed and not); `kinds` has the first.
   local kind = kinds[code] or code < C.NEAP_VALUE_STRING and kinds[code - 1] or nil
   if not kind then return fault(c, "java") end
   local result = { code = code, kind = kind }

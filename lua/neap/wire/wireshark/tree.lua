@@ -19,8 +19,10 @@ local scalar = require "neap.wire.wireshark.scalar"
 local format = require "neap.wire.format"
 
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
-local FRAME_MAX = 16 * 1024 * 1024 -- A greater length is taken as a loss of framing.
--- A frame that starts with a greater byte is a packet; otherwise it is a bare message.
+-- A longer TCP frame is assumed to mean that the dissector has lost the frame boundaries.
+local FRAME_MAX = 16 * 1024 * 1024
+-- A TCP frame whose first byte exceeds this value is a packet. Any other frame is a single message
+-- without a packet header, as sent by FD_SOCK2.
 local BARE_FIRST_BYTE_MAX = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
 local INFO_MESSAGES = 3 -- Number of messages summarized in the Info column.
 
@@ -59,7 +61,8 @@ local malformed = ProtoExpert.new("neap.broken", "Cannot be decoded", expert.gro
 
 local number_fields = { i8 = "int8", u8 = "uint8", i16 = "int16", u16 = "uint16", i32 = "int32",
   u32 = "uint32", i64 = "int64", cint = "uint32", clong = "uint64" }
-local header_fields = {} -- Variants of a header share the fields that have the same name and type.
+-- Wireshark field objects. Variants of a header reuse a field with the same name and type.
+local header_fields = {}
 local registered = { common.version, common.list, common.multicast, common.dest, common.src,
   common.cluster, common.kind, common.peer, common.len, common.message, common.message_type,
   common.flags, common.message_dest, common.message_src, common.skipped, common.header,
@@ -87,7 +90,7 @@ local function register_field(layout, is_extension, field)
   return proto_field
 end
 
-local fields_by_id = {} -- Indexed by "protocol class", then by field name.
+local fields_by_id = {} -- Wireshark fields, by "<protocol id> <class id>" and then by field name.
 for _, ids in ipairs(schema.headers) do
   local layout = schema.headers[ids]
   local is_extension = tonumber(ids:match "^%d+") >= C.NEAP_EXT_HEADERS
