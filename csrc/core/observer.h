@@ -2,8 +2,8 @@
  *
  * The core calls tracing, breakpoints and packet capture only through the optional observer of a
  * world, so it can be linked without them. debug/observer.c is the implementation. On the data
- * path the observer is called only while world->trace or world->breakpoints is set; a world in which
- * either is set must have an observer. */
+ * path the observer is called only while world->trace or world->breakpoints is set; a world in
+ * which either is set must have an observer. */
 
 #ifndef NEAP_CORE_OBSERVER_H
 #define NEAP_CORE_OBSERVER_H

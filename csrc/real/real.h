@@ -1,6 +1,6 @@
 /* The real world: CLOCK_MONOTONIC and Linux UDP sockets on a single-threaded libuv loop.
  *
- * neap_world_step runs the loop until the application has work or the deadline passes:
+ * The `step` method runs the loop until the application has work or the deadline passes:
  *
  *     read sockets -> fire timers -> run ready stacks -> work for the application?
  *          ^                                               | yes: return
@@ -40,11 +40,11 @@ void neap_real_unwatch(struct neap_watch *watch);
 /* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t neap_real_clock(void);
 
-/* Returns a descriptor for embedding Neap in another event loop. Call neap_world_step() with until
+/* Returns a descriptor for embedding Neap in another event loop. Call the `step` method with until
  * = 0 when the descriptor becomes readable or the time from neap_real_next() is reached. */
 int neap_real_fd(struct neap_world *world);
 
-/* Returns the time (ns) at which neap_world_step() is due even without I/O, or UINT64_MAX. */
+/* Returns the time (ns) at which the `step` method is due even without I/O, or UINT64_MAX. */
 uint64_t neap_real_next(struct neap_world *world);
 
 struct neap_real_counts {

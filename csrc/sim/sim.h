@@ -108,10 +108,10 @@ bool neap_sim_paused(const struct neap_world *world, const char *name);
 /* True if the member was killed and has not been restarted under the same name. */
 bool neap_sim_killed(const struct neap_world *world, const char *name);
 
-/* ---- Execution control, in addition to neap_world_step ---- */
+/* ---- Execution control, in addition to the `step` method ---- */
 
-/* Like neap_world_step, but returns NEAP_STEP_IDLE once only background timers and packets remain.
- * Ignores the pending work of paused members. Returns NEAP_STEP_TIME at `deadline`. */
+/* Like the `step` method, but returns NEAP_STEP_IDLE once only background timers and packets
+ * remain. Ignores the pending work of paused members. Returns NEAP_STEP_TIME at `deadline`. */
 int neap_sim_settle(struct neap_world *world, uint64_t deadline);
 
 /* Stop conditions for neap_sim_run. Stopping and continuing does not change the outcome. */

@@ -243,7 +243,8 @@ describe("nakack replay", function()
     for _, name in ipairs(ALL) do c:start_sender(name, 60, "2ms") end
     c.sim:run "80ms"
     local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
-    local refusal = c.sim:drop { from = "ann", to = "cho", layer = "state_transfer", type = "refuse" }
+    local refusal = c.sim:drop { from = "ann", to = "cho", layer = "state_transfer",
+      type = "refuse" }
     local result = c:get("cho", { timeout = "1min" })
     c.sim:run "1s" -- ann's hold expires, but her notice to cho is dropped.
     assert(c.sim:hits(refusal) > 0)
