@@ -6,7 +6,8 @@
 
 #include <arpa/inet.h>
 
-/* JGroups class ids of addresses. Kind NEAP_ADDR_OTHER is followed by EXTENDED, FLAGS or NUMBER. */
+/* JGroups class ids of the address classes. On the wire, the kind byte NEAP_ADDR_OTHER is followed
+ * by the class id of an extended UUID, a flags UUID or a numeric address. */
 enum {
   CLASS_UUID = 11,
   CLASS_EXTENDED = 12,
@@ -91,8 +92,9 @@ static void add_uuid(struct neap_text *text, const uint8_t *bytes)
   neap_text_add(text, "%s", uuid);
 }
 
-/* Abbreviates the first longest run of two or more zero groups (RFC 5952). inet_ntop is not used
- * because it prints some addresses in dotted notation, unlike the Wireshark dissector. */
+/* Appends an IPv6 address, writing the longest run of two or more zero groups as "::" (the first on
+ * a tie; RFC 5952). inet_ntop is not used because it prints some addresses in dotted notation,
+ * unlike the Wireshark dissector. */
 static void add_ip6(struct neap_text *text, const struct neap_addr *a)
 {
   unsigned best = 8, longest = 1;

@@ -35,8 +35,10 @@ struct neap_addr {
   uint32_t scope; /* IPv6 scope id. */
   union {
     uint8_t bytes[16];
-    uint64_t words[2];     /* Alias of `bytes` for fast comparison; unused bytes are 0. */
-    struct neap_slice raw; /* OTHER, SITE, SITE_MASTER: borrowed bytes after the kind byte. */
+    uint64_t words[2]; /* Alias of `bytes` for fast comparison; unused bytes are 0. */
+    /* For the kinds OTHER, SITE and SITE_MASTER: the encoded address after its kind byte;
+     * borrowed. */
+    struct neap_slice raw;
   };
 };
 
@@ -63,10 +65,12 @@ static inline bool neap_addr_equal(const struct neap_addr *a, const struct neap_
  * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
-/* Returns a new random member address of generation NEAP_GENERATION. */
+/* Returns a new random member address that identifies its owner as a Neap member with protocol
+ * extension version NEAP_GENERATION. */
 struct neap_addr neap_addr_new(struct neap_random *random);
 
-/* Returns the generation of a Neap member's address, or 0 for any other address. */
+/* Returns the protocol extension version (generation) embedded in a Neap member's address, or 0 for
+ * any other address. */
 unsigned neap_addr_generation(const struct neap_addr *a);
 
 /* Formats an address into `text`, a buffer of NEAP_ADDR_TEXT bytes, and returns `text`. Examples:
@@ -77,7 +81,7 @@ const char *neap_addr_text(const struct neap_addr *a, char *text);
  * Returns false and leaves `*a` unchanged if the text is neither. */
 bool neap_addr_parse(const char *text, struct neap_addr *a);
 
-/* Decodes an address of any kind. On a fault, `*a` is the null address. */
+/* Decodes an address of any kind. If the input is malformed, `*a` is the null address. */
 void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
 
 /* Encodes an address of any kind, starting with its kind byte. */
@@ -87,10 +91,11 @@ void neap_write_addr(struct neap_writer *w, const struct neap_addr *a);
  * not an address class. */
 void neap_skip_addr_class(struct neap_reader *r, uint16_t class);
 
-/* Decodes a physical address that has no kind byte. On a fault, `*a` is the null address. */
+/* Decodes an IP address and port that are not preceded by an address kind byte. If the input is
+ * malformed, `*a` is the null address. */
 void neap_read_ip(struct neap_reader *r, struct neap_addr *a);
 
-/* Encodes a physical address without a kind byte. */
+/* Encodes an IP address and port without the address kind byte that usually precedes them. */
 void neap_write_ip(struct neap_writer *w, const struct neap_addr *a);
 
 #endif

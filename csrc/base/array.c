@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Most arrays have one element per member, and most groups are small. */
+/* Most arrays have one element per group member, and most groups are small. */
 enum { INITIAL_CAPACITY = 8 };
 
 void *neap_array_grow(void *array, uint32_t *capacity, uint32_t count, size_t element_size)

@@ -5,7 +5,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* The running world installs its hook here. Thread-local, because each thread can run a world. */
+/* Prints context when an assertion fails. It is installed by the world (event loop or simulator),
+ * and is thread-local because each thread can run its own world. */
 static _Thread_local neap_crash_hook *crash_hook;
 static _Thread_local void *crash_context;
 

@@ -45,7 +45,7 @@ enum neap_fault {
 /* Returns the name of a fault, such as "short", as a static string. */
 const char *neap_fault_text(enum neap_fault fault);
 
-/* A read position in a borrowed buffer, and the first fault encountered. */
+/* A read position in a borrowed buffer, and the first decoding error encountered. */
 struct neap_reader {
   const uint8_t *at, *end;
   enum neap_fault fault;
@@ -167,7 +167,7 @@ static inline uint64_t neap_read_clong(struct neap_reader *r)
 }
 
 /* Reads a pair of seqnos; sets NEAP_FAULT_VALUE unless *a <= *b. Check the pair with
- * neap_seqno_range_valid before using it as a stream position. */
+ * neap_seqno_range_valid before using it to position a window. */
 void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b);
 
 /* Reserves `len` bytes for the caller to fill. Returns NULL and sets `full` if they do not fit. */

@@ -123,7 +123,8 @@ static enum scaled scale(struct decimal d, uint64_t unit, uint64_t *number)
   return EXACT;
 }
 
-/* Writes the common part of a parse error. The caller may append details to the result. */
+/* Writes the start of the error message for an unparsable `input` to `error`. The caller may append
+ * details to the returned builder. */
 static struct neap_text parse_error(const char *input, const char *unit, char *error, size_t size)
 {
   const struct unit *units = units_of(unit);

@@ -1,4 +1,5 @@
-/* The xoshiro256** generator. Changing its output changes the run that every seed reproduces. */
+/* The xoshiro256** generator. Keep its output stable: if it changes, recorded seeds no longer
+ * reproduce the same simulations. */
 
 #include "base/random.h"
 

@@ -10,8 +10,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Highest stream position accepted from the network. It is 2^61 above the largest `first_seqno`
- * and 2^61 below the wraparound, so a correct stream never reaches it and no stream wraps to 0. */
+/* Highest seqno accepted from the network as the start or end of a window. It is 2^61 above the
+ * maximum of the `first_seqno` parameter and 2^61 below 2^64, so a correct sender never reaches it
+ * and seqnos never wrap to 0. */
 #define NEAP_SEQNO_MAX ((uint64_t)7 << 61)
 
 /* Returns true if seqno `a` is later than seqno `b`. */

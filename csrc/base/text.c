@@ -38,7 +38,8 @@ unsigned neap_text_distance(const char *a, const char *b)
   size_t la = strlen(a), lb = strlen(b);
   if (la > NEAP_WORD_MAX || lb > NEAP_WORD_MAX) return NEAP_WORD_MAX + 1;
 
-  /* Only the last three rows of the distance matrix are needed; the oldest is for swaps. */
+  /* Only the last three rows of the distance matrix are needed; the oldest is used to detect two
+   * swapped characters. */
   unsigned rows[3][NEAP_WORD_MAX + 1];
   for (size_t j = 0; j <= lb; j++) rows[0][j] = (unsigned)j;
   for (size_t i = 1; i <= la; i++) {
@@ -58,7 +59,8 @@ unsigned neap_text_distance(const char *a, const char *b)
 /* Shorter prefixes match too many names to give a useful suggestion. */
 enum { MIN_PREFIX = 3 };
 
-/* Allows one edit per three characters, and at least one. More would suggest unrelated names. */
+/* Returns the largest edit distance at which a name is suggested: one edit per three characters,
+ * and at least one. More would suggest unrelated names. */
 static unsigned tolerance_of(const char *wanted)
 {
   unsigned tolerance = (unsigned)strlen(wanted) / 3;

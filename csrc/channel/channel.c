@@ -112,7 +112,8 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   struct neap_channel *channel = CHANNEL_OF(owner);
   /* A stack that failed to open was never assigned to the channel. */
   if (channel->stack != stack) return;
-  stack->holders++; /* Freeing the last message must not destroy the stack under its caller. */
+  /* Keep the stack allocated while its last messages are freed: the caller still uses it. */
+  stack->holders++;
   neap_delivery_free_inboxes(channel);
   stack->holders--;
   channel->stack = NULL;

@@ -33,9 +33,12 @@ struct neap_inbox {
   struct neap_peer *peer;        /* Borrowed. The inbox is freed together with the peer. */
   struct neap_msg *first, *last; /* Owned, in arrival order. */
   uint32_t count;                /* Length of the list. */
-  uint32_t deliverable;          /* Messages at the front whose queue entry was dequeued. */
-  uint64_t bytes;                /* This inbox's share of the channel's rx_bytes. */
-  uint64_t highest_taken;        /* Highest reliable multicast seqno taken; 0 if none. */
+  /* Number of messages at the front of the list that the application may take, because
+   * neap_channel_next has returned their delivery queue entry. */
+  uint32_t deliverable;
+  uint64_t bytes; /* This inbox's share of the channel's rx_bytes. */
+  /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
+  uint64_t highest_taken;
 };
 
 /* An entry of the delivery queue. Exactly one of `event` and `inbox` is set. */
@@ -43,12 +46,14 @@ struct neap_delivery {
   struct neap_delivery *next;
   struct neap_event *event; /* Owned. */
   struct neap_inbox *inbox; /* Borrowed. */
-  uint32_t count;           /* Number of messages that the entry makes deliverable. */
+  /* Number of further messages that the application may take from `inbox`. */
+  uint32_t count;
 };
 
 struct neap_channel {
   struct neap_stack_owner owner; /* Receives the callbacks of the stack. */
-  struct neap_link busy;         /* Linked into world->busy while the queue needs polling. */
+  /* Link in world->busy, the list of channels whose delivery queue must be polled. */
+  struct neap_link busy;
   struct neap_world *world;
   struct neap_stack *stack; /* Owned. NULL when closed, and between attempts to rejoin. */
   uint8_t state;            /* enum neap_channel_state */
@@ -57,17 +62,21 @@ struct neap_channel {
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 
   struct neap_delivery *queue, *queue_last;
-  struct neap_delivery *spare; /* A cached queue entry, or NULL. */
+  struct neap_delivery *spare; /* An unused delivery queue entry kept for reuse, or NULL. */
   struct neap_inbox **inboxes; /* Indexed by peer slot; NULL where there is no inbox. */
   uint32_t inboxes_capacity;
-  bool suspended;      /* No message may be taken until the resume_delivery event. */
-  uint64_t rx_bytes;   /* Bytes in all inboxes, including a fixed overhead per message. */
-  uint64_t rx_limit;   /* Above this, new messages are dropped; reliable ones are retransmitted. */
+  bool suspended;    /* Delivery to the application is paused until a resume_delivery event. */
+  uint64_t rx_bytes; /* Bytes in all inboxes, including a fixed overhead per message. */
+  /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted
+   * later. */
+  uint64_t rx_limit;
   uint64_t rx_dropped; /* Unreliable messages dropped because of rx_limit. */
 
   uint32_t last_request_id;
-  bool has_membership;     /* The stack provides views, so a destination must be a member. */
-  bool has_policy;         /* The application answers order_view events. */
+  bool has_membership; /* The stack provides views, so a destination must be a member. */
+  /* The application has a membership policy: it chooses the member order of each new view by
+   * answering order_view events. */
+  bool has_policy;
   bool rejoining;          /* Open a new stack as soon as the current one has closed. */
   uint64_t reopen_backoff; /* Current retry interval in ns; 0 unless opening the stack failed. */
   struct neap_timer reopen;
@@ -118,7 +127,7 @@ struct neap_send {
 /* Queues a message for the next turn. Never blocks.
  *
  * Returns 0, or for a synchronous send a positive request id that its rsvp_ack and rsvp_done events
- * carry. Returns NEAP_WOULD_BLOCK if the gate is closed: retry after a writable event. The other
+ * carry. Returns NEAP_WOULD_BLOCK at a send limit: retry after a writable event. The other
  * errors are NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_NOT_A_MEMBER, and NEAP_REFUSED for a
  * synchronous send that is unreliable or that the stack does not support. */
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send);
@@ -129,7 +138,7 @@ int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, u
 
 /* ---- Receiving ---- */
 
-/* Moves the oldest queue entry into `entry`. Returns false if the queue is empty.
+/* Moves the oldest entry of the delivery queue into `entry`. Returns false if the queue is empty.
  * The caller must free entry->event with neap_channel_free_event. For a message entry, `count` more
  * messages of entry->inbox are now deliverable; they stay there until they are taken. */
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry);
@@ -142,7 +151,8 @@ void neap_channel_free_event(struct neap_event *event);
 struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot);
 
 /* Removes and returns the oldest deliverable message, or NULL if there is none or delivery is
- * suspended. The caller frees it after processing it, which tells the layers that it is applied. */
+ * suspended. The caller frees it after processing it, which tells the layers that the application
+ * has finished with it. */
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox);
 
 /* Like neap_inbox_take, but skips messages whose payload does not start with `prefix`. */
@@ -155,15 +165,16 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
 
 /* ---- Group settings ---- */
 
-/* Requests that all members apply the changes in `set`. Returns a positive request id, which the
- * settings_done event carries, or a negative code. Except for NEAP_NOT_JOINED and NEAP_CLOSED, an
- * explanation of at most `size` bytes is written to `reason`. */
+/* Requests that all members apply the parameter changes in `set`. Returns a positive request id,
+ * which the settings_done event carries, or a negative code. Except for NEAP_NOT_JOINED and
+ * NEAP_CLOSED, an explanation of at most `size` bytes is written to `reason`. */
 int64_t neap_channel_set_group(
   struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size);
 
 /* ---- Membership policy ---- */
 
-/* Turns order_view events on or off for the views that this member creates as coordinator. */
+/* Enables or disables the application's membership policy. While it is enabled and this member is
+ * coordinator, an order_view event asks the application to order the members of each new view. */
 void neap_channel_set_policy(struct neap_channel *channel, bool enabled);
 
 /* Answers an order_view event. ranks[i] is the index in the proposed view of the member that is to
@@ -174,18 +185,21 @@ int neap_channel_order_view(
 
 /* ---- State transfer ---- */
 
-/* Returns a digest of the multicasts applied so far, which the caller must unref, or NULL if no
- * layer provides one. With `for_state`, also returns NULL if messages have been acknowledged but
- * not applied. Calls the layers directly, so it must be used outside a turn. */
+/* Returns a digest of the multicasts that the application has processed, or NULL if no layer
+ * provides one. The caller must unref it. If the digest is for a state transfer (`for_state`), the
+ * result is also NULL while some messages are acked but not yet processed. This calls the layers
+ * directly, so it must not be used while the stack is running a turn. */
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state);
 
 /* The arguments of neap_channel_send_state. Pointers are borrowed. */
 struct neap_state_args {
   uint32_t request_id;
-  struct neap_peer *provider; /* For get_state; NULL lets the layer choose. */
-  const void *data;           /* `len` bytes: the chunk of state_write, the text of state_refuse. */
+  struct neap_peer *provider; /* For get_state: the member to fetch from, or NULL for any. */
+  /* `len` bytes: a chunk of state for a state_write event, or the reason for a state_refuse
+   * event. */
+  const void *data;
   uint32_t len;
-  /* The size of the state (state_write), or the bytes processed (state_consumed). */
+  /* The size of the state in a state_write event, or the bytes processed in state_consumed. */
   uint64_t total_bytes;
 };
 
@@ -196,7 +210,8 @@ struct neap_state_args {
 int neap_channel_send_state(
   struct neap_channel *channel, unsigned kind, const struct neap_state_args *args);
 
-/* Answers a drain event. `code` is 0 if the earlier messages were processed, otherwise negative. */
+/* Answers a drain event, with which the barrier layer waits for the application to finish the
+ * messages delivered so far. `code` is 0 if it has, otherwise a negative error code. */
 void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code);
 
 #endif

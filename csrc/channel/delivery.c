@@ -16,7 +16,7 @@ enum { MSG_OVERHEAD = 256 };
 
 /* ---- Queue ---- */
 
-/* Appends a zeroed entry to the queue and marks the channel as needing to be polled. */
+/* Appends a zeroed entry to the delivery queue and marks the channel as needing to be polled. */
 static struct neap_delivery *append_entry(struct neap_channel *channel)
 {
   struct neap_delivery *entry = channel->spare;
@@ -56,7 +56,8 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
 /* An event in the delivery queue or held by the application. */
 struct queued_event {
   struct neap_event event;
-  struct neap_stack *stack; /* Kept allocated for the event's peers and messages; may be NULL. */
+  /* Kept allocated because the event's peers and messages point into it; may be NULL. */
+  struct neap_stack *stack;
 };
 
 void neap_delivery_add_event(struct neap_channel *channel, const struct neap_event *event)
@@ -111,8 +112,9 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       neap_msg_free(m);
       continue;
     }
-    /* Reliable layers enforce rx_limit themselves, so only unreliable messages are dropped here.
-     * A reassembled message is kept because its receipts are on its fragments. */
+    /* Reliable layers enforce rx_limit themselves, so only unreliable messages, which have no
+     * `receipts`, are dropped here. A reassembled message (`origin` is set) never has `receipts` of
+     * its own but may be reliable, so it is kept. */
     if (!m->receipts && !m->fragments && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);
@@ -191,7 +193,8 @@ void neap_delivery_remove_peer(struct neap_stack_owner *owner, struct neap_peer 
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
   if (peer->slot >= channel->inboxes_capacity || !channel->inboxes[peer->slot]) return;
-  NEAP_ASSERT(!channel->inboxes[peer->slot]->count); /* A queued message references its sender. */
+  /* The inbox must be empty: a message in it would have kept the peer from being freed. */
+  NEAP_ASSERT(!channel->inboxes[peer->slot]->count);
   free(channel->inboxes[peer->slot]);
   channel->inboxes[peer->slot] = NULL;
 }

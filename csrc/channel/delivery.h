@@ -20,7 +20,7 @@ void neap_delivery_remove_peer(struct neap_stack_owner *owner, struct neap_peer 
 /* Stack callback: asserts the invariants of the queue and the inboxes. */
 void neap_delivery_check(const struct neap_stack_owner *owner);
 
-/* Recomputes the free receive space that the stack reports to its layers. */
+/* Recomputes stack->rx_space, which tells the layers how many more bytes the inboxes accept. */
 void neap_delivery_update_space(struct neap_channel *channel);
 
 /* Frees all inboxes and undelivered messages. Queued events remain. */

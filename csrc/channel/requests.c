@@ -100,7 +100,8 @@ static int format_change(struct neap_text *text, const struct neap_change *chang
   return text->truncated ? NEAP_TOO_BIG : 0;
 }
 
-/* Checks that this member can request the changes and could apply them itself. */
+/* Checks that this member can request the group-wide parameter changes and could apply them
+ * itself. */
 static int validate_changes(
   const struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size)
 {
@@ -148,7 +149,8 @@ void neap_channel_set_policy(struct neap_channel *channel, bool enabled)
   neap_stack_event_down(channel->stack, &NEAP_EVENT(set_policy, .enabled = enabled));
 }
 
-/* The membership layer uses the ranks as array indexes and relies on this check. */
+/* Returns true if `ranks` contains each number below `count` exactly once. The membership layer
+ * uses the ranks as array indexes and relies on this check. */
 static bool is_permutation(const uint16_t *ranks, uint32_t count)
 {
   bool used[NEAP_MEMBERS_MAX] = {false};
@@ -205,7 +207,8 @@ static uint64_t highest_taken(const struct neap_channel *channel, const struct n
   return inbox ? inbox->highest_taken : 0;
 }
 
-/* Raises a digest, in place, to cover messages whose callbacks are still running. Accepts NULL. */
+/* Raises the seqnos of a digest, in place, to include the messages that the application has taken
+ * but is still processing. Accepts NULL. */
 static struct neap_digest *include_taken(
   const struct neap_channel *channel, struct neap_digest *applied)
 {

@@ -165,7 +165,8 @@ static int parse_choice(
     count++;
     snprintf(candidate, sizeof candidate, "%.*s", (int)len, word);
     neap_suggestion_consider(&nearest, candidate);
-    /* The suggestion borrows its word, and `candidate` is reused for the next choice. */
+    /* `nearest` only points to its best match. Copy that, because the next iteration overwrites
+     * `candidate`. */
     if (nearest.word == candidate) nearest.word = strcpy(best, candidate);
   }
   struct neap_text message = neap_text_of(reason, size);
@@ -247,7 +248,8 @@ int neap_attr_number(
   if (attr->type != NEAP_NUMBER) return neap_attr_parse(attr, text, value, reason, size);
   bool unitless = number == 0 || (strcmp(attr->unit, "ns") && strcmp(attr->unit, "bytes"));
   if (!unitless || !(number >= 0) || number >= 0x1p64 || number != floor(number))
-    return neap_attr_parse(attr, text, value, reason, size); /* Produces the error message. */
+    /* Parse the number as text, only to get the parser's error message. */
+    return neap_attr_parse(attr, text, value, reason, size);
   value->number = (uint64_t)number;
   return check_range(attr, value->number, reason, size);
 }

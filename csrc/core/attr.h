@@ -30,7 +30,7 @@ enum neap_attr_type { NEAP_NUMBER, NEAP_BOOL, NEAP_CHOICE, NEAP_TEXT, NEAP_REAL 
 enum neap_live {
   NEAP_NEVER, /* The parameter can be set only in the stack file. */
   NEAP_NOW,   /* The next time the layer uses the value. */
-  NEAP_TICK,  /* In the layer's next periodic round. */
+  NEAP_TICK,  /* The next time the layer's periodic timer fires. */
   NEAP_TIMER, /* Immediately: the layer reschedules its timer. */
 };
 
@@ -44,13 +44,17 @@ struct neap_attr {
   uint8_t type;        /* enum neap_attr_type */
   uint8_t live;        /* enum neap_live */
   const char *choices; /* NEAP_CHOICE: space-separated names of the alternatives. */
-  const char *words;   /* NEAP_NUMBER: named values such as "auto=0", exempt from the range. */
-  const char *text;    /* NEAP_TEXT: the default. */
-  const char *doc;     /* States what it controls, what 0 means and when a change applies. */
+  /* For NEAP_NUMBER: names for special values, such as "auto=0". These may be outside [min,
+   * max]. */
+  const char *words;
+  const char *text; /* NEAP_TEXT: the default. */
+  /* Help text: what the attribute controls, what 0 means and when a change applies. */
+  const char *doc;
   /* NEAP_TEXT, optional: returns NULL if `text` is valid, otherwise a description of the expected
    * value, for example "an address such as 127.0.0.1". */
   const char *(*validate_text)(const char *text);
-  /* Also accept 0, meaning disabled. For intervals that need a minimum to avoid a busy loop. */
+  /* Accept 0, meaning disabled, even though it is below `min`. Used for intervals that need a
+   * minimum to avoid a busy loop. */
   bool or_zero;
 };
 

@@ -11,8 +11,9 @@
 struct neap_digest_entry {
   struct neap_peer *peer; /* Owned; the sender. */
   uint64_t delivered, received;
-  /* Version and value (0 nak, 1 ack) of the sender's retransmission mode, as known to the member
-   * that made the digest. They are Neap extensions, which neap_write_digest() does not encode. */
+  /* The sender's retransmission mode (0 nak, 1 ack) and its epoch, which increases with every mode
+   * change, as known to the member that made the digest. Both are Neap extensions, which
+   * neap_write_digest() does not encode. */
   uint32_t epoch;
   uint8_t mode;
 };
@@ -46,8 +47,9 @@ void neap_write_digest(struct neap_writer *w, const struct neap_digest *digest);
 /* Writes only the count and the seqno pairs, for use after a view that lists the same members. */
 void neap_write_digest_pairs(struct neap_writer *w, const struct neap_digest *digest);
 
-/* Reads the output of neap_write_digest() and interns the senders. Returns a new digest, or NULL
- * with r->fault set if the input is malformed or a sender cannot be interned. */
+/* Reads the output of neap_write_digest() and adds unknown senders to the stack's peer table.
+ * Returns a new digest, or NULL with r->fault set if the input is malformed or a sender cannot be
+ * added. */
 struct neap_digest *neap_read_digest(struct neap_reader *r, struct neap_stack *stack);
 
 /* Reads the output of neap_write_digest_pairs(). Returns a new digest, or NULL with r->fault set if

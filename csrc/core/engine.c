@@ -16,12 +16,13 @@
 
 #include "core/layer.h"
 
-/* Number of mailbox items after which a turn yields to timers and sockets. The value is a guess. */
+/* Number of queued batches and events that a stack processes in one turn before it yields to timers
+ * and sockets. The value is a guess. */
 enum { TURN_BUDGET = 4096 };
 
-/* Maximum number of items taken from one mailbox per sweep. A small number moves a few batches
- * through the whole stack while they are in the CPU cache, instead of moving a long queue through
- * one layer at a time. */
+/* Maximum number of items taken from one mailbox in each pass (sweep) over the layers. A small
+ * number moves a few batches through the whole stack while they are in the CPU cache, instead of
+ * moving a long queue through one layer at a time. */
 enum { SWEEP_ITEMS = 2 };
 
 enum sweep_phase { PHASE_UP, PHASE_OWNER, PHASE_DOWN };
@@ -38,7 +39,7 @@ static void dispatch_batch(struct neap_layer *layer, struct neap_batch *batch, b
 }
 
 /* Queues an event for the neighbour of `layer`. At the bottom of the stack, an unanswered query is
- * returned to its origin and any other event is discarded. */
+ * returned to the layer that sent it, and any other event is discarded. */
 static void forward_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_stack *stack = layer->stack;
@@ -90,8 +91,9 @@ static void dispatch_event(struct neap_layer *layer, struct neap_event *event, b
   }
 }
 
-/* Checks breakpoints for the first item of `box`, then traces it. Returns false if the turn must be
- * suspended. A batch can be empty here if the user removed its messages at a breakpoint. */
+/* Checks whether the next batch or event in the mailbox `box` hits a debugger breakpoint, then
+ * traces it. Returns false if the turn must be suspended. A batch can be empty here if the user
+ * removed its messages at a breakpoint. */
 static bool observe_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
@@ -106,7 +108,8 @@ static bool observe_item(
   return true;
 }
 
-/* Dispatches s->remaining items of the current mailbox. Returns false at a breakpoint. */
+/* Passes the next s->remaining batches and events of the current mailbox to its layer. Returns
+ * false if a breakpoint interrupts this. */
 static bool drain(struct neap_stack *stack, struct neap_sweep *s)
 {
   struct neap_layer *layer = stack->layers[s->box / 2];
@@ -124,7 +127,8 @@ static bool drain(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
-/* Passes s->remaining items to the owner of the stack. Returns false at a breakpoint. */
+/* Passes the next s->remaining batches and events from the top layer to the stack's owner, normally
+ * the channel. Returns false if a breakpoint interrupts this. */
 static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
 {
   for (; s->remaining; s->remaining--, s->processed++) {
@@ -147,7 +151,8 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
-/* The even bits (0x5555...), which correspond to the up mailboxes in nonempty_mask. */
+/* Selects the even bits (0x5555...) of stack->nonempty_mask, which stand for the mailboxes of
+ * upward traffic. */
 #define UP_BOXES (UINT64_MAX / 3)
 
 static void select_mailbox(struct neap_stack *stack, struct neap_sweep *s, unsigned index)
@@ -157,7 +162,8 @@ static void select_mailbox(struct neap_stack *stack, struct neap_sweep *s, unsig
   s->remaining = count < SWEEP_ITEMS ? count : SWEEP_ITEMS;
 }
 
-/* Runs the current sweep to its end and resets `s` for the next. Returns false at a breakpoint. */
+/* Completes the current sweep, one pass over all non-empty mailboxes, and resets `s` for the next.
+ * Returns false if a breakpoint interrupts it. */
 static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
 {
   uint64_t candidates;
@@ -187,14 +193,17 @@ static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
-/* Sets up a new turn, or restores the state of a suspended one. */
+/* Sets up a new turn (one bounded run of the stack), or restores the state of a turn that a
+ * breakpoint suspended. */
 static void begin_turn(struct neap_stack *stack)
 {
   struct neap_world *world = stack->world;
   struct neap_sweep *s = &stack->sweep;
   stack->in_turn = true;
   stack->resuming = stack->suspended;
-  if (stack->suspended) { /* Foreground work may have been added during the suspension. */
+  if (stack->suspended) {
+    /* The resumed turn still counts as background work (such as heartbeats) only if no other work
+     * was queued while it was stopped at the breakpoint. */
     world->background = s->background && !stack->foreground;
     stack->foreground = s->foreground;
   } else {
@@ -206,12 +215,14 @@ static void begin_turn(struct neap_stack *stack)
   }
 }
 
-/* Completes a turn and performs a deferred close. Returns true if the stack needs another turn. */
+/* Completes a turn and closes the stack if that was requested during the turn. Returns true if the
+ * stack needs another turn. */
 static bool finish_turn(struct neap_stack *stack, bool work_left)
 {
   struct neap_world *world = stack->world;
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
-  /* If the budget ran out, layers have not flushed their output and invariants may not hold. */
+  /* Skip the check if the turn ended at TURN_BUDGET with work left: the layers have not flushed
+   * their output, so their invariants may not hold. */
   if (world->checking && !work_left && !stack->closing) neap_stack_check_invariants(stack);
   stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;
@@ -229,7 +240,8 @@ bool neap_stack_turn(struct neap_stack *stack)
   bool mid_sweep = stack->suspended, work_left = true;
   begin_turn(stack);
   stack->suspended = false;
-  /* An interrupted sweep is always completed first, regardless of the budget. */
+  /* A pass over the mailboxes that a breakpoint interrupted (mid_sweep) is always completed, even
+   * beyond TURN_BUDGET. */
   while (mid_sweep || (work_left && s->processed < TURN_BUDGET && !stack->closing)) {
     if (stack->completions && !mid_sweep) neap_completions_notify(stack);
     if (!stack->pending && !mid_sweep) {
@@ -252,7 +264,8 @@ bool neap_stack_turn(struct neap_stack *stack)
 void neap_stack_ready(struct neap_stack *stack)
 {
   if (stack->closed || stack->paused || !neap_list_empty(&stack->ready)) return;
-  if (stack->in_turn) return; /* The caller of neap_stack_turn() reschedules it if needed. */
+  /* A running stack is rescheduled, if necessary, by the caller of neap_stack_turn(). */
+  if (stack->in_turn) return;
   neap_link_insert_before(&stack->world->ready, &stack->ready);
   if (stack->world->class->wake) stack->world->class->wake(stack->world);
 }
@@ -267,7 +280,9 @@ void neap_stack_resume(struct neap_stack *stack)
 {
   stack->paused = false;
   struct neap_timer *first = NULL;
-  while (stack->parked) { /* Reverse the list, so that the timers fire in their original order. */
+  while (stack->parked) {
+    /* `parked` lists the timers that expired during the pause, newest first. Reverse it, so that
+     * they fire in their original order. */
     struct neap_timer *timer = stack->parked;
     stack->parked = timer->parked;
     timer->parked = first;

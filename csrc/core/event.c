@@ -56,7 +56,7 @@ static const struct {
 static const struct neap_event_def *_Atomic registered[NEAP_EVENT_MAX_REGISTERED];
 static pthread_mutex_t register_lock = PTHREAD_MUTEX_INITIALIZER;
 
-/* The flags as events.def spells them. */
+/* Short names for enum neap_event_flags, used in events.def. */
 enum {
   UP = NEAP_EVF_UP,
   DOWN = NEAP_EVF_DOWN,
@@ -65,7 +65,8 @@ enum {
   APP = NEAP_EVF_APP,
 };
 
-/* Each event expands to a block, so that its fields can refer to their struct as `payload`. */
+/* These macros build the field tables from events.def. Each EVENT expands to its own block, in
+ * which the type name `payload` refers to that event's struct. */
 #define DESCRIBE(TYPE, name, ...)                                                                  \
   {#name, NEAP_EVT_##TYPE, offsetof(payload, name), .doc = __VA_ARGS__},
 #define FIELD(TYPE, name, doc) DESCRIBE(TYPE, name, doc)
@@ -117,7 +118,8 @@ static bool is_valid_name(const char *name)
   return name[0] >= 'a' && !name[len] && len <= NEAP_EVENT_MAX_NAME;
 }
 
-/* True for the keys that Lua adds to an event's table alongside its fields. */
+/* Returns true if an event field cannot be called `name`, because the Lua table that represents an
+ * event already uses that key. */
 static bool is_reserved_name(const struct neap_event_def *def, const char *name)
 {
   for (const struct neap_event_field *f = def->fields; f->name; f++) {
@@ -376,7 +378,7 @@ static void format_value(
   case NEAP_EVT_TEXT:
     if (v->TEXT[0]) neap_text_add(out, "'%s'", v->TEXT);
     break;
-  default: /* Receipts and counters are private to their layer. */
+  default: /* Pointers to receipts and byte counters are not printed. */
     break;
   }
 }

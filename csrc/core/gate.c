@@ -1,5 +1,6 @@
-/* The send gate; see gate.h for the accounting. Traffic classes are allocated on first use, and
- * each caches the lowest of its owners' limits so that most admissions take two comparisons. */
+/* The send gate, which blocks application sends that exceed a layer's limit; see gate.h. A traffic
+ * class (all multicasts, or the unicasts to one peer) is allocated on first use. It caches the
+ * lowest of the layers' limits, so that admitting a message usually takes two comparisons. */
 
 #include "core/gate.h"
 
@@ -28,7 +29,8 @@ static inline struct neap_gate_class *class_of(
   return class_create(stack, at);
 }
 
-/* Returns the layer's index in stack->gate_owners, assigning one on first use. */
+/* Returns the layer's index in stack->gate_owners, the list of layers that limit sends, assigning
+ * one on first use. */
 static unsigned owner_index(struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
@@ -46,8 +48,9 @@ static uint64_t space_until(uint64_t limit, uint64_t at)
   return limit > at ? limit - at : 0;
 }
 
-/* Returns the free space of a class. Sets *half_free if every owner has some free bytes, and at
- * least half as many as it has offered at most. */
+/* Returns how many more bytes and messages may be sent in a traffic class. Sets *half_free if, for
+ * every layer that limits the class, the free bytes are nonzero and at least half of max_space, the
+ * estimated size of that layer's window. */
 static struct neap_gate_position free_space(const struct neap_gate_class *class, bool *half_free)
 {
   struct neap_gate_position space = {UINT64_MAX, UINT64_MAX};
@@ -94,7 +97,9 @@ void neap_gate_set_limit(
   uint64_t space = space_until(bytes, class->admitted.bytes);
   if (!class->owned[owner] || bytes < class->owner_limit[owner].bytes ||
       space > class->max_space[owner])
-    class->max_space[owner] = space; /* A lowered limit also resets the estimate. */
+    /* Estimate the layer's window size as the most free space seen since it last lowered its
+     * limit. */
+    class->max_space[owner] = space;
   class->owned[owner] = true;
   class->owner_limit[owner] = (struct neap_gate_position){bytes, messages};
   update_limit(class);
@@ -129,7 +134,8 @@ static void mark_blocked(
   neap_stack_event_down(stack, &NEAP_EVENT(send_blocked, .peer = neap_peer_ref(peer)));
 }
 
-/* The slow path of admission, for a message that does not fit within the limits. */
+/* Decides whether to admit a message that exceeds the byte limit. It is admitted if every window is
+ * at least half free; otherwise a message larger than a window would block forever. */
 static __attribute__((noinline)) bool allow_overdraft(
   const struct neap_gate_class *class, uint32_t len)
 {
@@ -169,7 +175,7 @@ void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)
   stack->rsvp_limited = true;
   if (!stack->rsvp_has_waiter || stack->rsvp_count >= limit) return;
   stack->rsvp_has_waiter = false;
-  /* The destination of the refused send is not recorded, so no peer is reported. */
+  /* Wake the blocked RSVP sender. Its destination was not recorded, so the peer is NULL. */
   if (stack->owner) stack->owner->ops->writable(stack->owner, NULL);
 }
 

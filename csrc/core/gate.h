@@ -26,46 +26,51 @@
 
 struct neap_msg;
 
-/* Maximum number of layers in a stack that can set limits. */
+/* Maximum number of layers in a stack that can set limits on application sends. */
 enum { NEAP_GATE_OWNERS = 8 };
 
 struct neap_gate_position {
   uint64_t bytes, messages;
 };
 
-/* The accounts of one traffic class. The arrays are indexed like stack->gate_owners. */
+/* The totals sent and the send limits of one traffic class: all multicasts, or the unicasts to one
+ * peer. The arrays have one element per limiting layer, indexed like stack->gate_owners. */
 struct neap_gate_class {
   struct neap_gate_position admitted;
   struct neap_gate_position owner_limit[NEAP_GATE_OWNERS];
-  /* The most free bytes that each owner has offered: an estimate of its window size. */
+  /* For each limiting layer, the most free bytes seen so far: an estimate of its window size. */
   uint64_t max_space[NEAP_GATE_OWNERS];
-  bool owned[NEAP_GATE_OWNERS];    /* Whether each owner currently has a limit. */
-  struct neap_gate_position limit; /* Cached minimum of the owners' limits. */
+  bool owned[NEAP_GATE_OWNERS];    /* Whether each layer currently limits this traffic class. */
+  struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
 };
 
-/* Sets this layer's cumulative limit for a class. Wakes a refused sender once every owner has at
+/* Sets the total bytes and messages, counted from the start, that this layer allows the application
+ * to send to `peer` (NULL for multicasts). Wakes a blocked sender once every limiting layer has at
  * least half of its window free. */
 void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
-/* Removes this layer's limit for a class. */
+/* Removes this layer's limit on sends to `peer` (NULL for multicasts). */
 void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Returns the totals admitted so far. A new owner uses them as the base of its limit. */
+/* Returns the total bytes and messages that the application has sent to `peer` (NULL for
+ * multicasts). Limits are cumulative, so a layer adds its window to these to get its first
+ * limit. */
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Returns true if a sender is waiting for space. NEAP_EVENT_SEND_BLOCKED is sent down when this
- * becomes true. */
+/* Returns true if a send to `peer` (NULL for multicasts) is blocked by a limit.
+ * NEAP_EVENT_SEND_BLOCKED is sent down when this becomes true. */
 bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Sets the cumulative limit on RSVP sends, and wakes a refused sender if the limit allows it. */
+/* Sets the total number of RSVP sends allowed since the stack opened, and wakes a blocked sender if
+ * it can now proceed. */
 void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);
 
 /* ---- Admission ---- */
 
-/* Returns true if a message of `len` bytes is within all limits. This is the fast path of
- * neap_gate_admit(), which may admit the message even if the result is false. */
+/* Returns true if a message of `len` bytes is within all send limits of the traffic class. This is
+ * the fast path of neap_gate_admit(), which may admit the message even if the result is false. */
 static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t len)
 {
   return class->admitted.bytes + len <= class->limit.bytes &&
@@ -75,18 +80,19 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
 /* Accounts for a message of `len` bytes, or returns false if the send would block. On success the
  * caller must set m->charge and m->charge_count.
  *
- * A message that exceeds the free space is admitted when every owner has at least half of its
+ * A message that exceeds the free space is admitted when every layer has at least half of its
  * window free. Otherwise a message larger than the window would block forever. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
-/* Returns true if one more RSVP send is allowed. If not, the channel gets a `writable`
- * callback when the limit increases. */
+/* Returns true if one more RSVP send is allowed. If not, the stack's owner (the channel) gets a
+ * `writable` callback when the limit increases. */
 bool neap_gate_rsvp_available(struct neap_stack *stack);
 
 /* Accounts for an RSVP send after neap_gate_rsvp_available() returned true. */
 void neap_gate_admit_rsvp(struct neap_stack *stack);
 
-/* Returns the bytes and messages that can be admitted now; UINT64_MAX if there is no limit. */
+/* Returns the bytes and messages that the application may send to `peer` now; UINT64_MAX if there
+ * is no limit. */
 struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer);
 
 #endif

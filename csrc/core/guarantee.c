@@ -44,8 +44,8 @@ enum { PROBLEM_TEXT = 768 };
 
 /* One element of a guarantee list: `name` or `name(attr=value,attr!=value)`. */
 struct term {
-  const char *guarantee;  /* Points into the list; `name_len` characters. */
-  const char *conditions; /* Points into the list; NULL if there are none. */
+  const char *guarantee;  /* Start of the name in the list; not NUL-terminated. */
+  const char *conditions; /* Start of the conditions in the list, or NULL if there are none. */
   size_t name_len;
 };
 
@@ -142,7 +142,7 @@ static uint64_t evaluate_list(const struct neap_layer_config *layer, const char 
   return mask;
 }
 
-/* Returns the set of guarantees that hold just above the layer at `position`. */
+/* Returns the set of guarantees that hold just above layers[position]. */
 static uint64_t guarantees_at(
   const struct neap_layer_config *layers, unsigned count, unsigned position)
 {
@@ -163,7 +163,7 @@ static void append_names(struct neap_text *text, uint64_t mask)
     if (mask >> i & 1) neap_text_add(text, " %s", neap_guarantees[i].name);
 }
 
-/* Appends the conditions of a term, for example "a = 1 and b is not 2". */
+/* Appends the conditions of a conditional guarantee, for example "a = 1 and b is not 2". */
 static void append_conditions(struct neap_text *text, const struct term *t)
 {
   const char *list = t->conditions, *separator = "";
@@ -192,8 +192,8 @@ static void append_providers(
   }
 }
 
-/* Appends an explanation if a layer at or below `position` breaks the guarantee, or a layer above
- * that position provides it. Returns false if neither is the case. */
+/* Appends the reason why a guarantee is missing just above layers[position]: that layer or a lower
+ * one breaks it, or it is provided only higher up. Returns false if neither is the case. */
 static bool append_cause(struct neap_text *text, const struct neap_layer_config *layers,
   unsigned count, unsigned position, int guarantee)
 {
@@ -332,7 +332,7 @@ bool neap_guarantee_holds(
 
 /* ---- Running stacks ---- */
 
-/* The result is valid until the next call, which suffices to evaluate one condition. */
+/* Returns the current value of a layer's attribute as text, valid until the next call. */
 static const char *running_value(const void *context, const char *attr)
 {
   static _Thread_local char text[NEAP_EVENT_TEXT];

@@ -37,7 +37,8 @@ struct neap_layer_config {
 unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
-/* Returns true if `guarantee` holds just above the layer at `position` (0: at the application). */
+/* Returns true if `guarantee` holds just above layers[position]. Position 0 is the top layer, so it
+ * tests what the application gets. */
 bool neap_guarantee_holds(
   const struct neap_layer_config *layers, unsigned count, unsigned position, const char *guarantee);
 

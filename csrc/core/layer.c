@@ -15,8 +15,9 @@ int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *
   if (!layer->class->prepare_op || cannot_turn) return op->run(layer, argument, result);
   uint32_t pending = stack->pending;
   layer->class->prepare_op(layer, op);
-  if (stack->pending == pending) return op->run(layer, argument, result); /* No query was sent. */
-  /* The turn may close the stack, so keep it allocated. */
+  /* If prepare_op sent no query, there are no answers to wait for. */
+  if (stack->pending == pending) return op->run(layer, argument, result);
+  /* Run the stack so that the queries are answered. That may close it, so keep it allocated. */
   stack->holders++;
   bool work_left = neap_stack_turn(stack);
   stack->holders--;
@@ -31,8 +32,8 @@ int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *
 enum {
   AUTO_WINDOW_MAX = 4000000, /* Windows of 2 to 4 MB gave the best throughput on fast networks. */
   AUTO_WINDOW_MIN = 64000,   /* About one datagram of the maximum size. */
-  USABLE_BUFFER_PERCENT =
-    60, /* The kernel uses the rest of a socket buffer for per-packet overhead. */
+  /* Share of a socket buffer that holds data. The kernel uses the rest for per-packet overhead. */
+  USABLE_BUFFER_PERCENT = 60,
 };
 
 uint64_t neap_window_auto(const struct neap_layer *layer)

@@ -26,10 +26,12 @@
 /* Version of the plug-in interface. Increment it on every incompatible change. */
 enum { NEAP_ABI = 3 };
 
-/* Maximum number of headers per layer. The variants of one header count once. */
+/* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
+ * once. */
 enum { NEAP_LAYER_HEADERS = 6 };
 
-/* Size of the longest argument that C callers build for an operation, including the NUL. */
+/* Buffer size, including the NUL, for C code that builds the argument string of a layer
+ * operation. */
 enum { NEAP_OP_MAX_ARGUMENT = 4096 };
 
 /* An operation that scripts and the REPL can call by name. `argument` is "" if none was given.
@@ -94,7 +96,8 @@ struct neap_class {
    * tells the engine to forward it, discard it or return it as an answer; see core/event.h. */
   enum neap_verdict (*event)(struct neap_layer *layer, struct neap_event *event, bool up);
 
-  /* Sends the queries whose answers `op` needs; see neap_op_run(). */
+  /* Called before the operation `op` runs, so that the layer can query other layers for data that
+   * the operation needs; see neap_op_run(). */
   void (*prepare_op)(struct neap_layer *layer, const struct neap_op *op);
 
   /* Flushes buffered output. Called when all mailboxes are empty, which can happen more than once
@@ -126,18 +129,23 @@ struct neap_layer {
   struct neap_stack *stack;
   const char *name;       /* Owned; the class name, or the `as` name from the stack file. */
   struct neap_view *view; /* Owned; the latest view that reached this layer, or NULL. */
-  uint64_t hdr_mask;      /* One bit for each registry slot that belongs to this layer. */
+  uint64_t hdr_mask;      /* The bits of neap_msg.present that stand for this layer's headers. */
   uint8_t position;       /* Index in stack->layers; 0 is the top. */
-  uint8_t gate_owner;     /* Index in stack->gate_owners plus 1; 0 if it never set a limit. */
+  /* 1-based index in stack->gate_owners, the layers that limit sends; 0 if it is not among them. */
+  uint8_t gate_owner;
   bool open;
-  bool bypass_disabled; /* Set by the layer to receive all upward batches despite `bypass`. */
+  /* Set by the layer to receive even the upward batches that class->bypass would let skip it. */
+  bool bypass_disabled;
 
-  uint8_t slots[NEAP_LAYER_HEADERS];      /* Registry slot of each of the layer's headers. */
+  /* Index of each of the layer's headers in stack->registry.slots. */
+  uint8_t slots[NEAP_LAYER_HEADERS];
   uint32_t at[NEAP_LAYER_HEADERS];        /* Byte offset of each header in a message. */
   struct neap_mailbox *up_box, *down_box; /* Input queues of `up` and `down`. */
 
-  void **peers;   /* Owned; per-peer state by peer slot, allocated on first use. */
-  uint64_t *held; /* Owned; bitmap of the peer slots retained by neap_peer_hold(). */
+  void **peers; /* Owned; per-peer state, indexed by peer->slot and allocated on first use. */
+  /* Owned; bitmap, indexed by peer->slot, of the peers whose state the layer keeps after they leave
+   * the view; see neap_peer_hold(). */
+  uint64_t *held;
   uint32_t peers_capacity;
 };
 
@@ -156,7 +164,8 @@ void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
  * layer consumed in the normal course of its protocol, use neap_msg_free(). */
 void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
 
-/* Queue a copy of `event` for the layer above or below. The references in it move to the copy. */
+/* Queue a copy of `event` for the layer above or below. The copy takes over the event's references
+ * to peers, views and other objects. */
 void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);
 
@@ -172,7 +181,7 @@ void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *for
 
 /* ---- Environment ---- */
 
-/* Returns the world that the layer runs in. */
+/* Returns the world (real event loop or simulator) that the layer runs in. */
 static inline struct neap_world *neap_world_of(const struct neap_layer *layer)
 {
   return layer->stack->world;
@@ -230,8 +239,8 @@ static inline void *neap_peer_state_find(
   return peer->slot < layer->peers_capacity ? layer->peers[peer->slot] : NULL;
 }
 
-/* Advances *slot to the first peer slot, at or after *slot, for which the layer has state. Returns
- * that state, or NULL at the end. */
+/* Finds the first peer with peer->slot >= *slot for which the layer has state. Stores its slot
+ * number in *slot and returns the state, or returns NULL if there is no such peer. */
 void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
 
 /* Iterates over the layer's per-peer states in slot order:

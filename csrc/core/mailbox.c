@@ -1,7 +1,8 @@
 /* Mailboxes, and the functions with which layers pass messages and events to each other.
  *
  * Batches and events share one FIFO queue per layer and direction, so their order is preserved.
- * Consecutive batches of the same run are merged, and a batch skips layers that allow bypass.
+ * Consecutive batches are merged if they form one run (same sender and kind; see neap_same_run).
+ * A batch skips the layers that have no work for it (enum neap_bypass).
  *
  * Invariants: every queued batch is a single run; stack->pending and stack->nonempty_mask reflect
  * the contents of the mailboxes. */
@@ -13,12 +14,13 @@
 /* Batches are merged up to this many messages. Larger batches do not improve throughput. */
 enum { BATCH_MAX = 64 };
 
-/* The gate keeps the number of queued items far below this. Reaching it indicates a bug. */
+/* Limit on the batches and events queued in a stack. Backpressure on senders keeps their number far
+ * below this, so reaching it indicates a bug. */
 enum { ITEMS_MAX = 1 << 20 };
 
 /* ---- Mailboxes ---- */
 
-/* Appends an item to `box`. The caller fills in its contents. */
+/* Appends an empty item to a mailbox. The caller stores a batch or an event in it. */
 static struct neap_item *append_item(struct neap_stack *stack, struct neap_mailbox *box)
 {
   struct neap_item *item = stack->items;
@@ -94,7 +96,7 @@ void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m)
     run->last = run->last->next = m;
     run->count++;
     run->bytes += m->len;
-    return; /* The mailbox was not empty, so a turn is already scheduled. */
+    return; /* The mailbox was not empty, so the stack is already scheduled to run. */
   }
   struct neap_batch batch = {0};
   neap_batch_push(&batch, m);
@@ -121,7 +123,8 @@ void neap_mailbox_push_event(
 
 /* ---- Passing messages and events ---- */
 
-/* Returns the up mailbox of the next layer above, or the owner's mailbox for the top layer. */
+/* Returns the mailbox for upward traffic of the next layer above. For the top layer, returns the
+ * mailbox of the stack's owner, normally the channel. */
 static struct neap_mailbox *box_above(const struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
@@ -136,10 +139,12 @@ static struct neap_mailbox *box_below(const struct neap_layer *layer)
   return stack->layers[layer->position + 1]->down_box;
 }
 
-/* Tracing disables bypass by default, so that a trace shows each batch at every layer. */
+/* True if batches must not skip the layers that have no work for them. That is the default while
+ * tracing, so that a trace shows each batch at every layer. */
 #define BYPASS_OFF(world) (NEAP_TRACED(world) && !(world)->direct)
 
-/* A batch is routed by its first message, so one with both kinds must not bypass any layer. */
+/* Returns true if a batch has both multicasts and unicasts. Such a batch must not skip any layer,
+ * because the layers to skip are chosen from its first message. */
 static inline bool has_mcast_and_ucast(const struct neap_batch *batch)
 {
   if (!batch->mixed) return false;
@@ -148,7 +153,8 @@ static inline bool has_mcast_and_ucast(const struct neap_batch *batch)
   return false;
 }
 
-/* Returns the nearest mailbox above `layer` that the batch cannot bypass. */
+/* Returns the mailbox of the nearest layer above `layer` that must see the batch; see enum
+ * neap_bypass for the layers that are skipped. */
 static struct neap_mailbox *route_up(const struct neap_layer *layer, const struct neap_batch *batch)
 {
   struct neap_stack *stack = layer->stack;
@@ -164,7 +170,7 @@ static struct neap_mailbox *route_up(const struct neap_layer *layer, const struc
   return &stack->top;
 }
 
-/* Returns the nearest mailbox below `layer` that the batch cannot bypass, or NULL. */
+/* Returns the mailbox of the nearest layer below `layer` that must see the batch, or NULL. */
 static struct neap_mailbox *route_down(
   const struct neap_layer *layer, const struct neap_batch *batch)
 {
@@ -196,7 +202,8 @@ static void drop_strays(struct neap_layer *layer, struct neap_batch *batch)
   *batch = keep;
 }
 
-/* Moves a batch into `box`, splitting it into runs if necessary. */
+/* Moves a batch into a mailbox, splitting it into runs: batches whose messages have the same
+ * sender, are all multicasts or all unicasts, and are all regular or all OOB. */
 static void push_runs(struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch)
 {
   if (!batch->mixed) {

@@ -52,7 +52,7 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
 
 /* ---- Descriptors ---- */
 
-/* Returns an uninitialized descriptor, from the pool if possible. */
+/* Returns an uninitialized message struct, from the pool if possible. */
 static struct neap_msg *alloc_descriptor(struct neap_stack *stack)
 {
   struct neap_msg *m = stack->msgs;
@@ -60,7 +60,8 @@ static struct neap_msg *alloc_descriptor(struct neap_stack *stack)
   if (m) {
     stack->msgs = m->next;
     stack->msgs_pooled--;
-    __builtin_prefetch(m->next, 1); /* Pooled descriptors are scattered in memory. */
+    /* Prefetch the next pooled message, which is unlikely to be adjacent in memory. */
+    __builtin_prefetch(m->next, 1);
   } else {
     m = malloc(stack->registry.size);
     NEAP_ASSERT(m);
@@ -68,7 +69,7 @@ static struct neap_msg *alloc_descriptor(struct neap_stack *stack)
   return m;
 }
 
-/* Returns an empty descriptor whose `from` the caller must set. Assigning the fields one by one is
+/* Returns an empty message whose `from` the caller must set. Assigning the fields one by one is
  * cheaper than clearing the whole struct. */
 static inline struct neap_msg *alloc_empty(struct neap_stack *stack)
 {
@@ -137,7 +138,8 @@ static inline void unref_peer(struct neap_stack *stack, struct neap_peer *peer)
   if (!--peer->refs) stack->collect_due = true;
 }
 
-/* Releases everything that `m` references, except its fragments, and recycles the descriptor. */
+/* Releases everything that `m` references, except the fragments that it was reassembled from
+ * (m->origin), and returns the struct to the pool. */
 static inline void free_descriptor(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
@@ -234,8 +236,8 @@ static inline void copy_body(
   set_slice(m, slab, at, len);
 }
 
-/* Stores a body that does not fit in the stack's current slab. A large body gets a dedicated slab,
- * so that the space left in the current one is not wasted. */
+/* Stores a body that does not fit in the shared buffer (slab) that the stack is currently filling.
+ * A large body gets a dedicated slab, so that the space left in the current one is not wasted. */
 static __attribute__((noinline)) void copy_body_to_new_slab(
   struct neap_msg *m, const void *bytes, uint32_t len)
 {

@@ -49,9 +49,10 @@ enum neap_mark {
   NEAP_NO_LOOPBACK = 4,    /* The multicast is not delivered to its sender. */
   NEAP_BACKGROUND = 8,     /* Sent by background work such as a heartbeat; see core/world.h. */
   NEAP_STRAY = 16,         /* Carries the header of a protocol that is not in this stack. */
-  NEAP_INTERNAL = 32,      /* Protocol message: bypasses the gate, never reaches the application. */
+  /* A layer's own message: exempt from send limits, and never delivered to the application. */
+  NEAP_INTERNAL = 32,
   NEAP_RETRANSMITTED = 64, /* The message was transmitted before. */
-  NEAP_REPLAYED = 128,     /* Replayed for a state transfer; the state may already include it. */
+  NEAP_REPLAYED = 128, /* Replayed for a state transfer; the state may already include it. */
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -74,14 +75,16 @@ enum neap_ack_on {
   NEAP_ACK_ON_DEFAULT = 255, /* In a send request only: use the rsvp layer's setting. */
 };
 
-/* Size of a pooled slab, enough for the largest UDP datagram. Larger slabs are not pooled. */
+/* Size of a pooled buffer (slab), enough for the largest UDP datagram. Larger slabs are not
+ * pooled. */
 enum { NEAP_SLAB_BYTES = 65536 };
 
 struct neap_slab {
   uint32_t refs;
-  uint32_t size;            /* Capacity of `at` in bytes. */
-  uint32_t used;            /* Bytes allocated so far; these must not be modified. */
-  bool background;          /* For a received packet: it contains only background traffic. */
+  uint32_t size; /* Capacity of `at` in bytes. */
+  uint32_t used; /* Bytes allocated so far; these must not be modified. */
+  /* For a received packet: it contains only periodic traffic such as heartbeats. */
+  bool background;
   struct neap_slab *next;   /* Link in the world's free list. */
   struct neap_slab *parent; /* Owned; another slab that this one keeps alive, or NULL. */
   uint8_t at[];
@@ -89,34 +92,39 @@ struct neap_slab {
 
 struct neap_msg {
   struct neap_msg *next;  /* Link in a batch, an inbox or the free list. */
-  uint64_t present;       /* One bit for each header slot that is in use. */
+  uint64_t present;       /* Bit i is set if the message has the header in registry slot i. */
   struct neap_peer *from; /* Owned; the sender, which is stack->self for outgoing messages. */
   struct neap_peer *to;   /* Owned; the destination, or NULL for a multicast. */
   /* `len` bytes kept alive by `slab`. For types other than BYTES, NIO and FRAGMENT this is the
    * payload in its wire encoding, already validated by the decoder. */
   const uint8_t *body;
   uint32_t len;
-  uint32_t charge;          /* Bytes reserved at the gate; returned when the window frees it. */
+  /* Bytes counted against the send limits (core/gate.h) when the application sent this message.
+   * They become available again when the send window purges it. */
+  uint32_t charge;
   struct neap_slab *slab;   /* Owned; may be NULL if there is no body. */
   struct neap_stack *stack; /* The stack that allocated this descriptor. */
 
-  /* Optional trackers that are updated when the message is freed; see core/receipt.h. */
+  /* Optional trackers that tell a layer when the message is freed, which means that the application
+   * has finished with it; see core/receipt.h. */
   struct neap_receipts *receipts;
-  uint64_t seqno; /* Seqno in the stream that `receipts` tracks. */
+  uint64_t seqno; /* The seqno to mark as processed in `receipts` when the message is freed. */
   struct neap_byte_counter *byte_counter;
   struct neap_msg_watch *watches;
 
   /* Owned; the fragments that this message was reassembled from, linked by `next`, or NULL. They
-   * are freed with the message, which releases their receipts. */
+   * are freed with the message, so they count as processed only then. */
   struct neap_msg *fragments;
   uint32_t refs;
   uint32_t request_id;  /* Identifies an RSVP send of the local application; otherwise 0. */
   uint16_t flags;       /* Bitwise OR of enum neap_flag. */
   uint8_t type;         /* enum neap_msg_type */
   uint8_t marks;        /* Bitwise OR of enum neap_mark. */
-  uint8_t charge_count; /* 1 if the message counts against the gate's message limit, else 0. */
-  uint8_t stray_below;  /* With NEAP_STRAY: position of the highest layer that may receive it. */
-  uint64_t hdrs[];      /* Header slots, laid out by core/registry.h. */
+  uint8_t charge_count;     /* Like `charge`, but for the limit on the number of messages: 1 or 0. */
+  /* If the message has a header that no layer here handles (NEAP_STRAY): the index in stack->layers
+   * of the highest layer that may receive it. */
+  uint8_t stray_below;
+  uint64_t hdrs[]; /* Header slots, laid out by core/registry.h. */
 };
 
 /* A list of messages. A zeroed struct is an empty batch.
@@ -128,10 +136,10 @@ struct neap_batch {
   struct neap_msg *first, *last;
   uint32_t count;
   uint32_t bytes; /* Total length of the bodies. */
-  /* Union of the `present` masks that the messages had when they were pushed. It lets a batch skip
-   * a layer without a scan of its messages. */
+  /* The headers that occur in the batch: the union of the messages' `present` masks when they were
+   * pushed. It lets the batch skip a layer without a scan of its messages. */
   uint64_t hdr_mask;
-  bool mixed; /* The batch may contain more than one run. */
+  bool mixed; /* The messages may differ in sender, OOB flag or multicast versus unicast. */
   bool stray; /* The batch may contain a message marked NEAP_STRAY. */
 };
 
@@ -148,23 +156,26 @@ struct neap_msg *neap_msg_new_internal(
 /* Creates a multicast from the local member whose body is a copy of `bytes`. */
 struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len);
 
-/* Creates a descriptor for a message received in `slab`, adding references to all three arguments.
- * `to` is NULL for a multicast. The decoder then fills in the type, flags, body and headers. */
+/* Creates a message for data received in the buffer `slab`, adding references to the slab and to
+ * both peers. `to` is NULL for a multicast. The decoder then fills in the type, flags, body and
+ * headers. */
 struct neap_msg *neap_msg_new_received(
   struct neap_peer *from, struct neap_peer *to, struct neap_slab *slab);
 
 /* Destroys a message that has no references left. Only neap_msg_free() calls this. */
 void neap_msg_destroy(struct neap_msg *m);
 
-/* Releases one reference. The last one frees the message and releases its receipts. */
+/* Releases one reference. The last one frees the message and reports it as processed to the layers
+ * that track it (core/receipt.h). */
 static inline void neap_msg_free(struct neap_msg *m)
 {
   NEAP_ASSERT(m->refs);
   if (!--m->refs) neap_msg_destroy(m);
 }
 
-/* Returns a new descriptor that shares the body of `m` and has a copy of its headers. The clone
- * has no gate charge, completion trackers or fragments. */
+/* Returns a new message that shares the body of `m` and has a copy of its headers. The clone does
+ * not inherit the send limit accounting (`charge`), the trackers of core/receipt.h or the fragments
+ * in `origin`. */
 struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
 /* Returns a message that the caller can pass on while it continues to store `m`: a new reference to
@@ -191,7 +202,7 @@ static inline bool neap_oob(const struct neap_msg *m)
 
 /* ---- Slabs ---- */
 
-/* Returns an empty slab of at least `size` bytes, with one reference. */
+/* Returns an empty buffer (slab) of at least `size` bytes, with one reference. */
 struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
 
 /* Releases one reference. The last one frees the slab or returns it to the world's pool. */
@@ -206,7 +217,8 @@ static inline struct neap_slab *neap_slab_ref(struct neap_slab *slab)
 
 /* ---- Batches ---- */
 
-/* Returns true if two messages can be part of the same run; see struct neap_batch. */
+/* Returns true if two messages may reach a handler in one batch: they have the same sender, are
+ * both multicasts or both unicasts, and are both regular or both OOB. */
 static inline bool neap_same_run(const struct neap_msg *a, const struct neap_msg *b)
 {
   return a->from == b->from && !a->to == !b->to && !((a->flags ^ b->flags) & NEAP_OOB);

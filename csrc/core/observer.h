@@ -18,18 +18,18 @@ struct neap_stack;
 struct neap_world;
 
 /* All callbacks are required, and all arguments are borrowed. A NULL `layer` stands for the owner
- * of the stack. */
+ * of the stack, normally the channel. */
 struct neap_observer {
-  /* Returns true to suspend the turn before `layer` handles the first item of `box`. Called only
-   * while world->breakpoints is set. */
+  /* Returns true if a breakpoint must suspend the stack before `layer` handles the next batch or
+   * event in its mailbox `box`. Called only while breakpoints are in use. */
   bool (*should_break)(
     struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up);
-  /* While tracing: `layer` is about to handle `item`. */
+  /* Called, if tracing is on, before `layer` handles the batch or event in `item`. */
   void (*item)(struct neap_stack *stack, const struct neap_layer *layer,
     const struct neap_item *item, bool up);
-  /* While tracing: `layer` passed `m` to neap_drop_msg(). */
+  /* Called, if tracing is on, when `layer` drops `m` with neap_drop_msg(). */
   void (*dropped)(const struct neap_layer *layer, struct neap_msg *m);
-  /* While tracing: a timer of `layer` is about to fire. */
+  /* Called, if tracing is on, before a timer of `layer` fires. */
   void (*timer)(struct neap_world *world, const struct neap_layer *layer);
   /* The stack is about to close. The observer must release its references to it. */
   void (*stack_closing)(struct neap_stack *stack);

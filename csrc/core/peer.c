@@ -1,4 +1,4 @@
-/* The peer table of a stack, the per-peer state of its layers, and the collection of both.
+/* The peer table of a stack, the per-peer state of its layers, and the garbage collection of both.
  * Collection runs only at the end of a turn, so a peer never disappears during a handler. */
 
 #include "core/peer.h"
@@ -16,7 +16,7 @@ enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX, INDEX_MIN = 64 };
 
 struct entry {
   struct neap_peer peer;
-  uint64_t last_seen; /* World time of the last neap_peer_intern() for this address. */
+  uint64_t last_seen; /* Time at which neap_peer_intern() last looked up this address. */
   bool was_member;    /* The peer has been in a view, so it expires as soon as it leaves. */
 };
 
@@ -71,7 +71,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
     return &peers->slots[*bucket - 1]->peer;
   }
   if (addr->kind != NEAP_ADDR_UUID) return NULL;
-  /* Start collecting expired peers well before the table is full. */
+  /* Start freeing expired peers well before the table is full. */
   if (peers->count >= NEAP_NONMEMBERS_MAX / 2) stack->collect_due = true;
   uint32_t slot = 0;
   while (slot < peers->used && peers->slots[slot]) slot++;

@@ -28,9 +28,10 @@ struct neap_peer {
   struct neap_stack *stack;
   char name[NEAP_NAME_MAX]; /* Logical name; empty until it is known. */
   uint32_t slot;
-  uint32_t refs;      /* References from messages, events, views, digests and layers. */
-  uint8_t generation; /* Neap protocol generation from the address; 0 for a JGroups member. */
-  bool self;          /* True for the local member. */
+  uint32_t refs; /* References from messages, events, views, digests and layers. */
+  /* Version of Neap's protocol extensions that the peer supports; 0 for a JGroups member. */
+  uint8_t generation;
+  bool self; /* True for the local member. */
 };
 
 /* Returns the peer with this address, creating it if necessary. Returns NULL if the table is full
@@ -53,10 +54,12 @@ void neap_peer_unref(struct neap_peer *peer);
 /* The slow path of neap_peer_state(): allocates the layer's zeroed state if it does not exist. */
 void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Retains the peer and this layer's state for it after it leaves the view. Holds do not nest. */
+/* Keeps the peer and this layer's state for it allocated after it leaves the view. Calls are not
+ * counted: one neap_peer_release() undoes them all. */
 void neap_peer_hold(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Undoes neap_peer_hold(). If the peer has expired, `peer_gone` follows at the end of the turn. */
+/* Undoes neap_peer_hold(). If the peer has left the view or timed out, the layer's `peer_gone`
+ * callback runs at the end of the turn. */
 void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Writes the peer's name, or its address if the name is unknown, to `text` and returns `text`. The

@@ -11,7 +11,7 @@
 
 #include <stdlib.h>
 
-/* Initial size of the bitmap of receipts that were released out of order. */
+/* Initial size, in bits, of the bitmap of seqnos that were processed out of order. */
 enum { BITS_MIN = 256 };
 
 static void tracker_init(
@@ -58,7 +58,8 @@ static void tracker_close(struct neap_completion *tracker)
   if (unreferenced(tracker)) tracker_free(tracker->layer->stack, tracker);
 }
 
-/* Detaches the tracker from one message, and queues a notification if it has advanced. */
+/* Called when a tracked message is freed. If that advanced the tracker's seqno or count, queues a
+ * notification for the layer that owns the tracker. */
 static inline void tracker_detach(
   struct neap_stack *stack, struct neap_completion *tracker, bool advanced)
 {
@@ -105,7 +106,8 @@ static void bits_grow(struct neap_receipts *receipts, uint64_t ahead)
   if (size == receipts->size) return;
   uint64_t *bits = calloc(size / 64, sizeof *bits);
   NEAP_ASSERT(bits);
-  /* `highest` may already be the seqno that does not fit, so also stop at the old size. */
+  /* Copy the bits for the seqnos in (applied, highest]. `highest` may already be beyond the old
+   * bitmap, so also stop at the end of that bitmap. */
   for (uint64_t s = receipts->applied + 1;
        s - receipts->applied < receipts->size && s != receipts->highest + 1; s++) {
     uint64_t from = s & (receipts->size - 1), to = s & (size - 1);
@@ -116,7 +118,8 @@ static void bits_grow(struct neap_receipts *receipts, uint64_t ahead)
   receipts->size = size;
 }
 
-/* Releases a seqno when there is a gap in the stream. Returns true if `applied` advanced. */
+/* Marks a seqno as processed when messages are finishing out of order. Returns true if
+ * receipts->applied, the highest contiguously processed seqno, advanced. */
 static bool mark_with_gap(struct neap_receipts *receipts, uint64_t seqno)
 {
   NEAP_ASSERT(neap_seqno_after(seqno, receipts->applied));
@@ -128,7 +131,8 @@ static bool mark_with_gap(struct neap_receipts *receipts, uint64_t seqno)
     return false;
   }
   receipts->applied = seqno;
-  while (receipts->applied != receipts->highest) { /* Advance over seqnos released earlier. */
+  while (receipts->applied != receipts->highest) {
+    /* Advance over the seqnos that were already processed out of order. */
     uint64_t bit = (receipts->applied + 1) & (receipts->size - 1);
     if (!(receipts->bits[bit / 64] >> (bit % 64) & 1)) break;
     receipts->bits[bit / 64] &= ~((uint64_t)1 << (bit % 64));
@@ -137,7 +141,8 @@ static bool mark_with_gap(struct neap_receipts *receipts, uint64_t seqno)
   return true;
 }
 
-/* Releases a seqno, which is usually the next one. Returns true if `applied` advanced. */
+/* Marks a seqno as processed, with a fast path for the next one in order. Returns true if
+ * receipts->applied advanced. */
 static inline bool mark(struct neap_receipts *receipts, uint64_t seqno)
 {
   if (seqno != receipts->applied + 1 || receipts->applied != receipts->highest)
@@ -203,7 +208,8 @@ void neap_msg_release_trackers(struct neap_msg *m)
 void neap_completions_notify(struct neap_stack *stack)
 {
   struct neap_completion *tracker;
-  struct neap_event event = {0}; /* The struct is large, so it is zeroed only once. */
+  /* Reused for all notifications, because zeroing this large struct each time is slow. */
+  struct neap_event event = {0};
   while ((tracker = stack->completions)) {
     stack->completions = tracker->next;
     if (!stack->completions) stack->completions_last = NULL;

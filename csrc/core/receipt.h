@@ -4,26 +4,28 @@
  * queues it. A layer therefore attaches a tracker to the message, and gets an event after the
  * message is freed. There are three kinds of tracker: receipts, byte counters and watches.
  *
- * Receipts track one stream of seqnos. Freeing a message releases its seqno, and `applied` is the
- * highest seqno up to which all have been released. OOB messages can be released out of order:
+ * Receipts track one stream of seqnos. Freeing a message marks its seqno as processed. `applied` is
+ * the highest seqno up to which all are processed. OOB messages can be freed out of order:
  *
- *     applied = 7;  release 9 and 10: applied = 7;  release 8: applied = 10
+ *     applied = 7;  free 9 and 10: applied = 7;  free 8: applied = 10
  *
- * Invariant: bit (s mod size) is set exactly for the released seqnos s > applied. */
+ * Invariant: bit (s mod size) is set exactly for the processed seqnos s > applied. */
 
 #ifndef NEAP_CORE_RECEIPT_H
 #define NEAP_CORE_RECEIPT_H
 
 #include "core/msg.h"
 
-/* The first member of every tracker. A tracker that has changed is queued in the stack, and the
- * engine notifies its layer between two sweeps, once for any number of changes. */
+/* The common first member of the trackers that tell a layer when messages have been processed:
+ * receipts, byte counters and done markers. A tracker that has changed is queued in the stack, and
+ * its layer later gets one event for any number of changes. */
 struct neap_completion {
   struct neap_completion *next;
   struct neap_layer *layer; /* The layer that owns the tracker. */
-  struct neap_peer *peer;   /* Reported in the event; owned by watches, otherwise borrowed. */
-  uint32_t outstanding;     /* Number of messages that the tracker is attached to. */
-  uint8_t event;            /* Kind of event to send, which also identifies the tracker's type. */
+  /* The sender to report in the event. Owned in a struct neap_msg_watch, otherwise borrowed. */
+  struct neap_peer *peer;
+  uint32_t outstanding; /* Number of messages that the tracker is attached to. */
+  uint8_t event;        /* Kind of event to send, which also identifies the tracker's type. */
   bool queued;
   bool notifying; /* The layer's event handler is running for this tracker. */
   bool closed;    /* Closed by the layer; freed as soon as it is no longer referenced. */
@@ -31,38 +33,42 @@ struct neap_completion {
 
 /* ---- Receipts ---- */
 
-/* The layer gets NEAP_EVENT_APPLIED when `applied` advances. */
+/* Tracks which seqnos of one sender the application has finished processing. The layer gets
+ * NEAP_EVENT_APPLIED when the field `applied` advances. */
 struct neap_receipts {
   struct neap_completion completion;
   uint64_t start;   /* Initial value of `applied`; seqnos up to it were not tracked. */
-  uint64_t applied; /* All seqnos up to and including this one are released. */
-  uint64_t highest; /* Highest released seqno. */
-  uint64_t *bits;   /* Owned; bitmap of seqnos released out of order, or NULL. */
+  uint64_t applied; /* All seqnos up to and including this one are processed. */
+  uint64_t highest; /* Highest seqno processed, possibly out of order. */
+  uint64_t *bits;   /* Owned; bitmap of seqnos processed out of order, or NULL. */
   uint32_t size;    /* Capacity of `bits` in seqnos; a power of two. */
 };
 
-/* Creates a tracker for a stream from `peer` whose next seqno is applied + 1. */
+/* Creates a tracker of the processed seqnos of `peer`. The first to be tracked is `applied` + 1. */
 struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied);
 
-/* Number of seqnos, starting at `applied`, whose receipts can be outstanding at the same time. */
+/* A tracked seqno must be less than this far ahead of the highest contiguously processed one. */
 enum { NEAP_RECEIPTS_SPAN = 1 << 20 };
 
-/* Returns true if a receipt may be issued for `seqno`. Receivers must check this, because a sender
- * that ignores its window can get arbitrarily far ahead of a message that is not yet applied. */
+/* Returns true if `seqno` is close enough to receipts->applied to be tracked. Receivers must check
+ * this, because a sender that ignores its window can get arbitrarily far ahead of a message that
+ * the application is still processing. */
 static inline bool neap_receipts_can_track(const struct neap_receipts *receipts, uint64_t seqno)
 {
   return seqno - receipts->applied < NEAP_RECEIPTS_SPAN;
 }
 
-/* Gives up the tracker. No further event is sent, and it is freed with its last message. */
+/* Closes the tracker. Its layer gets no further events, and the tracker is freed once all messages
+ * attached to it are freed. */
 void neap_receipts_close(struct neap_receipts *receipts);
 
-/* Restarts the stream at `applied`, which may be lower than before. No receipt may be outstanding;
- * if any is, close the tracker and create a new one instead. */
+/* Restarts tracking after the seqno `applied`, which may be lower than before. No message may still
+ * be attached; if one is, close the tracker and create a new one instead. */
 void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
 
-/* Arranges for `seqno` to be released when `m` is freed. `m` must not already have a receipt. */
+/* Arranges for `seqno` to be marked as processed in `receipts` when `m` is freed. m->receipts must
+ * not be set yet. */
 static inline void neap_receipt_attach(
   struct neap_receipts *receipts, struct neap_msg *m, uint64_t seqno)
 {
@@ -80,7 +86,8 @@ void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
 static inline void neap_receipt_release(struct neap_receipts *receipts, uint64_t seqno)
 {
   bool in_order = seqno == receipts->applied + 1 && receipts->applied == receipts->highest;
-  if (in_order && receipts->completion.queued) /* A notification is already pending. */
+  /* The layer is already due to be notified, so only the seqnos need updating. */
+  if (in_order && receipts->completion.queued)
     receipts->applied = receipts->highest = seqno;
   else
     neap_receipt_release_slow(receipts, seqno);
@@ -89,7 +96,7 @@ static inline void neap_receipt_release(struct neap_receipts *receipts, uint64_t
 /* ---- Byte counters ---- */
 
 /* Sums the body lengths of freed messages, for flow control. The layer gets
- * NEAP_EVENT_BYTES_CONSUMED after messages have been added. */
+ * NEAP_EVENT_BYTES_CONSUMED when the sum has been updated. */
 struct neap_byte_counter {
   struct neap_completion completion;
   uint64_t bytes; /* Total since the counter was created. */
@@ -98,7 +105,8 @@ struct neap_byte_counter {
 /* Creates a counter, starting at zero, for messages from `peer`. */
 struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Gives up the counter. No further event is sent, and it is freed with its last message. */
+/* Closes the counter. Its layer gets no further events, and the counter is freed once all messages
+ * attached to it are freed. */
 void neap_byte_counter_close(struct neap_byte_counter *counter);
 
 /* Arranges for m->len to be counted when `m` is freed. `m` must not already have a counter. */
@@ -111,10 +119,11 @@ static inline void neap_byte_counter_attach(struct neap_byte_counter *counter, s
 
 /* ---- Watches ---- */
 
-/* Tracks a single message, for example to acknowledge an RSVP request after delivery. */
+/* A marker that notifies a layer when one message has been processed, for example so that it can
+ * ack an RSVP request after delivery. */
 struct neap_msg_watch {
   struct neap_completion completion;
-  uint64_t tag, seqno;         /* Chosen by the layer and returned in the event. */
+  uint64_t tag, seqno; /* Opaque values, returned to the layer in NEAP_EVENT_MSG_CONSUMED. */
   struct neap_msg_watch *next; /* The next watch on the same message. */
 };
 
@@ -122,7 +131,8 @@ struct neap_msg_watch {
  * `seqno`, after `m` is freed. A message can have several watches. The core frees them. */
 void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
 
-/* Updates all trackers attached to `m`. Called when the message is destroyed. */
+/* Reports `m` as processed to the receipts, byte counter and done markers attached to it. Called
+ * when the message is destroyed. */
 void neap_msg_release_trackers(struct neap_msg *m);
 
 #endif

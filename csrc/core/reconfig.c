@@ -16,7 +16,8 @@
 
 enum { TEXT_SIZE = 256 };
 
-/* Context for reading the values that a layer would have after `set` and stack->prepared. */
+/* Context for reading the parameter values that a layer would have after the changes in `set` and
+ * any group-wide change that awaits its commit (stack->prepared). */
 struct planned {
   const struct neap_layer *layer;
   const struct neap_set *set;
@@ -56,7 +57,9 @@ static unsigned build_configs(const struct neap_stack *stack, const struct neap_
 /* Appends a problem, on a line of its own, to the struct neap_text in `context`. */
 static void add_problem(void *context, const char *text)
 {
-  while (*text == ':' || *text == ' ') text++; /* Skip the separator after an empty location. */
+  /* Problems have the form "file:line: text", but at run time the location is empty. Skip the ":
+   * ". */
+  while (*text == ':' || *text == ' ') text++;
   struct neap_text *reason = context;
   neap_text_add(reason, "%s%s", reason->len ? "\n" : "", text);
 }
@@ -109,7 +112,8 @@ int neap_stack_validate_set(
   return code;
 }
 
-/* Journals a change set. Must be called before it is applied, while the old values are readable. */
+/* Records parameter changes in the journal. Must be called before they are applied, while the old
+ * values are readable. */
 static void journal_set(struct neap_stack *stack, const struct neap_set *set)
 {
   if (!stack->owner) return;
@@ -153,13 +157,15 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
 
 /* ---- Restoring settings after a rejoin ---- */
 
-/* A change rebuilt from the journal. A string value points into `text`. */
+/* A parameter change read back from the journal, to be reapplied after a rejoin. A string value
+ * points into `text`. */
 struct restored {
   struct neap_change change;
   char text[TEXT_SIZE];
 };
 
-/* Returns true if entry `n` is this member's most recent local change of its parameter. */
+/* Returns true if journal entry `n` is the latest local (not group-wide) change of its
+ * parameter. */
 static bool is_latest_local(const struct neap_journal *journal, uint64_t n)
 {
   const struct neap_journal_entry *entry = neap_journal_at(journal, n), *newer;

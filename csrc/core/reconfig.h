@@ -15,8 +15,9 @@ struct neap_change {
   struct neap_layer *layer;
   const struct neap_attr *attr;
   struct neap_value value;
-  /* For group-wide changes only. In a request to the group: stop managing the parameter group-wide.
-   * In neap_stack_set(): the parameter was not managed group-wide before this change. */
+  /* Used only for group-wide settings. In a request to the group, true removes the group-wide
+   * value, so that each member returns to its own. In neap_stack_set(), true records that the
+   * parameter had no group-wide value before this change. */
   bool is_local;
 };
 
@@ -25,7 +26,7 @@ struct neap_set {
   const struct neap_change *changes;
   unsigned count;
   const char *by;   /* Name of the requester, or NULL for the local application. */
-  bool mine;        /* The local member is the requester, even though `by` is set. */
+  bool mine;        /* The requester named in `by` is the local member. */
   bool undo;        /* This change set reverts an earlier one. */
   uint64_t epoch;   /* Version of the group-wide settings, or 0 for a local change. */
   uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
@@ -41,17 +42,17 @@ int neap_stack_validate_set(
  * neap_stack_validate_set(); nothing changes on failure. */
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
 
-/* Reapplies the member's local changes from the journal to a newly opened stack. Sends a warning
- * to the application if they are refused. */
+/* Reapplies the member's local parameter changes from the journal to a newly opened stack. Sends a
+ * warning to the application if they are refused. */
 void neap_stack_restore_settings(struct neap_stack *stack);
 
 /* ---- Journal ---- */
 
-/* Number of entries retained. A new entry overwrites the oldest one. */
+/* Number of parameter changes that the journal retains. A new one overwrites the oldest. */
 enum { NEAP_JOURNAL_SIZE = 256 };
 
 struct neap_journal_entry {
-  uint64_t set;   /* Number of the change set that this entry is part of, from 1. */
+  uint64_t set;   /* Shared by the entries that were applied together; counts from 1. */
   uint64_t time;  /* World time of the change in ns. */
   uint64_t epoch; /* Version of the group-wide settings, or 0 for a local change. */
   const char *by; /* Name of the requester. */
@@ -59,12 +60,12 @@ struct neap_journal_entry {
   const char *layer, *attr, *from, *to;
   uint8_t live;   /* enum neap_live: when the change takes effect. */
   bool mine;      /* The local member requested the change. */
-  bool was_local; /* The parameter was not managed group-wide before the change. */
+  bool was_local; /* The parameter had no group-wide value before the change. */
   bool undo;      /* The change reverts an earlier one. */
   bool undone;    /* The change has been reverted. */
 };
 
-/* A ring buffer of the most recent changes. A zeroed struct is an empty journal. */
+/* A ring buffer of the most recent parameter changes. A zeroed struct is an empty journal. */
 struct neap_journal {
   uint64_t written, sets; /* Total numbers of entries and change sets ever recorded. */
   /* Owned; entry n is at index n % NEAP_JOURNAL_SIZE. */

@@ -26,7 +26,8 @@ static unsigned hash(uint16_t protocol, uint16_t class)
   return (protocol * 37u + class) % INDEX_SIZE;
 }
 
-/* Returns the bucket that holds the ids, or the empty bucket in which they would be inserted. */
+/* Returns the bucket that holds a header's protocol and class ids, or the empty bucket in which
+ * they would be inserted. */
 static uint16_t *find_bucket(
   const struct neap_registry *registry, uint16_t protocol, uint16_t class)
 {

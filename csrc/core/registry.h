@@ -18,25 +18,29 @@
 
 enum {
   NEAP_SLOTS_MAX = 64,
-  NEAP_VARIANTS_MAX = 8,  /* Maximum number of variants in one slot. */
-  NEAP_SLOT_PREFIX = 8,   /* Bytes before each header struct; 8 keeps the struct aligned. */
-  NEAP_HDR_RESERVE = 128, /* Padding after the last slot; wire/fastpath.c may write to it. */
+  /* Maximum number of headers with the same fields but different wire ids that share a slot. */
+  NEAP_VARIANTS_MAX = 8,
+  NEAP_SLOT_PREFIX = 8, /* Bytes before each header struct; 8 keeps the struct aligned. */
+  /* Spare bytes in each message struct, for the headers of layers added at run time. */
+  NEAP_HDR_RESERVE = 128,
 };
 
 struct neap_slot {
   uint32_t at;                /* Offset of the header struct from the start of struct neap_msg. */
-  uint8_t count;              /* Number of variants. */
-  uint8_t owner;              /* Position of the owning layer; 0 is the top. */
+  uint8_t count;              /* Number of variants (wire ids) that share this slot. */
+  uint8_t owner;              /* Index in the stack of the header's layer; 0 is the top. */
   uint16_t owner_index;       /* Index among the headers of the owning layer. */
   uint16_t field_count, size; /* Length of `fields`, and size of the header struct in bytes. */
-  uint8_t seqno, type;        /* 1-based indexes of the fields with these names; 0 if absent. */
+  /* 1-based indexes in `fields` of the fields named "seqno" and "type"; 0 if absent. */
+  uint8_t seqno, type;
   const struct neap_field *fields;
   const struct neap_header *variants[NEAP_VARIANTS_MAX];
 };
 
 struct neap_registry {
   uint32_t count;
-  uint32_t size; /* Bytes to allocate for a descriptor, including slots and reserve. */
+  /* Bytes to allocate for a struct neap_msg, including all header slots and NEAP_HDR_RESERVE. */
+  uint32_t size;
   struct neap_slot slots[NEAP_SLOTS_MAX];
   uint8_t order[NEAP_SLOTS_MAX]; /* Slot numbers in encoding order: upper layers first. */
   uint64_t seqno_mask;           /* One bit for each slot that has a "seqno" field. */
@@ -67,7 +71,8 @@ static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap
   return (char *)m + slot->at;
 }
 
-/* Returns the address of the slot's variant byte in `m`. */
+/* Returns the address of the byte in `m` that records which variant of the slot's header it
+ * carries, for example NAKACK2 or NAKACK3. */
 static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const struct neap_msg *m)
 {
   return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;

@@ -240,7 +240,8 @@ static void layer_new(struct neap_stack *stack, unsigned i, const struct neap_la
   layer->name = name_copy(name_of(spec));
   layer->position = (uint8_t)i;
   layer->up_box = &stack->boxes[2 * i];
-  layer->down_box = &stack->boxes[2 * i + 1]; /* The engine's sweeps depend on this layout. */
+  /* engine.c relies on up mailboxes having even indexes and down mailboxes odd ones. */
+  layer->down_box = &stack->boxes[2 * i + 1];
   char reason[REASON_SIZE];
   if (spec->class->headers) {
     int added = neap_registry_add(
@@ -349,7 +350,7 @@ void neap_stack_close(struct neap_stack *stack)
   struct neap_stack_owner *owner = stack->owner;
   stack->owner = NULL;
   if (owner) owner->ops->closed(owner, stack);
-  /* If messages or holders remain, releasing the last of them destroys the stack. */
+  /* If messages or other references (`holders`) remain, releasing the last one frees the stack. */
   if (!stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 

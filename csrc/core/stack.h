@@ -27,7 +27,7 @@
 #include "core/registry.h"
 #include "core/world.h"
 
-/* Each layer uses two of the 64 bits of nonempty_mask. */
+/* Limited by neap_stack.nonempty_mask, which has 64 bits and needs two per layer. */
 enum { NEAP_LAYERS_MAX = 32 };
 
 /* Layer names are zero-padded to at least this size, so tracing can copy a fixed length. */
@@ -47,7 +47,8 @@ struct neap_item {
   };
 };
 
-/* A FIFO queue of items waiting for a layer or for the owner of the stack. */
+/* A FIFO queue of the batches and events that wait for a layer, or for the channel above the
+ * stack. */
 struct neap_mailbox {
   struct neap_item *first, *last;
   uint32_t count; /* Number of items, not of messages. */
@@ -57,7 +58,8 @@ struct neap_mailbox {
 
 /* A parameter assignment as written in a stack file. */
 struct neap_setting {
-  const char *attr, *text; /* The parameter's name and, unless is_number, its value. */
+  /* The parameter's name, and its value as text. If is_number is set, the value is in `number`. */
+  const char *attr, *text;
   double number;
   bool is_number;
   uint32_t line; /* Line in the stack file, or 0 if unknown. */
@@ -107,28 +109,31 @@ struct neap_stack_owner {
   const char *name; /* Borrowed; recorded in the journal as the author of local changes. */
 };
 
-/* Callbacks from a stack to its owner. All are required. */
+/* Callbacks from a stack to its owner, normally the channel. All are required. */
 struct neap_stack_owner_ops {
   /* A batch left the top layer. The owner takes its messages and leaves the batch empty. */
   void (*up)(struct neap_stack_owner *owner, struct neap_batch *batch);
-  /* An event left the top layer. The stack afterwards releases the references left in it. */
+  /* An event left the top layer. After the call, the stack releases any references that the event
+   * still owns. */
   void (*event)(struct neap_stack_owner *owner, struct neap_event *event);
-  /* A send to `peer` that the gate refused may be retried. `peer` is NULL for multicasts, and when
-   * the limit on RSVP sends was raised. */
+  /* A send to `peer` that would have blocked may now be retried. `peer` is NULL for multicasts, and
+   * also when the limit on RSVP sends was raised. */
   void (*writable)(struct neap_stack_owner *owner, struct neap_peer *peer);
-  /* The peer is about to be freed, and its slot will be reused. */
+  /* The peer is about to be freed, and its index (peer->slot) will be reused. */
   void (*peer_freed)(struct neap_stack_owner *owner, struct neap_peer *peer);
   /* The stack has closed, or has failed to open. No further callback follows. */
   void (*closed)(struct neap_stack_owner *owner, struct neap_stack *stack);
-  /* Asserts the owner's invariants. */
+  /* Asserts the invariants of the stack's owner, normally the channel. */
   void (*check)(const struct neap_stack_owner *owner);
 };
 
-/* The progress of a turn. It is stored in the stack so that a breakpoint can suspend the turn. */
+/* How far the engine has got in its pass over the mailboxes. It is stored in the stack so that
+ * processing can stop at a breakpoint and resume later. */
 struct neap_sweep {
-  uint64_t unvisited; /* One bit for each mailbox that this phase has not reached yet. */
+  /* One bit for each mailbox not yet visited in the current upward or downward pass. */
+  uint64_t unvisited;
   uint32_t remaining; /* Items still to be taken from the current mailbox. */
-  uint32_t processed; /* Items processed so far in this turn. */
+  uint32_t processed; /* Number of batches and events processed so far in this turn. */
   uint8_t box;        /* Index of the current mailbox in stack->boxes. */
   uint8_t phase;      /* enum sweep_phase in engine.c */
   /* The values of world->background and stack->foreground when the turn was suspended. */
@@ -137,7 +142,7 @@ struct neap_sweep {
 
 struct neap_stack {
   struct neap_link link;  /* Link in world->stacks. */
-  struct neap_link ready; /* Link in world->ready while a turn is scheduled. */
+  struct neap_link ready; /* Link in world->ready while the stack is waiting to run. */
   struct neap_world *world;
   struct neap_stack_owner *owner; /* Borrowed; NULL once the stack is closed. */
   struct neap_random random;      /* Seeded from the world's generator when the stack opens. */
@@ -148,37 +153,40 @@ struct neap_stack {
   struct neap_peer *self;
   struct neap_peers *peers;
   struct neap_registry registry;
-  struct neap_mailbox top; /* Items on their way from the top layer to the owner. */
+  struct neap_mailbox top; /* Batches and events on their way from the top layer to the channel. */
   /* Layer i has its up_box at index 2i and its down_box at index 2i + 1. */
   struct neap_mailbox boxes[2 * NEAP_LAYERS_MAX];
-  struct neap_view *view; /* Owned; the latest view that reached the owner, or NULL. */
+  struct neap_view *view; /* Owned; the latest view that passed the top layer, or NULL. */
 
-  /* The send gate. gates[0] is for multicasts, gates[slot + 1] for unicasts to that peer. */
+  /* The send limits (core/gate.h). gates[0] is for multicasts, and gates[peer->slot + 1] for
+   * unicasts to a peer. */
   struct neap_gate_class **gates;
   uint32_t gates_capacity;
   struct neap_layer *gate_owners[NEAP_GATE_OWNERS];
   uint64_t rsvp_count; /* RSVP sends admitted since the stack opened. */
   uint64_t rsvp_limit; /* Upper bound on rsvp_count, if rsvp_limited is set. */
   bool rsvp_limited;
-  bool rsvp_has_waiter; /* An RSVP send was refused; notify the owner when the limit increases. */
+  bool rsvp_has_waiter; /* An RSVP send is blocked; call `writable` when rsvp_limit increases. */
 
-  /* Queue of completion trackers whose layers must be notified; see core/receipt.h. */
+  /* Queue of the trackers whose layers must be told that messages were processed; see
+   * core/receipt.h. */
   struct neap_completion *completions, *completions_last;
 
-  struct neap_slab *body_slab; /* Owned; the slab that new message bodies are copied into. */
+  struct neap_slab *body_slab; /* Owned; the buffer that new message bodies are copied into. */
   struct neap_msg *msgs;       /* Free list of msgs_pooled message descriptors. */
   struct neap_item *items;     /* Free list of mailbox items. */
   struct neap_event *events;   /* Free list of events. */
   /* Each *_in_use field counts the objects of one type, to detect leaks. */
   uint32_t msgs_in_use, msgs_pooled, items_in_use, events_in_use, completions_in_use;
 
-  uint32_t end_turn_mask;    /* One bit for each layer that has an end_turn callback. */
-  uint64_t nonempty_mask;    /* One bit for each non-empty mailbox in `boxes`. */
-  uint32_t pending;          /* Total number of items in all mailboxes. */
-  bool foreground;           /* The next turn includes foreground work; see core/world.h. */
+  uint32_t end_turn_mask; /* One bit for each layer that has an end_turn callback. */
+  uint64_t nonempty_mask; /* One bit for each non-empty mailbox in `boxes`. */
+  uint32_t pending;       /* Total number of items in all mailboxes. */
+  /* The queued work is not just periodic activity such as heartbeats; see core/world.h. */
+  bool foreground;
   bool paused;               /* Set by neap_stack_pause(): no turns run and no timers fire. */
   struct neap_timer *parked; /* Timers that expired during the pause, newest first. */
-  bool in_turn;              /* A turn is executing. */
+  bool in_turn;              /* neap_stack_turn() is executing. */
   bool closing;              /* neap_stack_close() was called, possibly during the current turn. */
   bool closed;
   bool suspended; /* A breakpoint interrupted the turn at the position stored in `sweep`. */
@@ -187,7 +195,8 @@ struct neap_stack {
   struct neap_delayed_msg *delayed; /* Messages that the user delayed at a breakpoint. */
 
   bool collect_due; /* neap_peers_collect() must run at the end of the turn. */
-  uint64_t strays;  /* Number of messages dropped because they were marked NEAP_STRAY. */
+  /* Number of messages dropped for having the header of a protocol that this stack lacks. */
+  uint64_t strays;
   uint64_t turns;
   uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */
   uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the owner. */
@@ -195,9 +204,10 @@ struct neap_stack {
    * it, such as frag, may then adjust it. */
   uint64_t max_body;
 
-  const struct neap_set *validating; /* Borrowed; set while `validate` callbacks run. */
-  /* Borrowed; a group-wide change that this member has voted for but not yet committed, or NULL.
-   * Other changes are refused if they would violate a guarantee in combination with it. */
+  /* Borrowed; the parameter changes being checked while `validate` callbacks run. */
+  const struct neap_set *validating;
+  /* Borrowed; a group-wide parameter change that this member has voted for but not yet committed,
+   * or NULL. Other changes are refused if they would violate a guarantee in combination with it. */
   const struct neap_set *prepared;
   uint32_t holders; /* References, other than messages, that keep a closed stack allocated. */
   void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
@@ -209,11 +219,13 @@ struct neap_stack {
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
   struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *err);
 
-/* Closes the layers from top to bottom, discards queued items and notifies the owner. The stack is
- * freed unless messages or holders remain. During a turn, this is deferred until the turn ends. */
+/* Closes the layers from top to bottom, discards queued batches and events, and calls the owner's
+ * `closed` callback. The stack is freed unless messages or other references (`holders`) remain. If
+ * the stack is running a turn, all this is deferred until the turn ends. */
 void neap_stack_close(struct neap_stack *stack);
 
-/* Runs one turn, or resumes a suspended one. Returns true if work remains. If it returns false,
+/* Runs one turn, which passes a bounded number of queued batches and events to the layers, or
+ * resumes a turn that a breakpoint suspended. Returns true if work remains. If it returns false,
  * the stack may have been closed and freed. */
 bool neap_stack_turn(struct neap_stack *stack);
 
@@ -225,24 +237,27 @@ void neap_stack_resume(struct neap_stack *stack);
 /* Schedules a turn. Does nothing if the stack is already scheduled, running, paused or closed. */
 void neap_stack_ready(struct neap_stack *stack);
 
-/* Queues a message from the owner for the top layer and schedules a turn. Takes ownership of m. */
+/* Queues a message from the application for the top layer and schedules a turn. Takes ownership of
+ * m. */
 void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m);
 
-/* Queues a copy of `event` for the top layer. The references in it move to the copy. */
+/* Queues a copy of `event` for the top layer. The copy takes over the event's references to peers,
+ * views and other objects. */
 void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event);
 
 /* Returns the layer with the given instance name, or NULL. */
 struct neap_layer *neap_stack_layer(const struct neap_stack *stack, const char *name);
 
-/* Frees a closed stack that has no messages and no holders left. */
+/* Frees a closed stack that has no messages and no other references (`holders`) left. */
 void neap_stack_destroy(struct neap_stack *stack);
 
-/* Asserts the invariants of every layer, of the engine and of the owner. */
+/* Asserts the invariants of every layer, of the engine and of the stack's owner (the channel). */
 void neap_stack_check_invariants(const struct neap_stack *stack);
 
 /* ---- Engine internals; not for use by layers ---- */
 
-/* Calls the `event` handler of the owning layer for each queued completion tracker. */
+/* Tells layers that messages they track have been processed, by calling their `event` handler for
+ * each tracker queued in stack->completions. */
 void neap_completions_notify(struct neap_stack *stack);
 
 /* Allocates the stack's peer table. */
@@ -257,18 +272,21 @@ void neap_peers_close(struct neap_stack *stack);
 /* Frees all peers and the peer table. */
 void neap_peers_free(struct neap_stack *stack);
 
-/* Moves a non-empty, single-run batch into `box`, merging it with the last item if possible. */
+/* Moves a non-empty batch into a mailbox, merging it with the last queued batch if possible. All
+ * its messages must satisfy neap_same_run(). */
 void neap_mailbox_push_batch(
   struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch);
 
-/* Appends a copy of `event` to `box`. The references in it move to the copy. */
+/* Appends a copy of `event` to a mailbox. The copy takes over the references that the event
+ * owns. */
 void neap_mailbox_push_event(
   struct neap_stack *stack, struct neap_mailbox *box, const struct neap_event *event);
 
-/* Removes and returns the first item, or NULL if `box` is empty. The caller owns the item. */
+/* Removes and returns the first item, or NULL if the mailbox is empty. The caller owns the item. */
 struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox *box);
 
-/* Returns an item to the pool. Its messages or event references must already be disposed of. */
+/* Returns a mailbox item to the pool. Its messages or event references must already be disposed
+ * of. */
 void neap_item_free(struct neap_stack *stack, struct neap_item *item);
 
 #endif

@@ -28,10 +28,14 @@ struct neap_timer {
   struct neap_layer *layer; /* NULL if the timer does not belong to a layer. */
   neap_timer_fn *fire;
   struct neap_timer *parked; /* Link in stack->parked, if it expired while the stack was paused. */
-  uint32_t heap_index;       /* Starts at 1; 0 while the timer is parked or stopped. */
+  /* 1-based index in the timer heap; 0 if the timer is stopped or in stack->parked. */
+  uint32_t heap_index;
   bool armed;
-  bool background;     /* The timer always counts as background work; see core/world.h. */
-  bool background_now; /* `background` is set, or background work last started the timer. */
+  /* The timer drives periodic work such as heartbeats, which the simulator does not wait for. */
+  bool background;
+  /* The simulator does not wait for the pending expiry: either `background` is set, or the timer
+   * was started by background work such as a heartbeat. */
+  bool background_now;
 };
 
 /* Initializes a timer, which must be zeroed or stopped. */
@@ -55,7 +59,8 @@ void neap_timer_stop(struct neap_timer *timer);
 struct neap_timers {
   struct neap_timer **heap; /* Binary min-heap; index 0 is unused. */
   uint32_t count, capacity;
-  uint32_t foreground; /* Number of armed timers that count as foreground work. */
+  /* Number of armed timers, excluding those for background work such as heartbeats. */
+  uint32_t foreground;
   uint64_t next_id;
 };
 

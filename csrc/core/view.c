@@ -7,7 +7,7 @@
 
 #include <stdlib.h>
 
-/* Returns the length of a rank table for `members`: their highest slot plus 1. */
+/* Returns the length of a table indexed by peer->slot that covers all `members`. */
 static uint32_t slots_for(struct neap_peer *const *members, uint32_t count)
 {
   uint32_t slots = 0;

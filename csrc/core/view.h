@@ -19,7 +19,7 @@ struct neap_view {
   struct neap_peer **joined, **left; /* Differences from the previous view. */
   uint32_t joined_count, left_count;
   uint32_t slots; /* Length of `ranks`. */
-  int32_t *ranks; /* Maps a peer slot to an index in `members`, or to NEAP_NO_RANK. */
+  int32_t *ranks; /* Maps peer->slot to an index in `members`, or to NEAP_NO_RANK. */
   bool merged;    /* The view is the result of a merge. */
 };
 
@@ -72,7 +72,8 @@ struct neap_addrs neap_addrs_of(struct neap_slice slice);
 /* Reads the next address. Returns false at the end of the list or if the address is malformed. */
 bool neap_addrs_next(struct neap_addrs *it, struct neap_addr *addr);
 
-/* Reads the view id at the start of an encoded view or view id that the decoder has validated. */
+/* Reads the creator and number from `slice`, which holds an encoded view or view id. The decoder
+ * must already have validated it. */
 void neap_view_id_of(struct neap_slice slice, struct neap_addr *creator, uint64_t *number);
 
 /* Writes a view id: the creator's address followed by the number. */

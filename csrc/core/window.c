@@ -51,8 +51,9 @@ static void grow(struct neap_window *w, uint64_t distance)
   resize(w, size);
 }
 
-/* Called after `low` advanced by `steps`. Shrinks the ring once it has been at most 1/8 used for a
- * full revolution. This frees the memory of a burst without resizing under steady traffic. */
+/* Called after `low` advanced by `steps`. Shrinks the ring once it has been at most 1/8 used while
+ * `low` advanced by a whole ring size. This frees the memory of a burst without resizing under
+ * steady traffic. */
 static void maybe_shrink(struct neap_window *w, uint64_t steps)
 {
   if (w->high - w->low > w->size / 8) {
@@ -142,7 +143,8 @@ void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes,
   for (uint64_t s = w->low + 1; s != seqno + 1; s++) {
     struct neap_msg *m = w->ring[s & mask];
     NEAP_ASSERT(m);
-    __builtin_prefetch(w->ring[(s + 8) & mask]); /* Descriptors are scattered in memory. */
+    /* Prefetch a later message, because consecutive messages are not adjacent in memory. */
+    __builtin_prefetch(w->ring[(s + 8) & mask]);
     w->ring[s & mask] = NULL;
     charged_bytes += m->charge;
     charged_messages += m->charge_count;

@@ -19,26 +19,28 @@
 #include "core/msg.h"
 
 struct neap_window {
-  uint64_t low;          /* All seqnos up to this one have been removed. */
-  uint64_t hd;           /* Highest delivered seqno. */
-  uint64_t high;         /* Highest seqno added so far. */
-  uint32_t size;         /* Capacity of the ring; 0 until the first message is added. */
-  uint32_t max;          /* Upper bound on high - low; a power of two. */
-  uint32_t stored;       /* Number of messages in the window. */
-  uint32_t waiting;      /* Number of stored messages after hd. */
-  uint64_t bytes;        /* Total body length of the stored messages. */
-  uint32_t sparse_steps; /* How far `low` has advanced with the ring at most 1/8 used. */
+  uint64_t low;     /* All seqnos up to this one have been removed. */
+  uint64_t hd;      /* Highest delivered seqno. */
+  uint64_t high;    /* Highest seqno added so far. */
+  uint32_t size;    /* Capacity of the ring; 0 until the first message is added. */
+  uint32_t max;     /* Upper bound on high - low; a power of two. */
+  uint32_t stored;  /* Number of messages in the window. */
+  uint32_t waiting; /* Number of stored messages that are not yet delivered. */
+  uint64_t bytes;   /* Total body length of the stored messages. */
+  /* Number of seqnos by which `low` has advanced while the ring was at most 1/8 used. It determines
+   * when the ring shrinks. */
+  uint32_t sparse_steps;
   struct neap_msg **ring;
 };
 
 enum neap_add_result {
   NEAP_ADDED,
-  NEAP_TOO_OLD,       /* The seqno is not after hd. */
+  NEAP_TOO_OLD,       /* The seqno is at or below the highest delivered one. */
   NEAP_DUPLICATE,     /* A message with this seqno is already waiting. */
   NEAP_OUT_OF_WINDOW, /* The seqno is more than `max` after low. */
 };
 
-/* Initializes an empty window whose first seqno is at + 1. `max` must be a power of two. */
+/* Initializes an empty window whose first seqno is `at` + 1. `max` must be a power of two. */
 void neap_window_init(struct neap_window *w, uint64_t at, uint32_t max);
 
 /* Frees the stored messages and the ring. */
@@ -54,12 +56,13 @@ static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint
   return w->ring[seqno & (w->size - 1)];
 }
 
-/* Returns the message at hd + 1 and advances hd, or returns NULL if that message is missing. With
- * `keep`, the window retains the message for retransmission. Otherwise the caller owns it and `low`
- * advances too, which requires low == hd. */
+/* Returns the next message to deliver and advances hd (the highest delivered seqno), or returns
+ * NULL if that message is missing. With `keep`, the window retains the message for retransmission.
+ * Otherwise the caller owns it and `low` advances too, which requires low == hd. */
 struct neap_msg *neap_window_next(struct neap_window *w, bool keep);
 
-/* An inline neap_window_next(w, false) for loops. Call neap_window_end_pop() after the loop. */
+/* Removes and returns the next message to deliver, or NULL. This is a faster form of
+ * neap_window_next(w, false) for loops; call neap_window_end_pop() after the loop. */
 static inline struct neap_msg *neap_window_pop(struct neap_window *w)
 {
   struct neap_msg *m = neap_window_get(w, w->hd + 1);
@@ -79,7 +82,8 @@ void neap_window_end_pop(struct neap_window *w, uint64_t count);
 /* Grows the ring to hold the seqnos up to `last`, which must be in (high, low + max]. */
 void neap_window_extend(struct neap_window *w, uint64_t last);
 
-/* Stores `m` after `high`, in space reserved by neap_window_extend(). Takes ownership of `m`. */
+/* Stores `m` under `seqno`, which must be above w->high, in space reserved by neap_window_extend().
+ * Takes ownership of `m`. */
 static inline void neap_window_put(struct neap_window *w, uint64_t seqno, struct neap_msg *m)
 {
   NEAP_ASSERT(neap_seqno_after(seqno, w->high) && seqno - w->low <= w->size);
@@ -90,8 +94,8 @@ static inline void neap_window_put(struct neap_window *w, uint64_t seqno, struct
   w->bytes += m->len;
 }
 
-/* For send windows: stores `m` at high + 1 as delivered and retained. Takes ownership of `m`. The
- * window must not be full, and no message may be waiting. */
+/* For send windows: stores `m` under the next seqno for retransmission, and counts it as delivered.
+ * Takes ownership of `m`. The window must not be full or contain undelivered messages. */
 static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
 {
   uint64_t seqno = w->high + 1, distance = seqno - w->low;
@@ -112,20 +116,21 @@ static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
 /* Advances an empty window past `count` messages that were delivered without being stored. */
 void neap_window_skip(struct neap_window *w, uint64_t count);
 
-/* Frees the messages up to and including `seqno`, but not past hd. With `force`, also frees
- * undelivered messages and raises hd and high to at least `seqno`. */
+/* Frees the messages up to and including `seqno`, but not past hd (the highest delivered seqno).
+ * With `force`, also frees undelivered messages and raises hd and high to at least `seqno`. */
 void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force);
 
-/* For send windows: frees the messages in (low, seqno], which must all be present and delivered,
- * and adds their gate charges to *bytes and *messages. */
+/* For send windows: frees the messages in (low, seqno], which must all be present and delivered.
+ * Adds the amounts that they had counted against the send limits to *bytes and *messages. */
 void neap_window_release(
   struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages);
 
 /* Returns the highest seqno that can be delivered without crossing a gap, or hd if none can. */
 uint64_t neap_window_contiguous(const struct neap_window *w);
 
-/* Returns the first seqno in [from, to] that is after hd and not stored, or 0 if there is none.
- * Seqnos after `high` count as missing, which detects the loss of the last messages of a burst. */
+/* Returns the first seqno in [from, to] that is neither delivered nor stored, or 0 if there is
+ * none. Seqnos after `high` count as missing, which detects the loss of the last messages of a
+ * burst. */
 uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_t to);
 
 /* Asserts the window's invariants. Takes time proportional to the size of the ring. */

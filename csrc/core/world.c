@@ -33,8 +33,9 @@ void neap_world_deinit(struct neap_world *world)
   while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   if (world->observer) world->observer->world_closing(world);
+  /* A buffer (slab) still in use means that a message or packet leaked. */
   NEAP_ASSERT(
-    !world->slabs_in_use); /* A slab still in use means that a message or packet leaked. */
+    !world->slabs_in_use);
   while (world->slabs) {
     struct neap_slab *slab = world->slabs;
     world->slabs = slab->next;
@@ -55,7 +56,7 @@ bool neap_world_turn(struct neap_world *world)
   neap_link_remove(&stack->ready);
   neap_set_crash_hook(print_crash_context, world);
   bool work_left = neap_stack_turn(stack), suspended = work_left && stack->suspended;
-  if (suspended) /* Resume it before any other stack. */
+  if (suspended) /* A stack stopped at a breakpoint must resume before any other. */
     neap_link_insert_before(world->ready.next, &stack->ready);
   else if (work_left)
     neap_stack_ready(stack);
@@ -100,7 +101,8 @@ void neap_world_fire_timer(struct neap_world *world, struct neap_timer *timer)
 void neap_world_fire(struct neap_world *world)
 {
   struct neap_timer *timer;
-  /* Ignore timers started from here on, or one that restarts with no delay would loop forever. */
+  /* Ignore timers started from here on. Otherwise a timer that restarts itself with no delay would
+   * keep this loop running forever. */
   uint64_t last_id = world->timers.next_id;
   while ((timer = neap_world_due(world, last_id))) neap_world_fire_timer(world, timer);
 }

@@ -85,7 +85,8 @@ struct neap_world_class {
     struct neap_error *err);
   /* Sends `len` bytes at `at` to the physical address `to`, or to the port's multicast group if
    * `to` is NULL. The world takes its own reference to `slab`. Failures are only counted, in
-   * port->counts. `background` is true if the datagram contains only background traffic. */
+   * port->counts. `background` is true if the datagram contains only periodic traffic such as
+   * heartbeats. */
   void (*port_send)(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
   /* Transmits the datagrams that port_send has queued. Called at the end of a turn. */
@@ -97,7 +98,7 @@ struct neap_world_class {
   /* Runs timers, I/O and turns until the application has work or the clock reaches `until` (ns).
    * Returns an enum neap_step. */
   int (*step)(struct neap_world *world, uint64_t until);
-  /* Optional. Called when a stack becomes ready, so that the event loop does not go to sleep. */
+  /* Optional. Called when a stack has new work, so that the event loop does not go to sleep. */
   void (*wake)(struct neap_world *world);
 };
 
@@ -105,7 +106,9 @@ struct neap_world_class {
 enum neap_step {
   NEAP_STEP_WORK, /* The application has messages or events to process. */
   NEAP_STEP_TIME, /* The clock reached `until`. */
-  NEAP_STEP_IDLE, /* Nothing is scheduled (simulator) or open (real network). */
+  /* Nothing can happen: the simulator has nothing scheduled, or the real event loop has nothing
+   * open. */
+  NEAP_STEP_IDLE,
   NEAP_STEP_STOP, /* The simulator hit a breakpoint; see debug/breakpoint.h. */
 };
 
@@ -116,10 +119,10 @@ struct neap_world {
   uint64_t seed;
   struct neap_random random;
   struct neap_timers timers;
-  struct neap_link ready;  /* FIFO queue of the stacks that need a turn. */
+  struct neap_link ready;  /* FIFO queue of the stacks that have work queued. */
   struct neap_link stacks; /* All open stacks. */
   struct neap_link busy;   /* FIFO queue of the channels that have deliveries pending. */
-  bool background;         /* The current turn or timer is background work. */
+  bool background;         /* The running code is periodic background work, such as a heartbeat. */
   bool checking;           /* Assert all invariants after each turn. */
   bool direct;             /* Let batches bypass layers even while tracing; see core/layer.h. */
   volatile bool halt;      /* Asks `step` to return as soon as possible. */
@@ -130,14 +133,18 @@ struct neap_world {
   /* State of the tools in debug/. The pointers are opaque to the core and NULL when unused. */
   struct neap_trace *trace;
   struct neap_taps *taps;
-  bool tap_pending; /* A trace subscription has entries for the application to read. */
+  /* A tap (a subscription to trace events) has entries for the application to read. */
+  bool tap_pending;
   struct neap_breakpoints *breakpoints;
-  uint64_t steps; /* Simulator only: turns, packets, timers and returns to the application. */
+  /* Simulator only: number of steps so far. A step is a turn of a stack, a packet arrival, a timer
+   * expiry or a return to the application. */
+  uint64_t steps;
   struct neap_oracle *oracle;
   struct neap_capture *capture;
   const struct neap_observer *observer; /* Optional; see core/observer.h. */
 
-  /* Optional, NULL-terminated; used to suggest a layer when a change would violate a guarantee. */
+  /* Optional NULL-terminated list of layer classes. If a parameter change needs a guarantee that
+   * the stack lacks, the error message suggests one of these that provides it. */
   const struct neap_class *const *known_classes;
   void *host; /* User data of the language binding. */
 };
@@ -152,10 +159,11 @@ void neap_world_deinit(struct neap_world *world);
 /* Destroys a world through its `free` method. Accepts NULL. */
 void neap_world_free(struct neap_world *world);
 
-/* Runs turns until no stack is ready, but at most `turns` of them. */
+/* Runs the stacks that have work queued, one turn at a time, until none has or `turns` turns have
+ * run. */
 void neap_world_turns(struct neap_world *world, unsigned turns);
 
-/* Runs one turn of the first ready stack, which must exist. Returns false if a breakpoint
+/* Runs one turn of the first stack in world->ready, which must exist. Returns false if a breakpoint
  * suspended the turn. */
 bool neap_world_turn(struct neap_world *world);
 

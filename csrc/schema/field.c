@@ -60,7 +60,8 @@ static void skip_view(struct neap_reader *r)
   skip_addrs(r);
 }
 
-/* Skips a subview member: an i16 index into the merged view, or a negative index and an address. */
+/* Skips a member of one of a MergeView's subgroups. It is encoded as an i16 index into the merged
+ * view, or as a negative index followed by an address. */
 static void skip_subview_member(struct neap_reader *r)
 {
   if ((int16_t)neap_read_u16(r) < 0) skip_addr(r);
@@ -141,9 +142,9 @@ static void skip_frames(struct neap_reader *r)
   int16_t count = (int16_t)neap_read_u16(r);
   if (count < 0) neap_fault(r, NEAP_FAULT_LENGTH);
   for (; count > 0 && !r->fault; count--) {
-    skip_str(r); /* class */
-    skip_str(r); /* method */
-    skip_str(r); /* file */
+    skip_str(r); /* class name of the Java stack frame */
+    skip_str(r); /* method name */
+    skip_str(r); /* source file name */
     neap_read_cint(r);
   }
 }
@@ -156,14 +157,16 @@ enum encoding {
   COMPRESSED, /* variable-length integer of at most `width` bytes */
   PAIR,
   ADDR,
-  IP,           /* physical address without a kind byte */
+  IP,           /* IP address and port, without the leading address kind byte */
   IP_OPT,       /* presence flag, then IP */
   STR,          /* presence flag, then TEXT */
   TEXT,         /* length of `width` bytes, then the content */
   TEXT_OPT,     /* like TEXT, but length -1 means null */
   COMPOUND,     /* compound value that cannot be null */
   COMPOUND_OPT, /* presence flag, then a compound value */
-  LIST,         /* count of `width` bytes, then elements; null is -1 (width 2) or 0 (width 4) */
+  /* A count of `width` bytes, then the elements. A null list has the count -1 if `width` is 2, and
+   * 0 if it is 4. */
+  LIST,
 };
 
 struct codec {
@@ -395,12 +398,12 @@ uint32_t neap_field_size(enum neap_field_type type, const void *at)
     return codec->width;
   case COMPRESSED:
     return 1 + neap_compressed_width(load(at, codec->width));
-  case PAIR: /* The width byte, plus one byte in case exactly one value is zero. */
+  case PAIR: /* 2 = the byte holding both widths, plus one because a lone zero takes a byte. */
     return 2 + neap_compressed_width(pair->a) + neap_compressed_width(pair->b - pair->a);
   case IP:
     return 3u + addr->size + (addr->size == 16 ? 4 : 0);
   case ADDR:
-  case IP_OPT: /* The presence flag is as long as the kind byte that it replaces. */
+  case IP_OPT: /* Same size as an address: a one-byte presence flag replaces the kind byte. */
     return addr_size(addr);
   case STR:
     return 1 + codec->width + slice->len;

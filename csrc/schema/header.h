@@ -101,18 +101,21 @@ enum neap_field_type {
 NEAP_FIELD_TYPES(X)
 #undef X
 
-/* Conditions for WHEN. NEAP_IN(v) holds if the controlling field equals v (0 to 30); alternatives
- * are combined with |. NEAP_BITS(mask) holds if the controlling field has any bit of `mask` set. */
+/* Conditions for WHEN, which declares a field whose presence depends on an earlier, controlling
+ * field. NEAP_IN(v) holds if the controlling field equals v (0 to 30); alternatives are combined
+ * with |. NEAP_BITS(mask) holds if the controlling field has any bit of `mask` set. */
 #define NEAP_IN(value) ((uint32_t)1 << (value))
 #define NEAP_BITS(mask) ((uint32_t)0x80000000u | (uint32_t)(mask))
 
 /* Definition of one header field. */
 struct neap_field {
   const char *name, *doc;
-  uint16_t at;        /* Offset of the value in the header struct. */
-  uint8_t type;       /* enum neap_field_type */
-  uint8_t when_size;  /* Size of the controlling field: 1, 2 or 4 bytes. */
-  uint16_t when_at;   /* Offset of the controlling field. */
+  uint16_t at;  /* Offset of the value in the header struct. */
+  uint8_t type; /* enum neap_field_type */
+  /* Size (1, 2 or 4 bytes) and offset of the earlier field whose value decides whether this field
+   * is present. */
+  uint8_t when_size;
+  uint16_t when_at;
   uint32_t when_mask; /* NEAP_IN or NEAP_BITS condition; 0 if the field is always present. */
 };
 
@@ -134,7 +137,8 @@ struct neap_header {
 /* Returns a header's field definitions (borrowed) and stores their number in `*count`. */
 const struct neap_field *neap_header_fields(const struct neap_header *header, unsigned *count);
 
-/* Returns true if `a` and `b` share their field definitions, which makes them variants. */
+/* Returns true if `a` and `b` share their field definitions, which makes them variants of one
+ * header, such as NAKACK2 and NAKACK4. */
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b);
 
 /* First ids of Neap's extension headers and of user-defined headers. */

@@ -158,7 +158,8 @@ const char *neap_header_type_name(const struct neap_header *header, int64_t type
   return NULL;
 }
 
-/* Type names from release 0.1, which rules accept for one more release. */
+/* Message type names from release 0.1. Rules that match messages, such as `type=NAME`, accept them
+ * for one more release. */
 static const struct deprecated_type {
   uint16_t protocol;
   uint8_t type;

@@ -53,10 +53,10 @@ enum neap_protocol {
 
 /* Ids of extension headers, used as both protocol and class id. Never renumber them. */
 enum neap_ext_protocol {
-  NEAP_EXT_NAKACK = 1024,   /* mode changes, purge notices and receive windows */
-  NEAP_EXT_UNICAST = 1025,  /* mode changes, NAK-mode acks and the sync handshake */
-  NEAP_EXT_RSVP = 1026,     /* ack condition and request number */
-  NEAP_EXT_GMS = 1027,      /* stream epochs, view acks and exclusion notices */
+  NEAP_EXT_NAKACK = 1024,   /* nak/ack mode changes, purge notices and receive window sizes */
+  NEAP_EXT_UNICAST = 1025,  /* nak/ack mode changes, acks in nak mode and resynchronization */
+  NEAP_EXT_RSVP = 1026,     /* when to ack, and a unique request number */
+  NEAP_EXT_GMS = 1027,      /* senders' nak/ack modes, view acks and exclusion notices */
   NEAP_EXT_FC = 1028,       /* reserved for flow control */
   NEAP_EXT_STATE = 1029,    /* chunked state transfer */
   NEAP_EXT_STABLE = 1030,   /* on-demand stability rounds */
@@ -130,8 +130,9 @@ enum neap_gms_type {
   NEAP_GMS_GET_VIEW = 16,
 };
 
-/* Membership extension. EPOCHS accompanies a join response and INSTALLED a view ack. EXCLUDED is
- * sent on its own, to a member that was removed from the view. */
+/* Neap's extension of the GMS header. Type EPOCHS accompanies a join response and gives each
+ * sender's retransmission mode. INSTALLED accompanies a view ack. EXCLUDED is sent on its own, to a
+ * member that was removed from the view. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 epochs, 2 installed, 3 excluded")                                             \
   WHEN(bytes, epochs, type, NEAP_IN(1), "u32 epoch and u8 mode for each digest entry")             \
@@ -151,7 +152,7 @@ NEAP_HEADER(neap_stable_hdr, NEAP_STABLE_HDR)
 enum { NEAP_STABLE_VOTE = 1, NEAP_STABLE_STABILITY = 2 };
 
 /* Extension for on-demand stability rounds. A sender whose window is filling up sends WANTED to the
- * coordinator, which requests votes with COLLECT. */
+ * coordinator, which requests the members' digests with COLLECT. */
 #define NEAP_STABLE_EXT_HDR(FIELD, WHEN)                                                           \
   FIELD(u8, type, "1 WANTED (start a round), 2 COLLECT (vote now)")                                \
   FIELD(view_id, view, "id of the sender's view")
@@ -165,7 +166,8 @@ enum { NEAP_STABLE_WANTED = 1, NEAP_STABLE_COLLECT = 2 };
   FIELD(digest_opt, digest, "digest of the state provider")
 NEAP_HEADER(neap_state_hdr, NEAP_STATE_HDR)
 
-/* Neap's chunked state transfer. Both sides identify a transfer by the requester's number. */
+/* Neap's chunked state transfer. Both sides identify a transfer by a number that the requester
+ * assigns. */
 #define NEAP_STATE_EXT_HDR(FIELD, WHEN)                                                            \
   FIELD(u8, type, "message type (enum neap_state_type)")                                           \
   FIELD(cint, number, "transfer number, assigned by the requester")                                \
@@ -177,12 +179,13 @@ NEAP_HEADER(neap_state_hdr, NEAP_STATE_HDR)
 NEAP_HEADER(neap_state_ext_hdr, NEAP_STATE_EXT_HDR)
 
 enum neap_state_type {
-  NEAP_STATE_REQUEST = 1,   /* The requester asks for the state. */
-  NEAP_STATE_DIGEST = 2,    /* The provider sends the digest at the start of the transfer. */
-  NEAP_STATE_CHUNK = 3,     /* The provider sends one chunk of the state. */
-  NEAP_STATE_END = 4,       /* The provider has sent all chunks; carries the final digest. */
-  NEAP_STATE_REFUSE = 5,    /* The provider refuses or aborts the transfer. */
-  NEAP_STATE_STORED = 6,    /* The requester has all messages that it must replay. */
+  NEAP_STATE_REQUEST = 1, /* The requester asks for the state. */
+  NEAP_STATE_DIGEST = 2,  /* The provider sends the digest at the start of the transfer. */
+  NEAP_STATE_CHUNK = 3,   /* The provider sends one chunk of the state. */
+  NEAP_STATE_END = 4,     /* The provider has sent all chunks; carries the final digest. */
+  NEAP_STATE_REFUSE = 5,  /* The provider refuses or aborts the transfer. */
+  /* The requester has received the multicasts that follow the state, so they may be purged. */
+  NEAP_STATE_STORED = 6,
   NEAP_STATE_CHUNK_ACK = 7, /* The requester acks chunks, for flow control. */
   NEAP_STATE_CANCEL = 8,    /* The requester cancels the transfer. */
 };
@@ -210,9 +213,9 @@ enum neap_nak_type {
 };
 enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT_4 };
 
-/* Multicast extension. MODE switches the retransmission mode at its position in the stream. PURGED
- * answers a NAK for messages that are no longer stored. WINDOW accompanies an ack and advertises
- * the receive window. */
+/* Neap's extension of the NAKACK header. Type MODE switches the sender between nak and ack mode,
+ * starting at the seqno of the message that carries it. PURGED answers a NAK for messages that are
+ * no longer stored. WINDOW accompanies an ack and advertises the receive window. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW")                                                    \
   WHEN(u32, epoch, type, NEAP_IN(1), "mode epoch, incremented by every mode change")               \
@@ -243,7 +246,8 @@ enum neap_uni_type {
   NEAP_UNI_CLOSE = 4,
 };
 
-/* Unicast extension: mode changes, acks in NAK mode, and resynchronization of a connection. */
+/* Neap's extension of the UNICAST header: switches between ack and nak mode, acks in nak mode, and
+ * resynchronization of a connection. */
 #define NEAP_UNI_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch")     \
   FIELD(i16, conn, "connection id")                                                                \
@@ -345,15 +349,16 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 NEAP_HEADER(neap_settings_ext_hdr, NEAP_SETTINGS_EXT_HDR)
 
 enum neap_settings_type {
-  NEAP_SETTINGS_STATUS = 1,  /* A member reports its table after a view change. */
+  NEAP_SETTINGS_STATUS = 1,  /* A member reports its settings after a view change. */
   NEAP_SETTINGS_REQUEST = 2, /* A member requests a change from the coordinator. */
-  NEAP_SETTINGS_PREPARE = 3, /* The coordinator proposes a new table. */
+  NEAP_SETTINGS_PREPARE = 3, /* The coordinator proposes new settings. */
   NEAP_SETTINGS_VOTE = 4,    /* A member accepts or refuses the proposal. */
-  NEAP_SETTINGS_COMMIT = 5,  /* The coordinator commits the proposed table. */
-  NEAP_SETTINGS_DONE = 6,    /* A member has applied the committed table. */
+  NEAP_SETTINGS_COMMIT = 5,  /* The coordinator commits the proposed settings. */
+  NEAP_SETTINGS_DONE = 6,    /* A member has applied the committed settings. */
   NEAP_SETTINGS_ABORT = 7,   /* The coordinator or the requester cancels a change. */
-  NEAP_SETTINGS_TABLE = 8,   /* The coordinator sends its table outside a round. */
-  NEAP_SETTINGS_RESULT = 9,  /* The coordinator reports the outcome to the requester. */
+  /* The coordinator sends its current settings outside a two-phase commit. */
+  NEAP_SETTINGS_TABLE = 8,
+  NEAP_SETTINGS_RESULT = 9, /* The coordinator reports the outcome to the requester. */
 };
 enum { NEAP_SETTINGS_UNDO = 1, NEAP_SETTINGS_HAS_ORPHANS = 2, NEAP_SETTINGS_ALL_STATUSES = 4 };
 
@@ -405,8 +410,8 @@ extern const struct neap_header neap_known_headers[];
 /* Returns the definition of the header with these ids, or NULL if it is unknown. */
 const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
 
-/* Names for the values of a header's `type` field, such as "msg" for nakack type 1. Match rules,
- * traces and ladder diagrams use these names. */
+/* Names for the values of a header's `type` field, such as "msg" for nakack type 1. Message filter
+ * rules, traces and sequence diagrams use these names. */
 struct neap_type_name_table {
   uint16_t protocol;        /* Protocol id of the header. */
   int16_t first;            /* Type value of the first name. */

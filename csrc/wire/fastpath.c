@@ -1,4 +1,5 @@
-/* Matching and learning of codec patterns. fastpath.h describes the algorithm. */
+/* The codec fast path, which caches the encoded headers of a message as a pattern and reuses them
+ * for similar messages. fastpath.h describes the algorithm. */
 
 #include "wire/fastpath.h"
 
@@ -6,9 +7,10 @@
 
 enum {
   SLACK = 32,         /* Spare output bytes, because copying in blocks writes past the data. */
-  MAX_SEQNO_SIZE = 9, /* Longest encoding of a clong. */
+  MAX_SEQNO_SIZE = 9, /* Longest encoding of a variable-length 64-bit integer. */
   LENGTH = 4,         /* Size of the body length field. */
-  LEAD = 5,           /* Size of the type, leading byte and flags, which precede the addresses. */
+  /* Bytes before a message's addresses: type (2), address presence bits (1) and flags (2). */
+  LEAD = 5,
 };
 
 static const uint64_t low_bytes[] = {0, 0xff, 0xffff, 0xffffff, 0xffffffff, 0xffffffffff,
@@ -46,7 +48,8 @@ static inline uint32_t load_be32(const uint8_t *at)
   return __builtin_bswap32(value);
 }
 
-/* Points the slices in the cached headers into the current packet. */
+/* Updates the pointer fields of the cached headers, such as the cluster name, to point into the
+ * current packet. */
 static void rebase_slices(struct neap_pattern *p, const uint8_t *prefix, const uint8_t *suffix)
 {
   for (uint32_t i = 0; i < p->slice_count; i++) {
@@ -64,14 +67,15 @@ static inline void copy_slots(const struct neap_pattern *p, struct neap_msg *m)
   for (; s < end; s++) memcpy((uint8_t *)m + s->at, p->headers + s->first, 8 * NEAP_PATTERN_BLOCK);
 }
 
-/* The variable parts of a message that matches a pattern. */
+/* The parts in which a message differs from the cached pattern that it matches: seqno and body. */
 struct match {
   uint64_t number;
   const uint8_t *suffix, *body;
   uint32_t len;
 };
 
-/* Matches the seqno, suffix and body length that follow the prefix starting at `prefix`. */
+/* Matches the rest of a message whose bytes before the seqno, at `prefix`, match the pattern `p`.
+ * Reads the seqno, compares the header bytes after it (the suffix) and checks the body length. */
 static inline __attribute__((always_inline)) bool matches_after_prefix(const struct neap_pattern *p,
   const struct neap_reader *r, const uint8_t *prefix, struct match *match)
 {
@@ -122,7 +126,9 @@ uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reade
     count++;
     if (!last) {
       neap_batch_push(batch, m);
-    } else { /* Same sender, destination and flags as the first: link it directly. */
+    } else {
+      /* Same sender, destination and flags as the first message, so the checks in neap_batch_push
+       * are unnecessary. */
       last->next = m;
       bytes += m->len;
     }
@@ -146,7 +152,8 @@ static inline __attribute__((always_inline)) bool read_message(
   return true;
 }
 
-/* Tries the other pattern, and makes it the current one if it matches. */
+/* Tries to decode with the less recently used of the two cached header patterns, and makes it the
+ * current one if it matches. */
 static __attribute__((noinline)) bool read_other(struct neap_fastpath *cache, struct neap_reader *r,
   struct neap_msg *m, uint8_t *order, uint8_t *count)
 {
@@ -266,7 +273,8 @@ static const bool type_is_slice[] = {NEAP_FIELD_TYPES(X)};
 static const bool type_is_addr[] = {NEAP_FIELD_TYPES(X)};
 #undef X
 
-/* State for deriving a pattern from a message that the generic codec has accepted. */
+/* State for building a pattern (a cached header encoding) from a message that the generic codec has
+ * accepted. */
 struct learner {
   struct neap_pattern *p;
   const struct neap_msg *m;
@@ -274,14 +282,17 @@ struct learner {
   struct neap_reader r;
 };
 
-/* Marks `len` bytes of the cached headers, `at` bytes after `word`, as having to match. */
+/* Marks `len` bytes of the cached header structs as bytes that an outgoing message must equal to
+ * use this pattern. They start `at` bytes into p->headers[word]. */
 static void require_match(struct neap_pattern *p, uint32_t word, uint32_t at, uint32_t len)
 {
   uint8_t *mask = (uint8_t *)&p->mask[word] + at;
   memset(mask, 0xff, len);
 }
 
-/* Records a slice field. Fails unless its target will be valid whenever the pattern is used. */
+/* Adds a pointer-and-length field to the pattern. Returns false if the pointer could be invalid
+ * when the pattern is reused: it must be NULL, l->constant (encoding) or within the message's
+ * header bytes (decoding). */
 static bool learn_slice(struct learner *l, uint32_t word, uint32_t at, const void *field)
 {
   struct neap_pattern *p = l->p;
@@ -318,7 +329,7 @@ static bool learn_field(
     struct neap_addr addr;
     memcpy(&addr, value, sizeof addr);
     if (addr.kind != NEAP_ADDR_UUID && addr.kind != NEAP_ADDR_IP && addr.kind != NEAP_ADDR_NONE)
-      return false; /* Other address kinds point into the packet. */
+      return false; /* Other address kinds point into the packet, so they cannot be cached. */
   }
   require_match(l->p, word, 8 + field->at, type_size[field->type]);
   return true;
@@ -340,7 +351,8 @@ static bool learn_header(struct learner *l, const struct neap_registry *registry
   p->slots[p->slot_count++] =
     (struct neap_pattern_slot){slot->at - 8, word, (uint16_t)words, (uint16_t)number};
   memcpy(&p->headers[word], (const uint8_t *)l->m + slot->at - 8, 8 * words);
-  require_match(p, word, 0, 1); /* The variant byte must match too. */
+  /* The header's variant (for example NAKACK2 or NAKACK3), in its first byte, must match too. */
+  require_match(p, word, 0, 1);
   for (uint32_t f = 0; f < slot->field_count; f++)
     if (neap_field_present(&slot->fields[f], neap_slot_at(slot, l->m)))
       if (!learn_field(l, slot, &slot->fields[f], word)) return false;
@@ -354,7 +366,8 @@ static void mask_first(uint64_t *mask, uint32_t len)
   mask[1] = low_bytes[len < 8 ? 0 : len < 16 ? len - 8 : 8];
 }
 
-/* Sorts slots by offset, because copy_slots overwrites the memory that follows each slot. */
+/* Sorts the cached headers by their offset in the message. copy_slots writes past the end of each
+ * header, so it must copy them in ascending order. */
 static void sort_slots(struct neap_pattern *p)
 {
   for (uint32_t i = 1; i < p->slot_count; i++) {
@@ -365,7 +378,8 @@ static void sort_slots(struct neap_pattern *p)
   }
 }
 
-/* Precomputes the masks and checks that are used for every message. */
+/* Completes a new pattern by precomputing the masks and comparisons that match messages against
+ * it. */
 static void finish(struct neap_pattern *p, uint64_t implicit)
 {
   uint32_t kept = 0;
@@ -400,7 +414,8 @@ static bool learn(struct learner *l, const struct neap_registry *registry, uint6
   if (lead & 1) neap_read_addr(&l->r, &addr);
   if (lead & 2) neap_read_addr(&l->r, &addr);
   const uint8_t *rest = l->r.at;
-  l->begin = rest - LEAD; /* Offsets in the pattern exclude the addresses. */
+  /* The pattern omits the addresses, so compute offsets as if the message had none. */
+  l->begin = rest - LEAD;
   uint16_t header_count = neap_read_u16(&l->r);
   if (type != NEAP_TYPE_BYTES || l->m->marks & (NEAP_STRAY | NEAP_NULL_BODY)) return false;
   for (; header_count; header_count--)

@@ -21,20 +21,26 @@
 #include "core/registry.h"
 
 enum {
-  NEAP_PATTERN_WORDS = 16,     /* Maximum length of prefix or suffix, in 64-bit words. */
-  NEAP_PATTERN_SLOTS = 4,      /* Maximum number of headers. */
+  /* Maximum length, in 64-bit words, of the cached bytes before the seqno (prefix) or after it
+   * (suffix). */
+  NEAP_PATTERN_WORDS = 16,
+  NEAP_PATTERN_SLOTS = 4,      /* Maximum number of headers in a cached pattern. */
   NEAP_PATTERN_HDR_WORDS = 40, /* Maximum total size of the header structs, in words. */
   NEAP_PATTERN_SLICES = 4,     /* Maximum number of fields that point into the packet. */
-  NEAP_PATTERN_BLOCK = 8,      /* Words copied per header; may overwrite the following slots. */
-  NEAP_PATTERNS = 2,           /* Typically one pattern for multicasts and one for unicasts. */
+  /* Number of words copied for each header, whatever its size. The copy may overwrite the following
+   * header slots of the message. */
+  NEAP_PATTERN_BLOCK = 8,
+  /* Number of cached patterns: typically one for multicasts and one for unicasts. */
+  NEAP_PATTERNS = 2,
 };
 
-/* Location of one cached header struct, including the preceding word that holds its variant. */
+/* Location of one cached header struct, including the preceding word that holds its variant (which
+ * of the header's wire ids is used). */
 struct neap_pattern_slot {
   uint32_t at;     /* Byte offset in the message; a multiple of 8. */
-  uint32_t first;  /* Index of its first word in neap_pattern.headers. */
+  uint32_t first;  /* Index of the header's first word in neap_pattern.headers. */
   uint16_t count;  /* Length in words. */
-  uint16_t number; /* Slot number in the registry. */
+  uint16_t number; /* The header's slot number in the stack's header registry. */
 };
 
 /* A test on one word of an outgoing message's headers: (word & mask) == expected. */
@@ -46,34 +52,39 @@ struct neap_pattern_check {
 /* A cached header field that points into the packet and must be updated for each new packet. */
 struct neap_pattern_slice {
   uint32_t word; /* Index of the pointer in neap_pattern.headers. */
-  uint32_t to;   /* Byte offset of the target in the prefix or suffix. */
+  /* Where the field points: a byte offset in the encoded headers before the seqno, or after the
+   * seqno if in_suffix is set. */
+  uint32_t to;
   bool in_suffix;
 };
 
 struct neap_pattern {
   bool learned; /* The pattern is valid. */
-  bool rebased; /* The cached slices point into the current packet. */
+  bool rebased; /* The pointers in the cached headers already refer to the current packet. */
   uint8_t slot_count, slice_count, order_count, check_count;
   uint16_t flags;
   uint32_t prefix_len, suffix_len;
-  uint32_t min_input; /* Input bytes needed for word loads to stay in bounds. */
+  uint32_t min_input; /* Minimum remaining input, in bytes, for 8-byte loads to stay in bounds. */
   uint32_t seqno_at;  /* Byte offset of the seqno field in the message. */
   uint64_t present;   /* Bitmap of the header slots that are on the wire. */
-  uint64_t attached;  /* The slots in `present` that are set on decoded messages. */
-  /* Encoded bytes. `rest` is the prefix without message type, leading byte and flags. */
+  /* The headers in `present` that decoded messages get: all but the transport's constant ones. */
+  uint64_t attached;
+  /* The encoded message before its seqno (`prefix`), and from the seqno to the body length
+   * (`suffix`). `rest` is the part of the prefix that starts at the header count. */
   uint64_t prefix[NEAP_PATTERN_WORDS + 2], suffix[NEAP_PATTERN_WORDS + 2];
   uint64_t rest[NEAP_PATTERN_WORDS + 2];
-  /* Masks that select the valid bytes among the first 16 of each of these arrays. */
+  /* Masks that select the valid bytes among the first 16 of `prefix`, `suffix` and `rest`. */
   uint64_t prefix_mask[2], suffix_mask[2], rest_mask[2];
   /* The decoded header structs, and the bits of them that an outgoing message must match. */
   uint64_t headers[NEAP_PATTERN_HDR_WORDS + NEAP_PATTERN_BLOCK], mask[NEAP_PATTERN_HDR_WORDS];
   struct neap_pattern_slot slots[NEAP_PATTERN_SLOTS]; /* Sorted by offset in the message. */
   struct neap_pattern_check checks[NEAP_PATTERN_HDR_WORDS];
   struct neap_pattern_slice slices[NEAP_PATTERN_SLICES];
-  uint8_t order[NEAP_PATTERN_SLOTS]; /* Slot numbers in wire order. */
+  uint8_t order[NEAP_PATTERN_SLOTS]; /* The headers' slot numbers, in wire order. */
 };
 
-/* The pattern cache for one direction of a transport. A zeroed struct is an empty cache. */
+/* The cached header encodings (patterns) for one direction of a transport. A zeroed struct is an
+ * empty cache. */
 struct neap_fastpath {
   /* Bitmap of the slots of the transport's constant headers. They are encoded even if a message
    * lacks them, and are not set on decoded messages. */
@@ -84,25 +95,28 @@ struct neap_fastpath {
   uint16_t missed_flags;
 };
 
-/* Must be called before decoding each packet, because cached slices point into the previous one. */
+/* Must be called before decoding each packet, because fields of the cached headers point into the
+ * previous one. */
 static inline void neap_fastpath_begin_packet(struct neap_fastpath *cache)
 {
   for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].rebased = false;
 }
 
-/* Decodes one message of a list into `m`, and stores its header slots in wire order in `order` and
- * their number in `*count`. Returns false and changes nothing if no pattern matches. */
+/* Decodes one message of a message list (bundle) into `m`, and stores its header slots in wire
+ * order in `order` and their number in `*count`. Returns false and changes nothing if no cached
+ * pattern matches. */
 bool neap_fastpath_read(struct neap_fastpath *cache, struct neap_reader *r, struct neap_msg *m,
   uint8_t *order, uint8_t *count);
 
-/* Sender, destination and packet buffer shared by the messages of a list. All are borrowed. */
+/* Sender, destination and packet buffer shared by the messages of one bundled packet. All are
+ * borrowed. */
 struct neap_batch_origin {
   struct neap_peer *from, *to;
   struct neap_slab *slab;
 };
 
-/* Decodes up to `max` consecutive messages that match the most recently used pattern. Allocates
- * them, appends them to `batch` and returns their number. */
+/* Decodes up to `max` consecutive messages that match the most recently used header pattern in
+ * `cache`. Allocates them, appends them to `batch` and returns their number. */
 uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reader *r, uint32_t max,
   const struct neap_batch_origin *origin, struct neap_batch *batch);
 
@@ -111,13 +125,14 @@ uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reade
 bool neap_fastpath_read_rest(struct neap_fastpath *cache, struct neap_reader *r, struct neap_msg *m,
   uint16_t flags, uint8_t *order, uint8_t *count);
 
-/* Encodes one message of a list. Returns false and changes nothing if no pattern matches or the
- * writer has too little space. */
+/* Encodes one message of a message list (bundle). Returns false and changes nothing if no cached
+ * pattern matches or the writer has too little space. */
 bool neap_fastpath_write(
   struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m);
 
-/* Encodes the chain of messages starting at `first` while they match the most recently used pattern
- * and fit. Returns their number. Clears `*background` if one of them lacks NEAP_BACKGROUND. */
+/* Encodes the chain of messages starting at `first` while they match the most recently used header
+ * pattern in `cache` and fit in `w`. Returns their number. Clears `*background` if one of them
+ * lacks NEAP_BACKGROUND. */
 uint32_t neap_fastpath_write_batch(struct neap_fastpath *cache, struct neap_writer *w,
   const struct neap_msg *first, bool *background);
 
@@ -127,9 +142,10 @@ static inline void neap_fastpath_reset(struct neap_fastpath *cache)
   for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].learned = false;
 }
 
-/* Reports that the generic codec handled `m`; the second similar message in a row becomes a
- * pattern. `bytes` is the encoding of `m`, starting at its type. When encoding, `constant` is the
- * one immutable string that header slices may point to. When decoding, it is NULL. */
+/* Reports that `m` matched no cached pattern and went through the generic codec. If the previous
+ * such message had the same headers and flags, caches a pattern for `m`. `bytes` is the encoding of
+ * `m`, starting at its type. When encoding, `constant` is the only string that cached header fields
+ * may point to, and must not change. When decoding, it is NULL. */
 void neap_fastpath_on_miss(struct neap_fastpath *cache, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *constant);
 

@@ -194,7 +194,7 @@ static void skip_message(struct neap_reader *r, unsigned type, unsigned depth)
 {
   uint8_t lead = neap_read_u8(r);
   if (lead & ~3) neap_fault(r, NEAP_FAULT_VALUE);
-  neap_read_u16(r); /* flags */
+  neap_read_u16(r); /* Skip the message flags. */
   if (lead & 1) skip_field(r, NEAP_FIELD_addr);
   if (lead & 2) skip_field(r, NEAP_FIELD_addr);
   int16_t headers = (int16_t)neap_read_u16(r);
@@ -262,7 +262,9 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
   case NEAP_CLASS_PRIMITIVE:
     read_value(r, NEAP_DIALECT_STREAM, &unused, depth);
     break;
-  default: /* Method calls, auth tokens, Java serialization and classes identified by name. */
+  /* The remaining classes need a Java runtime: method calls, auth tokens, Java serialization and
+   * classes identified by name. */
+  default:
     neap_fault(r, NEAP_FAULT_JAVA);
   }
 }

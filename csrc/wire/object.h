@@ -42,7 +42,8 @@ enum neap_object_class {
   NEAP_CLASS_NUMBER = 22,
 };
 
-/* Type codes of serialized values. BOOL to SHORT each have an equivalent code that is 1 higher. */
+/* Type codes of serialized values. Each primitive type, from BOOL to SHORT, has two codes that are
+ * decoded alike: the one listed here and the next higher number. */
 enum neap_value_code {
   NEAP_VALUE_NULL = 0,
   NEAP_VALUE_BOOL = 1,
@@ -94,7 +95,8 @@ NEAP_HEADER(neap_exception, NEAP_EXCEPTION)
 /* Maximum nesting of objects and messages. It bounds recursion on untrusted input. */
 enum { NEAP_NESTING_MAX = 8 };
 
-/* Skips the body of a header. Sets NEAP_FAULT_HEADER if it is neither known nor an extension. */
+/* Skips the body of a header. Sets NEAP_FAULT_HEADER if its length cannot be determined, because it
+ * is neither a known header nor a length-prefixed Neap extension. */
 void neap_skip_header(struct neap_reader *r, uint16_t protocol, uint16_t class);
 
 /* Validates and skips the payload of a message of `type`. `depth` is 0 at the top level. */

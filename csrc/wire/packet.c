@@ -313,7 +313,8 @@ void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *r
 
 uint32_t neap_packet_size(const struct neap_registry *registry, const struct neap_msg *m)
 {
-  uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len; /* 5 for the NIO flag and body length. */
+  /* 5 = the direct-buffer flag of an NIO message (1) plus the body length field (4). */
+  uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len;
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
     size += NEAP_HEADER_MIN_SIZE + 2 +

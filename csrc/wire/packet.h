@@ -36,13 +36,16 @@ struct neap_packet {
   const struct neap_registry *registry;
   uint16_t version;
   uint8_t bits;
-  uint8_t type;                   /* Message type, if `bare` is set. */
-  bool own_source;                /* The last decoded message had its own source address. */
-  bool bare;                      /* The input is one message without packet header or type. */
-  int32_t left;                   /* Number of messages not yet decoded. */
-  struct neap_addr dest, src;     /* Addresses of the list; null for a single message. */
-  struct neap_slice cluster;      /* Cluster name of the list; null for a single message. */
-  struct neap_fastpath *fastpath; /* Optional pattern cache, set by the caller; borrowed. */
+  uint8_t type;    /* Message type, if `bare` is set. */
+  bool own_source; /* The last decoded message had its own source address. */
+  bool bare;       /* The input is one message without packet header or type. */
+  int32_t left;    /* Number of messages not yet decoded. */
+  /* Addresses shared by a message list; null in a single-message packet. */
+  struct neap_addr dest, src;
+  /* Cluster name of a message list; null in a single-message packet. */
+  struct neap_slice cluster;
+  /* Optional cache that speeds up decoding of similar messages. Set by the caller; borrowed. */
+  struct neap_fastpath *fastpath;
 };
 
 /* Starts decoding a packet and reads up to its first message. `registry` and `bytes` are borrowed.
@@ -58,7 +61,8 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
 
 /* Information about a decoded message that is not stored in struct neap_msg. */
 struct neap_decode_info {
-  struct neap_addr dest, src;    /* From the message, or else from the list; may be null. */
+  /* The message's own addresses, or else those of the enclosing message list; may be null. */
+  struct neap_addr dest, src;
   uint16_t stray_protocol;       /* Id of a known protocol that this stack lacks, or 0. */
   uint16_t skipped;              /* Number of unknown extension headers that were skipped. */
   uint8_t order[NEAP_SLOTS_MAX]; /* Header slots in wire order, for exact re-encoding. */
@@ -74,8 +78,9 @@ struct neap_decode_info {
  * Unknown extension headers are skipped without marking the message. */
 bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *info);
 
-/* Decodes up to `max` messages of a list through the pattern cache, which must be set. Allocates
- * them, appends them to `batch` and returns their number, which is 0 if none matches. */
+/* Decodes up to `max` messages of a message list whose headers match the pattern cached in
+ * p->fastpath, which must be set. Allocates them, appends them to `batch` and returns their number,
+ * which is 0 if none matches. */
 static inline uint32_t neap_packet_read_batch(struct neap_packet *p, uint32_t max,
   const struct neap_batch_origin *origin, struct neap_batch *batch)
 {
@@ -87,8 +92,9 @@ static inline uint32_t neap_packet_read_batch(struct neap_packet *p, uint32_t ma
 
 /* ---- encoding ---- */
 
-/* Writes the start of a list packet; `dest` is NULL for a multicast. Returns the location of the
- * message count, to be passed to neap_packet_end_list, or NULL if the writer is full. */
+/* Writes the start of a packet that bundles a list of messages; `dest` is NULL for a multicast.
+ * Returns the location of the message count, to be passed to neap_packet_end_list, or NULL if the
+ * writer is full. */
 uint8_t *neap_packet_begin_list(struct neap_writer *w, uint16_t version,
   const struct neap_addr *dest, const struct neap_addr *src, const char *cluster,
   size_t cluster_len);
@@ -101,8 +107,9 @@ void neap_packet_write_single(struct neap_writer *w, uint16_t version,
   const struct neap_registry *registry, const struct neap_msg *m, const struct neap_addr *dest,
   const struct neap_addr *src);
 
-/* Writes one message of a list, with its own source address unless `src` is NULL. Headers follow
- * the `count` slot numbers in `order`, or the registry's order if `order` is NULL. */
+/* Writes one message of a message list, with its own source address unless `src` is NULL. `order`
+ * lists the registry slots of `count` headers in the order to write them; if it is NULL, the
+ * registry's order is used. */
 void neap_packet_write_message(struct neap_writer *w, const struct neap_registry *registry,
   const struct neap_msg *m, const struct neap_addr *src, const uint8_t *order, unsigned count);
 

@@ -7,7 +7,8 @@
 
 /* ---- payloads declared as field lists ---- */
 
-/* Decodes all of `slice` into `out`, a `struct name`. Zeroes `out` and yields false on a fault. */
+/* Decodes all of `slice` into `out`, a `struct name`. Zeroes `out` and evaluates to false if the
+ * input is malformed. */
 #define READ_WHOLE(name, slice, out)                                                               \
   read_whole(name##_fields, sizeof(struct name), neap_reader_of((slice).at, (slice).len), out)
 

@@ -26,7 +26,7 @@ struct neap_records {
 /* Returns an iterator over the records in the body of a discovery message. */
 struct neap_records neap_records_of(struct neap_slice body);
 
-/* Decodes the next record. Returns false at the end of the list or on a fault. */
+/* Decodes the next record. Returns false at the end of the list or if it is malformed. */
 bool neap_records_next(struct neap_records *it, struct neap_ping_record *record);
 
 /* Encodes one discovery record. The caller writes the i32 count before the first. */
@@ -34,14 +34,14 @@ void neap_write_record(struct neap_writer *w, const struct neap_ping_record *rec
 
 /* ---- views and digests ---- */
 
-/* Contents of a `view` field. */
+/* The parts of an encoded view (field type `view` in schema/header.h). */
 #define NEAP_VIEW_PARTS(FIELD, WHEN)                                                               \
   FIELD(addr, creator, "member that created the view")                                             \
   FIELD(clong, number, "view number, which increases with each view")                              \
   FIELD(addrs, members, "members by rank; the first is the coordinator")
 NEAP_HEADER(neap_view_parts, NEAP_VIEW_PARTS)
 
-/* Contents of a `merge_view` field. */
+/* The parts of an encoded MergeView (field type `merge_view` in schema/header.h). */
 #define NEAP_MERGE_VIEW_PARTS(FIELD, WHEN)                                                         \
   FIELD(addr, creator, "the merge leader")                                                         \
   FIELD(clong, number, "view number, higher than that of every subgroup")                          \
@@ -118,11 +118,11 @@ struct neap_subview {
 /* Returns an iterator over the subgroups of `view`. */
 struct neap_subviews neap_subviews_of(const struct neap_merge_view_parts *view);
 
-/* Decodes the next subgroup. Returns false at the end of the list or on a fault. */
+/* Decodes the next subgroup. Returns false at the end of the list or if it is malformed. */
 bool neap_subviews_next(struct neap_subviews *it, struct neap_subview *part);
 
 /* Decodes the next member of a subgroup; an invalid index gives the null address. Returns false at
- * the end of the list or on a fault. */
+ * the end of the list or if it is malformed. */
 bool neap_subview_member(struct neap_subview *part, struct neap_addr *member);
 
 /* Encodes the payload of a VIEW message with a full view. `digest` may be NULL. Its addresses are
@@ -130,7 +130,8 @@ bool neap_subview_member(struct neap_subview *part, struct neap_addr *member);
 void neap_write_view_digest(
   struct neap_writer *w, const struct neap_view *view, const struct neap_digest *digest);
 
-/* Encodes a payload from already encoded parts. Use it for merge and delta views. */
+/* Encodes a view-and-digest payload from already encoded parts. Use it for merge and delta
+ * views. */
 void neap_view_digest_write(struct neap_writer *w, const struct neap_view_digest *payload);
 
 /* Encodes a join response, including its presence flag, from already encoded parts. */

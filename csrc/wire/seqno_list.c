@@ -5,7 +5,7 @@
 #include "base/seqno.h"
 #include "wire/object.h"
 
-/* Presence flag, class id, number of bits and first seqno. */
+/* Bytes before the bitmap: presence flag, class id, number of bits and first seqno. */
 enum { PREFIX_SIZE = 1 + 2 + 4 + 8 };
 
 uint64_t neap_seqnos_write_missing(

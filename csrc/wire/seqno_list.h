@@ -12,7 +12,8 @@
 
 #include "core/window.h"
 
-/* Widest range in a request that Neap sends. Its 271 bytes fit the minimum packet size of 512. */
+/* Maximum number of seqnos covered by one retransmission request. The payload then takes 271 bytes,
+ * which fits the minimum packet size of 512. */
 enum { NEAP_SEQNOS_MAX = 2048 };
 
 /* Sets the body of `m` to the seqnos in [from, to] that are missing from `w`. The list covers at

@@ -134,7 +134,7 @@ static const struct neap_attr udp_attrs[] = {
     .doc = "Number of packets that could not be sent for a reason other than full buffers or a "
            "firewall rule."},
   {NEAP_COUNTER, "receive_errors", AT(counts.receive_errors), "errors",
-    .doc = "Socket read errors, usually caused by an ICMP port-unreachable message."},
+    .doc = "Number of socket read errors, usually caused by an ICMP port-unreachable message."},
   {NEAP_COUNTER, "receive_overflow", AT(counts.receive_overflow), "packets",
     .doc = "Number of packets dropped by the kernel because the receive buffer was full. Packets "
            "coalesced by receive offload count as one."},

@@ -85,7 +85,7 @@ describe("the report collector", function()
       end
     end
     local sent = found["nakack.sent"]
-    assert(sent.counter and sent.custom.problem == "" and sent.custom.doc:find "Multicasts sent")
+    assert(sent.counter and sent.custom.problem == "" and sent.custom.doc:find "multicasts sent")
     assert.equal(members.ann.nakack.sent, sent.series[#sent.series])
     assert.equal("", found["udp.homeless"].custom.problem) -- a deprecated name
     assert.equal(false, found["nakack.buffered"].counter)
