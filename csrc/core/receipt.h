@@ -17,7 +17,7 @@
 #include "core/msg.h"
 
 /* The common first member of the trackers that tell a layer when messages have been processed:
- * receipts, byte counters and done markers. A tracker that has changed is queued in the stack, and
+ * receipts, byte counters and message watches. A tracker that has changed is queued in the stack, and
  * its layer later gets one event for any number of changes. */
 struct neap_completion {
   struct neap_completion *next;
@@ -119,7 +119,7 @@ static inline void neap_byte_counter_attach(struct neap_byte_counter *counter, s
 
 /* ---- Watches ---- */
 
-/* A marker that notifies a layer when one message has been processed, for example so that it can
+/* A watch that notifies a layer when one message has been processed, for example so that it can
  * ack an RSVP request after delivery. */
 struct neap_msg_watch {
   struct neap_completion completion;
@@ -131,7 +131,7 @@ struct neap_msg_watch {
  * `seqno`, after `m` is freed. A message can have several watches. The core frees them. */
 void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
 
-/* Reports `m` as processed to the receipts, byte counter and done markers attached to it. Called
+/* Reports `m` as processed to the receipts, byte counter and message watches attached to it. Called
  * when the message is destroyed. */
 void neap_msg_release_trackers(struct neap_msg *m);
 
