@@ -24,7 +24,7 @@ local function watch(member)
   local previous = false
   while member:is_open() do
     local answer = why(member)
-    local waiting_for = answer.stuck and table.concat(answer.who, " ")
+    local waiting_for = answer.stuck and table.concat(answer.responsible, " ")
     if waiting_for ~= previous then
       local text = answer.stuck and tostring(answer) or member.name .. " has recovered"
       log((text:gsub("\n", "\n         ")))

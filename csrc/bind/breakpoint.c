@@ -114,11 +114,11 @@ static int halted(lua_State *L)
   lua_pushinteger(L, (lua_Integer)halt->breakpoint_id);
   lua_setfield(L, -2, "stop");
   neap_bind_put_number(L, "index", halt->msg_index);
-  neap_bind_put_text(L, "why", halt->reason);
+  neap_bind_put_text(L, "reason", halt->reason);
   lua_pushboolean(L, neap_held(world) != NULL);
   lua_setfield(L, -2, "held");
   lua_pushboolean(L, halt->mid_turn);
-  lua_setfield(L, -2, "inside");
+  lua_setfield(L, -2, "mid_turn");
   return 1;
 }
 

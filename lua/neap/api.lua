@@ -105,7 +105,7 @@ function neap.assert(ok, ...)
   local code, detail = ...
   if type(detail) == "table" and detail.missing and detail.missing[1] then
     detail = "missing " .. table.concat(detail.missing, ", ")
-  elseif type(detail) == "table" and not getmetatable(detail) then
+  elseif type(detail) == "table" and not (getmetatable(detail) or {}).__tostring then
     detail = nil
   end
   errors.raise("%s%s", tostring(code or "failed"), detail and ": " .. tostring(detail) or "")

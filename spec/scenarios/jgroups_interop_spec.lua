@@ -75,7 +75,7 @@ for _, mode in ipairs { "nak", "ack" } do
         end)
         assert.is_true(ok)
         -- The multicast could not carry the policy, so bob also used its own setting.
-        assert.same({ "bob", "fay" }, result.by_own_setting)
+        assert.same({ "bob", "fay" }, result.ignored_ack_on)
         local unicast_ok = g:call(function()
           return g.bob:send("now", { rsvp = ack_on, timeout = "2s", to = "fay" })
         end)

@@ -27,7 +27,7 @@ local function switch_group(g, name, mode)
     local ok, code, detail = g[name].stack:set(mode_settings(mode), { all = true })
     if ok then return end
     -- Committed, but not yet confirmed by every member.
-    if code == "timeout" and detail.made then return end
+    if code == "timeout" and detail.committed then return end
     assert(code == "reset" or code == "timeout", code)
     neap.sleep "50ms"
   end

@@ -195,6 +195,7 @@ aliases.layer_methods = {
 
 -- Renamed fields of a message.
 aliases.message_fields = {
+  own = "internal",
   ticket = "request_id",
 }
 
@@ -315,10 +316,14 @@ aliases.channel_fields = {
   got = "received",
 }
 
--- Fields of results, by the simulator method that returns them.
+-- Fields of results, by the function that returns them.
 aliases.result_fields = {
   held = { own = "internal" },
-  stopped = { move = "kind", place = "index", what = "label" },
+  scenario = { what = "subject" },
+  send = { by_own_setting = "ignored_ack_on" },
+  set = { made = "committed" },
+  why = { sentence = "summary", who = "responsible" },
+  stopped = { inside = "mid_turn", why = "reason", move = "kind", place = "index", what = "label" },
   trace = { move = "kind", what = "label" },
 }
 
@@ -387,14 +392,12 @@ function aliases.translate(renames, given)
   return result
 end
 
---- Makes the deprecated names readable in a table of functions, without adding keys to it.
+--- Makes the deprecated names readable in a table, without adding keys to it.
 ---@param renames table<string, string> a section of this module
----@param functions table a module or method table that has no metatable
----@return table functions
-function aliases.install(renames, functions)
-  return setmetatable(functions, {
-    __index = function(_, name) return rawget(functions, renames[name]) end,
-  })
+---@param t table must have no metatable
+---@return table t
+function aliases.install(renames, t)
+  return setmetatable(t, { __index = function(_, name) return rawget(t, renames[name]) end })
 end
 
 --- Reads an environment variable, falling back to its deprecated name.

@@ -1,6 +1,7 @@
 -- Tracks the acknowledgements and the result of one synchronous send.
 
 local C = require "neap.base.cdef"
+local aliases = require "neap.base.aliases"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
@@ -10,7 +11,7 @@ local quantity = require "neap.base.quantity"
 ---@field left string[] Targets that left the view before they acknowledged.
 ---@field missing? string[] On failure: targets that have not acknowledged.
 ---@field split? string[] Those in `left` that are in another partition, if any.
----@field by_own_setting? string[] Targets that applied their own ack policy instead of the
+---@field ignored_ack_on? string[] Targets that applied their own ack policy instead of the
 ---  requested one, if any: non-Neap members, and all targets of a multicast that includes one.
 ---@field sent? boolean False if the send timed out before the stack had capacity for it.
 
@@ -31,7 +32,7 @@ end
 
 --- Converts the C list that says how a request, such as a synchronous send, ended at each member.
 ---@param list ffi.cdata* may be NULL
----@return table[] outcomes each `{ name, left, split, by_own_setting }`
+---@return table[] outcomes each `{ name, left, split, ignored_ack_on }`
 ---@package
 function PendingSend.read_outcomes(list)
   local outcomes = {}
@@ -42,7 +43,7 @@ function PendingSend.read_outcomes(list)
       name = message.name(outcome.peer),
       left = outcome.left,
       split = outcome.split,
-      by_own_setting = outcome.ignored_ack_on,
+      ignored_ack_on = outcome.ignored_ack_on,
     }
   end
   return outcomes
@@ -80,10 +81,10 @@ end
 ---@param outcomes table[] per-member outcomes
 ---@package
 function PendingSend:on_done(code, outcomes)
-  local result = { left = {}, split = {}, by_own_setting = {}, missing = {} }
+  local result = { left = {}, split = {}, ignored_ack_on = {}, missing = {} }
   for _, outcome in ipairs(outcomes) do
-    if outcome.by_own_setting then
-      table.insert(result.by_own_setting, outcome.name)
+    if outcome.ignored_ack_on then
+      table.insert(result.ignored_ack_on, outcome.name)
     else
       table.insert((outcome.left or outcome.split) and result.left or result.missing, outcome.name)
     end
@@ -91,7 +92,8 @@ function PendingSend:on_done(code, outcomes)
   end
   self.missing = code < 0 and result.missing or {}
   if #result.split == 0 then result.split = nil end
-  if #result.by_own_setting == 0 then result.by_own_setting = nil end
+  if #result.ignored_ack_on == 0 then result.ignored_ack_on = nil end
+  if result.ignored_ack_on then aliases.install(aliases.result_fields.send, result) end
   if code >= 0 then
     result.missing = nil
     return self:finish(true, result)

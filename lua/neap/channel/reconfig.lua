@@ -12,6 +12,7 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
+local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -296,12 +297,16 @@ function Request.__tostring(request)
     or ("%s: %s"):format(request.code, tostring(request.detail))
 end
 
-local function missing_members(text)
+local TimeoutDetail = {
+  __index = function(detail, key) return rawget(detail, aliases.result_fields.set[key]) end,
+  __tostring = function(detail) return "missing " .. table.concat(detail.missing, ", ") end,
+}
+
+-- Builds the detail of a "timeout" result. `text` has the name of one missing member per line.
+local function timeout_detail(text, committed)
   local names = {}
   for name in text:gmatch "[^\n]+" do names[#names + 1] = name end
-  return setmetatable({ missing = names }, { __tostring = function()
-    return "missing " .. table.concat(names, ", ")
-  end })
+  return setmetatable({ missing = names, committed = committed }, TimeoutDetail)
 end
 
 local function finish(channel, request, code, epoch, text)
@@ -314,10 +319,7 @@ local function finish(channel, request, code, epoch, text)
   else
     request.code = code_text(code)
     request.detail = text ~= "" and text or nil
-    if request.code == "timeout" then
-      request.detail = missing_members(text)
-      request.detail.made = epoch > 0
-    end
+    if request.code == "timeout" then request.detail = timeout_detail(text, epoch > 0) end
   end
   request.waiter.wake()
 end

@@ -200,7 +200,7 @@ local methods = {}
 ---  or has no settings layer), "timeout", "reset" (the view changed and nothing was applied; try
 ---  again), "too big", "would block", "not joined" or "closed".
 ---@return any detail For "refused", one line per refusing member. For "timeout", `missing` lists
----  the members that did not answer, and `made` is true if the change was committed regardless.
+---  the members that did not answer, and `committed` is true if the change took effect anyway.
 function methods:set(values, options)
   if not (self and self[CHANNEL]) then
     errors.raise("set must be called with a colon: stack:set {...}")

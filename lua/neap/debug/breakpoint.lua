@@ -18,10 +18,10 @@ local Options = require "neap.base.options"
 local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local trace = require "neap.debug.trace"
 
@@ -215,6 +215,9 @@ end
 ---@class neap.StopLocation
 ---@field time number virtual time in nanoseconds
 ---@field stop integer id of the breakpoint
+---@field reason? string further detail, such as the change of a counter or the text of a violation
+---@field mid_turn boolean true if a stack was stopped in the middle of a turn
+---@field held boolean true if sim:held() has messages
 ---@field index? integer position of the matching message in sim:held()
 local StopLocation = {}
 
@@ -228,8 +231,8 @@ local EVENT_PHRASES = { timer = "a timer of", sent = "sent on the", arrived = "a
 -- Example: "stopped at 12.4ms, turn 345: bob, up into nakack: nakack msg #5 from ann; stop 1"
 function StopLocation:__tostring()
   local text = ("stopped at %s, turn %s"):format(milliseconds(self.time), tostring(self.turn or 0))
-  if self.why and not self.inside then
-    text = text .. ": " .. self.why
+  if self.reason and not self.mid_turn then
+    text = text .. ": " .. self.reason
   elseif self.member then
     local phrase = self.kind:match "up$" and "up into" or self.kind:match "down$" and "down into"
       or EVENT_PHRASES[self.kind] or self.kind
@@ -240,7 +243,7 @@ function StopLocation:__tostring()
     if self.from then text = text .. " from " .. self.from end
     if self.to then text = text .. " to " .. self.to end
     if self.index then text = ("%s (message %d of %d)"):format(text, self.index, self.count) end
-    if self.why then text = text .. "; " .. self.why end
+    if self.reason then text = text .. "; " .. self.reason end
   end
   if self.stop > 0 then text = text .. "; stop " .. self.stop end
   return text

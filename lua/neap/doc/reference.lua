@@ -124,7 +124,7 @@ function reference.layer(name)
   return { name = name, doc = str(class.doc) or "", requires = str(class.requires) or "",
     requires_above = str(class.requires_above) or "", provides = str(class.provides) or "",
     breaks = str(class.breaks) or "", attrs = attrs_of(class), ops = ops_of(class),
-    lua = found.layer ~= nil }
+    lua = found.factory ~= nil }
 end
 
 --- Returns the names of the built-in layers and of all layers loaded so far.

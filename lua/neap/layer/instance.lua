@@ -18,11 +18,11 @@
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
+local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
 local suggest = require "neap.base.suggest"
@@ -189,6 +189,9 @@ end
 function Layer:hold(box)
   local instance = self[INSTANCE]
   unbox(box)
+  if box.index == IN_EVENT then
+    errors.raise "cannot hold a message that belongs to an event; use self:hold(self:clone(m))"
+  end
   if box.index == IN_BATCH then detach_current(instance, box) end
   if box.index > 0 then return box end
   local held = instance.held

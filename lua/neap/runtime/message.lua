@@ -65,7 +65,7 @@ function fields.oob(m) return bit.band(m.flags, C.NEAP_OOB) ~= 0 end
 function fields.rsvp(m) return bit.band(m.flags, C.NEAP_RSVP) ~= 0 end
 function fields.seqno(m) return exact(m.seqno) end
 function fields.replayed(m) return bit.band(m.marks, C.NEAP_REPLAYED) ~= 0 end
-function fields.own(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
+function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
 function fields.len(m) return m.len end
 function fields.type(m) return m.type end
 function fields.request_id(m) return m.request_id end

@@ -40,9 +40,9 @@
 --- The result of scenario.try for a scenario that failed.
 ---@class neap.ScenarioFailure
 ---@field kind string "always", "never", "eventually", "checker" or "error"
----@field what string name of the condition, source of the violation, or first line of the error
+---@field subject string name of the condition, source of the violation, or first line of the error
 ---@field detail? string the complete violation or error
----@field summary string one line that describes `kind` and `what`
+---@field summary string one line that describes `kind` and `subject`
 ---@field seed integer
 ---@field at number virtual time of the failure before shrinking, in nanoseconds
 ---@field case table the minimized `members`, `net` and `steps`
@@ -56,10 +56,10 @@ local Random = require "neap.sim.random"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
+local checkers = require "neap.stack.checkers"
+local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
-local errors = require "neap.base.errors"
-local checkers = require "neap.stack.checkers"
 local quantity = require "neap.base.quantity"
 local schedule = require "neap.sim.schedule"
 local shrink = require "neap.scenario.shrink"
@@ -159,8 +159,9 @@ local SUMMARIES = {
   checker = "checker violation: %s",
 }
 
-local function new_failure(kind, what, detail)
-  return { kind = kind, what = what, detail = detail, summary = SUMMARIES[kind]:format(what) }
+local function new_failure(kind, subject, detail)
+  return aliases.install(aliases.result_fields.scenario,
+    { kind = kind, subject = subject, detail = detail, summary = SUMMARIES[kind]:format(subject) })
 end
 
 -- Evaluates the scenario's "always", "never" or "eventually" conditions, according to `kind`.
@@ -289,7 +290,7 @@ end
 -- Compares failures, ignoring numbers and addresses, so that shrinking stays on the same bug.
 local function is_same_failure(a, b)
   local function mask(text) return (tostring(text):gsub("%d+", "0"):gsub("%x+%-[%x-]+", "0")) end
-  return a and b and a.kind == b.kind and mask(a.what) == mask(b.what)
+  return a and b and a.kind == b.kind and mask(a.subject) == mask(b.subject)
 end
 
 -- ---- Diagnostics --------------------------------------------------------------------------------
@@ -333,7 +334,7 @@ local function add_diagnostics(spec, failure)
     ("%s: seed %d, at %s: %s"):format(spec[1], case.seed,
       quantity.short(quantity.time(minimized.at)), minimized.summary),
   }
-  if minimized.detail and minimized.detail ~= minimized.what then
+  if minimized.detail and minimized.detail ~= minimized.subject then
     lines[#lines + 1] = errors.trimmed(minimized.detail)
   end
   lines[#lines + 1] = ("members %s; shrunk to %d of %d steps, in %d runs:"):format(

@@ -16,9 +16,9 @@ local aliases = require "neap.base.aliases"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -58,7 +58,7 @@ local function track_random_fault(sim, name, settings)
   local link = settings.from and ("%s -> %s"):format(settings.from, settings.to)
   local is_nonzero = tostring(settings[name]):find "[1-9]"
   sim.random_faults[name .. " " .. (link or "")] = is_nonzero
-    and { what = name, value = settings[name], link = link }
+    and { action = name, value = settings[name], link = link }
 end
 
 --- Settings of the simulated network.
@@ -302,7 +302,7 @@ local function add_rule(sim, action, method, options)
   end
   local id, problem = core.sim_rule(sim.handle, action, terms)
   if not id then errors.raise("%s: %s", method, problem) end
-  sim.rules[id] = { what = method, given = options }
+  sim.rules[id] = { action = method, match = options }
   return id, warn_unknown(sim, endpoints(options))
 end
 
@@ -369,9 +369,9 @@ function Sim:clear(id)
 end
 
 -- Tracks a cut or partition until sim:heal, so that the REPL can list it. Ignores duplicates.
-local function track_cut(sim, what, text)
-  for _, cut in ipairs(sim.cuts) do if cut.what == what and cut.text == text then return end end
-  table.insert(sim.cuts, { what = what, text = text })
+local function track_cut(sim, action, text)
+  for _, cut in ipairs(sim.cuts) do if cut.action == action and cut.text == text then return end end
+  table.insert(sim.cuts, { action = action, text = text })
 end
 
 --- Cuts all links between members of different lists, until sim:heal.

@@ -6,19 +6,23 @@
 --
 -- The lists of an answer keep their insertion order and contain no duplicates.
 
+local aliases = require "neap.base.aliases"
+
 --- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
---- between releases, so programs should test `stuck` and `who`.
+--- between releases, so programs should test `stuck` and `responsible`.
 ---@class neap.Answer
----@field sentence string one-line summary
+---@field summary string one-line summary
 ---@field stuck boolean false if no problem was found
----@field who string[] names of the members that are responsible
+---@field responsible string[] names of the members that are responsible
 ---@field evidence string[] observations that support the summary
 ---@field try string[] suggested commands or actions
 local Answer = {}
 
 -- The metatable is separate from the method table. Otherwise sandboxed REPL code could obtain the
 -- method table as `answer.__index` and modify it.
-local meta = { __index = Answer }
+local meta = {}
+
+function meta:__index(key) return Answer[key] or rawget(self, aliases.result_fields.why[key]) end
 
 local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: about one screen.
 
@@ -26,8 +30,8 @@ local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: abou
 ---@param format? string the summary, formatted with `...`; the caller sets it later if omitted
 ---@return neap.Answer answer
 function Answer.problem(format, ...)
-  return setmetatable({ sentence = format and format:format(...), stuck = true, evidence = {},
-    who = {}, try = {} }, meta)
+  return setmetatable({ summary = format and format:format(...), stuck = true, evidence = {},
+    responsible = {}, try = {} }, meta)
 end
 
 --- Creates a diagnosis (the result of a `why` query) that reports no problem.
@@ -56,7 +60,7 @@ end
 --- Names a member as a cause of the diagnosed problem. Returns self.
 ---@param name string
 function Answer:blame(name)
-  add_unique(self.who, name)
+  add_unique(self.responsible, name)
   return self
 end
 
@@ -84,8 +88,8 @@ end
 function Answer.merge(answers)
   local merged = Answer.problem()
   for index, answer in ipairs(answers) do
-    if index == 1 then merged.sentence = answer.sentence else merged:add("%s", answer.sentence) end
-    for _, field in ipairs { "who", "evidence", "try" } do
+    if index == 1 then merged.summary = answer.summary else merged:add("%s", answer.summary) end
+    for _, field in ipairs { "responsible", "evidence", "try" } do
       for _, text in ipairs(answer[field]) do add_unique(merged[field], text) end
     end
   end
@@ -93,7 +97,7 @@ function Answer.merge(answers)
 end
 
 function meta:__tostring()
-  local lines, omitted = { self.sentence }, #self.evidence - MAX_PRINTED_EVIDENCE
+  local lines, omitted = { self.summary }, #self.evidence - MAX_PRINTED_EVIDENCE
   for index = 1, math.min(#self.evidence, MAX_PRINTED_EVIDENCE) do
     lines[#lines + 1] = "  " .. self.evidence[index]
   end

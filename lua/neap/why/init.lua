@@ -139,7 +139,7 @@ local function add_faults(answer, snapshot, channel)
   if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
   local is_active = not snapshot:stopped(channel.name) and channel:view()
   if is_active and not join.is_complete(snapshot, channel) then
-    answer:add("%s", join.explain(snapshot, channel).sentence)
+    answer:add("%s", join.explain(snapshot, channel).summary)
     answer:suggest("why.not_joined(%s)", channel.name)
   end
   for _, name in ipairs(member.peers(snapshot, channel)) do
@@ -154,8 +154,8 @@ end
 -- If the diagnosis has no summary, promotes its first line of evidence. Returns the diagnosis, or
 -- nil if it has neither.
 local function summarize(answer)
-  answer.sentence = answer.sentence or table.remove(answer.evidence, 1)
-  return answer.sentence and answer
+  answer.summary = answer.summary or table.remove(answer.evidence, 1)
+  return answer.summary and answer
 end
 
 local function explain_member(snapshot, channel)

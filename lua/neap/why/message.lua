@@ -73,9 +73,9 @@ function message.explain(snapshot, channel, seqno)
   for index, name in ipairs(view.members) do
     check_receiver(answer, snapshot, channel, name, view.addresses[index], seqno)
   end
-  answer.stuck = #answer.who > 0
-  answer.sentence = ("%s#%d has %s"):format(sender, seqno, answer.stuck
-    and "not been applied by " .. text.names(answer.who) or "been applied by all members")
+  answer.stuck = #answer.responsible > 0
+  answer.summary = ("%s#%d has %s"):format(sender, seqno, answer.stuck
+    and "not been applied by " .. text.names(answer.responsible) or "been applied by all members")
   answer:add(seqno <= own.low and "%s has purged it because all members acknowledged it"
     or "%s retains it for retransmission", sender)
   if snapshot.sim then add_packets(answer, snapshot.sim, sender, seqno) end

@@ -89,10 +89,12 @@ local function explain_multicasts(snapshot, channel)
     answer:blame(channel.name)
     answer:add_findings(member.findings(snapshot, channel, channel.name, own.received))
   end
-  if own.mode == "nak" and #answer.who == 0 then explain_stability(answer, snapshot, channel) end
-  answer.sentence = ("%s retains multicasts #%d..#%d (%s), waiting for %s"):format(channel.name,
+  if own.mode == "nak" and #answer.responsible == 0 then
+    explain_stability(answer, snapshot, channel)
+  end
+  answer.summary = ("%s retains multicasts #%d..#%d (%s), waiting for %s"):format(channel.name,
     own.low + 1, own.received, quantity.size(own.bytes),
-    #answer.who > 0 and text.names(answer.who) or "the next stability round")
+    #answer.responsible > 0 and text.names(answer.responsible) or "the next stability round")
   return answer
 end
 

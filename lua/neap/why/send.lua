@@ -29,7 +29,7 @@ function send.explain(snapshot, channel, request)
     local address = request.missing_addresses and request.missing_addresses[index]
     local heard = member.last_heard(snapshot, channel, address or name)
     if heard and #request.missing == 1 then
-      answer.sentence = answer.sentence .. "; " .. heard
+      answer.summary = answer.summary .. "; " .. heard
     elseif heard then
       answer:add("%s: %s", name, heard)
     end

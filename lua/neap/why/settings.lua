@@ -19,8 +19,8 @@ local function explain_multicast_mode(snapshot, channel)
         window.member_address))
     end
   end
-  answer.sentence = ("%s.nakack switched to %s mode at #%d and is waiting for %s"):format(
-    channel.name, own.mode, seqno, text.names(answer.who))
+  answer.summary = ("%s.nakack switched to %s mode at #%d and is waiting for %s"):format(
+    channel.name, own.mode, seqno, text.names(answer.responsible))
   return answer
 end
 
@@ -34,8 +34,8 @@ local function explain_unicast_mode(snapshot, channel)
         connection.member_address))
     end
   end
-  answer.sentence = ("a change of %s.unicast.retransmission is waiting for %s"):format(
-    channel.name, text.names(answer.who))
+  answer.summary = ("a change of %s.unicast.retransmission is waiting for %s"):format(
+    channel.name, text.names(answer.responsible))
   return answer
 end
 

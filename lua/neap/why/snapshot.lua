@@ -175,11 +175,11 @@ end
 function Snapshot:fault_rules(from, to)
   local list = {}
   for id, rule in ipairs(self.sim and self.sim.rules or {}) do
-    local match = rule.given
+    local match = rule.match
     local applies = (match.from or from) == from and (match.to or to) == to
     local hits = applies and core.sim_hits(self.world.handle, id) or 0
     if hits > 0 and hits < (match.times or math.huge) and not rule.cleared then
-      list[#list + 1] = { id = id, action = rule.what, match = match, hits = hits }
+      list[#list + 1] = { id = id, action = rule.action, match = match, hits = hits }
     end
   end
   return list

@@ -74,12 +74,12 @@ function suspect.explain(snapshot, cluster, name)
   local reason = add_decisions(answer, snapshot, observers, name)
   local findings = observers[1] and member.findings(snapshot, observers[1], name) or {}
   if #suspecting > 0 then
-    answer.sentence = ("%s is suspected by %s: silent for %s"):format(name, text.names(suspecting),
+    answer.summary = ("%s is suspected by %s: silent for %s"):format(name, text.names(suspecting),
       text.elapsed(silence))
   elseif is_absent_everywhere(observers, name) then
-    answer.sentence = ("%s is not in any member's view: %s"):format(name, reason)
+    answer.summary = ("%s is not in any member's view: %s"):format(name, reason)
   else
-    answer.sentence, answer.stuck = name .. " is not suspected", member.has_fault(findings)
+    answer.summary, answer.stuck = name .. " is not suspected", member.has_fault(findings)
   end
   return answer:blame(name):add_findings(findings)
 end

@@ -209,13 +209,13 @@ describe("rsvp requests", function()
     end)
     assert.is_true(ok)
     assert.equal(2, elapsed)
-    assert.same({ "bob", "cho" }, detail.by_own_setting) -- bob gets the same headers as cho.
+    assert.same({ "bob", "cho" }, detail.ignored_ack_on) -- bob gets the same headers as cho.
     elapsed, ok, detail = timed(g, function()
       return g.ann:send("slow", { rsvp = "reception", to = "cho", timeout = "5s" })
     end)
     assert.is_true(ok)
     assert.equal(1002, elapsed) -- cho applies its own setting, which is delivery.
-    assert.same({ "cho" }, detail.by_own_setting)
+    assert.same({ "cho" }, detail.ignored_ack_on)
 
     g.sim:pause "cho"
     for _ = 1, 4 do

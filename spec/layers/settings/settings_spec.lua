@@ -92,7 +92,8 @@ describe("settings", function()
       local before = g.sim:now()
       local ok, code, detail = set_all(g, seed % 2 == 0 and "ann" or "bob", ACK,
         { timeout = "700ms" })
-      assert.same({ nil, "timeout", { "cho" }, false }, { ok, code, detail.missing, detail.made })
+      assert.same({ nil, "timeout", { "cho" }, false },
+        { ok, code, detail.missing, detail.committed })
       assert(g.sim:now() - before < 1.2e9)
       g.sim:resume "cho"
       g.sim:run "1s"
@@ -108,7 +109,8 @@ describe("settings", function()
       g.sim:run(seed * 50 .. "us")
       g.sim:pause "ann"
       local ok, code, detail = set_all(g, "bob", ACK, { timeout = "100ms" })
-      assert.same({ nil, "timeout", { "ann" }, false }, { ok, code, detail.missing, detail.made })
+      assert.same({ nil, "timeout", { "ann" }, false },
+        { ok, code, detail.missing, detail.committed })
       g.sim:resume "ann"
       g.sim:run "5s"
       assert.equal(1, g.ann.settings.requests_received)

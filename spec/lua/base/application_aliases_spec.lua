@@ -74,5 +74,23 @@ describe("a deprecated name", function()
     g.sim:run "1s"
     assert.equal(1, g.sim:stopped().place)
     assert.is_false(g.sim:held()[1].own)
+    assert.is_true(g.sim:stopped().inside)
+  end)
+
+  it("reads a field of a message, a diagnosis or a timed-out change", function()
+    local g, flags, detail = require("support.group").new(), nil, nil
+    g.bob:on("message", function(m) flags = { m.own, m.internal } end)
+    g.ann:send "x"
+    g.sim:pause "cho"
+    g.sim:spawn(function()
+      local values = { stable = { interval = "5s" } }
+      detail = select(3, g.ann.stack:set(values, { all = true, timeout = "1s" }))
+    end)
+    g.sim:run "2s"
+    assert.same({ false, false }, flags)
+    assert.is_false(detail.made)
+    local answer = require "neap.why"(nil, g.ann)
+    assert.same({ "cho" }, answer.who)
+    assert.matches("cho is paused", answer.sentence)
   end)
 end)

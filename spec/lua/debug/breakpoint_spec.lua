@@ -320,7 +320,7 @@ describe("a simulation that was halted", function()
       elseif action == "kill" then
         assert.is_true(g.sim:kill "bob")
         assert.is_nil(g.sim:held())
-        assert.is_false(g.sim:stopped().inside)
+        assert.is_false(g.sim:stopped().mid_turn)
         g.sim:stop_clear()
         run_without_stop(g)
         assert.equal("1 2 3 4 5", g:got "cho")

@@ -66,7 +66,7 @@ describe("the headers of a Lua layer", function()
       return layer {
         headers = { id = id, { "tag", "str" } },
         each_down = function(self, m)
-          if not m.own then self:put(m, { tag = id .. ":" .. m.len }) end
+          if not m.internal then self:put(m, { tag = id .. ":" .. m.len }) end
           self:pass_down(m)
         end,
         each_up = function(self, m)

@@ -145,6 +145,7 @@ describe("events in a Lua layer", function()
         if e.kind == "stored" and e.msg then
           body = body or e.msg.body
           problem = select(2, pcall(self.pass_up, self, e.msg))
+          assert.error_matches(function() self:hold(e.msg) end, "cannot hold a message")
           self.kept = e.msg
         end
       end,
@@ -487,7 +488,7 @@ describe("a Lua layer", function()
     local relay = layer {
       headers = { id = 2820, { "hop", "u8" } },
       each_up = function(self, m)
-        if self:get(m) or m.own or m.from == "bob" then return self:pass_up(m) end
+        if self:get(m) or m.internal or m.from == "bob" then return self:pass_up(m) end
         local back = self:clone(m, { to = m, oob = true })
         self:put(back, { hop = 1 })
         self:pass_down(back)

@@ -28,7 +28,7 @@ describe("a Lua layer", function()
         up = function(self, batch)
           for m in batch:each() do
             local action = r:below(8)
-            if m.own or self:get(m) or m.from == "bob" then
+            if m.internal or self:get(m) or m.from == "bob" then
               self:free(m)
             elseif action < 4 then
               pass(self, m)

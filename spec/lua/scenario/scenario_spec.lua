@@ -96,7 +96,7 @@ describe("a scenario", function()
       end },
     }
     assert.equal("never", failed.kind)
-    assert.equal("bob lost something", failed.what)
+    assert.equal("bob lost something", failed.subject)
     assert.equal(2, #failed.case.steps, failed.text)
     assert.same({ "bob", "cho" }, failed.case.members)
     assert.same({}, failed.case.net)
@@ -146,7 +146,7 @@ describe("a scenario", function()
         at "9ms" { "send", "ann", "x" } },
       never = { ["cut"] = function(_, sim) return sim:counts().lost.cut > 0 end },
     }
-    assert.equal("cut", failed.what)
+    assert.equal("cut", failed.subject)
   end)
 
   it("fails when a checker reports a violation", function()

@@ -33,9 +33,9 @@ describe("why(send)", function()
     g.sim:pause "bob"
     local handle = start_sync_send(g)
     local answer = why(handle)
-    assert.same({ "bob" }, answer.who)
+    assert.same({ "bob" }, answer.responsible)
     assert.matches("^waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago; "
-      .. "last heard %d+%.%d m?s ago %(fd_all.timeout is 40s%)$", answer.sentence)
+      .. "last heard %d+%.%d m?s ago %(fd_all.timeout is 40s%)$", answer.summary)
     has(answer, "bob is paused", "Try: sim:resume \"bob\"")
     try(g, answer)
     g.sim:run "100ms"
@@ -70,14 +70,14 @@ describe("why(send)", function()
     g.sim:cut { from = "bob", to = "ann" }
     local rule = g.sim:drop { from = "ann", to = "cho", layer = "nakack" }
     local answer = why(start_sync_send(g))
-    assert.same({ "bob", "cho" }, answer.who)
+    assert.same({ "bob", "cho" }, answer.responsible)
     has(answer, "the link from bob to ann is cut; the other direction works", "sim:heal()",
       "fault rule 1, drop { from=\"ann\" layer=\"nakack\" to=\"cho\" }", "sim:clear(1)")
     local _, times = tostring(why(nil, g.ann)):gsub("the link from bob to ann is cut", "")
     assert.equal(1, times)
     g.sim:clear(rule)
     g.sim:run "5s"
-    assert.same({ "bob" }, why(g.ann).who)
+    assert.same({ "bob" }, why(g.ann).responsible)
   end)
 
   it("reports a link with high packet loss", function()
@@ -85,7 +85,7 @@ describe("why(send)", function()
     g.sim:set { from = "ann", to = "cho", loss = 1 }
     local handle = start_sync_send(g)
     local answer = why(handle)
-    assert.same({ "cho" }, answer.who)
+    assert.same({ "cho" }, answer.responsible)
     has(answer, "the link from ann to cho loses 100 % of its packets", "cho needs ann#")
     try(g, answer)
     g.sim:run "5s"
@@ -133,7 +133,7 @@ describe("why.blocked", function()
     local answer = why.blocked(g.ann)
     has(answer, "ann cannot multicast: blocked by nakack; a send is waiting",
       "bob has no message handler", "bob:on(\"message\", f)")
-    assert.same({ "bob" }, answer.who)
+    assert.same({ "bob" }, answer.responsible)
     g.bob:on("message", function() end)
     g.sim:run "1s"
     has(why.blocked(g.ann), "ann is not blocked", "it can multicast ")
@@ -148,7 +148,7 @@ describe("why.blocked", function()
     end
     local answer = why.blocked(g.ann)
     has(answer, "blocked by mfc", "mfc.max_credits is 10MB at bob but 100KB at ann")
-    assert.same({ "bob" }, answer.who)
+    assert.same({ "bob" }, answer.responsible)
     assert.equal("bob.mfc.max_credits = \"100KB\"", answer.try[1])
     local snapshot = Snapshot.of(g.sim.world)
     snapshot.sim, snapshot.channels, snapshot.by_name = nil, { g.ann }, {}
@@ -187,7 +187,7 @@ describe("why.not_purged", function()
     g.m1:send "x"
     g.sim:run "1s"
     local answer = why.not_purged(g.m1)
-    assert.same({ "m7" }, answer.who)
+    assert.same({ "m7" }, answer.responsible)
     assert(#answer.evidence < 6, tostring(answer))
     g.sim:kill "m8"
     g.sim:partition({ "m1" }, { unpack(names, 2) })
@@ -203,7 +203,7 @@ describe("why.not_purged", function()
     g.ann:send "x"
     g.sim:run "1s"
     local answer = why.not_purged(g.ann)
-    assert.same({ "cho" }, answer.who)
+    assert.same({ "cho" }, answer.responsible)
     has(answer, "waiting for cho", "cho has acknowledged up to #", "no progress for 1.0 s",
       "cho is paused")
   end)
@@ -262,7 +262,7 @@ describe("why.settings", function()
     g.sim:run "1s"
     local answer = why.settings(g.ann)
     has(answer, "ann.nakack switched to ack mode at #", "is waiting for bob", "bob is paused")
-    assert.same({ "bob" }, answer.who)
+    assert.same({ "bob" }, answer.responsible)
     g.sim:resume "bob"
     g.sim:run "1s"
     has(why.settings(g.ann), "ann has no pending configuration changes")
@@ -271,7 +271,7 @@ describe("why.settings", function()
     g.sim:run "100ms"
     answer = why.settings(g.ann)
     has(answer, "ann has 1 group-wide change pending", "cho is paused")
-    assert.same({ "cho" }, answer.who)
+    assert.same({ "cho" }, answer.responsible)
   end)
 end)
 
@@ -401,7 +401,7 @@ describe("why.message", function()
     g.ann:send "here"
     g.sim:run "1ms"
     local answer = why.message(g.ann, seqno)
-    assert.same({ "bob", "cho" }, answer.who)
+    assert.same({ "bob", "cho" }, answer.responsible)
     has(answer, ("ann#%d has not been applied by bob and cho"):format(seqno),
       "bob has received it", "cho is missing it", "ann retains it")
     g.sim:run "5min"
@@ -438,7 +438,7 @@ describe("why, when a restarted member is in the view twice,", function()
     new:on("message", function() neap.sleep "30s" end)
     local handle = g.ann:send("x", { to = new.address, rsvp = true, wait = false })
     g.sim:run "500ms"
-    assert.matches("last heard [%d.]+ ms ago", why(handle).sentence)
+    assert.matches("last heard [%d.]+ ms ago", why(handle).summary)
     has(why(handle), "bob's callback")
     has(g.ann.fd_all:last_heard(), g.bob.address, new.address)
   end)

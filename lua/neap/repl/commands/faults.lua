@@ -4,10 +4,10 @@
 -- delay and dupl can inject faults, by configuring the layer of the same name in each local stack
 -- that has it. One rule id then refers to the rule in all of these stacks.
 
-local Record = require "neap.runtime.recorder"
-local keys = require "neap.base.keys"
+local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local keys = require "neap.base.keys"
 
 local faults = { title = "Inject faults", mutates = true }
 
@@ -64,16 +64,16 @@ end
 local function list(session)
   local lines = {}
   each_rule(session, function(rule, id)
-    lines[#lines + 1] = { id = id, what = rule.what == "duplicate" and "dupl" or rule.what,
-      rule = format.arguments(rule.given), hits = hits_of(session, id) }
+    lines[#lines + 1] = { id = id, action = rule.action == "duplicate" and "dupl" or rule.action,
+      rule = format.arguments(rule.match), hits = hits_of(session, id) }
   end)
   for _, fault in ipairs(session.sim and session.sim.cuts or {}) do
-    lines[#lines + 1] = { id = "-", what = fault.what, rule = fault.text .. "; heal() ends it",
+    lines[#lines + 1] = { id = "-", action = fault.action, rule = fault.text .. "; heal() ends it",
       hits = "" }
   end
   for _, key in ipairs(keys.sorted(session.sim and session.sim.random_faults or {})) do
     local fault = session.sim.random_faults[key]
-    lines[#lines + 1] = { id = "-", what = fault.what, hits = "",
+    lines[#lines + 1] = { id = "-", action = fault.action, hits = "",
       rule = ("%s of %s; set to 0 to disable"):format(fault.value, fault.link or "all packets") }
   end
   return lines[1] and lines or "no rules"
@@ -195,9 +195,9 @@ local function live_rule(session, layer)
     if type(options) ~= "table" then
       errors.raise("%s: expected a table, as in %s { layer = \"nakack\", times = 1 }", layer, layer)
     end
-    options = Record.plain(options)
+    options = Recorder.plain(options)
     each_rule(session, function(rule, id)
-      if rule.what ~= layer or layer == "drop" then return end
+      if rule.action ~= layer or layer == "drop" then return end
       errors.raise("%s: the layer supports one rule at a time; call clear(%d) first", layer, id)
     end)
     local hits, removers = {}, {}
@@ -213,7 +213,7 @@ local function live_rule(session, layer)
       errors.raise("no stack in this process has a %s layer; add one in the stack file, as in "
         .. "extend(\"lan\", { before(\"udp\", %s {}) })", layer, layer)
     end
-    table.insert(rules_of(session), { what = layer, given = options, hits = function()
+    table.insert(rules_of(session), { action = layer, match = options, hits = function()
       local all = 0
       for _, count in ipairs(hits) do all = all + count() end
       return all

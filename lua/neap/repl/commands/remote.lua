@@ -7,8 +7,8 @@
 local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
-local quantity = require "neap.base.quantity"
 local inspector = require "neap.debug.remote"
+local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
@@ -36,16 +36,16 @@ end
 
 -- Returns the channel of a local member. For a remote member, returns nil and the local channel
 -- through which to query it.
-local function locate(session, who)
-  if type(who) == "table" and who.stack then return who end
-  if type(who) ~= "string" then raise_not_member(who) end
-  if session.members[who] then return session.members[who] end
+local function locate(session, target)
+  if type(target) == "table" and target.stack then return target end
+  if type(target) ~= "string" then raise_not_member(target) end
+  if session.members[target] then return session.members[target] end
   local first = session.member()
   local view = first:view()
   for _, name in ipairs(view and view.members or {}) do
-    if name == who then return nil, first end
+    if name == target then return nil, first end
   end
-  errors.raise("unknown member '%s'%s", who, suggest.nearest(who, view and view.members
+  errors.raise("unknown member '%s'%s", target, suggest.nearest(target, view and view.members
     or session.names()))
 end
 
@@ -129,9 +129,9 @@ end
 
 -- ---- on and all ---------------------------------------------------------------------------------
 
-local function on(session, who, f, options)
-  local name = type(who) == "table" and who.name or who
-  if name == nil then raise_not_member(who) end
+local function on(session, target, f, options)
+  local name = type(target) == "table" and target.name or target
+  if name == nil then raise_not_member(target) end
   local result = gather(session, { name }, f, timeout_of(options))[1]
   if result.ok then return result.value end
   return nil, first_line(result.value)
@@ -227,9 +227,9 @@ end
 local function diff(session, ...)
   local names, lists = {}, {}
   for index = 1, select("#", ...) do
-    local who = select(index, ...)
-    if who == nil then raise_not_member(who) end
-    names[index] = type(who) == "table" and who.name or who
+    local target = select(index, ...)
+    if target == nil then raise_not_member(target) end
+    names[index] = type(target) == "table" and target.name or target
   end
   if #names == 0 then names = open_names(session) end
   if #names == 1 then errors.raise("diff: expected at least two members, as in diff(ann, bob)") end
@@ -261,7 +261,7 @@ end
 
 --- Defines the REPL commands on, all and diff by calling `define(name, f)` for each.
 function remote.register(session, define)
-  define("on", function(who, f, options) return on(session, who, f, options) end)
+  define("on", function(target, f, options) return on(session, target, f, options) end)
   define("all", function(f, options) return all(session, f, options) end)
   define("diff", function(...) return diff(session, ...) end)
 end
