@@ -73,14 +73,11 @@ struct neap_msg *neap_bind_inbox_take_matching(
   return inbox ? neap_inbox_take_matching(channel, inbox, bytes, (uint32_t)len) : NULL;
 }
 
-/* Returns 2 if the payload of the newest message in a sender's inbox starts with `bytes`, 1 if it
- * does not, and 0 if the inbox is empty. */
-int neap_bind_inbox_last_matches(struct neap_channel *channel, int slot, const char *bytes, int len)
+/* Returns the newest message in a sender's inbox (borrowed), or NULL if the inbox is empty. */
+const struct neap_msg *neap_bind_inbox_newest(struct neap_channel *channel, int slot)
 {
   const struct neap_inbox *inbox = inbox_at(channel, slot);
-  const struct neap_msg *m = inbox ? inbox->last : NULL;
-  if (!m) return 0;
-  return m->len >= (uint32_t)len && !memcmp(m->body, bytes, (size_t)len) ? 2 : 1;
+  return inbox ? inbox->last : NULL;
 }
 
 /* Frees the messages that an application callback has finished processing. This tells the layers

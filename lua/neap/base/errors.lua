@@ -1,8 +1,11 @@
--- Usage errors and tracebacks.
+-- Usage errors, error codes and tracebacks.
 --
 -- An invalid argument is often detected several calls deep inside Neap. This module walks up the
 -- call stack and reports it at the application's line instead. Layers written in Lua count as
 -- application code, including those shipped in neap/layers/.
+
+local C = require "neap.base.cdef"
+local ffi = require "ffi"
 
 local errors = {}
 
@@ -61,6 +64,11 @@ function errors.at(location, f, ...)
   if not ok then error(result, 0) end
   return result
 end
+
+--- Returns the name under which the Lua API reports an error code from C, such as "timeout".
+---@param code integer negative
+---@return string
+function errors.code_name(code) return ffi.string(C.neap_bind_code_text(code)) end
 
 --- Removes C frames and Neap's own frames from a traceback, unless no frame would remain.
 ---@param text string an error message, optionally followed by a traceback

@@ -32,6 +32,15 @@ function keys.unknown(t, known)
   return found
 end
 
+--- Returns a shallow copy of a table, without its metatable.
+---@param t table
+---@return table
+function keys.copy(t)
+  local copy = {}
+  for key, value in next, t do copy[key] = value end -- any order: a copy
+  return copy
+end
+
 --- Converts a list to a set.
 ---@param list any[]
 ---@return table<any, true>
@@ -41,9 +50,11 @@ function keys.set(list)
   return set
 end
 
-local RESERVED = keys.set { "and", "break", "do", "else", "elseif", "end", "false", "for",
+--- Lua's reserved words.
+keys.KEYWORDS = { "and", "break", "do", "else", "elseif", "end", "false", "for",
   "function", "goto", "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true",
   "until", "while" }
+local RESERVED = keys.set(keys.KEYWORDS)
 
 --- Tests whether a key is a valid Lua identifier, so that it can be written as `t.key`.
 ---@param key any

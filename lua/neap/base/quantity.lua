@@ -57,7 +57,7 @@ end
 -- for any other value.
 local function read(kind, value)
   if type(value) == "string" then
-    if C.neap_bind_quantity_parse(value, kind.unit, out, message, 256) < 0 then
+    if C.neap_bind_quantity_parse(value, kind.unit, out, message, ffi.sizeof(message)) < 0 then
       return nil, ffi.string(message)
     end
     return out[0]
@@ -114,7 +114,7 @@ function methods.__index(q, key)
 end
 
 function methods.__tostring(q)
-  C.neap_bind_quantity_text(q.number, kind_of(q).unit, text, 64)
+  C.neap_bind_quantity_text(q.number, kind_of(q).unit, text, ffi.sizeof(text))
   return ffi.string(text)
 end
 

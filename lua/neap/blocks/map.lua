@@ -401,8 +401,7 @@ return function(join, group, options)
   if type(options) ~= "table" then
     errors.raise("map: options must be a table, such as { stack = \"state\" }")
   end
-  local given = {}
-  for _, key in ipairs(keys.sorted(options)) do given[key] = options[key] end
+  local given = keys.copy(options)
   if given.watch then map:watch(given.watch) end
   local progress = given.progress
   given.watch, given.progress = nil, nil

@@ -17,6 +17,7 @@ local Sender = require "neap.channel.send"
 local Stack = require "neap.channel.stack_proxy"
 local State = require "neap.channel.state"
 local aliases = require "neap.base.aliases"
+local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
@@ -78,8 +79,6 @@ local Channel = {}
 local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
   "state_request", "membership", "decision" }
 local OPTIONS = { stack = "any", name = "string", with = "any", on = "table" }
-
-local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) end
 
 -- ---- Opening ------------------------------------------------------------------------------------
 
@@ -406,7 +405,7 @@ end
 
 function on_event.connect_failed(channel, payload)
   local private = channel[PRIVATE]
-  private.failure = { code_text(payload.code), ffi.string(payload.reason) }
+  private.failure = { errors.code_name(payload.code), ffi.string(payload.reason) }
   wake_all(private.joiners, nil, private.failure[1], private.failure[2])
 end
 
@@ -587,7 +586,7 @@ function Channel.__index(channel, key)
   local method = methods[key] or Channel[key]
   if method ~= nil then return method end
   local stack = rawget(channel, "stack")
-  return stack and stack[Stack.layer](key) or rawget(channel, aliases.channel_fields[key])
+  return stack and stack[attribute.LAYER](key) or rawget(channel, aliases.channel_fields[key])
 end
 
 function Channel.__tostring(channel)

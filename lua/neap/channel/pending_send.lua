@@ -1,8 +1,7 @@
 -- Tracks the acknowledgements and the result of one synchronous send.
 
-local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
-local ffi = require "ffi"
+local errors = require "neap.base.errors"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 
@@ -98,7 +97,7 @@ function PendingSend:on_done(code, outcomes)
     result.missing = nil
     return self:finish(true, result)
   end
-  local text = ffi.string(C.neap_bind_code_text(code))
+  local text = errors.code_name(code)
   self:finish(nil, text, text == "refused" and self.refusal_reason or result)
 end
 

@@ -29,8 +29,6 @@ local MODE_SWITCH_EFFECT = "applies per stream as receivers switch"
 
 local value, error_text = ffi.new "struct neap_value", ffi.new "char[512]"
 
-local function code_text(code) return ffi.string(C.neap_bind_code_text(code)) end
-
 -- ---- Validation ---------------------------------------------------------------------------------
 
 -- Validates a new value for one parameter. Returns a record of the layer, the parameter and the
@@ -39,7 +37,8 @@ local function plan(channel, layer_name, name, given)
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
   if attr == nil then
-    C.neap_bind_attr_unknown(layer.class, layer_name, tostring(name), error_text, 512)
+    C.neap_bind_attr_unknown(layer.class, layer_name, tostring(name), error_text,
+      ffi.sizeof(error_text))
     return nil, ffi.string(error_text)
   end
   name = ffi.string(attr.name)
@@ -47,7 +46,7 @@ local function plan(channel, layer_name, name, given)
     return nil, ("%s.%s cannot be changed while running: it is a %s"):format(layer_name, name,
       attr.kind == C.NEAP_GAUGE and "gauge" or "counter")
   end
-  if attr.live == 0 then
+  if attr.live == C.NEAP_NO then
     return nil, ("%s.%s cannot be changed while running"):format(layer_name, name)
   end
   local problem = attribute.parse(attr, given, value)
@@ -269,7 +268,7 @@ function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
     elseif code < 0 then
       local missing = {}
       for index, item in ipairs(unconfirmed) do missing[index] = item.name end
-      entry.waiter.wake(nil, code_text(code), { missing = missing })
+      entry.waiter.wake(nil, errors.code_name(code), { missing = missing })
     else
       entry.waiter.wake(true)
     end
@@ -317,7 +316,7 @@ local function finish(channel, request, code, epoch, text)
         epoch = epoch }, Entry)
     if request.undoes then undone(channel, request.undoes) end
   else
-    request.code = code_text(code)
+    request.code = errors.code_name(code)
     request.detail = text ~= "" and text or nil
     if request.code == "timeout" then request.detail = timeout_detail(text, epoch > 0) end
   end
@@ -353,7 +352,7 @@ end
 local function apply_to_group(channel, plans, options)
   local private = channel[PRIVATE]
   local request_id, problem = submit(channel, plans, options)
-  if request_id < 0 then return nil, code_text(request_id), problem ~= "" and problem or nil end
+  if request_id < 0 then return nil, errors.code_name(request_id), problem ~= "" and problem or nil end
   local request = setmetatable({ world = private.world, waiter = private.world:waiter(),
     undoes = options.undoes }, Request)
   private.pending_changes[request_id] = request
@@ -370,7 +369,7 @@ end
 local function apply(channel, plans, options)
   if options.all then return apply_to_group(channel, plans, options) end
   local code, problem = submit(channel, plans, options)
-  if code < 0 then return nil, code_text(code), problem end
+  if code < 0 then return nil, errors.code_name(code), problem end
   local entry = last_entry(channel, function() return true end)
   if options.undoes then undone(channel, options.undoes) end
   local ok, detail
@@ -390,7 +389,7 @@ function reconfig.assign(channel, layer, name, given)
   if not item then errors.raise("%s", problem) end
   local code
   code, problem = submit(channel, { item }, {})
-  if code < 0 then errors.raise("%s", problem ~= "" and problem or code_text(code)) end
+  if code < 0 then errors.raise("%s", problem ~= "" and problem or errors.code_name(code)) end
   local on_assign = channel[PRIVATE].world.on_assign
   if on_assign then on_assign(last_entry(channel, function() return true end)) end
 end

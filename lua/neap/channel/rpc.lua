@@ -41,6 +41,11 @@ local INSPECT = "neap.look"
 -- Minimum time, in ns, between searches of undelivered messages for remote inspection requests.
 local SCAN_INTERVAL = 100e6
 
+Rpc.INSPECT_SERVICE = INSPECT
+
+--- Body prefixes of inspection requests and replies. "d-" starts a serialized negative id.
+Rpc.INSPECTION_PREFIXES = { PREFIX .. "@", PREFIX .. "?d-", PREFIX .. "!d-" }
+
 --- Options of neap.call.
 ---@class neap.CallOptions
 ---@field timeout? string Time to wait for replies (default "5s"); 0 waits indefinitely.
@@ -306,9 +311,9 @@ end
 -- Decides whether to search a sender's undelivered messages for remote inspection requests. There
 -- may be many, so search only if the newest one is such a request, or once per SCAN_INTERVAL.
 local function should_scan(self, slot)
-  local last = C.neap_bind_inbox_last_matches(self.private.pointer, slot, PREFIX .. "@",
-    HEADER_SIZE)
-  if last ~= 1 then return last == 2 end
+  local newest = C.neap_bind_inbox_newest(self.private.pointer, slot)
+  if newest == nil then return false end
+  if Rpc.is(newest) and newest.body[#PREFIX] == ("@"):byte() then return true end
   local now = self.world:now()
   if now - (self.scanned[slot] or now - SCAN_INTERVAL) < SCAN_INTERVAL then return false end
   self.scanned[slot] = now

@@ -158,7 +158,7 @@ function Sender:deadlock_reason(entry, sent_in, limit)
   if worker.from_self and to_self and (not sent_in or sent_in == worker.call) then
     return "the message callback would wait for itself; use neap.spawn or wait = false"
   end
-  local timeout = entry.timeout or self.channel.rsvp and self.channel.rsvp.timeout or 1
+  local timeout = entry.timeout or self.channel.rsvp and self.channel.rsvp.timeout
   if timeout == 0 and not limit then
     return "waiting for delivery in a callback requires a timeout: two members could deadlock"
   end
@@ -221,7 +221,7 @@ end
 -- Converts the result of Sender:try to true, a handle, or nil, code, detail.
 function Sender:outcome(entry, code)
   if code < 0 then
-    local name = ffi.string(C.neap_bind_code_text(code))
+    local name = errors.code_name(code)
     local detail
     if name == "too big" then
       detail = ("%d bytes; this stack carries at most %s"):format(#entry.body,
@@ -229,8 +229,9 @@ function Sender:outcome(entry, code)
     elseif name == "closed" then
       detail = self.private.layer_error
     elseif name == "refused" and entry.rsvp then
-      detail = entry.flags >= C.NEAP_NO_RELIABILITY and "rsvp needs a reliable message" or
-        "the stack has no layer that provides rsvp"
+      local is_unreliable = bit.band(entry.flags, C.NEAP_NO_RELIABILITY) ~= 0
+      detail = is_unreliable and "rsvp needs a reliable message"
+        or "the stack has no layer that provides rsvp"
     end
     return nil, name, detail
   end

@@ -20,15 +20,13 @@ local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
+local reference = require "neap.doc.reference"
 local result = require "neap.runtime.result"
 local suggest = require "neap.base.suggest"
 
 local Stack = {}
 
 local live_layer, read = attribute.layer, attribute.read
-
---- channel.stack[Stack.layer](name) returns the proxy object of the named layer, or nil.
-Stack.layer = attribute.LAYER
 
 -- Iterates over the attribute definitions of a class and their names.
 local function each_attribute(class)
@@ -53,15 +51,6 @@ local function find_operation(class, name)
     if ffi.string(class.ops[index].name) == name then return class.ops[index] end
     index = index + 1
   end
-end
-
-local function operation_names(class)
-  local names, index = {}, 0
-  while class.ops ~= nil and class.ops[index].name ~= nil do
-    names[#names + 1] = ffi.string(class.ops[index].name)
-    index = index + 1
-  end
-  return names
 end
 
 -- Adds a call of a layer operation to the simulation's recording, even if it is read-only.
@@ -113,7 +102,7 @@ function LayerProxy.__index(self, name)
     end
   end
   local known = attribute_names(layer.class)
-  for _, op_name in ipairs(operation_names(layer.class)) do known[#known + 1] = op_name end
+  for _, other in ipairs(reference.operations(layer.class)) do known[#known + 1] = other.name end
   errors.raise("%s has no attribute '%s'%s", self[LAYER_NAME], tostring(name),
     suggest.nearest(name, known))
 end
@@ -134,8 +123,8 @@ function LayerProxy.__tostring(self)
     lines[#lines + 1] = { name, (" "):rep(10 - #value) .. value,
       attr.doc ~= nil and ffi.string(attr.doc) or "" }
   end
-  for index, name in ipairs(operation_names(layer.class)) do
-    lines[#lines + 1] = { name .. "()", "", ffi.string(layer.class.ops[index - 1].doc) }
+  for _, op in ipairs(reference.operations(layer.class)) do
+    lines[#lines + 1] = { op.name .. "()", "", op.doc }
   end
   title = format.wrap(title, WIDTH, "  ")
   return lines[1] and title .. "\n" .. format.columns(lines, WIDTH) or title
@@ -264,7 +253,7 @@ end
 
 function StackProxy.__index(self, name)
   if methods[name] then return methods[name] end
-  local layer = self[Stack.layer](name)
+  local layer = self[attribute.LAYER](name)
   if layer then return layer end
   local known = self:layers()
   for _, method in ipairs(keys.sorted(methods)) do known[#known + 1] = method end
@@ -292,27 +281,8 @@ function Stack.new(channel)
   end
   return setmetatable({
     [CHANNEL] = channel,
-    [Stack.layer] = function(name) return layers[name] end,
+    [attribute.LAYER] = function(name) return layers[name] end,
   }, StackProxy)
-end
-
---- Describes the attributes of a layer class.
----@param class ffi.cdata* the C class
----@return table[] attributes each `{ name, kind, unit, live, doc, attr }`; `attr` is the C struct
-function Stack.describe(class)
-  local list = {}
-  for attr, name in each_attribute(class) do
-    list[#list + 1] = {
-      name = name,
-      kind = attr.kind == C.NEAP_PARAM and "param"
-        or attr.kind == C.NEAP_GAUGE and "gauge" or "counter",
-      unit = attr.unit ~= nil and ffi.string(attr.unit) or "",
-      live = ffi.string(C.neap_bind_live_text(attr.live)),
-      doc = attr.doc ~= nil and ffi.string(attr.doc) or "",
-      attr = attr,
-    }
-  end
-  return list
 end
 
 return Stack

@@ -298,7 +298,7 @@ local function on_requester_event(self, payload, kind)
     item.total = tonumber(payload.total_bytes)
   elseif kind == "state_aborted" or kind == "state_failed" then
     item.text = ffi.string(payload.reason)
-    if kind == "state_failed" then item.code = ffi.string(C.neap_bind_code_text(payload.code)) end
+    if kind == "state_failed" then item.code = errors.code_name(payload.code) end
   end
   enqueue(self, fetch, item)
 end

@@ -1,11 +1,11 @@
 -- neap repl: starts a REPL for a simulated group, for a new member of a live group (--live), or
 -- for a running process (--attach).
 
+local commands = require "neap.repl.commands"
 local core = require "neap.core"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
-local commands = require "neap.repl.commands"
 
 local repl = {}
 
@@ -15,13 +15,9 @@ local JOIN_TIMEOUT = 10e9
 -- Returns channel handlers that print events above the line being edited.
 local function handlers(self, name)
   return {
-    message = function(msg)
-      self.notify(("%s < %s: %s"):format(name, msg.from, show.body(msg.body)))
-    end,
-    view = function(view)
-      self.notify(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
-    end,
-    warning = function(warning) self.notify(("%s   warning: %s"):format(name, warning.text)) end,
+    message = function(msg) self.notify(show.message(name, msg.from, msg.body)) end,
+    view = function(view) self.notify(show.view(name, view)) end,
+    warning = function(warning) self.notify(show.warning(name, warning.text)) end,
   }
 end
 

@@ -27,7 +27,7 @@ end
 local function handlers_for(state)
   return setmetatable({}, { __index = function(_, name)
     return { message = function(msg)
-      if state.verbose then print(("%s < %s: %s"):format(name, msg.from, show.body(msg.body))) end
+      if state.verbose then print(show.message(name, msg.from, msg.body)) end
     end }
   end })
 end

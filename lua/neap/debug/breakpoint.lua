@@ -19,7 +19,6 @@ local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
-local ffi = require "ffi"
 local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -56,9 +55,8 @@ end
 
 local function check_counter(sim, member, layer, counter)
   local channel
-  for id = 1, sim.world.last_id or 0 do
-    local open = sim.world.channels[id]
-    if open and open.name == member and open:is_open() then channel = open end
+  for _, open in ipairs(sim.world:list_channels()) do
+    if open.name == member and open:is_open() then channel = open end
   end
   if not channel then errors.raise("stop_when: unknown member '%s'", member) end
   local value = channel.stack[layer][counter] -- Raises for an unknown layer or attribute.
@@ -323,7 +321,7 @@ function Sim:step_paused(member)
     errors.raise("step_paused: expected a member name or channel, got %s", type(name))
   end
   local code = core.sim_step(self.handle, name)
-  if code < 0 then return nil, ffi.string(C.neap_bind_code_text(code)) end
+  if code < 0 then return nil, errors.code_name(code) end
   for _, t in ipairs(self.world.traces) do t:take() end
   self.world:deliver_pending()
   return code == 1

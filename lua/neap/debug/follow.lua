@@ -56,10 +56,9 @@ end
 -- Maps addresses to names, for the channels of the simulation and the members of their views.
 local function member_names(sim)
   local names = {}
-  for id = 1, sim.world.last_id or 0 do
-    local channel = sim.world.channels[id]
-    if channel and channel.address then names[channel.address] = channel.name end
-    local view = channel and channel:is_open() and channel:view()
+  for _, channel in ipairs(sim.world:list_channels()) do
+    if channel.address then names[channel.address] = channel.name end
+    local view = channel:is_open() and channel:view()
     for index, address in ipairs(view and view.addresses or {}) do
       names[address] = names[address] or view.members[index]
     end

@@ -14,6 +14,7 @@
 
 local Options = require "neap.base.options"
 local format = require "neap.base.format"
+local packets = require "neap.report.packets"
 
 local ladder = {}
 
@@ -26,13 +27,6 @@ local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by thi
 
 local OPTIONS = { last = "number", layer = "string", member = "string", ["*"] = "any" }
 
--- Tests whether two entries of the packet log are copies of one multicast. The log has an entry for
--- each receiver.
-local function is_same_multicast(a, b)
-  return a.sent == b.sent and a.from == b.from and a.multicast and b.multicast
-    and a.bytes == b.bytes and not b.duplicate
-end
-
 -- Selects the entries of the packet log that match `options`. Returns one list per sent packet,
 -- holding the log entries for all of its receivers.
 local function group_packets(log, options)
@@ -43,7 +37,7 @@ local function group_packets(log, options)
       and (not options.layer or packet.text:find(options.layer, 1, true))
     if matches then
       local last = groups[#groups]
-      if last and is_same_multicast(last[1], packet) then
+      if last and packets.is_same_multicast(last[1], packet) then
         last[#last + 1] = packet
       else
         groups[#groups + 1] = { packet }

@@ -16,19 +16,19 @@
 local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
-local stack_proxy = require "neap.channel.stack_proxy"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
+local reference = require "neap.doc.reference"
 local result = require "neap.runtime.result"
 local rpc = require "neap.channel.rpc"
 local suggest = require "neap.base.suggest"
 
 local remote = {}
 
-local SERVICE = "neap.look"
+local SERVICE = rpc.INSPECT_SERVICE
 local DEFAULT_TIMEOUT = "2s"
 
 -- ---- Server -------------------------------------------------------------------------------------
@@ -49,7 +49,7 @@ function handlers.why(channel) return tostring(require "neap.why"(channel)) end
 function handlers.params(channel)
   local all = {}
   for _, name in ipairs(channel.stack:layers()) do
-    for _, attr in ipairs(stack_proxy.describe(attribute.layer(channel, name).class)) do
+    for _, attr in ipairs(reference.attributes(attribute.layer(channel, name).class)) do
       if attr.kind == "param" then
         all[name .. "." .. attr.name] = tostring(channel.stack[name][attr.name])
       end
@@ -64,20 +64,18 @@ local function find_layer(channel, name)
   errors.raise("%s has no layer '%s'%s", channel.name, name, suggest.nearest(name, names))
 end
 
-local function operation_names(class)
-  local names, index = {}, 0
-  while class.ops ~= nil and class.ops[index].name ~= nil do
-    index = index + 1
-    names[index] = ffi.string(class.ops[index - 1].name)
+local function operation_names(class, readonly_only)
+  local names = {}
+  for _, op in ipairs(reference.operations(class)) do
+    if op.readonly or not readonly_only then names[#names + 1] = op.name end
   end
   return names
 end
 
 local function run_operation(channel, name, op, argument)
   find_layer(channel, name)
-  local readonly = attribute.layer(channel, name).class.readonly
-  readonly = readonly ~= nil and ffi.string(readonly) or ""
-  if not (" " .. readonly .. " "):find(" " .. op .. " ", 1, true) then
+  local readonly = keys.set(operation_names(attribute.layer(channel, name).class, true))
+  if not readonly[op] then
     errors.raise("%s:%s() is not read-only and cannot be called remotely", name, op)
   end
   local value, code, detail
@@ -95,7 +93,7 @@ end
 local function snapshot_layer(channel, name)
   local object, class = find_layer(channel, name), attribute.layer(channel, name).class
   local values = {}
-  for _, attr in ipairs(stack_proxy.describe(class)) do values[attr.name] = object[attr.name] end
+  for _, attr in ipairs(reference.attributes(class)) do values[attr.name] = object[attr.name] end
   return { values = values, ops = operation_names(class), text = tostring(object),
     class = ffi.string(class.name) }
 end

@@ -58,10 +58,11 @@
 ---@field text string the formatted line
 
 local Options = require "neap.base.options"
+local Rpc = require "neap.channel.rpc"
 local aliases = require "neap.base.aliases"
 local core = require "neap.core"
-local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -74,9 +75,6 @@ local NON_FILTER_OPTIONS = keys.set { "count", "time", "where", "print", "intern
 
 -- Filter fields that select a kind of trace event. Setting one to false is an error.
 local KIND_SELECTORS = keys.set { "dropped", "timer", "event", "packet", "view" }
-
--- Body prefixes of remote inspection requests and replies (see channel/rpc.lua).
-local INSPECTION_PREFIXES = { "\0neap call @", "\0neap call ?d-", "\0neap call !d-" }
 
 --- A trace started by sim:trace.
 ---@class neap.Trace
@@ -124,22 +122,16 @@ function trace.filter_terms(options, ignored)
   return terms
 end
 
-local function each_member(world, f)
-  for id = 1, world.last_id or 0 do
-    if world.channels[id] then f(world.channels[id]) end
-  end
-end
-
 -- Raises an error unless some member has a layer named `wanted`. Skips the check if there are no
 -- members yet.
 local function check_layer(world, wanted)
   local names, known = { "app" }, wanted == "app"
-  each_member(world, function(channel)
+  for _, channel in ipairs(world:list_channels()) do
     for _, name in ipairs(channel.stack:layers()) do
       names[#names + 1] = name
       known = known or name == wanted
     end
-  end)
+  end
   if known or not names[2] then return end
   errors.raise("unknown layer '%s'%s", tostring(wanted), suggest.nearest(wanted, names))
 end
@@ -153,7 +145,7 @@ function trace.check_target(world, options)
   if options.layer ~= nil then check_layer(world, options.layer) end
   local wanted, names = options.member, {}
   if type(wanted) ~= "string" or world.sim and world.sim.has_host[wanted] then return nil end
-  each_member(world, function(channel) names[#names + 1] = channel.name end)
+  for _, channel in ipairs(world:list_channels()) do names[#names + 1] = channel.name end
   for _, name in ipairs(names) do if name == wanted then return nil end end
   return ("member '%s' has not joined yet%s; this applies once it joins"):format(wanted,
     suggest.nearest(wanted, names))
@@ -188,7 +180,7 @@ function trace.new(world, options)
   -- that pass the predicate are counted.
   local max_events = options.where and MAX_COUNT or count
   local tap, problem = core.tap_open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
-    max_events, quantity.ns(time), not options.internal and INSPECTION_PREFIXES or nil)
+    max_events, quantity.ns(time), not options.internal and Rpc.INSPECTION_PREFIXES or nil)
   if not tap then errors.raise("trace: %s", problem) end
   world.last_trace = (world.last_trace or 0) + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,

@@ -29,7 +29,7 @@ local function str(pointer)
 end
 
 local function quantity(number, unit)
-  C.neap_bind_quantity_text(number, unit, text, 128)
+  C.neap_bind_quantity_text(number, unit, text, ffi.sizeof(text))
   return ffi.string(text)
 end
 
@@ -79,7 +79,10 @@ local function range_of(decl)
   return range
 end
 
-local function attrs_of(class)
+--- Describes the attributes of a layer class.
+---@param class ffi.cdata* struct neap_class
+---@return table[] attrs as in doc.Layer
+function reference.attributes(class)
   local result, index = {}, 0
   while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
     local decl = class.attrs[index]
@@ -93,7 +96,10 @@ local function attrs_of(class)
   return result
 end
 
-local function ops_of(class)
+--- Describes the operations of a layer class.
+---@param class ffi.cdata* struct neap_class
+---@return table[] ops as in doc.Layer
+function reference.operations(class)
   local result, index = {}, 0
   while class.ops ~= nil and class.ops[index].name ~= nil do
     local name = str(class.ops[index].name)
@@ -123,8 +129,8 @@ function reference.layer(name)
   local class = found.class
   return { name = name, doc = str(class.doc) or "", requires = str(class.requires) or "",
     requires_above = str(class.requires_above) or "", provides = str(class.provides) or "",
-    breaks = str(class.breaks) or "", attrs = attrs_of(class), ops = ops_of(class),
-    lua = found.factory ~= nil }
+    breaks = str(class.breaks) or "", attrs = reference.attributes(class),
+    ops = reference.operations(class), lua = found.factory ~= nil }
 end
 
 --- Returns the names of the built-in layers and of all layers loaded so far.

@@ -5,9 +5,9 @@
 -- fields are slices; their bytes are stored with the message and live as long as it does.
 
 local C = require "neap.base.cdef"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -111,7 +111,7 @@ local function to_lua(type_name, value)
     if value.at == nil then return nil end
     return require("neap.wire.field").content_of(type_name, value.at, value.len)
   elseif ctype == ADDR then
-    if value.kind == 0 then return nil end
+    if value.kind == C.NEAP_ADDR_NONE then return nil end
     C.neap_bind_addr_text(value, addr_buffer)
     return ffi.string(addr_buffer)
   elseif ctype == SEQ2 then

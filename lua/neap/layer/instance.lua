@@ -48,7 +48,8 @@ local view_of = require "neap.runtime.view"
 
 local MAX_TIMERS = C.NEAP_BIND_TIMERS
 local PREALLOCATED_BOXES = 128 -- Initial pool of Lua message wrappers; enough for a typical batch.
-local MAX_RECEIPTS_AHEAD = 1000000 -- Must be below NEAP_RECEIPTS_SPAN in csrc/core/receipt.h.
+local MAX_RECEIPTS_AHEAD = 1000000 -- The documented limit of receipts:attach.
+assert(MAX_RECEIPTS_AHEAD < C.NEAP_RECEIPTS_SPAN)
 -- Maps message options to C flags, as { option, enum neap_flag, inverted }. If `inverted`, the flag
 -- is set when the option is false, as with reliable = false.
 local FLAGS = {

@@ -4,18 +4,16 @@
 -- Completion runs without the session's time limit, so it must never call user code: tables are
 -- read with rawget and next, and only a bounded number of keys is examined.
 
-local stack_proxy = require "neap.channel.stack_proxy"
+local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local keys = require "neap.base.keys"
 local reference = require "neap.doc.reference"
+local stack_proxy = require "neap.channel.stack_proxy"
 
 local complete = {}
 
 local WORDS_MAX, KEYS_MAX = 200, 5000
 
-local KEYWORDS = { "and", "break", "do", "else", "elseif", "end", "false", "for", "function",
-  "goto", "if", "in", "local", "nil", "not", "or", "repeat", "return", "then", "true", "until",
-  "while" }
 local CHANNEL_FIELDS = { "address", "close", "flush_sent", "get_state", "is_open", "leave",
   "name", "on", "send", "stack", "view" }
 local STACK_METHODS = { "applied", "journal", "layers", "metrics", "set", "undo" }
@@ -135,9 +133,9 @@ end
 local function field_of(value, name)
   if is_channel(value) then
     if name == "stack" then return rawget(value, "stack") end
-    return rawget(value, "stack")[stack_proxy.layer](name)
+    return rawget(value, "stack")[attribute.LAYER](name)
   elseif stack_proxy.is_stack(value) then
-    return value[stack_proxy.layer](name)
+    return value[attribute.LAYER](name)
   elseif type(value) == "table" and not stack_proxy.class_of(value) then
     return rawget(value, name)
   elseif type(value) == "string" then
@@ -242,7 +240,7 @@ function complete.at(session, text)
   local found = new_candidates(word, #(base or "") + 1)
   if not base then
     found:add_all(complete.globals(session))
-    found:add_all(KEYWORDS)
+    found:add_all(keys.KEYWORDS)
     table.sort(found.words)
     found.labels = found.words
     return found

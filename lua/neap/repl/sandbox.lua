@@ -10,18 +10,13 @@
 local api = require "neap.api"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 
 local LIBRARIES = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
 local READONLY_LIBRARIES = { "string", "table", "math", "bit", "coroutine" }
 local BASE_FUNCTIONS = { "assert", "error", "ipairs", "next", "pairs", "pcall", "rawequal",
   "rawget", "select", "tonumber", "tostring", "type", "unpack", "xpcall", "setmetatable",
   "rawset", "_VERSION" }
-
-local function copy_of(library)
-  local copy = {}
-  for key, value in next, library do copy[key] = value end -- any order: only copies the table
-  return copy
-end
 
 local function refused(message) return function() errors.raise("%s", message) end end
 
@@ -59,7 +54,7 @@ local function protect_metatables(lib)
   function lib.getmetatable(value)
     if type(value) == "string" then return { __index = lib.string } end
     local meta = getmetatable(value)
-    return type(meta) == "table" and not user_owned[meta] and copy_of(meta) or meta
+    return type(meta) == "table" and not user_owned[meta] and keys.copy(meta) or meta
   end
 end
 
@@ -152,7 +147,7 @@ end
 return function(session)
   local lib = {}
   for _, name in ipairs(session.readonly and READONLY_LIBRARIES or LIBRARIES) do
-    lib[name] = copy_of(_G[name])
+    lib[name] = keys.copy(_G[name])
   end
   for _, name in ipairs(BASE_FUNCTIONS) do lib[name] = _G[name] end
   add_output(lib, session)
@@ -163,7 +158,7 @@ return function(session)
     lib.dofile, lib.loadfile = nil, nil
     lib.getmetatable = function() return nil end
   else
-    lib.neap = copy_of(api)
+    lib.neap = keys.copy(api)
     guard_spawn(lib, session)
     restrict(lib, session)
   end

@@ -5,11 +5,12 @@
 -- of the world, read-only unless the client passed --write. Input runs on the application's event
 -- loop between turns, so it is subject to a time limit. frames.lua describes the protocol.
 
+local commands = require "neap.repl.commands"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
 local session = require "neap.repl.session"
-local commands = require "neap.repl.commands"
+local show = require "neap.repl.show"
 
 local Server = {}
 Server.__index = Server
@@ -41,9 +42,8 @@ end
 
 local function names_of(world)
   local names = {}
-  for id = 1, world.last_id or 0 do
-    local channel = world.channels[id]
-    if channel and channel:is_open() then names[#names + 1] = channel.name end
+  for _, channel in ipairs(world:list_channels()) do
+    if channel:is_open() then names[#names + 1] = channel.name end
   end
   return table.concat(names, " ")
 end
@@ -146,15 +146,14 @@ end
 ---@param channel table
 ---@param view neap.View
 function Server:view(channel, view)
-  broadcast(self, ("%s   view %s { %s }"):format(channel.name, view.id,
-    table.concat(view.members, " ")))
+  broadcast(self, show.view(channel.name, view))
 end
 
 --- Forwards a channel's warning to the clients.
 ---@param channel table
 ---@param text string
 function Server:warning(channel, text)
-  broadcast(self, ("%s   warning: %s"):format(channel.name, text))
+  broadcast(self, show.warning(channel.name, text))
 end
 
 -- Accepts a pending connection. A connection over the limit is accepted and closed, because it

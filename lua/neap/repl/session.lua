@@ -125,11 +125,10 @@ end
 -- several channels have the same name, the newest open one is used.
 local function refresh_members(self)
   local world, found = self.world, {}
-  for id = 1, world and world.last_id or 0 do
-    local channel = world.channels[id]
-    local name = channel and channel.name
-    if channel and not self.members[name] then self.order[#self.order + 1] = name end
-    if channel and (channel:is_open() or not found[name]) then
+  for _, channel in ipairs(world and world:list_channels() or {}) do
+    local name = channel.name
+    if not self.members[name] then self.order[#self.order + 1] = name end
+    if channel:is_open() or not found[name] then
       found[name] = channel:is_open()
       self.members[name] = channel
     end

@@ -237,6 +237,19 @@ function show.body(body)
   return body and body:find "%c" and quoted(body, LIMITS) or show.value(body)
 end
 
+--- Formats the line that announces a message delivered to the member `name`.
+function show.message(name, from, body)
+  return ("%s < %s: %s"):format(name, from, show.body(body))
+end
+
+--- Formats the line that announces a neap.View installed at the member `name`.
+function show.view(name, view)
+  return ("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " "))
+end
+
+--- Formats the line that announces a warning from the member `name`.
+function show.warning(name, text) return ("%s   warning: %s"):format(name, text) end
+
 local function values_text(list, limits)
   local parts = {}
   for index = 1, list.n do

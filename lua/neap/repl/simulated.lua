@@ -2,10 +2,10 @@
 --
 -- The run and the user's input are recorded from the start, for the commands `record` and `save`.
 
+local commands = require "neap.repl.commands"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
-local commands = require "neap.repl.commands"
 
 local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
 -- Number of 100 ms periods to wait until every view contains all members. A limit is needed because
@@ -24,12 +24,10 @@ end
 local function handlers(self, name)
   return {
     message = function(msg)
-      self.notify(("%s < %s: %s"):format(name, sender(self, msg.from), show.body(msg.body)))
+      self.notify(show.message(name, sender(self, msg.from), msg.body))
     end,
-    view = function(view)
-      self.notify(("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " ")))
-    end,
-    warning = function(warning) self.notify(("%s   warning: %s"):format(name, warning.text)) end,
+    view = function(view) self.notify(show.view(name, view)) end,
+    warning = function(warning) self.notify(show.warning(name, warning.text)) end,
   }
 end
 

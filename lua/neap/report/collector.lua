@@ -19,7 +19,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local reconfig = require "neap.channel.reconfig"
-local stack_proxy = require "neap.channel.stack_proxy"
+local reference = require "neap.doc.reference"
 local suggest = require "neap.base.suggest"
 
 local Collector = {}
@@ -152,7 +152,7 @@ local function resolve_metric(metric, channel, layer, name)
   local class = attribute.layer(channel, layer).class
   name = aliases.resolve(attribute.renames(class), name)
   local known, found = {}, nil
-  for _, attr in ipairs(stack_proxy.describe(class)) do
+  for _, attr in ipairs(reference.attributes(class)) do
     known[#known + 1] = attr.name
     if attr.name == name then found = attr end
   end

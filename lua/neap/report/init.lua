@@ -67,9 +67,8 @@ end
 
 local function open_channels(sim)
   local list = {}
-  for id = 1, sim.world.last_id or 0 do
-    local channel = sim.world.channels[id]
-    if channel and channel:is_open() then list[#list + 1] = channel end
+  for _, channel in ipairs(sim.world:list_channels()) do
+    if channel:is_open() then list[#list + 1] = channel end
   end
   return list
 end
@@ -162,7 +161,7 @@ local function page_data(sim, options)
     title = options.title or "", seed = sim.seed, now = sim:now(), hash = sim:hash(),
     collected = collector ~= nil, logged = sim.world.log_size > 0,
     settings = network_settings(sim), members = members, checks = check_results(sim, members),
-    counts = sim:counts(), lanes = decoded.lanes,
+    counts = sim:counts(), lanes = decoded.lanes, constants = packets.CONSTANTS,
     kinds = describe_kinds(), layers = describe_layers(decoded),
     strings = decoded.strings, templates = decoded.templates, packets = decoded.list,
     events = decoded.events, omitted = skipped + decoded.omitted, log_full = full,

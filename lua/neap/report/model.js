@@ -8,9 +8,7 @@ const NS = { us: 1e3, ms: 1e6, s: 1e9 };
 
 // Flags of a packet, flags of one receiver's copy of a packet, and the number of bits in a packet's
 // layer mask. These must match packets.lua.
-const MULTICAST = 1, BACKGROUND = 2, MALFORMED = 4;
-const DUPLICATE = 1, MODIFIED = 2;
-const MAX_LAYERS = 30;
+const { MULTICAST, BACKGROUND, MALFORMED, DUPLICATE, MODIFIED, MAX_LAYERS } = run.constants;
 
 const byId = (id) => document.getElementById(id);
 

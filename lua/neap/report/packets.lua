@@ -13,9 +13,9 @@
 -- is a member's column in the diagram. A key identifies one seqno of one stream, which links a
 -- message with its NAKs, retransmissions and deliveries.
 
+local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
-local Field = require "neap.wire.field"
 local kinds = require "neap.report.kinds"
 local wire_format = require "neap.wire.format"
 
@@ -33,6 +33,10 @@ local MAX_LAYERS = 30 -- A packet's mask has one bit per layer and must fit in a
 -- Flags of a packet, then flags of one receiver's copy of it. model.js has the same values.
 local MULTICAST, BACKGROUND, MALFORMED = 1, 2, 4
 local DUPLICATE, MODIFIED = 1, 2
+
+--- The constants that model.js needs to unpack the arrays.
+packets.CONSTANTS = { MULTICAST = MULTICAST, BACKGROUND = BACKGROUND, MALFORMED = MALFORMED,
+  DUPLICATE = DUPLICATE, MODIFIED = MODIFIED, MAX_LAYERS = MAX_LAYERS }
 
 local kind_number = {}
 for number, kind in ipairs(kinds.list) do kind_number[kind] = number - 1 end
@@ -158,10 +162,7 @@ local function new_reader(world)
     list = {}, first_sends = {}, seen = {}, message_count = 0,
     wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free),
   }, Reader)
-  for id = 1, world.last_id or 0 do
-    local channel = world.channels[id]
-    if channel then reader.names[channel.address] = channel.name end
-  end
+  for _, channel in ipairs(world:list_channels()) do reader.names[channel.address] = channel.name end
   return reader
 end
 
@@ -323,7 +324,11 @@ end
 
 -- ---- Log ----------------------------------------------------------------------------------------
 
-local function is_same_multicast(a, b)
+--- Tests whether two log entries are copies of one multicast, which is logged once per link.
+---@param a neap.LoggedPacket
+---@param b neap.LoggedPacket the later entry
+---@return boolean
+function packets.is_same_multicast(a, b)
   return a.sent == b.sent and a.from == b.from and a.multicast and b.multicast
     and a.bytes == b.bytes and not b.duplicate
 end
@@ -357,7 +362,7 @@ function packets.read(entries, world, names)
   local index = first
   while index <= #entries do
     local group = { entries[index] }
-    while entries[index + 1] and is_same_multicast(group[1], entries[index + 1]) do
+    while entries[index + 1] and packets.is_same_multicast(group[1], entries[index + 1]) do
       index = index + 1
       group[#group + 1] = entries[index]
     end

@@ -12,6 +12,7 @@
 -- The vector clocks are reconstructed from the log. A lost packet has only a send event.
 
 local json = require "neap.base.json"
+local packets = require "neap.report.packets"
 
 local DEFAULT_EVENTS = 1000 -- Log entries to export. Small, because ShiViz draws all at once.
 local MAX_TEXT_BYTES = 160
@@ -29,11 +30,7 @@ end
 local function list_events(entries)
   local events, send = {}, nil
   for index, entry in ipairs(entries) do
-    local previous = send and send.entry
-    local is_copy = previous and entry.multicast and previous.multicast and not entry.duplicate
-      and previous.sent == entry.sent and previous.from == entry.from
-      and previous.bytes == entry.bytes
-    if not is_copy then
+    if not (send and packets.is_same_multicast(send.entry, entry)) then
       send = { time = entry.sent, kind = SEND, index = index, entry = entry,
         host = host(entry.from) }
       events[#events + 1] = send

@@ -105,14 +105,14 @@ function attribute.parse(attr, given, into)
   if quantity.is(given) then given = tostring(given) end
   local code
   if type(given) == "number" then
-    code = C.neap_bind_attr_number(attr, given, into, error_text, 512)
+    code = C.neap_bind_attr_number(attr, given, into, error_text, ffi.sizeof(error_text))
   elseif type(given) == "string" then
     if given:find "%${" then
       return ("%q is not expanded; use env(\"NAME\", default) in a stack file"):format(given)
     elseif given:find "%z" then
       return ("%q must not contain a zero byte"):format(given)
     end
-    code = C.neap_bind_attr_parse(attr, given, into, error_text, 512)
+    code = C.neap_bind_attr_parse(attr, given, into, error_text, ffi.sizeof(error_text))
   else
     return ("expected a string, number or boolean, got %s"):format(type(given))
   end

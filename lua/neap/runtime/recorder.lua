@@ -100,9 +100,7 @@ end
 ---@return string|nil text nil unless the layer has a file of its own
 local function source_of(class)
   local path = class.source and class.source:match "^@(.*)$"
-  local file = path and io.open(path, "rb")
-  local text = file and file:read "*a"
-  if file then file:close() end
+  local text = path and fs.read_file(path)
   return path, text and is_layer_file(text) and text or nil
 end
 Recorder.source_of = source_of
@@ -208,8 +206,7 @@ end
 --- say when it happened are computed again.
 ---@param entry table
 function Recorder:add_replayed(entry)
-  local copy = {}
-  for _, key in ipairs(keys.sorted(entry)) do copy[key] = entry[key] end
+  local copy = keys.copy(entry)
   copy.after, copy.at, copy.by, copy.call, copy.late = nil, nil, nil, nil, nil
   if copy.name then self.names[copy.name] = (self.names[copy.name] or 0) + 1 end
   self:add(copy)

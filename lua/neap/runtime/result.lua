@@ -10,6 +10,7 @@
 -- A true boolean prints as its field name, and a false one is omitted.
 
 local C = require "neap.base.cdef"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -141,7 +142,7 @@ end
 ---@return string? code the name of the error
 ---@return string? detail the error message
 function result.decode(code, items)
-  if code < 0 then return nil, ffi.string(C.neap_bind_code_text(code)), items end
+  if code < 0 then return nil, errors.code_name(code), items end
   local order, seen, top = {}, {}, {}
   local meta, open = new_metatable(order), { top }
   for i = 1, #items, 3 do

@@ -29,7 +29,7 @@ end
 ---@param pointer ffi.cdata* struct neap_view
 ---@return neap.View view
 return function(pointer)
-  C.neap_bind_view_text(pointer, text, 160)
+  C.neap_bind_view_text(pointer, text, ffi.sizeof(text))
   local view = {
     id = ffi.string(text),
     members = names(pointer.members, pointer.count),

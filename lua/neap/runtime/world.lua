@@ -75,14 +75,20 @@ function World.new(handle, env)
   return world
 end
 
+--- Lists the channels in order of creation, including closed ones that have not been freed yet.
+---@return neap.Channel[]
+function World:list_channels()
+  local list = {}
+  for id = 1, self.last_id or 0 do list[#list + 1] = self.channels[id] end
+  return list
+end
+
 --- Closes all channels and frees the C world, which invalidates all pointers into it. Idempotent.
 function World:finish()
   if self.driving then errors.raise("close: the world is still running; call neap.stop()") end
   if self.finished then return end
   self.finished, self.ended_at = true, self:now()
-  for id = 1, self.last_id or 0 do
-    if self.channels[id] then self.channels[id]:abandon() end
-  end
+  for _, channel in ipairs(self:list_channels()) do channel:abandon() end
   local _, lost = capture(self, false)
   if lost then io.stderr:write("neap: ", lost, "\n") end
   core.finish(self.handle)

@@ -358,8 +358,7 @@ end
 -- ---- Entry points -------------------------------------------------------------------------------
 
 local function with_checkers(spec)
-  local copy = {}
-  for _, key in ipairs(keys.sorted(spec)) do copy[key] = spec[key] end
+  local copy = keys.copy(spec)
   local function prepare(stack)
     if spec.checkers ~= false then stack = checkers.add_to(stack) end
     -- Validate the stack now, so that a configuration error is not reported as a failing seed.

@@ -18,12 +18,6 @@ local MAX_STEPS_FOR_PAIRS = 16
 -- Message bodies up to this size are not shortened, so that messages can still be told apart.
 local SHORT_BODY_BYTES = 4
 
-local function copy_of(t)
-  local copy = {}
-  for _, key in ipairs(keys.sorted(t)) do copy[key] = t[key] end
-  return copy
-end
-
 local Shrinker = {}
 Shrinker.__index = Shrinker
 
@@ -32,7 +26,7 @@ Shrinker.__index = Shrinker
 function Shrinker:try(changes)
   if self.tries >= self.limit then return false end
   self.tries = self.tries + 1
-  local case = copy_of(self.case)
+  local case = keys.copy(self.case)
   for _, key in ipairs(keys.sorted(changes)) do case[key] = changes[key] end
   if not self.fails(case) then return false end
   self.case, self.progressed = case, true
@@ -91,7 +85,7 @@ end
 
 local function remove_settings(self)
   for _, name in ipairs(keys.sorted(self.case.net)) do
-    local net = copy_of(self.case.net)
+    local net = keys.copy(self.case.net)
     net[name] = nil
     self:try { net = net }
   end
@@ -107,7 +101,7 @@ local function shifted(list, from, by)
   for index, step in ipairs(list) do
     new[index] = step
     if index >= from then
-      new[index] = copy_of(step)
+      new[index] = keys.copy(step)
       new[index].at = step.at - by
     end
   end
@@ -137,8 +131,8 @@ local function shorten_bodies(self)
     local candidates = type(body) == "string" and #body > SHORT_BODY_BYTES
       and { body:sub(1, 1), body:sub(1, 8), body:sub(1, #body / 2) } or {}
     for _, shorter in ipairs(candidates) do
-      local new = copy_of(self.case.steps)
-      new[index] = copy_of(step)
+      local new = keys.copy(self.case.steps)
+      new[index] = keys.copy(step)
       new[index][3] = shorter
       if #shorter < #body and self:try { steps = new } then break end
     end
@@ -162,7 +156,7 @@ function shrink.case(case, fails, limit)
     shorten_gaps(self)
     shorten_bodies(self)
   until not self.progressed or self.tries >= limit
-  local result = copy_of(self.case)
+  local result = keys.copy(self.case)
   result.tries, result.original_steps = self.tries, original_steps
   return result
 end

@@ -17,7 +17,6 @@ local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
 local errors = require "neap.base.errors"
-local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
@@ -204,7 +203,7 @@ end
 
 local function to_result(code)
   if code >= 0 then return true end
-  return nil, ffi.string(C.neap_bind_code_text(code))
+  return nil, errors.code_name(code)
 end
 
 local function member_name(member, method)

@@ -5,6 +5,7 @@
 
 local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
+local fs = require "neap.base.fs"
 
 local recording = {}
 
@@ -91,12 +92,8 @@ end
 ---@param path string
 ---@return table[] entries for replay.open
 function recording.read(path)
-  local file, problem = io.open(path, "rb")
-  if not file then errors.raise("cannot read the recording: %s", problem) end
-  local text
-  text, problem = file:read "*a"
-  file:close()
-  if not text then errors.raise("cannot read the recording: %s: %s", path, problem) end
+  local text, problem = fs.read_file(path)
+  if not text then errors.raise("cannot read the recording: %s", problem) end
   return recording.parse(text, path)
 end
 

@@ -7,6 +7,7 @@
 -- observer's failure detector and membership decisions are available.
 
 local PRIVATE = require "neap.runtime.private"
+local errors = require "neap.base.errors"
 local format_arguments = require("neap.base.format").arguments
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
@@ -106,7 +107,7 @@ local function check_link(findings, snapshot, from, to)
   end
 end
 
-local NEAP_SOURCE_PREFIX = debug.getinfo(1, "S").source:match "^(.*/)why/[^/]*$" or "@neap/"
+local NEAP_SOURCE_PREFIX = errors.source_prefix
 
 -- Returns "file:line" of the innermost frame of a coroutine that is outside Neap, or nil.
 local function application_frame(co)

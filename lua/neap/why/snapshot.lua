@@ -30,9 +30,8 @@ end
 function Snapshot.of(world)
   local self = setmetatable({ world = world, sim = world.is_sim and world.sim or nil,
     channels = {}, by_name = {}, by_address = {}, cache = {} }, Snapshot)
-  for id = 1, world.last_id or 0 do
-    local channel = world.channels[id]
-    if channel and Snapshot.is_running(channel) then
+  for _, channel in ipairs(world:list_channels()) do
+    if Snapshot.is_running(channel) then
       table.insert(self.channels, channel)
       local key = channel.cluster .. "\0" .. channel.name
       self.by_name[key] = self.by_name[key] or channel

@@ -12,8 +12,8 @@
 ---@field ascii? boolean for the kind "string": whether it is encoded with one byte per character
 
 local C = require "neap.base.cdef"
-local ffi = require "ffi"
 local Field = require "neap.wire.field"
+local ffi = require "ffi"
 
 local lib = Field.lib
 local value_t = ffi.typeof "struct neap_wire_value"
@@ -21,7 +21,7 @@ local byte_t = ffi.typeof "const uint8_t *"
 
 local object = {}
 
-local dialects = { buffer = 0, stream = 1 }
+local dialects = { buffer = C.NEAP_BUFFER, stream = C.NEAP_STREAM }
 local kinds = { [C.NEAP_VALUE_NULL] = "null", [C.NEAP_VALUE_BOOL] = "bool",
   [C.NEAP_VALUE_BYTE] = "byte", [C.NEAP_VALUE_CHAR] = "char", [C.NEAP_VALUE_DOUBLE] = "double",
   [C.NEAP_VALUE_FLOAT] = "float", [C.NEAP_VALUE_INT] = "int", [C.NEAP_VALUE_LONG] = "long",

@@ -100,10 +100,6 @@ local function simulated_rule(session, command)
   return function(options) return sim[SIM_METHODS[command]](sim, options) end
 end
 
-local function name_of(member)
-  return type(member) == "table" and member.name or member
-end
-
 local function register_network(sim, define)
   define("loss", function(probability)
     if probability == nil then errors.raise("loss: expected a probability, as in loss(0.1)") end
@@ -121,7 +117,7 @@ end
 -- Validates a new member's name. It becomes a REPL variable, so it must be an unused identifier.
 local function check_name(session, name)
   local existing = rawget(session.globals, name)
-  if not name:match "^[%a_][%w_]*$" or not load("local " .. name .. " = 1") then
+  if not keys.is_name(name) then
     errors.raise("join: invalid member name %q: must be a Lua identifier", name)
   elseif existing ~= nil and not (type(existing) == "table" and existing.stack) then
     errors.raise("join: invalid member name %q: already used by a command or variable", name)
@@ -132,7 +128,7 @@ local function register_members(session, define)
   local sim = session.sim
   for _, name in ipairs { "pause", "resume", "kill" } do
     define(name, function(member)
-      local ok, code, detail = sim[name](sim, name_of(member))
+      local ok, code, detail = sim[name](sim, member)
       if not ok and detail then errors.raise("%s (%s)", detail, code) end
       return ok, code
     end)

@@ -8,6 +8,7 @@ local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local inspector = require "neap.debug.remote"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
@@ -244,7 +245,7 @@ local function diff(session, ...)
   end
   if failures[1] then return nil, table.concat(failures, "; ") end
   local results = {}
-  for _, key in ipairs(require("neap.base.keys").sorted(keys_seen)) do
+  for _, key in ipairs(keys.sorted(keys_seen)) do
     local result, differs = { name = key }, false
     for index, name in ipairs(names) do
       result[name] = lists[index][key] or ""
