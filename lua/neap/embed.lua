@@ -67,7 +67,8 @@ function embed.join(id, group, stack, name)
       world:wait(waiter)
     end
     if private.layer_error then channel:close() end -- A failed stack does not close itself.
-    notify(id, "closed", private.layer_error or private.failure and private.failure[2] or "left")
+    local reason = private.layer_error or private.join_failure and private.join_failure.reason
+    notify(id, "closed", reason or "left")
     members[id] = nil
   end)
   return true

@@ -37,35 +37,36 @@ local STATE_TIMEOUT = "30s" -- Time limit for each get_state attempt.
 -- Format: "STAMP WRITER KEY_SIZE VALUE_SIZE\n", the key, the value. A tombstone has VALUE_SIZE -1.
 local function encode(key, entry)
   local value = entry.value
-  return ("%.0f %s %d %d\n%s%s"):format(entry.stamp, entry.by, #key, value and #value or -1, key,
-    value or "")
+  return ("%.0f %s %d %d\n%s%s"):format(entry.timestamp, entry.writer, #key,
+    value and #value or -1, key, value or "")
 end
 
 -- Decodes concatenated entries and calls f(key, entry) for each.
 local function each_entry(text, f)
   local at = 1
   while at <= #text do
-    local stamp, by, key_size, value_size, last = text:match("^(%d+) (%S+) (%d+) (-?%d+)\n()", at)
-    if not stamp then return end -- Ignore malformed input.
+    local timestamp, writer, key_size, value_size, last =
+      text:match("^(%d+) (%S+) (%d+) (-?%d+)\n()", at)
+    if not timestamp then return end -- Ignore malformed input.
     local from = last + tonumber(key_size)
     local key, size = text:sub(last, from - 1), tonumber(value_size)
     at = from + math.max(size, 0)
     local value = size >= 0 and text:sub(from, at - 1) or nil
-    f(key, { stamp = tonumber(stamp), by = by, value = value })
+    f(key, { timestamp = tonumber(timestamp), writer = writer, value = value })
   end
 end
 
 local function newer(a, b)
-  return not b or a.stamp > b.stamp or (a.stamp == b.stamp and a.by > b.by)
+  return not b or a.timestamp > b.timestamp or (a.timestamp == b.timestamp and a.writer > b.writer)
 end
 
 -- ---- Applying updates ---------------------------------------------------------------------------
 
-local function notify(map, key, value, before, by)
+local function notify(map, key, value, before, writer)
   local replica = map[REPLICA]
   if value == before then return end
   for _, f in ipairs(replica.watchers) do
-    local ok, problem = xpcall(f, errors.traceback, key, value, before, by)
+    local ok, problem = xpcall(f, errors.traceback, key, value, before, writer)
     if not ok then table.insert(replica.problems, problem) end
   end
 end
@@ -81,26 +82,26 @@ end
 -- joining, because the state transfer then replaces the whole map.
 local function add_tombstone(replica, key, entry)
   if not replica.channel then return end
-  local removed, now = replica.removed, replica.channel[PRIVATE].world:now()
-  removed.last = removed.last + 1
-  removed[removed.last] = { key = key, entry = entry, at = now }
-  while removed.last - removed.first >= MIN_TOMBSTONES
-    and now - removed[removed.first].at > TOMBSTONE_TTL do
-    local oldest = removed[removed.first]
+  local tombstones, now = replica.tombstones, replica.channel[PRIVATE].world:now()
+  tombstones.last = tombstones.last + 1
+  tombstones[tombstones.last] = { key = key, entry = entry, at = now }
+  while tombstones.last - tombstones.first >= MIN_TOMBSTONES
+    and now - tombstones[tombstones.first].at > TOMBSTONE_TTL do
+    local oldest = tombstones[tombstones.first]
     if replica.entries[oldest.key] == oldest.entry then replica.entries[oldest.key] = nil end
-    removed[removed.first], removed.first = nil, removed.first + 1
+    tombstones[tombstones.first], tombstones.first = nil, tombstones.first + 1
   end
 end
 
 local function apply(map, key, entry)
   local replica = map[REPLICA]
   local before = replica.entries[key]
-  replica.clock = math.max(replica.clock, entry.stamp)
+  replica.clock = math.max(replica.clock, entry.timestamp)
   if not newer(entry, before) then return end
   replica.entries[key] = entry
   replica.size = replica.size + (entry.value and 1 or 0) - (before and before.value and 1 or 0)
   if not entry.value then add_tombstone(replica, key, entry) end
-  notify(map, key, entry.value, before and before.value, entry.by)
+  notify(map, key, entry.value, before and before.value, entry.writer)
 end
 
 -- ---- Orphans ------------------------------------------------------------------------------------
@@ -116,10 +117,10 @@ local function orphans(map, known)
   local in_view = members_of(replica.channel:view())
   for _, key in ipairs(keys.sorted(replica.entries)) do
     local entry = replica.entries[key]
-    if not in_view[entry.by] and not entry.announced and newer(entry, known[key]) then
+    if not in_view[entry.writer] and not entry.announced and newer(entry, known[key]) then
       list[#list + 1] = encode(key, entry)
     end
-    entry.announced = not in_view[entry.by]
+    entry.announced = not in_view[entry.writer]
   end
   return list
 end
@@ -214,7 +215,7 @@ end
 -- group may have expired tombstones, because removed keys could then reappear.
 local function contribute_keys(map, before)
   local replica, encoded = map[REPLICA], {}
-  if replica.removed.last >= MIN_TOMBSTONES then return end
+  if replica.tombstones.last >= MIN_TOMBSTONES then return end
   for _, key in ipairs(keys.sorted(before)) do
     if before[key].value and not replica.entries[key] then
       replica.entries[key], replica.size = before[key], replica.size + 1
@@ -228,21 +229,24 @@ end
 local function set_state(map, text)
   local replica = map[REPLICA]
   local before = replica.entries
-  replica.entries, replica.size, replica.removed, replica.known = {}, 0, { first = 1, last = 0 }, {}
+  replica.entries, replica.size, replica.known = {}, 0, {}
+  replica.tombstones = { first = 1, last = 0 }
   each_entry(text, function(key, entry)
-    replica.clock = math.max(replica.clock, entry.stamp)
+    replica.clock = math.max(replica.clock, entry.timestamp)
     replica.entries[key] = entry
     if entry.value then
       replica.size = replica.size + 1
     else
       add_tombstone(replica, key, entry)
     end
-    notify(map, key, entry.value, before[key] and before[key].value, entry.by)
+    notify(map, key, entry.value, before[key] and before[key].value, entry.writer)
   end)
   if replica.rejoined then contribute_keys(map, before) end
   replica.rejoined = false
   for _, key in ipairs(keys.sorted(before)) do
-    if not replica.entries[key] then notify(map, key, nil, before[key].value, before[key].by) end
+    if not replica.entries[key] then
+      notify(map, key, nil, before[key].value, before[key].writer)
+    end
   end
   report_errors(replica)
 end
@@ -262,7 +266,7 @@ local function write(map, key, value, options)
     errors.raise("map: updates must reach every member; remove 'to', 'loopback' and 'reliable'")
   end
   replica.clock = replica.clock + 1
-  local entry = { stamp = replica.clock, by = replica.channel.address, value = value }
+  local entry = { timestamp = replica.clock, writer = replica.channel.address, value = value }
   return replica.channel:send("put " .. encode(key, entry), options)
 end
 
@@ -394,9 +398,14 @@ end
 ---@param join function neap.join
 return function(join, group, options)
   local map = setmetatable({}, Map)
-  local replica = { entries = {}, size = 0, clock = 0, removed = { first = 1, last = 0 },
-    known = {},
-    watchers = {}, problems = {} }
+  local replica = {
+    entries = {}, size = 0, -- `size` does not count tombstones
+    clock = 0, -- the highest Lamport timestamp seen
+    tombstones = { first = 1, last = 0 }, -- queue, oldest first
+    known = {}, -- orphans that the coordinator has announced, by key
+    watchers = {},
+    problems = {}, -- errors that have not been reported yet
+  }
   map[REPLICA] = replica
   if type(options) ~= "table" then
     errors.raise("map: options must be a table, such as { stack = \"state\" }")

@@ -2,8 +2,8 @@
 --
 -- Each sender has a worker coroutine that takes messages from that sender's inbox, invokes the
 -- callback and frees the messages. A callback that yields therefore delays only its own sender.
--- The messages in use are tracked in C (`worker.hand`), so they are freed even if the world ends
--- while the callback is suspended.
+-- The messages in use are tracked in C (`worker.in_flight`), so they are freed even if the world
+-- ends while the callback is suspended.
 --
 -- If a callback raises an error, the error goes to the channel's "error" handler and delivery
 -- continues with the next message. Without that handler, sim:run or neap.run raises it.
@@ -12,7 +12,7 @@ local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
-local is_rpc = require("neap.channel.rpc").is
+local is_rpc = require("neap.channel.rpc").is_rpc
 local message = require "neap.runtime.message"
 
 local Dispatcher = {}
@@ -29,9 +29,9 @@ function Dispatcher.new(channel)
     channel = channel, private = private, world = private.world, handlers = private.handlers,
     rpc = private.rpc, -- handles RPC requests and replies, which message callbacks never see
     -- One delivery coroutine per sender, indexed by peer.slot; `top` is the highest index in use.
-    workers = {}, top = -1,
+    workers = {}, max_slot = -1,
     busy = 0,               -- workers whose callback has not returned
-    errors = 0, called = 0, deliveries = 0,
+    errors = 0, last_callback_id = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
   }, Dispatcher)
 end
@@ -61,12 +61,12 @@ end
 -- Returns a new id for an invocation of the message callback. send.lua uses it to detect a callback
 -- that would deadlock by waiting for the delivery of a message that it sent to its own member.
 local function next_callback_id(self)
-  self.called = self.called + 1
-  return self.called
+  self.last_callback_id = self.last_callback_id + 1
+  return self.last_callback_id
 end
 
 -- Records that a callback has returned, and wakes the coroutines that wait for it in `drain`.
-local function finished(worker)
+local function mark_finished(worker)
   worker.finished = worker.taken
   for index = #worker.watches, 1, -1 do
     local watch = worker.watches[index]
@@ -90,8 +90,8 @@ end
 local function end_delivery(self, worker, token, ok, text)
   local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
   if token then recorder:callback_returned(token) end
-  C.neap_bind_in_flight_release(worker.hand)
-  finished(worker)
+  C.neap_bind_in_flight_release(worker.in_flight)
+  mark_finished(worker)
   if player then player:after_delivery(self.private, delivery) end
   if not ok then self:report(text) end
   if token then recorder:end_delivery(token) end
@@ -101,12 +101,12 @@ end
 -- Handles an RPC request or reply, which message callbacks never see.
 local function deliver_rpc(self, m)
   local player = self.world.player
-  if player then player:on_delivery(self.private) else self.rpc:take(m) end
+  if player then player:on_delivery(self.private) else self.rpc:on_message(m) end
 end
 
 -- Delivers the sender's next message. Returns false if there is none.
 local function deliver_one(self, worker, handler)
-  local m = C.neap_bind_in_flight_take(worker.hand, worker.slot)
+  local m = C.neap_bind_in_flight_take(worker.in_flight, worker.slot)
   if m == nil then return false end
   worker.taken = worker.taken + 1
   local token = begin_delivery(self, worker)
@@ -116,8 +116,8 @@ local function deliver_one(self, worker, handler)
   end
   if self.world.collector then self.world.collector:on_deliver(self.channel, m) end
   local box = message.box(m)
-  worker.from_self, worker.call = m.from.self, next_callback_id(self)
-  worker.box, worker.since = box, self.world:now()
+  worker.from_self, worker.callback_id = m.from.self, next_callback_id(self)
+  worker.box, worker.started_at = box, self.world:now()
   local ok, text = xpcall(handler, errors.traceback, box)
   box.m = nil
   return end_delivery(self, worker, token, ok, text)
@@ -126,12 +126,12 @@ end
 -- Delivers a batch of the sender's messages; returns false if there are none. The handler may
 -- modify `list`, so `boxes` keeps a second list of the message objects to invalidate afterwards.
 local function deliver_batch(self, worker, handler)
-  local boxes, list, call = {}, {}, nil
+  local boxes, list, rpc = {}, {}, nil
   while #boxes < BATCH_MAX do
-    local m = C.neap_bind_in_flight_take(worker.hand, worker.slot)
+    local m = C.neap_bind_in_flight_take(worker.in_flight, worker.slot)
     if m == nil then break end
     if is_rpc(m) then
-      call = m -- An RPC message ends the batch and is handled after it, to preserve the order.
+      rpc = m -- An RPC message ends the batch and is handled after it, to preserve the order.
       break
     end
     worker.from_self = m.from.self
@@ -139,18 +139,18 @@ local function deliver_batch(self, worker, handler)
     local box = message.box(m)
     boxes[#boxes + 1], list[#list + 1] = box, box
   end
-  worker.taken = worker.taken + #boxes + (call and 1 or 0)
-  if #boxes == 0 and not call then return false end
+  worker.taken = worker.taken + #boxes + (rpc and 1 or 0)
+  if #boxes == 0 and not rpc then return false end
   local token = begin_delivery(self, worker)
   if #boxes == 0 then
-    deliver_rpc(self, call)
+    deliver_rpc(self, rpc)
     return end_delivery(self, worker, token, true)
   end
-  worker.call = next_callback_id(self)
-  worker.box, worker.since = boxes[1], self.world:now()
+  worker.callback_id = next_callback_id(self)
+  worker.box, worker.started_at = boxes[1], self.world:now()
   local ok, text = xpcall(handler, errors.traceback, list)
   for index = 1, #boxes do boxes[index].m = nil end
-  if call and not worker.retired then deliver_rpc(self, call) end
+  if rpc and not worker.retired then deliver_rpc(self, rpc) end
   return end_delivery(self, worker, token, ok, text)
 end
 
@@ -178,7 +178,7 @@ local function work(self, worker)
       worker.busy = false
       self.busy = self.busy - 1
       if worker.retired then
-        C.neap_bind_in_flight_free(worker.hand)
+        C.neap_bind_in_flight_free(worker.in_flight)
         return self.channel:destroy()
       end
       coroutine.yield()
@@ -189,11 +189,11 @@ end
 local function worker_of(self, slot)
   local worker = self.workers[slot]
   if not worker then
-    worker = { slot = slot, hand = C.neap_bind_in_flight_new(self.private.pointer), taken = 0,
+    worker = { slot = slot, in_flight = C.neap_bind_in_flight_new(self.private.pointer), taken = 0,
       finished = 0, watches = {} }
     worker.co = coroutine.create(function() return work(self, worker) end)
     self.by_coroutine[worker.co] = worker
-    self.workers[slot], self.top = worker, math.max(self.top, slot)
+    self.workers[slot], self.max_slot = worker, math.max(self.max_slot, slot)
   end
   return worker
 end
@@ -210,7 +210,7 @@ function Dispatcher:on_messages(slot)
       self.world:resume(worker.co)
     end
   end
-  self.rpc:pick(slot)
+  self.rpc:expedite(slot)
 end
 
 --- Delivers the messages that were held back, for example because there was no handler.
@@ -229,7 +229,7 @@ end
 -- those deliverable now are done. Returns nil if messages are waiting and there is no handler.
 local function drain_targets(self)
   local slot, targets = ffi.new "uint32_t[1]", {}
-  for at = 0, self.top do
+  for at = 0, self.max_slot do
     local worker = self.workers[at]
     if worker and worker.busy then targets[at] = worker.taken end
   end
@@ -247,7 +247,7 @@ end
 function Dispatcher:drain()
   local targets = not self.private.closed and drain_targets(self)
   if not targets then return false end
-  for at = 0, self.top do
+  for at = 0, self.max_slot do
     local worker, target = self.workers[at], targets[at] or 0
     while worker and worker.finished < target and not worker.retired do
       local watch = { target = target, waiter = self.world:waiter() }
@@ -261,15 +261,15 @@ end
 --- Ends the per-sender delivery coroutines when the stack closes or restarts. A coroutine that is
 --- inside a message callback ends when the callback returns.
 function Dispatcher:retire()
-  for slot = 0, self.top do
+  for slot = 0, self.max_slot do
     local worker = self.workers[slot]
     if worker then
       worker.retired = true
       for _, watch in ipairs(worker.watches) do watch.waiter.wake(false) end
-      if not worker.busy then C.neap_bind_in_flight_free(worker.hand) end
+      if not worker.busy then C.neap_bind_in_flight_free(worker.in_flight) end
     end
   end
-  self.workers, self.top = {}, -1
+  self.workers, self.max_slot = {}, -1
 end
 
 --- If called from a message callback, returns the per-sender delivery state; otherwise nil.

@@ -4,8 +4,8 @@
 -- leave the top of the stack to the other modules of this directory.
 --
 -- The world holds a reference to every open channel, so none is garbage collected. Closing has two
--- steps: `shut` fails everything that waits, and `destroy` frees the C channel once no callback is
--- using its messages any more.
+-- steps: `mark_closed` fails everything that waits, and `destroy` frees the C channel once no
+-- callback is using its messages any more.
 
 local C = require "neap.base.cdef"
 local Dispatcher = require "neap.channel.deliver"
@@ -128,8 +128,8 @@ function Channel.open(world, cluster, options)
     errors.raise("join: the group name must be a string of 1 to %d bytes", C.NEAP_NAME_MAX - 1)
   end
   check_options(options)
-  local ready = stacks.ready(options.stack, options.with)
-  for _, layer in ipairs(ready.description.layers) do
+  local prepared = stacks.prepare(options.stack, options.with)
+  for _, layer in ipairs(prepared.description.layers) do
     if layer.class.factory then
       core.set_layer_factory(world.handle, layer.class.class, layer.class.factory)
       if world.is_sim and layer.class.headers then
@@ -138,15 +138,15 @@ function Channel.open(world, cluster, options)
     end
   end
   local name = options.name or world:default_name()
-  local label = world.tracks_input and world:input { "join", name, cluster, ready.description }
-    or nil
-  local pointer, id = core.open(world.handle, ready.spec, cluster, name)
+  local recorded = world.tracks_input
+    and world:input { "join", name, cluster, prepared.description }
+  local pointer, id = core.open(world.handle, prepared.spec, cluster, name)
   if not pointer then return nil, "system", id end
 
   local channel = setmetatable({ name = name, cluster = cluster }, Channel)
   channel[PRIVATE] = {
-    world = world, id = id, description = ready.description, handlers = {},
-    label = label and label[2] or name, -- identifies the channel in a recording
+    world = world, id = id, description = prepared.description, handlers = {},
+    label = recorded and recorded[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     views = {}, -- views not yet passed to the view handler
     -- Members of the current view. `peers` maps a name to a list, as names need not be unique.
@@ -330,7 +330,7 @@ function methods:close()
   if private.closed then return true end
   if private.world.tracks_input then private.world:input { "close", private.label } end
   core.close(private.world.handle, private.id)
-  if private.pointer.state == C.NEAP_CHANNEL_CLOSED then Channel.shut(self) end
+  if private.pointer.state == C.NEAP_CHANNEL_CLOSED then Channel.mark_closed(self) end
   return true
 end
 
@@ -349,14 +349,14 @@ local function deliver_view(channel, view)
   local private = channel[PRIVATE]
   if not private.handlers.view then return end
   table.insert(private.views, view)
-  if private.viewing then return end
-  private.viewing = true
+  if private.delivering_views then return end
+  private.delivering_views = true
   private.world:start(function()
     while #private.views > 0 do
       local next_view = table.remove(private.views, 1)
       if private.handlers.view then private.dispatcher:call(private.handlers.view, next_view) end
     end
-    private.viewing = false
+    private.delivering_views = false
   end)
 end
 
@@ -405,8 +405,9 @@ end
 
 function on_event.connect_failed(channel, payload)
   local private = channel[PRIVATE]
-  private.failure = { errors.code_name(payload.code), ffi.string(payload.reason) }
-  wake_all(private.joiners, nil, private.failure[1], private.failure[2])
+  local code, reason = errors.code_name(payload.code), ffi.string(payload.reason)
+  private.join_failure = { code = code, reason = reason }
+  wake_all(private.joiners, nil, code, reason)
 end
 
 function on_event.disconnected(channel)
@@ -414,7 +415,7 @@ function on_event.disconnected(channel)
 end
 
 function on_event.closed(channel)
-  Channel.shut(channel)
+  Channel.mark_closed(channel)
 end
 
 function on_event.rsvp_ack(channel, payload)
@@ -518,8 +519,8 @@ end
 ---@param event ffi.cdata* struct neap_event; this function takes ownership
 function Channel:on_event(event)
   local payload, definition = events.payload(event)
-  local kept = on_event[definition.name](self, payload, event)
-  if not kept then C.neap_bind_free_event(event) end
+  local retained = on_event[definition.name](self, payload, event)
+  if not retained then C.neap_bind_free_event(event) end
 end
 
 --- Called by the world after a Lua layer has raised an error. Pending requests fail. The stack has
@@ -543,7 +544,7 @@ end
 
 --- Marks the channel as closed after its stack has closed, and wakes all waiters. Idempotent.
 ---@package
-function Channel:shut()
+function Channel:mark_closed()
   local private = self[PRIVATE]
   if private.closed then return end
   if private.world.collector then private.world.collector:on_close(self) end
@@ -554,7 +555,7 @@ function Channel:shut()
   private.sender:reset "closed"
   private.rpc:reset "closed"
   private.state:reset "closed"
-  wake_all(private.joiners, nil, "closed", private.failure and private.failure[2])
+  wake_all(private.joiners, nil, "closed", private.join_failure and private.join_failure.reason)
   wake_all(private.leavers, true)
   reconfig.reset(self, "closed")
   private.world:defer(function() Channel.destroy(self) end)
@@ -563,7 +564,7 @@ end
 --- Closes the Lua side of the channel during World:finish, which frees the C channel itself.
 ---@package
 function Channel:abandon()
-  Channel.shut(self)
+  Channel.mark_closed(self)
   self[PRIVATE].world.channels[self[PRIVATE].id] = nil
   self[PRIVATE].pointer = nil
 end

@@ -46,7 +46,7 @@ local function plan(channel, layer_name, name, given)
     return nil, ("%s.%s cannot be changed while running: it is a %s"):format(layer_name, name,
       attr.kind == C.NEAP_GAUGE and "gauge" or "counter")
   end
-  if attr.live == C.NEAP_NO then
+  if attr.live == C.NEAP_NEVER then
     return nil, ("%s.%s cannot be changed while running"):format(layer_name, name)
   end
   local problem = attribute.parse(attr, given, value)
@@ -97,7 +97,7 @@ end
 local function record_change(private, plans, options)
   local items = {}
   for index, item in ipairs(plans) do
-    items[index] = { item.layer, item.name, Recorder.plain(item.given), own = item.own }
+    items[index] = { item.layer, item.name, Recorder.plain(item.given), own = item.is_local }
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
     timeout = options.timeout and Recorder.plain(options.timeout) }
@@ -111,7 +111,7 @@ local function submit(channel, plans, options)
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
   for index, item in ipairs(plans) do
     local change = list[index - 1]
-    change.layer, change.attr, change.is_local = item.pointer, item.attr, item.own or false
+    change.layer, change.attr, change.is_local = item.pointer, item.attr, item.is_local or false
     change.value.type, change.value.number, change.value.real = item.type, item.number, item.real
     if item.text then change.value.text = item.text end
   end
@@ -210,7 +210,7 @@ local function last_entry(channel, predicate)
 end
 
 -- Marks a parameter change as reverted in the journal. `set` is the number of that change.
-local function undone(channel, set)
+local function mark_undone(channel, set)
   local private = channel[PRIVATE]
   if private.world.tracks_input then
     private.world:input { "undone", private.label, tonumber(set) }
@@ -314,7 +314,7 @@ local function finish(channel, request, code, epoch, text)
     request.entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
       or setmetatable({ time = channel[PRIVATE].world:now(), by = channel.name, all = true,
         epoch = epoch }, Entry)
-    if request.undoes then undone(channel, request.undoes) end
+    if request.undoes then mark_undone(channel, request.undoes) end
   else
     request.code = errors.code_name(code)
     request.detail = text ~= "" and text or nil
@@ -352,7 +352,9 @@ end
 local function apply_to_group(channel, plans, options)
   local private = channel[PRIVATE]
   local request_id, problem = submit(channel, plans, options)
-  if request_id < 0 then return nil, errors.code_name(request_id), problem ~= "" and problem or nil end
+  if request_id < 0 then
+    return nil, errors.code_name(request_id), problem ~= "" and problem or nil
+  end
   local request = setmetatable({ world = private.world, waiter = private.world:waiter(),
     undoes = options.undoes }, Request)
   private.pending_changes[request_id] = request
@@ -371,7 +373,7 @@ local function apply(channel, plans, options)
   local code, problem = submit(channel, plans, options)
   if code < 0 then return nil, errors.code_name(code), problem end
   local entry = last_entry(channel, function() return true end)
-  if options.undoes then undone(channel, options.undoes) end
+  if options.undoes then mark_undone(channel, options.undoes) end
   local ok, detail
   ok, code, detail = await_mode_switch(channel, plans)
   if not ok then return nil, code, detail end
@@ -401,7 +403,7 @@ function reconfig.replay(channel, entry)
   local plans = {}
   for index, item in ipairs(entry[3]) do
     plans[index] = plan(channel, item[1], item[2], item[3])
-    plans[index].own = item.own
+    plans[index].is_local = item.own
   end
   submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout })
 end
@@ -444,9 +446,9 @@ function reconfig.undo(channel)
   local plans, problems = {}, {}
   for _, item in ipairs(entry) do
     local problem = changed_since(channel, item)
-    local back = not problem and plan(channel, item.layer, item.name, item.from_text)
-    if back then back.own = item.was_local end
-    table.insert(back and plans or problems, back or problem)
+    local revert = not problem and plan(channel, item.layer, item.name, item.from_text)
+    if revert then revert.is_local = item.was_local end
+    table.insert(revert and plans or problems, revert or problem)
   end
   if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end
   return apply(channel, plans, { all = entry.all, undo = true, undoes = entry.set })

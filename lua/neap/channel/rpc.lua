@@ -58,7 +58,7 @@ function Rpc.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     served = {}, names = {}, serving = 0, scanned = {},
-    pending = {}, count = 0, last = 0, -- outgoing calls by id, their count, and the last id used
+    pending = {}, count = 0, last_id = 0, -- outgoing calls by id, their count, the last id used
     replied = {}, -- by caller address: ring buffer of the ids most recently replied to
     malformed = 0, -- requests and replies that could not be decoded
   }, Rpc)
@@ -161,9 +161,9 @@ function Rpc:call(to, name, args, options)
   local results, by_address, detail = targets(self, to, options.loopback)
   if not results then return nil, by_address, detail end
   if #results == 0 then return outcome(to, results) end
-  self.last, self.count = self.last + 1, self.count + 1
+  self.last_id, self.count = self.last_id + 1, self.count + 1
   -- Remote inspection calls get negative ids, so that traces can tell them from application calls.
-  local call = { id = name == INSPECT and -self.last or self.last, results = results,
+  local call = { id = name == INSPECT and -self.last_id or self.last_id, results = results,
     by_address = by_address, outstanding = #results, waiter = self.world:waiter(),
     inspects = name == INSPECT and to ~= nil }
   self.pending[call.id] = call
@@ -210,7 +210,7 @@ local function reply_error(self, to, id, code, detail)
 end
 
 -- Returns the first line of an error. The traceback is of no use to a remote caller.
-local function line_of(problem)
+local function first_line(problem)
   return (errors.traceback(problem):match "^[^\n]*")
 end
 
@@ -231,7 +231,7 @@ local function serve(self, to, from, id, name, args)
     return reply_error(self, to, id, "refused",
       ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served)))
   end
-  local ok, result = xpcall(f, line_of, args, from)
+  local ok, result = xpcall(f, first_line, args, from)
   if not ok then return reply_error(self, to, id, "error", result:sub(1, 1000)) end
   local text, problem = serialize.write(result, "result")
   if not text then return reply_error(self, to, id, "error", problem) end
@@ -268,7 +268,7 @@ end
 --- Tests whether a message is an RPC request or reply.
 ---@param m ffi.cdata* struct neap_msg
 ---@return boolean
-function Rpc.is(m)
+function Rpc.is_rpc(m)
   return m.len >= HEADER_SIZE and m.body[0] == 0 and ffi.string(m.body, #PREFIX) == PREFIX
 end
 
@@ -290,12 +290,12 @@ end
 
 --- Handles a request or reply that was delivered in order.
 ---@param m ffi.cdata* struct neap_msg, borrowed
-function Rpc:take(m)
+function Rpc:on_message(m)
   read(self, ffi.string(m.body, m.len), message.address(m.from), message.name(m.from))
 end
 
 -- Removes all RPC messages of one type from a sender's inbox and handles them.
-local function pick_all(self, slot, kind)
+local function expedite_all(self, slot, kind)
   while not self.private.closed do
     local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind,
       HEADER_SIZE)
@@ -313,7 +313,7 @@ end
 local function should_scan(self, slot)
   local newest = C.neap_bind_inbox_newest(self.private.pointer, slot)
   if newest == nil then return false end
-  if Rpc.is(newest) and newest.body[#PREFIX] == ("@"):byte() then return true end
+  if Rpc.is_rpc(newest) and newest.body[#PREFIX] == ("@"):byte() then return true end
   local now = self.world:now()
   if now - (self.scanned[slot] or now - SCAN_INTERVAL) < SCAN_INTERVAL then return false end
   self.scanned[slot] = now
@@ -323,16 +323,16 @@ end
 --- Handles a sender's RPC replies and remote inspection requests out of order, when they are queued
 --- behind messages that the application has not processed yet.
 ---@param slot integer the sender's index in the peer table
-function Rpc:pick(slot)
-  if self.count > 0 then pick_all(self, slot, "!") end
-  if not self.private.closed and should_scan(self, slot) then pick_all(self, slot, "@") end
+function Rpc:expedite(slot)
+  if self.count > 0 then expedite_all(self, slot, "!") end
+  if not self.private.closed and should_scan(self, slot) then expedite_all(self, slot, "@") end
 end
 
 --- During a replay, removes the queued RPC message that Rpc:pick handled out of order in the
 --- recorded run. The message is discarded, because a replay does not run application code.
 ---@param slot integer the sender's index in the peer table
 ---@param kind string "!" for a reply, "@" for an inspection request
-function Rpc:replay_pick(slot, kind)
+function Rpc:replay_expedite(slot, kind)
   local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind, HEADER_SIZE)
   if m ~= nil then C.neap_bind_msg_free(m) end
 end

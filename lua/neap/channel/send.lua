@@ -155,7 +155,7 @@ function Sender:deadlock_reason(entry, sent_in, limit)
   local worker = self.private.dispatcher:current()
   if not worker or not acks_on_delivery(self, entry) then return end
   local to_self = entry.to and entry.to.self or not entry.to and not entry.no_loopback
-  if worker.from_self and to_self and (not sent_in or sent_in == worker.call) then
+  if worker.from_self and to_self and (not sent_in or sent_in == worker.callback_id) then
     return "the message callback would wait for itself; use neap.spawn or wait = false"
   end
   local timeout = entry.timeout or self.channel.rsvp and self.channel.rsvp.timeout
@@ -167,9 +167,9 @@ end
 -- Creates the handle for a synchronous send that the stack has accepted.
 function Sender:handle(entry)
   local handle = PendingSend.new(self.world, self:targets(entry))
-  handle.channel, handle.began = self.channel, self.world:now()
+  handle.channel, handle.started_at = self.channel, self.world:now()
   local worker = self.private.dispatcher:current()
-  local sent_in = worker and worker.call or 0
+  local sent_in = worker and worker.callback_id or 0
   function handle.deadlock_reason(limit) return self:deadlock_reason(entry, sent_in, limit) end
   if entry.flush then handle.refusal_reason = "flush_sent is not supported by non-Neap members" end
   return handle

@@ -93,12 +93,12 @@ function LayerProxy.__index(self, name)
         -- sends to other layers are answered before the operation starts.
         core.op(private.world.handle, private.id, layer_self[LAYER_NAME], name, "")
       end
-      return lua_layer.operate(instance, name, ...)
+      return lua_layer.run_operation(instance, name, ...)
     end
   elseif op then
     return function(layer_self, argument)
       check_self(layer_self, name)
-      return Stack.operate(layer_self[CHANNEL], layer_self[LAYER_NAME], name, argument)
+      return Stack.run_operation(layer_self[CHANNEL], layer_self[LAYER_NAME], name, argument)
     end
   end
   local known = attribute_names(layer.class)
@@ -148,7 +148,7 @@ end
 ---@return any result a scalar or a neap.Result; true if there is no value; nil on failure
 ---@return string? code
 ---@return string? detail
-function Stack.operate(channel, layer, name, argument)
+function Stack.run_operation(channel, layer, name, argument)
   local private = channel[PRIVATE]
   live_layer(channel, layer) -- Raises if the channel has closed since the operation was looked up.
   if type(argument) == "table" then argument = format.arguments(argument) end

@@ -10,7 +10,7 @@ local check = {}
 
 local function print_summary(name, description)
   io.write(("%s: valid: %s\n"):format(name, description.summary or ""))
-  io.write("  provides: ", table.concat(core.guarantees(stack.ready(name).spec), " "), "\n")
+  io.write("  provides: ", table.concat(core.guarantees(stack.prepare(name).spec), " "), "\n")
   local incompatible = {}
   for _, layer in ipairs(description.layers) do
     if reference.has_guarantee(reference.layer(layer.class.name).breaks, "jgroups5") then

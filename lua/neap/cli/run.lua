@@ -38,7 +38,7 @@ function run.script(path, arguments)
   rawset(_G, "arg", { [0] = path, launcher = "neap run", unpack(arguments) })
   local ok, err = xpcall(chunk, add_traceback, unpack(arguments))
   if ok or err == nil then return ok end
-  require("neap.runtime.recorder").ended_by(tostring(err))
+  require("neap.runtime.recorder").on_fatal_error(tostring(err))
   io.stdout:flush()
   io.stderr:write("neap: ", errors.trimmed(tostring(err)), "\n")
   return false
@@ -48,7 +48,7 @@ end
 ---@param args { file: string, args: string[], repl: boolean? }
 ---@return integer status
 function run.main(args)
-  if args.repl then require("neap.repl.server").wanted = true end
+  if args.repl then require("neap.repl.server").enabled_by_flag = true end
   return run.script(args.file, args.args) and 0 or 1
 end
 

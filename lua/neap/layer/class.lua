@@ -6,11 +6,11 @@
 
 local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
+local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -144,16 +144,16 @@ local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true }
 
 -- ---- Attributes ----
 
--- Converts an attribute's default, min or max to a number. `what` names it in error messages.
-local function to_number(layer, def, value, what)
+-- Converts an attribute's default, min or max to a number. `label` names it in error messages.
+local function to_number(layer, def, value, label)
   if value == nil then return 0 end
   if def.unit == "ns" or def.unit == "bytes" then
     local number, err = quantity.read(value, def.unit)
-    if not number then errors.raise("%s.%s: %s: %s", layer, def.name, what, err) end
+    if not number then errors.raise("%s.%s: %s: %s", layer, def.name, label, err) end
     return number
   end
   if type(value) ~= "number" then
-    errors.raise("%s.%s: %s must be a number, got %s", layer, def.name, what, type(value))
+    errors.raise("%s.%s: %s must be a number, got %s", layer, def.name, label, type(value))
   end
   return value
 end

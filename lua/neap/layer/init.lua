@@ -18,13 +18,13 @@ local C = require "neap.base.cdef"
 local attribute = require "neap.runtime.attribute"
 local build_class = require "neap.layer.class"
 local classes = require "neap.stack.classes"
+local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
+local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
-local layer_api = require "neap.layer.instance"
 local stack = require "neap.stack"
 local wrap_result = require("neap.runtime.result").wrap
 
@@ -267,7 +267,7 @@ end
 ---@param name string the operation's name
 ---@param ... any its arguments
 ---@return any ... its results; if the first is a table, it is wrapped as a neap.Result
-function layer.operate(instance, name, ...)
+function layer.run_operation(instance, name, ...)
   local function finish(...)
     finish_call(instance)
     C.neap_bind_flush(instance.c)

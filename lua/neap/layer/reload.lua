@@ -8,11 +8,11 @@
 -- C keeps using the original attribute, header and operation tables, so a reload that changes
 -- them is refused.
 
-local classes = require "neap.stack.classes"
-local instances = require("neap.layer").instances
-local errors = require "neap.base.errors"
-local keys = require "neap.base.keys"
 local Recorder = require "neap.runtime.recorder"
+local classes = require "neap.stack.classes"
+local errors = require "neap.base.errors"
+local instances = require("neap.layer").instances
+local keys = require "neap.base.keys"
 local suggest = require "neap.base.suggest"
 
 local MAX_UPVALUES = 60 -- LuaJIT's limit per function.
@@ -54,10 +54,10 @@ local SIGNATURES =
   { attributes = attrs_signature, headers = headers_signature, operations = ops_signature }
 
 local function check_compatible(old, new)
-  for _, what in ipairs(keys.sorted(SIGNATURES)) do
-    local signature = SIGNATURES[what]
+  for _, part in ipairs(keys.sorted(SIGNATURES)) do
+    local signature = SIGNATURES[part]
     if signature(old) ~= signature(new) then
-      errors.raise("reload: the %s of %s have changed; rejoin to use the new code", what, new.name)
+      errors.raise("reload: the %s of %s have changed; rejoin to use the new code", part, new.name)
     end
   end
 end

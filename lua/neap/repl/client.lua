@@ -6,9 +6,9 @@
 
 local Editor = require "neap.repl.editor"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local frames = require "neap.repl.frames"
 local history = require "neap.repl.history"
-local errors = require "neap.base.errors"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
 local suggest = require "neap.base.suggest"
@@ -130,7 +130,7 @@ local function run(conn, text)
   local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
   if stopped then
     core.line_print_above "(stopped waiting; the code runs on until it finishes or times out)\n"
-    return core.is_tty(0) and "done" or "over"
+    return core.is_tty(0) and "done" or "quit"
   end
   return result
 end
@@ -160,7 +160,7 @@ local function terminal(conn)
       core.line_print_above "the attached process closed the connection\n"
       editor.exiting = true
     end
-    if result == "over" or result == nil and conn.closed then editor.exiting = true end
+    if result == "quit" or result == nil and conn.closed then editor.exiting = true end
     return result == "more" and "more" or "done"
   end
   editor = Editor.new {
@@ -193,7 +193,7 @@ local function piped(conn)
     local result = text:match "^%s*$" and "done" or run(conn, text)
     if result ~= "more" then text = nil end
     if result == "failed" then failed = 1 end
-    if result == "over" or conn.closed then break end
+    if result == "quit" or conn.closed then break end
   end
   if text then
     core.line_print_above "unexpected end of input: the last statement is incomplete\n"

@@ -4,7 +4,7 @@
 --
 --     Request                    Response
 --     hello "read" | "write"     hello, with the member names separated by spaces
---     run INPUT                  done "done" | "failed" | "more" (incomplete) | "over" (quit)
+--     run INPUT                  done "done" | "failed" | "more" (incomplete) | "quit"
 --     complete INPUT             found, with the word, then "replacement\tlabel\tdetail" per line
 --
 -- The server may send output in `print` frames at any time. The client may append " colour" and

@@ -1,10 +1,10 @@
 -- Formats help for the REPL: wraps it to 80 columns and adds sample input for attributes.
 
 local aliases = require "neap.base.aliases"
-local stack_proxy = require "neap.channel.stack_proxy"
 local format = require "neap.base.format"
 local help = require "neap.doc.help"
 local reference = require "neap.doc.reference"
+local stack_proxy = require "neap.channel.stack_proxy"
 
 local guide = {}
 
@@ -70,9 +70,9 @@ end
 
 --- Returns the reference documentation of a topic.
 ---@param topic string
+---@param other_topics? string[] further names to suggest for a misspelled topic
 ---@return string|nil text
 ---@return string? error if the topic is unknown
----@param other_topics? string[] further names to suggest for a misspelled topic
 function guide.text(topic, other_topics)
   local text, err = help.text(topic, WIDTH, false, other_topics)
   if not text then return nil, err end

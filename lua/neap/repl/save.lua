@@ -4,11 +4,11 @@
 -- different hash, for example because an input was interrupted, the file embeds the recording of
 -- the simulation instead.
 
-local Record = require "neap.runtime.recorder"
+local Recorder = require "neap.runtime.recorder"
 local aliases = require "neap.base.aliases"
+local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
-local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
 local save = {}
@@ -179,7 +179,7 @@ function save.write(self, path)
   local method = body and reproduces(log, body, hash) and "script" or "recording"
   local function generate(prefix)
     if method == "recording" then return embed_recording(prefix, self.world.recorder:contents()) end
-    return SCRIPT_TEMPLATE:format(prefix, Record.text(log.options), indented(body))
+    return SCRIPT_TEMPLATE:format(prefix, Recorder.text(log.options), indented(body))
   end
   local text
   local when = ("seed %d, at %s"):format(self.sim.seed,

@@ -162,7 +162,9 @@ local function new_reader(world)
     list = {}, first_sends = {}, seen = {}, message_count = 0,
     wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free),
   }, Reader)
-  for _, channel in ipairs(world:list_channels()) do reader.names[channel.address] = channel.name end
+  for _, channel in ipairs(world:list_channels()) do
+    reader.names[channel.address] = channel.name
+  end
   return reader
 end
 

@@ -14,7 +14,8 @@ local BYTES_MIN, BYTES_MAX = 1024, 2 ^ 40
 
 --- Options of a packet capture.
 ---@class neap.CaptureOptions
----@field bytes? string|number Maximum file size (default 64 MB). Later packets count as `dropped`.
+---@field bytes? string|neap.Size Maximum file size (default 64 MiB). Later packets count as
+---  `dropped`.
 
 local function max_bytes(options)
   Options.check("capture", options, { bytes = "any" })
@@ -35,8 +36,8 @@ return function(world, path, options)
   if type(path) ~= "string" or path == "" then
     errors.raise("capture: expected a file name, or false to stop capturing")
   end
-  local bytes, calendar = max_bytes(options or {}), world.calendar
-  local ok, problem = core.capture(world.handle, path, bytes, calendar and calendar() or 0,
+  local bytes, wall_clock = max_bytes(options or {}), world.wall_clock
+  local ok, problem = core.capture(world.handle, path, bytes, wall_clock and wall_clock() or 0,
     not world.is_sim)
   if not ok then return nil, ("%s: %s"):format(path, problem) end
   return true

@@ -12,10 +12,10 @@ function real.new()
   local handle, env = core.real()
   local world = World.new(handle, env)
   function world:default_name()
-    self.names = (self.names or 0) + 1
-    return ("%s-%d-%d"):format(core.host(), core.pid(), self.names)
+    self.generated_names = (self.generated_names or 0) + 1
+    return ("%s-%d-%d"):format(core.host(), core.pid(), self.generated_names)
   end
-  world.calendar = os.time -- Only for capture timestamps; protocols never see wall-clock time.
+  world.wall_clock = os.time -- Only for capture timestamps; protocols never see wall-clock time.
   return world
 end
 

@@ -241,7 +241,7 @@ function Recorder:idle(limit) self:add { "idle", to = limit } end
 --- Records the error that stopped the simulation. Flushes the file, as the process may exit next.
 ---@param text string
 ---@param time? number when the error occurred (default: now)
-function Recorder:failed(text, time)
+function Recorder:add_error(text, time)
   if self.entries[#self.entries][1] == "raised" then return end
   self:add { "raised", text, time = time or self.world:now() }
   self:flush()
@@ -249,8 +249,8 @@ end
 
 --- Records an error that terminates the program in all active recordings.
 ---@param text string
-function Recorder.ended_by(text)
-  for recorder in pairs(recorders) do recorder:failed(text) end -- any order: independent
+function Recorder.on_fatal_error(text)
+  for recorder in pairs(recorders) do recorder:add_error(text) end -- any order: independent
 end
 
 -- ---- Deliveries ---------------------------------------------------------------------------------

@@ -6,8 +6,8 @@ local stdin = {}
 
 local function start(world)
   -- Pipes and terminals are polled. A regular file is always readable and gets no watch.
-  world.lines = { bytes = "", watch = core.line_watch(world.handle) }
-  return world.lines
+  world.stdin = { bytes = "", watch = core.line_watch(world.handle) }
+  return world.stdin
 end
 
 local function pop_line(state)
@@ -36,7 +36,7 @@ end
 ---@return string|nil line without the newline; nil at the end of the input
 function stdin.read_line(world)
   world:check_can_wait "read_line"
-  local state = world.lines or start(world)
+  local state = world.stdin or start(world)
   while true do
     local line = pop_line(state)
     if line then return line end
@@ -56,7 +56,7 @@ end
 function stdin.poll(world)
   if world.repl_server then world.repl_server:serve() end
   if world.poll_repl then return world.poll_repl() end
-  local state = world.lines
+  local state = world.stdin
   if not state or not state.watch or not core.line_input() then return end
   fill_buffer(state)
   if state.waiter then state.waiter.wake() end

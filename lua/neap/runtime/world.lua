@@ -29,7 +29,7 @@ local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 -- The world (event loop or simulation) that resumed the running coroutine, or nil.
 local current
 
--- Maps a coroutine to { failed = error handler }.
+-- Maps a coroutine to { on_failure = error handler }.
 local tasks = setmetatable({}, { __mode = "k" })
 
 --- Returns the world (event loop or simulation) that resumed the running coroutine.
@@ -38,7 +38,7 @@ function World.current() return current end
 
 -- ---- Lifecycle ----------------------------------------------------------------------------------
 
-local function failed(failures)
+local function failure_collector(failures)
   return function(channel, text, layer)
     failures[#failures + 1] = { channel = channel, text = text, layer = layer }
   end
@@ -52,9 +52,10 @@ function World.new(handle, env)
   local world = setmetatable({
     handle = handle,
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
-    row = ffi.new "struct neap_delivery",
+    next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
     -- Counts the notifications from C to channels. A recording uses it to order its inputs.
+    last_id = nil, -- id of the newest channel
     items_taken = 0,
     quiet = true, -- the last engine step produced nothing for the application
     recorder = nil, -- records this run (recorder.lua)
@@ -71,7 +72,7 @@ function World.new(handle, env)
     traces = {}, -- active traces (debug/trace.lua)
   }, World)
   env[1] = errors.traceback
-  env[2] = failed(world.layer_failures)
+  env[2] = failure_collector(world.layer_failures)
   return world
 end
 
@@ -125,8 +126,8 @@ function World:resume(co, ...)
   local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
   text = debug.traceback(co, text or tostring(problem))
   local task = tasks[co]
-  if task and task.failed then
-    task.failed(problem, text)
+  if task and task.on_failure then
+    task.on_failure(problem, text)
   else
     self:report_error(text)
   end
@@ -139,7 +140,7 @@ end
 ---@return thread co
 function World:spawn(f, on_failure, ...)
   local co = coroutine.create(f)
-  tasks[co] = { failed = on_failure }
+  tasks[co] = { on_failure = on_failure }
   push(self, { co = co, n = select("#", ...), ... })
   return co
 end
@@ -267,7 +268,7 @@ function World:raise_errors()
     or ""
   self.unhandled, self.unhandled_count = {}, 0
   if self.recorder and not self.player then
-    self.recorder:failed(unhandled[1] .. more, self.first_error_time)
+    self.recorder:add_error(unhandled[1] .. more, self.first_error_time)
   end
   error(unhandled[1] .. more, 0)
 end
@@ -277,14 +278,14 @@ end
 --- Passes all pending events and messages to their channels, in the order they left the stacks.
 function World:drain()
   while true do
-    local pointer = C.neap_bind_next_delivery(self.pointer, self.row)
+    local pointer = C.neap_bind_next_delivery(self.pointer, self.next_item)
     if pointer == nil then break end
     self.items_taken, self.quiet = self.items_taken + 1, false
     local channel = self.channels[pointer.id]
-    if self.row.event ~= nil then
-      channel:on_event(self.row.event)
+    if self.next_item.event ~= nil then
+      channel:on_event(self.next_item.event)
     else
-      channel:on_messages(self.row.inbox.peer.slot)
+      channel:on_messages(self.next_item.inbox.peer.slot)
     end
     if self.first <= self.last then self:run_ready() end
     if self.player then self.player:play_due() end
@@ -367,7 +368,7 @@ local function run_engine(world, limit, settle, stepping)
     or core.step(world.handle, limit, settle)
   world.suspended = outcome == "stop"
   local traces = world.traces
-  for index = #traces, 1, -1 do traces[index]:take() end
+  for index = #traces, 1, -1 do traces[index]:flush() end
   return outcome
 end
 
@@ -445,7 +446,7 @@ function World:input(entry)
   self:check_not_in_turn()
   local player = self.player
   -- The replay itself made this call, and records it with Recorder:add_replayed.
-  if player and player.acting > 0 then return end
+  if player and player.perform_depth > 0 then return end
   if player then player:detach() end
   return self.recorder and self.recorder:add(entry)
 end

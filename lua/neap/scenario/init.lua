@@ -362,7 +362,7 @@ local function with_checkers(spec)
   local function prepare(stack)
     if spec.checkers ~= false then stack = checkers.add_to(stack) end
     -- Validate the stack now, so that a configuration error is not reported as a failing seed.
-    stacks.ready(stack, spec.with)
+    stacks.prepare(stack, spec.with)
     return stack
   end
   copy.stack, copy.stacks = prepare(spec.stack or "lan"), {}

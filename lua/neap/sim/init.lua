@@ -160,8 +160,8 @@ function Sim.new(options)
   world.pointer.checking = options.checking ~= false
   world.pointer.direct = options.direct == true
   function world:default_name()
-    self.names = (self.names or 0) + 1
-    return "m" .. self.names
+    self.generated_names = (self.generated_names or 0) + 1
+    return "m" .. self.generated_names
   end
   local sim = setmetatable({
     handle = handle, world = world, seed = seed,

@@ -20,8 +20,8 @@ local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
-local events = require "neap.runtime.events"
 local errors = require "neap.base.errors"
+local events = require "neap.runtime.events"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
 local stacks = require "neap.stack"
@@ -127,26 +127,28 @@ end
 -- Replays the setting or removal of a message or batch callback. The application's callback is not
 -- available, so a substitute repeats the calls that it made.
 function actions.takes(self, entry)
-  local channel, private = channel_of(self, entry)
+  local _, private = channel_of(self, entry)
   local function handler(delivered)
     self:on_delivery(private, delivered)
     local observer = self.handlers[entry[2]]
     if observer and observer.message and entry[3] == "message" then observer.message(delivered) end
   end
   private.handlers[entry[3]] = entry[4] and handler or nil
-  return channel
 end
 
+-- A handler was set, so the messages that were waiting for it are delivered.
 function actions.serve(self, entry)
   local _, private = channel_of(self, entry)
   private.dispatcher:deliver_waiting()
 end
 
+-- The application set or removed its membership policy.
 function actions.policy(self, entry)
   local _, private = channel_of(self, entry)
   if private.pointer then C.neap_bind_set_policy(private.pointer, entry[3]) end
 end
 
+-- The membership policy chose the order of a proposed view.
 function actions.ordered(self, entry)
   local _, private = channel_of(self, entry)
   require("neap.channel.policy").order(private.pointer, entry[3], entry[4])
@@ -177,6 +179,7 @@ function actions.change(self, entry)
   require("neap.channel.reconfig").replay(channel_of(self, entry), entry)
 end
 
+-- A journal entry was marked as reverted.
 function actions.undone(self, entry)
   local _, private = channel_of(self, entry)
   if private.pointer then C.neap_bind_journal_undone(private.pointer, entry[3]) end
@@ -194,6 +197,7 @@ function actions.state(self, entry)
     entry.bytes, entry.time, peer_of(self, private, entry.to))
 end
 
+-- A state provider began or finished reading its state.
 function actions.digest(self, entry)
   local _, private = channel_of(self, entry)
   local event = events.describe(aliases.resolve(aliases.state_opcodes, entry[3]))
@@ -205,9 +209,10 @@ function actions.drained(self, entry)
   C.neap_bind_drained(private.pointer, entry[3], entry[4])
 end
 
+-- An RPC message was taken from an inbox ahead of its turn; see Rpc:expedite.
 function actions.pick(self, entry)
   local _, private = channel_of(self, entry)
-  private.rpc:replay_pick(entry[3], entry[4])
+  private.rpc:replay_expedite(entry[3], entry[4])
 end
 
 function actions.stop(self) self.world:stop() end
@@ -244,9 +249,9 @@ local function perform(self, entry)
   local recorder = self.world.recorder
   if self.watch then self.watch(entry, self.world:now()) end
   if recorder and not REGENERATED[entry[1]] then recorder:add_replayed(entry) end
-  self.acting = self.acting + 1
+  self.perform_depth = self.perform_depth + 1
   local ok, problem = pcall(action, self, entry)
-  self.acting = self.acting - 1
+  self.perform_depth = self.perform_depth - 1
   if not ok then recording.raise_at(entry, problem) end
   if self.index > self.last then self.world:stop() end
 end
@@ -256,7 +261,7 @@ end
 --- Raises an error which says that the replay no longer matches the recording.
 ---@param reason string
 function Player:diverged(reason)
-  local index = self.acting > 0 and self.index - 1 or self.index
+  local index = self.perform_depth > 0 and self.index - 1 or self.index
   local entry = self.entries[index]
   error(("%sreplay diverged from the recording at %s: %s\n  entry %d: %s"):format(
     recording.location(entry), tostring(quantity.time(self.world:now())), reason, index,
@@ -387,7 +392,7 @@ function replay.open(entries, options)
     stacks = {},  -- stack descriptions by their number in the recording
     classes = {}, -- recorded layer classes that override the loaded ones, by name
     waiting = {}, -- coroutines of message callbacks that yielded, by channel and invocation number
-    acting = 0, -- nesting depth of perform(); positive while a recorded call is being repeated
+    perform_depth = 0, -- nesting depth of perform(); positive while a recorded call is being repeated
     handlers = options.handlers or {}, watch = options.watch, use_current_layers = options.now,
     end_time = last[1] == "end" and last.time or FOREVER,
     last = options.stop and #entries or FOREVER,

@@ -13,8 +13,8 @@ local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
-local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
 local suggest = require "neap.base.suggest"
@@ -574,7 +574,7 @@ end
 ---@param changes? table parameter overrides by layer name
 ---@return table prepared `description` and `spec`, a struct neap_stack_spec that is valid for as
 ---  long as this table is referenced
-function stack.ready(source, changes)
+function stack.prepare(source, changes)
   local problems = {}
   local description = stack.load(source, problems)
   if description and changes then description = override(description, changes, problems) end

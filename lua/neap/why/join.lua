@@ -118,8 +118,9 @@ function join.explain(snapshot, channel)
   if not snapshot:layer_name(channel, "gms") then
     return Answer.ok("%s does not need to join: its stack has no gms layer", channel.name)
   end
-  local answer, failure = Answer.ok("%s", summary(snapshot, channel)), channel[PRIVATE].failure
-  if failure then answer:add("the join failed: %s (%s)", failure[1], failure[2]) end
+  local answer = Answer.ok("%s", summary(snapshot, channel))
+  local failure = channel[PRIVATE].join_failure
+  if failure then answer:add("the join failed: %s (%s)", failure.code, failure.reason) end
   if join.is_complete(snapshot, channel) then return answer end
 
   answer.stuck = true

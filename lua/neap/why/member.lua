@@ -128,10 +128,10 @@ end
 
 local function check_callbacks(findings, snapshot, channel)
   local dispatcher = channel[PRIVATE].dispatcher
-  for slot = 0, dispatcher.top do
+  for slot = 0, dispatcher.max_slot do
     local worker = dispatcher.workers[slot]
     local message = worker and worker.busy and worker.box
-    local age = message and message.m ~= nil and snapshot.world:now() - worker.since
+    local age = message and message.m ~= nil and snapshot.world:now() - worker.started_at
     if age and age >= SLOW_CALLBACK_NS then
       local location = application_frame(worker.co)
       add(findings, ("move slow work out of %s's callback with neap.spawn"):format(channel.name),

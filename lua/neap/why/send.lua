@@ -63,7 +63,7 @@ function send.explain_handle(snapshot, handle)
   end
   if not handle.result then
     return send.explain(snapshot, channel,
-      { missing = handle.missing, age = quantity.time(snapshot.world:now() - handle.began) })
+      { missing = handle.missing, age = quantity.time(snapshot.world:now() - handle.started_at) })
   end
   if handle.result[1] then return Answer.ok "the send completed successfully" end
   local answer = Answer.ok("the send failed: %s%s", handle.result[2],

@@ -21,7 +21,7 @@ local byte_t = ffi.typeof "const uint8_t *"
 
 local object = {}
 
-local dialects = { buffer = C.NEAP_BUFFER, stream = C.NEAP_STREAM }
+local dialects = { buffer = C.NEAP_DIALECT_BUFFER, stream = C.NEAP_DIALECT_STREAM }
 local kinds = { [C.NEAP_VALUE_NULL] = "null", [C.NEAP_VALUE_BOOL] = "bool",
   [C.NEAP_VALUE_BYTE] = "byte", [C.NEAP_VALUE_CHAR] = "char", [C.NEAP_VALUE_DOUBLE] = "double",
   [C.NEAP_VALUE_FLOAT] = "float", [C.NEAP_VALUE_INT] = "int", [C.NEAP_VALUE_LONG] = "long",

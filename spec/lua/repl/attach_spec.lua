@@ -8,7 +8,7 @@ local has = require("support.expect").has
 local lfs = require "lfs"
 local pty = require "support.pty"
 
--- The target process: a single-member group with a REPL server. It prints "over" when it exits.
+-- The target process: a single-member group with a REPL server. It prints "quit" when it exits.
 local MEMBER = [[
 local neap = require "neap"
 local stack = neap.stack(function(s)
@@ -34,7 +34,7 @@ neap.run(function()
   bob:on("warning", print)
   neap.sleep "60s"
 end, { repl = os.getenv "NEAP_SAN" and "1s" or "300ms" })
-print "over"
+print "quit"
 ]]
 
 describe("an attached REPL #real", function()
@@ -210,7 +210,7 @@ describe("an attached REPL #real", function()
     assert.equal(1, code)
     has(text, "unknown member 'bbo' (did you mean 'bob'?); available processes:\n  ")
     attach("bob --write", "bob:send 'end'\n")
-    member:expect "over"
+    member:expect "quit"
     assert.equal(0, member:wait())
     text, code = attach("bob", "1\n")
     assert.equal(1, code)

@@ -324,7 +324,7 @@ describe("rules", function()
     t:ask "ann:send 'x'"
     t:ask "run '5ms'"
     local text = t:ask "rules()"
-    assert(text:find '\n  1 +1 +from="ann" layer="nakack" times=1 to="bob" type="msg" +drop\n',
+    assert(text:find '\n  1 +drop +1 +from="ann" layer="nakack" times=1 to="bob" type="msg"\n',
       text)
     assert.equal("1", t:ask "hits(1)")
     t:ask "clear()"

@@ -1,10 +1,10 @@
 -- REPL commands that show message flow: trace, ladder and follow. See lua/neap/debug/.
 
 local Options = require "neap.base.options"
+local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
-local errors = require "neap.base.errors"
 local suggest = require "neap.base.suggest"
 local trace = require "neap.debug.trace"
 
@@ -122,7 +122,7 @@ function group.register(session, define)
   register_trace(session, define)
   if not session.sim then return end
   follow.prepare(session.sim)
-  define("follow", function(what) return follow.message(session.sim, what) end)
+  define("follow", function(query) return follow.message(session.sim, query) end)
   define("ladder", function(options)
     return ladder.text(session.sim:log(), session.order, ladder_options(session, options))
   end)
