@@ -158,7 +158,7 @@ local function copy(description)
   return new
 end
 
--- Finds the layer that a change in extend() or the join option `with` names. Returns its index and its
+-- Finds a layer named in extend() or in the join option `with`. Returns its index and its
 -- element of description.layers, or reports that it is missing.
 local function find_target(description, edit, name, problems)
   local index, layer = find_layer(description.layers, name)
