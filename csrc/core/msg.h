@@ -44,15 +44,15 @@ enum neap_flag {
 
 /* Local flags, which are not part of the flags field on the wire. */
 enum neap_mark {
-  NEAP_NULL_BODY = 1,      /* The body is null, as opposed to empty. */
-  NEAP_DIRECT_BODY = 2,    /* NEAP_TYPE_NIO only: the Java sender requested a direct buffer. */
-  NEAP_NO_LOOPBACK = 4,    /* The multicast is not delivered to its sender. */
-  NEAP_BACKGROUND = 8,     /* Sent by background work such as a heartbeat; see core/world.h. */
-  NEAP_STRAY = 16,         /* Carries the header of a protocol that is not in this stack. */
+  NEAP_NULL_BODY = 1,   /* The body is null, as opposed to empty. */
+  NEAP_DIRECT_BODY = 2, /* NEAP_TYPE_NIO only: the Java sender requested a direct buffer. */
+  NEAP_NO_LOOPBACK = 4, /* The multicast is not delivered to its sender. */
+  NEAP_BACKGROUND = 8,  /* Sent by background work such as a heartbeat; see core/world.h. */
+  NEAP_STRAY = 16,      /* Carries the header of a protocol that is not in this stack. */
   /* A layer's own message: exempt from send limits, and never delivered to the application. */
   NEAP_INTERNAL = 32,
   NEAP_RETRANSMITTED = 64, /* The message was transmitted before. */
-  NEAP_REPLAYED = 128, /* Replayed for a state transfer; the state may already include it. */
+  NEAP_REPLAYED = 128,     /* Replayed for a state transfer; the state may already include it. */
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -120,7 +120,7 @@ struct neap_msg {
   uint16_t flags;       /* Bitwise OR of enum neap_flag. */
   uint8_t type;         /* enum neap_msg_type */
   uint8_t marks;        /* Bitwise OR of enum neap_mark. */
-  uint8_t charge_count;     /* Like `charge`, but for the limit on the number of messages: 1 or 0. */
+  uint8_t charge_count; /* Messages counted against the send limits: 1 or 0. */
   /* If the message has a header that no layer here handles (NEAP_STRAY): the index in stack->layers
    * of the highest layer that may receive it. */
   uint8_t stray_below;

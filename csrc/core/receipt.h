@@ -17,7 +17,7 @@
 #include "core/msg.h"
 
 /* The common first member of the trackers that tell a layer when messages have been processed:
- * receipts, byte counters and message watches. A tracker that has changed is queued in the stack, and
+ * receipts, byte counters and watches. A tracker that has changed is queued in the stack, and
  * its layer later gets one event for any number of changes. */
 struct neap_completion {
   struct neap_completion *next;
