@@ -185,9 +185,9 @@ static void rate(bool json)
   load.stack = state_stack;
   load.state = 256000000;
   for (int i = 0; i < 3; i++) {
-    double sent = bench_measure(&base, bench_group).bytes, got = measure(&load).rate;
+    double sent = bench_measure(&base, bench_group).bytes, rate = measure(&load).rate;
     if (sent > baseline) baseline = sent;
-    if (got > measured) measured = got;
+    if (rate > measured) measured = rate;
   }
   struct bench_figure figures[] = {
     {"GB/s", measured / 1e9, 0},

@@ -147,12 +147,12 @@ function fuzz.round(seed, count)
   for n = 1, count do
     local line = random_line(random)
     if os.getenv "FUZZ_TRACE" then io.stderr:write(("%d %q\n"):format(n, line)) end
-    local ok, problem = pcall(t.ask, t, line)
+    local ok, problem = pcall(t.eval, t, line)
     if not ok then return ("seed %d, line %d: %q: %s"):format(seed, n, line, problem) end
     t.session.exiting = nil
   end
   t.session.limit = 0
-  local answer = t:ask "return 6 * 7"
+  local answer = t:eval "return 6 * 7"
   local problem = answer ~= "42" and ("the REPL evaluated 6 * 7 as %s"):format(answer) or check(t)
   t:close()
   return problem and ("seed %d: %s"):format(seed, problem)

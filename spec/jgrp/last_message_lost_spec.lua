@@ -60,13 +60,13 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
           local cho = g.cho.stack
           for i = 1, 5 do g.ann:send(i .. ("."):rep(600)) end
           g.sim:run "3s" -- ann announces message 5, but cho's inbox is still full.
-          assert.equal("0 1 2 3 4 5", g:got "bob")
-          assert.equal("0", g:got "cho")
+          assert.equal("0 1 2 3 4 5", g:received "bob")
+          assert.equal("0", g:received "cho")
           assert(cho.nakack.dropped_backpressure >= 1)
 
           control.awake = true -- cho drains its inbox; ann sends no further message.
           g.sim:run "200ms"
-          assert.equal("0 1 2 3 4 5", g:got "cho")
+          assert.equal("0 1 2 3 4 5", g:received "cho")
           assert.equal(0, cho.stable.stability_received)
           g.sim:close()
         end)
@@ -85,12 +85,12 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
           burst(g)
           -- Allow for announce_delay, the random NAK delay and three one-way trips.
           g.sim:run "9ms"
-          assert.equal("1 2 3 4 5", g:got "cho")
+          assert.equal("1 2 3 4 5", g:received "cho")
           assert.equal(1, g.sim:hits(lost))
           assert.equal(rounds, g.cho.stack.stable.stability_received)
           g.sim:run "991ms"
           assert(announcements(g, function() g.sim:run "30s" end) <= 3)
-          assert.equal("1 2 3 4 5", g:got "bob")
+          assert.equal("1 2 3 4 5", g:received "bob")
           g.sim:close()
         end)
       end)
@@ -116,7 +116,7 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     burst(g)
     g.sim:run "250ms"
     assert.equal(1, g.sim:hits(lost))
-    assert.equal("1 2 3 4 5", g:got "cho")
+    assert.equal("1 2 3 4 5", g:received "cho")
   end))
 
   it("falls back on a stability round if all announcements are lost", group.modes(function()
@@ -126,10 +126,10 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "highest" }
     burst(g)
     g.sim:run "1s"
-    assert.equal("1 2 3 4", g:got "cho")
+    assert.equal("1 2 3 4", g:received "cho")
     for _, name in ipairs(g.names) do g[name].stack.stable.interval = "2s" end
     g.sim:run "8s" -- Two rounds, each within twice the interval.
-    assert.equal("1 2 3 4 5", g:got "cho")
+    assert.equal("1 2 3 4 5", g:received "cho")
   end))
 
   it("announces until all have acked if resend_last_seqno_max_times is 0", group.seeds(function()
@@ -138,7 +138,7 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
     burst(g)
     g.sim:run "5s"
-    assert.equal("1 2 3 4 5", g:got "cho")
+    assert.equal("1 2 3 4 5", g:received "cho")
     assert.equal(0, g.ann.stack.nakack.retained) -- All members acked, even in NAK mode.
     assert.equal(0, announcements(g, function() g.sim:run "60s" end))
   end))
@@ -164,12 +164,12 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     local lost = g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
     assert.equal(0, announcements(g, function() burst(g); g.sim:run "5s" end))
     assert.equal(1, g.sim:hits(lost))
-    assert.equal("1 2 3 4", g:got "cho")
+    assert.equal("1 2 3 4", g:received "cho")
     assert.equal(1, announcements(g, function()
       g.ann.stack.nakack.resend_last_seqno = true
       g.sim:run "20ms"
     end))
-    assert.equal("1 2 3 4 5", g:got "cho")
+    assert.equal("1 2 3 4 5", g:received "cho")
   end))
 
   it("does not announce while messages are being sent", group.seeds(function()

@@ -20,13 +20,13 @@ describe("barrier", function()
       send_range(g, 1, 20)
       g.sim:run "300ms"
       g.bob.barrier:close()
-      local before = g:got "bob"
+      local before = g:received "bob"
       send_range(g, 21, 60)
       g.sim:run "300ms"
       g.cho:send "from cho"
       g.cho:send("to bob", { to = "bob" })
       g.sim:run "2s"
-      assert.equal(before, g:got "bob")
+      assert.equal(before, g:received "bob")
       assert.equal(42 + 20 - select(2, before:gsub("%d+", "")), tonumber(g.bob.barrier.buffered))
       assert.is_true(g.bob.barrier.drained)
       g.bob.barrier:open()
@@ -46,10 +46,10 @@ describe("barrier", function()
     g.ann:send("all", { oob = true })
     g.ann:send("later", { to = "bob" })
     g.sim:run "1s"
-    assert.equal("one", g:got "bob")
+    assert.equal("one", g:received "bob")
     g.bob.barrier:open()
     g.sim:run "100ms"
-    assert.equal("one all later", g:got "bob")
+    assert.equal("one all later", g:received "bob")
   end))
 
   it("reopens with a warning after max_close_time", group.seeds(function()
@@ -59,9 +59,9 @@ describe("barrier", function()
     g.bob.barrier:close()
     send_range(g, 1, 3)
     g.sim:run "200ms"
-    assert.equal("", g:got "bob")
+    assert.equal("", g:received "bob")
     g.sim:run "200ms"
-    assert.equal("1 2 3", g:got "bob")
+    assert.equal("1 2 3", g:received "bob")
     assert.equal(1, tonumber(g.bob.barrier.forced_opens))
     assert.matches("closed for longer than max_close_time %(300 ms%); reopened", warning)
   end))
@@ -88,7 +88,7 @@ describe("barrier", function()
     assert.is_true(g.bob.barrier.drained)
     g.bob.barrier:open()
     g.sim:run "100ms"
-    assert.equal("wait 1 2", g:got "bob")
+    assert.equal("wait 1 2", g:received "bob")
   end))
 
   it("refuses the close operation if it is already closed", function()

@@ -32,7 +32,7 @@ describe("frag", function()
     g.sim:spawn(function() accepted = g.ann:send(body_of(3900, 2), { to = "bob" }) end)
     g.sim:settle()
     assert.is_true(accepted)
-    assert.equal(body_of(3900, 2), g:got "bob")
+    assert.equal(body_of(3900, 2), g:received "bob")
     assert_drained(g)
   end)
 

@@ -64,17 +64,17 @@ local function has_unexplained_restart(m)
 end
 
 local kinds = {
-  function(draw, index)
-    local body = draw:chance(0.3) and "slow at " .. draw:pick(NAMES) or "text"
-    return { "send", draw:pick(NAMES), ("%s %d"):format(body, index) }
+  function(random, index)
+    local body = random:chance(0.3) and "slow at " .. random:pick(NAMES) or "text"
+    return { "send", random:pick(NAMES), ("%s %d"):format(body, index) }
   end,
-  function(draw) return { "get_state", draw:pick(NAMES), { timeout = "2s" } } end,
-  function(draw)
-    return { "drop", { from = draw:pick(NAMES), to = draw:pick(NAMES), layer = "nakack",
+  function(random) return { "get_state", random:pick(NAMES), { timeout = "2s" } } end,
+  function(random)
+    return { "drop", { from = random:pick(NAMES), to = random:pick(NAMES), layer = "nakack",
       type = "msg", times = 1 } }
   end,
-  function(draw)
-    return { "drop", { from = draw:pick(NAMES), to = draw:pick(NAMES), layer = "state_transfer",
+  function(random)
+    return { "drop", { from = random:pick(NAMES), to = random:pick(NAMES), layer = "state_transfer",
       type = "digest", times = 10 } }
   end,
 }
@@ -86,10 +86,10 @@ local failed = scenario.try {
   shrink = tonumber(arg[2]) or 600,
   with = { stable = { interval = "50ms" }, nakack = { xmit_interval = "50ms" } },
   on = application, report = false,
-  schedule = function(draw)
+  schedule = function(random)
     local list = {}
     for index = 1, STEPS do
-      list[index] = at(draw:below(TIME) .. "ms")(kinds[draw:pick(WEIGHTS)](draw, index))
+      list[index] = at(random:below(TIME) .. "ms")(kinds[random:pick(WEIGHTS)](random, index))
     end
     return list
   end,

@@ -31,7 +31,7 @@ local function assert_delivered(results)
     assert.equal(0, result.wrong, name .. "\n" .. result.text)
     local acked = result.acked
     for other, peer in pairs(results) do
-      local range = acked and peer.got[result.address]
+      local range = acked and peer.received[result.address]
       if range and acked.of:find(peer.address, 1, true) then
         checked = checked + 1
         assert.is_true(range[2] >= acked.n, ("%s had message %d acked by %s, which has %d..%d")

@@ -13,7 +13,8 @@ describe("full send buffers #real", function()
       nakack = { window_bytes = "300KB" }, unicast = { window_bytes = "300KB" },
     }
     local body = ("x"):rep(10000)
-    local accepted, got, refused, writable = { all = {}, bob = {} }, { all = {}, bob = {} }, 0, {}
+    local accepted, received = { all = {}, bob = {} }, { all = {}, bob = {} }
+    local refused, writable = 0, {}
     local ann, bob
     local function record(to, text)
       local list = accepted[to or "all"]
@@ -25,7 +26,7 @@ describe("full send buffers #real", function()
       ann:on("message", function() end)
       ann:on("writable", function(to) writable[to or "all"] = true end)
       bob:on("message", function(msg)
-        local list = got[msg.to or "all"]
+        local list = received[msg.to or "all"]
         list[#list + 1] = msg.body:match "^%a%d+"
       end)
       while #ann:view().members < 2 do neap.sleep "10ms" end
@@ -42,7 +43,9 @@ describe("full send buffers #real", function()
         end
       end
       assert(ann:flush_sent { timeout = "10s" })
-      local function missing() return #got.all < #accepted.all or #got.bob < #accepted.bob end
+      local function missing()
+        return #received.all < #accepted.all or #received.bob < #accepted.bob
+      end
       for _ = 1, 500 do
         if not missing() then break end
         neap.sleep "10ms"
@@ -50,7 +53,7 @@ describe("full send buffers #real", function()
       ann:close()
       bob:close()
     end)
-    assert.same(accepted, got)
+    assert.same(accepted, received)
     assert(refused > 0 and #accepted.all > 10 and #accepted.bob > 10, refused)
     assert.is_true(writable.all and writable.bob)
   end)
@@ -64,12 +67,12 @@ describe("full send buffers #real", function()
     local stack = neap.stack(function(s)
       return s.extend("lan", { "No flow control.", s.remove "mfc", s.remove "ufc" })
     end)
-    local warnings, got, sent, lost = {}, 0, 0, 0
+    local warnings, received, sent, lost = {}, 0, 0, 0
     neap.run(function()
       local ann = assert(neap.join(GROUP, { stack = stack, name = "ann", with = with }))
       local bob = assert(neap.join(GROUP, { stack = stack, name = "bob", with = with }))
       bob:on("warning", function(warning) warnings[#warnings + 1] = warning.text end)
-      bob:on("message", function(msg) got = got + (msg.body == "end" and 0 or 1) end)
+      bob:on("message", function(msg) received = received + (msg.body == "end" and 0 or 1) end)
       while #ann:view().members < 2 do neap.sleep "10ms" end
       for _ = 1, 15 do -- Each burst overflows bob's receive buffer before bob can read.
         for _ = 1, 100 do
@@ -87,7 +90,7 @@ describe("full send buffers #real", function()
       bob:close()
     end)
     assert(lost > 0 and sent > 100, lost)
-    assert.equal(sent, got + lost)
+    assert.equal(sent, received + lost)
     assert(#warnings >= 1 and #warnings <= 3, #warnings)
     local sum = 0
     for _, text in ipairs(warnings) do

@@ -64,7 +64,7 @@ end
 local function assert_complete(results, names, multicasts, unicasts)
   for _, name in ipairs(names) do
     for _, from in ipairs(names) do
-      local counts = results[name].got[from]
+      local counts = results[name].received[from]
       assert(counts, ("%s received nothing from %s:\n%s"):format(name, from, results.text))
       local expected = from == name and 0 or unicasts
       assert.same({ multicasts = multicasts, unicasts = expected, wrong = 0 }, counts)

@@ -34,7 +34,7 @@ describe("check_fifo", function()
       local started = os.clock()
       g.sim:inject { from = "ann", to = "bob", bytes = bytes }
       g.sim:run "100ms"
-      assert.equal("far", g:got "bob")
+      assert.equal("far", g:received "bob")
       assert.is_true(os.clock() - started < 5)
       g.sim:close()
     end

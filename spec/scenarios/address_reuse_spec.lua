@@ -41,7 +41,7 @@ describe("a new member at the physical address of a crashed one (H03)", function
         assert.equal(2, #g.ann:view().members)
         pair.send(g, "ann", "cho", 1, 20)
         g.sim:settle()
-        assert.equal(group.sequence(20), g:got "cho")
+        assert.equal(group.sequence(20), g:received "cho")
         assert.equal(stale_packets, g.cho.stack.udp.bad_target)
         local resent = g.ann.stack.unicast.tail_xmits
         g.sim:run "30s"

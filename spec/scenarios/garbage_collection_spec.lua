@@ -48,7 +48,7 @@ describe("garbage collection (H41)", function()
       collectgarbage()
     end
     sim:run "5s"
-    assert.equal(200, #m.bob.got)
+    assert.equal(200, #m.bob.received)
   end)
 
   it("closes an unreachable world and everything it owns", function()

@@ -55,9 +55,9 @@ for _, mode in ipairs { "nak", "ack" } do
         fay:reliable(g.bob.address, {}, "to bob")
         g.sim:run "5s"
         for n = 1, 20 do
-          assert.equal(1, count(fay.got, "all " .. n))
-          assert.equal(1, count(fay.got, "to fay " .. n))
-          assert.equal(1, count(fay.got, "oob " .. n))
+          assert.equal(1, count(fay.received, "all " .. n))
+          assert.equal(1, count(fay.received, "to fay " .. n))
+          assert.equal(1, count(fay.received, "oob " .. n))
         end
         for n = 1, 5 do assert.equal(1, count(g.bodies.ann, "from fay " .. n)) end
         assert.equal(1, count(g.bodies.bob, "to bob"))
@@ -100,7 +100,7 @@ for _, mode in ipairs { "nak", "ack" } do
       assert.equal(mode, g.ann.nakack.retransmission)
       g.ann:send "still here"
       g.sim:run "2s"
-      assert.equal(1, count(fay.got, "still here"))
+      assert.equal(1, count(fay.received, "still here"))
       assert_no_unknown_headers(fay)
       fay:stop()
     end)
@@ -115,7 +115,7 @@ for _, mode in ipairs { "nak", "ack" } do
         assert(g.ann:send("to bob", { to = "bob" }))
       end)
       g.sim:run "2s"
-      for n = 1, 10 do assert.equal(1, count(fay.got, "to fay " .. n)) end
+      for n = 1, 10 do assert.equal(1, count(fay.received, "to fay " .. n)) end
       g.ann.stack.unicast:sync_now "fay"
       g.ann.stack.unicast:nak "fay"
       g.ann.stack.unicast:close "fay"
@@ -149,7 +149,7 @@ for _, mode in ipairs { "nak", "ack" } do
       fay:send_nak(g.ann.address, 1, 1) -- Purged long ago.
       fay:send_nak(g.ann.address, highest + 1000, highest + 1010) -- Never sent.
       g.sim:run "2s"
-      assert.equal(1, count(fay.got, "lost 5"))
+      assert.equal(1, count(fay.received, "lost 5"))
       assert_no_unknown_headers(fay)
       fay:stop()
     end))
@@ -166,7 +166,7 @@ for _, mode in ipairs { "nak", "ack" } do
         assert(g[name]:send(name, { block = false }))
       end
       g.sim:run "3s"
-      assert.equal(1, count(fay.got, "cho"))
+      assert.equal(1, count(fay.received, "cho"))
       g.sim:kill "cho"
       g.sim:run "20s"
       assert.same({ "ann", "bob", "fay" }, g.ann:view().members)
@@ -175,7 +175,7 @@ for _, mode in ipairs { "nak", "ack" } do
       assert.same({ "ann", "fay" }, g.ann:view().members)
       g.ann:send("last")
       g.sim:run "2s"
-      assert.equal(1, count(fay.got, "last"))
+      assert.equal(1, count(fay.received, "last"))
       assert_no_unknown_headers(fay)
       fay:stop()
     end)

@@ -136,6 +136,6 @@ describe("the Lua binding under the JIT compiler (H36)", function()
     sim:run "1ms"
     m.ann:send "x"
     sim:settle()
-    assert.same({ "x" }, m.bob.got)
+    assert.same({ "x" }, m.bob.received)
   end)
 end)

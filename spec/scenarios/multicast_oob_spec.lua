@@ -57,7 +57,7 @@ describe("OOB multicasts among ordered ones (H46)", function()
           send_four(g, singly)
           g.sim:run "1s"
           assert.equal("1 3 4", without(g.bodies.bob, "2"))
-          assert.matches("2.* 3", g:got "bob") -- 3 waits until the gap at 2 is filled.
+          assert.matches("2.* 3", g:received "bob") -- 3 waits until the gap at 2 is filled.
           assert.equal(4, #g.bodies.bob)
           g.sim:close()
         end)

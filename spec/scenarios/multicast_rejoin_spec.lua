@@ -32,7 +32,7 @@ local function run_scenario(seed, mode)
     for _, member in ipairs(NAMES) do
       local expected = {}
       for i = 21, 40 do expected[#expected + 1] = i end
-      assert.equal(table.concat(expected, " "), g:got(member))
+      assert.equal(table.concat(expected, " "), g:received(member))
       local nakack = g[member].stack.nakack
       assert(nakack.xmit_not_found <= 2, nakack.xmit_not_found)
       assert.equal(0, nakack.buffered + nakack.purge_notices_received)

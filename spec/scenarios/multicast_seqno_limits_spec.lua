@@ -10,7 +10,7 @@ local FIRST_SEQNOS = { "2147483638", "4294967286", "9007199254740982", "92233720
 local NAMES = { "ann", "bob", "cho" }
 
 local function run_scenario(seed, mode, first)
-  local got = {}
+  local received = {}
   local g = group.new {
     seed = seed, loss = 0.1,
     with = {
@@ -18,7 +18,7 @@ local function run_scenario(seed, mode, first)
     },
     message = function(_, name, msg)
       local key = name .. msg.from
-      got[key] = (got[key] or "") .. msg.body .. " "
+      received[key] = (received[key] or "") .. msg.body .. " "
     end,
   }
   local naks_sent = 0
@@ -29,7 +29,9 @@ local function run_scenario(seed, mode, first)
   g:quiesce()
   for _, to in ipairs(NAMES) do
     local nakack = g[to].stack.nakack
-    for _, from in ipairs(NAMES) do assert.equal(group.sequence(100) .. " ", got[to .. from]) end
+    for _, from in ipairs(NAMES) do
+      assert.equal(group.sequence(100) .. " ", received[to .. from])
+    end
     naks_sent = naks_sent + nakack.xmit_reqs_sent
     assert.equal(0, nakack.malformed + nakack.dropped_out_of_window + nakack.retained)
     local last = tostring(nakack.current_seqno):match "%d+"

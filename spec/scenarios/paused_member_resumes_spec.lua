@@ -9,16 +9,17 @@ local membership = require "support.membership"
 local NAMES, REST = { "ann", "bob", "cho" }, { "bob", "cho" }
 
 local function run_scenario(seed, mode)
-  local got, misordered = {}, 0
+  local received, misordered = {}, 0
   local group = membership.group {
     seed = seed, latency = "1ms", jitter = "1ms", stack = "lan",
     with = { fd_all = { timeout = "5s", interval = "1s" }, nakack = { retransmission = mode } },
   }
   for _, name in ipairs(NAMES) do
-    got[name] = {}
+    received[name] = {}
     group:join(name, { message = function(msg)
-      if tonumber(msg.body) <= (got[name][#got[name]] or 0) then misordered = misordered + 1 end
-      got[name][#got[name] + 1] = tonumber(msg.body)
+      local previous = received[name][#received[name]] or 0
+      if tonumber(msg.body) <= previous then misordered = misordered + 1 end
+      received[name][#received[name] + 1] = tonumber(msg.body)
     end })
     repeat group:run "10ms" until group.channels[name]:view()
   end
@@ -45,7 +46,7 @@ local function run_scenario(seed, mode)
     local installer, members = group.history[n]:match "^(%S+) at .*{(.*)}"
     assert(installer == "ann" or members:find "bob" and members:find "cho", group.history[n])
   end
-  for _, name in ipairs(REST) do assert.equal(100, #got[name]) end
+  for _, name in ipairs(REST) do assert.equal(100, #received[name]) end
   assert.are_not.equal(old_address, group.channels.ann.address) -- ann is a new incarnation.
   assert.matches("rejoining: ", table.concat(log, "\n"))
   assert.equal(0, misordered)

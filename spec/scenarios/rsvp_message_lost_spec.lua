@@ -25,7 +25,7 @@ local function run_scenario(g, ack_on)
     for n = 1, 4 do g.ann:send(tostring(n)) end
     local started = neap.now()
     assert(g.ann:send("5", { rsvp = ack_on }))
-    elapsed, at_return = (neap.now() - started) / 1e9, g:got "cho"
+    elapsed, at_return = (neap.now() - started) / 1e9, g:received "cho"
   end)
   return at_return, elapsed
 end
@@ -39,7 +39,7 @@ describe("a synchronous send with lost messages (H07)", function()
         assert(elapsed < 1, elapsed)
         -- cho has all five messages, so it delivers them without another round trip.
         g.sim:run "1ms"
-        assert.equal("1 2 3 4 5", g:got "cho")
+        assert.equal("1 2 3 4 5", g:received "cho")
         g.sim:close()
       end)
     end)
@@ -74,11 +74,11 @@ describe("a synchronous send with lost messages (H07)", function()
           assert(g.ann:send("5", { rsvp = "reception" }))
           elapsed = (neap.now() - started) / 1e6
         end)
-        assert.equal("1", g:got "cho")
+        assert.equal("1", g:received "cho")
         assert.equal(2, elapsed)
         g.sim:clear(rule)
         g.sim:settle()
-        assert.equal("1 2 3 4 5", g:got "cho")
+        assert.equal("1 2 3 4 5", g:received "cho")
         g.sim:close()
       end)
     end)

@@ -63,7 +63,7 @@ local function run_view_change(g, mode, ack_delay)
   g.sim:delay { from = "bob", to = "ann", layer = "unicast", by = "60ms", times = 1 }
   pair.send(g, "ann", "bob", 11, 15)
   g.sim:run "30s"
-  assert.equal(group.sequence(15), g:got "bob")
+  assert.equal(group.sequence(15), g:received "bob")
   assert(g.ann.stack.unicast.xmit_rsps_sent + g.ann.stack.unicast.tail_xmits <= 15)
   pair.assert_drained(g)
   g.sim:close()
@@ -79,7 +79,7 @@ describe("a unicast connection with a delayed ack (H02)", function()
           local g = new_group(seed, sync, mode)
           run_scenario(g, sync, mode, "60ms", "1us")
           -- ann ignores the stale ack, and bob no longer knows that it delivered 1 to 10.
-          assert.equal(group.sequence(15), g:got "bob")
+          assert.equal(group.sequence(15), g:received "bob")
         end)
       end)
 
@@ -95,7 +95,7 @@ describe("a unicast connection with a delayed ack (H02)", function()
         group.each_seed(20, function(seed)
           local g = new_group(seed, sync, mode)
           run_scenario(g, sync, mode, "35ms", "60ms")
-          assert.equal("11 12 13 14 15", g:got "bob")
+          assert.equal("11 12 13 14 15", g:received "bob")
         end)
       end)
     end

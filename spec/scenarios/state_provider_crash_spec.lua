@@ -52,7 +52,7 @@ describe("a state transfer whose provider crashes (H23)", function()
     each_case(function(seed, fraction, restart)
       local c, result, excluded = run_scenario(seed, fraction, restart)
       assert(result.ok, result.code)
-      assert.equal(1, c.got.dee)
+      assert.equal(1, c.received.dee)
       if result.from == "ann" then -- The last chunks were already in flight.
         assert.equal(0.99, fraction)
         assert.equal(0, c.aborts)
@@ -74,7 +74,7 @@ describe("a state transfer whose provider crashes (H23)", function()
       else
         assert.equal("left", result.code)
         assert(result.at - excluded < 3000, "get_state failed 3 s or more after the view change")
-        assert.is_nil(c.got.dee)
+        assert.is_nil(c.received.dee)
         assert.equal(1, c.aborts)
       end
       c:quiesce "3s"

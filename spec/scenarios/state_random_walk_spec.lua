@@ -61,7 +61,7 @@ local function survivors(c)
   local names = {}
   for _, name in ipairs { "ann", "bob", "cho", "dee" } do
     local member = c.members[name]
-    if member and member:is_open() and not c.dead[name] and (name ~= "dee" or c.got.dee) then
+    if member and member:is_open() and not c.dead[name] and (name ~= "dee" or c.received.dee) then
       names[#names + 1] = name
     end
   end

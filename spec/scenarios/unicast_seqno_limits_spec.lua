@@ -25,8 +25,8 @@ describe("unicast near integer limits (H24)", function()
               if i % 4 == 0 then g.bob.stack.unicast:expire "ann" end
             end
             g.sim:settle()
-            assert.equal(group.sequence(100), g:got "bob")
-            assert.equal(group.sequence(100), g:got "ann")
+            assert.equal(group.sequence(100), g:received "bob")
+            assert.equal(group.sequence(100), g:received "ann")
             pair.assert_drained(g)
             local send = g.ann.stack.unicast:windows():get("bob").send
             assert.equal(send.high, send.low)

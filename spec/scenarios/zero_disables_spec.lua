@@ -115,7 +115,7 @@ describe("setting a parameter to 0 (H43)", function()
 
         local expected = group.sequence(g.count)
         for _, name in ipairs(g.names) do
-          local received = g:got(name):gsub(" %a+", "") -- Strip "now" and "then".
+          local received = g:received(name):gsub(" %a+", "") -- Strip "now" and "then".
           assert.equal(expected, received, name)
           assert.equal("nakack.xmit_interval nakack.xmit_interval stable.interval "
             .. "stable.interval rsvp.timeout", journal_of(g[name]))

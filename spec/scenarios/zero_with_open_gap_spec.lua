@@ -42,8 +42,8 @@ local function run_scenario(seed, mode)
   g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "1", times = 1 }
   for i = 1, 5 do g.ann:send(tostring(i)) end
   assert.equal(0, increase(g, "3s", function() return cho.nakack.xmit_reqs_sent end))
-  assert.equal("", g:got "cho")
-  assert.equal("1 2 3 4 5", g:got "bob")
+  assert.equal("", g:received "cho")
+  assert.equal("1 2 3 4 5", g:received "bob")
 
   for _, name in ipairs(g.names) do g[name].stack.stable.interval = 0 end
   g.sim:run "3s" -- Let the current stability round finish.
@@ -53,10 +53,10 @@ local function run_scenario(seed, mode)
 
   g.sim:set { latency = "0ms" }
   g.ann.stack.rsvp.timeout = 0
-  assert.equal("", g:got "cho")
+  assert.equal("", g:received "cho")
   cho.nakack.xmit_interval = "200ms"
   g.sim:run "200ms"
-  assert.equal("1 2 3 4 5", g:got "cho")
+  assert.equal("1 2 3 4 5", g:received "cho")
   assert.is_true(g:call(function() return g.ann:send("6", { rsvp = "reception" }) end))
   g.sim:close()
 end

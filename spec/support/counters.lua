@@ -41,7 +41,7 @@ end
 ---  `write_delay` (time between the provider's writes)
 function counters.new(options)
   local c = setmetatable({ options = options, members = {}, states = {}, busy = 0, problems = {},
-    replayed = 0, sent = {}, got = {}, aborts = 0 }, Counters)
+    replayed = 0, sent = {}, received = {}, aborts = 0 }, Counters)
   local seed = options.seed or 1
   c.sim = neap.sim { seed = seed, latency = options.latency or "1ms", direct = seed % 2 == 0 }
   for _, name in ipairs(options.names or { "ann", "bob" }) do
@@ -108,7 +108,7 @@ function Counters:handlers(name)
           self:problem("%s received a truncated or corrupt state", name)
         end
         self.states[name] = state_of(text:match "^[^|]*")
-        self.got[name] = (self.got[name] or 0) + 1
+        self.received[name] = (self.received[name] or 0) + 1
       end,
       abort = function()
         chunks = {}

@@ -1,7 +1,7 @@
 -- A simulated group whose members already share one view. Most layer specs start from it.
 --
 --     local g = group.new { seed = 3, loss = 0.1, with = { stable = { interval = "1s" } } }
---     g.ann:send "1"; g.sim:settle(); g:got "bob"   ->  "1"
+--     g.ann:send "1"; g.sim:settle(); g:received "bob"   ->  "1"
 
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -72,7 +72,7 @@ function Group:join(name, options)
 end
 
 --- Returns the bodies delivered to a member, separated by spaces.
-function Group:got(name)
+function Group:received(name)
   return table.concat(self.bodies[name], " ")
 end
 
@@ -123,7 +123,7 @@ function group.modes(f)
   end
 end
 
---- Returns the string "1 2 3 ... count", for comparison with Group:got.
+--- Returns the string "1 2 3 ... count", for comparison with Group:received.
 function group.sequence(count)
   local list = {}
   for i = 1, count do list[i] = tostring(i) end

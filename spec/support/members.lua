@@ -1,20 +1,20 @@
 -- Simulated members that record the messages and views they receive, for specs of the Lua API.
 --
 --     local sim, m = members.new({ "ann", "bob" }, { seed = 7 }, "bare")
---     print(m.bob.got[1])
+--     print(m.bob.received[1])
 
 local neap = require "neap"
 
 local members = {}
 
---- Opens one channel per name. Each records message bodies in `got` and views in `views`.
+--- Opens one channel per name. Each records message bodies in `received` and views in `views`.
 ---@return table channels indexed by name
 function members.join(sim, names, stack, with)
   local m = {}
   for _, name in ipairs(names) do
     local channel = assert(sim:join("spec", { stack = stack, name = name, with = with }))
-    channel.got, channel.views = {}, {}
-    channel:on("message", function(message) table.insert(channel.got, message.body) end)
+    channel.received, channel.views = {}, {}
+    channel:on("message", function(message) table.insert(channel.received, message.body) end)
     channel:on("view", function(view) table.insert(channel.views, view) end)
     m[name] = channel
   end

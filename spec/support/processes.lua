@@ -19,7 +19,7 @@ end
 
 --- Runs one fixtures/real_member.lua process per member, concurrently, and waits for all to exit.
 ---@param members table[] the arguments of each process; `ns` selects a network namespace
----@return table results `{ got, attr, failed }` by member name, and all output in `text`
+---@return table results `{ received, attr, failed }` by member name, and all output in `text`
 function processes.run(members)
   local parts = {}
   for _, member in ipairs(members) do
@@ -32,14 +32,14 @@ function processes.run(members)
   end
   local pipe = assert(io.popen(table.concat(parts, "\n") .. "\nwait"))
   local results, text = {}, {}
-  for _, member in ipairs(members) do results[member.name] = { got = {}, attr = {} } end
+  for _, member in ipairs(members) do results[member.name] = { received = {}, attr = {} } end
   for line in pipe:lines() do
     text[#text + 1] = line
     local name, rest = line:match "^(%w+): (.*)$"
     local from, m, u, w = rest:match "^got (%S+) multicasts (%d+) unicasts (%d+) wrong (%d+)"
     local attr, value = rest:match "^attr (%S+) (%S+)"
     if from then
-      results[name].got[from] =
+      results[name].received[from] =
         { multicasts = tonumber(m), unicasts = tonumber(u), wrong = tonumber(w) }
     elseif attr then
       results[name].attr[attr] = tonumber(value) or value
@@ -126,7 +126,7 @@ function Cluster:agree(seconds, names)
 end
 
 --- Stops all members and parses the final output of the named ones.
----@return table results by name: `text`, `address`, `wrong` (number of order violations), `got`
+---@return table results by name: `text`, `address`, `wrong` (count of order violations), `received`
 ---  (`{ first, last }` by sender address) and `acked` (`{ n, of }`, see real_sender.lua)
 function Cluster:stop(names)
   io.open(self.args.stop, "w"):close()
@@ -138,10 +138,10 @@ function Cluster:stop(names)
   end, "the members did not exit")
   local results = {}
   for _, name in ipairs(names) do
-    local result = { text = self:text(name), got = {}, wrong = 0 }
+    local result = { text = self:text(name), received = {}, wrong = 0 }
     for _ in result.text:gmatch "wrong " do result.wrong = result.wrong + 1 end
     for from, first, last in result.text:gmatch "got (%S+) (%d+) (%d+)" do
-      result.got[from] = { tonumber(first), tonumber(last) }
+      result.received[from] = { tonumber(first), tonumber(last) }
     end
     local n, of = result.text:match "acked (%d+) ([^\n]*)"
     result.address = result.text:match "\naddress (%S+)"

@@ -55,9 +55,9 @@ local bytes = ffi.new "char[65536]"
 local function read_output(self, ms)
   local wanted = ffi.new("pty_poll", self.fd, 1, 0)
   if ffi.C.poll(wanted, 1, ms) <= 0 then return false end
-  local got = ffi.C.read(self.fd, bytes, 65536)
-  if got <= 0 then return nil end
-  self.seen = self.seen .. ffi.string(bytes, got)
+  local count = ffi.C.read(self.fd, bytes, 65536)
+  if count <= 0 then return nil end
+  self.seen = self.seen .. ffi.string(bytes, count)
   return true
 end
 
@@ -92,7 +92,7 @@ function Pty:expect(text, ms)
 end
 
 --- Enters a line and returns the output up to the next REPL prompt, without the echoed line.
-function Pty:ask(line)
+function Pty:eval(line)
   self:type(line .. "\r")
   local waited = 0
   while true do

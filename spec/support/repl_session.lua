@@ -1,7 +1,7 @@
 -- A REPL session with simulated members that captures its output instead of using a terminal.
 --
 --     local t = repl_session.new { "ann", "bob" }
---     local output = t:ask "members()"
+--     local output = t:eval "members()"
 
 local errors = require "neap.base.errors"
 local neap = require "neap"
@@ -40,7 +40,7 @@ end
 --- Evaluates one line of input.
 ---@return string output
 ---@return string state "done", or "more" if the input is incomplete
-function ReplSession:ask(text)
+function ReplSession:eval(text)
   self.out = {}
   local state = session.run(self.session, text)
   return table.concat(self.out, "\n"), state

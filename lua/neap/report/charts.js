@@ -101,13 +101,13 @@ function latencyLines() {
 //   draw(svg, width, x)   draws custom content instead of lines, height() pixels high
 function addChart(title, note, options) {
   const box = element("section", options.wide ? "card chart wide" : "card chart");
-  const head = element("div", "head");
-  head.append(element("h3", "", title), element("span", "muted", note));
+  const heading = element("div", "head");
+  heading.append(element("h3", "", title), element("span", "muted", note));
   const picture = element("div");
   const legend = element("div", "legend");
   const tooltip = element("div", "tip");
   tooltip.hidden = true;
-  box.append(head, picture, legend, tooltip);
+  box.append(heading, picture, legend, tooltip);
   byId("charts").append(box);
   charts.push({ box, picture, legend, tip: tooltip, ...options });
 }

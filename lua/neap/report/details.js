@@ -5,9 +5,9 @@ const details = byId("details");
 
 function addRow(table, name, value, title) {
   const line = table.insertRow();
-  const head = line.insertCell();
-  head.textContent = name;
-  if (title) head.title = title;
+  const heading = line.insertCell();
+  heading.textContent = name;
+  if (title) heading.title = title;
   const cell = line.insertCell();
   if (value instanceof Node) cell.append(value); else cell.textContent = value;
   return cell;
@@ -78,11 +78,11 @@ function showPacket(packet) {
 function renderHeader([number, ...values]) {
   const [layer, type, names, docs] = run.templates[number];
   const box = element("div", "header");
-  const head = element("div");
+  const heading = element("div");
   const name = element("span", "layer", layer);
   name.title = run.layers.find((item) => item.name === layer)?.doc || "";
-  head.append(name, " ", element("span", "type", type));
-  box.append(head);
+  heading.append(name, " ", element("span", "type", type));
+  box.append(heading);
   const table = element("table");
   for (const [i, field] of names.entries()) {
     if (field === "type" && type) continue;
@@ -113,11 +113,11 @@ function messageHistory(message) {
 
 function renderMessage(message, title) {
   const box = element("div", "message");
-  const head = element("div", "badges");
-  head.append(element("b", "", title), element("span", "muted",
+  const heading = element("div", "badges");
+  heading.append(element("b", "", title), element("span", "muted",
     `${message.from || "?"} \u2192 ${message.to || "all"}`));
-  for (const flag of message.flags.split("|")) if (flag) head.append(badge(flag));
-  box.append(head);
+  for (const flag of message.flags.split("|")) if (flag) heading.append(badge(flag));
+  box.append(heading);
   if (message.body) box.append(element("code", "body mono", message.body));
   if (message.length) box.append(element("div", "muted", `body of ${bytesText(message.length)}`));
   for (const header of message.headers) box.append(renderHeader(header));

@@ -69,10 +69,10 @@ function showTiles() {
 
 // ---- Checks and timeline ------------------------------------------------------------------------
 
-function addResult(colour, sign, head, text) {
+function addResult(colour, sign, heading, text) {
   const box = element("div", `result ${colour}`);
   const body = element("div", "description");
-  body.append(element("b", "", head), " ", element("span", "muted", text));
+  body.append(element("b", "", heading), " ", element("span", "muted", text));
   box.append(element("span", "sign", sign), body);
   byId("checks").append(box);
 }
@@ -137,9 +137,9 @@ function showMembers() {
   const table = element("table", "list");
   const titles = ["Member", "Final state", "Sent", "Delivered", "Bytes delivered", "Retransmitted",
     "NAKs sent", "Latency p50", "p99", "Stack"];
-  const head = table.createTHead().insertRow();
+  const heading = table.createTHead().insertRow();
   for (const name of titles) {
-    head.append(element("th", name === "Stack" || name === "Final state" ? "left" : "", name));
+    heading.append(element("th", name === "Stack" || name === "Final state" ? "left" : "", name));
   }
   const body = table.createTBody();
   for (const member of run.members) {

@@ -392,7 +392,7 @@ function replay.open(entries, options)
     stacks = {},  -- stack descriptions by their number in the recording
     classes = {}, -- recorded layer classes that override the loaded ones, by name
     waiting = {}, -- coroutines of message callbacks that yielded, by channel and invocation number
-    perform_depth = 0, -- nesting depth of perform(); positive while a recorded call is being repeated
+    perform_depth = 0, -- positive while a recorded call is being repeated
     handlers = options.handlers or {}, watch = options.watch, use_current_layers = options.now,
     end_time = last[1] == "end" and last.time or FOREVER,
     last = options.stop and #entries or FOREVER,

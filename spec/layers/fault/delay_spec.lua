@@ -18,7 +18,7 @@ local function world(seed, with)
   sim:run "1ms"
   m.bob.times = {}
   m.bob:on("message", function(msg)
-    table.insert(m.bob.got, msg.body)
+    table.insert(m.bob.received, msg.body)
     table.insert(m.bob.times, (sim:now() - m.since) / MS - 1)
   end)
   return sim, m
@@ -56,7 +56,7 @@ describe("delay", function()
     send_sequence(sim, m, 2)
     assert.same({ 25, 25 }, m.bob.times)
     assert.equal(4, m.bob.delay.delayed)
-    assert.equal("1 2 1 2", table.concat(m.bob.got, " "))
+    assert.equal("1 2 1 2", table.concat(m.bob.received, " "))
   end)
 
   it("randomizes delays and reorders messages only if ordered is false", function()
@@ -65,10 +65,10 @@ describe("delay", function()
       seeds.all(20, function(seed)
         local sim, m = world(seed, { up = "100ms", randomize = true, ordered = ordered })
         send_sequence(sim, m, 20)
-        assert.equal(20, #m.bob.got)
+        assert.equal(20, #m.bob.received)
         for _, time in ipairs(m.bob.times) do assert(time >= 0 and time <= 100, time) end
         local numbers = {}
-        for n, body in ipairs(m.bob.got) do numbers[n] = tonumber(body) end
+        for n, body in ipairs(m.bob.received) do numbers[n] = tonumber(body) end
         if not is_sorted(numbers) then reordered = reordered + 1 end
         sim:close()
       end)
@@ -80,7 +80,7 @@ describe("delay", function()
     for _, ordered in ipairs { true, false } do
       local sim, m = world(3, { up = "50ms", ordered = ordered, when = 'body="2"' })
       send_sequence(sim, m, 3)
-      assert.equal(ordered and "1 2 3" or "1 3 2", table.concat(m.bob.got, " "))
+      assert.equal(ordered and "1 2 3" or "1 3 2", table.concat(m.bob.received, " "))
       assert.same(ordered and { 0, 50, 50 } or { 0, 0, 50 }, m.bob.times)
       assert.equal(1, m.bob.delay.delayed)
     end
@@ -95,11 +95,11 @@ describe("delay", function()
     sim:run "50ms"
     assert.equal(10, m.bob.delay.buffered_up)
     assert.equal(15, m.bob.delay.released_early)
-    assert.equal(15, #m.bob.got)
+    assert.equal(15, #m.bob.received)
     m.bob.stack.delay.max_queued = 4
     assert.equal(4, m.bob.delay.buffered_up)
     sim:run "100ms"
-    assert.equal(group.sequence(25), table.concat(m.bob.got, " "))
+    assert.equal(group.sequence(25), table.concat(m.bob.received, " "))
     assert.equal(0, m.bob.delay.buffered_up)
   end)
 
@@ -111,15 +111,15 @@ describe("delay", function()
     m.bob.stack.delay.up = 0
     m.ann:send "2"
     sim:run "10ms"
-    assert.equal("", table.concat(m.bob.got, " ")) -- The second is queued behind the first.
+    assert.equal("", table.concat(m.bob.received, " ")) -- The second is queued behind the first.
     sim:run "100ms"
-    assert.equal("1 2", table.concat(m.bob.got, " "))
+    assert.equal("1 2", table.concat(m.bob.received, " "))
     m.bob.stack.delay.up = "100ms"
     m.ann:send "3"
     sim:run "10ms"
     m.bob:close()
     sim:settle()
-    assert.equal("1 2", table.concat(m.bob.got, " "))
+    assert.equal("1 2", table.concat(m.bob.received, " "))
   end)
 
   for _, mode in ipairs { "nak", "ack" } do
@@ -135,8 +135,8 @@ describe("delay", function()
           for n = 1, 20 do g.ann:send(tostring(n)) end
         end)
         g:quiesce()
-        assert.equal(group.sequence(20), g:got "bob")
-        assert.equal(group.sequence(20), g:got "cho")
+        assert.equal(group.sequence(20), g:received "bob")
+        assert.equal(group.sequence(20), g:received "cho")
         g.sim:close()
       end)
     end)
@@ -172,6 +172,6 @@ describe("delay", function()
     assert.has_error(function() g.ann.stack.delay.ordered = false end)
     g.ann:send "1"
     g.sim:settle()
-    assert.equal("1", g:got "bob")
+    assert.equal("1", g:received "bob")
   end)
 end)

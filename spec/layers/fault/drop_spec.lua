@@ -21,7 +21,7 @@ describe("drop", function()
     local g = group.new { stack = stack "udp" }
     for n = 1, 20 do g.ann:send(tostring(n)) end
     g.sim:settle()
-    assert.equal(group.sequence(20), g:got "bob")
+    assert.equal(group.sequence(20), g:received "bob")
     assert.same({}, g.bob.stack.drop:list())
     assert.equal(0, g.bob.drop.dropped)
   end)
@@ -41,7 +41,7 @@ describe("drop", function()
           end
         end)
         g.sim:run "10s"
-        assert.equal(group.sequence(5), g:got "bob")
+        assert.equal(group.sequence(5), g:received "bob")
         assert.equal(1, g.bob.drop.dropped)
         assert.equal(0, g.cho.drop.dropped)
         g.sim:close()
@@ -82,8 +82,8 @@ describe("drop", function()
         g.bob:send("x", { reliable = false, loopback = false })
       end)
       g.sim:run "1s"
-      assert.equal(direction == "up" and "" or "x", g:got "bob")
-      assert.equal(direction == "up" and "x x" or "x", g:got "ann")
+      assert.equal(direction == "up" and "" or "x", g:received "bob")
+      assert.equal(direction == "up" and "x x" or "x", g:received "ann")
     end
   end)
 
@@ -118,11 +118,11 @@ describe("drop", function()
     g.ann:send "lost"
     g.ann:send "found"
     g.sim:run "50ms"
-    assert.equal("", g:got "bob") -- The second message waits for the first.
+    assert.equal("", g:received "bob") -- The second message waits for the first.
     assert.is_true(g.ann.drop.dropped >= 1)
     g.ann.stack.drop.when = ""
     g.sim:run "10s"
-    assert.equal("lost found", g:got "bob")
+    assert.equal("lost found", g:received "bob")
   end)
 
   it("loses messages permanently above nakack and declares that it breaks reliability", function()
@@ -132,7 +132,7 @@ describe("drop", function()
     local g = group.new { stack = stack("rsvp", { when = "body=two direction=up" }) }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end
     g.sim:settle()
-    assert.equal("one three", g:got "bob")
+    assert.equal("one three", g:received "bob")
   end)
 
   it("is accepted between dependent layers if declare_breaks is false", function()
@@ -140,8 +140,8 @@ describe("drop", function()
     g.bob.stack.drop:rule { body = "two", direction = "up" }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end
     g.sim:settle()
-    assert.equal("one three", g:got "bob")
-    assert.equal("one two three", g:got "cho")
+    assert.equal("one three", g:received "bob")
+    assert.equal("one two three", g:received "cho")
   end)
 
   it("explains why a rule is invalid", function()

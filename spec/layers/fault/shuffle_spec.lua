@@ -32,7 +32,7 @@ describe("shuffle", function()
   it("preserves the order by default", function()
     local sim, m = world(1)
     send_sequence(sim, m.ann, 100)
-    assert.equal(group.sequence(100), table.concat(m.bob.got, " "))
+    assert.equal(group.sequence(100), table.concat(m.bob.received, " "))
     assert.equal(0, m.bob.shuffle.shuffled)
   end)
 
@@ -41,14 +41,14 @@ describe("shuffle", function()
       local sim, m = world(seed)
       m.bob.stack.shuffle.up = 8
       send_sequence(sim, m.ann, 20)
-      assert.equal(16, #m.bob.got)
+      assert.equal(16, #m.bob.received)
       assert.equal(4, m.bob.shuffle.buffered_up)
-      assert.equal("1 2 3 4 5 6 7 8", sorted { unpack(m.bob.got, 1, 8) }) -- The first batch.
+      assert.equal("1 2 3 4 5 6 7 8", sorted { unpack(m.bob.received, 1, 8) }) -- The first batch.
       sim:run "20ms"
-      assert.equal(group.sequence(20), sorted(m.bob.got))
+      assert.equal(group.sequence(20), sorted(m.bob.received))
       assert.equal(3, m.bob.shuffle.batches)
       assert.equal(20, m.bob.shuffle.shuffled)
-      assert.not_equal(group.sequence(20), table.concat(m.bob.got, " "))
+      assert.not_equal(group.sequence(20), table.concat(m.bob.received, " "))
       sim:close()
     end)
   end)
@@ -58,21 +58,21 @@ describe("shuffle", function()
       local sim, m = world(seed, { down = 10 })
       send_sequence(sim, m.ann, 30)
       sim:run "20ms"
-      assert.same(m.bob.got, m.cho.got)
-      return m.bob.got, sim:hash()
+      assert.same(m.bob.received, m.cho.received)
+      return m.bob.received, sim:hash()
     end
-    local got, hash = run(6)
+    local received, hash = run(6)
     local again, hash_again = run(6)
-    assert.same(got, again)
+    assert.same(received, again)
     assert.equal(hash, hash_again)
-    assert.not_same(got, (run(7)))
+    assert.not_same(received, (run(7)))
   end)
 
   it("reorders only the messages that match the rule", function()
     local sim, m = world(8, { up = 2 })
     m.bob.stack.shuffle.when = "from=" .. m.ann.address
     send_sequence(sim, m.cho, 5)
-    assert.equal(group.sequence(5), table.concat(m.bob.got, " "))
+    assert.equal(group.sequence(5), table.concat(m.bob.received, " "))
     send_sequence(sim, m.ann, 2)
     assert.equal(2, m.bob.shuffle.shuffled)
   end)
@@ -85,11 +85,11 @@ describe("shuffle", function()
     assert.equal(5, m.bob.shuffle.buffered_up)
     m.bob.stack.shuffle.up = 4
     sim:run "1ms"
-    assert.equal(5, #m.bob.got)
+    assert.equal(5, #m.bob.received)
     send_sequence(sim, m.ann, 3)
     m.bob.stack.shuffle.up = 0
     sim:run "1ms"
-    assert.equal(8, #m.bob.got)
+    assert.equal(8, #m.bob.received)
   end)
 
   for _, mode in ipairs { "nak", "ack" } do

@@ -127,7 +127,7 @@ describe("a nakack mode change", function()
       g:quiesce()
       assert.equal(12, sets)
       assert.equal(0, failed)
-      for _, name in ipairs(g.names) do assert.equal(group.sequence(600), g:got(name)) end
+      for _, name in ipairs(g.names) do assert.equal(group.sequence(600), g:received(name)) end
       assert.equal(12, nakack(g, "ann").mode_changes)
       assert.equal(12, nakack(g, "bob").peer_mode_changes)
       g.sim:close()
@@ -244,7 +244,7 @@ describe("a MODE message whose epoch is known from the join digest", function()
       nakack(g, "ann").retransmission = first
       g:join("dee", { with = { nakack = { retransmission = first } } })
       g.sim:run "2s"
-      assert.equal("held", g:got "dee")
+      assert.equal("held", g:received "dee")
       assert.equal(0, nakack(g, "dee").peer_mode_changes)
       assert.equal(first, nakack(g, "dee"):windows():get("ann").mode)
       slow = false

@@ -57,7 +57,7 @@ describe("nakack gap repair", function()
     g.sim:delay { from = "ann", to = "bob", body = "2", by = "900us", times = 1 }
     send(g, "ann", 1, 5)
     g.sim:settle()
-    assert.equal(group.sequence(5), g:got "bob")
+    assert.equal(group.sequence(5), g:received "bob")
     assert.equal(0, nakack(g, "bob").xmit_reqs_sent)
   end)
 
@@ -80,7 +80,7 @@ describe("nakack gap repair", function()
       assert(intervals[k] >= intervals[k - 1] - 1, table.concat(intervals, " "))
     end
     assert(intervals[#intervals] <= 501)
-    assert.equal("1", g:got "bob")
+    assert.equal("1", g:received "bob")
   end)
 
   it("in tick mode requests only gaps that existed at the previous tick (JGRP-1539)", function()
@@ -115,7 +115,7 @@ describe("nakack gap repair", function()
     g.sim:run "5ms"
     assert.equal(4, tick()) -- Requests 5 and 10-12.
     assert.equal(9, tick()) -- Also requests 20-22, 25 and 30.
-    assert.equal("1 2 3 4", g:got "bob")
+    assert.equal("1 2 3 4", g:received "bob")
     g.sim:clear(xmits)
     for i = 20, 30 do
       g.sim:drop {
@@ -127,7 +127,7 @@ describe("nakack gap repair", function()
     for id = 1, 60 do g.sim:clear(id) end
     assert.equal(5, tick())
     assert.equal(0, tick())
-    assert.equal(group.sequence(31), g:got "bob")
+    assert.equal(group.sequence(31), g:received "bob")
   end)
 
   it("splits a large request into several NAKs (JGRP-1868)", function()
@@ -139,7 +139,7 @@ describe("nakack gap repair", function()
       g.sim:clear(lost)
       send(g, "ann", 801, 801)
       g.sim:settle()
-      assert.equal(group.sequence(801), g:got "bob")
+      assert.equal(group.sequence(801), g:received "bob")
       local requested = nakack(g, "bob").xmit_seqnos_requested
       assert(requested > 300 and requested < 600, requested)
       local requests = nakack(g, "bob").xmit_reqs_sent
@@ -157,7 +157,7 @@ describe("nakack gap repair", function()
       lose_everywhere(g, "2")
       send(g, "ann", 1, 3)
       g.sim:settle()
-      for _, name in ipairs(g.names) do assert.equal("1 2 3", g:got(name)) end
+      for _, name in ipairs(g.names) do assert.equal("1 2 3", g:received(name)) end
       assert.equal(multicast and 1 or 0, nakack(g, "ann").xmit_rsps_multicast)
       assert.equal(multicast and 3 or 4, nakack(g, "ann").xmit_rsps_sent)
     end
@@ -173,7 +173,7 @@ describe("nakack gap repair", function()
     g.sim:settle()
     local requests = 0
     for _, name in ipairs(g.names) do
-      assert.equal("1 2 3", g:got(name))
+      assert.equal("1 2 3", g:received(name))
       requests = requests + nakack(g, name).xmit_reqs_sent
     end
     assert(requests >= 1 and requests <= 3, requests)
@@ -196,7 +196,7 @@ describe("nakack gap repair", function()
     assert(early >= 3 and early < 10, early)
     assert.equal(0, count_spurious(201, 300))
     g.sim:settle()
-    assert.equal(group.sequence(300), g:got "bob")
+    assert.equal(group.sequence(300), g:received "bob")
     assert.equal(0, nakack(g, "cho").spurious_xmits)
   end)
 
@@ -225,7 +225,7 @@ describe("nakack gap repair", function()
     assert(nakack(g, "bob").xmit_seqnos_requested > 4000)
     g.sim:clear(xmits)
     g.sim:run "100ms"
-    assert.equal(group.sequence(200), g:got "bob")
+    assert.equal(group.sequence(200), g:received "bob")
   end)
 
   it("requests fewer messages when a slow link drops the retransmissions", function()
@@ -251,9 +251,9 @@ describe("nakack gap repair", function()
     g.sim:drop { from = "ann", to = "bob", body = "2", times = 1 }
     send(g, "ann", 1, 3)
     g.sim:run "100ms"
-    assert.equal("1", g:got "bob")
+    assert.equal("1", g:received "bob")
     nakack(g, "bob"):trigger_xmit()
     g.sim:run "3ms"
-    assert.equal("1 2 3", g:got "bob")
+    assert.equal("1 2 3", g:received "bob")
   end)
 end)

@@ -66,10 +66,10 @@ describe("nakack", function()
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "3", times = 2 }
     for i = 1, 5 do g.ann:send(tostring(i), { oob = i == 4 }) end
     g.sim:run "1200us"
-    assert.equal("1 2 4", g:got "bob")
-    assert.equal("1 2 3 4 5", g:got "cho")
+    assert.equal("1 2 4", g:received "bob")
+    assert.equal("1 2 3 4 5", g:received "cho")
     g.sim:settle()
-    assert.equal("1 2 4 3 5", g:got "bob")
+    assert.equal("1 2 4 3 5", g:received "bob")
   end)
 
   it("delivers a duplicated OOB message only once", function()
@@ -114,8 +114,8 @@ describe("nakack", function()
     g.sim:drop { from = "ann", to = "bob", body = "2", times = 1 }
     for i = 1, 3 do g.ann:send(tostring(i), { reliable = false }) end
     g.sim:run "5s"
-    assert.equal("1 3", g:got "bob")
-    assert.equal("1 2 3", g:got "ann")
+    assert.equal("1 3", g:received "bob")
+    assert.equal("1 2 3", g:received "ann")
     assert.equal(before, seqno_of(g, "ann"))
     assert.equal(0, nakack(g, "bob").xmit_reqs_sent)
   end)
@@ -124,7 +124,7 @@ describe("nakack", function()
     local g = new { duplicate = 1 }
     send(g, "ann", 1, 50)
     g.sim:settle()
-    assert.equal(numbers(1, 50), g:got "bob")
+    assert.equal(numbers(1, 50), g:received "bob")
     assert(nakack(g, "bob").duplicates >= 50)
     assert.equal(0, nakack(g, "bob").xmit_reqs_sent)
   end)
@@ -136,7 +136,7 @@ describe("nakack", function()
     send(g, "cho", 1, 3)
     send(g, "ann", 4, 4)
     g.sim:run "20ms"
-    assert.equal("4", g:got "bob")
+    assert.equal("4", g:received "bob")
     assert.equal(3, nakack(g, "bob").dropped_non_member)
   end)
 
@@ -236,7 +236,7 @@ describe("nakack", function()
     g.sim:run "500ms"
     g.sim:clear(rule)
     g.sim:run "1s"
-    assert.equal("1", g:got "bob")
+    assert.equal("1", g:received "bob")
     assert.equal(1, #warnings)
     assert(tostring(warnings[1].text or warnings[1]):find "ann has already purged seqnos")
     assert.equal(1, nakack(g, "bob").purge_notices_received)

@@ -104,7 +104,7 @@ describe("the nakack send window", function()
     slow = false
     g.sim:settle()
     assert.equal(0, nakack(g, "ann").retained)
-    assert.equal(group.sequence(10), g:got "bob")
+    assert.equal(group.sequence(10), g:received "bob")
   end)
 
   it("requests a stability round when it fills up in nak mode", function()

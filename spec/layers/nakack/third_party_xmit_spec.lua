@@ -44,7 +44,7 @@ describe("nakack with xmit_from_random_member", function()
         g.sim:run "1200us"
         g.sim:cut { from = "ann", to = "bob" }
         g.sim:run "2s"
-        assert.equal("1 2 3", g:got "bob")
+        assert.equal("1 2 3", g:received "bob")
         assert(sum(g, "xmit_rsps_third_party") >= 1)
         g.sim:close()
       end)
@@ -106,7 +106,7 @@ describe("nakack with xmit_from_random_member", function()
       for i = 1, 200 do assert(g.ann:send(tostring(i))) end
     end)
     g.sim:run "1s"
-    assert.equal(group.sequence(200), g:got "cho")
+    assert.equal(group.sequence(200), g:received "cho")
     assert.equal(16, nakack(g, "ann").current_seqno - nakack(g, "cho"):windows():get("ann").low)
   end)
 
@@ -122,7 +122,7 @@ describe("nakack with xmit_from_random_member", function()
     send(g, "ann", 21, 25)
     g.sim:run "50ms"
     assert.equal(5, nakack(g, "bob").third_party_copies)
-    assert.equal(group.sequence(25), g:got "bob")
+    assert.equal(group.sequence(25), g:received "bob")
   end)
 
   it("is rejected if stability rounds are disabled", function()

@@ -85,14 +85,14 @@ describe("an rsvp receiver", function()
         handles[ack_on] = g.ann:send(ack_on, { rsvp = ack_on, oob = true, wait = false })
       end
       g.sim:run "50ms"
-      assert.equal("reception completion delivery", g:got "cho")
+      assert.equal("reception completion delivery", g:received "cho")
       assert.same({}, handles.reception.missing)
       assert.same({}, handles.delivery.missing)
       assert.same({ "cho" }, handles.completion.missing)
       g.sim:clear(gap)
       g.sim:run "2s"
       assert.same({}, handles.completion.missing)
-      assert.equal("reception completion delivery 1", g:got "cho")
+      assert.equal("reception completion delivery 1", g:received "cho")
       g.sim:close()
     end)
   end)
@@ -216,7 +216,7 @@ describe("an rsvp receiver", function()
         assert.is_nil(g.state)
         g.sim:run "200ms"
         assert.equal("state", g.state)
-        assert.equal("y", g:got "cho") -- The state already covers "gap" and "x".
+        assert.equal("y", g:received "cho") -- The state already covers "gap" and "x".
       end)
     end)
   end)
@@ -228,7 +228,7 @@ describe("an rsvp receiver", function()
         g.sim:run "20s"
         assert.is_nil(g.result[1])
         assert.is_nil(g.state)
-        assert.equal("gap x y", g:got "cho")
+        assert.equal("gap x y", g:received "cho")
       end)
     end)
   end)

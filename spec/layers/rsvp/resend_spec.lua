@@ -43,7 +43,7 @@ describe("rsvp with resend = payload", function()
       assert.equal(1, g.ann.stack.rsvp.payloads_sent)
       assert.equal(0, g.ann.stack.rsvp.beacons_sent)
       g.sim:run "1s"
-      for _, name in ipairs(g.names) do assert.equal("x", g:got(name)) end
+      for _, name in ipairs(g.names) do assert.equal("x", g:received(name)) end
       g.sim:close()
     end)
   end)
@@ -125,12 +125,12 @@ describe("rsvp beacons", function()
       if case[1] == "off" then
         assert.equal("timeout", code)
         assert.equal(2000, elapsed)
-        assert.equal("", g:got "cho")
+        assert.equal("", g:received "cho")
       else
         assert.is_true(ok)
         assert(elapsed >= 200 and elapsed < 220, elapsed)
         g.sim:run "10ms"
-        assert.equal("x", g:got "cho")
+        assert.equal("x", g:received "cho")
       end
       g.sim:close()
     end
@@ -213,7 +213,7 @@ describe("rsvp beacons", function()
       assert.equal(mode == "nak" and 1 or 6, new_beacons)
       g.sim:resume "cho"
       g.sim:run "5s"
-      assert.equal("warm x y", g:got "cho")
+      assert.equal("warm x y", g:received "cho")
       g.sim:close()
     end)
   end)

@@ -25,7 +25,7 @@ describe("rsvp", function()
       assert.equal(2, elapsed)
       assert.same({}, detail.left)
     end
-    assert.equal("reception completion delivery", g:got "cho")
+    assert.equal("reception completion delivery", g:received "cho")
     assert.equal(3, g.ann.stack.rsvp.completed)
     assert.equal(0, g.ann.stack.rsvp.beacons_sent)
     assert.equal(0, g.ann.stack.rsvp.pending)
@@ -103,12 +103,12 @@ describe("rsvp", function()
         for i = 1, 4 do g.ann:send(tostring(i)) end
         local at_return
         local elapsed, ok = timed_send(g, "5", { rsvp = ack_on })
-        at_return = g:got "cho"
+        at_return = g:received "cho"
         assert.is_true(ok)
         assert(elapsed < 1000, elapsed)
         if ack_on ~= "reception" then assert.equal("1 2 3 4 5", at_return) end
         g.sim:settle()
-        assert.equal("1 2 3 4 5", g:got "cho")
+        assert.equal("1 2 3 4 5", g:received "cho")
         if mode == "ack" then assert.equal(0, g.ann.stack.rsvp.beacons_sent) end
       end
     end)
@@ -123,11 +123,11 @@ describe("rsvp", function()
     g.sim:run "100ms"
     assert.same({}, handle.missing)
     assert.same({ "cho" }, complete.missing)
-    assert.equal("", g:got "cho")
+    assert.equal("", g:received "cho")
     g.sim:clear(lost)
     g.sim:run "2s"
     assert.same({}, complete.missing)
-    assert.equal("1 2 3", g:got "cho")
+    assert.equal("1 2 3", g:received "cho")
   end)
 
   it("times out and lists exactly the members that have not acked", group.modes(function()
@@ -144,7 +144,7 @@ describe("rsvp", function()
     assert.equal(1, g.ann.stack.rsvp.completed)
     -- The late ack does not affect the next send.
     assert.is_true((select(2, timed_send(g, "y", { rsvp = true }))))
-    assert.equal("x y", g:got "cho")
+    assert.equal("x y", g:received "cho")
   end))
 
   it("stops waiting for members that leave and lists them", group.modes(function()
@@ -178,7 +178,7 @@ describe("rsvp", function()
     elapsed, ok = timed_send(g, "z", { rsvp = true, to = "ann" })
     assert.is_true(ok)
     assert.equal(0, elapsed)
-    assert.equal("x z", g:got "ann")
+    assert.equal("x z", g:received "ann")
   end)
 
   it("does not wait for members that joined after the send", group.modes(function()
@@ -244,7 +244,7 @@ describe("rsvp", function()
     local elapsed, ok = timed_send(g, "x", { rsvp = true })
     assert.is_true(ok)
     assert(elapsed > 300 and elapsed < 700, elapsed)
-    assert.equal("x", g:got "cho")
+    assert.equal("x", g:received "cho")
   end)
 
   it("completes after acks were temporarily lost", function()
@@ -257,7 +257,7 @@ describe("rsvp", function()
     g.sim:clear(lost)
     g.sim:run "1s"
     assert.same({}, handle.missing)
-    assert.equal("x", g:got "cho")
+    assert.equal("x", g:received "cho")
   end)
 
   it("does not ack a beacon while the message callback is running", function()

@@ -193,7 +193,7 @@ describe("rsvp requests", function()
     assert.equal(4000, elapsed)
     g.sim:resume "cho"
     g.sim:run "5s"
-    assert.equal("x z", g:got "cho")
+    assert.equal("x z", g:received "cho")
   end)
 
   -- The JGroups header has no ack_on field, and identifies a request only by its id.
@@ -231,7 +231,7 @@ describe("rsvp requests", function()
     g.sim:run "1s"
     assert.equal(0, g.ann.stack.rsvp.lingering)
     assert.is_true((g:call(function() return g.ann:send("z", { rsvp = true }) end)))
-    assert.equal("x slow y y y y z", g:got "cho")
+    assert.equal("x slow y y y y z", g:received "cho")
   end)
 
   it("release their reserved ids when the JGroups member leaves", function()

@@ -290,11 +290,11 @@ describe("stable", function()
         g.sim:drop { to = "bob", layer = "nakack", type = "msg", body = "9", times = 1 }
         for i = 1, 9 do g.ann:send(tostring(i)) end
         g.sim:run "2s"
-        assert.equal(group.sequence(8), g:got "bob") -- bob does not know that 9 exists.
+        assert.equal(group.sequence(8), g:received "bob") -- bob does not know that 9 exists.
         g.ann.stack.stable:gossip_now()
         g.sim:run "2s"
         assert.equal(6, g.ann.stack.nakack.retained) -- cho is still applying message 4.
-        assert.equal(group.sequence(9), g:got "bob") -- The round revealed message 9 to bob.
+        assert.equal(group.sequence(9), g:received "bob") -- The round revealed message 9 to bob.
         g.sim:close()
       end)
     end)
@@ -310,10 +310,10 @@ describe("stable", function()
         for i = 1, 5 do g.ann:send(tostring(i)) end
         local rounds = coordinator(g).stack.stable.rounds
         for _ = 1, 400 do
-          if g:got "cho" == group.sequence(5) then break end
+          if g:received "cho" == group.sequence(5) then break end
           g.sim:run "50ms"
         end
-        assert.equal(group.sequence(5), g:got "cho")
+        assert.equal(group.sequence(5), g:received "cho")
         assert(coordinator(g).stack.stable.rounds - rounds <= 2)
         g.sim:close()
       end)
@@ -353,7 +353,7 @@ describe("stable", function()
       end
       g.sim:run "20s"
       for _, name in ipairs(g.names) do
-        assert.equal(group.sequence(100), g:got(name), name)
+        assert.equal(group.sequence(100), g:received(name), name)
         assert.equal(0, g[name].stack.nakack.purge_notices_received)
       end
       g.sim:set { loss = 0 }

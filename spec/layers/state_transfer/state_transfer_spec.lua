@@ -157,7 +157,7 @@ describe("state_transfer", function()
     local own = c:get("ann", { from = "ann" })
     c.sim:run "10ms"
     assert(alone.ok and own.ok)
-    assert.is_nil(c.got.ann)
+    assert.is_nil(c.received.ann)
   end)
 
   it("transfers a large state within the window and reports progress", function()
@@ -177,7 +177,7 @@ describe("state_transfer", function()
     end
     assert(steps > 180 and last > 3000000)
     assert(max_in_flight <= 256000, ("%d bytes were in flight"):format(max_in_flight))
-    assert.equal(1, c.got.cho)
+    assert.equal(1, c.received.cho)
   end)
 
   it("slows the provider down to the pace of the requester's application", function()
@@ -220,16 +220,16 @@ describe("buffering during a state transfer", function()
 
   it("does not delay unicasts", function()
     local c = counters.new { names = ALL, filler = 500000, write_delay = "50ms" }
-    local got
-    c.members.cho:on("message", function(msg) got = msg.body end)
+    local received
+    c.members.cho:on("message", function(msg) received = msg.body end)
     c:get("cho", { timeout = "1min" })
     c.sim:run "100ms"
     c.members.bob:send "later"
     c.members.bob:send("now", { to = "cho" })
     c.sim:run "50ms"
-    assert.equal("now", got)
+    assert.equal("now", received)
     c.sim:run "10s"
-    assert.equal("later", got)
+    assert.equal("later", received)
   end)
 end)
 
@@ -333,7 +333,7 @@ describe("state request", function()
         local result = c:get("cho", { timeout = "300ms" })
         c:quiesce()
         assert.equal("timeout", result.code)
-        assert.is_nil(c.got.cho)
+        assert.is_nil(c.received.cho)
         c:check(ALL)
         assert.is_false(c.members.ann.state_transfer.providing)
         assert.is_false(c.members.cho.state_transfer.fetching)

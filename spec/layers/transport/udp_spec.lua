@@ -34,7 +34,7 @@ describe("udp bundler", function()
     local before = m.ann.udp.packets_sent
     send_all(sim, m.ann, payloads(100))
     assert.equal(1, m.ann.udp.packets_sent - before)
-    assert.same(payloads(100), m.bob.got)
+    assert.same(payloads(100), m.bob.received)
     assert.equal(0, m.ann.udp.single_message_packets)
   end)
 
@@ -43,7 +43,7 @@ describe("udp bundler", function()
     sim:run "1ms"
     send_all(sim, m.ann, { "hello" })
     assert.equal(1, m.ann.udp.single_message_packets)
-    assert.same({ "hello" }, m.bob.got)
+    assert.same({ "hello" }, m.bob.received)
     local packet = dissect.packet(sim:log()[1].bytes)
     assert.is_false(packet.list)
     assert.equal(m.ann.address, packet.messages[1].src)
@@ -63,7 +63,7 @@ describe("udp bundler", function()
     local after = packets_of(sim, "ann")
     assert(#after - #lengths > 20)
     for n = #lengths + 1, #after do assert(after[n] <= 1000, after[n]) end
-    assert.equal(400, #m.bob.got)
+    assert.equal(400, #m.bob.received)
   end)
 
   it("sends a message larger than max_packet alone", function()
@@ -72,7 +72,7 @@ describe("udp bundler", function()
     sim:run "1ms"
     local large = ("y"):rep(30000)
     send_all(sim, m.ann, { "one", large, "two" })
-    assert.same({ "one", large, "two" }, m.bob.got)
+    assert.same({ "one", large, "two" }, m.bob.received)
     assert.equal(1, m.ann.udp.oversize)
   end)
 
@@ -85,8 +85,8 @@ describe("udp bundler", function()
     assert(m.ann:send(("y"):rep(limit)))
     assert.is_nil((m.ann:send(("y"):rep(limit + 1))))
     sim:run "20ms"
-    assert.equal(limit, #m.bob.got[1])
-    assert.same({ 1, 0 }, { #m.bob.got, m.ann.udp.dropped_too_big })
+    assert.equal(limit, #m.bob.received[1])
+    assert.same({ 1, 0 }, { #m.bob.received, m.ann.udp.dropped_too_big })
   end)
 
   it("drops a message that an upper layer made too large for a datagram", function()
@@ -105,7 +105,7 @@ describe("udp bundler", function()
     sim:run "1ms"
     local large = ("z"):rep(40000)
     send_all(sim, m.ann, { large, "b" })
-    assert.same({ large, "bb", "b" }, m.bob.got)
+    assert.same({ large, "bb", "b" }, m.bob.received)
     assert.equal(1, m.ann.udp.dropped_too_big)
   end)
 
@@ -114,19 +114,19 @@ describe("udp bundler", function()
     sim:run "1ms"
     send_all(sim, m.ann, payloads(10))
     send_all(sim, m.ann, { "not for me" }, { loopback = false })
-    assert.same(payloads(10), m.ann.got)
+    assert.same(payloads(10), m.ann.received)
     assert.equal(10, m.ann.udp.looped_back)
-    assert.equal(11, #m.bob.got)
+    assert.equal(11, #m.bob.received)
   end)
 
   it("loops back unicasts to the sender without using the network", function()
     local sim, m = members.new { "ann", "bob" }
     sim:run "1ms"
     send_all(sim, m.ann, payloads(10), { to = m.ann.address })
-    assert.same(payloads(10), m.ann.got)
+    assert.same(payloads(10), m.ann.received)
     assert.equal(10, m.ann.udp.looped_back)
     assert.equal(0, m.ann.udp.packets_sent)
-    assert.same({}, m.bob.got)
+    assert.same({}, m.bob.received)
   end)
 
   it("produces packets on the fast path that the generic decoder accepts", function()
@@ -137,8 +137,8 @@ describe("udp bundler", function()
       for n = 1, 500 do bodies[n] = n .. ":" .. ("b"):rep(math.random(0, 300)) end
       send_all(sim, m.ann, bodies)
       sim:run "5s"
-      assert.same(bodies, m.bob.got)
-      assert.same(bodies, m.cho.got)
+      assert.same(bodies, m.bob.received)
+      assert.same(bodies, m.cho.received)
       local decoded = {} -- The dissector does not use the fast path.
       for _, entry in ipairs(sim:log()) do
         local packet = entry.from == "ann" and entry.to == "bob" and dissect.packet(entry.bytes)
@@ -169,12 +169,12 @@ describe("udp address cache", function()
     local before = sender.udp.address_lookups
     send_all(sim, sender, payloads(5), { to = m.cho.address }) -- cho's name is unknown too.
     sim:run "1500ms"
-    assert.same({}, m.cho.got)
+    assert.same({}, m.cho.received)
     assert(sender.udp.dropped_no_address >= 5)
     assert.equal(1, sender.udp.address_lookups - before)
     sim:clear(rule)
     sim:run "10s"
-    assert.same(payloads(5), m.cho.got)
+    assert.same(payloads(5), m.cho.received)
     assert.equal(2, sender.udp.cached_addresses)
   end)
 
@@ -203,12 +203,12 @@ describe("udp packet validation", function()
     local sim = neap.sim { seed = 1 }
     local ann = sim:join("green", { stack = "bare", name = "ann" })
     local bob = sim:join("red", { stack = "bare", name = "bob" })
-    local got = 0
-    bob:on("message", function() got = got + 1 end)
+    local received = 0
+    bob:on("message", function() received = received + 1 end)
     sim:run "1ms"
     send_all(sim, ann, { "a single one" })
     send_all(sim, ann, payloads(10))
-    assert.equal(0, got)
+    assert.equal(0, received)
     assert.equal(2, bob.udp.bad_cluster) -- a single message, and a list
   end)
 
@@ -217,15 +217,15 @@ describe("udp packet validation", function()
     local function join(name, version)
       local with = { udp = { version = version } }
       local c = sim:join("g", { stack = "bare", name = name, with = with })
-      c.got = 0
-      c:on("message", function() c.got = c.got + 1 end)
+      c.received = 0
+      c:on("message", function() c.received = c.received + 1 end)
       return c
     end
     local ann, bob, cho = join("ann", "5.5.6"), join("bob", "5.5.0"), join("cho", "5.6.0")
     sim:run "1ms"
     send_all(sim, ann, { "hello" })
-    assert.equal(1, bob.got)
-    assert.equal(0, cho.got)
+    assert.equal(1, bob.received)
+    assert.equal(0, cho.received)
     assert.equal(1, cho.udp.bad_version)
   end)
 end)

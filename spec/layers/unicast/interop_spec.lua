@@ -48,7 +48,7 @@ describe("unicast with a JGroups member", function()
     local g, fay = new_mixed_group()
     g.ann:send("to fay", { to = "fay" })
     g.sim:run "1s"
-    assert.same({ "to fay" }, fay.got)
+    assert.same({ "to fay" }, fay.received)
     local windows = g.ann.stack.unicast:windows()
     assert.same({ "ack", 0 }, { windows:get("fay").send.mode, windows:get("fay").send.epoch })
     assert.same({ "nak", 1 }, { windows:get("bob").send.mode, windows:get("bob").send.epoch })

@@ -69,8 +69,8 @@ describe("a unicast mode change", function()
         g.sim:run "4ms"
       end
       g.sim:settle()
-      assert.equal(group.sequence(sent), g:got "bob")
-      assert.equal(group.sequence(sent), g:got "ann")
+      assert.equal(group.sequence(sent), g:received "bob")
+      assert.equal(group.sequence(sent), g:received "ann")
       assert.equal("nak", (mode_of(g, "ann", "bob")))
       assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
       assert_drained(g)
@@ -152,7 +152,7 @@ describe("a unicast mode change", function()
     g.sim:run "2s"
     assert.equal("ack", select(2, mode_of(g, "bob", "ann")))
     assert.equal(changes, g.bob.stack.unicast.peer_mode_changes)
-    assert.equal("1 2 3", g:got "bob")
+    assert.equal("1 2 3", g:received "bob")
   end)
 
   it("is restored from the tombstone or from the announced window start", function()
@@ -166,7 +166,7 @@ describe("a unicast mode change", function()
       send(g, "ann", "bob", 5, 6)
       g.sim:settle()
       assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
-      assert.equal("1 2 3 4 5 6", g:got "bob")
+      assert.equal("1 2 3 4 5 6", g:received "bob")
       -- A new connection restarts the epoch count.
       g.ann.stack.unicast:close "bob"
       send(g, "ann", "bob", 7, 8)
@@ -219,7 +219,7 @@ describe("unicast in nak mode", function()
       end)
       g.sim:settle()
       counts[mode] = g.bob.stack.unicast.acks_sent - before
-      assert.equal(group.sequence(400), g:got "bob")
+      assert.equal(group.sequence(400), g:received "bob")
       assert_drained(g)
     end
     assert.is_true(counts.nak <= 2 and counts.ack > 20, counts.nak .. " " .. counts.ack)
@@ -262,7 +262,7 @@ describe("unicast in nak mode", function()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", seqno = 1, type = "data", times = 2 }
     send(g, "ann", "bob", 1, 5)
     assert.is_true(await_count(g, "bob", 5) < 60)
-    assert.equal("1 2 3 4 5", g:got "bob")
+    assert.equal("1 2 3 4 5", g:received "bob")
   end)
 
   it("does not wait for stable_interval when the send window is full", function()

@@ -58,7 +58,7 @@ for _, method in ipairs(METHODS) do
       local xmits = unicast(g, "ann").xmit_rsps_sent
       send(g, "ann", "bob", 1, 10)
       assert.is_true(await_count(g, "bob", 10) <= 4.25) -- Transit + gap_delay + round trip.
-      assert.equal(ONE_TO_TEN, g:got "bob")
+      assert.equal(ONE_TO_TEN, g:received "bob")
       g.sim:settle()
       assert.equal(1, sync_requests(g))
       assert.is_true(unicast(g, "ann").xmit_rsps_sent - xmits <= 1)
@@ -76,7 +76,7 @@ for _, method in ipairs(METHODS) do
         unicast(g, "bob"):drop_receiver "ann"
         send(g, "ann", "bob", 1, 10)
         g.sim:settle()
-        assert.equal(ONE_TO_TEN, g:got "bob")
+        assert.equal(ONE_TO_TEN, g:received "bob")
         assert_drained(g)
         g.sim:close()
       end)
@@ -120,7 +120,7 @@ for _, method in ipairs(METHODS) do
         end
         send(g, "ann", "bob", 4, 10)
         assert.is_true(await_count(g, "bob", 10) < 350)
-        assert.equal(ONE_TO_TEN, g:got "bob")
+        assert.equal(ONE_TO_TEN, g:received "bob")
         g.sim:settle()
         assert_drained(g)
       end
@@ -136,7 +136,7 @@ for _, method in ipairs(METHODS) do
       assert.equal(1, unicast(g, "bob").receive_connections)
       send(g, "ann", "bob", 4, 10)
       assert.is_true(await_count(g, "bob", 10) <= 1.25) -- No further sync request is needed.
-      assert.equal(ONE_TO_TEN, g:got "bob")
+      assert.equal(ONE_TO_TEN, g:received "bob")
       g.sim:settle()
       assert.equal(1, sync_requests(g))
       assert_drained(g)
@@ -151,7 +151,7 @@ for _, method in ipairs(METHODS) do
       assert.equal(1, sync_requests(g))
       send(g, "ann", "bob", 1, 10)
       g.sim:settle()
-      assert.equal(ONE_TO_TEN, g:got "bob")
+      assert.equal(ONE_TO_TEN, g:received "bob")
     end)
 
     it("delivers exactly once when connections expire at random times", function()
@@ -212,14 +212,14 @@ for _, method in ipairs(METHODS) do
         g.sim:run "1us"
       end
       g.sim:run "10ms"
-      assert.equal("2", g:got "bob")
+      assert.equal("2", g:received "bob")
       unicast(g, "bob"):expire "ann"
       g.sim:run "10ms"
       assert.equal(0, unicast(g, "bob").receive_connections_closed)
       g.sim:clear(rule)
       g.sim:settle()
       assert.equal(1, unicast(g, "bob").receive_connections_closed)
-      assert.equal("2 1 3", g:got "bob")
+      assert.equal("2 1 3", g:received "bob")
       assert_drained(g)
     end)
 
@@ -236,7 +236,7 @@ for _, method in ipairs(METHODS) do
       g.sim:run "100ms"
       assert.equal(stale + 1, unicast(g, "ann").stale)
       assert.equal(conn, conn_of(g, "ann", "to"))
-      assert.equal(ONE_TO_TEN, g:got "bob")
+      assert.equal(ONE_TO_TEN, g:received "bob")
     end))
   end)
 end
@@ -258,7 +258,7 @@ describe("a unicast ack", function()
     assert.is_true(unicast(g, "ann").unacked >= 5)
     g.sim:heal()
     g.sim:settle()
-    assert.equal(ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:received "bob")
     assert_drained(g)
   end))
 end)
@@ -292,7 +292,7 @@ describe("a unicast timestamp", function()
       send(g, "ann", "bob", i, i)
       g.sim:run "20ms"
     end
-    assert.equal(ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:received "bob")
     assert.equal(0, unicast(g, "ann").stale)
     assert_drained(g)
   end))
@@ -312,8 +312,8 @@ describe("a unicast timestamp", function()
     send(g, "ann", "bob", 1, 10)
     send(g, "bob", "ann", 1, 10)
     g.sim:settle()
-    assert.equal(ONE_TO_TEN, g:got "bob")
-    assert.equal(ONE_TO_TEN, g:got "ann")
+    assert.equal(ONE_TO_TEN, g:received "bob")
+    assert.equal(ONE_TO_TEN, g:received "ann")
     assert.equal(0, unicast(g, "ann").stale)
     assert_drained(g)
   end))
@@ -332,7 +332,7 @@ describe("the unicast sync handshake", function()
     assert.is_true(unicast(g, "ann").syncs_received >= 2)
     assert.equal(before + 1, conn_of(g, "ann", "to"))
     assert.equal(before + 1, conn_of(g, "bob", "from"))
-    assert.equal(ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:received "bob")
     assert_drained(g)
   end)
 
@@ -348,7 +348,7 @@ describe("the unicast sync handshake", function()
     assert.is_false(unicast(g, "ann"):windows():get("bob").send.syncing)
     send(g, "ann", "bob", 4, 10)
     g.sim:settle()
-    assert.equal(ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:received "bob")
   end)
 
   it("invalidates acks that carry the previous connection id", group.modes(function()
@@ -368,7 +368,7 @@ describe("the unicast sync handshake", function()
     assert.equal(unacked, unicast(g, "ann").unacked)
     g.sim:clear(rule)
     g.sim:settle()
-    assert.equal(ONE_TO_TEN .. " " .. ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN .. " " .. ONE_TO_TEN, g:received "bob")
     assert_drained(g)
   end))
 
@@ -381,7 +381,7 @@ describe("the unicast sync handshake", function()
       g.sim:run "1us"
     end
     g.sim:run "10ms"
-    assert.equal("1 2 5", g:got "bob")
+    assert.equal("1 2 5", g:received "bob")
     assert.equal(6, unicast(g, "ann").unacked)
     unicast(g, "bob"):sync_now "ann"
     g.sim:run "4ms"
@@ -391,7 +391,7 @@ describe("the unicast sync handshake", function()
     g.sim:clear(acks)
     g.sim:clear(gap)
     g.sim:settle()
-    assert.equal("1 2 5 3 4 6", g:got "bob")
+    assert.equal("1 2 5 3 4 6", g:received "bob")
     assert_drained(g)
   end)
 
@@ -410,7 +410,7 @@ describe("the unicast sync handshake", function()
     g.sim:clear(acks)
     send(g, "ann", "bob", 7, 10)
     g.sim:settle()
-    assert.equal(ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:received "bob")
     assert_drained(g)
   end)
 
@@ -426,7 +426,7 @@ describe("the unicast sync handshake", function()
       unicast(g, "ann"):close "bob"
       send(g, "ann", "bob", 5, 10)
       g.sim:settle()
-      local received = g:got "bob"
+      local received = g:received "bob"
       -- Messages 3 and 4 were unacked at the close and may be lost.
       assert(received == ONE_TO_TEN or received == "1 2 5 6 7 8 9 10", received)
       assert_drained(g)
@@ -446,7 +446,7 @@ describe("the unicast sync handshake", function()
     assert.equal(before + 1024, conn_of(g, "ann", "to"))
     send(g, "ann", "bob", 3, 10)
     g.sim:settle()
-    assert.equal(ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:received "bob")
     assert_drained(g)
   end)
 
@@ -463,8 +463,8 @@ describe("the unicast sync handshake", function()
       end
       g.sim:settle()
       g.sim:run "1s"
-      assert.equal(group.sequence(100), g:got "bob")
-      assert.equal(group.sequence(100), g:got "ann")
+      assert.equal(group.sequence(100), g:received "bob")
+      assert.equal(group.sequence(100), g:received "ann")
       assert_drained(g)
       g.sim:close()
     end)
@@ -487,7 +487,7 @@ describe("a unicast sender that loses its state", function()
       g.sim:heal()
       send(g, "ann", "bob", 16, 20)
       g.sim:settle()
-      assert.equal(ONE_TO_TEN .. " 16 17 18 19 20", g:got "bob")
+      assert.equal(ONE_TO_TEN .. " 16 17 18 19 20", g:received "bob")
       assert_drained(g)
       g.sim:close()
     end)

@@ -45,7 +45,7 @@ describe("unicast", function()
     send(g, "ann", "bob", 4, 10)
     -- 1 ms in transit, 1 ms gap_delay, and 2 ms for the NAK and the retransmission.
     assert.is_true(await_count(g, "bob", 10) <= 4.5)
-    assert.equal(ONE_TO_TEN, g:got "bob")
+    assert.equal(ONE_TO_TEN, g:received "bob")
     assert.equal(1, g.bob.stack.unicast.xmit_reqs_sent)
     assert.equal(1, g.ann.stack.unicast.xmit_rsps_sent)
   end)
@@ -70,7 +70,7 @@ describe("unicast", function()
         times = 1 }
       send(g, "ann", "bob", 1, count)
       assert.is_true(await_count(g, "bob", count) < 25)
-      assert.equal(group.sequence(count), g:got "bob")
+      assert.equal(group.sequence(count), g:received "bob")
       g.sim:settle()
       assert_drained(g)
     end
@@ -87,7 +87,7 @@ describe("unicast", function()
       g.sim:settle()
       g.sim:run "1s"
       table.sort(g.bodies.bob)
-      assert.equal("1 2", g:got "bob")
+      assert.equal("1 2", g:received "bob")
       assert.equal(1, g.bob.stack.unicast.first_seqno_reqs_sent)
       assert_drained(g)
     end
@@ -127,7 +127,7 @@ describe("unicast", function()
     local sent = g.ann.stack.unicast.tail_xmits
     g.sim:run "10s"
     assert.equal(sent, g.ann.stack.unicast.tail_xmits)
-    assert.equal("1 2 3 4 5", g:got "bob")
+    assert.equal("1 2 3 4 5", g:received "bob")
     assert_drained(g)
   end)
 
@@ -148,7 +148,7 @@ describe("unicast", function()
     assert.equal(1, g.ann.stack.unicast.unacked)
     g.sim:run "300ms"
     assert.equal(0, g.ann.stack.unicast.unacked)
-    assert.equal("1 2", g:got "bob")
+    assert.equal("1 2", g:received "bob")
   end)
 
   it("blocks sends at window_messages and at window_bytes", function()
@@ -182,7 +182,7 @@ describe("unicast", function()
         for i = 1, 500 do assert(g.ann:send(tostring(i), { to = "bob" })) end
       end)
       g.sim:settle()
-      assert.equal(group.sequence(500), g:got "bob")
+      assert.equal(group.sequence(500), g:received "bob")
       dropped = dropped + g.bob.stack.unicast.dropped_out_of_window
       assert_drained(g)
     end)
@@ -228,7 +228,7 @@ describe("unicast", function()
       local g = pair { loss = 0.1, with = { unicast = { first_seqno = tonumber(first) } } }
       send(g, "ann", "bob", 1, 100)
       g.sim:settle()
-      assert.equal(group.sequence(100), g:got "bob")
+      assert.equal(group.sequence(100), g:received "bob")
       assert_drained(g)
     end
   end)

@@ -50,7 +50,7 @@ describe("a deprecated name", function()
   end)
 
   it("runs a REPL command", function()
-    assert.matches("neap replay /dev/null", repl_session.new({ "ann" }):ask 'keep "/dev/null"')
+    assert.matches("neap replay /dev/null", repl_session.new({ "ann" }):eval 'keep "/dev/null"')
   end)
 
   it("enables the REPL server #real", function()

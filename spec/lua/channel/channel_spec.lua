@@ -174,7 +174,7 @@ describe("callbacks", function()
     assert.equal("would block", results[#results])
     assert.is_true(#results > 65)
     local count = 0
-    for _, body in ipairs(m.cho.got) do
+    for _, body in ipairs(m.cho.received) do
       if #body == 60000 then count = count + 1 end
     end
     assert.equal(#results - 1, count)

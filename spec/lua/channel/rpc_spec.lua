@@ -52,7 +52,7 @@ describe("neap.call", function()
     neap.serve(m.bob, "nothing", function() end)
     local value, code = in_sim(sim, function() return neap.call(m.ann, "bob", "nothing") end)
     assert(value == nil and code == nil)
-    assert.same({}, m.bob.got)
+    assert.same({}, m.bob.received)
   end)
 
   it("returns one response per member, in view order, for a group call", function()
@@ -229,7 +229,7 @@ describe("neap.call", function()
     end
     sim:run "1s"
     assert.equal(8, m.bob[PRIVATE].rpc.malformed)
-    assert.same({}, m.bob.got)
+    assert.same({}, m.bob.received)
     assert.equal("bob", in_sim(sim, function() return neap.call(m.ann, "bob", "name") end)[1])
   end)
 

@@ -22,9 +22,9 @@ describe("send", function()
     assert.is_true(m.ann:send("name", { to = "bob" }))
     assert.is_true(m.ann:send("address", { to = m.bob.address }))
     sim:settle()
-    assert.equal(3, #m.bob.got)
-    assert.same({ "all" }, m.cho.got)
-    assert.same({ "all" }, m.ann.got)
+    assert.equal(3, #m.bob.received)
+    assert.same({ "all" }, m.cho.received)
+    assert.same({ "all" }, m.ann.received)
   end)
 
   it("bypasses ordering with oob, and retransmission with reliable = false", function()
@@ -35,16 +35,16 @@ describe("send", function()
     m.ann:send("gone", { reliable = false })
     m.ann:send("here", { reliable = false })
     sim:run "5s"
-    local received = table.concat(m.bob.got, " ")
+    local received = table.concat(m.bob.received, " ")
     assert.equal("first here lost", received)
-    assert.is_true(#m.cho.got == 4)
+    assert.is_true(#m.cho.received == 4)
   end)
 
   it("skips the sender with loopback = false", function()
     m.ann:send("x", { loopback = false })
     sim:settle()
-    assert.same({}, m.ann.got)
-    assert.same({ "x" }, m.bob.got)
+    assert.same({}, m.ann.received)
+    assert.same({ "x" }, m.bob.received)
   end)
 
   it("fails if the destination is not a member", function()
@@ -99,7 +99,7 @@ describe("send", function()
     sim:run "60s"
     assert.equal(300, sent)
     assert.same({ nil, "would block" }, refused)
-    assert.equal(300, #m.bob.got)
+    assert.equal(300, #m.bob.received)
   end)
 
   it("emits 'writable' when backpressure ends", function()
@@ -158,8 +158,8 @@ describe("send", function()
     end
     sim:run "60s"
     assert.equal(1, events)
-    assert.equal("behind them", m.bob.got[#m.bob.got])
-    assert.equal("50", m.bob.got[#m.bob.got - 1]:sub(1, 2))
+    assert.equal("behind them", m.bob.received[#m.bob.received])
+    assert.equal("50", m.bob.received[#m.bob.received - 1]:sub(1, 2))
   end)
 
   it("emits 'writable' when a blocked destination crashes, then fails to send", function()
@@ -192,7 +192,7 @@ describe("a synchronous send", function()
     local ok, result = in_sim(sim, function() return m.ann:send("now", { rsvp = true }) end)
     assert.is_true(ok)
     assert.same({ left = {} }, result)
-    assert.same({ "now" }, m.bob.got)
+    assert.same({ "now" }, m.bob.received)
   end)
 
   it("waits for the receiver's callback only with rsvp = 'delivery'", function()
@@ -308,12 +308,12 @@ describe("flush_sent", function()
       for i = 1, 20 do m.ann:send(i) end
       local before = neap.now()
       assert(m.ann:flush_sent())
-      elapsed, received = neap.now() - before, #m.bob.got
+      elapsed, received = neap.now() - before, #m.bob.received
     end)
     sim:run "10s"
     assert.is_true(elapsed >= 100e6)
     assert.equal(20, received)
-    assert.equal(20, #m.cho.got)
+    assert.equal(20, #m.cho.received)
   end)
 
   it("waits for a single member with `to`", function()
@@ -357,7 +357,7 @@ describe("leave", function()
     sim:run "20s"
     assert.is_true(left ~= nil)
     for _, name in ipairs { "ann", "cho" } do
-      assert.equal(50, #m[name].got, name)
+      assert.equal(50, #m[name].received, name)
     end
   end)
 end)

@@ -21,7 +21,7 @@ describe("get_state", function()
         assert.same({ code = "refused", detail = "the state handler raised an error" }, result)
         assert.equal(1, #g.errors)
         assert.equal(part == "function" and 0 or 1, aborts)
-        assert.equal("1 2 3 4 5", g:got "bob")
+        assert.equal("1 2 3 4 5", g:received "bob")
         state_group.serve(g, "bob")
         state_group.assert_transferred(g, state_group.get(g, "bob"))
       end

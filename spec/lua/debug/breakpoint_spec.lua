@@ -29,11 +29,11 @@ describe("a breakpoint", function()
     assert.equal(id, where.stop)
     assert.truthy(tostring(where):match("^stopped at 6001ms, turn %d+: bob, up into nakack: "
       .. "nakack msg #3%.%.7 from ann %(message 2 of 5%); stop 1$"), tostring(where))
-    assert.equal("", g:got "bob")
+    assert.equal("", g:received "bob")
     assert.equal(6001e6, g.sim:now())
     g.sim:stop_clear(id)
     run_without_stop(g)
-    assert.equal("1 2 3 4 5", g:got "bob")
+    assert.equal("1 2 3 4 5", g:received "bob")
   end)
 
   it("matches on direction, body, type and range, and can be hit repeatedly", function()
@@ -250,7 +250,7 @@ local function run_faulty(seed, advance)
   g.sim:resume "bob"
   advance(g.sim, 40e6)
   assert.is_true(advance ~= by_breakpoints or g.sim.halts > 50)
-  return g.sim:hash() .. " " .. g:got "bob"
+  return g.sim:hash() .. " " .. g:received "bob"
 end
 
 describe("a simulation that was halted", function()
@@ -323,15 +323,15 @@ describe("a simulation that was halted", function()
         assert.is_false(g.sim:stopped().mid_turn)
         g.sim:stop_clear()
         run_without_stop(g)
-        assert.equal("1 2 3 4 5", g:got "cho")
+        assert.equal("1 2 3 4 5", g:received "cho")
       else
         g.sim:pause "bob"
         g.sim:stop_clear()
         run_without_stop(g)
-        assert.equal("", g:got "bob")
+        assert.equal("", g:received "bob")
         g.sim:resume "bob"
         run_without_stop(g)
-        assert.equal("1 2 3 4 5", g:got "bob")
+        assert.equal("1 2 3 4 5", g:received "bob")
       end
     end
   end)
@@ -347,7 +347,7 @@ describe("sim:step", function()
     local steps = 0
     assert.is_true(g.sim:run_until(function()
       steps = steps + 1
-      return g:got "cho" == "x"
+      return g:received "cho" == "x"
     end))
     assert.is_true(steps > 3 and g.sim:now() <= 6002e6)
     assert.same({ nil, "timeout" }, { g.sim:run_until(function() end, "1ms") })
@@ -375,7 +375,7 @@ describe("sim:step", function()
     for _ = 1, 40 do
       local events = g.sim:step "bob"
       for _, event in ipairs(events) do assert.equal("bob", event.member) end
-      received = g:got "bob"
+      received = g:received "bob"
       if received ~= "" then break end
     end
     assert.equal("x", received)

@@ -46,7 +46,7 @@ describe("a held message", function()
     assert.equal("5 6 6 7", table.concat(seqnos, " "))
     fails("no held message at index 9 (the batch has 4)", g.sim.held_drop, g.sim, 9)
     run_without_stop(g) -- bob requests retransmission of the first two messages.
-    assert.equal("1 2 3 4 5", g:got "bob")
+    assert.equal("1 2 3 4 5", g:received "bob")
     fails("no messages are held", g.sim.held_drop, g.sim, 1)
   end)
 
@@ -55,9 +55,9 @@ describe("a held message", function()
     g.sim:held_delay(3, "30ms")
     g.sim:held_duplicate(1)
     g.sim:run "29ms"
-    assert.equal("1 1 2 4 5", g:got "bob")
+    assert.equal("1 1 2 4 5", g:received "bob")
     g.sim:run "2ms"
-    assert.equal("1 1 2 4 5 3", g:got "bob")
+    assert.equal("1 1 2 4 5 3", g:received "bob")
     local other = stop_at { member = "bob", layer = "app", body = "3", times = 1 }
     other.sim:held_delay(3, "1s")
     other.sim:run "1ms"
@@ -71,7 +71,7 @@ describe("a held message", function()
     for _ = 1, 5 do g.sim:held_drop(1) end
     assert.equal(0, #g.sim:held())
     run_without_stop(g)
-    assert.equal("1 2 3 4 5", g:got "bob")
+    assert.equal("1 2 3 4 5", g:received "bob")
   end)
 
   it("can have its body and header fields edited at one member only", function()
@@ -86,8 +86,8 @@ describe("a held message", function()
       g.sim.held_edit, g.sim, 1, { rsvp = { id = 6 } })
     g.ann:send "6"
     run_without_stop(g)
-    assert.equal("1 two, by hand 3 4 5 5", g:got "bob")
-    assert.equal("1 2 3 4 5 6", g:got "cho")
+    assert.equal("1 two, by hand 3 4 5 5", g:received "bob")
+    assert.equal("1 2 3 4 5 6", g:received "cho")
   end)
 
   it("can be edited on the way down without changing the sender's copy", function()
@@ -96,8 +96,8 @@ describe("a held message", function()
     g.sim:held_edit(1, { body = "changed" })
     g.sim:held_drop(2)
     run_without_stop(g)
-    assert.equal("changed 2 3 4 5", g:got "bob")
-    assert.equal("1 2 3 4 5", g:got "ann")
+    assert.equal("changed 2 3 4 5", g:received "bob")
+    assert.equal("1 2 3 4 5", g:received "ann")
   end)
 
   it("has its edits recorded and replayed to the same hash", function()

@@ -108,17 +108,17 @@ describe("the commands on and all", function()
 
   it("show an error row for a crashed member after two seconds", function()
     local g = group.new {}
-    local words = session_of(g, { "ann" })
+    local env = session_of(g, { "ann" })
     g.sim:kill "bob"
     local start = g.sim:now()
-    local rows = words.all "view.id"
+    local rows = env.all "view.id"
     assert.same({
       { name = "ann", value = g.ann:view().id, error = "" },
       { name = "bob", value = "", error = "no answer in 2s" },
       { name = "cho", value = g.ann:view().id, error = "" },
     }, rows)
     assert.equal(2e9, g.sim:now() - start)
-    assert.same({ n = 2, nil, "no answer in 1s" }, { n = 2, words.on("bob", "view.id",
+    assert.same({ n = 2, nil, "no answer in 1s" }, { n = 2, env.on("bob", "view.id",
       { timeout = "1s" }) })
   end)
 end)

@@ -57,7 +57,7 @@ describe("the headers of a Lua layer", function()
     sim:settle()
     assert.same({ "a key \0 with ü", "\1\2\0", true, 2 ^ 40, 2, true, 7, true, 4, 9, 5, true },
       seen)
-    assert.same({ "body" }, m.bob.got)
+    assert.same({ "body" }, m.bob.received)
     sim:close()
   end)
 
@@ -90,7 +90,7 @@ describe("the headers of a Lua layer", function()
     for i = 1, 20 do
       assert.equal("2803:" .. i * 9000, upper[i])
       assert.equal("2804:" .. i * 9000, lower[i])
-      assert.equal(i * 9000, #m.bob.got[i])
+      assert.equal(i * 9000, #m.bob.received[i])
     end
     sim:close() -- Asserts that no memory was leaked.
   end)

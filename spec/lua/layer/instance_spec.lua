@@ -41,8 +41,8 @@ describe("events in a Lua layer", function()
     local querier = layer {
       requires = "digest",
       event = function(self, e)
-        if e.kind == "view" and not self.asked then
-          self.asked = true
+        if e.kind == "view" and not self.queried then
+          self.queried = true
           self:event_down("get_digest", { query = true })
         elseif e.kind == "get_digest" and e.answered and e.own then
           digest, own = e.digest, e.origin
@@ -98,7 +98,7 @@ describe("events in a Lua layer", function()
   end)
 
   it("return numbers, text and member lists, or are marked as unhandled", function()
-    local got
+    local received
     local function query_soon(self)
       self:after("1ms", function(it) it:event_down("get_progress", { query = true }) end)
     end
@@ -120,14 +120,14 @@ describe("events in a Lua layer", function()
       open = query_soon,
       event = function(_, e)
         if e.kind == "get_progress" and e.answered then
-          got = { e.number, e.text, #e.members, e.members[1].is_exact, e.unhandled }
+          received = { e.number, e.text, #e.members, e.members[1].is_exact, e.unhandled }
           return "stop"
         end
       end,
     }
     local sim = start_members { above, below }
     sim:run "10ms"
-    assert.same({ 2 ^ 40, "because", 1, true, false }, got)
+    assert.same({ 2 ^ 40, "because", 1, true, false }, received)
     local unhandled
     local alone = layer {
       open = query_soon,
@@ -290,7 +290,7 @@ describe("a Lua layer", function()
     m.ann:send("seen", { loopback = false })
     sim:settle()
     assert.same({ up = 1, down = 2 }, calls)
-    assert.same({ "x", "seen" }, m.bob.got)
+    assert.same({ "x", "seen" }, m.bob.received)
     fails("'bypass' must list up_mcast", layer, { bypass = "sideways" })
   end)
 
@@ -436,9 +436,9 @@ describe("a Lua layer", function()
   it("gets the answers to the queries of prepare_op before the operation runs", function()
     local querier = layer {
       ops = { who = { doc = "Digest size.", run = function(self) return self.answer end },
-        other = { doc = "Returns its name.", run = function(self) return self.asked_for end } },
+        other = { doc = "Returns its name.", run = function(self) return self.queried_for end } },
       prepare_op = function(self, op)
-        self.asked_for = op
+        self.queried_for = op
         if op == "who" then self:event_down("get_digest", { query = true }) end
       end,
       event = function(self, e)

@@ -29,18 +29,18 @@ describe("a layer with a per-message handler", function()
     local sim, m = start_pair(third)
     for i = 1, 7 do m.ann:send(i) end
     sim:settle()
-    assert.equal("1 2 4 5 7", table.concat(m.bob.got, " "))
+    assert.equal("1 2 4 5 7", table.concat(m.bob.received, " "))
     m.bob.third.n = 2
     for i = 1, 4 do m.ann:send(i) end
     sim:settle()
-    assert.equal("1 2 4 5 7 2 4", table.concat(m.bob.got, " ")) -- The count continues from 7.
+    assert.equal("1 2 4 5 7 2 4", table.concat(m.bob.received, " ")) -- The count continues from 7.
   end)
 
   it("frees the messages that it does not pass on", function()
     local sim, m = start_pair(third)
     for i = 1, 100 do m.ann:send(i) end
     sim:settle()
-    assert.equal(67, #m.bob.got)
+    assert.equal(67, #m.bob.received)
     sim:close() -- Asserts that no message was leaked.
   end)
 
@@ -79,7 +79,7 @@ describe("a layer with a batch handler", function()
     local sim, m = start_pair(reverser)
     for i = 1, 3 do m.ann:send(i) end
     sim:settle()
-    assert.equal("3 2 1", table.concat(m.bob.got, " "))
+    assert.equal("3 2 1", table.concat(m.bob.received, " "))
   end)
 
   it("handles messages in both directions", function()
@@ -130,10 +130,10 @@ describe("a layer with a batch handler", function()
     local sim, m = start_pair(late)
     m.ann:send "x"
     sim:run "5ms"
-    assert.same({}, m.bob.got)
+    assert.same({}, m.bob.received)
     assert.equal(1, m.bob.late.held)
     sim:run "10ms"
-    assert.same({ "x" }, m.bob.got)
+    assert.same({ "x" }, m.bob.received)
     assert.equal(0, m.bob.late.held)
     m.ann:send "held when it closes"
     sim:run "5ms"
@@ -260,7 +260,7 @@ describe("a layer's header", function()
     sim:drop { layer = "plain", seq = 2, to = "bob" }
     for i = 1, 3 do m.ann:send(i) end
     sim:settle()
-    assert.equal("1 3", table.concat(m.bob.got, " "))
+    assert.equal("1 3", table.concat(m.bob.received, " "))
   end)
 end)
 
@@ -289,9 +289,9 @@ describe("a Lua layer", function()
     local sim, m = members.group({ "ann", "bob" }, nil, nil, stack)
     m.ann:send("x", { loopback = false })
     sim:run "1s"
-    assert.same({ "x" }, m.bob.got)
+    assert.same({ "x" }, m.bob.received)
     assert.equal(1, pongs)
-    assert.same({}, m.ann.got)
+    assert.same({}, m.ann.received)
   end)
 
   it("receives view events and forwards them by default", function()
@@ -432,8 +432,8 @@ describe("an error in a Lua layer", function()
     sim:run "1s"
     m.ann:send "after"
     sim:run "1s"
-    assert.same({ "before" }, m.bob.got)
-    assert.same({ "before", "after" }, m.ann.got)
+    assert.same({ "before" }, m.bob.received)
+    assert.same({ "before", "after" }, m.ann.received)
     assert.equal(1, #texts)
     assert.truthy(texts[1]:find("layer bomb stopped its stack: ", 1, true))
     assert.truthy(texts[1]:find("exploded", 1, true))

@@ -181,7 +181,7 @@ describe("a Lua layer", function()
     g.ann:send("x", { to = "bob" })
     g.sim:run "1s"
     assert.same({ "x", "after x" }, log)
-    assert.equal("x", g:got "bob")
+    assert.equal("x", g:received "bob")
     g.sim:close() -- Asserts that every message was released exactly once.
   end)
 

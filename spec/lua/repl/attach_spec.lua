@@ -127,7 +127,7 @@ describe("an attached REPL #real", function()
       XDG_RUNTIME_DIR = home, XDG_STATE_HOME = "" })
     t:expect "Attached to bob"
     t:expect "neap> "
-    assert.equal("42\n", t:ask "6 * 7")
+    assert.equal("42\n", t:eval "6 * 7")
     t:type "bob.nak\t.retr\t\r"
     t:expect "bob.nakack.retransmission"
     has(t:expect "neap> ", "nak\n")

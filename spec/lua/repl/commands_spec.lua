@@ -7,7 +7,7 @@ local repl_session = require "support.repl_session"
 -- Runs the lines in a new session and returns the output of the last one.
 local function output(lines, options)
   local t, text = repl_session.new(nil, options), nil
-  for _, line in ipairs(lines) do text = t:ask(line) end
+  for _, line in ipairs(lines) do text = t:eval(line) end
   t:close()
   return text
 end
@@ -23,10 +23,10 @@ describe("an interrupt", function()
   it("in a callback is reported once, even after truncated output", function()
     local t = repl_session.new { "ann" }
     t.session.limit = 0.3 -- The time limit aborts a chunk in the same way as Ctrl-C.
-    t:ask "ann:on('message', function() print(('\\n'):rep(1e4)) while true do end end)"
-    has(t:ask "ann:send 'x' run '1s'":sub(-200), "aborted: ")
+    t:eval "ann:on('message', function() print(('\\n'):rep(1e4)) while true do end end)"
+    has(t:eval "ann:send 'x' run '1s'":sub(-200), "aborted: ")
     t.session.limit = 0
-    assert.equal("", t:ask "run '1ms'")
+    assert.equal("", t:eval "run '1ms'")
     t:close()
   end)
 
@@ -58,7 +58,7 @@ describe("a read-only session", function()
   it("stops only its own traces", function()
     local t = repl_session.new(nil, { readonly = true })
     local other = t.sim:trace {}
-    assert.equal("true", t:ask "mine = trace(bob) trace.stop() return mine.ended")
+    assert.equal("true", t:eval "mine = trace(bob) trace.stop() return mine.ended")
     assert.is_nil(other.ended)
     t:close()
   end)
@@ -66,7 +66,7 @@ describe("a read-only session", function()
   it("applies the time limit while printing a huge value", function()
     local t = repl_session.new({ "ann" }, { readonly = true })
     t.session.limit = 0.01
-    has(t:ask "x = {} for _ = 1, 16 do x = { x, x } end return full(x)":sub(1, 40), "aborted")
+    has(t:eval "x = {} for _ = 1, 16 do x = { x, x } end return full(x)":sub(1, 40), "aborted")
     t:close()
   end)
 end)
@@ -92,13 +92,13 @@ end)
 describe("REPL output", function()
   it("includes nil results, irregular tables, partial lines and breakpoint hits", function()
     local t = repl_session.new { "ann", "bob" }
-    assert.equal("1\tnil", t:ask "1, nil")
-    has(t:ask "{ { a = 1 }, { a = 2, b = 3 } }", "b = 3")
-    has(t:ask "{ { a = 1 }, [5] = { a = 2 } }", "[5] = { a = 2 }")
-    has(t:ask "{ ['end'] = 1 }", '["end"] = 1')
-    has(t:ask "error { code = 7 }", "{ code = 7 }")
-    assert.equal("ab\nc", t:ask "io.write 'a' print 'b' io.write 'c'")
-    has(t:ask "stop.when { body = 'x' } ann:send 'x' run '1s'", "stopped at ")
+    assert.equal("1\tnil", t:eval "1, nil")
+    has(t:eval "{ { a = 1 }, { a = 2, b = 3 } }", "b = 3")
+    has(t:eval "{ { a = 1 }, [5] = { a = 2 } }", "[5] = { a = 2 }")
+    has(t:eval "{ ['end'] = 1 }", '["end"] = 1')
+    has(t:eval "error { code = 7 }", "{ code = 7 }")
+    assert.equal("ab\nc", t:eval "io.write 'a' print 'b' io.write 'c'")
+    has(t:eval "stop.when { body = 'x' } ann:send 'x' run '1s'", "stopped at ")
     t:close()
   end)
 
@@ -143,8 +143,8 @@ describe("200 members", function()
     for n = 1, 200 do names[n] = "m" .. n end
     local function stack(s) return s.extend("bare", { "FIFO.", s.before("udp", s.fifo {}) }) end
     local t = repl_session.new(names, { stack = stack, log = 4000 })
-    t:ask "m77.fifo.window = 5 for n = 141, 150 do _G['m' .. n]:send 'x' run '20ms' end"
-    local picture, differences = t:ask "ladder()", t:ask "diff()"
+    t:eval "m77.fifo.window = 5 for n = 141, 150 do _G['m' .. n]:send 'x' run '20ms' end"
+    local picture, differences = t:eval "ladder()", t:eval "diff()"
     assert.matches("m150 +%+193\n", picture)
     has(picture, "m141 -> all: ")
     assert.matches("fifo.window +5 +m77", differences)
@@ -183,7 +183,7 @@ describe("a layer handler without a self parameter", function()
       local layer = neap.layer "selfless" { doc = "Buggy.", each_up = function(m) m[method](m) end }
       local function stack(s) return s.extend("lan", { "Buggy.", s.before("rsvp", layer {}) }) end
       local t = repl_session.new({ "ann" }, { stack = stack })
-      has(t:ask "ann:send 'x' run '1s'", "function(self, m)")
+      has(t:eval "ann:send 'x' run '1s'", "function(self, m)")
       t:close()
     end
   end)
@@ -199,8 +199,8 @@ end)
 describe("step() after all members have crashed", function()
   it("is replayed without advancing the clock", function()
     local t = repl_session.new { "ann" }
-    has(t:ask "kill(ann) run '1s' return step()", "the simulation has no pending work")
-    t:ask "join 'bob' run '1s'"
+    has(t:eval "kill(ann) run '1s' return step()", "the simulation has no pending work")
+    t:eval "join 'bob' run '1s'"
     local player = require("neap.sim.replay").play(t.sim.world.recorder:contents())
     assert.is_true(player.same)
     player.sim:close()
@@ -220,9 +220,9 @@ describe("a rule installed in fault layers", function()
     local t = repl_session.new(nil, { stack = stack })
     t.session = require("neap.repl.session").new { world = t.sim.world, print = t.session.notify }
     require("neap.repl.commands").register(t.session) -- No sim, as in a live process.
-    t:ask "drop { body = 'x' } ann:close()"
-    has(t:ask "rules()", 'body="x"')
-    assert.equal("true", t:ask "clear()")
+    t:eval "drop { body = 'x' } ann:close()"
+    has(t:eval "rules()", 'body="x"')
+    assert.equal("true", t:eval "clear()")
     t:close()
   end)
 end)

@@ -195,14 +195,14 @@ describe("a session at a terminal #real", function()
       build.run("rm -rf " .. home)
     end)
     t:expect "neap> "
-    for _, text in ipairs(INPUT) do t:ask((text:gsub("\n", " "))) end
+    for _, text in ipairs(INPUT) do t:eval((text:gsub("\n", " "))) end
     assert.truthy(t.seen:find("bob < ann: changed", 1, true))
     assert.truthy(t.seen:find("nakack.retransmission nak -> ack", 1, true))
-    assert.equal("false\n", t:ask "cho:is_open()")
+    assert.equal("false\n", t:eval "cho:is_open()")
     local run, spec = file ".run", file "_spec.lua"
-    has(t:ask(("record %q"):format(run)), "recording written; play it with: neap replay ")
-    has(t:ask(("save %q"):format(spec)), "saved the input as a script")
-    local hash = t:ask "sim:hash()":match "%x+"
+    has(t:eval(("record %q"):format(run)), "recording written; play it with: neap replay ")
+    has(t:eval(("save %q"):format(spec)), "saved the input as a script")
+    local hash = t:eval "sim:hash()":match "%x+"
     local text, code = build.run(build.neap .. " replay " .. run)
     assert.equal(0, code, text)
     assert.truthy(text:find("with the same hash, " .. hash, 1, true), text)

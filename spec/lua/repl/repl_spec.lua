@@ -54,15 +54,15 @@ describe("the REPL at a terminal #real", function()
   end)
 
   it("prints results and truncates large values", function()
-    assert.equal("1\tnil\t\"a\"\n", t:ask "1, nil, 'a'")
-    assert.equal("9007199254740992\n", t:ask "2^53")
-    assert.equal("18446744073709551615\n", t:ask "0xffffffffffffffffULL")
-    assert.equal("{ t = (cycle) }\n", t:ask "x = {} x.t = x return x")
-    t:ask "y = {} for i = 1, 5000 do y[i] = i end"
-    assert(#t:ask "y" < 3000)
-    has(t:ask "full(y)", "4999,")
-    has(t:ask "('x'):rep(1e6)", "(1000000 bytes; full(...) shows all)")
-    for line in t:ask("members()"):gmatch "[^\n]+" do assert(#line <= 80, line) end
+    assert.equal("1\tnil\t\"a\"\n", t:eval "1, nil, 'a'")
+    assert.equal("9007199254740992\n", t:eval "2^53")
+    assert.equal("18446744073709551615\n", t:eval "0xffffffffffffffffULL")
+    assert.equal("{ t = (cycle) }\n", t:eval "x = {} x.t = x return x")
+    t:eval "y = {} for i = 1, 5000 do y[i] = i end"
+    assert(#t:eval "y" < 3000)
+    has(t:eval "full(y)", "4999,")
+    has(t:eval "('x'):rep(1e6)", "(1000000 bytes; full(...) shows all)")
+    for line in t:eval("members()"):gmatch "[^\n]+" do assert(#line <= 80, line) end
   end)
 
   it("continues incomplete input after a blank prompt", function()
@@ -83,7 +83,7 @@ describe("the REPL at a terminal #real", function()
     t:type "\r"
     t:expect "sum\t4851\t1\n"
     t:expect "neap> "
-    assert.equal("1\n", t:ask "count")
+    assert.equal("1\n", t:eval "count")
   end)
 
   it("stores multi-line input as one history entry and searches the history", function()
@@ -91,8 +91,8 @@ describe("the REPL at a terminal #real", function()
     t:type "\r"
     t:expect "sum\t4851\t2\n"
     t:expect "neap> "
-    t:ask "'a needle in the hay'"
-    t:ask "'hay'"
+    t:eval "'a needle in the hay'"
+    t:eval "'hay'"
     t:type "\18need"
     t:expect "(find 'need') 'a needle in the hay'"
     t:type "\r"
@@ -102,7 +102,7 @@ describe("the REPL at a terminal #real", function()
     t:expect "(find 'pasted nothing')"
     t:type "\7"
     t:expect "neap> "
-    assert.equal("2\n", t:ask "count")
+    assert.equal("2\n", t:eval "count")
   end)
 
   it("interrupts loops and simulations on Ctrl-C, even inside pcall", function()
@@ -120,15 +120,15 @@ describe("the REPL at a terminal #real", function()
     end
     t:type "for i = 1, 2 do\rzzz\3"
     t:expect "neap> "
-    assert.equal("42\n", t:ask "6 * 7")
+    assert.equal("42\n", t:eval "6 * 7")
   end)
 
   it("suggests names for misspellings and shows tracebacks of user code", function()
-    has(t:ask "foo", "nil: 'foo' is not defined")
-    has(t:ask "anm", "'anm' is not defined (did you mean 'ann'?)")
-    has(t:ask "ann.stable.intervl", "did you mean 'interval'")
-    has(t:ask "help 'patition'", "did you mean 'partition'")
-    local text = t:ask "function f() error 'deep' end function g() f() end g()"
+    has(t:eval "foo", "nil: 'foo' is not defined")
+    has(t:eval "anm", "'anm' is not defined (did you mean 'ann'?)")
+    has(t:eval "ann.stable.intervl", "did you mean 'interval'")
+    has(t:eval "help 'patition'", "did you mean 'partition'")
+    local text = t:eval "function f() error 'deep' end function g() f() end g()"
     has(text, "deep\nstack traceback:\n")
     has(text, "in function 'g'")
     lacks(text, "session.lua")
@@ -137,48 +137,48 @@ describe("the REPL at a terminal #real", function()
   it("prints grouped help and examples within 80 columns", function()
     for _, line in ipairs { "help()", "help 'nakack'", "help(bob.nakack)", "bob.nakack",
       "help 'stable.interval'", "examples()", "examples 'partition'", "help 'view'" } do
-      local text = t:ask(line)
+      local text = t:eval(line)
       assert(#text > 100, text)
       for row in text:gmatch "[^\n]+" do assert(#row <= 80, row) end
     end
-    has(t:ask "help()", "\nInject faults\n\n  drop {")
-    has(t:ask "help 'stable.interval'", "Example: ann.stable.interval = \"20s\"")
-    has(t:ask "examples 'partition'", "partition({ \"ann\" }, { \"bob\", \"cho\" })")
-    has(t:ask "?stable.interval", "Default: 20s. Values: 0 or 1ms .. 24h")
+    has(t:eval "help()", "\nInject faults\n\n  drop {")
+    has(t:eval "help 'stable.interval'", "Example: ann.stable.interval = \"20s\"")
+    has(t:eval "examples 'partition'", "partition({ \"ann\" }, { \"bob\", \"cho\" })")
+    has(t:eval "?stable.interval", "Default: 20s. Values: 0 or 1ms .. 24h")
     for _, line in ipairs { "help(stable.interval)", "help(bob.stable.interval)",
       "?bob.stack.stable.interval" } do
-      has(t:ask(line), "Default: 20s")
+      has(t:eval(line), "Default: 20s")
     end
-    has(t:ask "?stop.when", "set a breakpoint; other keys are")
-    has(t:ask "help(why.blocked)", "explain why sends block")
+    has(t:eval "?stop.when", "set a breakpoint; other keys are")
+    has(t:eval "help(why.blocked)", "explain why sends block")
   end)
 
   it("prints incoming messages unless muted", function()
-    t:ask "ann:send 'hello'"
-    has(t:ask "run '20ms'", "bob < ann: hello\n")
-    t:ask "mute()"
-    t:ask "ann:send 'nobody sees this'"
-    lacks(t:ask "run '20ms'", "nobody sees")
-    t:ask "mute(false)"
+    t:eval "ann:send 'hello'"
+    has(t:eval "run '20ms'", "bob < ann: hello\n")
+    t:eval "mute()"
+    t:eval "ann:send 'nobody sees this'"
+    lacks(t:eval "run '20ms'", "nobody sees")
+    t:eval "mute(false)"
   end)
 
   it("undoes local and group-wide changes", function()
-    has(t:ask "bob.stable.interval = '5s'",
+    has(t:eval "bob.stable.interval = '5s'",
       " bob: stable.interval 20s -> 5s (restarts its timer immediately)\n")
-    has(t:ask "undo()", "bob, undo: stable.interval 5s -> 20s")
-    t:ask "set { stable = { interval = '7s' } }"
-    t:ask "run '100ms'"
-    assert.equal("7s\t7s\n", t:ask "ann.stable.interval, cho.stable.interval")
-    t:ask "undo()"
-    t:ask "run '100ms'"
-    assert.equal("20s\t20s\n", t:ask "ann.stable.interval, cho.stable.interval")
-    has(t:ask "undo()", "there is no configuration change to undo")
+    has(t:eval "undo()", "bob, undo: stable.interval 5s -> 20s")
+    t:eval "set { stable = { interval = '7s' } }"
+    t:eval "run '100ms'"
+    assert.equal("7s\t7s\n", t:eval "ann.stable.interval, cho.stable.interval")
+    t:eval "undo()"
+    t:eval "run '100ms'"
+    assert.equal("20s\t20s\n", t:eval "ann.stable.interval, cho.stable.interval")
+    has(t:eval "undo()", "there is no configuration change to undo")
   end)
 
   it("uses colours unless NO_COLOR is set", function()
     has(t.seen, "\27[31m'anm' is not defined")
     local plain = start_repl("--nodes ann", home, { NO_COLOR = 1 })
-    has(plain:ask "anm", "did you mean")
+    has(plain:eval "anm", "did you mean")
     lacks(plain.seen, "\27[31m")
     plain:close()
   end)
@@ -188,25 +188,25 @@ describe("a debugging session #real", function()
   it("shows a retransmission in NAK and ACK mode and diagnoses a paused member", function()
     local t = start_repl("", home_of "debugging")
     local function check_repair(mode)
-      t:ask "drop { from = 'ann', to = 'cho', layer = 'nakack', body = '5', times = 1 }"
-      t:ask "for i = 1, 5 do ann:send(i) end"
-      has(t:ask "run '50ms'", "cho < ann: 5\n")
-      local diagram = t:ask "ladder { layer = 'nakack', last = 12 }"
+      t:eval "drop { from = 'ann', to = 'cho', layer = 'nakack', body = '5', times = 1 }"
+      t:eval "for i = 1, 5 do ann:send(i) end"
+      has(t:eval "run '50ms'", "cho < ann: 5\n")
+      local diagram = t:eval "ladder { layer = 'nakack', last = 12 }"
       assert(diagram:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, missing %d+ +"
         .. "%[request%].-xmit_rsp seqno=%d+, 1 B +%[repair%]"), diagram)
       assert(mode == "nak" or diagram:find "%[repair%].-ack seqno", diagram)
-      has(t:ask "cho.nakack:windows 'ann'", "missing=0 bytes=0 mode=" .. mode)
+      has(t:eval "cho.nakack:windows 'ann'", "missing=0 bytes=0 mode=" .. mode)
     end
     check_repair "nak"
-    t:ask "pause 'bob'"
-    t:ask "sent = ann:send('now', { rsvp = true, wait = false })"
-    t:ask "run '1s'"
-    has(t:ask "why(sent)", "waiting for bob to acknowledge ann#6")
-    t:ask "resume 'bob'"
-    t:ask "run '2s'"
-    t:ask "set { nakack = { retransmission = 'ack' } }"
-    t:ask "run '1s'"
-    assert.equal("ack\n", t:ask "cho.nakack.retransmission")
+    t:eval "pause 'bob'"
+    t:eval "sent = ann:send('now', { rsvp = true, wait = false })"
+    t:eval "run '1s'"
+    has(t:eval "why(sent)", "waiting for bob to acknowledge ann#6")
+    t:eval "resume 'bob'"
+    t:eval "run '2s'"
+    t:eval "set { nakack = { retransmission = 'ack' } }"
+    t:eval "run '1s'"
+    assert.equal("ack\n", t:eval "cho.nakack.retransmission")
     check_repair "ack"
     t:close()
   end)
@@ -244,11 +244,11 @@ describe("the REPL history #real", function()
   it("survives SIGKILL and omits input that starts with a space", function()
     local home = home_of "history"
     local t = start_repl("--nodes ann", home)
-    t:ask "'first'"
-    t:ask " 'secret'"
+    t:eval "'first'"
+    t:eval " 'secret'"
     t:type "for i = 1, 2 do\rprint(i)\rend\r"
     t:expect "neap> "
-    t:ask "1 + 1"
+    t:eval "1 + 1"
     t:signal(9)
     assert.equal(-9, t:wait())
     t:close()
@@ -270,8 +270,8 @@ describe("neap repl --live #real", function()
     t:expect "ann < ann: while you type\n"
     t:expect "half a li"
     t:type "\21"
-    t:ask "ann:on('message', function() while true do end end)"
-    t:ask "neap.spawn(function() ann:send 'a trap' heard = true end)"
+    t:eval "ann:on('message', function() while true do end end)"
+    t:eval "neap.spawn(function() ann:send 'a trap' heard = true end)"
     build.run "sleep 0.1"
     t:type "\3"
     t:expect "neap: interrupted"

@@ -19,15 +19,15 @@ end
 describe("completion", function()
   it("never calls metamethods", function()
     local t = repl_session.new { "ann" }
-    t:ask "called = 0"
-    t:ask "trap = setmetatable({ inner = {}, seen = 1 }, { __metatable = 5, "
-    t:ask("trap = setmetatable({ inner = setmetatable({ deep = 1 }, { __index = function() "
+    t:eval "called = 0"
+    t:eval "trap = setmetatable({ inner = {}, seen = 1 }, { __metatable = 5, "
+    t:eval("trap = setmetatable({ inner = setmetatable({ deep = 1 }, { __index = function() "
       .. "called = called + 1 error 'no' end }) }, { __index = function() called = called + 1 "
       .. "error 'no' end, __tostring = error, __call = error })")
     assert.equal("trap.inner", completions(t, "print(trap."))
     assert.equal("trap.inner.deep", completions(t, "trap.inner."))
     assert.equal("", completions(t, "trap.nothing.x"))
-    assert.equal("0", t:ask "called")
+    assert.equal("0", t:eval "called")
     t:close()
   end)
 
@@ -72,10 +72,10 @@ describe("help and examples", function()
       local t = repl_session.new()
       for _, entry in ipairs(group.usage) do
         assert(#entry[3] > 0, entry[1])
-        local text, state = t:ask(entry.example or entry[2])
+        local text, state = t:eval(entry.example or entry[2])
         assert.equal("done", state, entry[2])
         assert(not t:failed(), ("%s\n%s"):format(entry.example or entry[2], text))
-        t:ask "run '100ms'"
+        t:eval "run '100ms'"
         t.session.exiting = nil
       end
       t:close()
@@ -86,7 +86,7 @@ describe("help and examples", function()
     for _, entry in ipairs(examples.all()) do
       local t = repl_session.new()
       for _, line in ipairs(entry[3]) do
-        local text = t:ask(line)
+        local text = t:eval(line)
         assert(not t:failed(), ("%s: %s\n%s"):format(entry[1], line, text))
       end
       t:close()
@@ -99,9 +99,9 @@ describe("help and examples", function()
       local layer = reference.layer(name)
       for _, attr in ipairs(layer.attrs) do
         local line = guide.example(layer, attr)
-        local text = t:ask(line)
+        local text = t:eval(line)
         assert(not t:failed(), ("%s\n%s"):format(line, text))
-        has(t:ask(("help %q"):format(name .. "." .. attr.name)), line)
+        has(t:eval(("help %q"):format(name .. "." .. attr.name)), line)
       end
     end
     t:close()
@@ -112,8 +112,8 @@ describe("a chunk", function()
   it("cannot exit the process, consume its input or break the REPL", function()
     local t = repl_session.new { "ann", "bob" }
     for _, line in ipairs(fuzz.hostile) do
-      t:ask(line)
-      assert.equal("2", t:ask "#view(ann).members", line)
+      t:eval(line)
+      assert.equal("2", t:eval "#view(ann).members", line)
       t.session.exiting = nil
     end
     t:close()
@@ -121,18 +121,18 @@ describe("a chunk", function()
 
   it("has its output truncated after 10000 lines", function()
     local t = repl_session.new { "ann" }
-    local text = t:ask "for i = 1, 30000 do print(i) end"
+    local text = t:eval "for i = 1, 30000 do print(i) end"
     has(text, "10000\n(output truncated after 10000 lines)")
     assert(not text:find "\n10001\n")
-    assert.equal("3", t:ask "1 + 2")
+    assert.equal("3", t:eval "1 + 2")
     t:close()
   end)
 
   it("fails when it exhausts memory, and the session continues", function()
     local t = repl_session.new { "ann" }
-    has(t:ask "x = {} for i = 1, 1e9 do x[i] = ('x'):rep(1e6) .. i end", "not enough memory")
-    t:ask "x = nil"
-    assert.equal("3", t:ask "1 + 2")
+    has(t:eval "x = {} for i = 1, 1e9 do x[i] = ('x'):rep(1e6) .. i end", "not enough memory")
+    t:eval "x = nil"
+    assert.equal("3", t:eval "1 + 2")
     t:close()
   end)
 
@@ -153,13 +153,13 @@ return require("neap").layer "endless" {
     package.path = before
     local t = repl_session.new({ "ann", "bob" }, { stack = stack })
     t.session.limit = 0.1
-    t:ask "bob:send('loop', { to = 'ann' })"
-    has(t:ask "run '10ms'", "aborted: blocked the event loop for 0.1 s")
+    t:eval "bob:send('loop', { to = 'ann' })"
+    has(t:eval "run '10ms'", "aborted: blocked the event loop for 0.1 s")
     t.session.limit = 0
-    has(t:ask "run '10ms'", "layer endless stopped its stack")
-    has(t:ask "ann:send 'x'", "closed")
-    assert.equal("true", t:ask "bob:send 'x'")
-    t:ask "run '10ms'"
+    has(t:eval "run '10ms'", "layer endless stopped its stack")
+    has(t:eval "ann:send 'x'", "closed")
+    assert.equal("true", t:eval "bob:send 'x'")
+    t:eval "run '10ms'"
     require("neap.stack.classes").remove "endless"
     t:close()
   end)
@@ -177,13 +177,13 @@ describe("a read-only session", function()
     for _, line in ipairs { "view(ann).members[1] = 'x'", "ann:view().members[1] = 'x'",
       "on('ann', function(m) m:view().members[1] = 'x' end)",
       "all(function(m) m:view().members = {} end)", "on('ann', 'view').members[1] = 'x'" } do
-      t:ask(line)
+      t:eval(line)
       assert.same(before, t.members.ann:view().members)
     end
-    assert.equal("nil", t:ask "trace {}.world")
-    has(t:ask "journal(ann)", "nothing was set")
-    has(t:ask "rules()", "no rules")
-    has(t:ask "clear()", "clear(...) is not allowed")
+    assert.equal("nil", t:eval "trace {}.world")
+    has(t:eval "journal(ann)", "nothing was set")
+    has(t:eval "rules()", "no rules")
+    has(t:eval "clear()", "clear(...) is not allowed")
     t:close()
   end)
 
@@ -200,12 +200,12 @@ describe("a read-only session", function()
       return s.extend("lan", { "Test stack.", s.before("rsvp", layer {}) })
     end)
     local t = repl_session.new({ "ann" }, { stack = stack, readonly = true })
-    assert.equal("echo x", t:ask "ann.with_ops:echo 'x'")
-    has(t:ask "ann.with_ops:act()", "with_ops:act() is not allowed")
-    has(t:ask "ann.stable.interval = '5s'", "setting stable.interval is not allowed")
-    has(t:ask "kill 'ann'", "kill(...) is not allowed")
-    has(t:ask "ann.stack.stable.interval", "20s")
-    has(t:ask "ann.stabel", "did you mean 'stable'")
+    assert.equal("echo x", t:eval "ann.with_ops:echo 'x'")
+    has(t:eval "ann.with_ops:act()", "with_ops:act() is not allowed")
+    has(t:eval "ann.stable.interval = '5s'", "setting stable.interval is not allowed")
+    has(t:eval "kill 'ann'", "kill(...) is not allowed")
+    has(t:eval "ann.stack.stable.interval", "20s")
+    has(t:eval "ann.stabel", "did you mean 'stable'")
     t:close()
     require("neap.stack.classes").remove "with_ops"
   end)
@@ -257,26 +257,26 @@ describe("reload", function()
     local t = repl_session.new({ "ann", "bob" }, { stack = stack })
     local received = {}
     t.members.bob:on("message", function(m) table.insert(received, m.body) end)
-    t:ask "bob.reloaded.n = 7"
-    t:ask "ann:send 'x' ann:send 'yy'"
-    t:ask "run '50ms'"
+    t:eval "bob.reloaded.n = 7"
+    t:eval "ann:send 'x' ann:send 'yy'"
+    t:eval "run '50ms'"
     assert.same({ "yy" }, received)
     local seen, ticks = t.members.bob.reloaded.seen, t.members.bob.reloaded.ticks
     assert(seen >= 2 and ticks > 100)
 
     write_layer(100, 2)
-    assert.equal("reloaded layer 'reloaded' on ann bob", t:ask "reload 'reloaded'")
-    t:ask "ann:send 'x' ann:send 'yy'"
-    t:ask "run '50ms'"
+    assert.equal("reloaded layer 'reloaded' on ann bob", t:eval "reload 'reloaded'")
+    t:eval "ann:send 'x' ann:send 'yy'"
+    t:eval "run '50ms'"
     assert.same({ "yy", "x" }, received)
     assert(t.members.bob.reloaded.n == 7 and t.members.bob.reloaded.seen == seen + 2)
     local more = t.members.bob.reloaded.ticks - ticks
     assert(more >= 400 and more % 100 == 0, more) -- The timer runs only the new code.
 
     write_layer(1, 0, nil, "each_down = function(self, m) self:free(m) end,")
-    t:ask "reload 'reloaded'"
-    t:ask "ann:send 'zzz'"
-    t:ask "run '50ms'"
+    t:eval "reload 'reloaded'"
+    t:eval "ann:send 'zzz'"
+    t:eval "run '50ms'"
     assert.same({ "yy", "x" }, received)
     t:close()
   end)
@@ -289,14 +289,14 @@ describe("reload", function()
     end)
     local t = repl_session.new({ "ann" }, { stack = stack })
     write_layer(1, 1, 'neap.gauge { "more", unit = "things", doc = "New." },')
-    has(t:ask "reload 'reloaded'", "the attributes of reloaded have changed; rejoin to use")
+    has(t:eval "reload 'reloaded'", "the attributes of reloaded have changed; rejoin to use")
     build.write("layers/reloaded.lua", "return {")
-    has(t:ask "reload 'reloaded'", "unexpected symbol")
+    has(t:eval "reload 'reloaded'", "unexpected symbol")
     build.write("layers/reloaded.lua", "")
-    has(t:ask "reload 'reloaded'", "no longer defines layer reloaded")
-    has(t:ask "reload 'nakack'", "nakack is written in C")
-    has(t:ask "reload 'relaoded'", "did you mean 'reloaded'")
-    t:ask "run '50ms'"
+    has(t:eval "reload 'reloaded'", "no longer defines layer reloaded")
+    has(t:eval "reload 'nakack'", "nakack is written in C")
+    has(t:eval "reload 'relaoded'", "did you mean 'reloaded'")
+    t:eval "run '50ms'"
     assert(t.members.ann:is_open())
     t:close()
   end)
@@ -305,13 +305,13 @@ end)
 describe("undo()", function()
   it("reverts changes across members, newest first", function()
     local t = repl_session.new { "ann", "bob" }
-    t:ask "ann.stable.interval = '5s'"
-    t:ask "run '1ms'"
-    t:ask "bob.fd_all.timeout = '9s'"
-    has(t:ask "undo()", "bob, undo: fd_all.timeout 9s -> 40s")
-    has(t:ask "undo()", "ann, undo: stable.interval 5s -> 20s")
-    has(t:ask "undo()", "there is no configuration change to undo")
-    has(t:ask "journal(ann)", "[undone]")
+    t:eval "ann.stable.interval = '5s'"
+    t:eval "run '1ms'"
+    t:eval "bob.fd_all.timeout = '9s'"
+    has(t:eval "undo()", "bob, undo: fd_all.timeout 9s -> 40s")
+    has(t:eval "undo()", "ann, undo: stable.interval 5s -> 20s")
+    has(t:eval "undo()", "there is no configuration change to undo")
+    has(t:eval "journal(ann)", "[undone]")
     t:close()
   end)
 end)
@@ -319,23 +319,23 @@ end)
 describe("rules", function()
   it("are listed with their hits, and cleared", function()
     local t = repl_session.new()
-    t:ask "drop { from = 'ann', to = 'bob', layer = 'nakack', type = 'msg', times = 1 }"
-    t:ask "dupl { to = 'cho' }"
-    t:ask "ann:send 'x'"
-    t:ask "run '5ms'"
-    local text = t:ask "rules()"
+    t:eval "drop { from = 'ann', to = 'bob', layer = 'nakack', type = 'msg', times = 1 }"
+    t:eval "dupl { to = 'cho' }"
+    t:eval "ann:send 'x'"
+    t:eval "run '5ms'"
+    local text = t:eval "rules()"
     assert(text:find '\n  1 +drop +1 +from="ann" layer="nakack" times=1 to="bob" type="msg"\n',
       text)
-    assert.equal("1", t:ask "hits(1)")
-    t:ask "clear()"
-    assert.equal("no rules", t:ask "rules()")
-    t:ask "cut { from = 'ann', to = bob } cut { from = ann, to = 'bob' }"
-    t:ask "partition({ 'ann' }, { bob })"
-    text = t:ask "rules()"
+    assert.equal("1", t:eval "hits(1)")
+    t:eval "clear()"
+    assert.equal("no rules", t:eval "rules()")
+    t:eval "cut { from = 'ann', to = bob } cut { from = ann, to = 'bob' }"
+    t:eval "partition({ 'ann' }, { bob })"
+    text = t:eval "rules()"
     has(text, "ann -> bob; heal() ends it", "ann | bob; heal() ends it")
     assert.equal(2, select(2, text:gsub("heal", "")))
-    t:ask "heal()"
-    assert.equal("no rules", t:ask "rules()")
+    t:eval "heal()"
+    assert.equal("no rules", t:eval "rules()")
     t:close()
   end)
 end)
@@ -350,9 +350,9 @@ end)
 describe("loss and latency", function()
   it("require an argument", function()
     local t = repl_session.new { "ann" }
-    has(t:ask "loss()", "loss: expected a probability, as in loss(0.1)")
-    has(t:ask "latency()", "latency: expected a duration, as in latency \"5ms\"")
-    assert.equal("true\ntrue", t:ask "loss(0)" .. "\n" .. t:ask 'latency "2ms"')
+    has(t:eval "loss()", "loss: expected a probability, as in loss(0.1)")
+    has(t:eval "latency()", "latency: expected a duration, as in latency \"5ms\"")
+    assert.equal("true\ntrue", t:eval "loss(0)" .. "\n" .. t:eval 'latency "2ms"')
     t:close()
   end)
 end)
@@ -360,25 +360,25 @@ end)
 describe("a name", function()
   it("declared local in an earlier chunk gets a hint", function()
     local t = repl_session.new { "ann" }
-    t:ask "local y, why2 = 6, 7 local function f() end"
+    t:eval "local y, why2 = 6, 7 local function f() end"
     for _, name in ipairs { "y", "why2", "f" } do
-      has(t:ask(name), "'" .. name .. "' is not defined (locals last for one input only")
+      has(t:eval(name), "'" .. name .. "' is not defined (locals last for one input only")
     end
-    has(t:ask "f()", "locals last for one input only; write f = ... without 'local'")
-    t:ask "y = 3"
-    assert.equal("3", t:ask "y")
+    has(t:eval "f()", "locals last for one input only; write f = ... without 'local'")
+    t:eval "y = 3"
+    assert.equal("3", t:eval "y")
     t:close()
   end)
 
   it("is validated by join, pause, kill and ladder", function()
     local t = repl_session.new { "ann", "bob" }
     for _, name in ipairs { "bad name", "1st", "end", "run" } do
-      has(t:ask(("join %q"):format(name)), "join: invalid member name")
+      has(t:eval(("join %q"):format(name)), "join: invalid member name")
     end
-    has(t:ask "pause 'zed'", "unknown member 'zed'")
-    has(t:ask "kill 'bib'", "unknown member 'bib' (did you mean 'bob'?)")
-    has(t:ask "ladder 'x'", "unknown member 'x'")
-    has(t:ask "ladder(-1)", "option 'last' must be a positive integer, got -1")
+    has(t:eval "pause 'zed'", "unknown member 'zed'")
+    has(t:eval "kill 'bib'", "unknown member 'bib' (did you mean 'bob'?)")
+    has(t:eval "ladder 'x'", "unknown member 'x'")
+    has(t:eval "ladder(-1)", "option 'last' must be a positive integer, got -1")
     t:close()
   end)
 end)
@@ -386,7 +386,7 @@ end)
 describe("a ladder", function()
   it("shows all header types by name", function()
     local t = repl_session.new()
-    local text = t:ask "ladder { background = true, last = 100 }"
+    local text = t:eval "ladder { background = true, last = 100 }"
     has(text, "gms join_rsp bits=0, gms epochs", "nakack window ", "settings status ")
     assert.is_nil(text:find("type=", 1, true), text)
     t:close()
@@ -413,7 +413,7 @@ describe("a command", function()
       ["error(setmetatable({}, { __index = error, __tostring = error }))"] =
         "cannot be converted to a string",
       ["run_until(function() coroutine.yield() end)"] = "a filter or condition must not yield",
-    } do has(t:ask(line), expected) end
+    } do has(t:eval(line), expected) end
     t:close()
   end)
 end)
@@ -421,13 +421,13 @@ end)
 describe("on() and all()", function()
   it("reject mutating paths and invalid arguments", function()
     local t = repl_session.new { "ann", "bob" }
-    has(t:ask 'on("ann", "leave")', "ann:leave() is not allowed: paths given to on() and all()")
-    has(t:ask 'all("send")', "bob:send() is not allowed: paths given to on() and all()")
-    has(t:ask 'on("ann", "nakack.windows")', "applied=")
-    has(t:ask 'on("ann", "stack.layers")', '"nakack"')
-    has(t:ask 'on(nil, "view")', "expected a member or its name")
-    has(t:ask 'on("ann", "view", 5)', "options must be a table, got number")
-    has(t:ask 'all("view", { timeout = {} })', 'expected a duration such as "50ms", got table')
+    has(t:eval 'on("ann", "leave")', "ann:leave() is not allowed: paths given to on() and all()")
+    has(t:eval 'all("send")', "bob:send() is not allowed: paths given to on() and all()")
+    has(t:eval 'on("ann", "nakack.windows")', "applied=")
+    has(t:eval 'on("ann", "stack.layers")', '"nakack"')
+    has(t:eval 'on(nil, "view")', "expected a member or its name")
+    has(t:eval 'on("ann", "view", 5)', "options must be a table, got number")
+    has(t:eval 'all("view", { timeout = {} })', 'expected a duration such as "50ms", got table')
     assert.truthy(t.members.ann:is_open())
     t:close()
   end)
@@ -436,14 +436,14 @@ end)
 describe("members", function()
   it("are listed as closed after a crash, and can rejoin only then", function()
     local t = repl_session.new { "ann", "bob" }
-    has(t:ask 'join "bob"', "member 'bob' already exists")
-    has(t:ask "stack(1)", "expected a member or its name, got number; see members()")
-    has(t:ask "stack(bob)", '"nakack"')
-    t:ask 'kill "bob"'
-    has(t:ask "members()", ", closed")
-    t:ask 'join "bob"'
-    t:ask 'run "60s"'
-    assert.is_nil(t:ask "members()":find("closed", 1, true))
+    has(t:eval 'join "bob"', "member 'bob' already exists")
+    has(t:eval "stack(1)", "expected a member or its name, got number; see members()")
+    has(t:eval "stack(bob)", '"nakack"')
+    t:eval 'kill "bob"'
+    has(t:eval "members()", ", closed")
+    t:eval 'join "bob"'
+    t:eval 'run "60s"'
+    assert.is_nil(t:eval "members()":find("closed", 1, true))
     t:close()
   end)
 end)

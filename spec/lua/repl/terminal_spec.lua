@@ -32,10 +32,10 @@ describe("a REPL with its own group #real", function()
     local bob = start(run .. " bob", "ready")
     local t = start "repl --attach ann"
     for _, line in ipairs { "view(bob)", "why 'bob'", "diff(bob, ann)" } do
-      has(t:ask(line), "bob is in another process; use on(")
+      has(t:eval(line), "bob is in another process; use on(")
     end
     for _, line in ipairs { "ann:send 'x'", "ann.stable.interval = '1s'", "ann:leave()" } do
-      has(t:ask(line), "this REPL is read-only")
+      has(t:eval(line), "this REPL is read-only")
     end
     t:type "all 'stable.interval'\r"
     t:expect "ann   20s\n  bob   20s\n"
@@ -58,14 +58,14 @@ describe("a REPL with its own group #real", function()
       local sim = neap.sim {}
       for n = 1, 200 do sim:join("many", { stack = "bare", name = ("m%03dx"):format(n) }) end
       neap.repl()]]))
-    t:ask "sprung = false"
-    t:ask "trap = setmetatable({ real = 42 }, { __index = function() sprung = true error() end })"
+    t:eval "sprung = false"
+    t:eval "trap = setmetatable({ real = 42 }, { __index = function() sprung = true error() end })"
     t:type "trap.none.\t\21trap.re\t, m199\t.name, sprung\r"
     t:expect '42\t"m199x"\tfalse\n'
     -- Measure CPU time, which does not depend on machine load. It includes editing and echo.
     for _, case in ipairs { { "m19\t\t", "m198x" }, { "m077\t", "m077x" },
       { "m200x.udp.bad_cl\t", "bad_cluster" } } do
-      t:ask "began = os.clock()"
+      t:eval "began = os.clock()"
       t:type(case[1])
       t:expect(case[2])
       t:type "\21print('to' .. 'ok', os.clock() - began)\r"
@@ -77,7 +77,7 @@ describe("a REPL with its own group #real", function()
 
   it("survives hostile input without affecting the group #once", function()
     local t = start "repl"
-    local before = t:ask "members()"
+    local before = t:eval "members()"
     for number, line in ipairs(require("fuzz.repl").hostile) do
       if not line:find "rep%(1e[5-9]" then -- Huge outputs are slow; make fuzz-repl covers them.
         t:type(("%s\r'alive ' .. %d\r"):format(line, number))
@@ -86,7 +86,7 @@ describe("a REPL with its own group #real", function()
         t.seen, t.from = "", 1
       end
     end
-    has(t:ask "ann:send 'still here' run '1s'", "cho < ann: still here")
-    assert.equal(before, t:ask "members()")
+    has(t:eval "ann:send 'still here' run '1s'", "cho < ann: still here")
+    assert.equal(before, t:eval "members()")
   end)
 end)

@@ -142,18 +142,18 @@ describe("a recording", function()
 
   it("replays a swarm run", function()
     local swarm = require "swarm.swarm"
-    local made, sims = neap.sim, {}
-    finally(function() neap.sim = made end)
+    local layer, sims = neap.sim, {}
+    finally(function() neap.sim = layer end)
     for _, seed in ipairs { 3, 12 } do
       local plan = swarm.plan(seed)
       plan.has.small_inboxes = false -- This is set through the FFI, which is not recorded.
       neap.sim = function(options) -- luacheck: ignore
         options.record = true
-        sims[#sims + 1] = made(options)
+        sims[#sims + 1] = layer(options)
         return sims[#sims]
       end
       swarm.run(plan)
-      neap.sim = made
+      neap.sim = layer
       sims[#sims]:close()
       assert_replays(sims[#sims].world.recorder.entries)
     end
@@ -208,12 +208,12 @@ describe("a recording", function()
         neap.sleep "3ms"
         return n * 2
       end)
-      local answer, got
+      local answer, received
       sim:spawn(function() answer = assert(neap.call(ann, "bob", "twice", 21)) end)
-      sim:spawn(function() got = bob:get_state { from = "zoe" } end)
+      sim:spawn(function() received = bob:get_state { from = "zoe" } end)
       sim:run "1s"
       assert.equal(42, answer)
-      assert.is_true(got)
+      assert.is_true(received)
     end)
     assert_replays(entries)
   end)
@@ -354,8 +354,8 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     write "true"
     dofile(path)
     local entries = record(function(sim)
-      local got = {}
-      join(sim, "ann", { message = function(m) got[#got + 1] = m.body end }, with_it)
+      local received = {}
+      join(sim, "ann", { message = function(m) received[#received + 1] = m.body end }, with_it)
       local bob = join(sim, "bob", {})
       sim:run "5s"
       write "m.body ~= 'x'"
@@ -363,7 +363,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
       bob:send "x"
       bob:send "y"
       sim:run "100ms"
-      assert.same({ "y" }, got)
+      assert.same({ "y" }, received)
     end)
     write "not m.body"
     require "neap.layer.reload" "replay_picky"
@@ -379,10 +379,10 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
   end)
 
   it("names a layer that is not available", function()
-    local made = neap.layer "replay_typed" { doc = "Made by a script.",
+    local layer = neap.layer "replay_typed" { doc = "Made by a script.",
       each_up = function(self, m) self:pass_up(m) end }
     local entries = record(function(sim)
-      join(sim, "ann", {}, function(s) return s.extend("lan", { s.before("nakack", made {}) }) end)
+      join(sim, "ann", {}, function(s) return s.extend("lan", { s.before("nakack", layer {}) }) end)
     end)
     assert_replays(entries)
     classes.remove "replay_typed"

@@ -13,7 +13,7 @@ local function lossy_run(seed)
     end
   end)
   sim:run "5s"
-  return sim:hash(), table.concat(m.bob.got, " ")
+  return sim:hash(), table.concat(m.bob.received, " ")
 end
 
 describe("a simulation", function()
@@ -39,7 +39,7 @@ describe("a simulation", function()
     m.ann:send "x"
     local before = sim:now()
     assert.is_true(sim:settle())
-    assert.same({ "x" }, m.bob.got)
+    assert.same({ "x" }, m.bob.received)
     assert.is_true(sim:now() - before < 60e9)
   end)
 
@@ -161,11 +161,11 @@ describe("the simulated network", function()
     sim:run "1ms"
     sim:set { from = "ann", to = "bob", loss = 1 }
     send "x"
-    assert.same({}, m.bob.got)
-    assert.same({ "x" }, m.cho.got)
+    assert.same({}, m.bob.received)
+    assert.same({ "x" }, m.cho.received)
     sim:set { loss = 1 }
     send "y"
-    assert.same({ "x" }, m.cho.got)
+    assert.same({ "x" }, m.cho.received)
   end)
 
   it("delays packets by the latency", function()
@@ -183,17 +183,17 @@ describe("the simulated network", function()
     send "x"
     send "x"
     send "y"
-    assert.same({ "x", "y" }, m.bob.got)
-    assert.same({ "x", "x", "y" }, m.cho.got)
+    assert.same({ "x", "y" }, m.bob.received)
+    assert.same({ "x", "x", "y" }, m.cho.received)
     assert.equal(1, sim:hits(id))
     local all = sim:drop { from = "ann" }
     send "z"
-    assert.equal(2, #m.bob.got)
+    assert.equal(2, #m.bob.received)
     assert.is_true(sim:clear(all))
     assert.is_false(sim:clear(all))
     assert.is_true(sim:hits(all) > 0)
     send "z"
-    assert.equal(3, #m.bob.got)
+    assert.equal(3, #m.bob.received)
     fails("hits: unknown rule id 99", sim.hits, sim, 99)
     fails("hits: expected a rule id from drop, delay or duplicate", sim.hits, sim, "x")
     fails("clear: expected a rule id from drop, delay or duplicate", sim.clear, sim)
@@ -205,10 +205,10 @@ describe("the simulated network", function()
     sim:duplicate { to = "cho", times = 1 }
     m.ann:send "x"
     sim:run "500ms"
-    assert.same({}, m.bob.got)
-    assert.same({ "x", "x" }, m.cho.got)
+    assert.same({}, m.bob.received)
+    assert.same({ "x", "x" }, m.cho.received)
     sim:run "1s"
-    assert.same({ "x" }, m.bob.got)
+    assert.same({ "x" }, m.bob.received)
   end)
 
   it("matches rules against header fields", function()
@@ -219,7 +219,7 @@ describe("the simulated network", function()
     g.ann:send "x"
     grouped:run "5s"
     assert.equal(1, grouped:hits(id))
-    assert.same({ "x" }, g.bob.got)
+    assert.same({ "x" }, g.bob.received)
   end)
 
   it("rejects an invalid rule", function()
@@ -249,14 +249,14 @@ describe("the simulated network", function()
     sim:run "1ms"
     sim:partition({ "ann" }, { "bob", "cho" })
     send "x"
-    assert.same({}, m.bob.got)
+    assert.same({}, m.bob.received)
     sim:heal()
     send "y"
-    assert.same({ "y" }, m.bob.got)
+    assert.same({ "y" }, m.bob.received)
     sim:cut { from = "ann", to = "bob" }
     send "z"
-    assert.same({ "y" }, m.bob.got)
-    assert.same({ "y", "z" }, m.cho.got)
+    assert.same({ "y" }, m.bob.received)
+    assert.same({ "y", "z" }, m.cho.received)
     fails("cut: options 'from' and 'to' are required", sim.cut, sim, { from = "ann" })
   end)
 
@@ -287,10 +287,10 @@ describe("simulated members", function()
     assert.is_true(sim:pause "bob")
     m.ann:send "x"
     sim:run "1s"
-    assert.same({}, m.bob.got)
+    assert.same({}, m.bob.received)
     assert.is_true(sim:resume "bob")
     sim:run "1s"
-    assert.same({ "x" }, m.bob.got)
+    assert.same({ "x" }, m.bob.received)
     assert.is_true(sim:kill "bob")
     assert.is_false(m.bob:is_open())
     sim:run "40s"
