@@ -55,7 +55,16 @@ static int pointer_of(lua_State *L)
   return 1;
 }
 
+/* core.in_layer() -> boolean
+ * Returns true while C is calling a callback of a Lua layer. */
+static int in_layer(lua_State *L)
+{
+  lua_pushboolean(L, neap_bind_in_layer);
+  return 1;
+}
+
 static const luaL_Reg functions[] = {
+  {"in_layer", in_layer},
   {"cdef", neap_bind_cdef},
   {"struct_layouts", neap_bind_struct_layouts},
   {"pointer", pointer_of},

@@ -173,21 +173,23 @@ static void append_conditions(struct neap_text *text, const struct term *t)
       c.negated ? "is not" : "=", (int)c.value_len, c.value);
 }
 
-/* Appends a hint that names the known layer classes that provide the guarantee. */
-static void append_providers(
-  struct neap_text *text, const struct neap_class *const *known_classes, int guarantee)
+/* Appends `prefix` and the known layer classes that provide the guarantee, for example
+ * "x when a = 1 or b = 2". Appends nothing if there is no such class. */
+static void append_providers(struct neap_text *text, const char *prefix,
+  const struct neap_class *const *known_classes, int guarantee)
 {
-  unsigned found = 0;
+  const struct neap_class *previous = NULL;
   for (unsigned i = 0; known_classes && known_classes[i]; i++) {
-    const char *list = known_classes[i]->provides;
+    const struct neap_class *class = known_classes[i];
+    const char *list = class->provides;
     struct term t;
     while (next_term(&list, &t)) {
       if (find_guarantee(t.guarantee, t.name_len) != guarantee) continue;
-      neap_text_add(
-        text, "%s%s", found++ ? " or " : "; it is provided by ", known_classes[i]->name);
-      if (!t.conditions) continue;
-      neap_text_add(text, " when ");
+      neap_text_add(text, "%s", previous ? " or " : prefix);
+      if (class != previous || !t.conditions)
+        neap_text_add(text, "%s%s", class->name, t.conditions ? " when " : "");
       append_conditions(text, &t);
+      previous = class;
     }
   }
 }
@@ -254,7 +256,7 @@ static void check_requires(struct validator *validator, unsigned at)
     neap_text_add(&text, " (%s) below it; available there:", neap_guarantees[guarantee].doc);
     append_names(&text, available);
     if (!append_cause(&text, validator->layers, validator->count, at + 1, guarantee))
-      append_providers(&text, validator->known_classes, guarantee);
+      append_providers(&text, "; it is provided by ", validator->known_classes, guarantee);
     report_problem(validator, &text);
   }
 }
@@ -272,9 +274,16 @@ static void check_requires_above(struct validator *validator, unsigned at)
     if (guarantee < 0 || !applies(layer, &t) || (above >> guarantee & 1)) continue;
     char buffer[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
-    begin_problem(&text, layer, "requires a higher layer to provide", &t);
-    neap_text_add(&text, " (%s), but none does", neap_guarantees[guarantee].doc);
-    append_providers(&text, validator->known_classes, guarantee);
+    /* The conditions get a sentence of their own, after the usual remedy. */
+    struct term name_only = {.guarantee = t.guarantee, .name_len = t.name_len};
+    begin_problem(&text, layer, "requires a higher layer to provide", &name_only);
+    neap_text_add(&text, " (%s)", neap_guarantees[guarantee].doc);
+    append_providers(&text, ". It is provided by the layer ", validator->known_classes, guarantee);
+    if (t.conditions) {
+      neap_text_add(
+        &text, ". To run without it, reconfigure %s, which needs it while ", layer->name);
+      append_conditions(&text, &t);
+    }
     report_problem(validator, &text);
   }
 }

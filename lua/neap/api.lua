@@ -9,6 +9,7 @@ local PRIVATE = require "neap.runtime.private"
 local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
 local capture = require "neap.runtime.capture"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local layer = require "neap.layer"
 local map = require "neap.blocks.map"
@@ -22,10 +23,11 @@ local neap = {}
 -- world of a REPL on the real network, and raises a usage error if there is neither.
 local function world_for(operation)
   local world = World.current() or neap.repl_world
-  if not world then
-    errors.raise("%s: must be called inside neap.run or sim:spawn", operation)
+  if world then return world end
+  if core.in_layer() then
+    errors.raise("neap.%s: not available in a layer callback; use the methods of self", operation)
   end
-  return world
+  errors.raise("%s: must be called inside neap.run or sim:spawn", operation)
 end
 
 --- Joins a group and yields until the first view is installed.
@@ -122,10 +124,13 @@ function neap.spawn(f, ...)
 end
 
 --- Suspends the calling coroutine. Uses virtual time in a simulation.
---- Raises an error if called outside a coroutine started by Neap.
+--- Raises an error if called outside a coroutine started by Neap, or in a layer callback.
 ---@api neap.sleep
 ---@param time string|neap.Duration for example "50ms"
 function neap.sleep(time)
+  if core.in_layer() then
+    errors.raise "sleep: a layer callback must not block; start a timer with self:after(delay, f)"
+  end
   local world = world_for "sleep"
   local length = quantity.ns(time)
   world:check_can_wait "sleep"

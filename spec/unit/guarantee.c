@@ -58,8 +58,9 @@ void test_guarantee(void)
 
   /* "stable" is required in nak mode. */
   NEAP_ASSERT(check(STACK(&views, &orders, &wire), "nak") == 1);
-  NEAP_ASSERT(strstr(
-    problems, "my.lua:3: orders requires a higher layer to provide 'stable' (because mode = nak)"));
+  NEAP_ASSERT(
+    strstr(problems, "my.lua:3: orders requires a higher layer to provide 'stable' (senders"));
+  NEAP_ASSERT(strstr(problems, "reconfigure orders, which needs it while mode = nak"));
 
   NEAP_ASSERT(check(STACK(&views, &loses, &votes, &orders, &wire), "nak") == 1);
   NEAP_ASSERT(strstr(problems, "my.lua:2: views requires 'mcast_reliable'"));

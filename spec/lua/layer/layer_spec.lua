@@ -464,6 +464,28 @@ describe("an error in a Lua layer", function()
     fails("layer bomb2 stopped its stack", sim.run, sim, "1s")
   end)
 
+  it("suggests a timer if the layer calls neap.sleep", function()
+    local sim, m = start_pair(bomb("sleeper", function() neap.sleep "1s" end))
+    m.ann:send("boom", { loopback = false })
+    fails("sleep: a layer callback must not block; start a timer with self:after(delay, f)",
+      sim.run, sim, "1s")
+  end)
+
+  it("suggests a timer if the layer sleeps while a coroutine opens it", function()
+    local slow = neap.layer "slow_open" { doc = "Sleeps.", open = function() neap.sleep "1s" end }
+    local stack = neap.stack(function(s) return s.stack "t" { "S.", slow {}, s.udp {} } end)
+    local sim = neap.sim { seed = 1 }
+    sim:spawn(function() neap.join("g", { stack = stack }) end)
+    fails("sleep: a layer callback must not block", sim.run, sim, "1ms")
+  end)
+
+  it("refers to the methods of self if the layer calls neap.now", function()
+    local sim, m = start_pair(bomb("clock_reader", function() neap.now() end))
+    m.ann:send("boom", { loopback = false })
+    fails("neap.now: not available in a layer callback; use the methods of self",
+      sim.run, sim, "1s")
+  end)
+
   it("makes the join fail if it occurs in open", function()
     local closed = neap.layer "closed" {
       doc = "Cannot open.",

@@ -98,6 +98,16 @@ return stack "x" { "S.",
     assert.truthy(problem:find("it is provided by nakack", 1, true), problem)
   end)
 
+  it("explains both remedies for nakack without stable", function()
+    local problem = only_problem 'return extend("lan", { remove "stable" })'
+    assert.equal("nakack requires a higher layer to provide 'stable' "
+      .. "(senders learn which multicasts all members have delivered). "
+      .. "It is provided by the layer stable when interval is not 0 or max_bytes is not 0. "
+      .. "To run without it, reconfigure nakack, which needs it while retransmission = nak "
+      .. "and resend_last_seqno_max_times is not 0 and force = false",
+      problem:match "^lan.lua:%d+: (.*)")
+  end)
+
   it("rejects ${NAME} and suggests env", function()
     local problem = only_problem 'return stack "x" { "S.",\n  udp { group = "${GROUP}" } }'
     assert.equal('mine.lua:2: udp.group: "${GROUP}" is not expanded; use env("NAME", default)',
