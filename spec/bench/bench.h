@@ -27,7 +27,7 @@ enum { BENCH_MEMBERS = 8, BENCH_MAX_LATENCIES = 1 << 16, BENCH_MAX_CLUSTER = 256
 struct bench_member {
   _Alignas(64) _Atomic uint64_t messages, bytes; /* Totals delivered to this member. */
   _Atomic uint64_t overflow;                     /* Packets dropped by its full socket buffers. */
-  _Atomic uint64_t longest;                      /* Longest stall in ns; see state.c. */
+  _Atomic uint64_t longest;                      /* Longest send stall or delivery gap, in ns. */
   _Atomic bool ready;
 };
 
@@ -50,7 +50,7 @@ struct bench_load {
   unsigned cores;    /* Pin members round-robin to this many CPUs; 0 disables pinning. */
   double loss;       /* Drop probability at each member; needs the discard layer. */
   uint64_t interval; /* Recovery workload: ns between messages. */
-  uint64_t late;     /* Recovery workload: latency in ns that indicates a loss. */
+  uint64_t late;     /* Recovery workload: a latency of this many ns counts as a loss. */
   uint64_t state;    /* State transfer workload: state size in bytes. */
   double seconds;    /* Length of the measured interval. */
   unsigned run;      /* UDP port offset, from bench_port_offset. */
@@ -143,7 +143,7 @@ void bench_print_metrics(const struct neap_channel *channel);
 /* Returns an integer attribute of a layer, or 0 if the layer or attribute does not exist. */
 double bench_get_attr(const struct neap_channel *channel, const char *layer, const char *attr);
 
-/* Opens a trace tap that tests every message at nakack and matches none. */
+/* Enables tracing with a filter that tests every message at nakack and matches none. */
 void bench_trace(struct neap_world *world);
 
 /* Sends `rounds` batches between two members in memory. Returns the messages delivered. */
@@ -168,9 +168,9 @@ struct bench_cluster {
   struct neap_world *world;
   const struct neap_stack_spec *plan;
   struct neap_channel *channels[BENCH_MAX_CLUSTER];
-  uint32_t sizes[BENCH_MAX_CLUSTER];     /* Size of each member's view; 0 before the first. */
-  unsigned count, present;               /* Members ever added, and members not yet removed. */
-  const struct neap_channel *leaving;    /* Ignored when comparing views; may be NULL. */
+  uint32_t sizes[BENCH_MAX_CLUSTER];  /* Size of each member's view; 0 before the first. */
+  unsigned count, present;            /* Members ever added, and members not yet removed. */
+  const struct neap_channel *leaving; /* Member that is leaving, whose view is ignored; or NULL. */
   bool has_suspected[BENCH_MAX_CLUSTER]; /* Set when that member reports a suspicion. */
 };
 
@@ -206,7 +206,8 @@ void bench_view_rows(bool json);
 
 /* ---- suite.c ---- */
 
-/* A result. A positive goal is a minimum, a negative one is a negated maximum, and 0 is none. */
+/* A measured value and its goal. If goal > 0, the value should be at least goal; if goal < 0, at
+ * most -goal. 0 means that there is no goal. */
 struct bench_figure {
   const char *name;
   double value, goal;

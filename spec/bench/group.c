@@ -4,7 +4,8 @@
 
 #include <string.h>
 
-/* Messages sent per step; few enough that the stack finds them in the CPU cache. */
+/* Messages sent per event loop iteration; few enough that they are still in the CPU cache when the
+ * layers process them. */
 enum { BURST = 256 };
 
 void bench_group(const struct bench_load *load, struct bench_shared *shared, unsigned me)
@@ -67,7 +68,8 @@ void bench_group_rsvp(const struct bench_load *load, struct bench_shared *shared
   member_leave(&m);
 }
 
-/* Member 0 multicasts timestamps at a fixed rate; the receivers record the late ones' latency. */
+/* Member 0 multicasts timestamps at a fixed rate. The receivers record each latency that is high
+ * enough (load->late) to indicate a retransmission. */
 void bench_group_recovery(const struct bench_load *load, struct bench_shared *shared, unsigned me)
 {
   struct member m = {.load = load, .shared = shared, .stamped = me != 0};

@@ -115,7 +115,8 @@ bool member_send(struct member *m, struct neap_peer *to)
   return m->writable;
 }
 
-/* Records only the first of consecutive late messages; the others were just queued behind it. */
+/* Records the latency of `msg` if it is at least load->late. Of consecutive late messages only the
+ * first is recorded, because the others were just queued behind it. */
 static void record_if_late(struct member *m, const struct neap_msg *msg)
 {
   uint64_t sent, now = bench_now();

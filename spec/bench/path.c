@@ -17,7 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Virtual time per round, during the measurement and while the group forms. */
+/* Virtual time that passes per exchange of packets: when measuring, and while the group forms. */
 #define ROUND NEAP_US(100)
 #define FORMING NEAP_MS(1)
 enum { FORMING_ROUNDS = 6000, TURNS = 8 };

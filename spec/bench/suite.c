@@ -319,8 +319,8 @@ static double instructions(const char *program, const char *side, const char *op
   return count / (PATH_BATCH * PATH_ROUNDS);
 }
 
-/* Reports the cost of tracing: when off, as a ratio to a build with NEAP_UNTRACED; when on, as
- * instructions per message. */
+/* Reports the cost of tracing in instructions per message. The cost with tracing off is given as a
+ * ratio to a build that has tracing compiled out (NEAP_UNTRACED). */
 static void traced(bool json, const char *program, double sent, double received)
 {
   static const char sender[] = "bench_sender_side", receiver[] = "bench_receiver_side";

@@ -50,7 +50,8 @@ static double round_trips_to_agree(struct bench_cluster *c)
   return (double)(c->world->now - since) / RTT;
 }
 
-/* Times a join from when the request is sent, half a round trip before the coordinator sees it. */
+/* Adds a member and returns the round trips from its join request until all views agree. Timing
+ * starts when the coordinator receives the request, so half a round trip is added. */
 static double join(struct bench_cluster *c)
 {
   double requests = metric(c, 0, "gms", "join_requests");

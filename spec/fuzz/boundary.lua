@@ -52,7 +52,7 @@ function Mutator:mutate_table(value)
   end
   -- Shift all numbers together, so that ranges and seqno lists stay consistent.
   local shift = ffi.cast("int64_t", boundary_number(r, 0))
-  for key, number in pairs(value) do -- any order
+  for key, number in pairs(value) do -- any order: each field is updated independently
     if is_number(number) and key ~= "bits" then value[key] = field.exact(shift + number) end
   end
 end
@@ -61,7 +61,8 @@ function Mutator:mutate_slot(container, key)
   local r, value = self.random, container[key]
   if key == "type" then
     container[key] = r:below(17)
-  elseif key == "bits" then -- Flags, or the width of a seqno list, which sizes its encoding.
+  elseif key == "bits" then
+    -- `bits` holds flags or the length of a seqno bitmap, which must stay small enough to encode.
     container[key] = pick(r, { 0, r:below(32), 63, 64, 65, 2049, 65536 })
   elseif is_number(value) then
     container[key] = boundary_number(r, value)
@@ -131,7 +132,7 @@ function Mutator:mutate(bytes)
   return packets
 end
 
---- Creates a mutator for one round.
+--- Creates a mutator for one fuzzing round (one simulation).
 ---@param random table generator from support/random.lua
 ---@param pick_address function returns the address of a member or non-member
 function Mutator.new(random, pick_address)

@@ -27,9 +27,10 @@ local fuzz_live = { kinds = { "non_members", "replays", "corrupt", "members", "b
 local VERSION = 5 * 2048 + 5 * 64 + 6 -- JGroups 5.5.6
 local CORPUS_SIZE = 400 -- captured packets available for mutation
 local LOG_CAPACITY = 4096
-local SENDS = 40 -- per member and round
+local SENDS = 40 -- Messages that each member sends in one fuzzing round.
 local STEP = "5ms"
-local OVERTAKEN_LATENCY = "6ms" -- above STEP, so that a packet is still in flight when captured
+-- Longer than STEP, so that the fuzzer sees a packet before it arrives and can get a copy in first.
+local OVERTAKEN_LATENCY = "6ms"
 local NON_MEMBERS = 4
 
 -- ---- random mutation ----
@@ -134,7 +135,8 @@ end
 
 -- ---- injection ----
 
--- One generator per kind of round. Each returns a packet and the host that sends it, or nil.
+-- Packet generators, by kind of fuzzing round. Each returns a packet to inject and the host that
+-- sends it, or nil.
 local generators = {}
 
 function generators.non_members(self)
@@ -152,7 +154,8 @@ function generators.corrupt(self)
   local sample = pick(self.random, self.corpus)
   local bytes = self.random:mutated(sample.bytes)
   local packet = dissect.packet(bytes, VERSION)
-  -- Messages before the damage would be accepted, so require that there are none.
+  -- Use the packet only if decoding fails before the first message is complete. The receiver would
+  -- accept any message that precedes the damage.
   if not packet.fault or #packet.messages > 0 then return nil end
   return bytes, sample.from
 end
@@ -226,7 +229,7 @@ function Round:start_sender(name)
       local to = options.to
       options.to = self.address_of[to] -- Forged views can make a name ambiguous.
       local accepted, code, detail = channel:send(body, options)
-      -- An RSVP message that timed out was still sent, unless it never passed the send gate.
+      -- An RSVP message that timed out was still sent, unless it timed out while blocked.
       if accepted or code == "timeout" and detail.sent ~= false then
         self:expect_delivery(name, to, body)
       end
@@ -321,7 +324,7 @@ function Round:check_guarantees()
   end
 end
 
---- Runs one round. Raises an error if a guarantee that must hold is violated.
+--- Runs one fuzzing round (one simulation). Raises an error if a required guarantee is violated.
 ---@param options table `seed`, `kind` (one of `fuzz_live.kinds`), `steps` (of 5 ms; default 200)
 ---@return integer injected number of injected packets
 function fuzz_live.round(options)

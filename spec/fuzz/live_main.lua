@@ -23,7 +23,7 @@ end
 
 local start_time, rounds, packets = os.time(), 0, {}
 repeat
-  -- Half of the rounds use boundary values, which reach the most code.
+  -- Half of the seeds inject boundary values, because that kind of fuzzing covers the most code.
   local kind = seed % 2 == 1 and "boundaries" or fuzz_live.kinds[1 + seed / 2 % 4]
   write_status(("make fuzz-live SEED=%d"):format(seed))
   local ok, result = xpcall(fuzz_live.round, debug.traceback, { seed = seed, kind = kind })

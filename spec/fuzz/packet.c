@@ -51,7 +51,8 @@ int LLVMFuzzerInitialize(int *argc, char ***argv)
   return !first || !second || !written || !rewritten;
 }
 
-/* Checks that encoding, decoding and encoding the message `first` gives the same bytes twice. */
+/* Encodes the global message `first`, decodes the result and encodes it again. Asserts that both
+ * encodings are identical. */
 static void check_round_trip(
   const struct neap_registry *registry, const struct neap_decode_info *info)
 {

@@ -121,15 +121,15 @@ end
 -- Checks that a multicast from each member reaches all members. Returns nil or an error message.
 local function check(t)
   local counts = {}
-  for name, member in pairs(t.members) do -- any order
+  for name, member in pairs(t.members) do -- any order: each member has its own counter
     counts[name] = 0
     member:on("message", function() counts[name] = counts[name] + 1 end)
   end
-  for _, member in pairs(t.members) do -- any order
+  for _, member in pairs(t.members) do -- any order: only the totals are checked
     if not member:send "still here" then return "a member cannot send" end
   end
   t.sim:run "2s"
-  for name, member in pairs(t.members) do -- any order
+  for name, member in pairs(t.members) do -- any order: independent checks
     if counts[name] ~= 3 then return ("%s received %d of 3 messages"):format(name, counts[name]) end
     if #member:view().members ~= 3 then return name .. " is not in a view of 3 members" end
   end

@@ -24,7 +24,7 @@ local function burst(g)
   for i = 1, 5 do g.ann:send(tostring(i)) end
 end
 
--- Returns the number of announcements that ann sends while `f` runs.
+-- Returns how often ann announces its highest seqno while `f` runs.
 local function announcements(g, f)
   local before = g.ann.stack.nakack.announcements_sent
   f()
@@ -128,7 +128,8 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     g.sim:run "1s"
     assert.equal("1 2 3 4", g:received "cho")
     for _, name in ipairs(g.names) do g[name].stack.stable.interval = "2s" end
-    g.sim:run "8s" -- Two rounds, each within twice the interval.
+    -- Allow for two stability rounds, each of which starts within 2 * stable.interval.
+    g.sim:run "8s"
     assert.equal("1 2 3 4 5", g:received "cho")
   end))
 
@@ -149,7 +150,8 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     g.ann.stack.nakack.resend_last_seqno_max_times = 4
     assert.equal(4, announcements(g, function() g.ann:send "6"; g.sim:run "20s" end))
     assert.equal(0, announcements(g, function() g.sim:run "60s" end))
-    -- A new send restarts the count, and a lowered limit applies to the series in progress.
+    -- A new send starts a new series of highest-seqno announcements. Lowering the limit to 3 also
+    -- applies to that series.
     assert.equal(3, announcements(g, function()
       g.ann:send "7"
       g.sim:run "20ms"

@@ -13,7 +13,8 @@
 local group = require "support.group"
 local neap = require "neap"
 
--- In NAK mode, announcements are delayed by 60 s so that only rsvp can reveal the loss.
+-- Creates the group. In NAK mode, nakack waits 60 s before it announces its highest seqno, so that
+-- only rsvp can reveal the loss of a last message.
 local function new_group(seed, mode, ack_on, resend, view_ack)
   local g = group.new {
     seed = seed,
@@ -59,7 +60,7 @@ describe("a synchronous send (JGRP-1389)", function()
       assert.equal("1 2 3 4 5", g:received "cho")
       assert.equal(g.base + 6, tonumber(g.ann.stack.nakack.current_seqno))
       assert.equal(1, tonumber(g.ann.stack.rsvp.beacons_sent))
-      -- One resend_interval, plus the gap delay, the NAK, the retransmission and the ack.
+      -- Expect resend_interval (200 ms) + gap_delay + transit of the NAK, retransmission and ack.
       assert(elapsed >= 200 and elapsed < 220, elapsed)
       g.sim:close()
     end)
@@ -127,9 +128,9 @@ describe("a synchronous send (JGRP-1389)", function()
     end
   end)
 
-  -- Joins dee and drops the new view on the way to cho; if `lost` is set, the first beacon too.
-  -- Returns the group, the time until cho had the view (ms), the number of fully acked views and
-  -- the coordinator's install_time (ms).
+  -- Adds dee and drops the new view on the way to cho. If `lost` is set, also drops the first
+  -- beacon (the empty message that rsvp sends to reveal a gap). Returns the group, the time until
+  -- cho had the view (ms), the number of fully acked views and the coordinator's install_time (ms).
   local function install(seed, view_ack, lost)
     local g = new_group(seed, "nak", "delivery", "auto", view_ack)
     local rule = g.sim:drop { from = "ann", to = "cho", layer = "gms", type = "view", times = 1 }
@@ -151,7 +152,7 @@ describe("a synchronous send (JGRP-1389)", function()
     group.each_seed(20, function(seed)
       local g, _, installs, time = install(seed, "rsvp", false)
       assert.equal(1, installs)
-      -- The beacon that follows the view reveals the gap immediately.
+      -- rsvp sends an empty message right after the view, so cho notices the gap immediately.
       assert(time > 2 and time < 20, time)
       assert.is_false(g.ann.stack.gms.installing)
       g.sim:close()
@@ -159,7 +160,7 @@ describe("a synchronous send (JGRP-1389)", function()
     group.each_seed(20, function(seed)
       local g, view_delay, installs, time = install(seed, "rsvp", true)
       assert.equal(1, installs)
-      -- The beacon was lost too, and is repeated after resend_interval.
+      -- The empty message that would reveal the gap was lost too. rsvp repeats it after 200 ms.
       assert(time >= 200 and time < 220, time)
       assert(view_delay < 1000, view_delay)
       g.sim:close()

@@ -80,7 +80,8 @@ describe("barrier", function()
     assert.is_true(g.bob.barrier.closed)
     assert.is_false(g.bob.barrier.drained)
     g.sim:run "1s"
-    assert.is_true(g.bob.barrier.drained) -- The callback returned after the timeout.
+    -- The slow message callback has now returned, although the wait for it had timed out.
+    assert.is_true(g.bob.barrier.drained)
     g.bob.barrier:open()
     g.bob.barrier:close()
     send_range(g, 1, 2)

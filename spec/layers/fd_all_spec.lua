@@ -103,7 +103,8 @@ describe("fd_all", function()
     local group = membership.group { latency = "1ms" }
     group:join("ann", { message = function() neap.sleep "1h" end }):run "3s"
     group:join("bob"):wait({ "ann", "bob" }, 1e9)
-    group.channels.bob:send "x" -- ann's blocked callback keeps bob's peer record alive.
+    -- ann's callback blocks on this message, so ann keeps its record of bob after excluding him.
+    group.channels.bob:send "x"
     group:run("10ms").sim:pause "bob"
     group:wait({ "ann" }, 10e9)
     group.sim:resume "bob"
@@ -159,7 +160,8 @@ describe("fd_all", function()
           assert(group.channels[names[n]]:send "last")
           group:run("2ms"):kill(names[n]):run "300ms"
         end
-        local since = group.sim:now() - 301e6 -- Arrival time of the last victim's message.
+        -- The time at which the final message of the last killed member arrived.
+        local since = group.sim:now() - 301e6
         repeat group:run "50ms" until fd(group, "eve").suspected > 0
         local time = group.sim:now() - since
         assert.equal(dead, fd(group, "eve").suspected)

@@ -111,8 +111,8 @@ describe("verify_suspect", function()
   it("gives each suspect a full timeout and batches those of one timer period", function()
     local group = membership.group { latency = "1ms", with = { fd_all = { interval = "100ms" } } }
     group:form { "ann", "bob", "cho", "dee", "eve", "fay" }
-    -- bob starts the timer. cho and dee are suspected in its first period and confirmed
-    -- at the end of the second.
+    -- The suspicion of bob starts the verification timer. cho and dee are suspected during the
+    -- timer's first period, and confirmed dead together at the end of its second.
     group:kill("bob"):run("300ms"):kill("cho"):run("400ms"):kill "dee"
     local sent, since = verify(group, "ann").requests_sent, nil
     repeat

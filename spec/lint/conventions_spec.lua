@@ -69,7 +69,8 @@ describe("Lua code #once", function()
     return line:find "%f[%w_]pairs%s*%(" and not line:find "%-%- any order"
   end))
 
-  -- After such an append, code compiled by LuaJIT 2.1.0-beta3 can see the old length.
+  -- After an append such as `t[#t + 1] = VALUE`, where VALUE also reads the length of `t`, code
+  -- compiled by LuaJIT 2.1.0-beta3 can still see the old length.
   it("does not use a table's length in a value appended to it", source.line_rule(ALL, function(line)
     local list, value = line:match "([%w_.]+)%[#[%w_.]+ %+ 1%] = (.*)"
     if not list then list, value = line:match "table%.insert%(([%w_.]+), (.*)" end

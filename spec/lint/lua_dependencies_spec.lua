@@ -3,7 +3,8 @@
 
 local lfs = require "lfs"
 
--- The entries of lua/neap. A module may use its own entry and the entries before it.
+-- The files and directories in lua/neap, lowest level first. A module may require only modules from
+-- its own item of this list or from an earlier one.
 local ORDER = { "base", "wire", "runtime", "stack", "layer", "doc", "channel", "blocks", "why",
   "report", "debug", "sim", "scenario", "api", "repl", "init", "embed", "layers", "cli" }
 

@@ -23,7 +23,8 @@ describe("libneap", function()
     end), "ann"))
     embed.step(0)
     embed.send(1, nil, "x", 0)
-    for _ = 1, 5 do pcall(embed.step, 10) end -- One step also raises the layer's error.
+    -- Use pcall, because one of these steps raises the error of the failing layer.
+    for _ = 1, 5 do pcall(embed.step, 10) end
     assert.matches("boom", reason)
     assert.is_false(embed.step(0))
   end)

@@ -8,7 +8,7 @@ local scenario = require "neap.scenario"
 
 local at = scenario.at
 local NAMES = { "ann", "bob", "cho" }
-local STEPS, TIME = 60, 600 -- ms
+local STEPS, TIME = 60, 600 -- Number of steps in a schedule, and its duration in ms.
 
 -- The application state is a set of strings, so replaying a message after a transfer is harmless.
 local function application(name, m)
@@ -52,7 +52,8 @@ local function states_equal(m)
   return true
 end
 
--- A restart without a refusal means that messages needed for replay were purged too early.
+-- Returns true if state transfers restarted more often than refusals by providers explain. That
+-- means that messages which the requester needed were purged too early.
 local function has_unexplained_restart(m)
   local restarts, refused = 0, 0
   for _, name in ipairs(NAMES) do

@@ -103,7 +103,7 @@ describe("members in separate processes #real", function()
       ["udp.offload"] = "off", ["udp.receive_buffer"] = "104KiB",
       ["udp.max_packet"] = "1472B" }))
     assert_complete(results, { "ann", "bob" }, 20000, 0)
-    -- Linux doubles the requested size; the result equals its usual default.
+    -- Linux doubles the requested SO_RCVBUF, which here gives its usual default of 212992 bytes.
     assert.equal(212992, results.ann.attr["udp.effective_receive_buffer"])
   end)
 end)
@@ -264,7 +264,7 @@ describe("udp receiving untrusted packets #real", function()
     return deltas
   end
 
-  local VERSION = "\41\70" -- 5.5.6
+  local VERSION = "\41\70" -- JGroups version 5.5.6, as encoded at the start of a packet.
   local UUID = "\2" .. ("u"):rep(16)
   local TP = "\0\57\0\60\0\5alone\0"
   local function single(rest) return VERSION .. "\2" .. rest end

@@ -1,11 +1,13 @@
--- A forged check_fifo header claims position 2^40. The checker used to advance its history one
--- position at a time, which hung the process for hours. Found by make fuzz-live, seed 13302899.
+-- A forged check_fifo header claims that its message is number 2^40 of the stream. The checker used
+-- to advance its history one number at a time, which hung the process for hours. Found by make
+-- fuzz-live, seed 13302899.
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 
--- Returns the first packet from ann to cho that carries `body`, with a forged position.
+-- Returns the first packet from ann to cho that carries `body`, with the message number in its
+-- check_fifo header replaced by `position`.
 local function forge_position(sim, body, position)
   for n = 1, core.sim_log_count(sim.handle) do
     local entry = core.sim_log(sim.handle, n)

@@ -16,7 +16,7 @@ describe("state for departed members", function()
 
   it("is bounded in unicast and in the address cache #once", function()
     local g = group.new { names = { "ann" }, direct = true }
-    -- The invariant checks would visit all peers on every turn.
+    -- Disable the invariant checks, which are too slow here because they visit every peer.
     g.sim.world.pointer.checking = false
     for _ = 1, 1030 do
       g:join "bob"

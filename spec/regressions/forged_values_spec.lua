@@ -213,7 +213,8 @@ describe("a member that receives forged packets", function()
     assert.same(sent, tags)
   end)
 
-  -- An incomplete fragmented message is never applied. gms discards messages of an unknown type.
+  -- FRAGMENT starts a message that is never completed, so its seqno never counts as processed.
+  -- DISCARDED has an unknown gms type, so its message uses up a seqno and is then dropped.
   local FRAGMENT = header(4, 52, { id = 1, index = 0, count = 2 })
   local DISCARDED = header(12, 55, { type = 99 })
 

@@ -1,6 +1,6 @@
 -- A full inbox may drop a reliable message only if it will be retransmitted. A reassembled message
--- has no receipt of its own, so it used to be dropped as if it were unreliable, while its fragments
--- counted as applied. Found by swarm seeds 19 and 268.
+-- has no seqno of its own, so it used to be dropped as if it were unreliable, while its fragments
+-- were acked. Found by swarm seeds 19 and 268.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"

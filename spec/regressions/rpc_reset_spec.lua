@@ -16,7 +16,8 @@ describe("neap.call", function()
       neap.serve(g.bob, "price", function() return 3 end)
       g.sim:cut { from = from, to = to }
       g.sim:spawn(call)
-      for _ = 1, 2 do -- The second reset discards the notification of the first.
+      -- Reset twice: the second reset discards the message that tells the peer about the first.
+      for _ = 1, 2 do
         g.sim:run "50ms"
         g[from].unicast:drop_sender(to)
       end

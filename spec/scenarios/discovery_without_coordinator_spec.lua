@@ -64,8 +64,8 @@ describe("a joiner that discovers no coordinator (H33)", function()
       group:join "bob"
       group:wait({ "ann", "bob" }, JOIN_LIMIT_MS * 1e6)
       local function malformed(name) return group.channels[name].stack.ping.malformed end
-      assert.equal(2, malformed "ann") -- Two requests.
-      assert.equal(2, malformed "bob") -- Two responses.
+      assert.equal(2, malformed "ann") -- ann received two truncated discovery requests.
+      assert.equal(2, malformed "bob") -- bob received two truncated discovery responses.
       group:join "cho":wait({ "ann", "bob", "cho" }, JOIN_LIMIT_MS * 1e6)
       group:close()
     end)

@@ -74,7 +74,7 @@ for _, mode in ipairs { "nak", "ack" } do
           return g.ann:send("now", { rsvp = ack_on, timeout = "2s" })
         end)
         assert.is_true(ok)
-        -- The multicast could not carry the policy, so bob also used its own setting.
+        -- The multicast could not carry the ack policy, so bob also used its own rsvp.ack_on.
         assert.same({ "bob", "fay" }, result.ignored_ack_on)
         local unicast_ok = g:call(function()
           return g.bob:send("now", { rsvp = ack_on, timeout = "2s", to = "fay" })
@@ -146,8 +146,9 @@ for _, mode in ipairs { "nak", "ack" } do
       end)
       g.sim:run "10s"
       fay:send_nak(g.ann.address, highest + 1, highest + 5)
-      fay:send_nak(g.ann.address, 1, 1) -- Purged long ago.
-      fay:send_nak(g.ann.address, highest + 1000, highest + 1010) -- Never sent.
+      fay:send_nak(g.ann.address, 1, 1) -- Request a seqno that was purged long ago.
+      -- Request seqnos that were never sent.
+      fay:send_nak(g.ann.address, highest + 1000, highest + 1010)
       g.sim:run "2s"
       assert.equal(1, count(fay.received, "lost 5"))
       assert_no_unknown_headers(fay)

@@ -52,7 +52,8 @@ function Churn:join(name)
   end)
 end
 
--- Picks a random member. It joins if absent; otherwise it leaves or crashes, if two remain.
+-- Picks a random member. If absent, it joins. Otherwise it leaves or crashes, provided that at
+-- least two members remain.
 function Churn:change_membership()
   local name = NAMES[self:between(1, #NAMES)]
   local map = self.maps[name]

@@ -7,7 +7,8 @@ local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 
--- Returns the 64 kB slabs in use, the live messages of all members and the Lua heap size.
+-- Returns the number of 64 kB buffers (slabs) in use, the number of allocated messages at all
+-- members, and the Lua heap size.
 local function memory_usage(g)
   local messages = 0
   for _, name in ipairs(g.names) do
@@ -61,7 +62,8 @@ local function new_group(seed, mode, case)
     window_messages = MESSAGES }
   for key, value in pairs(case.nakack or {}) do nakack[key] = value end
   local g = group.new {
-    -- Without bypassing, consecutive packets to several members share slabs.
+    -- With direct = false, messages visit every layer, and consecutive packets to several members
+    -- share buffers (slabs).
     seed = seed, direct = false,
     message = function(_, name) if case.stuck and name == "cho" then neap.sleep "24h" end end,
     with = { nakack = nakack, fd_all = { timeout = "24h" }, mfc = { max_credits = "1MB" },

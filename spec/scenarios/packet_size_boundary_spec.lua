@@ -26,7 +26,7 @@ local function add_sizes_near(list, size)
   for d = -3, 3 do list[#list + 1] = size + d end
 end
 
--- Each seed tests one in STRIDE pairs, so STRIDE consecutive seeds cover all pairs.
+-- Each seed tests every STRIDE-th pair of sizes, so STRIDE consecutive seeds cover all pairs.
 local STRIDE = 5
 
 -- Returns this seed's share of the size pairs, shuffled.

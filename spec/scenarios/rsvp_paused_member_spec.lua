@@ -55,7 +55,7 @@ describe("a synchronous send to a paused member (H08)", function()
       g.sim:run "4s"
       g.sim:resume "cho"
       local before = g.ann.stack.rsvp.completed
-      local succeeded = send_many(g, 700, 4) -- Uses each of the 64 ids about 11 times.
+      local succeeded = send_many(g, 700, 4) -- Uses each of the 64 request ids about 11 times.
       g.sim:run "10s"
       assert.equal(700, succeeded())
       assert.equal(700, g.ann.stack.rsvp.completed - before)

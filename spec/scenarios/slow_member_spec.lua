@@ -57,7 +57,8 @@ local function run_scenario(seed, mode, bytes, window, max)
     assert.is_nil(ok)
     assert.equal("would block", code)
   end
-  -- A sender reports that cho holds back its stream; the coordinator, that cho has not voted.
+  -- held_back_by() must name cho: at a sender because cho lags behind its multicasts, and at the
+  -- coordinator because cho's stability vote is missing.
   for _, name in ipairs { "ann", "bob" } do
     local blockers = g[name].stack.stable:held_back_by()
     local text, stream_age, vote_age = tostring(blockers), nil, nil

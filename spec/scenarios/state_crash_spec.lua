@@ -2,7 +2,7 @@
 --
 -- For each message type of the protocol, the sender crashes just after sending it, and the message
 -- either arrives or is lost. A surviving requester must still get a state, a surviving provider
--- must end the transfer, and no member may be left with a hold that prevents purging.
+-- must end the transfer, and no member may be left blocking the purging of messages.
 
 local counters = require "support.counters"
 local seeds = require "support.seeds"
@@ -20,7 +20,7 @@ local function run_scenario(seed, msg_type, lost, mode)
   for _, name in ipairs(ALL) do c:start_sender(name, 40, "2ms") end
   c.sim:run "50ms"
   local rule = { layer = "state_transfer", type = msg_type, times = 1 }
-  -- The duplicate rule serves to detect the message without dropping it.
+  -- If the message is to arrive, use a duplicate rule: its hit count shows when it was sent.
   local id = lost and c.sim:drop(rule) or c.sim:duplicate(rule)
   local result = c:get("cho", { timeout = "1min" })
   for _ = 1, 20000 do

@@ -52,7 +52,8 @@ end
 
 local function check_zero_stable_interval(g)
   set(g, "stable", "interval", 0)
-  g.sim:run "100ms" -- A vote that is still in flight can make the coordinator vote too.
+  -- Let stability votes in transit arrive first, because they can make the coordinator vote too.
+  g.sim:run "100ms"
   assert.equal(0, increase(g, "stable", "votes_sent", "10s"))
   set(g, "stable", "interval", "1s")
   local votes = increase(g, "stable", "votes_sent", "2s")
@@ -115,7 +116,8 @@ describe("setting a parameter to 0 (H43)", function()
 
         local expected = group.sequence(g.count)
         for _, name in ipairs(g.names) do
-          local received = g:received(name):gsub(" %a+", "") -- Strip "now" and "then".
+          -- Keep only the numbered messages, removing the bodies "now" and "then".
+          local received = g:received(name):gsub(" %a+", "")
           assert.equal(expected, received, name)
           assert.equal("nakack.xmit_interval nakack.xmit_interval stable.interval "
             .. "stable.interval rsvp.timeout", journal_of(g[name]))

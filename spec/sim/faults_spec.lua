@@ -18,7 +18,7 @@ local function new_group(options)
   return sim, chans, received
 end
 
--- Sends the payloads in one turn, so that the transport bundles them into one packet.
+-- Sends the payloads without running the simulation in between, so that they share one packet.
 local function send(sim, channel, ...)
   local list = { ... }
   sim:spawn(function()
@@ -111,7 +111,8 @@ describe("fault rules", function()
     end
     local plain, _, lost = run(nil)
     local with_rule, hits, lost_with_rule = run(0.3)
-    assert(hits > 220 and hits < 320, hits) -- 30% of about 900, within 4 standard deviations.
+    -- The rule matches 30% of about 900 messages; allow 4 standard deviations.
+    assert(hits > 220 and hits < 320, hits)
     assert.equal(lost, lost_with_rule)
     assert.equal(bodies(plain.cho), bodies(with_rule.cho))
     assert.equal(#plain.bob, #with_rule.bob + hits)

@@ -156,7 +156,8 @@ function Counters:get(name, options)
   return result
 end
 
---- Stops network faults, waits for the senders, and runs for `time` (default 5 s) and until idle.
+--- Stops network faults and waits for the senders to finish. Then runs the simulation for `time`
+--- (default 5 s), and after that until it is idle.
 function Counters:quiesce(time)
   self.sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms" }
   for _ = 1, 100 do

@@ -36,7 +36,8 @@ function group.new(options)
   options = options or {}
   local g = setmetatable({ names = options.names or { "ann", "bob", "cho" }, bodies = {} }, Group)
   local seed = options.seed or current.seed or 1
-  -- Even seeds let batches bypass layers that ignore them, as they do on a real network.
+  -- With even seeds, messages skip the layers that ignore them (`direct`), as they do outside the
+  -- simulator. With odd seeds they visit every layer.
   local direct = options.direct
   if direct == nil then direct = seed % 2 == 0 end
   g.sim = neap.sim { seed = seed, latency = options.latency or "1ms", direct = direct }

@@ -46,7 +46,8 @@ function membership.group(options)
     settings[key] = options[key]
   end
   settings.seed = options.seed or 1
-  settings.direct = settings.seed % 2 == 0 -- Even seeds bypass layers as real channels do.
+  -- With even seeds, messages skip the layers that ignore them, as they do outside the simulator.
+  settings.direct = settings.seed % 2 == 0
   return setmetatable({
     sim = neap.sim(settings), stack = options.stack or membership.stack, with = options.with,
     channels = {}, ids = {}, last = {}, history = {}, left = {}, warnings = 0,

@@ -87,7 +87,7 @@ local function view(self)
 end
 
 local generators = {
-  -- Usually a variant tag; small values select variants that exist.
+  -- An 8-bit field is usually a header type, so use small values, which are likely to be valid.
   i8 = function(self) return self:below(12) end,
   u8 = function(self) return self:below(9) end,
   i16 = signed(16), u16 = unsigned(16), i32 = signed(32), u32 = unsigned(32), i64 = signed(52),

@@ -67,7 +67,8 @@ local function run_jobs(jobs, parallelism)
   local simulated, real = {}, {}
   for _, job in ipairs(jobs) do table.insert(job.real and real or simulated, job.command) end
   local xargs = "xargs -r -d '\\n' -n 1 -a "
-  -- The pipe carries no data. Unlike `&`, it lets Ctrl-C reach both sides.
+  -- Run the real-socket jobs and the simulated jobs concurrently. They are joined by a pipe that
+  -- carries no data, because Ctrl-C would not reach a command started with `&`.
   os.execute(("SLOT=real %s sh -c </dev/null | "
     .. "nice %s -P %d --process-slot-var=SLOT sh -c </dev/null")
     :format(xargs .. build.write("jobs-real", table.concat(real, "\n")),

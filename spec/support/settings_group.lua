@@ -60,7 +60,7 @@ function settings_group.await_view(g)
   error "the live members did not reach a common view within 60 s"
 end
 
--- Returns a member's group settings, and the full description that includes the epoch.
+-- Returns a member's group-wide settings, and a description that includes their version (epoch).
 local function table_of(channel)
   local current, lines = channel.stack.settings:group(), {}
   for i, setting in ipairs(current.settings) do

@@ -12,7 +12,7 @@ local lines = {}
 for n = 1, 4000 do lines[n] = ("%09d\n"):format(n) end
 state_group.STATE = table.concat(lines)
 
---- Installs the state handlers on a member and sets its window to a tenth of the state.
+--- Installs a member's state handlers and sets its transfer window to a tenth of the state size.
 --- The last state received is stored in g.received_state, and callback errors in g.errors.
 function state_group.serve(g, name)
   g[name].stack:set { state_transfer = { window_bytes = "4kB", chunk_size = "1kB" } }

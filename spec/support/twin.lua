@@ -9,14 +9,15 @@ local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 local seeds = require "support.seeds"
 
-local SEEDS = 2 -- Seeds per case when the C layer's specs run against the twin.
+local SEEDS = 2 -- Seeds per test when a C layer's specs run against its Lua version.
 
 local Twin = {}
 Twin.__index = Twin
 
 local twins = {}
 
---- Creates a variant of the lan stack in which the twin, already loaded, replaces `layer`.
+--- Creates a variant of the lan stack in which the C layer `layer` is replaced by its Lua version,
+--- which must already be loaded.
 ---@param settings string the layer's parameters, as Lua source
 function twins.of(layer, settings)
   return setmetatable({ layer = layer, stack = build.write(layer .. "_twin.lua", ([[
@@ -26,7 +27,8 @@ return extend("lan", {
 })]]):format(layer, layer, layer, layer, settings)) }, Twin)
 end
 
---- Runs spec files from spec/layers against the twin. `env` is the caller's busted environment.
+--- Runs spec files from spec/layers against the Lua version of the layer. `env` is the caller's
+--- busted environment.
 function Twin:specs(env, files)
   env.describe("in Lua, #once", function()
     local each, stack = seeds.each, group.stack

@@ -26,7 +26,7 @@ function voting.quiet(stable, other_layers)
   return with
 end
 
---- Returns the sum of a stable metric over all members.
+--- Returns the sum of a metric of the `stable` layer over all members.
 function voting.total(g, counter)
   local sum = 0
   for _, name in ipairs(g.names) do sum = sum + g[name].stack.stable[counter] end

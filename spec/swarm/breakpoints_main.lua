@@ -21,7 +21,8 @@ local first, last = (arg[1] or "1..10"):match "^(%d+)%.%.(%d+)$"
 local mode = arg[2] or "stops"
 local drive, halts = World.drive, 0
 
-swarm.probabilities.crash_points = 0 -- Crash points use breakpoints themselves.
+-- Disable crashes at specific messages, because they are implemented with breakpoints too.
+swarm.probabilities.crash_points = 0
 
 local BREAKPOINTS = { { direction = "up", layer = "nakack" },
   { direction = "down", layer = "unicast" },

@@ -24,7 +24,8 @@ function faults.crashes(scenario, name)
   end
 end
 
--- Candidates for crash points: { layer, message types... }. A layer alone matches all its messages.
+-- Messages at which a member can be made to crash, as { layer, message types... }. An item without
+-- types matches all messages of its layer.
 local MESSAGES = {
   { "nakack", "msg", "xmit_req", "xmit_rsp", "highest", "ack", "mode", "purged" },
   { "unicast", "data", "ack", "send_first", "xmit_req", "close", "mode", "stable", "empty", "none",
@@ -42,7 +43,8 @@ local MESSAGES = {
   { "settings" }, { "fd_all" }, { "frag" },
 }
 
-local CRASH_POINTS = 12 -- Number armed at a time; only the first to trigger takes effect.
+-- Number of crash breakpoints set at a time. Only the first to trigger crashes a member.
+local CRASH_POINTS = 12
 
 --- Sets breakpoints on random message types. The member that triggers one crashes just before or
 --- just after it sends or receives that message.

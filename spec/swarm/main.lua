@@ -34,7 +34,9 @@ for seed = first, last do
       seed, seed))
     os.exit(1)
   end
-  for key, total in pairs(totals) do totals[key] = total + scenario[key] end -- any order
+  for key, total in pairs(totals) do -- any order: the totals are independent
+    totals[key] = total + scenario[key]
+  end
   if single_seed then print(swarm.describe(plan), scenario.hash) end
   if seed % 50 == 0 then
     print(("seeds up to %d passed (%.0f s)"):format(seed, os.clock() - start_time))

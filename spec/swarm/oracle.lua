@@ -11,11 +11,11 @@
 --   view       View numbers increase, each id has one member list, and `joined` and `left` are
 --              non-empty exactly when members were added or removed.
 --
--- A state transfer replaces the requester's multicast history with the provider's. Earlier messages
--- sent while a provider was not a member are then not required.
+-- A state transfer replaces the requester's multicast history with the provider's. The requester
+-- may then lack earlier messages that were sent while the provider was not a member.
 --
--- Each loss of unicast connection state allows the stream to repeat or skip once. Messages sent
--- before the loss are not required.
+-- Each loss of unicast connection state allows the stream to repeat or skip messages once. Messages
+-- sent before the loss need not be delivered.
 --
 -- Very short bodies are not unique, so deliveries are matched as sequences of bodies.
 
@@ -55,7 +55,7 @@ function Oracle:member(address, name)
   return member
 end
 
---- Marks a member as crashed or departed. Messages from or to it are no longer required.
+--- Marks a member as crashed or departed. Messages from or to it no longer have to be delivered.
 function Oracle:gone(address)
   self:member(address).gone = true
 end
@@ -142,7 +142,7 @@ function Oracle:on_send(address, name, message)
   return entry
 end
 
--- Returns the entries of a stream that may be delivered to a member, in order.
+-- Returns the records of the messages in `stream` that may be delivered to `member`, in order.
 local function expected(stream, member)
   local entries = {}
   for _, entry in ipairs(stream.sent) do
@@ -224,8 +224,8 @@ function Oracle:on_state(address, state)
   member.providers = state.providers
 end
 
--- Returns true if a message may be missing from a transferred state, because one of the members
--- that the state passed through was not in the sender's view.
+-- Returns true if the message `entry` may be missing from a transferred state. That is so if any of
+-- the state's successive providers was not in the sender's view when the message was sent.
 local function predates_provider(received, entry)
   if not received.providers or entry.index > received.sent then return false end
   for _, provider in ipairs(received.providers) do
@@ -268,7 +268,7 @@ function Oracle:delivered(entry, address)
   return false
 end
 
---- Implements Oracle:delivered for one delivery history, `received`.
+--- Like Oracle:delivered, but looks only at `received`, one record of the member's deliveries.
 function Oracle:has(entry, member, received)
   if entry.stream.oob or entry.stream.losses then
     for index, body in ipairs(received.bodies) do
@@ -318,7 +318,8 @@ local function staying(member, other, entry)
     and entry.view and entry.view.set[other.address]
 end
 
--- Returns the index of the first required message outside the range received after `offset`.
+-- Returns the index in `entries` of the first message that had to be delivered but was not. The
+-- delivered messages start at entries[offset + 1].
 local function missing(entries, received, offset, required)
   for index, entry in ipairs(entries) do
     if (index <= offset or index > offset + #received.bodies) and required(entry) then
@@ -327,7 +328,7 @@ local function missing(entries, received, offset, required)
   end
 end
 
--- Returns the next entry of the stream whose send did not fail.
+-- Returns the record of the next message after `entry` whose send did not fail.
 local function next_sent(stream, entry)
   local index = entry.index + 1
   while stream.sent[index] and stream.sent[index].refused do index = index + 1 end

@@ -11,7 +11,7 @@ local swarm = require "swarm.swarm"
 -- Runs a seed and returns the entries of its recording, or nil and an error message.
 local function record_run(seed)
   local plan, new_sim, sim = swarm.plan(seed), neap.sim, nil
-  -- This feature writes to a C struct directly, which is not recorded.
+  -- Small inboxes are set by writing to a C struct, which a recording does not capture.
   plan.has.small_inboxes = false
   neap.sim = function(options) -- luacheck: ignore
     options.record = true

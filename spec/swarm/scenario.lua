@@ -19,7 +19,7 @@ function Scenario.new(plan, sim)
     -- Indexed by member name.
     channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, restarted = {},
     states = {}, -- Oracle snapshots of the states provided so far.
-    crash_points = {}, -- Armed crash points, by breakpoint id.
+    crash_points = {}, -- Breakpoints that will crash a member, by breakpoint id.
     labels = 0, -- Number of the last message generated.
     echoes = 300, -- Remaining sends from callbacks; the limit prevents endless chains of replies.
     waiting = 0, -- Sends that have not returned.
@@ -31,7 +31,7 @@ function Scenario.new(plan, sim)
   }, Scenario)
 end
 
--- Returns a body of `size` bytes: the label padded with spaces, or its end if it does not fit.
+-- Returns a body of `size` bytes: `label` padded with spaces, or its last `size` bytes if too long.
 local function body_of(label, size)
   if size == 0 then return "" end
   if size <= #label then return label:sub(-size) end
@@ -63,7 +63,8 @@ function Scenario:alive()
   return list
 end
 
---- Generates a message for the oracle and its send options. Returns nil if the member has no view.
+--- Returns a random message, in the form that Oracle:on_send takes, and the options for sending it.
+--- Returns nil if the member has no view.
 function Scenario:random_message(name)
   local rng, has = self.rng, self.plan.has
   local channel = self.channels[name]
@@ -123,7 +124,7 @@ function Scenario:send(name)
   self.waiting = self.waiting + 1
   local ok, code, detail = channel:send(message.body, options)
   self.waiting = self.waiting - 1
-  -- `rsvp = true` uses the stack's ack_on, which is unknown if the plan changes attributes.
+  -- `rsvp = true` uses rsvp.ack_on, which is "delivery" unless this run changes attributes.
   local ack_on = options.rsvp == true and not self.plan.has.changes and "delivery" or options.rsvp
   if not ok then
     entry.refused = true
@@ -201,7 +202,8 @@ function Scenario:restart(name, rng)
   self:join_late(name)
 end
 
---- Counts a hit of a crash point, and crashes the member when the countdown reaches zero.
+--- Handles a breakpoint set by faults.crash_points: counts the hit, and crashes the member once the
+--- chosen number of hits is reached.
 function Scenario:on_crash_point(hit)
   local point, name, crash_rng = self.crash_points[hit.stop], hit.member, self.plan.crash_rng
   point.left = point.left - 1
@@ -216,13 +218,13 @@ function Scenario:on_crash_point(hit)
   end)
 end
 
---- Removes the breakpoints of all armed crash points.
+--- Removes all breakpoints set by faults.crash_points.
 function Scenario:clear_crash_points()
   for stop in pairs(self.crash_points) do self.sim:stop_clear(stop) end
   self.crash_points = {}
 end
 
---- Advances virtual time, handling the crash points that are hit.
+--- Advances virtual time, handling any breakpoint that was set to crash a member.
 function Scenario:run(seconds)
   local goal = self.sim:now() + seconds * 1e9
   repeat
@@ -231,12 +233,13 @@ function Scenario:run(seconds)
   until ok
 end
 
---- Handles a state request. The state is the index of an oracle snapshot, followed by padding.
+--- Handles a state request. Saves a snapshot of the member's deliveries in self.states, and sends
+--- its index, followed by padding, as the state.
 function Scenario:provide_state(name, out)
   local rng, channel = self.rng, self.channels[name]
   local pauses, size = rng:chance(0.5), rng:pick { 0, 10, 3000, 200000 }
   if pauses then self:sleep(rng:between(0, 300)) end
-  -- Crashed while sleeping. A member that is leaving still provides its state.
+  -- The member may have crashed during the sleep. One that is only leaving still provides state.
   if not channel:is_open() then return "" end
   local states = self.states
   states[#states + 1] = self.oracle:state_of(channel.address)
@@ -414,7 +417,8 @@ function Scenario:check_settings()
   local by_view = {}
   for _, name in ipairs(self:alive()) do
     local channel = self.channels[name]
-    -- Ignore the author: after it rejoins, some members cannot resolve its old address.
+    -- Compare only the version (epoch) and the values, not who made the change: after that member
+    -- rejoins, some others cannot resolve its old address to a name.
     local view, current = channel:view(), channel.stack.settings:group()
     local text = ("epoch %d\n%s"):format(current.epoch, tostring(current.settings))
     local id = view and view.id or name
@@ -438,7 +442,7 @@ function Scenario:check_end()
   end
   local has = self.plan.has
   local silent = has.loss or has.pauses or has.partitions or has.low_bandwidth or has.long_pauses
-    or has.lua_layers -- The stack with Lua layers includes discard.
+    or has.lua_layers -- The stack with Lua layers also drops messages, in its discard layer.
   if self.rejoined > 0 and not silent then
     self.oracle:fail("view: %s was excluded although it was always reachable", self.last_rejoined)
   end

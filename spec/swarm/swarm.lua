@@ -19,11 +19,11 @@ local swarm = {}
 
 -- The default stack: lan with checker layers.
 swarm.stack = "spec/fixtures/checked.lua"
--- The stack for plans with Lua layers.
+-- The protocol stack for runs that include layers written in Lua.
 swarm.lua_stack = "spec/fixtures/checked_lua.lua"
--- The stack for plans that discard unicast connection state.
+-- The protocol stack for runs that discard unicast connection state.
 swarm.resets_stack = "spec/fixtures/checked_resets.lua"
--- The stack for plans with state transfers.
+-- The protocol stack for runs with state transfers.
 swarm.state_stack = "spec/fixtures/checked_state.lua"
 
 neap.layer "passing" {
@@ -70,10 +70,11 @@ local FEATURES = {
   "extreme_settings", "group_changes", "expiries", "table_losses",
 }
 
--- Features that are chosen with separate generators; see swarm.probabilities.
+-- Features that are enabled by their own random generators; see swarm.probabilities.
 local EXTRA_FEATURES = { "states", "crash_points", "third_party_xmit", "mixed_settings" }
 
--- Probabilities other than the default of 0.5. Losing connection state weakens the oracle's checks.
+-- Features that are enabled with a probability other than 0.5. Loss of unicast connection state is
+-- rare, because delivery can be checked less strictly in such runs.
 local RARE = { table_losses = 0.15 }
 
 local function network(has, rng)
@@ -172,7 +173,7 @@ local function add_states(plan)
   has.states = rng:chance(swarm.probabilities.states)
   if not has.states then return end
   plan.stack = swarm.state_stack
-  -- Without loopback, a provider's state would lack its own messages.
+  -- Keep local delivery on, or a provider's state would lack its own multicasts.
   has.lua_layers, has.no_loopback = false, false
   state_settings(plan.with, rng)
 end
@@ -180,7 +181,8 @@ end
 local function add_crash_points(plan)
   plan.crash_rng = new_rng(plan.seed + 0.25)
   plan.has.crash_points = plan.crash_rng:chance(swarm.probabilities.crash_points)
-  if plan.has.crash_points then plan.count = math.max(plan.count, 4) end -- Two must survive.
+  -- Use at least four members, so that two survive the crashes.
+  if plan.has.crash_points then plan.count = math.max(plan.count, 4) end
 end
 
 -- Returns random stack overrides for the enabled features.

@@ -56,7 +56,7 @@ void test_guarantee(void)
   NEAP_ASSERT(!check(STACK(&views, &votes, &orders, &wire), "nak"));
   NEAP_ASSERT(!check(STACK(&views, &orders, &wire), "ack"));
 
-  /* "stable" is required in nak mode. */
+  /* In nak mode, `orders` requires the guarantee "stable", which no layer here provides. */
   NEAP_ASSERT(check(STACK(&views, &orders, &wire), "nak") == 1);
   NEAP_ASSERT(
     strstr(problems, "my.lua:3: orders requires a higher layer to provide 'stable' (senders"));
@@ -71,7 +71,8 @@ void test_guarantee(void)
   NEAP_ASSERT(strstr(problems, "my.lua:4: votes requires 'digest'"));
   NEAP_ASSERT(strstr(problems, "orders provides it but is higher in the stack"));
 
-  /* Repeated terms are alternatives; the conditions within one term must all hold. */
+  /* A guarantee that is listed twice, as in `maybe`, applies if either condition holds. Conditions
+   * separated by a comma, as in `picky`, must all hold. */
   NEAP_ASSERT(!check(STACK(&picky, &maybe), "a"));
   NEAP_ASSERT(!check(STACK(&picky), "z") && !check(STACK(&picky), "y"));
   NEAP_ASSERT(check(STACK(&picky, &maybe), "x") == 1);

@@ -1,4 +1,5 @@
-/* Tests that `applied` is the end of the gap-free prefix of released seqnos, in any order. */
+/* Tests receipts, which track the messages that the application has processed. Whatever the order
+ * in which messages are freed, `applied` is the highest seqno up to which all have been freed. */
 
 #include "unit.h"
 
@@ -28,7 +29,8 @@ static void release_in_random_order(uint64_t seed)
     while (applied < MESSAGES && released[applied + 1]) applied++;
     NEAP_ASSERT(receipts->applied == applied && receipts->completion.outstanding == left - 1);
     fixture_run_turns(&p);
-    NEAP_ASSERT(p.applied == events_before + advanced); /* One event, and only on progress. */
+    /* Exactly one APPLIED event is raised if the applied seqno advanced, and none otherwise. */
+    NEAP_ASSERT(p.applied == events_before + advanced);
   }
   neap_receipts_close(receipts);
   fixture_close(&p);
@@ -38,7 +40,7 @@ void test_receipt(void)
 {
   for (uint64_t seed = 0; seed < 20; seed++) release_in_random_order(seed);
 
-  /* A fragment's receipt is released when the reassembled message is freed. */
+  /* A fragment counts as applied only when the reassembled message is freed. */
   struct fixture p;
   fixture_open(&p, 1);
   struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 7);
@@ -53,14 +55,14 @@ void test_receipt(void)
   neap_receipt_release(receipts, 9);
   NEAP_ASSERT(receipts->applied == 9);
 
-  /* A tracker can be closed while a receipt is outstanding. */
+  /* A receipt tracker can be closed while a message that it tracks is still allocated. */
   struct neap_msg *late = neap_msg_new(p.stack);
   neap_receipt_attach(receipts, late, 10);
   neap_receipts_close(receipts);
   neap_msg_free(late);
   fixture_run_turns(&p);
 
-  /* A tracker can be closed from the handler of its own event. */
+  /* A receipt tracker can be closed from the handler of the APPLIED event that it raised. */
   p.closes = neap_receipts_new(p.layer, p.stack->self, 0);
   neap_receipt_release(p.closes, 1);
   fixture_run_turns(&p);

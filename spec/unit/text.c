@@ -39,7 +39,7 @@ void test_text(void)
     neap_suggestion_consider(&suggestion, b);
     neap_suggestion_consider(&suggestion, c);
     unsigned ac = neap_text_distance(a, c), tolerance = la >= 3 ? (unsigned)la / 3 : 1;
-    /* A prefix also matches. */
+    /* A prefix of 3 or more characters gets a suggestion whatever its edit distance. */
     if (la >= 3 && ab > tolerance && !strncmp(b, a, la)) ab = tolerance;
     if (la >= 3 && ac > tolerance && !strncmp(c, a, la)) ac = tolerance;
     NEAP_ASSERT(suggestion.word == (ab <= ac && ab <= tolerance ? b : ac <= tolerance ? c : NULL));

@@ -14,16 +14,16 @@ struct fixture {
   struct neap_stack *stack;
   struct neap_layer *layer;
   uint64_t applied;             /* Number of NEAP_EVENT_APPLIED events that the layer received. */
-  struct neap_receipts *closes; /* If set, the layer closes this tracker when it gets its event. */
+  struct neap_receipts *closes; /* If set, the layer closes it on its APPLIED event. */
 };
 
 /* Creates the world and opens the channel. */
 void fixture_open(struct fixture *fixture, uint64_t seed);
 
-/* Frees the channel and the world, asserting that no slab has leaked. */
+/* Frees the channel and the world, asserting that no buffer (slab) has leaked. */
 void fixture_close(struct fixture *fixture);
 
-/* Runs turns until the stack is idle. */
+/* Runs the protocol stack until it has no queued messages or events. */
 void fixture_run_turns(struct fixture *fixture);
 
 /* Returns the peer (borrowed) whose address is derived from `number`, creating it if necessary. */

@@ -82,11 +82,13 @@ describe("the codec fast path", function()
   it("encodes all similar messages after the first two", function()
     local messages = {}
     for n = 1, 50 do messages[n] = message(n, "") end
-    -- A null cluster name keeps pointers into the packet out of the headers.
+    -- Omit the cluster name. It would decode to a pointer into the packet, which differs for each
+    -- message.
     for n = 1, 50 do messages[n].headers[2].fields.cluster = nil end
     local read, written, bytes, encoded = round_trip(messages)
     assert.equal(bytes, encoded)
     assert.equal(48, written)
-    assert(read >= 45, read) -- Word loads cannot be used near the end of the packet.
+    -- The fast path reads whole words, so it leaves the last few messages to the generic decoder.
+    assert(read >= 45, read)
   end)
 end)

@@ -265,14 +265,18 @@ describe("the packet codec", function()
     local function fault_of(bytes) return dissect.packet(bytes, 0x2946).fault end
     assert.equal("length", fault_of(list .. "\127\255\255\255"))
     assert.equal("length", fault_of(list .. "\255\255\255\255"))
-    assert.equal("length", fault_of "\41\70\2\0\2\0\0\0\127\255") -- header count
-    assert.equal("length", fault_of "\41\70\2\0\0\0\0\0\0\0\127\255\255\255") -- body length
+    -- The header count exceeds the rest of the packet.
+    assert.equal("length", fault_of "\41\70\2\0\2\0\0\0\127\255")
+    -- The body length exceeds the rest of the packet.
+    assert.equal("length", fault_of "\41\70\2\0\0\0\0\0\0\0\127\255\255\255")
     assert.equal("type", fault_of "\41\70\2\0\32\0\0\0\0\0")
     assert.equal("header", fault_of "\41\70\2\0\2\0\0\0\0\1\0\99\0\99")
     assert.equal("version", fault_of "\41\128\2\0\2\0\0\0\0\0")
     assert.is_nil(fault_of "\41\64\2\0\2\0\0\0\0\0") -- The micro version may differ.
-    assert.equal("java", fault_of "\41\70\2\0\3\0\0\0\0\0\1\0\18") -- a method call
-    assert.equal("java", fault_of "\41\70\2\0\3\0\0\0\0\0\1\255\255\0\1x") -- a class by name
+    -- Java-only payloads cannot be decoded. This one is a serialized method call.
+    assert.equal("java", fault_of "\41\70\2\0\3\0\0\0\0\0\1\0\18")
+    -- This payload is an instance of a Java class that is identified by name.
+    assert.equal("java", fault_of "\41\70\2\0\3\0\0\0\0\0\1\255\255\0\1x")
     assert.equal("value", fault_of "\41\70\2\0\2\0\0\0\0\2\0\70\0\62\0\70\0\62") -- repeated header
   end)
 

@@ -36,7 +36,8 @@ faulty_layer("empties", on_body("", function(self, m)
   m.m.marks = bit.bor(m.m.marks, 1) -- Sets NEAP_NULL_BODY.
   self:pass_up(m)
 end))
--- Frees the original, so the message counts as applied while its clone is still being processed.
+-- This faulty layer passes up a clone and lets the original be freed. The message then counts as
+-- processed by the application while its callback is still running.
 faulty_layer("hurries", on_body("slow", function(self, m) self:pass_up(self:clone(m)) end))
 faulty_layer("swaps", on_body("late", function(self, m)
   if self.kept then
@@ -52,7 +53,8 @@ neap.layer "forgets" {
   event = function(_, event) return event.kind == "hold" and "stop" or nil end,
 }
 
--- Defines a layer that drops `stored` events: all of them, or only those with in_order set.
+-- Defines a faulty layer that drops `stored` events, which report that a message has entered a
+-- receive window. With `in_order_only`, it drops only those that have in_order set.
 local function stored_filter(name, in_order_only)
   return neap.layer(name) {
     doc = "Drops stored events.", attrs = {}, each_up = on_body("lost", function() end),
@@ -208,8 +210,9 @@ describe("checker layers", function()
       table.concat(g.sim:violations(), "\n"))
   end)
 
-  -- dee joins while view acks are dropped, so the coordinator keeps its hold on the join digest.
-  -- All members then send and run stability rounds. Returns the violations.
+  -- dee joins while view acks are dropped, so the coordinator keeps preventing the purging of
+  -- messages that dee needs. All members then send and run stability rounds. Returns the violations
+  -- that the checker layers report.
   local function run_with_hold(stack, mode)
     local with = { nakack = { retransmission = mode },
       stable = { interval = "50ms", max_bytes = "1GB" } }

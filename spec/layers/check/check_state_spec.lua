@@ -1,5 +1,5 @@
 -- check_state reports nothing for a correct transfer and detects deliberately faulty layers.
--- Mutant 541 covers the detection of a digest that is ahead of its state.
+-- A digest that is ahead of its state is covered by mutant 541 in spec/mutation/mutants.lua.
 
 local bit = require "bit"
 local build = require "support.build"

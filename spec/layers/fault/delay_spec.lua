@@ -11,7 +11,8 @@ local bare = neap.stack(function(s)
   return s.stack "slow" { "UDP with delays.", s.delay {}, s.udp {} }
 end)
 
--- bob records each message's delay in ms since send_sequence, minus the network latency.
+-- Creates a simulation in which bob records how long each message was delayed: the milliseconds
+-- since send_sequence was called, minus the network latency.
 local function world(seed, with)
   local sim, m = members.new({ "ann", "bob" }, { seed = seed, latency = "1ms" }, bare,
     { delay = with or {} })
@@ -111,7 +112,8 @@ describe("delay", function()
     m.bob.stack.delay.up = 0
     m.ann:send "2"
     sim:run "10ms"
-    assert.equal("", table.concat(m.bob.received, " ")) -- The second is queued behind the first.
+    -- The second message is queued behind the first, which is still delayed.
+    assert.equal("", table.concat(m.bob.received, " "))
     sim:run "100ms"
     assert.equal("1 2", table.concat(m.bob.received, " "))
     m.bob.stack.delay.up = "100ms"

@@ -113,7 +113,8 @@ describe("drop", function()
   end)
 
   it("takes a rule from the `when` parameter, which can be changed at run time", function()
-    local rule = "layer=nakack body=lost direction=down" -- No type, so retransmissions match too.
+    -- The rule names no header type, so it also matches retransmissions.
+    local rule = "layer=nakack body=lost direction=down"
     local g = group.new { stack = stack("udp", { when = rule }) }
     g.ann:send "lost"
     g.ann:send "found"

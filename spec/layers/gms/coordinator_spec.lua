@@ -1,4 +1,4 @@
--- View changes at the coordinator: view acks, holds on join digests, and coordinator crashes.
+-- View changes at the coordinator: view acks, retaining messages for joiners, and crashes.
 
 local membership = require "support.membership"
 local neap = require "neap"

@@ -145,7 +145,8 @@ describe("gms join", function()
     local group = membership.group { latency = "1ms", with = { fd_all = { timeout = "20s" } } }
     group:form { "ann", "bob" }
     group:kill "ann":run "100ms":join "cho":run "15s"
-    assert.equal("no view", group:view "cho") -- More than max_join_attempts rounds have run.
+    -- cho has not founded a group, although it has run discovery more than max_join_attempts times.
+    assert.equal("no view", group:view "cho")
     group:wait({ "bob", "cho" }, 15e9)
     group:close()
   end)
@@ -201,7 +202,8 @@ describe("gms join", function()
   end)
 
   it("defers a view and the messages after it for at most name_timeout", function()
-    -- The two seeds cover runs with and without layer bypass.
+    -- Messages skip the layers that ignore them only with even seeds, so two seeds cover both
+    -- cases.
     membership.each_seed(2, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       local received = {}
@@ -225,7 +227,8 @@ describe("gms join", function()
       assert.truthy(received[1]:find("early in ann|2", 1, true))
       assert.truthy(received[2]:find("later in ann|2", 1, true))
       assert.equal(1, group:gms("bob").name_timeouts)
-      group:leave("ann"):run "5ms" -- The unresolved name does not delay the next view.
+      -- bob still lacks cho's name, but does not wait for it again before passing up the next view.
+      group:leave("ann"):run "5ms"
       assert.truthy(group:view("bob"):find "^bob|3")
       group:close()
     end)

@@ -92,7 +92,7 @@ describe("gms leave", function()
     assert.is_true(group.left.bob.ok)
     assert.is_near(1e9, group.left.bob.time, 1e6)
     group.sim:resume "ann"
-    group:wait({ "ann", "cho" }, 1e9) -- The request was waiting in ann's receive buffer.
+    group:wait({ "ann", "cho" }, 1e9) -- bob's leave request was in ann's receive buffer.
     group:close()
   end)
 
@@ -101,7 +101,8 @@ describe("gms leave", function()
     group:form { "ann", "bob", "cho" }
     group:kill("bob"):leave("ann"):run "1100ms"
     assert.is_true(group.left.ann.ok)
-    -- cho also got the request, but needs 4 to 5 s to suspect bob and 1 to 2 s to verify that.
+    -- cho also received ann's leave request, but acts on it only after suspecting bob (4 to 5 s)
+    -- and verifying the suspicion (1 to 2 s).
     assert.is_true(group:wait({ "cho" }, 8e9) > 2e9)
     assert.equal(1, group:gms("cho").exclusions)
     assert.equal(1, group:gms("cho").leaves)
@@ -173,7 +174,8 @@ describe("gms leave", function()
   end)
 
   it("removes a member that closes its channel while joining", function()
-    for after = 1, 19 do -- JOIN_REQ is sent after 6 ms and answered 2 ms later.
+    -- Vary the time of the close around the JOIN_REQ (sent at 6 ms) and its response (at 8 ms).
+    for after = 1, 19 do
       local group = membership.group { latency = "1ms" }
       group:form { "ann", "bob" }
       group:join("cho"):run(after * 500 .. "us")

@@ -30,7 +30,7 @@ describe("gms lost join response", function()
   it("is resent with the original digest, so the joiner misses no message", function()
     group.each_seed(20, function(seed)
       local g = lose_join_response(seed)
-      g.ann.stack.unicast:close "cho" -- Prevent the unicast layer from retransmitting it.
+      g.ann.stack.unicast:close "cho" -- Keep unicast from retransmitting the join response.
       g.sim:clear(g.lost)
       g.sim:run "20s"
       assert.equal(g.address, g.cho.address)

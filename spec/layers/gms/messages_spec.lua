@@ -22,7 +22,8 @@ describe("gms", function()
     group:form { "ann" }
     seen = {}
     group:join "bob":run "1030ms"
-    -- Holds without and with the digest, then the view at ann and at bob.
+    -- gms stops all purging ("hold"), reads the digest, and then allows purging up to that digest
+    -- (second "hold"). ann and bob each install the view, and gms lifts the limit ("release").
     assert.equal("hold 1, get_digest 1, hold 1, view, view, release 1", table.concat(seen, ", "))
     group:close()
   end)
@@ -105,7 +106,8 @@ describe("gms", function()
       group.channels.bob.stack:set { nakack = { retransmission = "ack" } }
     end)
     group:run "1s"
-    -- cho gets no nakack traffic from bob, so only the join digest can supply the mode.
+    -- cho gets no nakack traffic from bob, so it can learn bob's retransmission mode only from the
+    -- digest in the join response.
     group.sim:drop { from = "bob", to = "cho", layer = "nakack" }
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
     local bob = group.channels.cho.stack.nakack:windows():get "bob"

@@ -110,7 +110,7 @@ describe("a membership policy", function()
     local group
     group = group_with(function(change)
       if #change.members == 3 and group.channels.dee == nil then
-        group:join "dee" -- Starts before gms has the result of this call.
+        group:join "dee" -- dee starts to join before this policy callback has returned.
       end
       return descending(change)
     end)
@@ -143,7 +143,8 @@ describe("a membership policy", function()
     local group, warnings = group_with(descending), {}
     group:form { "ann", "bob" } -- The policy makes bob the coordinator.
     group.channels.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)
-    group.channels.bob[PRIVATE].handlers.membership = nil -- gms still expects an answer.
+    -- Remove the policy callback without telling gms, which then waits in vain for its result.
+    group.channels.bob[PRIVATE].handlers.membership = nil
     group:join "cho"
     local time = group:wait({ "ann", "bob", "cho" }, 3e9)
     assert.is_true(time > 0.5e9 and time < 0.7e9, ("%d ms"):format(time / 1e6))

@@ -17,7 +17,7 @@ describe("gms with view_ack = rsvp", function()
       g:join("dee", { with = RSVP })
       g.sim:run "2s"
       assert.equal(1, gms.views_acked - before)
-      -- At least one round trip; resolving the joiner's peers can add more.
+      -- Installing the view takes one round trip, or more if the joiner must look up other members.
       assert(gms.install_time >= "2ms" and gms.install_time < "50ms", tostring(gms.install_time))
       assert.equal(0, gms.holds)
       g.dee:leave { wait = false }

@@ -47,7 +47,7 @@ describe("gms views", function()
       group:run "500ms":leave "bob":run "100ms":leave "dee":run "5s"
       group.sim:set { loss = 0, duplicate = 0, reorder = 0 }
       group:wait({ "ann", "cho", "eve", "fay" }, 30e9)
-      group:close() -- The group helper has checked each view on delivery.
+      group:close() -- No assertion is needed: support/membership.lua checks every installed view.
     end)
   end)
 end)
@@ -63,7 +63,7 @@ describe("gms, multicasts from an excluded member", function()
     group.sim:cut { from = "bob", to = "ann" }
     repeat group:run "10ms" until group.channels.ann.stack.verify_suspect.pending_verifications == 1
     group.sim:pause "cho" -- On resuming, cho reads the view and the multicasts together.
-    -- bob does not have this view yet.
+    -- Run until ann has excluded bob. bob does not know that yet and keeps multicasting.
     repeat group:run "100us" until group:view("ann"):match "{ann cho}"
     for i = 1, 10 do group.channels.bob:send(tostring(i)) end
     group:run "10ms"
@@ -205,7 +205,7 @@ describe("gms, competing coordinators", function()
       repeat group:run "1ms" until group:view "cho" == "ann|4 {ann bob cho}"
       group:kill "ann":run "10ms"
       group.sim:clear(1)
-      -- cho rejects bob|4 and sends bob its own view, ann|4. bob then creates a higher one.
+      -- cho rejects view bob|4 and replies with its own, ann|4. bob then uses a higher view number.
       group:wait({ "bob", "cho" }, 8e9)
       assert.equal(address, group.channels.cho.address)
       assert.is_true(group:gms("bob").conflicts > 0)

@@ -80,7 +80,8 @@ describe("64 members that lost the same message", function()
       for i = 1, 64 do total = total + channels[i].stack.nakack[counter] end
       return total
     end
-    -- Each case is a one-way latency and a loss count; 2 also drops the first retransmission.
+    -- Each case is { one-way latency, times that the message is dropped }. With 2, the first
+    -- retransmission is lost too.
     for round, case in ipairs { { "200us", 1 }, { "1ms", 1 }, { "5ms", 1 }, { "1ms", 2 } } do
       local latency, lost = unpack(case)
       sim:set { latency = latency }

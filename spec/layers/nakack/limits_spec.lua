@@ -1,4 +1,4 @@
--- nakack under loads from other layers that the send gate does not limit.
+-- nakack under heavy traffic from other layers, which cannot be blocked as application sends can.
 
 local group = require "support.group"
 local neap = require "neap"

@@ -238,7 +238,7 @@ describe("a MODE message whose epoch is known from the join digest", function()
       local g = new { with = { nakack = { retransmission = first } }, message = function(_, name)
         while slow and name == "ann" do neap.sleep "10ms" end
       end }
-      g.ann:send "held" -- ann does not apply this message, so her digest stays before it.
+      g.ann:send "held" -- ann's callback blocks on this message, so her digest does not include it.
       g.sim:run "10ms"
       nakack(g, "ann").retransmission = other
       nakack(g, "ann").retransmission = first

@@ -109,12 +109,14 @@ describe("nakack gap repair", function()
     local xmits = g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "xmit_rsp" }
     send(g, "ann", 1, 19)
     g.sim:run "5ms"
-    assert.equal(0, tick()) -- 5, 7, 9-13 and 18 are missing, but were not at the previous tick.
+    -- Seqnos 5, 7, 9-13 and 18 are missing, but a seqno is requested only if it was already missing
+    -- at the previous tick of the retransmission timer.
+    assert.equal(0, tick())
     g.sim:run "100ms"
     send(g, "ann", 20, 31)
     g.sim:run "5ms"
-    assert.equal(4, tick()) -- Requests 5 and 10-12.
-    assert.equal(9, tick()) -- Also requests 20-22, 25 and 30.
+    assert.equal(4, tick()) -- bob requests seqnos 5 and 10-12.
+    assert.equal(9, tick()) -- bob requests seqnos 5, 10-12, 20-22, 25 and 30.
     assert.equal("1 2 3 4", g:received "bob")
     g.sim:clear(xmits)
     for i = 20, 30 do
@@ -239,7 +241,8 @@ describe("nakack gap repair", function()
       g.sim:run "30s"
       assert.equal(150, #g.bodies.bob)
       local xmits = nakack(g, "ann").xmit_rsps_sent
-      assert(xmits < 8 * missing, xmits) -- Without congestion control the factor is 25.
+      -- Without congestion control, there are about 25 retransmissions per missing message.
+      assert(xmits < 8 * missing, xmits)
       g.sim:close()
     end
   end)

@@ -13,7 +13,7 @@ local function new(options)
   return g
 end
 
--- Sends the numbers from first to last in one turn, so that they are bundled.
+-- Sends the numbers `first` to `last` without running the simulation, so that they are bundled.
 local function send(g, name, first, last)
   for i = first, last do assert(g[name]:send(tostring(i))) end
 end
@@ -198,7 +198,8 @@ describe("nakack", function()
   end)
 
   it("retains the messages after a join digest until all members have the view", function()
-    -- bob does not know of dee yet, so only the coordinator's hold keeps him from purging.
+    -- bob does not know yet that dee has joined. Only the coordinator, which holds back stability
+    -- during the join, keeps him from purging messages that dee needs.
     for _, mode in ipairs(MODES) do
       local with = { nakack = { retransmission = mode }, stable = { max_bytes = "1KB" } }
       local g = new { with = with }

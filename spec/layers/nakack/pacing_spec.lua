@@ -129,7 +129,7 @@ describe("a paced nakack sender", function()
     assert.equal("y", g.bodies.bob[22])
   end)
 
-  -- A budget computed from earlier small messages must not block later large ones.
+  -- A limit on unacked data that was computed for small messages must not block later large ones.
   it("does not stall on a random mix of message sizes", function()
     group.each_seed(100, function(seed)
       local rng = random.new(seed)

@@ -225,7 +225,9 @@ describe("nakack replay", function()
       c:get("cho", { from = "ann", timeout = "20ms" })
       c.sim:run "30ms"
       local result
-      for _ = 1, 200 do -- cho refuses until it has applied everything that it has acked.
+      -- Retry, because cho refuses to provide its state until its application has processed every
+      -- message that cho has acked.
+      for _ = 1, 200 do
         result = c:get("dee", { from = "cho", timeout = "1min" })
         c.sim:run "10ms"
         if result.code ~= "refused" then break end
@@ -246,7 +248,8 @@ describe("nakack replay", function()
     local refusal = c.sim:drop { from = "ann", to = "cho", layer = "state_transfer",
       type = "refuse" }
     local result = c:get("cho", { timeout = "1min" })
-    c.sim:run "1s" -- ann's hold expires, but her notice to cho is dropped.
+    -- ann gives up retaining messages for the transfer, but the refusal that tells cho is dropped.
+    c.sim:run "1s"
     assert(c.sim:hits(refusal) > 0)
     c.sim:clear(rule)
     c.sim:clear(refusal)
@@ -268,7 +271,8 @@ describe("a member that joins in the middle of a fragmented message", function()
       c.sim:spawn(function()
         c.members.ann:send(("x"):rep(20000), { oob = seed % 4 < 2 })
       end)
-      c.sim:run "20ms" -- bob acks the first fragments because he is waiting for a state.
+      -- While bob waits for a state, he acks fragments even though their message is incomplete.
+      c.sim:run "20ms"
       c:join "cho"
       c.sim:run "300ms"
       assert(c.members.cho:view())

@@ -155,8 +155,10 @@ describe("rsvp beacons", function()
     assert.equal(1, beacons_after(function() g.ann.stack.nakack.retransmission = "ack" end))
     assert.equal(1, beacons_after(function() g.sim:inject_view("ann", { "ann", "bob", "cho" }) end))
     assert.equal(0, beacons_after(function() g.sim:run "1s" end))
-    assert.equal(1, beacons_after(function() g.sim:run "3s" end)) -- The interval is now 4 s.
-    assert.equal(0, beacons_after(function() g.sim:run "7s" end)) -- The next interval is 8 s.
+    -- The interval between beacons (repeated ack requests) has doubled to 4 s.
+    assert.equal(1, beacons_after(function() g.sim:run "3s" end))
+    -- The beacon interval has doubled again, to 8 s.
+    assert.equal(0, beacons_after(function() g.sim:run "7s" end))
     assert.equal(1, beacons_after(function() g.sim:run "1s" end))
   end)
 
@@ -176,7 +178,7 @@ describe("rsvp beacons", function()
       for _, handle in ipairs(handles) do assert.same({ "cho" }, handle.missing) end
       g.cho.stack.unicast:close "ann"
       g.sim:clear(lost)
-      g.sim:run "50ms" -- Well before the first periodic beacon.
+      g.sim:run "50ms" -- Well before rsvp first repeats its ack request.
       for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
       assert.equal(1, g.ann.stack.rsvp.ack_loss_notices)
       assert.equal(6, #g.bodies.cho)
@@ -196,14 +198,17 @@ describe("rsvp beacons", function()
       local elapsed, ok = timed_send(g, "x", { rsvp = "delivery", to = "cho" })
       assert.is_true(ok)
       local beacons = g.ann.stack.rsvp.beacons_sent
-      if mode == "nak" then -- Without the beacon, repair would take stable_interval (60 s).
+      -- rsvp's beacon (an empty message) reveals the loss. Without it, the retransmission would
+      -- wait for stable_interval (60 s).
+      if mode == "nak" then
         assert.equal(1, beacons)
         assert(elapsed >= 200 and elapsed < 250, elapsed)
       else
         assert.equal(0, beacons)
         assert(elapsed < 100, elapsed)
       end
-      -- A mode change triggers one beacon immediately; later ones use the new mode's interval.
+      -- A change of retransmission mode triggers one beacon (a repeated ack request) immediately.
+      -- Later beacons use the new mode's interval.
       g.sim:pause "cho"
       g.ann:send("y", { rsvp = true, to = "cho", wait = false })
       g.sim:run "10ms"

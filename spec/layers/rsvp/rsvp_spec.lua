@@ -1,4 +1,4 @@
--- Tests synchronous sends end to end: completion times, results and beacons.
+-- Tests synchronous sends end to end: completion times, results and repeated ack requests.
 
 local group = require "support.group"
 local neap = require "neap"
@@ -66,7 +66,7 @@ describe("rsvp", function()
       local rsvp = g.ann.stack.rsvp
       rsvp.ack_on = "reception"
       assert.equal(2, (timed_send(g, "x", { rsvp = true })))
-      -- Waits for the callbacks of x and y.
+      -- This send returns only after the message callbacks for both "x" and "y" have finished.
       local elapsed = timed_send(g, "y", { rsvp = "delivery" })
       assert(elapsed > 1800 and elapsed <= 2002, elapsed)
       rsvp.ack_on = "delivery"
@@ -74,7 +74,8 @@ describe("rsvp", function()
       g.sim:run "1us" -- Let the message pass down the stack.
       rsvp.ack_on = "reception"
       assert.equal(2, (timed_send(g, "then", { rsvp = true })))
-      assert.same({ "bob" }, before.missing) -- z still uses ack_on = delivery.
+      -- Message "z" was sent before the change, so it still uses ack_on = "delivery".
+      assert.same({ "bob" }, before.missing)
       g.sim:run "1s"
       assert.same({}, before.missing)
     end))
@@ -215,7 +216,7 @@ describe("rsvp", function()
       return g.ann.stack.rsvp.beacons_sent
     end
     assert.equal(30, beacons("nak", {}))
-    assert.equal(4, beacons("ack", {})) -- after 2, 6, 14 and 30 s
+    assert.equal(4, beacons("ack", {})) -- With exponential backoff: at 2, 6, 14 and 30 s.
     assert.equal(30, beacons("ack", { resend = "beacon" }))
     assert.equal(0, beacons("nak", { resend = "off" }))
     assert.equal(0, beacons("nak", { resend_interval = 0 }))
@@ -279,7 +280,8 @@ describe("rsvp", function()
       g.sim:run "50ms"
       g.sim:clear(lost)
       g.ann.stack.nakack.retransmission = modes[2]
-      g.sim:run "1500ms" -- Shorter than resend_interval, so only the mode change sends a beacon.
+      -- Shorter than resend_interval, so only the mode change can have repeated the ack request.
+      g.sim:run "1500ms"
       assert.same({}, handle.missing)
     end
   end)

@@ -182,7 +182,7 @@ describe("rsvp requests", function()
     assert.is_false(detail.sent)
     assert.same({ "ann", "bob", "cho" }, detail.missing)
     assert.equal(2000, elapsed)
-    -- This send is admitted after 3 s, when x times out, and has 1 s left for its acks.
+    -- This send blocks for 3 s, until the send of "x" times out, and has 1 s left for its acks.
     elapsed, ok, code, detail = timed(g, function()
       return g.ann:send("z", { rsvp = true, timeout = "4s" })
     end)
@@ -209,12 +209,14 @@ describe("rsvp requests", function()
     end)
     assert.is_true(ok)
     assert.equal(2, elapsed)
-    assert.same({ "bob", "cho" }, detail.ignored_ack_on) -- bob gets the same headers as cho.
+    -- A multicast that reaches a JGroups member (cho) cannot carry the ack policy, so bob also
+    -- falls back to its own ack_on setting.
+    assert.same({ "bob", "cho" }, detail.ignored_ack_on)
     elapsed, ok, detail = timed(g, function()
       return g.ann:send("slow", { rsvp = "reception", to = "cho", timeout = "5s" })
     end)
     assert.is_true(ok)
-    assert.equal(1002, elapsed) -- cho applies its own setting, which is delivery.
+    assert.equal(1002, elapsed) -- cho uses its own ack_on setting, "delivery".
     assert.same({ "cho" }, detail.ignored_ack_on)
 
     g.sim:pause "cho"
@@ -258,7 +260,7 @@ describe("rsvp requests", function()
       end
       g.sim:pause "cho" -- Only the delayed acks can arrive from cho now.
       local handles = {}
-      for n = 1, 8 do -- Use every id once.
+      for n = 1, 8 do -- Use each of the 8 request ids once.
         handles[n] = assert(g.ann:send("new", { rsvp = "delivery", wait = false,
           timeout = "5s" }))
       end

@@ -7,7 +7,7 @@ local seeds = require "support.seeds"
 
 local ACK = { nakack = { retransmission = "ack" }, stable = { interval = "5s" } }
 
--- A layer that lets individual members refuse a group change.
+-- A layer that lets individual members refuse a group-wide change of settings.
 neap.layer "picky" {
   doc = "Refuses to set `value` to the number in `forbidden`.",
   attrs = {
@@ -61,7 +61,7 @@ describe("settings", function()
       g.bob.picky.forbidden, g.cho.picky.forbidden = 7, 7
       local ok, code, reason = set_all(g, g.names[seed % 3 + 1],
         { picky = { value = 7 }, stable = { interval = "5s" } })
-      if seed % 3 == 0 then -- The requester is ann, which accepts the value.
+      if seed % 3 == 0 then -- ann requests the change and accepts it locally; the others refuse.
         assert.same({ nil, "refused", "bob: picky.value: veto 7\ncho: picky.value: veto 7" },
           { ok, code, reason })
       else -- The requester's own validation fails before the request is sent.
@@ -207,7 +207,7 @@ describe("stable.interval as a group setting", function()
         end
         interval "1s"
         local count = votes(g, "20s")
-        -- Three members each vote about once per second.
+        -- Each of the three members sends a stability vote about once per second.
         assert(count >= 20 and count <= 120, count)
         interval(0)
         g.ann:send "something to vote about"
@@ -222,8 +222,8 @@ describe("stable.interval as a group setting", function()
 end)
 
 describe("settings, a crash during a change", function()
-  -- Kills `victim` at a seed-dependent point of a change. Asserts that the survivors agree and that
-  -- the requester's result is accurate. Returns true if the change was committed.
+  -- Kills `victim` at a seed-dependent point of a group-wide settings change. Asserts that the
+  -- survivors agree and that the requester's result is accurate. Returns true if it was committed.
   local function crash_during_change(seed, requester, victim)
     local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" },
       loss = seed % 4 == 0 and 0.2 or 0 }
@@ -233,7 +233,7 @@ describe("settings, a crash during a change", function()
       ok, code = g[requester].stack:set(ACK, { all = true })
       ended = true
     end)
-    g.sim:run(seed * 300 .. "us") -- A change takes 5 ms.
+    g.sim:run(seed * 300 .. "us") -- Vary the crash time over the 5 ms that the change takes.
     settings_group.kill(g, victim)
     settings_group.await_view(g)
     g.sim:run "12s"
@@ -281,7 +281,8 @@ describe("settings, an interrupted change", function()
     each_seed(20, function(seed)
       local g = settings_group.group { seed = seed, names = { "ann", "bob", "cho", "dee" } }
       for _, name in ipairs { "cho", "dee" } do
-        g.sim:drop { from = "ann", to = name, layer = "settings", type = 5 } -- COMMIT.
+        -- Header type 5 is COMMIT.
+        g.sim:drop { from = "ann", to = name, layer = "settings", type = 5 }
       end
       local ok, view_at
       g.sim:spawn(function() ok = g.cho.stack:set(ACK, { all = true }) end)
@@ -346,7 +347,9 @@ describe("settings during a partition", function()
       set_all(g, "bob", ACK)
       g.sim:partition({ "ann" }, { "bob", "cho" })
       g.sim:run "8s" -- Each side installs its own view.
-      for n = 1, seed % 3 + 1 do -- ann's settings are discarded even if their epoch is higher.
+      -- Each change raises the version (epoch) of ann's settings. They must be discarded after the
+      -- partition even if that version is higher than the other side's.
+      for n = 1, seed % 3 + 1 do
         assert.is_true(set_all(g, "ann", { stable = { interval = 10 + n .. "s" } }))
       end
       assert.is_true(set_all(g, "cho", { stable = { interval = "8s" } }))
@@ -363,7 +366,7 @@ describe("settings refuses a change", function()
     local g = settings_group.group {}
     local foreign = "01020304-0506-0708-1112-131415161718"
     g.ann.stack.gms:inject_view(table.concat({ g.ann.address, g.bob.address, foreign }, " "))
-    g.sim:run "300ms" -- The view is deferred for name_timeout.
+    g.sim:run "300ms" -- gms waits name_timeout for the new member's name before using the view.
     local ok, code, reason = set_all(g, "ann", { stable = { interval = "5s" } })
     assert.same({ nil, "refused",
       foreign .. ": does not run Neap and cannot apply group settings" },
@@ -377,7 +380,8 @@ describe("settings refuses a change", function()
         "No settings layer.", s.remove "check_settings", s.remove "settings",
       })
     end) })
-    g.sim:run "8s" -- Longer than settings.timeout, so dee's status is overdue.
+    -- Run for longer than settings.timeout, within which dee should have reported its settings.
+    g.sim:run "8s"
     local before = g.sim:now()
     local ok, code, reason = set_all(g, "bob", ACK)
     assert.same({ nil, "refused", "dee: its stack has no layer settings" }, { ok, code, reason })

@@ -1,4 +1,5 @@
--- Holds, which cap a member's stability votes at a digest, and suspensions, which stop the votes.
+-- The two ways in which other layers delay purging: a hold limits the seqnos that a member reports
+-- as stable, and a suspension stops its reports (votes) altogether.
 
 local build = require "support.build"
 local jgroups_member = require "fixtures.jgroups_member"
@@ -39,7 +40,8 @@ describe("stable", function()
     g.sim:run "100ms"
     g[sender].stack.stable:gossip_now()
     g.sim:run "200ms"
-    assert.equal(10, g[sender].stack.nakack.retained) -- All ten follow dee's join digest.
+    -- All ten messages were sent after dee was admitted, so they are retained for dee.
+    assert.equal(10, g[sender].stack.nakack.retained)
     g.sim:clear(acks)
     g.sim:run "2s"
     assert.equal(0, g[coord].stack.stable.holds)
@@ -49,7 +51,7 @@ describe("stable", function()
   end)
 
   it("resumes purging after a member crashes while joining", function()
-    -- The crash leaves a hold at the coordinator, which gms must release.
+    -- The coordinator delays purging during a join. It must stop doing so if the joiner crashes.
     local g = group.new { with = quiet({ interval = "500ms" },
       { fd_all = { timeout = "3s", interval = "500ms" } }) }
     g:join("dee", { with = { fd_all = { timeout = "3s", interval = "500ms" } } })
@@ -90,14 +92,16 @@ describe("stable", function()
     group.each_seed(20, function(seed)
       local g = group.new { seed = seed, with = quiet() }
       local coord, member = coordinator(g), other(g)
-      member:send "0" -- A new sender solicits acks once, which would purge the messages below.
+      -- A sender requests acks after its first message. Trigger that now, because those acks would
+      -- otherwise purge the messages that this test counts.
+      member:send "0"
       g.sim:run "1s"
       local received = coord.stack.stable.votes_received
       for i = 1, 10 do member:send(tostring(i)) end
       assert(coord.stack.stable:suspend "1h")
       member.stack.stable:gossip_now()
       g.sim:run "50ms"
-      member.stack.stable.max_bytes = "1B" -- Triggers an unsolicited vote.
+      member.stack.stable.max_bytes = "1B" -- Makes the member send a stability vote on its own.
       g.sim:run "1s"
       assert(coord.stack.stable.dropped_suspended > 0)
       assert.equal(received, coord.stack.stable.votes_received)
@@ -105,7 +109,7 @@ describe("stable", function()
       member.stack.stable.max_bytes = "1GB"
       coord.stack.stable:resume()
       g.sim:run "100ms"
-      assert.is_true(all_purged(g)) -- Long before the next periodic vote.
+      assert.is_true(all_purged(g)) -- Purged long before the next periodic stability vote.
 
       local ignored = member.stack.stable.dropped_suspended
       member:send "x"
@@ -149,10 +153,11 @@ describe("stable", function()
     local g = group.new { stack = SUSPENDING, with = quiet() }
     g.ann.stack.suspender:begin()
     g.ann.stack.stable:suspend()
-    assert.equal(1, g.ann.stack.stable.suspensions) -- The layer's event is still queued.
+    -- Only the direct call counts so far; the event from the suspender layer is still queued.
+    assert.equal(1, g.ann.stack.stable.suspensions)
     g.sim:run "1ms"
     assert.equal(2, g.ann.stack.stable.suspensions)
-    g.ann.stack.stable:suspend "2s" -- Replaces the operation's earlier suspension.
+    g.ann.stack.stable:suspend "2s" -- Replaces the suspension from the earlier suspend() call.
     assert.equal(2, g.ann.stack.stable.suspensions)
     g.ann.stack.suspender:done()
     g.sim:run "1s"
@@ -171,7 +176,7 @@ describe("stable", function()
     fay:join(g.ann.address)
     g.sim:run "3s"
     assert.equal(3, #g.bob:view().members)
-    fay:stop() -- fay never acks the next view, so the hold lasts until she is excluded.
+    fay:stop() -- fay never acks the next view, so purging is delayed until she is excluded.
     g:join("dee", { with = quiet { interval = "100ms" } })
     g.sim:run "1s"
     local coord = coordinator(g)

@@ -1,4 +1,4 @@
--- The stable layer: when members vote, and which messages a round allows them to purge.
+-- The stable layer: when members vote (report their digest), and which messages are then purged.
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
@@ -96,7 +96,7 @@ describe("stable", function()
           sent = i
         end
       end)
-      g.sim:run "20s" -- The next periodic vote is about an hour away.
+      g.sim:run "20s" -- The next periodic stability vote is about an hour away.
       assert.equal(100, sent, "seed " .. seed)
       assert.equal(100, #g.bodies.bob)
       assert.equal(100, #g.bodies.cho)
@@ -163,7 +163,8 @@ describe("stable", function()
       set(0)
       g.sim:clear(lost)
       local votes = total(g, "votes_sent")
-      for _ = 1, 30 do g.ann:send(("x"):rep(10000)) end -- Too little for nakack to solicit acks.
+      -- 300 kB is too little to make nakack request acks on its own.
+      for _ = 1, 30 do g.ann:send(("x"):rep(10000)) end
       g.sim:run "100s"
       assert.equal(votes, total(g, "votes_sent"))
       assert.is_false(all_purged(g))
@@ -259,7 +260,7 @@ describe("stable", function()
       local coord = coordinator(g)
       local leaver
       for _, name in ipairs(g.names) do if g[name] ~= coord then leaver = name end end
-      -- Delay the votes of a round until one of the voters has left.
+      -- Delay the stability votes until one of the members that sent them has left.
       local late = g.sim:delay { layer = "stable", type = "vote", by = "1s" }
       g.ann:send "x"
       coord.stack.stable:gossip_now()
@@ -290,11 +291,12 @@ describe("stable", function()
         g.sim:drop { to = "bob", layer = "nakack", type = "msg", body = "9", times = 1 }
         for i = 1, 9 do g.ann:send(tostring(i)) end
         g.sim:run "2s"
-        assert.equal(group.sequence(8), g:received "bob") -- bob does not know that 9 exists.
+        assert.equal(group.sequence(8), g:received "bob") -- bob does not know that message 9 exists.
         g.ann.stack.stable:gossip_now()
         g.sim:run "2s"
         assert.equal(6, g.ann.stack.nakack.retained) -- cho is still applying message 4.
-        assert.equal(group.sequence(9), g:received "bob") -- The round revealed message 9 to bob.
+        -- bob learned of message 9 from the stability round and requested it.
+        assert.equal(group.sequence(9), g:received "bob")
         g.sim:close()
       end)
     end)
@@ -328,7 +330,7 @@ describe("stable", function()
       assert.equal(1, total(g, "rounds"))
       for _, name in ipairs(g.names) do
         local bytes = g[name].stack.stable.bytes_since_vote
-        -- 54 kB were counted before the round.
+        -- The stability round has reset the counter, which stood at 54 kB.
         assert(bytes == 0 or bytes.bytes < 1000, tostring(bytes))
       end
       g.sim:close()

@@ -1,11 +1,12 @@
--- The provider role of state_transfer: holds, flow control and failover.
+-- The provider role of state_transfer: delayed purging, flow control and failover.
 
 local counters = require "support.counters"
 local neap = require "neap"
 
 local ALL = { "ann", "bob", "cho" }
 
--- The provider ann lags behind cho, so cho must refetch bob's multicasts; the rule drops them.
+-- Creates a group in which the provider, ann, lags behind cho. After installing ann's state, cho
+-- needs bob's multicasts again. Returns the group and a rule that drops those retransmissions.
 local function lagging_provider(seed, mode)
   local c = counters.new { seed = seed, names = ALL, delivery_delay = { ann = "4ms" },
     with = { state_transfer = { mode = mode }, stable = { interval = "20ms" },
@@ -22,7 +23,9 @@ describe("state provider", function()
       counters.each_seed(20, function(seed)
         local c, rule = lagging_provider(seed, mode)
         local result = c:get("cho", { from = "ann", timeout = "1min" })
-        c.sim:run "500ms" -- ann has now applied everything, but the hold caps her acks.
+        -- ann has now processed all messages, but acks none beyond the state's digest until cho has
+        -- caught up.
+        c.sim:run "500ms"
         assert(c.sim:hits(rule) > 0)
         assert.is_nil(result.at)
         c.sim:clear(rule)
@@ -60,7 +63,8 @@ describe("state provider", function()
     assert(ok)
     assert.equal(256e6, received)
     assert(steps > 10000 and max_in_flight <= 256000, max_in_flight)
-    assert(sim.world.pointer.slab_count < 100, sim.world.pointer.slab_count) -- 64 kB each.
+    -- The number of 64 kB buffers (slabs) stays bounded.
+    assert(sim.world.pointer.slab_count < 100, sim.world.pointer.slab_count)
     sim:close()
   end)
 

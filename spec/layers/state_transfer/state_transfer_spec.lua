@@ -123,7 +123,7 @@ describe("state_transfer", function()
   end)
 
   it("resumes delivery at a provider whose callbacks do not return in time", function()
-    -- With the longer delay, the requester cancels before the provider has drained.
+    -- With the 3 s delay, the requester cancels while the provider's callbacks are still running.
     for _, delivery_delay in ipairs { "300ms", "3s" } do
       local c = counters.new { names = ALL, delivery_delay = { ann = delivery_delay }, with = {
         state_transfer = { mode = "barrier", drain_timeout = "1s" } } }

@@ -139,7 +139,9 @@ describe("udp bundler", function()
       sim:run "5s"
       assert.same(bodies, m.bob.received)
       assert.same(bodies, m.cho.received)
-      local decoded = {} -- The dissector does not use the fast path.
+      -- Cross-check the packets with the dissector, which uses the generic decoder instead of the
+      -- receivers' optimized one.
+      local decoded = {}
       for _, entry in ipairs(sim:log()) do
         local packet = entry.from == "ann" and entry.to == "bob" and dissect.packet(entry.bytes)
         for _, message in ipairs(packet and packet.messages or {}) do
@@ -167,7 +169,8 @@ describe("udp address cache", function()
     assert.equal(3, #sender:view().members)
     assert.equal(1, sender.udp.cached_addresses)
     local before = sender.udp.address_lookups
-    send_all(sim, sender, payloads(5), { to = m.cho.address }) -- cho's name is unknown too.
+    -- Send by logical address, because the sender does not know cho's name either.
+    send_all(sim, sender, payloads(5), { to = m.cho.address })
     sim:run "1500ms"
     assert.same({}, m.cho.received)
     assert(sender.udp.dropped_no_address >= 5)
@@ -209,7 +212,7 @@ describe("udp packet validation", function()
     send_all(sim, ann, { "a single one" })
     send_all(sim, ann, payloads(10))
     assert.equal(0, received)
-    assert.equal(2, bob.udp.bad_cluster) -- a single message, and a list
+    assert.equal(2, bob.udp.bad_cluster) -- Two packets: the single message and the bundle of ten.
   end)
 
   it("accepts a different micro version but drops a different minor version", function()

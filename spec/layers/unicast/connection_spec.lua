@@ -108,7 +108,8 @@ describe("a unicast connection", function()
       if i % 100 == 0 then g.sim:run "190ms" end
     end
     g.sim:run "50ms"
-    assert.equal(4, g.bob.stack.unicast.first_seqno_reqs_sent) -- at 0, 0.5, 1 and 1.5 s
+    -- bob sent requests at 0, 0.5, 1 and 1.5 s.
+    assert.equal(4, g.bob.stack.unicast.first_seqno_reqs_sent)
     assert.equal(64, g.bob.stack.unicast.buffered_early)
     assert.is_true(g.bob.stack.unicast.dropped_early > 0)
     assert.equal(0, g.ann.stack.unicast.first_seqno_rsps_sent)
@@ -146,7 +147,8 @@ describe("a unicast connection", function()
     assert.equal(1, g.ann.stack.unicast.first_seqno_rsps_sent)
     assert.equal(1, g.bob.stack.unicast.receive_connections)
     send(g, "ann", "bob", 4, 10)
-    assert.is_true(await_count(g, "bob", 10) <= 1.25) -- One-way latency: no further sync request.
+    -- Delivery takes only the one-way latency (1 ms), so no further resynchronization was needed.
+    assert.is_true(await_count(g, "bob", 10) <= 1.25)
     assert.equal(ONE_TO_TEN, g:received "bob")
     g.sim:settle()
     assert_drained(g)
@@ -175,7 +177,8 @@ describe("a unicast connection", function()
   end))
 
   it("repeats a lost CLOSE in response to a NAK", function()
-    -- rsvp would open a new connection for its ack loss notice, which would hide the lost CLOSE.
+    -- Remove rsvp. After a close it tells the peer that acks may have been lost, and the connection
+    -- opened for that message would hide the lost CLOSE.
     local g = pair { stack = neap.stack(function(s)
       return s.extend("lan", { "Without rsvp.", s.remove "rsvp" })
     end) }

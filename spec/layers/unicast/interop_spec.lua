@@ -36,7 +36,7 @@ describe("unicast with a JGroups member", function()
     assert.equal(0, unicast.buffered_early)
     assert.equal(1, unicast.dropped_early)
     assert.equal(0, #g.bodies.bob)
-    -- Another message restarts the requests.
+    -- Another message makes bob resume its requests for the first seqno.
     send_mid_connection(fay, g.bob.address, 6)
     g.sim:run "100ms"
     assert.equal(6, unicast.first_seqno_reqs_sent)

@@ -140,7 +140,7 @@ describe("a unicast mode change", function()
     local g = new_group "nak"
     g.ann.stack.unicast:close "bob"
     g.sim:settle()
-    -- The new connection's first message carries epoch 1 (nak) and is duplicated a second later.
+    -- The new connection's first message announces nak mode. Deliver a stale copy a second later.
     g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 1,
       by = "1s", times = 1 }
     send(g, "ann", "bob", 1, 3)
@@ -167,7 +167,7 @@ describe("a unicast mode change", function()
       g.sim:settle()
       assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
       assert.equal("1 2 3 4 5 6", g:received "bob")
-      -- A new connection restarts the epoch count.
+      -- A new connection restarts the numbering of mode changes (the epoch).
       g.ann.stack.unicast:close "bob"
       send(g, "ann", "bob", 7, 8)
       g.sim:settle()

@@ -85,7 +85,7 @@ describe("unicast", function()
     assert.is_true(await_count(g, "bob", 50) > 100) -- Acks keep arriving during this time.
     g.sim:settle()
     assert.equal(0, unicast(g, "ann").tail_xmits)
-    -- Acks are now lost, but each send postpones the retransmission.
+    -- Drop all acks. ann still does not retransmit while each new send restarts its timeout.
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast",
       type = mode == "ack" and "ack" or "stable" }
     for i = 1, 20 do
@@ -139,7 +139,7 @@ describe("unicast", function()
   end)
 
   it("drops early messages that belong to a previous connection", function()
-    -- rsvp would open the next connection itself, to send an ack loss notice.
+    -- Remove rsvp, which would open the next connection itself to report that acks may be lost.
     local g = new_group("ack", { stack = neap.stack(function(s)
       return s.extend("lan", { "Without rsvp.", s.remove "rsvp" })
     end) })
@@ -237,7 +237,8 @@ describe("unicast connection ids", function()
     end
     assert.equal(5, conn_id "bob")
     assert.equal(0, conn_id "cho")
-    -- The connection expires, but the id counter remains because bob may have a tombstone.
+    -- The connection expires, but ann keeps its connection id counter, because bob may still
+    -- remember the old id as closed.
     g.sim:inject_view("ann", { "ann" })
     g.sim:run "150ms"
     assert.is_nil(conn_id "bob")
@@ -247,7 +248,7 @@ describe("unicast connection ids", function()
     g.sim:settle()
     assert.equal(6, conn_id "bob")
     assert.equal(ONE_TO_TEN, g:received "bob")
-    -- After twice conn_close_timeout, the id counter expires too.
+    -- After 2 * conn_close_timeout, ann also forgets its connection id counter for bob.
     g.sim:inject_view("ann", { "ann" })
     g.sim:inject_view("bob", { "bob" })
     g.sim:run "400ms"

@@ -94,7 +94,7 @@ for _, method in ipairs(METHODS) do
         if i % 100 == 0 then g.sim:run "190ms" end
       end
       g.sim:run "50ms"
-      assert.equal(4, sync_requests(g)) -- At 0, 0.5, 1 and 1.5 s.
+      assert.equal(4, sync_requests(g)) -- bob sent requests at 0, 0.5, 1 and 1.5 s.
       assert.equal(64, unicast(g, "bob").buffered_early)
       assert.equal(0, unicast(g, "ann").xmit_rsps_sent)
       g.sim:clear(rule)

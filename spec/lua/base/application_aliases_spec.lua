@@ -37,7 +37,8 @@ describe("a deprecated name", function()
     local ann = sim:join("group", { stack = "lan", name = "ann",
       on = { trouble = function(warning) warnings[#warnings + 1] = warning.text end } })
     sim:run "5s"
-    ann:send("x", { rsvp = true, wait = false, timeout = "1s" }) -- ann has no message handler.
+    -- This causes a warning, because ann has no message handler to consume the message.
+    ann:send("x", { rsvp = true, wait = false, timeout = "1s" })
     sim:run "2s"
     assert.matches("handler", table.concat(warnings))
     sim:close()

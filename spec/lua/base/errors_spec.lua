@@ -127,7 +127,7 @@ describe("diagnostics", function()
       return text
     end
     has(run_in(build.scratch), "NEAP_SEED=1 neap run ")
-    -- Runs only this file, not the specs in spec/.
+    -- Even in the source root, the command must run only the given file and not all of spec/.
     has(run_in ".", "0 successes / 0 failures / 1 error")
   end)
 

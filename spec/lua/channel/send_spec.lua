@@ -135,7 +135,7 @@ describe("send", function()
     assert.same({ "all", "bob" }, events)
     for _ = 1, 10 do m.ann:send("x", { block = false }) end
     sim:run "20s"
-    assert.equal(2, #events) -- No further send was rejected.
+    assert.equal(2, #events) -- No send was rejected, so there is no new "writable" event.
     fill "bob"
     sim:run "20s"
     assert.equal("bob", events[3])

@@ -183,7 +183,7 @@ end)
 describe("neap new layer", function()
   it("writes a layer that passes its generated spec", function()
     local new = build.scratch .. "/new"
-    -- The source root, relative to `new`.
+    -- The path from the directory `new` back to the source root.
     local up = (new:gsub("^[^/]+", "..")):gsub("/[^/]+", "/..")
     if new:match "^/" then up = require("lfs").currentdir() end
     local lib = (build.lib:match "^/" and "" or up .. "/") .. build.lib
@@ -256,7 +256,7 @@ describe("neap repl", function()
     local group = "prompt-" .. os.time()
     local text, code = neap("repl --live --name ann --group " .. group,
       'ann:send("x", { rsvp = true })\nladder()\nmembers()\n')
-    assert.equal(1, code) -- ladder() fails in a live group.
+    assert.equal(1, code) -- The ladder() command in the input fails, because it needs a simulation.
     has(text, "ann < ann: x")
     has(text, "ladder requires a simulation")
     has(text, "ann|0")

@@ -232,7 +232,7 @@ local function by_breakpoints(sim, time)
 end
 
 -- Runs a group with packet loss, a pause and yielding callbacks, using `advance` to move time.
--- Returns the hash and bob's deliveries.
+-- Returns the hash of the run and the messages delivered to bob.
 local function run_faulty(seed, advance)
   local g
   g = group.new { seed = seed, loss = 0.2, message = function(self, name, msg)
@@ -265,10 +265,12 @@ describe("a simulation that was halted", function()
   it("produces the same hash for a swarm run", function()
     local swarm, drive = require "swarm.swarm", World.drive
     local crash_points = swarm.probabilities.crash_points
-    swarm.probabilities.crash_points = 0 -- Crash points set their own breakpoints.
+    -- Disable crashes at specific messages, because they are implemented with breakpoints too.
+    swarm.probabilities.crash_points = 0
     local _, _, first = swarm.try(3)
     local halts = 0
-    -- Seed 3 halts in a turn that has already queued work for the next turn.
+    -- Replace the simulator's main loop with one that sets breakpoints and resumes after each. Seed
+    -- 3 covers a stop while a stack already has work queued for its next turn.
     function World:drive(goal, settle, finished)
       if not self.stops_set then
         self.stops_set = true

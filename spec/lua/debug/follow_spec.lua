@@ -83,7 +83,8 @@ describe("follow", function()
         :format(m.first + 2), "bob  delivered",
       ("cho  sent a NAK to ann for fragment 3 of 3 (#%d), arrives at"):format(m.first + 2),
       "repair to cho", "cho  delivered")
-    has(m.last, "in 3 fragments", "cho  arrived") -- This timeline was built inside the callback.
+    -- m.last is a timeline that was requested from inside a message callback.
+    has(m.last, "in 3 fragments", "cho  arrived")
   end)
 
   it("reports unknown messages and invalid arguments", function()

@@ -1,4 +1,4 @@
--- Inspecting and editing the messages that are held in a mailbox at a breakpoint.
+-- Inspecting and editing the messages that wait in a layer's input queue (mailbox) at a breakpoint.
 
 local fails = require("support.expect").fails
 local group = require "support.group"
@@ -16,7 +16,7 @@ local function run_without_stop(g)
   assert.is_true(g.sim:run "2s")
 end
 
--- Returns a group that is stopped with five messages in the mailbox of bob's nakack.
+-- Returns a group stopped at a breakpoint, with five messages queued for bob's nakack layer.
 local function hold_five()
   local g = stop_at { member = "bob", layer = "nakack", direction = "up", header = "nakack",
     times = 1 }

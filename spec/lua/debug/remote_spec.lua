@@ -103,7 +103,7 @@ describe("the commands on and all", function()
     local g = group.new {}
     local via_rpc, session = session_of(g, { "ann" })
     via_rpc.all "view.id"
-    assert.equal(2, session.watched) -- ann is local.
+    assert.equal(2, session.watched) -- Only bob and cho are queried remotely; ann is local.
   end)
 
   it("show an error row for a crashed member after two seconds", function()

@@ -33,7 +33,8 @@ describe("a layer with a per-message handler", function()
     m.bob.third.n = 2
     for i = 1, 4 do m.ann:send(i) end
     sim:settle()
-    assert.equal("1 2 4 5 7 2 4", table.concat(m.bob.received, " ")) -- The count continues from 7.
+    -- The layer has counted 7 messages already, so it drops the 8th and 10th: bodies 1 and 3.
+    assert.equal("1 2 4 5 7 2 4", table.concat(m.bob.received, " "))
   end)
 
   it("frees the messages that it does not pass on", function()
@@ -62,7 +63,7 @@ describe("a layer with a per-message handler", function()
     local last = m.ann:view().members[3]
     sim:kill(last)
     sim:run "40s"
-    assert.same({ last, last }, gone) -- Once at each surviving member.
+    assert.same({ last, last }, gone) -- Each of the two survivors reported the crashed member once.
   end)
 end)
 

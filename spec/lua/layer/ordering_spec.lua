@@ -1,5 +1,5 @@
--- Messages leave a Lua layer in the order of its pass_up and pass_down calls, although most are
--- only counted at first and moved later. Also runs the Lua layer benchmark as a smoke test.
+-- Messages must leave a Lua layer in the order of its pass_up and pass_down calls, even though most
+-- calls are deferred and carried out in batches. Also smoke-tests the Lua layer benchmark.
 
 local build = require "support.build"
 local neap = require "neap"
@@ -34,7 +34,8 @@ describe("a Lua layer", function()
               pass(self, m)
             elseif action == 4 then
               dropped = dropped + 1
-              if r:below(2) == 0 then self:free(m) end -- Otherwise it is freed implicitly.
+              -- Freeing is optional: a message that the handler does not pass on is freed for it.
+              if r:below(2) == 0 then self:free(m) end
             elseif action == 5 then
               held[#held + 1] = self:hold(m)
             elseif action == 6 then

@@ -145,7 +145,9 @@ describe("an attached REPL #real", function()
     t:type "\3"
     t:expect "stopped waiting"
     t:expect "neap> "
-    t:type "for i = 6, 6 do\r" -- The late response to the loop must not answer this input.
+    -- The response to the abandoned endless loop arrives late, and must not be taken for the
+    -- response to this line.
+    t:type "for i = 6, 6 do\r"
     t:expect "blocked the event loop"
     t:type "print(i * 7) end\r"
     t:expect "42\n"
@@ -201,7 +203,7 @@ describe("an attached REPL #real", function()
     end
     sockets[3] = build.run(("NEAP_REPL=1 XDG_RUNTIME_DIR=%s %s run %s"):format(home, build.neap,
       path))
-    -- One of the sockets belongs to the shared target process.
+    -- Each count includes the REPL socket of the member process that all these tests share.
     assert.same({ "sockets\t1\n", "sockets\t2\n", "sockets\t2\n" }, sockets)
   end)
 

@@ -87,7 +87,7 @@ describe("the REPL at a terminal #real", function()
   end)
 
   it("stores multi-line input as one history entry and searches the history", function()
-    t:type "\27[A\27[A" -- Two entries back is the whole pasted text.
+    t:type "\27[A\27[A" -- Up arrow twice recalls the pasted text as one history entry.
     t:type "\r"
     t:expect "sum\t4851\t2\n"
     t:expect "neap> "
@@ -254,7 +254,7 @@ describe("the REPL history #real", function()
     t:close()
     assert.equal("'first'\nfor i = 1, 2 do\\nprint(i)\\nend\n1 + 1\n", history_of(home))
     t = start_repl("--nodes ann", home)
-    t:type "\27[A\27[A\r" -- Recalls all lines of the loop.
+    t:type "\27[A\27[A\r" -- Up arrow twice recalls the whole multi-line loop.
     t:expect "1\n2\n"
     t:expect "neap> "
     t:type "\4"

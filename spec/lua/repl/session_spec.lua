@@ -271,7 +271,8 @@ describe("reload", function()
     assert.same({ "yy", "x" }, received)
     assert(t.members.bob.reloaded.n == 7 and t.members.bob.reloaded.seen == seen + 2)
     local more = t.members.bob.reloaded.ticks - ticks
-    assert(more >= 400 and more % 100 == 0, more) -- The timer runs only the new code.
+    -- Only the reloaded timer handler, which adds 100 per tick, has run since the reload.
+    assert(more >= 400 and more % 100 == 0, more)
 
     write_layer(1, 0, nil, "each_down = function(self, m) self:free(m) end,")
     t:eval "reload 'reloaded'"

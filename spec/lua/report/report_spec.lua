@@ -57,7 +57,7 @@ describe("the report collector", function()
     end
     members.ann:send(("x"):rep(50000))
     for n = 1, 5000 do
-      collector.turn = -1 -- Pretend that a turn has run since the last sample.
+      collector.turn = -1 -- Force a fresh sample by pretending that a stack has run since the last.
       if n == 1234 then sim:run(0) end
       collector:sample(3e9 + n * 1e6)
       if n == 1234 then collector.members[1].channel = nil end -- Later samples have no value.
@@ -87,7 +87,8 @@ describe("the report collector", function()
     local sent = found["nakack.sent"]
     assert(sent.counter and sent.custom.problem == "" and sent.custom.doc:find "multicasts sent")
     assert.equal(members.ann.nakack.sent, sent.series[#sent.series])
-    assert.equal("", found["udp.homeless"].custom.problem) -- a deprecated name
+    -- "udp.homeless" is a deprecated metric name, which must still be accepted.
+    assert.equal("", found["udp.homeless"].custom.problem)
     assert.equal(false, found["nakack.buffered"].counter)
     assert.equal("nakack has no attribute 'bufered' (did you mean 'buffered'?)",
       found["nakack.bufered"].custom.problem)

@@ -5,13 +5,14 @@ local from_recording = require "neap.scenario.from_recording"
 local neap = require "neap"
 local checkers = require "neap.stack.checkers"
 
--- Violates reliability without declaring it in `breaks`.
+-- A faulty layer that drops the message "7" without declaring that it breaks reliable delivery.
 neap.layer "swallows_seven" {
   doc = "Drops messages whose body is 7.",
   each_up = function(self, m) if m.body ~= "7" then self:pass_up(m) end end,
 }
 
--- Records a run in which three members join and inputs(sim, members) acts. Returns the entries.
+-- Records a run in which three members join and then inputs(sim, members) is called. Returns the
+-- entries of the recording.
 local function record(stack, inputs)
   local sim = neap.sim { seed = 5, latency = "1ms", loss = 0.02, record = true }
   local m = {}
@@ -207,7 +208,8 @@ describe("neap shrink", function()
     local function stack(s) return s.extend("lan", { "Test.", s.before("rsvp", layer {}) }) end
     local path = write_recording(record(stack, function(sim) sim:run "1s" end))
     local fs = require "neap.base.fs"
-    assert(fs.write_file(path, (fs.read_file(path):gsub("[^\n]*\n$", "")))) -- As after a crash.
+    -- Remove the last line of the recording, as if the process had crashed.
+    assert(fs.write_file(path, (fs.read_file(path):gsub("[^\n]*\n$", ""))))
     assert.error_matches(function() shrink_command(path) end,
       "the scenario did not finish in a child process:.*parent_only")
   end)

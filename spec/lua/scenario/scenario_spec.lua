@@ -19,7 +19,7 @@ neap.layer "deaf_for_a_while" {
   end,
 }
 
--- Violates reliability without declaring it in `breaks`.
+-- A faulty layer that drops a message without declaring that it breaks reliable delivery.
 neap.layer "swallows_three" {
   doc = "Drops messages whose body is 3.",
   each_up = function(self, m) if m.body ~= "3" then self:pass_up(m) end end,
@@ -40,7 +40,7 @@ local function fails(spec)
   return failed
 end
 
--- Twenty random sends and a cut, plus the two sends that trigger the faulty layer.
+-- Returns twenty random sends and a link failure, plus the two sends that trigger the faulty layer.
 local function random_schedule(random)
   local steps = {}
   for index = 1, 20 do

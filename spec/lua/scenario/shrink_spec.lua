@@ -65,7 +65,8 @@ describe("shrinking", function()
     end, 1000)
     assert.equal(2, #small.members)
     assert.equal(2, #small.steps)
-    assert.equal(40e6, small.steps[2].at - small.steps[1].at) -- Rounded down from 42 ms.
+    -- Shrinking has rounded the time between the two steps down from 42 ms.
+    assert.equal(40e6, small.steps[2].at - small.steps[1].at)
   end)
 
   it("stops at the limit on the number of runs", function()

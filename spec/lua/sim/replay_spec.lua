@@ -1,5 +1,5 @@
 -- Recording and replay. A replay must reach the recorded hash without the application's code, so
--- every call made by a callback or coroutine has to be repeated at exactly the same position.
+-- every call made by a callback or coroutine has to be repeated at the same point in the run.
 
 local classes = require "neap.stack.classes"
 local neap = require "neap"
@@ -86,7 +86,7 @@ local held_edits = {
   function(sim) sim:held_edit(1, { body = "changed" }) end,
 }
 
--- Makes inputs at breakpoints and between single steps.
+-- Acts on the simulation while it is stopped at breakpoints and between single steps.
 local function use_debugger(rng, sim, m)
   sim:stop_when { member = NAMES[rng:below(#m) + 1], layer = "nakack", type = "msg",
     direction = rng:below(2) == 0 and "up" or "down", times = 2 }
@@ -146,7 +146,8 @@ describe("a recording", function()
     finally(function() neap.sim = layer end)
     for _, seed in ipairs { 3, 12 } do
       local plan = swarm.plan(seed)
-      plan.has.small_inboxes = false -- This is set through the FFI, which is not recorded.
+      -- Small inboxes are set by writing to a C struct, which a recording does not capture.
+      plan.has.small_inboxes = false
       neap.sim = function(options) -- luacheck: ignore
         options.record = true
         sims[#sims + 1] = layer(options)
@@ -373,7 +374,9 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     assert.same({ "layer replay_picky has changed; replaying its recorded source" }, player.notes)
     assert.same({ "y" }, delivered)
     assert_replays(entries, { handlers = observers, now = true })
-    assert.same({ "y" }, delivered) -- The current code drops everything; the packets are the same.
+    -- The second replay used the edited layer, which drops every message, so it delivered nothing
+    -- new. The hash still matches because the packets are the same.
+    assert.same({ "y" }, delivered)
     os.remove(path)
     classes.remove "replay_picky"
   end)

@@ -157,7 +157,7 @@ return stack "x" (layers)]]
     local expected =
       "mine.lua:%d: stack file did not finish within a million instructions (infinite loop?)"
     assert.equal(expected:format(3), only_problem("local n = 0\nwhile true do\n  n = n + 1\nend"))
-    -- The limit also applies if the file catches the error or spends its time in other functions.
+    -- The instruction limit also applies if the stack file catches the error or calls functions.
     assert.equal(expected:format(2), only_problem(
       "local function f()\n  while true do end\nend\nwhile true do pcall(f) end"))
     assert.equal(expected:format(1), only_problem "for i = 1, 1e12 do tostring(i) end")
@@ -325,7 +325,8 @@ describe("neap.stack", function()
     local ok, problem = pcall(neap.stack, "lann")
     assert.is_false(ok)
     assert.truthy(problem:match "stack_spec.lua:%d+: no stack called 'lann'")
-    assert.is_nil(problem:match "lua/stacks/") -- A search candidate that does not exist here.
+    -- lua/stacks/ is on the search path but does not exist, so the error must not list it.
+    assert.is_nil(problem:match "lua/stacks/")
   end)
 
   it("treats a name with a slash as a path", function()

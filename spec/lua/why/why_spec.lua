@@ -19,7 +19,7 @@ local function start_sync_send(g, duration)
   return handle
 end
 
--- Executes a suggestion of the answer as Lua code.
+-- Runs the Lua code of suggestion number `index` in `answer`, the result of a why() query.
 local function try(g, answer, index)
   local chunk = assert(loadstring(answer.try[index or 1]))
   setfenv(chunk, setmetatable({ sim = g.sim }, { __index = g }))()
@@ -363,7 +363,9 @@ describe("why", function()
       g.sim:pause "bob"
       g.ann:send("now", { rsvp = true, wait = false })
       for i = 1, 20 do
-        if querying then -- A query that scheduled ann's stack would reorder the sends below.
+        -- why() must have no side effects. If it made ann's layers run, the order of the sends
+        -- below would change.
+        if querying then
           tostring(why(nil, g.ann))
           tostring(why.suspected("bob", g.cho))
           for _, question in ipairs { "blocked", "not_purged", "not_joined", "settings",
