@@ -291,7 +291,7 @@ describe("stable", function()
         g.sim:drop { to = "bob", layer = "nakack", type = "msg", body = "9", times = 1 }
         for i = 1, 9 do g.ann:send(tostring(i)) end
         g.sim:run "2s"
-        assert.equal(group.sequence(8), g:received "bob") -- bob does not know that message 9 exists.
+        assert.equal(group.sequence(8), g:received "bob") -- bob is unaware of message 9.
         g.ann.stack.stable:gossip_now()
         g.sim:run "2s"
         assert.equal(6, g.ann.stack.nakack.retained) -- cho is still applying message 4.
