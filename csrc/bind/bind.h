@@ -162,7 +162,7 @@ struct neap_bind_layer {
   X(const struct neap_msg *, neap_bind_inbox_peek, (struct neap_channel * channel, int slot))      \
   X(struct neap_msg *, neap_bind_inbox_take_matching,                                              \
     (struct neap_channel * channel, int slot, const char *bytes, int len))                         \
-  X(const struct neap_msg *, neap_bind_inbox_newest, (struct neap_channel * channel, int slot))                         \
+  X(const struct neap_msg *, neap_bind_inbox_newest, (struct neap_channel * channel, int slot))    \
   X(void, neap_bind_in_flight_release, (struct neap_in_flight * in_flight))                        \
   X(void, neap_bind_in_flight_free, (struct neap_in_flight * in_flight))                           \
   X(struct neap_inbox *, neap_bind_next_inbox, (struct neap_channel * channel, uint32_t * slot))   \

@@ -29,7 +29,7 @@ describe("a puzzle #once", function()
   it("is rejected for an unknown number, a second call or missing members", function()
     transcript.check([[
 neap> puzzle(6)
-puzzle: expected a number from 1 to 5, received 6
+puzzle: expected a number from 1 to 5, got 6
 neap> puzzle(4)
 dee has joined on the same network, but is alone in its view.
 Why?

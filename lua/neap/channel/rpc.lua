@@ -328,7 +328,7 @@ function Rpc:expedite(slot)
   if not self.private.closed and should_scan(self, slot) then expedite_all(self, slot, "@") end
 end
 
---- During a replay, removes the queued RPC message that Rpc:pick handled out of order in the
+--- During a replay, removes the queued RPC message that Rpc:expedite handled out of order in the
 --- recorded run. The message is discarded, because a replay does not run application code.
 ---@param slot integer the sender's index in the peer table
 ---@param kind string "!" for a reply, "@" for an inspection request
