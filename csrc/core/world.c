@@ -34,8 +34,7 @@ void neap_world_deinit(struct neap_world *world)
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   if (world->observer) world->observer->world_closing(world);
   /* A buffer (slab) still in use means that a message or packet leaked. */
-  NEAP_ASSERT(
-    !world->slabs_in_use);
+  NEAP_ASSERT(!world->slabs_in_use);
   while (world->slabs) {
     struct neap_slab *slab = world->slabs;
     world->slabs = slab->next;

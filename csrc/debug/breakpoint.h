@@ -35,7 +35,7 @@ struct neap_breakpoint {
   /* Selects where to halt. Owned. A breakpoint on a counter uses only the member and layer. */
   struct neap_filter filter;
   char *counter;        /* Owned name of the watched attribute. */
-  double limit;              /* Threshold for NEAP_BREAK_IF_ABOVE and NEAP_BREAK_IF_BELOW. */
+  double limit;         /* Threshold for NEAP_BREAK_IF_ABOVE and NEAP_BREAK_IF_BELOW. */
   double previous;      /* Value of the attribute at the previous check. */
   uint64_t hits, times; /* The breakpoint is disabled once `hits` reaches `times`. */
 };
