@@ -247,7 +247,7 @@ static bool refuse_if_layer_missing(struct settings *s, struct request *r)
   if (neap_now(&s->layer) < s->view_installed_at + s->timeout) return false;
   for (uint32_t i = 0; i < s->layer.view->count; i++)
     if (!member_at(s, i)->has_layer)
-      neap_text_add(&reason, "%s%s: its stack has no layer %s", reason.len ? "\n" : "",
+      neap_text_add(&reason, "%s%s: its stack has no %s layer", reason.len ? "\n" : "",
         neap_peer_text(s->layer.view->members[i], name), s->layer.name);
   if (reason.len) fail_request(s, r, NEAP_REFUSED, text);
   return reason.len > 0;

@@ -24,7 +24,7 @@ enum {
 };
 
 /* Failure messages that both the coordinator and the requester can produce. */
-#define SETTINGS_VIEW_CHANGED "the view changed before all had agreed: nothing was changed"
+#define SETTINGS_VIEW_CHANGED "the view changed before all members agreed; nothing was changed"
 #define SETTINGS_NOT_NEAP_FORMAT "%s: does not run Neap and cannot apply group settings"
 
 /* One version of the group settings. table.c describes the text format. */

@@ -96,7 +96,7 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
   struct state_transfer *s = (struct state_transfer *)layer;
   (void)timer;
   s->hold_timeouts++;
-  refuse_current(s, NEAP_RESET, "it took too long: the digest is void");
+  refuse_current(s, NEAP_RESET, "the state provider's hold_timeout expired");
 }
 
 /* Aborts the transfer to a stalled requester, with a code that prevents a retry here. Otherwise two
@@ -134,8 +134,8 @@ static void start_request(struct state_transfer *s)
 {
   if (state_is_fetching(s)) {
     /* This member began to fetch a state itself while the request was waiting. */
-    send_refusal(
-      s, s->current.peer, s->current.number, NEAP_REFUSED, "it waits for a state itself");
+    send_refusal(s, s->current.peer, s->current.number, NEAP_REFUSED,
+      "the state provider is fetching the state itself");
     finish_request(s);
   } else if (s->layer.view->number < s->current.view) {
     s->provide_step = PROVIDE_AWAIT_VIEW;
@@ -214,7 +214,8 @@ void state_provide_on_request(
   remove_requests(s, peer); /* A new request supersedes the member's earlier ones. */
   if (s->provide_step && s->current.peer == peer) abort_transfer(s);
   if (state_is_fetching(s)) {
-    send_refusal(s, peer, hdr->number, NEAP_REFUSED, "it waits for a state itself");
+    send_refusal(
+      s, peer, hdr->number, NEAP_REFUSED, "the state provider is fetching the state itself");
   } else if (s->queued >= capacity) {
     send_refusal(s, peer, hdr->number, NEAP_REFUSED, "the state provider's request queue is full");
   } else {
@@ -240,7 +241,8 @@ void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
   if (!p || !p->last_request_received) return;
-  send_refusal(s, peer, p->last_request_received, NEAP_RESET, "its connection broke");
+  send_refusal(s, peer, p->last_request_received, NEAP_RESET,
+    "the connection to the state provider was reset");
   if (s->current.peer == peer) abort_transfer(s);
 }
 
@@ -253,7 +255,7 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
   else
     refuse_current(s, code,
       code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"
-                           : "callbacks have not returned in time");
+                           : "the state provider's callbacks did not return in time");
 }
 
 /* ---- Sending the state ---- */

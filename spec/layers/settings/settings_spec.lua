@@ -384,7 +384,7 @@ describe("settings refuses a change", function()
     g.sim:run "8s"
     local before = g.sim:now()
     local ok, code, reason = set_all(g, "bob", ACK)
-    assert.same({ nil, "refused", "dee: its stack has no layer settings" }, { ok, code, reason })
+    assert.same({ nil, "refused", "dee: its stack has no settings layer" }, { ok, code, reason })
     assert(g.sim:now() - before < 0.2e9)
     ok, code, reason = g:call(function() return g.dee.stack:set(ACK, { all = true }) end)
     assert.same({ nil, "refused" }, { ok, code })

@@ -320,7 +320,7 @@ describe("state request", function()
     c.sim:run "50ms"
     local result = fetch(c, "cho", { from = "bob" })
     assert.equal("refused", result.code)
-    assert.matches("waits for a state", result.detail)
+    assert.matches("is fetching the state itself", result.detail)
   end)
 
   it("times out without affecting message delivery", function()
