@@ -80,7 +80,7 @@ struct neap_reading {
   uint8_t unit; /* enum neap_unit */
   uint64_t number;
   double real;
-  char text[256]; /* Formatted by neap_attr_text(). */
+  char text[256]; /* The attribute's value as text, from neap_attr_text(). */
 };
 
 /* Values of neap_reading.unit. */

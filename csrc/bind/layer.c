@@ -293,8 +293,9 @@ void neap_bind_detach_current(struct neap_bind_layer *l)
   neap_batch_pop(&l->in);
 }
 
-/* Forwards the messages that a Lua layer sent from one of its operations, and schedules the stack
- * to process them. Lua calls operations directly, so no C handler does this on return. */
+/* Forwards the messages that a Lua layer has sent, and schedules the stack to process them. This is
+ * automatic after a handler, which is called from C. A layer operation is called directly from Lua,
+ * so its caller must use this function. */
 void neap_bind_flush(struct neap_bind_layer *l)
 {
   flush(l);

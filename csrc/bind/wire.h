@@ -27,7 +27,7 @@
     int64_t number, second;                                                                        \
     int32_t len, kind, present, is_signed;                                                         \
     int32_t when; /* Index of the field that controls this one's presence, or -1. */               \
-    uint32_t when_mask; /* The values of field `when` for which this field is present. */          \
+    uint32_t when_mask; /* Present if field `when` meets this NEAP_IN or NEAP_BITS condition. */   \
     char text[64]; /* The value of an address field, as text. */                                   \
   };                                                                                               \
   struct neap_wire_hdr { /* A header or payload record: its definition and decoded struct. */      \

@@ -33,8 +33,8 @@ struct neap_inbox {
   struct neap_peer *peer;        /* Borrowed. The inbox is freed together with the peer. */
   struct neap_msg *first, *last; /* Owned, in arrival order. */
   uint32_t count;                /* Length of the list. */
-  /* Number of messages at the front of the list that the application may take, because
-   * neap_channel_next has returned their delivery queue entry. */
+  /* Number of messages at the front of the list that the application may take now. The others must
+   * wait until neap_channel_next() reaches them in the channel's delivery queue. */
   uint32_t deliverable;
   uint64_t bytes; /* This inbox's share of the channel's rx_bytes. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */

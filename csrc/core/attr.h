@@ -101,7 +101,8 @@ struct neap_value neap_attr_get(const struct neap_layer *layer, const struct nea
 void neap_attr_put(
   struct neap_layer *layer, const struct neap_attr *attr, const struct neap_value *value);
 
-/* Returns the name of an enum neap_live value: "no", "now", "tick" or "timer". */
+/* Returns "no", "now", "tick" or "timer" for an enum neap_live value, which says when a run-time
+ * change to a parameter takes effect. */
 const char *neap_live_text(unsigned live);
 
 #endif

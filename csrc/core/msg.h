@@ -116,11 +116,13 @@ struct neap_msg {
    * are freed with the message, so they count as processed only then. */
   struct neap_msg *fragments;
   uint32_t refs;
-  uint32_t request_id;  /* Identifies an RSVP send of the local application; otherwise 0. */
-  uint16_t flags;       /* Bitwise OR of enum neap_flag. */
-  uint8_t type;         /* enum neap_msg_type */
-  uint8_t marks;        /* Bitwise OR of enum neap_mark. */
-  uint8_t charge_count; /* Messages counted against the send limits: 1 or 0. */
+  uint32_t request_id; /* Identifies an RSVP send of the local application; otherwise 0. */
+  uint16_t flags;      /* Bitwise OR of enum neap_flag. */
+  uint8_t type;        /* enum neap_msg_type */
+  uint8_t marks;       /* Bitwise OR of enum neap_mark. */
+  /* 1 if this message counts towards the limits on the number of messages sent (core/gate.h). 0 for
+   * most protocol messages, for clones, and for all fragments but the last. */
+  uint8_t charge_count;
   /* If the message has a header that no layer here handles (NEAP_STRAY): the index in stack->layers
    * of the highest layer that may receive it. */
   uint8_t stray_below;

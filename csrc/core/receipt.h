@@ -22,7 +22,8 @@
 struct neap_completion {
   struct neap_completion *next;
   struct neap_layer *layer; /* The layer that owns the tracker. */
-  /* The sender to report in the event. Owned in a struct neap_msg_watch, otherwise borrowed. */
+  /* The sender of the tracked messages. The reference is owned if this struct is part of a struct
+   * neap_msg_watch, and borrowed otherwise. */
   struct neap_peer *peer;
   uint32_t outstanding; /* Number of messages that the tracker is attached to. */
   uint8_t event;        /* Kind of event to send, which also identifies the tracker's type. */

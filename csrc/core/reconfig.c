@@ -16,8 +16,8 @@
 
 enum { TEXT_SIZE = 256 };
 
-/* Context for reading the parameter values that a layer would have after the changes in `set` and
- * any group-wide change that awaits its commit (stack->prepared). */
+/* Context for reading a layer's parameters as if the changes in `set` had been applied. A
+ * group-wide change that awaits its commit (stack->prepared) also counts as applied. */
 struct planned {
   const struct neap_layer *layer;
   const struct neap_set *set;

@@ -25,8 +25,8 @@
 struct neap_peer;
 
 enum {
-  /* Size limit of a result. It allows a dozen fields for each of 1,000 members and still fits in
-   * one RPC response. */
+  /* Size at which the result of a layer operation is truncated. It allows a dozen fields for each
+   * of 1,000 members and still fits in one RPC response. */
   NEAP_RESULT_MAX_BYTES = 640 * 1024,
   NEAP_RESULT_ERROR_SIZE = 4096,
 };

@@ -237,8 +237,8 @@ void neap_stack_resume(struct neap_stack *stack);
 /* Schedules a turn. Does nothing if the stack is already scheduled, running, paused or closed. */
 void neap_stack_ready(struct neap_stack *stack);
 
-/* Queues a message from the application for the top layer and schedules a turn. Takes ownership of
- * m. */
+/* Queues a message from the application for the top layer, and schedules the stack to run. Takes
+ * ownership of m. */
 void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m);
 
 /* Queues a copy of `event` for the top layer. The copy takes over the event's references to peers,

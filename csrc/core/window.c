@@ -51,9 +51,9 @@ static void grow(struct neap_window *w, uint64_t distance)
   resize(w, size);
 }
 
-/* Called after `low` advanced by `steps`. Shrinks the ring once it has been at most 1/8 used while
- * `low` advanced by a whole ring size. This frees the memory of a burst without resizing under
- * steady traffic. */
+/* Frees the memory of a burst by shrinking the ring. Call it after w->low has advanced by `steps`.
+ * To avoid resizing under steady traffic, the ring must first stay at most 1/8 full for as many
+ * seqnos as it has slots. */
 static void maybe_shrink(struct neap_window *w, uint64_t steps)
 {
   if (w->high - w->low > w->size / 8) {

@@ -170,7 +170,8 @@ bool neap_world_turn(struct neap_world *world);
 /* Fires the timers that have expired at world->now, except those started during this call. */
 void neap_world_fire(struct neap_world *world);
 
-/* Returns the earliest timer if it has expired and its id is at most `last_id`; otherwise NULL. */
+/* Returns the earliest timer if it has expired and its id is at most `last_id`; otherwise NULL. Ids
+ * increase as timers are started, so `last_id` excludes timers started after a given point. */
 struct neap_timer *neap_world_due(const struct neap_world *world, uint64_t last_id);
 
 /* Fires an expired timer, or defers it if its stack is paused. */

@@ -390,9 +390,9 @@ static struct neap_msg *unshare(struct neap_msg **link)
   return copy;
 }
 
-/* Returns the total size of the variable-length header fields of `m`, and moves their bytes to `to`
- * unless `to` is NULL. They share a buffer with the payload, so they must move when it is
- * replaced. */
+/* Moves the bytes of the variable-length header fields of `m` to `to`, and returns their total
+ * size. If `to` is NULL, only returns the size. These fields share a buffer with the payload, so
+ * replacing the payload requires moving them. */
 static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
 {
   uint32_t size = 0;

@@ -140,8 +140,9 @@ int neap_held_drop(struct neap_world *world, uint32_t index, char *reason, size_
 /* Duplicates message `index` of the batch at which the simulation is halted. The copy directly
  * follows the original. */
 int neap_held_duplicate(struct neap_world *world, uint32_t index, char *reason, size_t size);
-/* Removes message `index` from the batch at which the simulation is halted, and queues it for the
- * same layer again after `delay` ns. */
+/* Removes message `index` (1-based) from the batch at which the simulation is halted, and queues it
+ * for the same layer again after `delay` ns. If there is no such message, returns NEAP_REFUSED with
+ * an explanation in `reason`. */
 int neap_held_delay(
   struct neap_world *world, uint32_t index, uint64_t delay, char *reason, size_t size);
 /* Replaces the payload of a message with a copy of `bytes`. */

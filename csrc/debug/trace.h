@@ -47,8 +47,9 @@ struct neap_trace {
   struct neap_trace_entry entries[];
 };
 
-/* Replaces the ring buffer with an empty one for `max_entries`, rounded up to a power of two.
- * 0 disables tracing. */
+/* Replaces the trace ring buffer with an empty one for `max_entries`, rounded up to a power of two.
+ * 0 disables tracing. With `detailed`, entries for batches include headers, addresses and the
+ * view. */
 void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detailed);
 
 /* ---- Recording ---- */
@@ -74,7 +75,8 @@ struct neap_trace_packet {
   const char *reason;    /* Why the packet was lost, or NULL. */
   uint32_t bytes;
   const uint8_t *at;
-  /* Tests the packet's messages against a filter. NULL on a real network, which lacks this. */
+  /* Tests the packet's messages against a filter's message rule. Only the simulator provides this
+   * function. On a real network it is NULL, and filters with such a rule match no packet. */
   neap_packet_matcher *matcher;
 };
 

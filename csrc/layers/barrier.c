@@ -55,7 +55,8 @@ struct barrier {
 /* High bits for the ids in this layer's `hold` and `close_barrier` events, so that they cannot
  * collide with the ids chosen by other layers. */
 #define BACKPRESSURE_HOLD ((uint64_t)1 << 43)
-#define MANUAL_CLOSE ((uint64_t)1 << 44) /* The barrier was closed by the `close` operation. */
+/* Set in barrier_id if the application closed the barrier with the `close` operation. */
+#define MANUAL_CLOSE ((uint64_t)1 << 44)
 
 #define AT(member) offsetof(struct barrier, member)
 static const struct neap_attr barrier_attrs[] = {

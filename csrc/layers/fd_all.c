@@ -28,8 +28,8 @@
 enum {
   HEARTBEAT_HEADER_CLASS = 62, /* The JGroups class id (magic number) of the header. */
   HISTORY_SIZE = 20,           /* Entries retained for the `history` operation. */
-  /* The heartbeat interval is at most timeout / 4. A live member multicasts at least once in two
-   * intervals, and thus within half a timeout. */
+  /* The heartbeat interval is at most timeout / 4. A member skips a heartbeat after any other
+   * multicast, so it can be silent for two intervals. That is still only half a timeout. */
   MIN_TICKS_PER_TIMEOUT = 4,
   /* Warn about a suspect that is still in the view after this many timeouts of silence. The
    * coordinator may need 2.5 timeouts to suspect the same member. */
@@ -282,7 +282,9 @@ static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Records that the sender of `m` is alive. Raises unsuspect for a suspect or a non-member. */
+/* Records that the sender of `m` is alive, and raises an unsuspect event if it was suspected. A
+ * multicast from a non-member raises that event too, so that gms can tell the sender that it has
+ * been excluded. */
 static void on_traffic(struct fd_all *f, struct neap_msg *m)
 {
   struct neap_peer *peer = m->from;

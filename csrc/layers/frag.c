@@ -40,17 +40,21 @@ enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
 
 /* A message that is being reassembled. */
 struct partial {
-  struct neap_link link;       /* In frag.in_use or frag.free_list. */
-  struct partial *next;        /* Next partial message from the same sender. */
-  struct peer *peer;           /* Borrowed. */
-  uint64_t id, bytes;          /* Message id from the header; payload bytes received. */
-  uint32_t count, received;    /* Fragments expected and received. */
-  uint32_t stored;             /* Fragments that a lower layer reported as received (`stored`). */
-  uint32_t stored_in_order;    /* Fragments announced as stored with no gap before them. */
-  uint8_t kind;                /* KIND_* bits. */
-  bool tagged;                 /* A `stored` event arrived for some fragment. */
-  bool stored_sent;            /* A `stored` event was sent for the whole message. */
-  bool delivered;              /* Already passed up; kept only for the final `stored` event. */
+  struct neap_link link;    /* In frag.in_use or frag.free_list. */
+  struct partial *next;     /* Next partial message from the same sender. */
+  struct peer *peer;        /* Borrowed. */
+  uint64_t id, bytes;       /* Message id from the header; payload bytes received. */
+  uint32_t count, received; /* Fragments expected and received. */
+  uint32_t stored;          /* Fragments that a lower layer reported as received (`stored`). */
+  /* Number of fragments that a lower layer reported as received with no earlier message missing. */
+  uint32_t stored_in_order;
+  uint8_t kind; /* KIND_* bits. */
+  bool tagged;  /* A `stored` event arrived for some fragment. */
+  /* This layer has reported the whole message as received, by sending a `stored` event up. */
+  bool stored_sent;
+  /* The reassembled message has been passed up. This record remains until all fragments count as
+   * stored_in_order, so that this layer can report the same for the whole message. */
+  bool delivered;
   struct neap_msg *frags;      /* Owned list, highest index first. */
   struct neap_msg *first_frag; /* Fragment 0, borrowed from `frags`. */
   struct neap_msg *event_msg;  /* Owned clone of fragment 0, for `stored` events. */

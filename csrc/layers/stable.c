@@ -71,11 +71,14 @@ struct progress {
  * are not purged. A suspension stops its votes altogether. */
 struct hold {
   struct hold *next;
-  /* Borrowed requesting layer; NULL for the `suspend` operation. */
+  /* Borrowed. The layer that asked to delay stability; NULL if the application did so with the
+   * `suspend` operation. */
   const struct neap_layer *origin;
-  uint64_t id;                /* Unique among the requests of the layer `origin`. */
-  uint64_t since, until;      /* Creation and expiry time. */
-  struct neap_digest *digest; /* Owned; NULL in a suspension or until the digest is known. */
+  uint64_t id;           /* Unique among the requests of the layer `origin`. */
+  uint64_t since, until; /* Creation and expiry time. */
+  /* Owned. The highest seqnos that this member may report in its votes. NULL for a suspension, or
+   * while the digest is not known yet; the member then does not vote at all. */
+  struct neap_digest *digest;
   bool suspends;
   bool timed; /* The requester chose the duration, so expiry is normal. */
   char origin_name[NEAP_NAME_MAX];
@@ -130,8 +133,10 @@ struct stable {
   /* Stability rounds that are started on demand instead of periodically. */
   enum request request;
   uint64_t request_backoff; /* Delay until the request is next repeated. */
-  uint64_t own_sent;        /* Highest local seqno at the time of the last vote. */
-  uint64_t own_stable;      /* Highest local seqno that is stable. */
+  /* Seqno of the latest multicast that this member had sent when it last voted. */
+  uint64_t own_sent;
+  /* This member's own multicasts are stable up to this seqno. */
+  uint64_t own_stable;
   struct neap_timer request_timer;
 
   struct hold *hold_list;       /* Owned list of the active requests to delay stability. */
@@ -464,9 +469,9 @@ static bool last_to_vote(const struct stable *s)
 
 /* ---- Voting ---- */
 
-/* Returns `delay`, extended if necessary to keep a minimum distance from the previous vote. Small
- * groups may vote more often than min_interval: one round per 20 ms would limit a sender with a
- * 4 MB window to 200 MB/s. */
+/* Returns `delay`, extended if the next vote would otherwise follow the previous one too soon. The
+ * required spacing grows with the group size, up to min_interval. A fixed spacing would slow small
+ * groups: one stability round per 20 ms limits a sender with a 4 MB window to 200 MB/s. */
 static uint64_t rate_limited_delay(const struct stable *s, uint64_t delay)
 {
   uint64_t spacing = neap_min(member_count(s) * MEMBER_SPACING, s->min_interval);
@@ -634,8 +639,8 @@ static void hold_free(struct stable *s, struct hold **link)
   free(h);
 }
 
-/* Sends any vote or request for a stability round that was deferred while voting was blocked. Does
- * nothing if it still is. */
+/* Sends the vote and the request for a stability round that were deferred, if any. Does nothing
+ * while is_voting_blocked() is still true, for example because stability is suspended. */
 static void resume_voting(struct stable *s)
 {
   if (is_voting_blocked(s)) return;
@@ -679,7 +684,9 @@ static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
   resume_voting(s);
 }
 
-/* Returns the entry of hold_list with this origin and id, creating it if necessary. */
+/* Returns the request to delay stability (struct hold) that layer `origin` identifies by `id`,
+ * creating it if necessary. `suspends` selects a request that stops votes instead of capping
+ * them. */
 static struct hold *find_or_add_hold(
   struct stable *s, const struct neap_layer *origin, uint64_t id, bool suspends)
 {

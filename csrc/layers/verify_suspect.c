@@ -36,10 +36,12 @@ NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
 /* Per-peer state. */
 struct verification {
-  struct neap_peer *peer;       /* Borrowed; kept alive by neap_peer_hold() while pending. */
-  uint64_t started_at;          /* When the suspect's time to respond began. */
-  bool pending;                 /* The suspicion has been neither confirmed nor withdrawn. */
-  bool repeated;                /* ARE_YOU_DEAD was resent as another suspect responded. */
+  struct neap_peer *peer; /* Borrowed; kept alive by neap_peer_hold() while pending. */
+  uint64_t started_at;    /* Start of the period in which the suspect must respond. */
+  bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
+  /* ARE_YOU_DEAD has been resent to this suspect. That happens once, when a response from another
+   * suspect suggests that the local network has just recovered. */
+  bool repeated;
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
 };
 

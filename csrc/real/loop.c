@@ -20,8 +20,8 @@
 #define SHORT_WAIT NEAP_US(50)
 enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
 
-/* A busy or spinning loop skips the poll of all sockets, except on every POLL_INTERVAL-th call of
- * real_step() or spin attempt. */
+/* To reduce latency, the loop does not poll all sockets each time while it is busy or spinning. It
+ * still does so once per this many steps or spins, so that no socket is starved. */
 enum { POLL_INTERVAL = 8 };
 
 /* Maximum number of times that protocol stacks run in one iteration of the event loop, so that

@@ -125,10 +125,12 @@ typedef const struct neap_field *neap_fields(unsigned *count);
 /* Definition of a header. Consecutive table entries with the same fields are variants of one
  * header, such as NAKACK2 and NAKACK4. They share a slot, and each message records its variant. */
 struct neap_header {
-  const char *name;         /* Protocol name shown by `neap decode`, such as "nakack". */
-  uint16_t protocol, class; /* Wire ids. Neap uses 1024 to 2047; users start at 2048. */
-  uint16_t size;            /* Size of the decoded struct in bytes. */
-  neap_fields *fields;      /* NULL if the header is defined at run time. */
+  const char *name; /* Protocol name shown by `neap decode`, such as "nakack". */
+  /* The protocol id and the class id (JGroups magic number) that precede the header on the wire.
+   * Ids below 1024 belong to JGroups, 1024 to 2047 to Neap, and the rest to user-defined layers. */
+  uint16_t protocol, class;
+  uint16_t size;       /* Size of the decoded struct in bytes. */
+  neap_fields *fields; /* NULL if the header is defined at run time. */
   const char *doc;
   const struct neap_field *dynamic_fields; /* Fields of a header defined at run time; borrowed. */
   unsigned dynamic_count;

@@ -136,7 +136,9 @@ struct sim {
 
   /* Scheduler state, kept here so that a simulation can stop and resume anywhere (see sim.c). */
   uint8_t phase;
-  uint32_t turns; /* Number of times that a protocol stack has run in the current PHASE_TURNS. */
+  /* Number of times that protocol stacks have run since the scheduler entered PHASE_TURNS, the
+   * phase in which stacks process their queued messages and events. */
+  uint32_t turns;
   uint32_t stalled_iterations; /* Scheduler iterations since virtual time last advanced. */
   /* Highest datagram id and timer id that the current scheduler iteration handles. Datagrams and
    * timers created during their phase wait for the next iteration. */
@@ -250,8 +252,9 @@ void neap_sim_schedule(
   struct sim *sim, const struct packet *packet, struct endpoint *to, uint64_t at);
 /* Returns the earliest arrival time, or UINT64_MAX if no packet is in flight. */
 uint64_t neap_sim_next_arrival(const struct sim *sim);
-/* Delivers the next datagram whose arrival time has been reached. Returns false if there is none. A
- * list of simultaneous datagrams is left in the queue if its first id is greater than `last`. */
+/* Delivers the next datagram whose arrival time has been reached. Returns false if there is none.
+ * `last` is a datagram id that excludes datagrams sent later. Datagrams that arrive simultaneously
+ * are queued as a list, and only the list's first id is compared with `last`. */
 bool neap_sim_deliver_next(struct sim *sim, uint64_t last);
 /* Delivers one buffered packet to a host, even if it is paused. Returns false if there is none. */
 bool neap_sim_read_buffer(struct sim *sim, struct host *host);

@@ -282,8 +282,9 @@ struct learner {
   struct neap_reader r;
 };
 
-/* Marks `len` bytes of the cached header structs as bytes that an outgoing message must equal to
- * use this pattern. They start `at` bytes into p->headers[word]. */
+/* Adds a byte range of the cached header structs to the pattern's comparison mask. An outgoing
+ * message can use the pattern only if its headers have the same bytes there. The range is `len`
+ * bytes long and starts `at` bytes into p->headers[word]. */
 static void require_match(struct neap_pattern *p, uint32_t word, uint32_t at, uint32_t len)
 {
   uint8_t *mask = (uint8_t *)&p->mask[word] + at;

@@ -26,8 +26,9 @@ local stdin = require "neap.runtime.stdin"
 ---@param sim? neap.Sim the simulation to control
 function neap.repl(sim) return require "neap.repl.here"(sim) end
 
--- Returns whether neap.run should accept REPL connections. If the `repl` option is a duration,
--- returns that instead, in nanoseconds: the time that one REPL input may block the process.
+-- Interprets the `repl` option of neap.run. Returns true or false for whether to accept REPL
+-- connections. If the option is a duration, returns it in nanoseconds: connections are accepted,
+-- and one REPL input may block the process for that long.
 local function repl_setting(options)
   options = Options.check("run", aliases.translate(aliases.options.run, options), { repl = "any" })
   if options.repl ~= nil then

@@ -114,7 +114,9 @@ static void measure(struct rates *r, const struct bench_load *load, bench_work *
 
 /* ---- Benchmarks ---- */
 
-/* Compares a group with raw UDP datagrams of `raw_size` bytes. A goal of 0 is not checked. */
+/* Compares a group's throughput with that of raw UDP datagrams of `raw_size` bytes. The goals are
+ * at least `min_ratio` times the raw byte rate, at most `cost` times the raw CPU time per byte, and
+ * at least `min_rate` messages per second. A goal of 0 is not checked. */
 static void compare_with_raw(bool json, const char *row, const struct bench_load *load,
   uint32_t raw_size, double min_ratio, double cost, double min_rate)
 {

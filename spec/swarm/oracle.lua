@@ -281,7 +281,9 @@ function Oracle:has(entry, member, received)
     if other == entry then position = index end
   end
   local before = find_offset(entry.stream, entries, received, member, 0)
-  while position and before do -- Identical bodies can match at several offsets.
+  -- `before` is the number of messages sent before the first one that the member received. Bodies
+  -- are not unique, so several values may fit; try each of them.
+  while position and before do
     if received.done + before >= position then return true end
     before = find_offset(entry.stream, entries, received, member, before + 1)
   end

@@ -33,7 +33,8 @@ struct hold {
   struct hold *next;
   const struct neap_layer *origin;
   uint64_t hold_id;
-  struct neap_digest *digest; /* Owned reference; NULL if the hold has no digest yet. */
+  /* Owned. The multicasts after this digest must not be purged. NULL until the digest is known. */
+  struct neap_digest *digest;
 };
 
 struct check_stable {
@@ -42,9 +43,11 @@ struct check_stable {
   uint64_t delivered, entries_checked, purges_checked; /* counters */
   struct hold *first;                                  /* Owned list of this member's holds. */
   bool awaiting_state;                                 /* This member is fetching a state. */
-  const struct neap_layer *purging_layer; /* Borrowed. The layer with the highest_purged gauge. */
+  /* Borrowed. The layer that purges multicasts, recognized by its highest_purged gauge. */
+  const struct neap_layer *purging_layer;
   const struct neap_attr *purged_attr;
-  uint64_t highest_purged; /* Value of the gauge at the end of the last turn. */
+  /* Value of that layer's highest_purged gauge when the stack last finished running. */
+  uint64_t highest_purged;
   struct neap_checker judge;
 };
 

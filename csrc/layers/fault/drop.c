@@ -186,7 +186,8 @@ static int drop_validate(const struct neap_layer *layer, const struct neap_attr 
 {
   if (strlen(value->text) < NEAP_RULE_TEXT)
     return neap_selector_validate(layer, attr, value, reason, size);
-  snprintf(reason, size, "a drop rule must be at most %d bytes long", NEAP_RULE_TEXT - 1);
+  snprintf(reason, size, "a drop rule must be at most %d bytes long, got %zu", NEAP_RULE_TEXT - 1,
+    strlen(value->text));
   return NEAP_CONFIG;
 }
 

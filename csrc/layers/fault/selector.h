@@ -80,11 +80,13 @@ struct neap_delay_queue {
   struct neap_timer timer, background_timer;
 };
 
-/* Initializes a queue with capacity 0 and sets the callbacks of its two timers. */
+/* Initializes a queue with capacity 0, for incoming messages if `up` is set. `fire` is the timer
+ * callback for ordinary messages, and `fire_background` for periodic traffic such as heartbeats. */
 void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
   neap_timer_fn *fire, neap_timer_fn *fire_background);
 
-/* Sets the capacity, 1 to NEAP_DELAY_QUEUE_MAX. Excess messages are passed on, lowest key first. */
+/* Sets the capacity, 1 to NEAP_DELAY_QUEUE_MAX. Messages that no longer fit are taken from the
+ * front of the queue and passed to the next layer. */
 void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity);
 
 /* Queues m under `key`, taking ownership, and makes the queue's timer fire within `delay` ns. The

@@ -39,9 +39,11 @@ struct flow_stream {
   struct neap_layer *layer; /* Borrowed. */
   struct neap_peer *peer;   /* Borrowed destination; NULL for multicasts. */
   uint64_t spent;           /* Total bytes sent that cost credits. */
-  uint64_t charged;         /* Total bytes sent, as counted by the send gate (core/gate.h). */
-  uint64_t gate_limit;      /* Sends block when `charged` reaches this; UINT64_MAX for no limit. */
-  uint64_t warn_at;         /* Time after which a send that is still blocked causes a warning. */
+  /* Total bytes counted against the application's send limit (core/gate.h), whether or not they
+   * cost credits. */
+  uint64_t charged;
+  uint64_t gate_limit; /* Sends block when `charged` reaches this; UINT64_MAX for no limit. */
+  uint64_t warn_at;    /* Time after which a send that is still blocked causes a warning. */
   /* Timers for the first and the subsequent credit requests while a send is blocked. */
   struct neap_timer request_timer, retry_timer;
 };
@@ -60,9 +62,10 @@ struct flow_peer {
   /* Receiving from the peer. */
   struct neap_byte_counter *applied; /* Owned count of processed bytes; NULL until needed. */
   uint64_t arrived;                  /* Total bytes passed up. */
-  uint64_t last_applied;             /* applied->bytes at the last bytes_consumed event. */
-  uint64_t replenished;              /* Total bytes for which credits were returned. */
-  uint64_t backlog, max_backlog;     /* Bytes buffered behind a gap, and their peak; mfc only. */
+  /* Total bytes processed (applied->bytes) when this layer last handled a bytes_consumed event. */
+  uint64_t last_applied;
+  uint64_t replenished;          /* Total bytes for which credits were returned. */
+  uint64_t backlog, max_backlog; /* Bytes buffered behind a gap, and their peak; mfc only. */
   /* Size of the peer's last credit request below max_credits / 2, or 0. Such a request shows that
    * the peer has a lower max_credits and must be replenished sooner. */
   uint64_t small_request;
@@ -95,7 +98,8 @@ void neap_flow_down(struct neap_layer *layer, struct neap_batch *batch);
 void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch);
 /* Handles the view, send_blocked, bytes_consumed and backlog events. */
 enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up);
-/* Shifts all limits by the change in max_credits, and returns any credits that are now due. */
+/* Handles a parameter change. Adds the change in max_credits to the credits for sending to each
+ * member, and sends any replenishments that are due under the new values. */
 void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr);
 /* Stops the peer's timers and closes its byte counter. */
 void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);

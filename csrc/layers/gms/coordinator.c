@@ -289,7 +289,8 @@ static uint32_t policy_rank_of(const struct gms *g, const struct neap_peer *peer
   return p && p->policy_rank ? p->policy_rank : UINT32_MAX;
 }
 
-/* Like default_members(), but applies the membership policy's order with a stable sort. */
+/* Fills `members` with the members of the next view and returns their number. They are those of
+ * default_members(), sorted in the order that the application's membership policy chose, if any. */
 static uint32_t next_members(struct gms *g, bool with_joiners, struct neap_peer **members)
 {
   uint32_t count = default_members(g, with_joiners, members);

@@ -74,8 +74,8 @@ static const struct neap_attr gms_attrs[] = {
     .choices = "message rsvp",
     .doc = "How the coordinator confirms that members have received a view. `message`: it waits "
            "for their view acks. `rsvp`: it also multicasts a synchronous (RSVP) message after "
-           "the view, if the members support it, so that a member that missed the view notices "
-           "the gap. A change applies to the next view."},
+           "the view, if the members support that. A member that missed the view then sees a gap "
+           "in the seqnos. A change applies to the next view."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(60), NEAP_MS(100), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time that the multicasts a joiner needs are kept from being purged while "

@@ -21,7 +21,9 @@ NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_gms_ext_hdr, 1);
 
 enum {
-  GMS_MAX_HOLDS = 8, /* Views with joiners that can await acks at once; further joiners wait. */
+  /* Maximum number of views that have admitted joiners and still await acks. Each needs a struct
+   * gms_hold. At the limit, further joiners wait. */
+  GMS_MAX_HOLDS = 8,
   GMS_MAX_FORMER_MEMBERS = 64, /* Upper limit of num_prev_mbrs. */
   GMS_MAX_PAST_VIEWS = 32,     /* Upper limit of num_prev_views. */
   GMS_MAX_DECISIONS = 32,      /* Entries retained in the decision log. */
@@ -46,12 +48,13 @@ struct gms_peer {
   struct neap_peer *peer;     /* Borrowed. */
   struct neap_link join_link; /* Entry in gms.joiners. */
   uint64_t acked;             /* Highest view number that the peer has acked. */
-  uint64_t early_ack;         /* Acked view number that is not installed here yet, or 0. */
-  uint64_t joined_in;         /* Number of the first view known to include the peer, or 0. */
-  uint32_t policy_rank;       /* 1-based position chosen by the membership policy; 0 if none. */
-  bool joining;               /* The peer's join request is queued in gms.joiners. */
-  bool needs_join_rsp;        /* The peer is in the view but has repeated its JOIN_REQ. */
-  bool resolved;              /* Discovery has reported the peer's name or physical address. */
+  /* Number of a view that the peer has acked but this member has not installed yet, or 0. */
+  uint64_t early_ack;
+  uint64_t joined_in;   /* Number of the first view known to include the peer, or 0. */
+  uint32_t policy_rank; /* 1-based position chosen by the membership policy; 0 if none. */
+  bool joining;         /* The peer's join request is queued in gms.joiners. */
+  bool needs_join_rsp;  /* The peer is in the view but has repeated its JOIN_REQ. */
+  bool resolved;        /* Discovery has reported the peer's name or physical address. */
 
   /* Reasons to remove the peer from the next view. */
   bool leaving;        /* A LEAVE_REQ for the peer arrived, directly or forwarded. */
@@ -63,10 +66,11 @@ struct gms_peer {
 /* A hold on a join digest. While it exists, multicasts above the digest are not purged, so the
  * joiners can still request their retransmission. */
 struct gms_hold {
-  uint64_t id;                /* hold_id of the hold and release events; 0 if the slot is free. */
-  uint64_t view;              /* Number of the view that admitted the joiners. */
-  uint64_t deadline;          /* When hold_timeout expires. */
-  struct neap_digest *digest; /* Owned; NULL until the view has been created. */
+  uint64_t id;       /* hold_id of the hold and release events; 0 if the slot is free. */
+  uint64_t view;     /* Number of the view that admitted the joiners. */
+  uint64_t deadline; /* When hold_timeout expires. */
+  /* Owned. The joiners need the multicasts after this digest. NULL until their view is created. */
+  struct neap_digest *digest;
 };
 
 /* A former member, and the id (creator and number) of the view that removed it. */
@@ -373,8 +377,8 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to);
 void gms_send_excluded(
   struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number);
 
-/* If `peer` is one of the last num_prev_mbrs former members, calls gms_send_excluded() for it and
- * returns true. */
+/* Tells a former member that it has been excluded (see gms_send_excluded()). Returns false, and
+ * sends nothing, if `peer` is not among the last num_prev_mbrs members that were removed. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
 
 /* Handles a notice that this member was excluded. Rejoins if the excluding view's creator had the

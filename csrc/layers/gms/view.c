@@ -263,8 +263,9 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   if (neap_view_compare(current, view->number, &view->creator) == 0) return;
   g->stale++;
   if (created_by(current, m->from)) return; /* The sender has since created the current view. */
-  /* A view from before this member joined naturally omits it. A later one indicates an exclusion
-   * or a split, even if this member has moved on to higher numbers. */
+  /* A view from before this member joined is expected to omit it. If a later view omits it, this
+   * member was excluded or the group has split. That holds even if this member has since installed
+   * a view with a higher number. */
   bool is_relevant =
     view->number > g->first_view_number || can_exclude(g, &view->creator, view->number);
   if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)) && is_relevant) {

@@ -27,7 +27,8 @@
 
 /* NAK retry interval until the RTT is measured; longer than a round trip on any LAN. */
 #define DEFAULT_RETRY_INTERVAL NEAP_MS(10)
-/* Shorter retry intervals would be exceeded by scheduling delays on a busy host. */
+/* Minimum time before a NAK is repeated. With a shorter time, scheduling delays on a busy host
+ * would cause needless repeats. */
 #define MIN_RETRY_INTERVAL NEAP_MS(2)
 /* Bounds the part of the NAK jitter that grows with the group size; a guess. */
 #define MAX_JITTER NEAP_MS(10)
@@ -59,7 +60,8 @@ static bool use_multicast_naks(const struct nakack *n)
 /* Returns true if the sender's highest known seqno rose within THIRD_PARTY_XMIT_TIMEOUT. */
 static bool recently_advanced(struct nakack *n, struct neap_peer *sender)
 {
-  /* Use the sender's live stream; a stream that is replayed for a state transfer never grows. */
+  /* Look up the sender's regular stream. The caller may be working on a second stream, which
+   * refetches old messages for a state transfer and whose highest seqno never advances. */
   struct stream *s = neap_peer_state(&n->layer, sender);
   uint64_t end = neap_max(s->nak.highest_known, s->win.high), now = neap_now(&n->layer);
   if (end != s->nak.advanced_to) s->nak.advanced_at = now;
@@ -274,8 +276,8 @@ void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool
   if (neap_seqno_after(seqno, max)) seqno = max;
   start_repair_sample(n, s, seqno);
   if (neap_seqno_after(seqno, s->nak.highest_known)) s->nak.highest_known = seqno;
-  /* With gap_delay = "tick", request a seqno that the sender announced as its highest immediately,
-   * as JGroups does. Earlier gaps are left to the periodic timer. */
+  /* With gap_delay = "tick", gaps normally wait for the periodic timer. As in JGroups, there is one
+   * exception: a missing seqno that the sender announced as its highest is requested at once. */
   bool can_request = !s->nak.unrecoverable && !s->backpressured && n->config.xmit_interval;
   if (urgent && n->config.gap_delay == GAP_DELAY_TICK && neap_seqno_after(seqno, s->win.high) &&
       can_request)
@@ -315,7 +317,8 @@ static void run_tick(struct nakack *n, struct stream *s)
   s->nak.highest_scheduled = highest_requestable(n, s);
 }
 
-/* Sends the first NAKs for the gaps up to highest_scheduled, and schedules their retry. */
+/* Sends NAKs for the missing seqnos up to s->nak.highest_scheduled that have not been requested
+ * yet. Their range becomes a struct nak_round, so that they are retried together. */
 static void start_round(struct nakack *n, struct stream *s)
 {
   uint64_t from = neap_seqno_after(s->nak.highest_requested, s->win.hd)

@@ -314,7 +314,8 @@ static struct neap_member_list *pending_members(const struct nakack *n)
   return members;
 }
 
-/* Reports the result of the mode change, NEAP_OK or NEAP_TIMEOUT, to the caller of `set`. */
+/* Ends a switch between ack and nak mode. A reconfig_done event reports `code`, NEAP_OK or
+ * NEAP_TIMEOUT, to the application. */
 static void finish_mode_change(struct nakack *n, int code)
 {
   struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = pending_members(n));

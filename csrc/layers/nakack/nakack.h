@@ -32,8 +32,9 @@ enum { NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_ON, NAKACK_MCAST_NAK_AUTO };
 enum { NAKACK_VOTES_UNKNOWN, NAKACK_VOTES_YES, NAKACK_VOTES_NO };
 
 enum {
-  NAKACK_MAX_WINDOW_BYTES = 1 << 30,    /* Upper limit of the parameters that are sizes. */
-  NAKACK_MAX_WINDOW_MESSAGES = 1 << 18, /* A ring for this many messages takes 2 MB. */
+  NAKACK_MAX_WINDOW_BYTES = 1 << 30, /* Upper limit of the parameters that are sizes. */
+  /* Upper limit of window_messages. The slots of a window of this size take 2 MB. */
+  NAKACK_MAX_WINDOW_MESSAGES = 1 << 18,
   /* Seqnos that a window can span: twice the largest send window, plus internal messages. */
   NAKACK_MAX_WINDOW_SPAN = 1 << 20,
 };
@@ -59,7 +60,8 @@ struct nak_round {
   uint64_t from, to;
   uint64_t interval; /* Current retry interval. */
   uint64_t due;      /* Time of the next retry. */
-  uint32_t count;    /* Seqnos that this member requested; 0 if it has sent no NAK for the range. */
+  /* Number of seqnos in the range that this member requested; 0 if it has sent no NAK for them. */
+  uint32_t count;
 };
 
 /* Gap detection and NAK timing for one stream. nak.c has a diagram of the first three fields. */
@@ -200,21 +202,24 @@ struct nakack_pacing {
 
 /* Timing of the announcements of the highest sent seqno. */
 struct nakack_announce {
-  uint64_t count; /* Timer-driven announcements since the last send. */
+  /* Number of times the timer has announced the highest seqno since the last multicast was sent. */
+  uint64_t count;
   uint64_t last_send_time;
   uint64_t mean_send_gap; /* Smoothed time between sends; 0 at the start of a burst. */
   uint64_t unacked_since; /* Since when some multicast has been unacked; 0 if none is. */
   uint64_t bytes_sent;    /* Bytes counted towards resend_last_seqno_bytes. */
   /* Highest seqno sent when acks were last requested because sends were about to block; else 0. */
   uint64_t poll_seqno;
-  uint64_t poll_bytes; /* Total bytes sent up to poll_seqno. */
+  /* Total bytes sent when acks were last requested (see poll_seqno). Spaces out such requests. */
+  uint64_t poll_bytes;
   struct neap_timer timer;
 };
 
 /* A change of this sender's `retransmission` mode (ack or nak) that is in progress. */
 struct nakack_mode_change {
-  bool unsent;             /* The MODE message waits for a view that has only Neap members. */
-  bool awaited;            /* Completion has yet to be reported with RECONFIG_DONE. */
+  bool unsent; /* The MODE message waits for a view that has only Neap members. */
+  /* The reconfig_done event, which reports the result of the change, has not been sent yet. */
+  bool awaited;
   uint64_t seqno;          /* Seqno of the latest MODE message; 0 once all have acked it. */
   struct neap_timer timer; /* Expires after mode_timeout. */
 };

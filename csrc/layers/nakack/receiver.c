@@ -394,8 +394,9 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   return true;
 }
 
-/* Buffers the messages at the front of `batch` that have consecutive seqnos from `first`, which is
- * above any seqno received so far. Returns false if there are none. */
+/* Moves messages from the front of `batch` to the receive window, as long as their headers match
+ * `filter` and their seqnos are `first`, `first` + 1 and so on. `first` must be above every seqno
+ * received so far. Returns false if no message was moved. */
 static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter filter,
   struct neap_batch *batch, uint64_t first)
 {

@@ -557,7 +557,7 @@ static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
   if (first || was_slowest || n->mode_change.seqno) on_acks_changed(n);
 }
 
-/* Records the highest local seqno that a member has received. */
+/* Records `seqno` as the highest of this member's multicasts that s->peer has received. */
 static void record_received(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   if (neap_seqno_after(seqno, n->own->win.high)) {

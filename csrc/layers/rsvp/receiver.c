@@ -29,7 +29,9 @@
  * extension header. */
 enum { TAG_HAS_EXT = 1 << 16 };
 
-/* Returns the request's record if its state is in the mask `states`, or NULL. `p` may be NULL. */
+/* Returns the ack record for the synchronous send that peer `p` identifies by `id` and `number`.
+ * Returns NULL if `p` is NULL or has no such record in one of `states`, a mask of enum
+ * ack_state. */
 static struct ack_record *find_record(struct peer *p, uint16_t id, uint64_t number, unsigned states)
 {
   if (!p || !p->peer) return NULL;
@@ -49,7 +51,8 @@ static void free_record(struct rsvp *r, struct peer *p, struct ack_record *recor
   if (neap_list_empty(&p->records)) neap_peer_release(&r->layer, p->peer);
 }
 
-/* Frees up to `max_count` records whose state is in the mask `states`, oldest first. */
+/* Frees up to `max_count` of the peer's ack records, oldest first. Only records in one of `states`,
+ * a mask of enum ack_state, are freed. */
 static void free_matching(struct rsvp *r, struct peer *p, unsigned states, uint32_t max_count)
 {
   if (!p->peer) return;
@@ -93,8 +96,8 @@ static void add_record(
    * the record would leak. */
   if (state & (OOB_STORED | ACKED_EARLY | OOB_DELIVERED) && !neap_in_view(r->layer.view, peer))
     return;
-  /* Bound the records that can outlive their message. If one is dropped, the sender's next reminder
-   * (beacon) triggers the ack. */
+  /* Ack records in these states can remain after their message is freed, so their number needs a
+   * limit. Without a record, the ack is sent when the sender's next reminder (beacon) arrives. */
   if (state & (OOB_STORED | OOB_DELIVERED | DEFERRED) && r->pending_acks >= RSVP_IDS) {
     r->dropped_acks++;
     return;

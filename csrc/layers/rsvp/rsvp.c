@@ -50,10 +50,10 @@ static const struct neap_attr rsvp_attrs[] = {
            "`delivery`: the application has processed it."},
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
-    .doc = "Interval between beacons, the empty messages that follow an unacked synchronous send "
-           "so that receivers detect its loss. 0 disables them. A send whose timeout is not "
-           "longer than this interval uses a third of its timeout instead. A change also applies "
-           "to pending sends."},
+    .doc = "Interval between beacons; 0 disables them. A beacon is an empty message that follows "
+           "an unacked synchronous send, so that receivers notice if the send was lost. If a "
+           "send's timeout does not exceed this interval, a third of that timeout is used as the "
+           "interval. A change also applies to pending sends."},
   {NEAP_PARAM, "resend", AT(resend), "", RESEND_AUTO, .type = NEAP_CHOICE, .live = NEAP_TIMER,
     .choices = "auto beacon payload off",
     .doc = "What the sender transmits while a synchronous send is unacked. `beacon`: an empty "

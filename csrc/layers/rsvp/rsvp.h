@@ -41,8 +41,10 @@ struct request {
   struct neap_peer *to;        /* Owned reference to the destination; NULL for a multicast. */
   struct target *targets;      /* Owned array of `count` entries. */
   struct neap_msg *payload;    /* Owned copy of the message for resend = payload, or NULL. */
-  uint64_t number;             /* Identifies the request to Neap members; never reused. */
-  uint64_t seqno;              /* Assigned to the message by the reliability layer; 0 if unknown. */
+  /* Identifies this synchronous send to Neap receivers. Unlike the 16-bit id in the JGroups header,
+   * it is never reused. */
+  uint64_t number;
+  uint64_t seqno; /* Assigned to the message by the reliability layer; 0 if unknown. */
   uint64_t started_at;
   uint64_t deadline;       /* Time at which the request fails; 0 for no timeout. */
   uint64_t beacon_at;      /* Time of the next beacon (reminder to ack); 0 if disabled. */
@@ -66,7 +68,9 @@ enum ack_state {
   OOB_DELIVERED = 2, /* OOB and passed up; the ack waits for earlier messages. */
   PROCESSING = 4,    /* Passed up; the ack waits for the application. */
   DEFERRED = 8,      /* The ack waits for the end of a state transfer. */
-  OOB_STORED = 16,   /* OOB, stored behind a gap, and about to reach this layer. */
+  /* An OOB message that a lower layer has received and is about to pass up. The ack waits for
+   * earlier messages that are missing. */
+  OOB_STORED = 16,
 };
 
 /* Tracks a received request until it has been both acked and passed up. */
@@ -94,7 +98,8 @@ struct rsvp {
   uint64_t acks_sent, dropped_acks, beacons_acked, stale, refused, payloads_sent, payloads_skipped,
     ack_loss_notices;
 
-  uint64_t admitted; /* Total number of requests that the application has submitted. */
+  /* Total number of synchronous sends and flushes that the application has submitted. */
+  uint64_t admitted;
   uint64_t next_number;
   uint16_t next_id;
   bool awaiting_state; /* A state transfer has set the digest but not yet installed the state. */
@@ -150,7 +155,8 @@ neap_timer_fn neap_rsvp_on_timer;
 
 /* ---- receiver.c ---- */
 
-/* Acks a request that the reliability layer has stored, if that meets its ack_on setting. */
+/* Handles a `stored` event: a message has entered the receive window of nakack or unicast. If it is
+ * a synchronous send, acks it, unless its ack_on setting requires waiting longer. */
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event);
 /* Acks or starts tracking `m` if it is a request. Call it before passing `m` up. */
 void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m);

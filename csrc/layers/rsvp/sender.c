@@ -516,7 +516,8 @@ void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (due != UINT64_MAX) neap_timer_start(layer, timer, due - now);
 }
 
-/* Asks the reliability layer whether it uses ack mode for the request's destination. */
+/* Asks nakack or unicast whether it uses ack mode for the destination of a synchronous send. The
+ * answer arrives later as an event and sets req->ack_mode. */
 static void query_xmit_mode(struct rsvp *r, const struct request *req)
 {
   neap_query_down(

@@ -194,7 +194,8 @@ void settings_send_status(struct settings *s)
   else if (coordinator->generation)
     settings_send(s, coordinator, &hdr, settings_table_body(&s->current));
   else
-    /* A JGroups coordinator sends no settings, so decide the outcome from the local ones. */
+    /* A JGroups coordinator never sends the group settings. Use the local copy to decide whether
+     * the changes that this member requested from an earlier coordinator were committed. */
     settings_resolve_orphans(s);
 }
 

@@ -16,10 +16,11 @@
 #include "core/layer.h"
 
 enum {
-  SETTINGS_TEXT_SIZE = 4096,   /* Buffer size for the text of a settings table or request. */
-  SETTINGS_MAX_CHANGES = 128,  /* Maximum parameters modified by one settings update. */
-  SETTINGS_MAX_QUEUED = 256,   /* Upper limit of max_queued. */
-  SETTINGS_MAX_PENDING = 16,   /* Unfinished requests per member. */
+  SETTINGS_TEXT_SIZE = 4096,  /* Buffer size for the text of a settings table or request. */
+  SETTINGS_MAX_CHANGES = 128, /* Maximum parameters modified by one settings update. */
+  SETTINGS_MAX_QUEUED = 256,  /* Upper limit of max_queued. */
+  /* Group-wide changes that one member can have in progress. More fail with NEAP_WOULD_BLOCK. */
+  SETTINGS_MAX_PENDING = 16,
   SETTINGS_REASON_SIZE = 1024, /* Buffer size for the explanation of a failure. */
 };
 
@@ -70,8 +71,10 @@ struct local_request {
 /* The outcome of a request, as reported in the settings_done event. */
 struct outcome {
   uint32_t request_id;
-  int code;               /* 0, or a negative error code. */
-  uint64_t epoch;         /* The new epoch if the change is known to be committed; otherwise 0. */
+  int code; /* 0, or a negative error code. */
+  /* Version number of the new group settings if the change is known to be committed; otherwise
+   * 0. */
+  uint64_t epoch;
   struct neap_slice text; /* The members that did not respond, or the reason for the failure. */
   bool all_applied;       /* Every member has confirmed the change. */
 };

@@ -582,8 +582,9 @@ void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer)
   if (peer == s->provider && s->fetch_step < FETCH_INSTALLING)
     on_connection_lost(s);
   else if (p && p->last_request_sent)
-    send_cancel(
-      s, peer, p->last_request_sent); /* An earlier STORED or CANCEL may have been lost. */
+    /* The peer may still be retaining multicasts for an earlier transfer, if the reset lost the
+     * STORED or CANCEL message that releases them. */
+    send_cancel(s, peer, p->last_request_sent);
 }
 
 /* Chunks are not numbered, so a change of connection could lose or repeat one unnoticed. */

@@ -14,7 +14,9 @@
 
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 
-enum { STATE_APPLIED, STATE_BARRIER }; /* Values of the `mode` parameter. */
+/* Values of the `mode` parameter. With STATE_APPLIED, the provider keeps delivering messages during
+ * a transfer. With STATE_BARRIER, both sides pause delivery briefly. */
+enum { STATE_APPLIED, STATE_BARRIER };
 
 enum { STATE_QUEUE_MAX = 64 }; /* Capacity of the provider's request queue; a guess. */
 
@@ -71,18 +73,20 @@ struct state_transfer {
   uint64_t skipped, replayed, stale, malformed, backpressure_events;
 
   /* Requester */
-  uint8_t fetch_step;         /* enum fetch_step */
-  bool fixed_provider;        /* The application named the provider. */
-  bool begin_sent;            /* state_begin was sent to the application. */
-  bool app_ready;             /* The application has processed the messages before state_begin. */
-  bool rewound;               /* nakack redelivers from start_digest; multicasts are buffered. */
+  uint8_t fetch_step;  /* enum fetch_step */
+  bool fixed_provider; /* The application named the provider. */
+  bool begin_sent;     /* state_begin was sent to the application. */
+  bool app_ready;      /* The application has processed the messages before state_begin. */
+  /* nakack has been told to deliver the multicasts after start_digest again. They are buffered
+   * until the state is installed. */
+  bool rewound;
   bool caught_up;             /* All multicasts that must be replayed have arrived. */
   bool end_received;          /* The provider's END has arrived. */
-  uint8_t fetch_mode;         /* Mode of the transfer, as confirmed by the provider. */
+  uint8_t fetch_mode;         /* STATE_APPLIED or STATE_BARRIER, as confirmed by the provider. */
   uint8_t connection_resets;  /* Connection resets during the current get_state call. */
   uint32_t request_id;        /* The application's id for the get_state call. */
   uint32_t number;            /* Transfer number, incremented for each request sent. */
-  uint64_t provider_view;     /* Number of the view in which the start digest was taken. */
+  uint64_t provider_view;     /* The provider's view number when it began to read its state. */
   uint64_t bytes_consumed;    /* Bytes of state that the application has processed. */
   struct neap_peer *provider; /* Owned reference. */
   struct neap_digest *start_digest; /* Owned. Multicasts that the state includes. */

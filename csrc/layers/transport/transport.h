@@ -19,7 +19,9 @@ enum {
   NEAP_PACKET_OVERHEAD = 1024,  /* Reserved for the packet header and one message's headers. */
   NEAP_PACKET_MAX = 65507,      /* Largest UDP payload over IPv4. */
   NEAP_PACKET_AUTO_MAX = 61440, /* Limit for max_packet=auto; fits a full fragment. */
-  NEAP_BUNDLES = 32             /* Packets being filled at once; one bit each in the `open` mask. */
+  /* Packets that can be filled at once, one per destination. To make room for another destination,
+   * one of them is sent early. Each has a bit in the 32-bit mask neap_transport.open. */
+  NEAP_BUNDLES = 32
 };
 
 /* A packet being written. */

@@ -104,9 +104,10 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
-  /* Start the window accounting at the totals that the send gate has admitted for this peer. None
-   * of those messages is still in a higher layer, because the application can send to a member only
-   * after the view that creates this state. */
+  /* Send limits are expressed in running totals of what the application has sent to the peer
+   * (core/gate.h), so start the empty send window at the current totals. No message in those totals
+   * can still be on its way down: the application can send to a member only after it has seen the
+   * view that creates this state. */
   p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
   neap_unicast_update_gate(u, p);
   return p;
@@ -275,9 +276,9 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
   if (!in->open) return;
-  /* Defer the close while a message is being processed: only fully processed messages are
-   * remembered afterwards, so it could be delivered twice. Also wait for buffered messages, which
-   * may already have been acked by rsvp or delivered OOB. */
+  /* Defer the close while the application is processing a message. A closed connection remembers
+   * only fully processed messages, so that message could be delivered again. Also wait for buffered
+   * messages, which may already have been acked by rsvp or delivered OOB. */
   bool busy = in->receipts->completion.outstanding ||
               (in->window.stored && p->is_member && !in->sender_closed);
   if (busy) {
@@ -358,7 +359,8 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
   if (!p->peer) return;
   free_send_window(u, p);
   neap_unicast_discard_recv(u, p);
-  /* The local member has `receipts` but no receive window, so they were not closed above. */
+  /* Unicasts to the local member use `receipts` without a receive window. In that case,
+   * neap_unicast_discard_recv() has not closed `receipts`. */
   if (p->in.receipts) neap_receipts_close(p->in.receipts);
   neap_timer_stop(&p->expiry_timer);
   if (!peer->self) neap_gate_clear_limit(layer, peer);

@@ -209,7 +209,8 @@ static void resend(
   struct neap_uni_hdr hdr = *neap_uni_hdr_get(m, &u->layer);
   m->marks |= NEAP_RETRANSMITTED;
   hdr.conn = (int16_t)out->conn;
-  hdr.first |= first; /* Never cleared: the lower seqnos remain acked. */
+  /* The `first` flag says that all lower seqnos are acked. That stays true, so never clear it. */
+  hdr.first |= first;
   *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = hdr;
   if (hdr.first) neap_unicast_put_epoch(u, p, m);
   if (seqno == out->rtt_seqno)

@@ -34,7 +34,9 @@ enum neap_uni_ext_type {
 /* Values are sent on the wire and index the choices of the `retransmission` attribute. */
 enum neap_uni_mode {
   NEAP_UNI_ACK_MODE, /* Prompt acks; the sender retransmits when one is overdue. */
-  NEAP_UNI_NAK_MODE, /* Infrequent acks, which also reveal a lost last message. */
+  /* Infrequent acks. They save traffic, but the sender takes longer to notice that its last message
+   * was lost. */
+  NEAP_UNI_NAK_MODE,
 };
 
 /* Resynchronization methods, in the order of the `sync` attribute's choices. */
@@ -56,7 +58,9 @@ struct send_conn {
   uint8_t mode;              /* enum neap_uni_mode */
   uint32_t epoch;            /* Number of mode changes on this connection. */
   uint64_t mode_seqno;       /* Seqno of the newest unacked MODE message, or 0. */
-  uint32_t unacked_modes;    /* MODE messages sent since all of them were last acked. */
+  /* Number of MODE messages (switches between ack and nak mode) sent. Reset to 0 when the newest
+   * one is acked. */
+  uint32_t unacked_modes;
   bool open;
   bool was_opened;        /* A connection has existed, so `conn` is valid. */
   bool mark_next_first;   /* Set the `first` flag on the next message. */
@@ -69,7 +73,7 @@ struct send_conn {
   uint64_t backoff;       /* Retransmission timeout; 0: derive it from the RTT. */
   /* The message being timed for an RTT sample (0: none), and when it was sent. */
   uint64_t rtt_seqno, rtt_start;
-  /* Time and seqno range of the last NAK that was served. */
+  /* Time and seqno range of the last NAK that this sender answered, to detect duplicate NAKs. */
   uint64_t last_nak_at, last_nak_from, last_nak_to;
   bool syncing;           /* SYNC_OK was sent and is not yet confirmed. */
   uint32_t nonce;         /* Nonce of the latest handshake, or 0. */
@@ -93,7 +97,8 @@ struct recv_conn {
   struct neap_receipts *receipts; /* Owned. Tracks how far the application has processed. */
   uint16_t conn, base;            /* The sender's current and original connection id. */
   uint8_t mode;                   /* enum neap_uni_mode */
-  uint32_t epoch;                 /* The sender's number for the last mode change adopted. */
+  /* The sender numbers its switches between ack and nak mode. This is the one that set `mode`. */
+  uint32_t epoch;
   bool open;
   bool closing;                  /* Close once no message is buffered or being processed. */
   bool sender_closed;            /* The sender has closed, so gaps will never be filled. */
@@ -331,7 +336,8 @@ neap_timer_fn neap_unicast_on_tail_timer;
 /* Fast path for a batch of consecutive regular messages. On true, the caller passes the batch up.
  * On false, the batch is untouched and must be processed message by message. */
 bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_batch *batch);
-/* Handles DATA, opening the connection if the message allows it. Takes ownership of `m`. */
+/* Handles a DATA message, and appends the messages that become deliverable to `up`. A message with
+ * the `first` flag opens the incoming connection. Takes ownership of `m`. */
 void neap_unicast_on_data(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
 /* Adds `m` to the open receive window, or drops it if it is a duplicate or does not fit, and
@@ -346,7 +352,8 @@ void neap_unicast_deliver_ready(
 void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p);
 /* Sends a NAK for the missing messages immediately, unless the application's queue is full. */
 void neap_unicast_nak_now(struct unicast *u, struct peer *p);
-/* Sends or schedules an ack for newly applied messages, and retries a deferred close. */
+/* Called when the application has processed more of the peer's messages. Sends or schedules an ack.
+ * If closing the connection had to wait for those messages, tries to close it again. */
 void neap_unicast_on_applied(struct unicast *u, struct peer *p);
 /* Callbacks of the NAK and ack timers in recv_conn. */
 neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_unicast_on_ack_timer;

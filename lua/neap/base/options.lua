@@ -38,7 +38,7 @@ end
 --- Checks the names and types of options. Raises a usage error at the application's line.
 ---@param operation string name of the function, used as the prefix of error messages
 ---@param options table? the caller's argument
----@param schema table<string, string>
+---@param schema table<string, string> accepted types by option name, such as "string|table"
 ---@return table options the same table, or a new empty one if `options` is nil
 function Options.check(operation, options, schema)
   if options == nil then return {} end

@@ -402,7 +402,8 @@ return function(join, group, options)
     entries = {}, size = 0, -- `size` does not count tombstones
     clock = 0, -- the highest Lamport timestamp seen
     tombstones = { first = 1, last = 0 }, -- queue, oldest first
-    known = {}, -- orphans that the coordinator has announced, by key
+    -- Entries whose writers have left the group and that the coordinator has multicast, by key.
+    known = {},
     watchers = {},
     problems = {}, -- errors that have not been reported yet
   }

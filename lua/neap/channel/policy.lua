@@ -78,7 +78,8 @@ end
 --- Tells the gms layer in which order to list the members of the proposed view.
 ---@param pointer ffi.cdata* struct neap_channel
 ---@param number integer identifies the proposed view
----@param ranks integer[]
+---@param ranks integer[] zero-based indices into the proposed member list, in the new order; empty
+---  for the default order
 function policy.order(pointer, number, ranks)
   local list = ffi.new("uint16_t[?]", math.max(#ranks, 1))
   for index = 1, #ranks do list[index - 1] = ranks[index] end

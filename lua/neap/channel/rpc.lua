@@ -43,7 +43,9 @@ local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT
 
---- Body prefixes of inspection requests and replies. "d-" starts a serialized negative id.
+--- Prefixes that identify the message bodies of remote inspection (debug/remote.lua). "@" marks an
+--- inspection request. Other requests ("?") and replies ("!") belong to inspection if their call id
+--- is negative, in which case its serialized form starts with "d-".
 Rpc.INSPECTION_PREFIXES = { PREFIX .. "@", PREFIX .. "?d-", PREFIX .. "!d-" }
 
 --- Options of neap.call.

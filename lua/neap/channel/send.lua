@@ -3,7 +3,8 @@
 -- A stream is either the multicasts ("all") or the unicasts to one address. When flow control
 -- refuses a message, the message enters its stream's queue. An ordinary coroutine then yields until
 -- the message is accepted. A message callback continues instead, because blocking delivery could
--- deadlock the group; it may queue up to QUEUE_MAX messages.
+-- deadlock the group. Callbacks may queue up to QUEUE_MAX messages per stream; further sends fail
+-- with "would block".
 --
 -- A synchronous send also needs one of the rsvp.max_pending slots. Its timeout runs from the call
 -- and includes the time spent in the queue.
@@ -294,7 +295,9 @@ local function would_block(queue, entry)
   return nil, "would block"
 end
 
--- Handles a send that cannot proceed now: fails it, queues it, or queues it and yields.
+-- Handles a send that cannot proceed now. Normally queues it and yields. An asynchronous send from
+-- a message callback is queued without yielding. Fails with "would block" if `may_block` is false,
+-- the caller cannot yield, or callbacks have already queued QUEUE_MAX messages.
 function Sender:blocked(entry, may_block)
   local queue = self:queue(entry.stream)
   self:warn_no_handler "sends are blocked"
@@ -481,7 +484,8 @@ local function flush_all(self, timeout)
   self.used, self.is_used = {}, {}
   for index = 0, #streams do
     local left = limit and limit > 0 and math.max(limit - (self.world:now() - began), 1)
-    -- Index 0 stands for the multicasts. Unicast destinations that have left are skipped.
+    -- streams[0] is nil, which makes flush_one flush the multicasts. The other elements are unicast
+    -- destinations; skip those that have left the group.
     if index == 0 or self.private.by_address[streams[index]] then
       local handle, code, detail = flush_one(self, streams[index],
         left and quantity.time(left) or timeout)

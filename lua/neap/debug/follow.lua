@@ -40,7 +40,8 @@ local function parse_query(query)
     return { from = query.from, to = query.to, seqno = query.seqno }
   end
   if type(query) ~= "table" or type(query.from) ~= "string" and type(query.from) ~= "table" then
-    errors.raise("follow: expected a message or a table such as { from = \"ann\", seqno = 5 }")
+    errors.raise("follow: expected a message or a table such as { from = \"ann\", seqno = 5 }, "
+      .. "got %s", type(query) == "table" and "from = " .. tostring(query.from) or type(query))
   end
   local function name(value)
     local found = type(value) == "table" and value.name or value

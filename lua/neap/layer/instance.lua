@@ -828,7 +828,8 @@ end
 
 -- ---- Backpressure (see csrc/core/gate.h) ----
 
--- Receives the message count from the C calls in self:admitted and self:send_space.
+-- Output parameter for the C functions behind self:admitted and self:send_space. They return a
+-- number of bytes and store the corresponding number of messages here.
 local messages = ffi.new "uint64_t[1]"
 
 --- Limits how much the application may send. Limits are cumulative, like the right edge of a TCP

@@ -399,7 +399,8 @@ local function execute(self, text, chunk)
     self.request_error = not ok and err or nil
     resume(self, co)
   end
-  -- Nothing serves drive() requests after this point, so make drive() raise an error, not yield.
+  -- session.drive() yields to the loop above, which has now ended. Clear active_chunk so that a
+  -- later call raises an error instead of waiting forever.
   self.active_chunk = nil
   if not outcome and self.run_due then self.run_due() end
   return finished or outcome ~= nil

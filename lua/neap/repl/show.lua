@@ -262,8 +262,9 @@ end
 
 local Full = {}
 
--- Maps each wrapper that show.full returns to the values it stands for. They may be real channels,
--- so storing them in the wrapper would let a read-only session bypass its proxies.
+-- Maps each wrapper that show.full returns to its list of values. The values are stored here, out
+-- of reach of REPL code, because they may include channels. A read-only session must get only
+-- read-only proxies of those.
 local lists = setmetatable({}, { __mode = "k" })
 
 function Full.__tostring(full) return values_text(lists[full], UNLIMITED) end

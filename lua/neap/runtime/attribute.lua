@@ -55,7 +55,7 @@ end
 ---@return table<string, string> renames the current name for each deprecated name
 function attribute.renames(class)
   local renames = {}
-  for old, new in pairs(aliases.attributes[ffi.string(class.name)] or {}) do -- any order: a filter
+  for old, new in pairs(aliases.attributes[ffi.string(class.name)] or {}) do -- any order: copies
     if C.neap_bind_attr_find(class, old) == nil then renames[old] = new end
   end
   return renames
@@ -87,8 +87,8 @@ end
 ---@param channel neap.Channel
 ---@param layer_name string
 ---@param name string
----@return any value
----@return string text
+---@return any value a duration, size, number, boolean or string
+---@return string text the same value, formatted for display
 function attribute.read_text(channel, layer_name, name)
   local layer = attribute.layer(channel, layer_name)
   C.neap_bind_attr_read(layer, C.neap_bind_attr_find(layer.class, name), reading)

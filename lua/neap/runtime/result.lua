@@ -24,7 +24,8 @@ local result = {}
 ---@field get function `list:get(member)` returns the first record with that name or address, or nil
 ---@field truncated? boolean true if elements were omitted because the result was too large
 
--- Limits on the formatted text. The table that a Lua layer returns may be huge or cyclic.
+-- Limits on the nesting depth and number of values when a result is formatted; the rest is shown as
+-- "...". They are needed because a Lua layer may return a huge or cyclic table.
 local MAX_DEPTH, MAX_VALUES = 4, 20000
 
 local function format_scalar(value)

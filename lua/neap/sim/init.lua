@@ -432,7 +432,8 @@ end
 function Sim:inject(options)
   local given = type(options) == "table" and options or {}
   if type(given.from) ~= "string" or type(given.bytes) ~= "string" then
-    errors.raise("inject: options 'from' and 'bytes' are required and must be strings")
+    errors.raise("inject: options 'from' and 'bytes' must be strings, got %s and %s",
+      type(given.from), type(given.bytes))
   end
   local to = given.to ~= nil and member_name(given.to, "inject") or nil
   local address, problem = core.sim_inject(self.handle, given.from, to, given.bytes)
@@ -452,8 +453,8 @@ local function check_not_inside(sim, method)
   end
 end
 
--- If the simulation is replaying a recording, plays it up to time `limit` and returns the result of
--- player:play. Otherwise returns nil.
+-- If the simulation is replaying a recording, plays it up to time `limit` and returns why it
+-- stopped: "end", "time" or "stop" (see player:play). Otherwise returns nil.
 local function play(sim, limit)
   local player = sim.world.player
   return player and player:play(limit)
@@ -497,7 +498,7 @@ end
 ---@param ... any arguments for `f`
 function Sim:spawn(f, ...)
   local world = world_of(self, "spawn")
-  if type(f) ~= "function" then errors.raise("spawn: the first argument must be a function") end
+  if type(f) ~= "function" then errors.raise("spawn: expected a function, got %s", type(f)) end
   world:spawn(f, nil, ...)
 end
 
@@ -581,9 +582,10 @@ end
 function Sim:report(path, options) return require("neap.report").write(self, path, options) end
 
 --- Records the run to a file, for `neap replay`.
---- If the simulation has not started yet, each input is written as it occurs, so the file survives
---- a failed assertion. Otherwise this saves the inputs so far, which requires the option `record`
---- of neap.sim.
+--- A recording lists the inputs: calls that affect the run, such as sends and injected faults. If
+--- the simulation has not started yet, each input is written as it occurs, so the file survives a
+--- failed assertion. Otherwise this saves the inputs so far, which requires the option `record` of
+--- neap.sim.
 --- Changes made directly through the FFI are not recorded. Raises an error on failure.
 ---@api sim:record
 ---@param path string

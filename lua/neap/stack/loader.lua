@@ -7,7 +7,8 @@ local errors = require "neap.base.errors"
 
 local loader = {}
 
--- A stack file may run for a million VM instructions, about a quarter of a second under the hook.
+-- A debug hook runs every STEP_INSTRUCTIONS Lua VM instructions and aborts a stack file after
+-- MAX_STEPS such steps. That takes about a quarter of a second.
 local STEP_INSTRUCTIONS, MAX_STEPS = 1000, 1000
 local LIMIT_ERROR =
   "%s:%d: stack file did not finish within a million instructions (infinite loop?)"

@@ -151,8 +151,8 @@ local function add_faults(answer, snapshot, channel)
   end
 end
 
--- If the diagnosis has no summary, promotes its first line of evidence. Returns the diagnosis, or
--- nil if it has neither.
+-- Ensures that `answer`, the result of a `why` query, has a summary: if it has none, its first line
+-- of evidence becomes the summary. Returns `answer`, or nil if there is no evidence either.
 local function summarize(answer)
   answer.summary = answer.summary or table.remove(answer.evidence, 1)
   return answer.summary and answer

@@ -36,8 +36,8 @@ local capture_reader = {}
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
 -- A longer TCP frame is assumed to mean that the decoder has lost the frame boundaries.
 local FRAME_MAX = 16 * 1024 * 1024
--- The first byte of a TCP frame tells its contents apart. A message without a packet header (sent
--- by FD_SOCK2) starts with two flag bits. A packet starts with the JGroups version, a larger value.
+-- Highest possible first byte of a TCP frame that holds a bare message: one without a packet
+-- header, as sent by FD_SOCK2. A packet starts with the JGroups version, which is a larger value.
 local BARE_FIRST_BYTE_MAX = C.NEAP_LEAD_DEST + C.NEAP_LEAD_SRC
 
 local function u16(text, at)

@@ -33,9 +33,9 @@ local function kind_of(code)
   return kinds[code] or code < C.NEAP_VALUE_STRING and kinds[code - 1] or nil
 end
 
---- Decodes one value from the start of a string.
+--- Decodes one Java value in the JGroups encoding from the start of a string.
 ---@param bytes string
----@param dialect "buffer"|"stream"
+---@param dialect "buffer"|"stream" "buffer" if the value is a whole payload, otherwise "stream"
 ---@return wire.Object? value
 ---@return integer|string result the number of bytes consumed, or the name of the error
 function object.read(bytes, dialect)

@@ -177,8 +177,8 @@ describe("a unicast connection", function()
   end))
 
   it("repeats a lost CLOSE in response to a NAK", function()
-    -- Remove rsvp. After a close it tells the peer that acks may have been lost, and the connection
-    -- opened for that message would hide the lost CLOSE.
+    -- Remove rsvp, which sends the peer a notice when a connection closes. That notice would open a
+    -- new connection, so the loss of the CLOSE would have no effect.
     local g = pair { stack = neap.stack(function(s)
       return s.extend("lan", { "Without rsvp.", s.remove "rsvp" })
     end) }

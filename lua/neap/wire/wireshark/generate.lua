@@ -59,9 +59,11 @@ local function index_conditions(fields)
   return fields
 end
 
--- Builds the table of header layouts that is embedded in the dissector. `headers` is keyed by
--- "<protocol id> <class id>" and also lists these keys in order. Consecutive declarations with the
--- same fields are variants of one header and get the same `slot`; a message may carry only one.
+-- Returns the layouts to embed in the dissector: `headers`, and `tables` for payload structures.
+-- `headers` maps "<protocol id> <class id>" to a layout, and its array part lists those keys.
+--
+-- Consecutive headers with the same fields, such as NAKACK2 and NAKACK4, get the same `slot`
+-- number. A message may carry only one header per slot.
 local function build_schema()
   local headers, tables, slot, previous = {}, {}, 0, nil
   for index, header in ipairs(dissect.headers()) do
