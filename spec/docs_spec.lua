@@ -51,8 +51,8 @@ describe("the documentation #once", function()
   end)
 end)
 
--- Calls f(path) for each spec that a line of the catalogue names, and f(path, title) for each
--- quoted title, which belongs to the last spec before it.
+-- Parses a line of spec/catalogue.md. Calls f(path) for each spec file that it names. For each
+-- quoted test title, calls f(path, title) with the spec file named most recently.
 local function each_reference(line, f)
   local path
   for text, title in line:gmatch '([^"]*)"?([^"]*)"?' do

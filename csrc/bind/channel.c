@@ -120,7 +120,8 @@ void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
   neap_journal_mark_undone(&channel->journal, set);
 }
 
-/* Takes ownership of the current view event, which may be NULL, and frees the previous one. */
+/* Stores the latest view event, so that Lua's pointers to the view's members stay valid. Takes
+ * ownership of `event`, which may be NULL, and frees the event stored before. */
 void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *event)
 {
   struct neap_bind_channel *c = channel->host;

@@ -376,7 +376,8 @@ static int read_bytes(lua_State *L, int fd)
   return 1;
 }
 
-/* core.line_read(fd) -> string | false: reads from any descriptor; see read_bytes(). */
+/* core.line_read(fd) -> string | false
+ * Calls read() once on `fd`. Returns the bytes, "" on EINTR, or false on end of file or error. */
 static int line_read(lua_State *L)
 {
   return read_bytes(L, luaL_checkint(L, 1));

@@ -84,9 +84,11 @@ static void push_send_limit(
 }
 
 /* core.gate(world, channel_id, address?) -> limits | nothing
- * Lists the layers that limit unicasts to `address`, or multicasts if it is nil. Each element is {
- * layer, bytes, messages, max_space }. `bytes` and `messages` are how much more the layer allows to
- * be sent, and `max_space` is the peak of `bytes`. `limits.wanted` is true if a sender is blocked.
+ * Lists the limits that layers impose on unicasts to `address`, or on multicasts if it is nil:
+ *   layer            the layer that imposes the limit
+ *   bytes, messages  how much more the layer allows to be sent
+ *   max_space        the highest value that `bytes` has had
+ * The list's field `wanted` is true if a sender is blocked.
  * Returns nothing if there is no flow control state for the destination. */
 static int gate(lua_State *L)
 {

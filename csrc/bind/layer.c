@@ -277,8 +277,9 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
   neap_batch_move_first(in, last, count, bytes, to);
 }
 
-/* Moves the messages that the Lua layer has passed on from the head of its input batch to its
- * output batches. Until now they were only counted, in `up_run` or `down_run`. */
+/* Carries out a Lua layer's deferred pass_up and pass_down calls. For messages at the head of the
+ * input batch, those calls only increment `up_run` or `down_run`. This function moves that many
+ * messages to the matching output batch. */
 void neap_bind_move_runs(struct neap_bind_layer *l)
 {
   if (l->up_run) move_run(&l->in, l->up_run, &l->out_up);

@@ -198,7 +198,8 @@ static uint32_t read_terms(
 {
   uint32_t count = (uint32_t)lua_objlen(L, index) / 2;
   if (count > NEAP_RULE_TERMS_MAX)
-    luaL_error(L, "a filter may have at most %d name=value terms", NEAP_RULE_TERMS_MAX);
+    luaL_error(
+      L, "a filter may have at most %d name=value terms, got %d", NEAP_RULE_TERMS_MAX, (int)count);
   for (uint32_t i = 0; i < count; i++) {
     terms[i] = (struct neap_rule_term){0};
     lua_rawgeti(L, index, (int)(2 * i + 1));

@@ -108,7 +108,7 @@ extern const char neap_wire_declarations[];
 enum { NEAP_WIRE_OUT = 1 << 20, NEAP_WIRE_ARENA = 1 << 17 };
 
 struct neap_wire {
-  struct neap_header *headers; /* Owned header definitions of neap_wire_stack(), or NULL. */
+  struct neap_header *headers; /* Owned array allocated by neap_wire_stack(), or NULL. */
   struct neap_registry registry;
   /* A copy of `registry` that lists headers in the order in which neap_wire_put() added them. */
   struct neap_registry ordered;

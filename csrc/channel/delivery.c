@@ -112,9 +112,9 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       neap_msg_free(m);
       continue;
     }
-    /* Reliable layers enforce rx_limit themselves, so only unreliable messages, which have no
-     * `receipts`, are dropped here. A reassembled message (`origin` is set) never has `receipts` of
-     * its own but may be reliable, so it is kept. */
+    /* Drop unreliable messages while the application's queue exceeds rx_limit. Reliable messages
+     * have `receipts` set, and their layers enforce the limit. A reassembled message (`fragments`
+     * is set) may be reliable even without `receipts`, so it is kept too. */
     if (!m->receipts && !m->fragments && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);

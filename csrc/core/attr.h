@@ -85,8 +85,8 @@ struct neap_value neap_attr_default(const struct neap_attr *attr);
 int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_value *value,
   char *reason, size_t size);
 
-/* Like neap_attr_parse(), but for a number. Durations and sizes other than 0 are refused, because
- * they need a unit. */
+/* Converts `number` to a value for `attr` and checks its range. Returns 0, or NEAP_CONFIG with a
+ * message in `reason`. For a duration or size, only 0 is accepted: other values need a unit. */
 int neap_attr_number(
   const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size);
 

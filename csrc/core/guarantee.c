@@ -173,8 +173,9 @@ static void append_conditions(struct neap_text *text, const struct term *t)
       c.negated ? "is not" : "=", (int)c.value_len, c.value);
 }
 
-/* Appends `prefix` and the known layer classes that provide the guarantee, for example
- * "x when a = 1 or b = 2". Appends nothing if there is no such class. */
+/* Appends `prefix` and the names of the layer classes that provide the guarantee, joined by "or".
+ * A class that provides it only with certain settings appears as "LAYER when PARAMETER = VALUE".
+ * Appends nothing if no class in `known_classes` provides it. */
 static void append_providers(struct neap_text *text, const char *prefix,
   const struct neap_class *const *known_classes, int guarantee)
 {
@@ -274,7 +275,8 @@ static void check_requires_above(struct validator *validator, unsigned at)
     if (guarantee < 0 || !applies(layer, &t) || (above >> guarantee & 1)) continue;
     char buffer[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
-    /* The conditions get a sentence of their own, after the usual remedy. */
+    /* Name the guarantee without its conditions, such as mode=nak. The last sentence of the error
+     * message lists them. */
     struct term name_only = {.guarantee = t.guarantee, .name_len = t.name_len};
     begin_problem(&text, layer, "requires a higher layer to provide", &name_only);
     neap_text_add(&text, " (%s)", neap_guarantees[guarantee].doc);

@@ -35,7 +35,8 @@ struct neap_peer {
 };
 
 /* Returns the peer with this address, creating it if necessary. Returns NULL if the table is full
- * or the address is not a UUID. Take a reference to use the peer beyond the current turn. */
+ * or the address is not a UUID. The result is borrowed: take a reference to keep it after the stack
+ * returns to the event loop. */
 struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr);
 
 /* Returns the peer with this address (borrowed), or NULL if there is none. */

@@ -159,8 +159,8 @@ void neap_world_deinit(struct neap_world *world);
 /* Destroys a world through its `free` method. Accepts NULL. */
 void neap_world_free(struct neap_world *world);
 
-/* Runs the stacks that have work queued, one turn at a time, until none has or `turns` turns have
- * run. */
+/* Runs at most `turns` turns. In a turn, one stack processes its queued messages and events.
+ * Returns early if no stack has work left. */
 void neap_world_turns(struct neap_world *world, unsigned turns);
 
 /* Runs one turn of the first stack in world->ready, which must exist. Returns false if a breakpoint

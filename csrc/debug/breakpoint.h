@@ -71,7 +71,8 @@ struct neap_breakpoints {
    * it can fire when the simulation resumes. */
   uint64_t resumed_timer;
   uint64_t steps; /* Halt after this many scheduler steps; UINT64_MAX for no limit. */
-  /* If nonzero, halt in the next step, before its batch or event with this index. */
+  /* If nonzero, the halt set by `steps` moves into the following step: before the batch or event
+   * with this 1-based index or, for NEAP_BEFORE_TIMER, before the timer fires. */
   uint32_t items;
   uint64_t violations_seen; /* Number of guarantee violations reported as of the previous check. */
   neap_breakpoint_condition *condition;
@@ -145,7 +146,8 @@ int neap_held_duplicate(struct neap_world *world, uint32_t index, char *reason, 
  * an explanation in `reason`. */
 int neap_held_delay(
   struct neap_world *world, uint32_t index, uint64_t delay, char *reason, size_t size);
-/* Replaces the payload of a message with a copy of `bytes`. */
+/* Replaces the payload of message `index` of the batch at which the simulation is halted with a
+ * copy of `bytes`. Returns 0, or NEAP_REFUSED with an error message in `reason`. */
 int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
   char *reason, size_t size);
 /* Sets a numeric or address field in one of the message's headers. */

@@ -49,7 +49,7 @@ struct partial {
   /* Number of fragments that a lower layer reported as received with no earlier message missing. */
   uint32_t stored_in_order;
   uint8_t kind; /* KIND_* bits. */
-  bool tagged;  /* A `stored` event arrived for some fragment. */
+  bool tagged;                 /* A lower layer reported a fragment's arrival (`stored` event). */
   /* This layer has reported the whole message as received, by sending a `stored` event up. */
   bool stored_sent;
   /* The reassembled message has been passed up. This record remains until all fragments count as
@@ -284,8 +284,9 @@ static void on_connection_opened(struct frag *f, struct neap_peer *peer)
   }
 }
 
-/* Discards incomplete messages whose fragments were redelivered for a state transfer. Redelivery
- * can end in the middle of a message, which the original fragments then complete. */
+/* Discards the incomplete messages whose fragments were replayed (redelivered for a state
+ * transfer). If the replay ended in the middle of a message, that message is not lost: it is
+ * reassembled separately from the normally delivered fragments. */
 static void on_replay_end(struct frag *f)
 {
   struct peer *p;
@@ -457,9 +458,11 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   return whole;
 }
 
-/* True if fragment 0 precedes the first seqno that this member receives from the sender, so the
- * message can never be completed. Fragments have consecutive seqnos, and a digest can point between
- * two of them, because they are acked individually during a state transfer. */
+/* Returns true if this member will never receive fragment 0 of the multicast that `m` is part of.
+ *
+ * A member receives a sender's multicasts only from the seqno given by a digest. That seqno can lie
+ * in the middle of a message, because fragments are acked one by one during a state transfer.
+ * Fragments have consecutive seqnos, so fragment 0 has the seqno m->seqno - hdr->index. */
 static bool missed_first_fragment(const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
   return !m->to && m->receipts && !neap_seqno_after(m->seqno - hdr->index, m->receipts->start);
@@ -534,7 +537,8 @@ static void on_stored(struct frag *f, const struct neap_stored_event *event)
     t->seqno = event->seqno;
     t->conn_id = event->conn_id;
   }
-  /* A fragment behind a gap gets a second `stored` event when the gap is filled; count it once. */
+  /* A fragment that arrives out of order is reported twice: on arrival, and when the gap before it
+   * is filled. Count it in t->stored only the first time. */
   if (event->is_new || !event->in_order) t->stored++;
   if (event->in_order) t->stored_in_order++;
   if (t->stored_in_order == t->count && t->event_msg) {

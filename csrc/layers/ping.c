@@ -131,7 +131,8 @@ static uint8_t local_flags(const struct ping *p)
   return rank == 0 ? PING_JOINED | PING_COORDINATOR : PING_JOINED;
 }
 
-/* Returns a new message, without a header, whose payload is this member's discovery record. */
+/* Returns a new message, without a header, whose payload gives this member's name and addresses.
+ * In a request, `wanted` lists the members that should respond; a null slice means all. */
 static struct neap_msg *new_message(struct ping *p, struct neap_peer *to, struct neap_slice wanted)
 {
   uint8_t bytes[BUFFER_SIZE];

@@ -38,13 +38,13 @@
 #define RANK_DELAY NEAP_US(50)
 /* Minimum time between two votes, per member of the view: 4000 votes a second in total. */
 #define MEMBER_SPACING NEAP_US(250)
-/* Backoff limits for repeated votes and repeated requests for a stability round; both are
- * guesses. */
+/* The delay before a vote or a request for a stability round is repeated grows up to these limits.
+ * Both values are guesses. */
 #define MAX_VOTE_BACKOFF NEAP_S(10)
 #define MAX_REQUEST_BACKOFF NEAP_S(1)
 
-/* Limit on concurrent requests to delay stability. It is far more than the joins, merges and state
- * transfers that can be in progress at once. */
+/* Maximum number of holds (requests to keep multicasts from becoming stable). Exceeding it fails an
+ * assertion: far fewer joins, merges and state transfers can be in progress at once. */
 enum { HOLDS_MAX = 4096 };
 
 enum { VOTE_FLAGS = NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY };
@@ -80,7 +80,7 @@ struct hold {
    * while the digest is not known yet; the member then does not vote at all. */
   struct neap_digest *digest;
   bool suspends;
-  bool timed; /* The requester chose the duration, so expiry is normal. */
+  bool timed; /* A suspension with an explicit duration; its expiry is not an error. */
   char origin_name[NEAP_NAME_MAX];
 };
 
@@ -88,7 +88,9 @@ struct hold {
 enum request {
   REQUEST_NONE,
   REQUEST_ROUND, /* Satisfied by any completed stability round. */
-  REQUEST_SPACE, /* Repeated until a round lets this member purge, or it has nothing to purge. */
+  /* Requested to free space in the send window. The request is repeated until a stability round
+   * lets this member purge some of its multicasts, or until it has none left to purge. */
+  REQUEST_SPACE,
 };
 
 struct stable {
@@ -227,9 +229,9 @@ static bool is_coordinator(const struct stable *s)
   return s->view && s->view->members[0] == neap_self(&s->layer);
 }
 
-/* Returns true if this member takes no part in stability rounds. A hold normally only caps the
- * votes at a digest, but JGroups has no such mechanism, so it suspends voting while the view has a
- * JGroups member. */
+/* Returns true if this member takes no part in stability rounds. One cause is an explicit
+ * suspension. The other is a hold (a request to retain the multicasts after a digest) while the
+ * view has a JGroups member. Among Neap members, a hold only limits the seqnos in the votes. */
 static bool is_suspended(const struct stable *s)
 {
   return s->suspensions || (s->hold_list && s->view && !neap_view_all_neap(s->view));

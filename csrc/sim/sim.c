@@ -103,9 +103,9 @@ enum { PHASE_TURNS, PHASE_ADVANCE, PHASE_PACKETS, PHASE_TIMERS };
 /* A scheduler phase returns this to continue, or a NEAP_STEP_* code to stop the simulation. */
 enum { KEEP_RUNNING = -1 };
 
-/* Counts a completed scheduler step and decides whether to stop: for a breakpoint, single-stepping
- * or Ctrl-C. Ctrl-C takes effect here, between steps, so that a replay can stop at the same
- * point. */
+/* Counts a completed scheduler step. Returns NEAP_STEP_STOP for a breakpoint, single-stepping or
+ * Ctrl-C, and otherwise KEEP_RUNNING. Ctrl-C takes effect here, between steps, so that a replay can
+ * stop at the same point. */
 static int finish_step(struct sim *sim, const struct neap_sim_run *options)
 {
   sim->world.steps++;

@@ -329,8 +329,9 @@ static bool learn_field(
   if (type_is_addr[field->type]) {
     struct neap_addr addr;
     memcpy(&addr, value, sizeof addr);
+    /* Only self-contained addresses can be cached. All other kinds point into the packet. */
     if (addr.kind != NEAP_ADDR_UUID && addr.kind != NEAP_ADDR_IP && addr.kind != NEAP_ADDR_NONE)
-      return false; /* Other address kinds point into the packet, so they cannot be cached. */
+      return false;
   }
   require_match(l->p, word, 8 + field->at, type_size[field->type]);
   return true;

@@ -67,7 +67,7 @@ struct bench_sample {
 };
 
 struct bench_result {
-  bool ok;                              /* The workload ran, with acceptable steal time. */
+  bool ok;                              /* The workload ran, and CPU steal time was at most 5%. */
   double messages, bytes;               /* Rates per second at the slowest receiver. */
   double cpu_sender, cpu_receiver, cpu; /* Cores used: sender, mean receiver, total. */
   double stolen;                        /* Steal time as a fraction of all CPU time. */

@@ -82,8 +82,8 @@ static uint32_t write_first(
   return (uint32_t)(w.at - out);
 }
 
-/* Points the cluster name of `first` at a constant string, as a transport does when sending.
- * Returns false if the message belongs to another cluster. */
+/* Replaces the cluster name in the global message `first` with an equal constant string, as in a
+ * message that a transport sends. Returns false if the name is not the expected one, "gold". */
 static bool intern_cluster(const struct neap_registry *registry)
 {
   static const uint8_t name[] = "gold";

@@ -35,7 +35,8 @@ local function run_scenario(g, sync, mode, ack_delay, resync_delay)
     type = RESYNC_TYPE[sync], by = resync_delay, times = 1 }
   g.bodies.bob = {}
   g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
-  local resent = {} -- These rules only count how often each seqno is transmitted.
+  -- Add a negligible delay rule per seqno. Its hit count shows how often that seqno was sent.
+  local resent = {}
   for seqno = 1, 20 do
     resent[seqno] = g.sim:delay { from = "ann", to = "bob", layer = "unicast", type = "data",
       seqno = seqno, by = "1ns" }

@@ -42,7 +42,8 @@ local function java(value)
   if kind == "bool" then return kind, text == "true" end
   if kind == "char" then return kind, text:byte() end
   if kind == "bytes" then return kind, Field.bytes(text) end
-  if kind == "class" then return kind, 12 end -- java.lang.Integer: the type byte of a boxed int
+  -- The test data uses the class java.lang.Integer, which JGroups encodes as the type byte 12.
+  if kind == "class" then return kind, 12 end
   return kind, tonumber(text)
 end
 

@@ -94,7 +94,8 @@ function golden.view(view)
   return result
 end
 
---- Converts a digest to a list of { member, delivered, received }.
+--- Converts a digest from the JGroups test data to a list of { member, delivered, received }, or
+--- to nil if it is null. Omits `member` if `without_members` is true.
 function golden.digest(digest, without_members)
   digest = non_null(digest)
   if not digest then return nil end

@@ -40,7 +40,8 @@ end
 
 -- Bodies start with "m" (multicast) or "u" (unicast) and a number. "M" and "U" end a stream.
 local received = { m = {}, u = {} } -- Last number received, by kind and sender.
-local last = { m = {}, u = {} } -- Final number announced, by kind and sender.
+-- Number of each sender's final multicast (m) and unicast (u), from its end-of-stream message.
+local last = { m = {}, u = {} }
 local count, wrong, toggles, verdicts, start_time, done = 0, {}, 0, {}, nil, false
 
 local function expect(kind, msg, number)
@@ -101,7 +102,8 @@ local function send_all(member)
   for _, name in ipairs(others) do assert(member:send("U" .. u, { to = name })) end
 end
 
--- Switches modes periodically, without waiting for the previous switch to complete.
+-- Switches nakack and unicast between ack and nak mode periodically, without waiting for the
+-- previous switch to complete.
 local function toggle(member)
   local modes = { "ack", "nak" }
   while not done do

@@ -70,7 +70,8 @@ local FEATURES = {
   "extreme_settings", "group_changes", "expiries", "table_losses",
 }
 
--- Features that are enabled by their own random generators; see swarm.probabilities.
+-- These features are chosen with other random generators than FEATURES, so that they do not affect
+-- the other random choices for a seed. See swarm.probabilities.
 local EXTRA_FEATURES = { "states", "crash_points", "third_party_xmit", "mixed_settings" }
 
 -- Features that are enabled with a probability other than 0.5. Loss of unicast connection state is

@@ -71,8 +71,8 @@ void test_guarantee(void)
   NEAP_ASSERT(strstr(problems, "my.lua:4: votes requires 'digest'"));
   NEAP_ASSERT(strstr(problems, "orders provides it but is higher in the stack"));
 
-  /* A guarantee that is listed twice, as in `maybe`, applies if either condition holds. Conditions
-   * separated by a comma, as in `picky`, must all hold. */
+  /* The test layer `maybe` lists the guarantee "view" twice, so either condition is enough. The
+   * layer `picky` lists it once with two conditions, which must both hold. */
   NEAP_ASSERT(!check(STACK(&picky, &maybe), "a"));
   NEAP_ASSERT(!check(STACK(&picky), "z") && !check(STACK(&picky), "y"));
   NEAP_ASSERT(check(STACK(&picky, &maybe), "x") == 1);

@@ -13,8 +13,9 @@ struct fixture {
   struct neap_channel *channel;
   struct neap_stack *stack;
   struct neap_layer *layer;
-  uint64_t applied;             /* Number of NEAP_EVENT_APPLIED events that the layer received. */
-  struct neap_receipts *closes; /* If set, the layer closes it on its APPLIED event. */
+  uint64_t applied; /* Number of NEAP_EVENT_APPLIED events that the layer received. */
+  /* If set, the test layer closes this tracker while handling the tracker's APPLIED event. */
+  struct neap_receipts *closes;
 };
 
 /* Creates the world and opens the channel. */

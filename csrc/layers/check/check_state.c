@@ -22,8 +22,8 @@ struct pending {
 struct peer {
   struct pending *pending; /* Owned list, unordered. */
   uint64_t highest_applied;
-  /* highest_applied when the engine last finished running the stack, which is when digests are
-   * taken. */
+  /* The value of highest_applied at the end of the last turn (pass over the stack's queued work).
+   * State digests are taken between turns, so they are checked against this value. */
   uint64_t applied_last_turn;
 };
 

@@ -94,7 +94,8 @@ void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity);
 void neap_delay_queue_push(
   struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay);
 
-/* Moves up to max_count messages with a key of at most `until` to `out`, lowest key first. */
+/* Moves up to max_count messages whose sort key is at most `until` to `out`, lowest key first. The
+ * key is the due time in the delay layer, and a random number in the shuffle layer. */
 void neap_delay_queue_pop(
   struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out);
 

@@ -65,8 +65,10 @@ static uint64_t low_water_mark(const struct neap_flow *f)
   return neap_min(low, f->credits);
 }
 
-/* Makes application sends block when the stream's `spent` reaches `limit`. The send gate
- * (core/gate.h) also counts bytes that cost no credits, so the limit is converted to its count. */
+/* Makes application sends block once s->spent, the total of credits used, reaches `limit`.
+ *
+ * The send gate (core/gate.h) does the blocking. Its byte count, s->charged, includes messages that
+ * cost no credits. The gate's limit is therefore s->charged plus the credits that are left. */
 static void set_gate_limit(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
 {
   int64_t left = credits_left(s, limit);
@@ -487,7 +489,7 @@ void neap_flow_check(const struct neap_layer *layer)
     limit_found |= c->limit == f->limit;
   }
   NEAP_ASSERT(unapplied == f->unapplied_bytes);
-  /* The multicast limit, if there is one, equals the limit of some member. */
+  /* If multicasts are limited at all, f->limit must be the credit limit of a current member. */
   NEAP_ASSERT(limit_found || f->mcast.gate_limit == UINT64_MAX);
 }
 

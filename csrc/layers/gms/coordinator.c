@@ -27,7 +27,8 @@
  * is smaller than 60 kB and fits in the encoding buffer. */
 enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
 
-/* Value of gms_hold.view until the view has been created. */
+/* Placeholder for the view number in gms_hold.view, until the view that admits the joiners has been
+ * created. */
 #define VIEW_PENDING UINT64_MAX
 
 /* Delay before retrying a join when the digest omits a member. The value is a guess. */
@@ -67,7 +68,8 @@ void gms_free_holds(struct gms *g)
   }
 }
 
-/* Marks a joiner for exclusion because the messages above its join digest may be purged. */
+/* Marks a joiner for exclusion from the next view. Called when multicasts are no longer retained
+ * for the joiner, which might therefore be unable to get some of them retransmitted. */
 static void cancel_join(struct gms *g, struct gms_peer *p)
 {
   p->join_cancelled = true;
@@ -295,9 +297,9 @@ static uint32_t next_members(struct gms *g, bool with_joiners, struct neap_peer 
 {
   uint32_t count = default_members(g, with_joiners, members);
   if (!g->policy.decided) return count;
-  /* Unless all members run Neap, the policy cannot replace the coordinator. JGroups members would
-   * ack later views only to the new coordinator, so this member could wait in vain for acks while
-   * it retains messages for joiners. */
+  /* If the view has a JGroups member, the coordinator stays first, whatever order the membership
+   * policy chose. This member retains multicasts for joiners until it gets all view acks. JGroups
+   * members would send later acks only to the new coordinator, so that wait might never end. */
   uint32_t first = all_neap(members, count) ? 0 : 1;
   for (uint32_t i = first + 1; i < count; i++) {
     struct neap_peer *peer = members[i];
@@ -561,7 +563,8 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   neap_view_unref(previous);
   g->can_send_delta = true;
   if (digest) answer_joiners(g, digest);
-  /* If the policy chose another coordinator, any remaining joiners must apply there. */
+  /* If the membership policy made another member coordinator, drop the queued join requests. The
+   * joiners must repeat them to the new coordinator. */
   if (!gms_is_acting_coordinator(g)) gms_clear_joiners(g);
   if (hold) {
     hold->view = number;

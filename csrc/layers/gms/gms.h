@@ -57,10 +57,12 @@ struct gms_peer {
   bool resolved;        /* Discovery has reported the peer's name or physical address. */
 
   /* Reasons to remove the peer from the next view. */
-  bool leaving;        /* A LEAVE_REQ for the peer arrived, directly or forwarded. */
-  bool suspected;      /* Failure detection suspects the peer. */
-  bool diverged;       /* The peer belongs to a competing view that excludes this member. */
-  bool join_cancelled; /* Multicasts that the joiner needs may be purged, so it must rejoin. */
+  bool leaving;   /* A LEAVE_REQ for the peer arrived, directly or forwarded. */
+  bool suspected; /* Failure detection suspects the peer. */
+  bool diverged;  /* The peer belongs to a competing view that excludes this member. */
+  /* The peer joined, but the multicasts that it needs are no longer retained for it. The next view
+   * excludes it, so that it joins again. */
+  bool join_cancelled;
 };
 
 /* A hold on a join digest. While it exists, multicasts above the digest are not purged, so the
@@ -281,7 +283,8 @@ void gms_on_digest(struct gms *g, struct neap_digest *digest);
 /* Handles VIEW_ACK: records which view the sender has installed. */
 void gms_on_view_ack(struct gms *g, struct neap_msg *m);
 
-/* Handles the end of the synchronous send that follows a view when view_ack is "rsvp". */
+/* If the view_ack parameter is "rsvp", the coordinator follows each view with a synchronous send.
+ * Handles the completion of that send, and checks whether the view change is now complete. */
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
 
 /* Stops retaining multicasts for joiners whose view all members have acked, and completes the
@@ -289,7 +292,8 @@ void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
  * required. */
 void gms_check_acks(struct gms *g);
 
-/* Stops waiting for view acks and unicasts the view to remaining members that have not acked. */
+/* Timer callback that ends the wait for view acks. Resends the view by unicast to each member that
+ * has not acked it, unless that member is leaving or being excluded. */
 void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* After hold_timeout, stops retaining multicasts for joiners and schedules their exclusion. */

@@ -82,7 +82,8 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Choosing a coordinator ---- */
 
-/* True if coordinator `a` is preferable to `b`, which may be NULL. */
+/* Returns true if a joiner should choose coordinator `a` over `b`: the larger view wins, then the
+ * lower address. Always true if `b` is NULL. */
 static bool is_preferred(const struct neap_member_info *a, const struct neap_member_info *b)
 {
   if (!b) return true;
@@ -90,7 +91,8 @@ static bool is_preferred(const struct neap_member_info *a, const struct neap_mem
   return neap_addr_compare(&a->peer->addr, &b->peer->addr) < 0;
 }
 
-/* Returns the best coordinator, or NULL if none responded. Uses `avoid` only as a last resort. */
+/* Returns the coordinator with the largest view among the discovery responses, or NULL if no
+ * coordinator responded. Returns the coordinator `avoid` only if there is no other. */
 static const struct neap_member_info *choose_coordinator(
   const struct neap_member_list *found, const struct neap_peer *avoid)
 {

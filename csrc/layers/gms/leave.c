@@ -1,8 +1,8 @@
 /* Leaving a group gracefully.
  *
- * A leaver sends LEAVE_REQ to the acting coordinator; a leaving coordinator therefore sends it to
- * its successor. The leave completes on LEAVE_RSP, on a view that omits the leaver, or after
- * leave_timeout.
+ * A leaver sends LEAVE_REQ to the acting coordinator: the first member of the view that is not
+ * leaving or being excluded. A leaving coordinator therefore sends it to its successor. The leave
+ * completes on LEAVE_RSP, on a view that omits the leaver, or after leave_timeout.
  *
  * Any number of members can leave concurrently (JGRP-2293). Whenever a leaver's acting coordinator
  * changes, the leaver sends it all the requests that it knows of, so requests travel towards the

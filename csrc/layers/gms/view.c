@@ -147,7 +147,8 @@ void gms_rejoin(struct gms *g, const char *format, ...)
 void gms_send_excluded(
   struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number)
 {
-  /* JGroups members (generation 0) have no exclusion notice and rely on merging instead. */
+  /* A JGroups member (generation 0) would not understand the EXCLUDED message. JGroups recovers
+   * from an exclusion by merging views instead. */
   if (!peer->generation) return;
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
   *neap_gms_ext_hdr_put(m, &g->layer) =
@@ -247,7 +248,8 @@ static void on_newer_view(
     if (old_creator && old_creator != m->from && neap_in_view(view, old_creator))
       gms_send_ack(g, old_creator);
   } else if (gms_is_acting_coordinator(g)) {
-    /* The view's creator is no longer in our view. Override it with a higher-numbered view. */
+    /* The received view was created by a member outside the local view. Supersede it by creating a
+     * view with a higher number. */
     g->conflicts++;
     g->must_renumber = true;
     gms_schedule_view_change(g);
@@ -263,9 +265,9 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   if (neap_view_compare(current, view->number, &view->creator) == 0) return;
   g->stale++;
   if (created_by(current, m->from)) return; /* The sender has since created the current view. */
-  /* A view from before this member joined is expected to omit it. If a later view omits it, this
-   * member was excluded or the group has split. That holds even if this member has since installed
-   * a view with a higher number. */
+  /* If `view` predates this member's join, it is normal that the member is missing from it. If
+   * `view` was created after the join, the absence means an exclusion or a split. That is true even
+   * though `view` is not newer than the current view. */
   bool is_relevant =
     view->number > g->first_view_number || can_exclude(g, &view->creator, view->number);
   if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)) && is_relevant) {

@@ -30,7 +30,8 @@
 /* Minimum time before a NAK is repeated. With a shorter time, scheduling delays on a busy host
  * would cause needless repeats. */
 #define MIN_RETRY_INTERVAL NEAP_MS(2)
-/* Bounds the part of the NAK jitter that grows with the group size; a guess. */
+/* The random delay before a NAK grows with the group size, up to this limit. A long round-trip time
+ * can raise the delay further. The value is a guess. */
 #define MAX_JITTER NEAP_MS(10)
 
 /* Failure detection treats a retransmission by a third member as traffic from the original sender.
@@ -350,7 +351,8 @@ void nakack_on_gap_timer(struct neap_layer *layer, struct neap_timer *timer)
   nakack_schedule_nak(n, s, false);
 }
 
-/* After the first RTT sample, brings forward retries that used the default interval. */
+/* Reschedules the pending NAK retries to be at most one retry interval away. Called after the first
+ * RTT sample, because until then retries are scheduled with DEFAULT_RETRY_INTERVAL. */
 static void expedite_retries(struct nakack *n, struct stream *s)
 {
   uint64_t interval = retry_interval(n, s);
@@ -359,9 +361,9 @@ static void expedite_retries(struct nakack *n, struct stream *s)
   schedule_retry(n, s);
 }
 
-/* Repeats the NAK for the messages of range `r` that are still missing, and doubles the retry
- * interval if none has arrived. Seqnos beyond the request limits are split off for a later
- * retry. */
+/* Repeats the NAK for the messages of seqno range `r` that are still missing. Doubles the retry
+ * interval if none has arrived since the last NAK. If too many are missing to request at once, the
+ * rest of the range is scheduled for a later retry. */
 static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
 {
   uint64_t end = r.to;

@@ -101,8 +101,8 @@ static const struct neap_attr nakack_attrs[] = {
            "to the timed announcements. 0 disables this."},
   {NEAP_PARAM, "ack_delay", AT(config.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
     .doc = "Maximum time that a receiver in ack mode delays an ack so that it covers more "
-           "multicasts. The ack is sent earlier if many are unacked. 0 sends it as soon as "
-           "possible."},
+           "multicasts. The ack is sent earlier once the unacked multicasts reach 1/8 of "
+           "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible."},
   {NEAP_PARAM, "window_bytes", AT(config.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum size of the sent multicasts retained for retransmission; further sends "
@@ -346,7 +346,8 @@ void nakack_update_mode_change(struct nakack *n)
   if (!n->mode_change.seqno && n->mode_change.awaited) finish_mode_change(n, NEAP_OK);
 }
 
-/* Multicasts a pending ack/nak mode change, unless the view has a JGroups member. */
+/* Tells the group that this member has switched between ack and nak mode, if it has not done so
+ * yet. The message is postponed while the view has a JGroups member. */
 static void send_pending_mode(struct nakack *n)
 {
   if (!n->mode_change.unsent || !n->layer.view || !n->all_neap) return;
@@ -404,8 +405,8 @@ static void close_departed_streams(struct nakack *n, const struct neap_view *vie
     if (s->is_open && s != n->own && !neap_in_view(view, s->peer)) nakack_stream_close(n, s);
 }
 
-/* Registers a member of the new view and returns true if it has just joined. Its stream starts at
- * first_seqno unless a digest has opened it. A joiner blocks purging until its first ack. */
+/* Registers a member of the new view. Returns true if it is another member that has just joined.
+ * Opens the receive window for its multicasts at first_seqno, unless the window is already open. */
 static bool add_member(struct nakack *n, struct neap_peer *peer)
 {
   struct stream *s = neap_peer_state(&n->layer, peer);

@@ -44,8 +44,10 @@ enum {
   NAKACK_RECENT_XMITS = 1024,    /* Sent retransmissions remembered to suppress repeats. */
   NAKACK_RECENT_REPAIRS = 64,    /* Received retransmissions remembered per stream. */
   NAKACK_MAX_OUTSTANDING = 2048, /* Seqnos per stream that are requested but not received. */
-  NAKACK_MAX_CHECKPOINTS = 16,   /* Unconfirmed highest-seqno announcements remembered. */
-  NAKACK_MAX_ROUNDS = 32,        /* Seqno ranges per sender that await retransmission. */
+  /* A checkpoint records the bytes sent up to a seqno, until all members have received that seqno.
+   * At this limit, a new checkpoint replaces the newest one. */
+  NAKACK_MAX_CHECKPOINTS = 16,
+  NAKACK_MAX_ROUNDS = 32, /* Seqno ranges per sender that await retransmission. */
 };
 
 /* Indexes of the JGroups header and of Neap's extension header. */
@@ -100,8 +102,9 @@ struct nak_state {
 
 /* The acks that this member sends for one stream. */
 struct ack_state {
-  uint64_t last_seqno;    /* Seqno in the last ack sent. */
-  uint64_t due_seqno;     /* Ack without delay once this seqno is applied; 0 if none. */
+  uint64_t last_seqno; /* Seqno in the last ack sent. */
+  /* Ack without delay once the application has processed this seqno; 0 if none. */
+  uint64_t due_seqno;
   uint64_t unacked_bytes; /* Body bytes passed up since the last ack. */
   bool solicited;         /* The sender asked for an ack; send one even without progress. */
   struct neap_timer timer;
@@ -227,7 +230,8 @@ struct nakack_mode_change {
 /* Receive state that is shared by all streams. */
 struct nakack_receiver {
   uint64_t capacity; /* Receive window advertised to each sender, in bytes. */
-  /* turn_bytes counts the bytes passed up during the engine's run number `turn` (stack->turns). */
+  /* turn_bytes is the number of bytes passed up in one turn (one pass over the stack's queued
+   * work). `turn` is the value of stack->turns that identifies that turn. */
   uint64_t turn, turn_bytes;
   uint8_t votes; /* Cached NAKACK_VOTES_*: whether this stack votes for stability. */
   uint64_t votes_checked_at;
@@ -327,7 +331,8 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
 /* Frees the stream's messages, stops its timers and zeroes it. Does nothing if it is not open. */
 void nakack_stream_close(struct nakack *n, struct stream *s);
 
-/* Counts the members that have not acked the local mode change; completes it if there are none. */
+/* Sets the mode_pending gauge to the number of members that have not acked this member's switch
+ * between ack and nak mode. If all have acked, reports that the switch is complete. */
 void nakack_update_mode_change(struct nakack *n);
 
 /* Applies another sender's switch between ack and nak mode when it is next in order. Takes
@@ -487,8 +492,9 @@ uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer)
 bool nakack_replay_accept(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out);
 
-/* Ends the redelivery of messages for a state transfer, if any. Unless `aborted`, further acks wait
- * until the application has processed the redelivered messages. */
+/* Ends the replay (redelivery for a state transfer) of the multicasts of stream `s`, if one is in
+ * progress. Unless `aborted` is set, this member's acks for `s` do not advance until the
+ * application has processed the replayed messages. */
 void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
 
 /* Sends REPLAY_CAUGHT_UP, once per state transfer, when all messages to redeliver have arrived. */

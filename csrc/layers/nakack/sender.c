@@ -66,9 +66,10 @@ static uint64_t messages_in_flight(const struct nakack *n)
   return neap_min(n->sender.sent - n->pacing.received_messages, n->sender.retained);
 }
 
-/* Returns the mean body length in the send window, or 0 (unknown) if all members have received
- * everything. An outdated mean from small messages could make pacing.budget so low that a large
- * message is never sent. */
+/* Returns the mean body length of the messages in the send window.
+ *
+ * Returns 0 (unknown) once all members have received everything, because the next messages may be
+ * much larger. A send limit computed from small messages could block a large one forever. */
 static uint64_t mean_len(const struct nakack *n)
 {
   if (!bytes_in_flight(n) && !messages_in_flight(n)) return 0;
@@ -221,8 +222,10 @@ static bool near_send_limit(const struct nakack *n)
  * round trip. */
 #define URGENT_INTERVAL NEAP_MS(1)
 enum {
-  MAX_DOUBLINGS = 20,       /* Keeps the backoff shift from overflowing. */
-  MAX_INTERVAL_FACTOR = 16, /* Longest backoff, as a multiple of xmit_interval; a guess. */
+  MAX_DOUBLINGS = 20, /* Keeps the backoff shift from overflowing. */
+  /* Longest interval between announcements of the highest sent seqno, as a multiple of
+   * xmit_interval. The value is a guess. */
+  MAX_INTERVAL_FACTOR = 16,
 };
 
 bool nakack_solicits_acks(const struct nakack *n)
@@ -248,9 +251,11 @@ static bool should_announce(const struct nakack *n)
            !n->config.resend_last_seqno_max_times);
 }
 
-/* Returns the delay from the last send to the first highest-seqno announcement. It exceeds the
- * usual time between sends, because the next message would reveal a gap anyway. Near a send limit
- * the delay is short: the sender may be idle only because it is blocked and an ack was lost. */
+/* Returns how long the sender waits after its last multicast before it announces its highest seqno.
+ *
+ * Normally it waits longer than the usual time between sends, because the next multicast would
+ * reveal a loss anyway. If sends are close to blocking, it waits only briefly: a lost ack may be
+ * the reason why nothing more is sent. */
 static uint64_t first_announce_delay(const struct nakack *n)
 {
   uint64_t delay = neap_min(
@@ -325,7 +330,7 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
 void nakack_announce_to_joiners(struct nakack *n)
 {
   if (!nakack_announcement_needed(n)) return;
-  /* If the highest seqno is no longer being announced, announce it just once more. */
+  /* If the announcements of the highest seqno have ended, set their count so that one remains. */
   uint64_t max_times = n->config.resend_last_seqno_max_times;
   if (!n->announce.timer.armed) n->announce.count = max_times > 1 ? max_times - 1 : 0;
   neap_timer_reduce(
@@ -567,7 +572,8 @@ static void record_received(struct nakack *n, struct stream *s, uint64_t seqno)
   if (neap_seqno_after(seqno, s->remote.highest_received)) s->remote.highest_received = seqno;
 }
 
-/* Records the receive window that a member advertises and whether it votes for stability. */
+/* Records two facts that a member reports in its ack: the size of its receive window, and whether
+ * its stack has a stability layer. */
 static void record_window(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext)
 {
   uint64_t bytes = neap_min(ext->bytes, NAKACK_MAX_WINDOW_BYTES);

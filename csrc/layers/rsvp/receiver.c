@@ -160,7 +160,8 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   }
   if (!m || !parse_request(r, m, NEAP_RSVP_REQUEST, &info) || info.ack_on >= NEAP_ACK_ON_DELIVERY)
     return;
-  /* An OOB message is passed up right after this event, and is acked when it gets here. */
+  /* Do not ack an OOB message yet. The message itself reaches this layer right after its `stored`
+   * event, and is acked then. */
   if (info.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return;
   if (info.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order) {
     if (neap_oob(m) && event->is_new) add_record(r, m->from, &info, OOB_STORED);

@@ -131,7 +131,8 @@ void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsi
 /* Handles a reset of the connection to `peer`: fails the unicast requests to it, and notifies it
  * that acks from this member may have been lost. */
 void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer);
-/* Schedules a reminder for each request that waits for `peer`, whose acks may have been lost. */
+/* Handles a notice that acks from `peer` may have been lost. For each synchronous send that still
+ * waits for `peer`, brings forward the next beacon (a message that asks for the ack again). */
 void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer);
 /* Records the seqno of a request's message, for `list_pending`. */
 void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event);
@@ -165,7 +166,8 @@ void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event 
 /* Answers a beacon (the sender's reminder to ack) with an ack, unless the original message is still
  * waiting for the application or for a state transfer. */
 void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
-/* Frees the ack records of non-members, except for messages that the application is processing. */
+/* Frees the records that track acks for RSVP messages from senders outside the view. Keeps the
+ * records of messages that the application is still processing. */
 void neap_rsvp_prune_records(struct rsvp *r);
 /* Marks the start or end of a state transfer. At the end, sends the deferred acks. */
 void neap_rsvp_set_awaiting_state(struct rsvp *r, bool awaiting_state);

@@ -67,9 +67,10 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
     .time = timeout};
   unsigned slot = 0;
   while (s->requests[slot].request_id) slot++;
+  /* The deadline allows one timeout for each phase of the two-phase commit. */
   s->requests[slot] = (struct local_request){.request_id = event->request_id,
     .coordinator = coordinator->addr,
-    .deadline = neap_now(&s->layer) + 2 * timeout + GRACE_PERIOD}; /* Prepare and commit phases. */
+    .deadline = neap_now(&s->layer) + 2 * timeout + GRACE_PERIOD};
   s->pending++;
   if (coordinator->self) {
     settings_on_request(s, coordinator, &hdr, text);

@@ -338,8 +338,9 @@ static void pass_view(struct neap_layer *layer, const struct neap_event *event)
   neap_event_up(layer, &copy);
 }
 
-/* Resends a STATUS or TABLE message that may have been lost. Unlike the two-phase commit, these
- * messages have no timeout to recover from a loss. */
+/* Recovers from a reset of the unicast connection to `peer`, which may have lost a message. The
+ * coordinator resends the group settings (TABLE); any other member reports its own to the
+ * coordinator again (STATUS). No timeout would detect the loss of these two messages. */
 static void on_connection_reset(struct settings *s, struct neap_peer *peer)
 {
   int rank = neap_rank(s->layer.view, peer);

@@ -197,11 +197,13 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
 /* Ends a local request and sends settings_done. An unknown request id is counted as stale. */
 void settings_complete(struct settings *s, const struct outcome *outcome);
 
-/* Completes the local requests that were sent to an earlier coordinator. Call it only when the
- * local copy of the group settings is known to be the newest in the view. */
+/* Completes this member's orphaned change requests: those sent to a coordinator that has since been
+ * replaced. A request succeeds if the group settings show that it was committed, and fails with
+ * NEAP_RESET otherwise. The local copy of the settings must therefore be the newest in the view. */
 void settings_resolve_orphans(struct settings *s);
 
-/* Withdraws the local requests whose deadline has passed and fails them with NEAP_TIMEOUT. */
+/* Cancels this member's requests to change group settings if their deadline has passed. They fail
+ * with NEAP_TIMEOUT. */
 void settings_expire_local_requests(struct settings *s, uint64_t now);
 
 /* Validates `table` against this stack and records it as the prepared change. Returns 0, or a
@@ -219,8 +221,9 @@ void settings_on_prepare(struct settings *s, struct neap_peer *from,
 /* Sends this member's settings table to the coordinator, which ignores repeats within a view. */
 void settings_send_status(struct settings *s);
 
-/* Handles a new view: discards any uncommitted settings change, marks the requests whose
- * coordinator was replaced, and reports this member's settings to the coordinator. */
+/* Handles a new view. Discards any uncommitted settings change and reports this member's settings
+ * to the coordinator. If this member sent change requests to a previous coordinator, marks them as
+ * `orphaned`, so that settings_resolve_orphans() completes them later. */
 void settings_member_on_view(struct settings *s);
 
 /* ---- coordinator.c ---- */

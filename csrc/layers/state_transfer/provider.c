@@ -99,8 +99,9 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
   refuse_current(s, NEAP_RESET, "the state provider's hold_timeout expired");
 }
 
-/* Aborts the transfer to a stalled requester, with a code that prevents a retry here. Otherwise two
- * slow requesters could evict each other forever. */
+/* Aborts a transfer whose requester has stopped acking while other requesters are waiting. The code
+ * NEAP_REFUSED tells it not to retry at this provider. With retries, two slow requesters could keep
+ * causing each other's transfers to be aborted. */
 void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   (void)timer;
@@ -180,7 +181,8 @@ static void serve_next(struct state_transfer *s)
   start_request(s);
 }
 
-/* True for a member, or for a joiner whose request has overtaken the view that admits it. */
+/* Returns true if `peer` may request the state. `view` is the view number in its request. A
+ * non-member is accepted if that view is newer than the local one, as it may have just joined. */
 static bool is_valid_requester(
   const struct state_transfer *s, const struct neap_peer *peer, uint64_t view)
 {

@@ -21,8 +21,9 @@
 
 #include "base/seqno.h"
 
-/* Connection resets after which get_state fails; a guess. Without a limit, a transfer that is slow
- * enough for its connection to expire would restart forever. */
+/* A state transfer restarts when its unicast connection is reset. After this many resets, get_state
+ * fails instead. Otherwise a transfer that is slow enough for its connection to expire would
+ * restart forever. The value is a guess. */
 enum { CONNECTION_RESETS_MAX = 8 };
 
 static void send_request(struct state_transfer *s);
@@ -62,8 +63,8 @@ static bool in_state(struct state_transfer *s, struct neap_msg *m)
     s->replayed++;
     m->marks |= NEAP_REPLAYED;
   } else if (!neap_oob(m)) {
-    /* Regular multicasts are FIFO, so the state includes none of this sender's later ones
-     * either. */
+    /* m is newer than the installed state. Non-OOB multicasts arrive in order, so the sender's
+     * later ones are newer too and need no check. */
     state_stop_filtering(s, p);
   }
   return false;
@@ -507,7 +508,8 @@ void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id)
 
 /* ---- Messages and views ---- */
 
-/* Handles a REFUSE message. NEAP_RESET marks a temporary refusal, which is always retried. */
+/* Handles a provider's refusal to send its state. Restarts the transfer if the refusal is temporary
+ * (code NEAP_RESET) or another provider can be tried. Otherwise get_state fails. */
 static void on_refusal(
   struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {

@@ -46,7 +46,7 @@ struct request {
   struct neap_peer *peer; /* The requester; owned reference. */
   uint64_t view;          /* Number of the requester's view when it sent the request. */
   uint32_t number;        /* Transfer number, chosen by the requester. */
-  uint8_t mode;           /* STATE_APPLIED or STATE_BARRIER. */
+  uint8_t mode;           /* The transfer's `mode` parameter: STATE_APPLIED or STATE_BARRIER. */
 };
 
 /* Per-member state. */
@@ -107,11 +107,12 @@ struct state_transfer {
   struct request current, queue[STATE_QUEUE_MAX];
   uint32_t provide_id;  /* Identifies the current request to the application and the barrier. */
   uint64_t hold_id;     /* Id of the hold that retains multicasts for the requester, or 0. */
-  uint64_t last_hold;   /* Counter from which hold_id is generated. */
+  uint64_t last_hold;   /* Counts the requests to retain multicasts; makes hold_id unique. */
   uint64_t send_offset; /* Bytes of the current state sent so far. */
   uint64_t send_limit;  /* The application may write the state up to this offset. */
   uint64_t send_window; /* Value of window_bytes when the transfer started. */
-  /* Owned. The digest from when the application began to read its state; replaced when it ends. */
+  /* Owned. The digest taken when the application began to read its state. Once the application has
+   * finished reading, this is the digest taken at that point. */
   struct neap_digest *provided_digest;
   struct neap_timer hold_timer;  /* Enforces hold_timeout. */
   struct neap_timer stall_timer; /* Enforces stall_timeout. */
@@ -219,7 +220,8 @@ void state_provide_on_view(struct state_transfer *s);
 /* Tells `peer` to restart its last transfer after the connection to it was reset. */
 void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer);
 
-/* Continues once the barrier has closed (code 0), or refuses the request with a negative code. */
+/* Handles the result of closing the barrier, which pauses delivery at the state provider. If `code`
+ * is 0, asks the application for its state. If it is negative, refuses the state request. */
 void state_provide_on_barrier(struct state_transfer *s, int code);
 
 /* Handles the application's state_read_*, state_write* and state_refuse events. Takes ownership of

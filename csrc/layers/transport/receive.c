@@ -71,8 +71,8 @@ static inline void accept_msg(
   neap_batch_push(batch, m);
 }
 
-/* Decodes the next message into m and takes ownership of m. Returns false to drop the rest of the
- * packet. */
+/* Decodes the packet's next message into `m`, then adds `m` to `batch` or frees it. Returns false
+ * if the message is invalid, in which case the caller must drop the rest of the packet. */
 static bool read_next(
   struct neap_transport *t, struct neap_packet *p, struct neap_batch *batch, struct neap_msg *m)
 {
@@ -80,7 +80,8 @@ static bool read_next(
   bool decoded = neap_packet_next(p, m, &arrival);
   enum neap_fault fault = decoded ? validate_msg(t, p, m, &arrival) : p->r.fault;
   if (!decoded || fault) {
-    /* Forget the cached header layout, or the fast path would accept similar messages unchecked. */
+    /* Decoding may have cached the headers of this invalid message. Clear the cache, because the
+     * fast path accepts messages with matching headers without validating them. */
     neap_fastpath_reset(&t->rx_fastpath);
     drop(m, &t->bad[fault]);
     return false;

@@ -131,7 +131,8 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   out->was_opened = out->open = true;
   out->confirmed = out->mark_next_first = out->syncing = false;
   out->mode = (uint8_t)neap_unicast_send_mode(p);
-  /* Receivers assume ack mode at epoch 0, so a connection in nak mode starts at epoch 1. */
+  /* The epoch counts the connection's switches between ack and nak mode. Receivers assume ack mode
+   * at epoch 0, so starting in nak mode counts as one switch. */
   out->epoch = out->mode == NEAP_UNI_NAK_MODE;
   out->backoff = out->rtt_seqno = out->last_nak_at = out->mode_seqno = 0;
   out->nonce = out->unacked_modes = 0;

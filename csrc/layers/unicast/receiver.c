@@ -29,7 +29,8 @@ enum { ACK_MODE_DIVISOR = 8, NAK_MODE_DIVISOR = 4 };
 
 /* ---- Ordering ---- */
 
-/* Informs the layers above that an RSVP message is in the receive window. */
+/* Sends a `stored` event up to report that the RSVP message `m` has arrived. `in_order` is true if
+ * all earlier messages have arrived too. `is_new` is true for the first event about `m`. */
 static void emit_stored(
   struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new)
 {

@@ -197,7 +197,8 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_COUNTER, "duplicates", AT(duplicates), "messages",
     .doc = "Number of duplicate unicasts dropped."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Number of outdated acks and messages of earlier connections that were ignored."},
+    .doc = "Number of messages ignored as outdated, such as an ack that a newer one has overtaken "
+           "or a message from an earlier connection."},
   {NEAP_COUNTER, "dropped_backpressure", AT(dropped_backpressure), "messages",
     .doc = "Number of unicasts dropped because the application was not keeping up. They are "
            "requested again later."},

@@ -63,7 +63,7 @@ struct send_conn {
   uint32_t unacked_modes;
   bool open;
   bool was_opened;        /* A connection has existed, so `conn` is valid. */
-  bool mark_next_first;   /* Set the `first` flag on the next message. */
+  bool mark_next_first;   /* Flag the next message as `first`, where the receiver must start. */
   bool confirmed;         /* The peer has responded under the current connection id. */
   bool has_stamp;         /* A timestamp has been received from the peer. */
   uint32_t stamp;         /* Newest timestamp in the peer's acks and sync requests. */
@@ -104,7 +104,7 @@ struct recv_conn {
   bool sender_closed;            /* The sender has closed, so gaps will never be filled. */
   bool naks_suspended;           /* Send no NAKs: the peer is a silent non-member. */
   uint64_t highest_known;        /* Highest seqno known to exist, even if it was dropped. */
-  uint64_t highest_requested;    /* Gaps up to this seqno are left to nak_retry_timer. */
+  uint64_t highest_requested;    /* Highest seqno covered by a first NAK; retries stop here. */
   uint64_t highest_acked;        /* Seqno in the last ack sent. */
   uint64_t ack_at_seqno;         /* Ack immediately once this seqno is applied; 0: unset. */
   uint64_t bytes_since_ack;      /* Payload bytes delivered since the last ack. */
@@ -163,8 +163,8 @@ struct unicast {
   bool reconfig_pending; /* A change of `retransmission` awaits its reconfig_done event. */
   struct neap_timer mode_timer;
   uint32_t stamp; /* Logical timestamp of the last ack or sync request sent to any peer. */
-  /* Bytes passed up during the engine's run number `delivery_turn`. They have not reached the
-   * application's queue, so neap_rx_space does not reflect them yet. */
+  /* Bytes passed up in the turn (pass over the stack's queued work) numbered `delivery_turn`. They
+   * have not reached the application's queue, so neap_rx_space does not reflect them yet. */
   uint64_t bytes_this_turn, delivery_turn;
   /* Owned. Occupies the window slots of OOB messages that have already been delivered. */
   struct neap_msg *placeholder;
@@ -241,8 +241,9 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p);
 /* Closes the outgoing connection if it is open. Emits connection_reset if this discards unacked
  * messages. With `notify_peer`, sends CLOSE to a peer that is in the view. */
 void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer);
-/* Opens the incoming connection at the announced start, or advances it if it is already open.
- * The caller must have rejected stale connection ids. */
+/* Handles the sender's announcement of where its send window starts. Opens the incoming connection
+ * at that seqno, or skips ahead to it if the connection is already open. Appends the messages that
+ * become deliverable to `up`. The caller must have rejected outdated connection ids. */
 void neap_unicast_on_window_start(
   struct unicast *u, struct peer *p, const struct window_start *announced, struct neap_batch *up);
 /* True if `conn` is older than the id of the open connection or of the last closed one. */
@@ -257,7 +258,7 @@ void neap_unicast_discard_recv(struct unicast *u, struct peer *p);
 void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p);
 /* Closes the incoming connection, and the outgoing one if it has no unacked messages. */
 void neap_unicast_expire(struct unicast *u, struct peer *p);
-/* Applies the layer's current view to all peers. */
+/* Handles a new view: records which peers are members, and creates the state for new members. */
 void neap_unicast_on_view(struct unicast *u);
 /* The class's peer_gone callback: frees the peer's messages and stops its timers. */
 void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
@@ -267,19 +268,23 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
 void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_msg *m);
 /* Asks for the sender's first seqno immediately, even if the incoming connection is open. */
 void neap_unicast_sync_now(struct unicast *u, struct peer *p);
-/* Handles SEND_FIRST_SEQNO: announces the start of the send window unless `stamp` is stale. */
+/* Handles SEND_FIRST_SEQNO: tells the receiver where the send window starts. Ignores the request
+ * unless its timestamp, `stamp`, is newer than the last one received from this peer. */
 void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp);
 /* Handles EMPTY (the sender has no unacked messages): starts the receive window after the sender's
  * highest seqno. */
 void neap_unicast_on_empty(
   struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
-/* Handles NONE (the sender has no open connection): if `stamp` matches the last sync request, gives
- * up the incoming connection. */
+/* Handles NONE, the sender's reply that it has no open connection to this member. Ends the
+ * resynchronization and closes the incoming connection. Ignores the reply unless `stamp` is the
+ * timestamp of this member's latest request to resynchronize. */
 void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp);
 /* Handles a receiver's request to resynchronize: advances the connection id once per nonce and
  * responds with SYNC_OK. */
 void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
-/* Handles SYNC_OK: adopts the new id, requests missing messages and responds with SYNC_ACK. */
+/* Handles SYNC_OK, the sender's reply to a resynchronization request. Adopts the connection id in
+ * it, sends a NAK for missing messages and responds with SYNC_ACK. Appends the messages that become
+ * deliverable to `up`. */
 void neap_unicast_on_sync_ok(
   struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
 /* Handles SYNC_ACK: stops the retransmission of SYNC_OK. */
@@ -315,9 +320,9 @@ bool neap_unicast_on_ack(
 void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
 /* Handles XMIT_REQ: retransmits the seqnos listed in the body of `m`. */
 void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m);
-/* Tells the receiver where to start by resending the lowest unacked message. Sends EMPTY instead if
- * all are acked, or NONE if no connection is open. `stamp` is the timestamp of the request, or
- * 0. */
+/* Tells the receiver at which seqno to start, by resending the lowest unacked message. Sends an
+ * EMPTY message instead if all are acked, or a NONE message if no connection is open. Those two
+ * echo `stamp`: the timestamp of the receiver's request for the first seqno, or 0 if none. */
 void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t stamp);
 /* Describes the outgoing connection (ids, mode and window bounds) to the receiver in an EMPTY, NONE
  * or SYNC_OK message. `stamp` and `nonce` echo the request, or are 0. */

@@ -86,7 +86,8 @@ local function begin_delivery(self, worker)
   return recorder and recorder:begin_delivery(self.private.label, self.deliveries)
 end
 
--- Cleans up after a message callback: frees its messages, then reports its error, if any.
+-- Cleans up after a message callback: frees its messages and, unless `ok`, reports the error
+-- `text`. `token` identifies the delivery to the recorder, if the run is being recorded.
 local function end_delivery(self, worker, token, ok, text)
   local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
   if token then recorder:callback_returned(token) end

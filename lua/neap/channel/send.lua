@@ -25,7 +25,9 @@ local suggest = require "neap.base.suggest"
 local Sender = {}
 Sender.__index = Sender
 
-local QUEUE_MAX = 64 -- Limit on the blocked sends that message callbacks may queue per destination.
+-- Maximum number of blocked sends that message callbacks may queue per destination. Further sends
+-- fail with "would block".
+local QUEUE_MAX = 64
 local ACK_ON = { reception = C.NEAP_ACK_ON_RECEPTION, completion = C.NEAP_ACK_ON_COMPLETION,
   delivery = C.NEAP_ACK_ON_DELIVERY }
 local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = C.NEAP_ACK_ON_DEFAULT, bit.bnot(0ULL)
@@ -263,8 +265,8 @@ local function has_handler(self)
   return handlers.message or handlers.batch
 end
 
---- Warns once if messages are waiting for a handler. They eventually block all senders, which
---- otherwise looks like a hang.
+--- Warns once if the channel has received messages but has no "message" or "batch" handler. The
+--- unread messages eventually block all senders, which would look like a hang without the warning.
 ---@param symptom string the start of the warning
 function Sender:warn_no_handler(symptom)
   local private = self.private

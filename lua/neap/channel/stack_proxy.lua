@@ -192,7 +192,7 @@ local methods = {}
 ---  the members that did not answer, and `committed` is true if the change took effect anyway.
 function methods:set(values, options)
   if not (self and self[CHANNEL]) then
-    errors.raise("set must be called with a colon: stack:set {...}")
+    errors.raise("set must be called with a colon: use stack:set {...}, not stack.set {...}")
   end
   return reconfig.set(self[CHANNEL], values, options)
 end

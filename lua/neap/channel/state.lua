@@ -61,9 +61,9 @@ end
 --- Sends an event to the state_transfer layer.
 ---@param name string event name
 ---@param request_id integer
----@param data? string a chunk, or the reason for a refusal
----@param total_bytes? number size of the state, or the bytes consumed so far
----@param provider? ffi.cdata* struct neap_peer
+---@param data? string a chunk of state (state_write), or the reason for a refusal (state_refuse)
+---@param total_bytes? number size of the state (state_write), or bytes read so far (state_consumed)
+---@param provider? ffi.cdata* the struct neap_peer to fetch the state from (get_state)
 ---@return integer code 0 or a negative error code
 function State:send_event(name, request_id, data, total_bytes, provider)
   if self.private.closed then return C.NEAP_REFUSED end

@@ -31,7 +31,8 @@ assert(require("neap.base.fs").write_file(%q, failure and failure.summary or "")
 -- Runs a test case in a child process. Returns the failure message, or nil if it passes. If the
 -- child exits without reporting either outcome, returns nil and the child's output.
 local function run_in_child(case, title)
-  -- Use an empty directory, because `neap run` adds the script's directory to the module path.
+  -- Put the script in a new directory. `neap run` searches the script's directory for modules, so
+  -- in a shared temporary directory it could load unrelated files.
   local directory = os.tmpname()
   os.remove(directory)
   assert(fs.make_directory(directory))

@@ -132,7 +132,8 @@ end
 
 local Sim = {}
 
---- The condition of a breakpoint: the fields of neap.TraceFilter, `counter` or `violation`.
+--- The condition of a breakpoint. Use the fields of neap.TraceFilter to stop at a trace event,
+--- `counter` to watch an attribute, or `violation` to stop when a guarantee is violated.
 ---@class neap.BreakpointOptions
 ---@field counter? string stop when this attribute changes, for example "bob.nakack.xmit_reqs_sent"
 ---@field above? number|string with `counter`: stop only when the value rises above this limit
@@ -260,9 +261,10 @@ end
 ---@return boolean
 function Sim:halted() return self.world.halted end
 
---- Raises pending application errors, then converts the result of World:drive to that of sim:run.
+--- Returns the results of sim:run: true, or nil, "stopped" and sim:stopped() if the simulation
+--- halted. If an application callback has failed, raises its error instead.
 ---@package
----@param result string
+---@param result string the value that World:drive returned
 function Sim:run_result(result)
   self.world:raise_errors()
   if result ~= "halt" then return true end

@@ -168,7 +168,8 @@ local function build_accessors(fields, struct)
     local start = ffi.cast("char *", m) + at
     local hdr = ffi.cast(pointer, start)
     m.present = bit.bor(m.present, bit.lshift(1ULL, slot))
-    -- The prefix of a stored header selects one of its wire formats. Lua headers have only one.
+    -- A byte in front of the header struct selects the header's variant (wire format). Headers
+    -- defined in Lua have only variant 0.
     start[-C.NEAP_SLOT_PREFIX] = 0
     if all_scalar then
       for index = 1, #names do hdr[members[names[index]]] = values[names[index]] or 0 end

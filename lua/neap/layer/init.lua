@@ -113,7 +113,8 @@ end
 -- did not pass on or retain. If `discarded` is given, they go there instead, for C to trace.
 local function finish_call(instance, discarded)
   local current = instance.current
-  -- The message that batch:each() returned last may still be in the input batch; C frees it.
+  -- `current` wraps the last message that batch:each() returned. If that message is still in the
+  -- input batch, the C caller frees it, so only clear the wrapper.
   if current.index == IN_BATCH then current.m, current.index = nil, 0 end
   if instance.pending > 0 or instance.has_new_held then
     local boxes = instance.boxes

@@ -48,7 +48,9 @@ local view_of = require "neap.runtime.view"
 
 local MAX_TIMERS = C.NEAP_BIND_TIMERS
 local PREALLOCATED_BOXES = 128 -- Initial pool of Lua message wrappers; enough for a typical batch.
-local MAX_RECEIPTS_AHEAD = 1000000 -- The documented limit of receipts:attach.
+-- receipts:attach raises an error for a seqno that is more than this far beyond the seqno up to
+-- which all messages are processed.
+local MAX_RECEIPTS_AHEAD = 1000000
 assert(MAX_RECEIPTS_AHEAD < C.NEAP_RECEIPTS_SPAN)
 -- Maps message options to C flags, as { option, enum neap_flag, inverted }. If `inverted`, the flag
 -- is set when the option is false, as with reliable = false.

@@ -118,7 +118,8 @@ local function guard_spawn(lib, session)
   end
 end
 
-local MAX_PARTIAL_LINE = 8000 -- Bytes that io.write buffers while waiting for a newline.
+-- io.write buffers an incomplete line until it has this many bytes, and then prints it anyway.
+local MAX_PARTIAL_LINE = 8000
 
 -- Defines print, session.write (a line-buffered io.write) and session.flush.
 local function add_output(lib, session)

@@ -45,7 +45,8 @@ local function call(f) f() end
 
 --- Runs a saved script in a session. Raises an error if the script fails or remains suspended.
 ---@param self ReplSession
----@param f function its environment is replaced by the session's, plus `try` and `meanwhile`
+---@param f function The compiled script. It sees the session's globals and two helpers: `try(g)`
+---  calls g and ignores its errors, and `meanwhile(g)` starts g without waiting for it to finish.
 ---@return ReplSession self with its simulation still open
 function save.execute(self, f)
   local helpers = {}

@@ -56,7 +56,8 @@ end
 local function disconnect(server, client)
   if client.closed then return end
   client.closed = true
-  -- Stop the client's traces later, because a failed write in a trace callback can lead here.
+  -- Defer stopping the client's traces. If sending trace output has failed, the event loop is still
+  -- iterating over world.traces, so no trace may be removed from that list now.
   if client.session then server.world:defer(client.session.end_traces) end
   core.unix_unwatch(client.watch)
   core.unix_close(client.fd)

@@ -222,7 +222,9 @@ function Recorder.call(name, ...)
   return entry
 end
 
---- Records that the simulation starts to run. The parameters are those of World:drive.
+--- Records that the simulation starts to run.
+---@param goal number virtual time at which the run ends, in nanoseconds; may be math.huge
+---@param settle? boolean true if the run ends as soon as the simulation is idle
 function Recorder:drive(goal, settle)
   self.delivery = nil
   if not self.world.is_sim then return end

@@ -445,7 +445,8 @@ end
 function World:input(entry)
   self:check_not_in_turn()
   local player = self.player
-  -- The replay itself made this call, and records it with Recorder:add_replayed.
+  -- Ignore a call that comes from the recording being replayed rather than from the user. The
+  -- player records such calls itself, with Recorder:add_replayed.
   if player and player.perform_depth > 0 then return end
   if player then player:detach() end
   return self.recorder and self.recorder:add(entry)

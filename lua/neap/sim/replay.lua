@@ -197,7 +197,8 @@ function actions.state(self, entry)
     entry.bytes, entry.time, peer_of(self, private, entry.to))
 end
 
--- A state provider began or finished reading its state.
+-- Replays a "digest" entry: tells the stack that the application began or finished reading its
+-- state for a state transfer. The stack takes a digest at both points.
 function actions.digest(self, entry)
   local _, private = channel_of(self, entry)
   local event = events.describe(aliases.resolve(aliases.state_opcodes, entry[3]))
@@ -220,7 +221,8 @@ function actions.stop(self) self.world:stop() end
 -- A "typed" entry is a line of REPL input. It needs no replay; its effects are recorded separately.
 function actions.typed() end
 
--- An error raised by the recorded run. Only its text and time are available.
+-- Handles a "raised" entry: saves the text and time of an error that the recorded run raised. The
+-- error is not raised again here.
 function actions.raised(self, entry)
   self.raised = { text = entry[2], time = entry.time }
 end
@@ -229,8 +231,8 @@ end
 -- to do here, because find_halt reads the entry in advance.
 function actions.halt() end
 
--- Replays the return of a message callback that had yielded, by resuming its substitute. This frees
--- the callback's messages and lets delivery continue.
+-- Replays the return of a message callback that had yielded. During a replay, a suspended coroutine
+-- stands in for that callback. Resuming it frees the messages and lets delivery continue.
 function actions.returns(self, entry)
   local key = entry[2] .. " " .. entry[3]
   local co = self.waiting[key] or self:diverged "no callback is suspended in this delivery"

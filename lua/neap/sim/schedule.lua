@@ -88,7 +88,8 @@ local function check_step(step, index)
       suggest.choices(tostring(action), ACTIONS))
   end
   if TAKES_MEMBER[action] and type(step[2]) ~= "string" then
-    errors.raise("schedule step %d: '%s' must be followed by a member name", index, action)
+    errors.raise("schedule step %d: '%s' must be followed by a member name, got %s", index, action,
+      type(step[2]))
   end
   return step
 end

@@ -71,7 +71,8 @@ function Answer:suggest(format, ...)
   return self
 end
 
---- Adds observations about a member to the diagnosis, with their suggested remedies. Returns self.
+--- Adds findings (observations about a member) and their suggested remedies to this answer.
+--- Returns self.
 ---@param findings Finding[] see member.lua
 function Answer:add_findings(findings)
   for _, finding in ipairs(findings) do

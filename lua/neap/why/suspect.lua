@@ -31,8 +31,9 @@ local function add_last_heard(answer, snapshot, observers, name)
   return suspecting, silence
 end
 
--- Adds the other members' recent gms decisions about member `name` to the diagnosis. Returns the
--- most likely reason why it is missing from their views.
+-- Adds evidence to `answer`: the recent membership decisions, such as suspicions, that the channels
+-- in `observers` made about member `name`. Returns the most likely reason why that member is
+-- missing from their views.
 local function add_decisions(answer, snapshot, observers, name)
   local suspicion, latest
   for _, observer in ipairs(observers) do

@@ -347,8 +347,8 @@ describe("settings during a partition", function()
       set_all(g, "bob", ACK)
       g.sim:partition({ "ann" }, { "bob", "cho" })
       g.sim:run "8s" -- Each side installs its own view.
-      -- Each change raises the version (epoch) of ann's settings. They must be discarded after the
-      -- partition even if that version is higher than the other side's.
+      -- Each change raises the version (epoch) of the isolated ann's settings. When ann rejoins,
+      -- she must adopt the settings of bob and cho, even if her own version is higher.
       for n = 1, seed % 3 + 1 do
         assert.is_true(set_all(g, "ann", { stable = { interval = 10 + n .. "s" } }))
       end

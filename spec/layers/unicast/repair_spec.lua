@@ -139,7 +139,8 @@ describe("unicast", function()
   end)
 
   it("drops early messages that belong to a previous connection", function()
-    -- Remove rsvp, which would open the next connection itself to report that acks may be lost.
+    -- Remove rsvp. After a connection reset it sends a unicast of its own, which would open the
+    -- next connection before this test does.
     local g = new_group("ack", { stack = neap.stack(function(s)
       return s.extend("lan", { "Without rsvp.", s.remove "rsvp" })
     end) })

@@ -180,7 +180,8 @@ describe("a scenario", function()
       ["the first element must be a title string"] = { seeds = 1 },
       ["scenario: unknown option 'member' (did you mean 'members'?)"] = { "x", member = {} },
       ["step 1: unknown action 'sent' (did you mean 'send'?)"] = { "x", schedule = { { "sent" } } },
-      ["step 1: 'kill' must be followed by a member name"] = { "x", schedule = { { "kill" } } },
+      ["step 1: 'kill' must be followed by a member name, got nil"] =
+        { "x", schedule = { { "kill" } } },
       ["no layer called 'lann'"] = { "x", stack = function(s) return s.lann {} end },
       ["option 'never' must be a function or table, got number"] = { "x", never = 3 },
       ["'always' must contain only functions, got number"] = { "x", always = { all = 5 } },

@@ -283,8 +283,8 @@ function values.string(c, _, result)
   return mutf8.read(scalar.bytes(c, scalar.u16(c)))
 end
 
---- Reads a Java value.
----@param dialect "buffer"|"stream"
+--- Reads a serialized Java value (a type byte and its data) from the cursor `c`.
+---@param dialect "buffer"|"stream" encoding of ints, longs and byte arrays; see csrc/wire/object.h
 ---@param skip fun(c: table, class: integer, depth: integer) skips the contents of an object
 ---@param depth integer current nesting depth
 ---@return wire.Object?
