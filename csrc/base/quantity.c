@@ -140,7 +140,9 @@ static struct neap_text parse_error(const char *input, const char *unit, char *e
   return text;
 }
 
-/* Looks up the suffix `name`. Returns NULL and writes a message to `error` if it is unknown. */
+/* Looks up the suffix `name` (`len` bytes, such as "ms") among those valid for the base unit
+ * `unit`. If it is unknown, returns NULL and writes a message to `error` that quotes `input`, the
+ * whole text being parsed. */
 static const struct unit *read_unit(
   const char *name, size_t len, const char *input, const char *unit, char *error, size_t size)
 {

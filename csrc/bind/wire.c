@@ -210,7 +210,7 @@ void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
   neap_wire_export_addr(&message->list_src, &p->src);
 }
 
-/* Fills in `hdr` with the `n`th header, in wire order, of the message that was last decoded. */
+/* Fills in `hdr` with header `n` (from 0, in wire order) of the message that was last decoded. */
 void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr)
 {
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);

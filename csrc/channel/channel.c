@@ -110,7 +110,7 @@ static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
 static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *stack)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
-  /* A stack that failed to open was never assigned to the channel. */
+  /* Ignore a stack that closes because it failed to open: the channel never used it. */
   if (channel->stack != stack) return;
   /* Keep the stack allocated while its last messages are freed: the caller still uses it. */
   stack->holders++;

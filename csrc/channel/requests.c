@@ -126,8 +126,9 @@ int64_t neap_channel_set_group(
   for (unsigned i = 0; i < set->count && !code; i++) code = format_change(&text, &set->changes[i]);
   if (code < 0) {
     if (code == NEAP_TOO_BIG)
-      snprintf(
-        reason, size, "a group-wide change must be shorter than %d bytes", MAX_SETTINGS_TEXT);
+      snprintf(reason, size,
+        "the parameter names and values of a group-wide change must total less than %d bytes",
+        MAX_SETTINGS_TEXT);
     else
       snprintf(reason, size, "the value of a group-wide change must not contain a newline");
     return code;
@@ -199,7 +200,8 @@ struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool f
   return NULL;
 }
 
-/* Returns the highest multicast seqno from `peer` that the application has taken, or 0. */
+/* Returns the highest seqno of the multicasts from `peer` that the application has taken from the
+ * delivery queue, or 0 if none. The application may still be processing that message. */
 static uint64_t highest_taken(const struct neap_channel *channel, const struct neap_peer *peer)
 {
   const struct neap_inbox *inbox =

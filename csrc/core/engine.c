@@ -1,13 +1,15 @@
 /* The engine, which runs a stack in turns.
  *
- * A turn is a series of sweeps. Each sweep visits the non-empty mailboxes in three phases:
+ * Each layer has an up and a down mailbox, which queue its input items (batches and events). A turn
+ * is a series of sweeps. Each sweep visits the non-empty mailboxes in three phases:
  *
  *   1. the up mailboxes, from the transport to the top layer;
- *   2. the owner's mailbox;
+ *   2. the mailbox of the stack's owner, normally the channel;
  *   3. the down mailboxes, from the top layer to the transport.
  *
- * Between sweeps, layers are notified of completions (core/receipt.h). When all mailboxes are
- * empty, the end_turn callbacks run. The turn ends when no work is left or its budget is spent.
+ * Between sweeps, layers are told which messages the application has processed (core/receipt.h).
+ * When all mailboxes are empty, the layers' end_turn callbacks run. The turn ends when no work is
+ * left, or when the work done reaches TURN_BUDGET.
  *
  * In a simulation, a breakpoint can suspend the turn before any item. The position is saved in
  * stack->sweep and the next call continues from there, so breakpoints do not alter a run. */

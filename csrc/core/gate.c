@@ -48,9 +48,9 @@ static uint64_t space_until(uint64_t limit, uint64_t at)
   return limit > at ? limit - at : 0;
 }
 
-/* Returns how many more bytes and messages may be sent in a traffic class. Sets *half_free if, for
- * every layer that limits the class, the free bytes are nonzero and at least half of max_space, the
- * estimated size of that layer's window. */
+/* Returns how many more bytes and messages may be sent in a traffic class (all multicasts, or the
+ * unicasts to one peer). Several layers may limit the class, each with a window whose estimated
+ * size is max_space. Sets *half_free to whether all these windows are at least half free. */
 static struct neap_gate_position free_space(const struct neap_gate_class *class, bool *half_free)
 {
   struct neap_gate_position space = {UINT64_MAX, UINT64_MAX};

@@ -17,7 +17,8 @@ int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *
   layer->class->prepare_op(layer, op);
   /* If prepare_op sent no query, there are no answers to wait for. */
   if (stack->pending == pending) return op->run(layer, argument, result);
-  /* Run the stack so that the queries are answered. That may close it, so keep it allocated. */
+  /* Run the stack so that other layers answer the queries from prepare_op. The stack may close
+   * meanwhile; `holders` keeps it from being freed. */
   stack->holders++;
   bool work_left = neap_stack_turn(stack);
   stack->holders--;

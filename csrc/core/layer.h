@@ -187,7 +187,8 @@ static inline struct neap_world *neap_world_of(const struct neap_layer *layer)
   return layer->stack->world;
 }
 
-/* Returns the world's monotonic time in nanoseconds. It does not advance during a turn. */
+/* Returns the world's monotonic time in nanoseconds. The value is cached, and does not advance
+ * while the stack is processing its queued messages and events. */
 static inline uint64_t neap_now(const struct neap_layer *layer)
 {
   return layer->stack->world->now;

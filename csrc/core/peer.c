@@ -1,5 +1,6 @@
 /* The peer table of a stack, the per-peer state of its layers, and the garbage collection of both.
- * Collection runs only at the end of a turn, so a peer never disappears during a handler. */
+ * Collection runs only after the stack has processed its queued messages and events, so a peer
+ * never disappears during a handler. */
 
 #include "core/peer.h"
 

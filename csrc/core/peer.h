@@ -13,8 +13,9 @@
 
 #include "base/addr.h"
 
-/* A view has at most NEAP_MEMBERS_MAX members, and the peer table has NEAP_NONMEMBERS_MAX more
- * slots than that. NEAP_NAME_MAX is the size of a name including the NUL. */
+/* A view has at most NEAP_MEMBERS_MAX members; further joins are refused. The peer table has
+ * NEAP_NONMEMBERS_MAX additional slots; when it is full, neap_peer_intern() returns NULL for a new
+ * address. NEAP_NAME_MAX is the size of a member name including the NUL. */
 enum { NEAP_MEMBERS_MAX = 1024, NEAP_NONMEMBERS_MAX = 1024, NEAP_NAME_MAX = 64 };
 
 /* The rank of a peer that is not in the view. */
@@ -49,7 +50,8 @@ static inline struct neap_peer *neap_peer_ref(struct neap_peer *peer)
   return peer;
 }
 
-/* Releases a reference. Accepts NULL. Peers are freed only at the end of a turn. */
+/* Releases a reference. Accepts NULL. An unreferenced peer is freed later, never during a layer's
+ * handler. */
 void neap_peer_unref(struct neap_peer *peer);
 
 /* The slow path of neap_peer_state(): allocates the layer's zeroed state if it does not exist. */

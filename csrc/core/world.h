@@ -163,8 +163,8 @@ void neap_world_free(struct neap_world *world);
  * Returns early if no stack has work left. */
 void neap_world_turns(struct neap_world *world, unsigned turns);
 
-/* Runs one turn of the first stack in world->ready, which must exist. Returns false if a breakpoint
- * suspended the turn. */
+/* Lets the first stack in world->ready process its queued messages and events (one turn). That list
+ * must not be empty. Returns false if a breakpoint suspended the turn. */
 bool neap_world_turn(struct neap_world *world);
 
 /* Fires the timers that have expired at world->now, except those started during this call. */

@@ -174,8 +174,8 @@ void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace
   if (bp) halt(state, bp, &where);
 }
 
-/* Returns true if a breakpoint on a counter triggers. One with a threshold triggers only when the
- * value crosses the limit, not while it stays beyond it. */
+/* Returns true if the counter breakpoint `bp` triggers, and then writes the old and new values to
+ * `reason`. A breakpoint with a limit triggers only at the moment the counter crosses the limit. */
 static bool counter_hits(struct neap_world *world, struct neap_breakpoint *bp, char *reason)
 {
   double now = read_counter(world, bp), before = bp->previous;

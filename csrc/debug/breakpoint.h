@@ -150,7 +150,8 @@ int neap_held_delay(
  * copy of `bytes`. Returns 0, or NEAP_REFUSED with an error message in `reason`. */
 int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
   char *reason, size_t size);
-/* Sets a numeric or address field in one of the message's headers. */
+/* Sets a numeric or address header field in message `index` of the batch at which the simulation is
+ * halted. Returns 0, or a negative code with a message in `reason`. */
 int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
   char *reason, size_t size);
 

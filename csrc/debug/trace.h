@@ -55,7 +55,8 @@ void neap_trace_start(struct neap_world *world, uint32_t max_entries, bool detai
 /* ---- Recording ---- */
 
 /* Adds a trace entry for a timer or a free-text note, if tracing is on. `layer` may be NULL;
- * `detail` is copied. */
+ * the text `detail` is copied. `count` and `seqno` are the entry's message count and seqno; pass 0
+ * if it concerns no message. */
 void neap_trace_write(struct neap_world *world, const struct neap_layer *layer,
   enum neap_trace_kind kind, const char *detail, uint32_t count, uint64_t seqno);
 

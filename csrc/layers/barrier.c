@@ -8,10 +8,12 @@
  * sent with an error if drain_timeout or max_close_time expires, and the layer that closed the
  * barrier must then open it. Opening delivers the buffered messages in order.
  *
- * Only reliable messages are buffered. They are not applied yet, so their senders' windows fill.
- * Above max_buffered_bytes a hold stops all multicast acks and stability votes. OOB unicasts,
- * messages flagged SKIP_BARRIER and unicasts from the member named in close_barrier always pass.
- * The layer belongs above gms, so membership and stability traffic is not affected.
+ * Only reliable messages are buffered. They do not count as processed, so their senders' windows
+ * fill. Above max_buffered_bytes, the layer sends a HOLD event that stops all of this member's
+ * multicast acks and stability votes.
+ *
+ * OOB unicasts, messages flagged SKIP_BARRIER and unicasts from the member named in close_barrier
+ * always pass. The layer belongs above gms, so membership and stability traffic is not buffered.
  *
  * Multicasts that nakack replays for a state transfer are older than the other buffered messages
  * and are delivered first. A replay of a message that is still buffered is dropped.
@@ -220,8 +222,8 @@ static void on_max_close_time(struct neap_layer *layer, struct neap_timer *timer
       (unsigned long long)(b->max_close_time / NEAP_MS(1)));
     open_barrier(b);
   } else {
-    /* The layer that closed the barrier opens it, after rolling back its operation. Opening it here
-     * could deliver replayed messages that the application must not see. */
+    /* Only report the timeout. The layer that closed the barrier must first abort its state
+     * transfer; otherwise the application could get multicasts replayed for that transfer. */
     send_close_result(b, NEAP_TIMEOUT);
   }
 }

@@ -176,13 +176,14 @@ static void schedule_tick(struct fd_all *f)
   neap_timer_start(&f->layer, &f->tick, effective_interval(f));
 }
 
-/* Returns how long a member must currently have been silent to be suspected.
+/* Returns how long a member must have been silent to be suspected. Normally this is `timeout`.
  *
- * If more than half of the view has been silent for half a timeout, this member is probably the one
- * that is cut off. Acting on its first suspicions would create a view that splits the members it
- * can still reach from the rest. So it waits up to half a timeout longer, in order to suspect all
- * silent members together. If it still receives from any member, it waits a further full timeout,
- * which gives the majority time to exclude it first. */
+ * If more than half of the view has been silent for half a timeout, the local member is probably
+ * the one that is cut off. The limit is then extended in two ways:
+ *
+ *   - By up to half a timeout, so that all silent members are suspected together.
+ *   - By another full timeout if some member is still reachable. The majority can then exclude the
+ *     local member before it creates a view that splits the reachable members from the rest. */
 static uint64_t effective_timeout(const struct fd_all *f)
 {
   const struct neap_view *view = f->layer.view;

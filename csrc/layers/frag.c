@@ -8,8 +8,9 @@
  * the fragments into one buffer, but frees them only with the reassembled message, so that acks and
  * flow control credits wait until the application has processed it.
  *
- * For a message tagged by rsvp, the layers below send `sent` and `stored` events for each fragment.
- * This layer combines them into events for the whole message, represented by fragment 0.
+ * For a synchronous (RSVP) message, the layers below report each fragment with a `sent` event at
+ * the sender and a `stored` (received) event at the receiver. This layer combines them into events
+ * for the whole message, which is represented by fragment 0.
  *
  * When a sender leaves the view, its partial multicasts are discarded. Its partial unicasts are
  * kept for partial_timeout, because the connection continues if the sender was only slow.
@@ -19,7 +20,8 @@
  * message from a Neap member will never be completed, because its next message has started.
  *
  * Invariants: the fragments of a partial message are sorted by descending index; a complete message
- * is passed up at once; the layer holds a peer exactly while it has partial messages from it.
+ * is passed up at once; the layer keeps a peer's state alive (neap_peer_hold) exactly while it has
+ * partial messages from that peer.
  *
  * Source: FRAG2 in JGroups, with the same wire format. */
 
@@ -57,7 +59,7 @@ struct partial {
   bool delivered;
   struct neap_msg *frags;      /* Owned list, highest index first. */
   struct neap_msg *first_frag; /* Fragment 0, borrowed from `frags`. */
-  struct neap_msg *event_msg;  /* Owned clone of fragment 0, for `stored` events. */
+  struct neap_msg *event_msg;  /* Owned clone of fragment 0; represents the message in events. */
   uint64_t seqno;              /* Seqno of fragment 0, from its `stored` event. */
   int conn_id;                 /* Connection of fragment 0, from its `stored` event. */
 };
@@ -196,8 +198,9 @@ static uint8_t kind_of(const struct neap_msg *m)
   return (uint8_t)kind;
 }
 
-/* A Neap member does not interleave the fragments of different messages. Once `started` has begun,
- * older partial messages of the same stream can never be completed. */
+/* Discards the sender's partial messages of the same kind that are older than `started`, of which
+ * `m` is a fragment. They can never be completed, because a Neap member sends all fragments of one
+ * message before it starts the next. */
 static void abandon_older(struct frag *f, struct partial *started, const struct neap_msg *m)
 {
   if (neap_oob(m) || !m->from->generation) return;

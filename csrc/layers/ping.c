@@ -153,7 +153,8 @@ static struct neap_msg *new_message(struct ping *p, struct neap_peer *to, struct
   return m;
 }
 
-/* Multicasts a request. `wanted` lists the members that should respond; a null slice means all. */
+/* Multicasts a discovery request. `wanted` lists the members that should respond; a null slice
+ * means all. */
 static void send_request(struct ping *p, struct neap_slice wanted)
 {
   const char *cluster = p->layer.stack->cluster;
@@ -378,9 +379,9 @@ static bool is_self_wanted(const struct ping *p, struct neap_slice wanted)
   return false;
 }
 
-/* True if this member, which is itself still discovering, need not answer a discovery request. That
- * is the case if its own next request will announce it, or if it has found a coordinator. This
- * avoids a quadratic number of responses when many members start together. */
+/* True if this member need not answer a discovery request. A member that is still discovering stays
+ * silent if it has found a coordinator, or if it will multicast another request, which tells the
+ * others about it anyway. Otherwise n members that start together would send n * n responses. */
 static bool can_skip_response(const struct ping *p)
 {
   bool will_request_again = neap_now(&p->layer) + p->round.interval < p->round.deadline;

@@ -134,7 +134,7 @@ struct stable {
 
   /* Stability rounds that are started on demand instead of periodically. */
   enum request request;
-  uint64_t request_backoff; /* Delay until the request is next repeated. */
+  uint64_t request_backoff; /* Delay until the request for a round is repeated. */
   /* Seqno of the latest multicast that this member had sent when it last voted. */
   uint64_t own_sent;
   /* This member's own multicasts are stable up to this seqno. */
@@ -182,8 +182,8 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Number of other members whose stability vote (STABLE gossip) this coordinator still "
            "needs before it can send the next STABILITY message."},
   {NEAP_GAUGE, "holds", AT(holds), "digests",
-    .doc = "Number of digests provided for a join or state transfer that is still in progress. "
-           "This member keeps the multicasts after such a digest from becoming stable."},
+    .doc = "Number of active holds. A hold keeps the group from purging the multicasts that "
+           "follow a digest, because a join or state transfer in progress may need them."},
   {NEAP_GAUGE, "suspensions", AT(suspensions), "suspensions",
     .doc = "Number of active requests to suspend stability. While there is one, this member "
            "takes no part in stability rounds."},
@@ -209,8 +209,9 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Number of stability rounds requested manually or because a send window was filling "
            "up."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
-    .doc = "Number of times purging resumed because a join or state transfer exceeded "
-           "`hold_timeout`, or a suspension of stability rounds exceeded `max_suspend_time`."},
+    .doc = "Number of requests to delay the purging of multicasts that timed out. A request for a "
+           "join or state transfer (a hold) lasts at most `hold_timeout`. A suspension of "
+           "stability rounds counts only if it was ended by `max_suspend_time`."},
   {NEAP_COUNTER, "votes_skipped", AT(votes_skipped), "votes",
     .doc = "Number of stability votes not sent because the digest from the reliable multicast "
            "layer did not cover every member of the view, even after a retry."},
@@ -729,8 +730,9 @@ static void remove_hold(
   resume_voting(s);
 }
 
-/* Handles a HOLD event, which caps this member's votes at a digest so that later messages are not
- * purged. Repeating an id replaces the digest and restarts the timeout. */
+/* Handles a HOLD event, a request not to purge the multicasts that follow a digest. While the hold
+ * lasts, this member's stability votes report no seqno above that digest. A second event with the
+ * same hold_id replaces the digest and restarts hold_timeout. */
 static void on_hold(struct stable *s, const struct neap_event *event)
 {
   struct hold *h = find_or_add_hold(s, event->origin, event->hold.hold_id, false);

@@ -61,7 +61,8 @@ struct verify_suspect {
 static const struct neap_attr verify_suspect_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .live = NEAP_TICK,
     .doc = "Minimum time that a suspected member has to respond. Suspects share one timer, so "
-           "confirmation can take twice as long. A change does not restart the timer."},
+           "a suspicion can take twice this long to be confirmed. Changing this parameter does "
+           "not restart a running timer."},
   {NEAP_PARAM, "num_msgs", AT(num_msgs), "messages", 1, 1, 10, .live = NEAP_NOW,
     .doc = "Number of ARE_YOU_DEAD requests sent to each suspect. Increase it on lossy networks."},
   {NEAP_GAUGE, "pending_verifications", AT(pending_verifications), "members",

@@ -50,7 +50,7 @@ uint64_t neap_real_next(struct neap_world *world);
 struct neap_real_counts {
   uint64_t rounds;  /* Loop iterations. */
   uint64_t blocked; /* Iterations that blocked in the kernel. */
-  uint64_t yielded; /* Iterations that found work while spinning and so did not block. */
+  uint64_t yielded; /* Iterations that found work after sched_yield(), without blocking. */
 };
 
 /* Returns the event loop statistics. The pointer is valid until the world is freed. */

@@ -45,8 +45,8 @@ static void count_overflow(struct udp_socket *sock, uint32_t dropped)
 {
   struct real_port *p = sock->port;
   if (sock == &p->group) dropped -= p->filtered;
-  /* The difference can be negative: p->filtered may include multicasts that we sent after the
-   * kernel recorded its drop count. */
+  /* `dropped` can be lower than the previous count. p->filtered counts our own multicasts, and may
+   * include some that were sent after the kernel recorded its drop count. */
   if ((int32_t)(dropped - sock->overflow) <= 0) return;
   p->port.counts.receive_overflow += dropped - sock->overflow;
   sock->overflow = dropped;

@@ -398,7 +398,9 @@ uint32_t neap_field_size(enum neap_field_type type, const void *at)
     return codec->width;
   case COMPRESSED:
     return 1 + neap_compressed_width(load(at, codec->width));
-  case PAIR: /* 2 = the byte holding both widths, plus one because a lone zero takes a byte. */
+  case PAIR:
+    /* One byte holds both widths. Allow one more, because a value of 0 has width 0 but is written
+     * as one byte unless the other value is 0 too. */
     return 2 + neap_compressed_width(pair->a) + neap_compressed_width(pair->b - pair->a);
   case IP:
     return 3u + addr->size + (addr->size == 16 ? 4 : 0);

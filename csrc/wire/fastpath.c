@@ -67,7 +67,8 @@ static inline void copy_slots(const struct neap_pattern *p, struct neap_msg *m)
   for (; s < end; s++) memcpy((uint8_t *)m + s->at, p->headers + s->first, 8 * NEAP_PATTERN_BLOCK);
 }
 
-/* The parts in which a message differs from the cached pattern that it matches: seqno and body. */
+/* The parts in which a message differs from the cached encoding (pattern) that it matches: the
+ * seqno, in `number`, and the `len` bytes of `body`. */
 struct match {
   uint64_t number;
   const uint8_t *suffix, *body;

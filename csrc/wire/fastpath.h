@@ -143,10 +143,12 @@ static inline void neap_fastpath_reset(struct neap_fastpath *cache)
   for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].learned = false;
 }
 
-/* Reports that `m` matched no cached pattern and went through the generic codec. If the previous
- * such message had the same headers and flags, caches a pattern for `m`. `bytes` is the encoding of
- * `m`, starting at its type. When encoding, `constant` is the only string that cached header fields
- * may point to, and must not change. When decoding, it is NULL. */
+/* Reports that `m` matched no cached encoding (pattern) and went through the generic codec. If the
+ * previous such message had the same headers and flags, caches a pattern for `m`. `bytes` is the
+ * encoding of `m`, starting at its type.
+ *
+ * When encoding, `constant` is a string that never changes, in practice the cluster name. `m` is
+ * not cached if a header field points to any other string. When decoding, `constant` is NULL. */
 void neap_fastpath_on_miss(struct neap_fastpath *cache, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *constant);
 

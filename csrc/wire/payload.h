@@ -121,8 +121,9 @@ struct neap_subviews neap_subviews_of(const struct neap_merge_view_parts *view);
 /* Decodes the next subgroup. Returns false at the end of the list or if it is malformed. */
 bool neap_subviews_next(struct neap_subviews *it, struct neap_subview *part);
 
-/* Decodes the next member of a subgroup; an invalid index gives the null address. Returns false at
- * the end of the list or if it is malformed. */
+/* Decodes the next member of a subgroup. Returns false at the end of the list or if it is
+ * malformed. A member may be encoded as an index into the merge view's member list; if that index
+ * is out of range, `*member` is the null address. */
 bool neap_subview_member(struct neap_subview *part, struct neap_addr *member);
 
 /* Encodes the payload of a VIEW message with a full view. `digest` may be NULL. Its addresses are

@@ -96,7 +96,8 @@ static bool intern_cluster(const struct neap_registry *registry)
   return true;
 }
 
-/* Checks that the fast path encodes `first` to the same bytes as the generic codec. */
+/* Checks that the fast path and the generic codec produce the same bytes for the message in the
+ * static variable `first`. */
 static void check_fastpath_write(
   const struct neap_registry *registry, struct neap_fastpath *patterns)
 {

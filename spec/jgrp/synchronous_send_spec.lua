@@ -13,8 +13,9 @@
 local group = require "support.group"
 local neap = require "neap"
 
--- Creates the group. In NAK mode, nakack waits 60 s before it announces its highest seqno, so that
--- only rsvp can reveal the loss of a last message.
+-- Creates a group with the given nakack.retransmission (`mode`), rsvp.ack_on, rsvp.resend and
+-- gms.view_ack. In NAK mode, nakack waits 60 s before it announces its highest seqno, so that only
+-- rsvp can reveal the loss of a last message.
 local function new_group(seed, mode, ack_on, resend, view_ack)
   local g = group.new {
     seed = seed,

@@ -10,7 +10,8 @@ local seeds = require "support.seeds"
 local MESSAGE_TYPES = { "request", "digest", "chunk", "end", "stored", "chunk_ack" }
 local ALL = { "ann", "bob", "cho", "dee" }
 
--- cho requests the state from ann while all members send. The sender of `msg_type` crashes.
+-- cho requests the state from ann, in transfer mode `mode`, while all members send. The member that
+-- sends the protocol message `msg_type` then crashes. If `lost` is true, that message is dropped.
 local function run_scenario(seed, msg_type, lost, mode)
   local c = counters.new { seed = seed, names = ALL, filler = 40000,
     delivery_delay = { ann = "2ms" },
@@ -20,7 +21,8 @@ local function run_scenario(seed, msg_type, lost, mode)
   for _, name in ipairs(ALL) do c:start_sender(name, 40, "2ms") end
   c.sim:run "50ms"
   local rule = { layer = "state_transfer", type = msg_type, times = 1 }
-  -- If the message is to arrive, use a duplicate rule: its hit count shows when it was sent.
+  -- The rule's hit count shows when the message is sent. If the message must not be lost, a
+  -- harmless duplicate rule provides that count.
   local id = lost and c.sim:drop(rule) or c.sim:duplicate(rule)
   local result = c:get("cho", { timeout = "1min" })
   for _ = 1, 20000 do

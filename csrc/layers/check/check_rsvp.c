@@ -41,7 +41,7 @@ struct request {
   uint32_t request_id;
   uint8_t ack_on;
   bool without_self;
-  bool ended; /* The send succeeded, but a receiver must be checked again later. */
+  bool ended; /* The send succeeded; still checking that all receivers pass the message up. */
   struct neap_member_list *exempt; /* Owned reference. Receivers that are not checked. */
 };
 

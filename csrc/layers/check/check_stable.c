@@ -4,12 +4,13 @@
  * processing. A `stable` event must not cover such a multicast at any member of the view. For
  * example, while bob is processing ann's #5, ann's stream may be stable only up to #4.
  *
- * Each member also records the digests of its holds. Until a hold is released, no member that has
- * the holder in its view may purge a multicast after that digest or declare it stable, in either
- * nakack mode. Purges are observed through the highest_purged gauge.
+ * Each member also records its holds. A hold is a request to retain the multicasts after a digest
+ * for a join or state transfer. Until it is released, no member that has the requester in its view
+ * may purge those multicasts or declare them stable, in either ack or nak mode. Purges are observed
+ * through nakack's highest_purged gauge.
  *
- * The layer belongs between stable and nakack. It reports violations to the oracle
- * (debug/oracle.h). */
+ * The layer belongs between stable and nakack. It reports violations to the oracle, a record that
+ * all members' checkers share (debug/oracle.h). */
 
 #include "debug/oracle.h"
 
@@ -41,7 +42,7 @@ struct check_stable {
   struct neap_layer layer;
   uint64_t unapplied, holds;                           /* gauges */
   uint64_t delivered, entries_checked, purges_checked; /* counters */
-  struct hold *first;                                  /* Owned list of this member's holds. */
+  struct hold *first;                                  /* Owned list of requests not to purge. */
   bool awaiting_state;                                 /* This member is fetching a state. */
   /* Borrowed. The layer that purges multicasts, recognized by its highest_purged gauge. */
   const struct neap_layer *purging_layer;

@@ -89,8 +89,8 @@ void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *la
  * front of the queue and passed to the next layer. */
 void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity);
 
-/* Queues m under `key`, taking ownership, and makes the queue's timer fire within `delay` ns. The
- * queue must not be full. */
+/* Queues m, taking ownership, and makes the queue's timer fire within `delay` ns. Messages leave in
+ * ascending order of `key`, such as a due time or a random number. The queue must not be full. */
 void neap_delay_queue_push(
   struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay);
 

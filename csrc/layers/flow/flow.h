@@ -55,7 +55,8 @@ struct flow_peer {
 
   /* Sending to the peer. */
   uint64_t limit; /* The peer allows the stream's `spent` to reach this value. */
-  /* A credit request was sent, which may have lowered the peer's replenishment threshold. */
+  /* This member has asked the peer for credits, so the peer may now replenish them earlier than
+   * usual. If max_credits is raised, the peer is told to return to its normal threshold. */
   bool sent_request;
   struct flow_stream stream; /* Unicasts to the peer; ufc only. */
 

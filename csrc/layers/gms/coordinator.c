@@ -284,7 +284,8 @@ static bool all_neap(struct neap_peer *const *members, uint32_t count)
   return true;
 }
 
-/* Returns the sort key of a member. Members that the policy has not ranked go last. */
+/* Returns the position in the next view that the application's membership policy gave to `peer`.
+ * Returns UINT32_MAX, which sorts last, if the policy gave it none. */
 static uint32_t policy_rank_of(const struct gms *g, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);

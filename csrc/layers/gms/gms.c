@@ -78,9 +78,9 @@ static const struct neap_attr gms_attrs[] = {
            "in the seqnos. A change applies to the next view."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(60), NEAP_MS(100), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time that the multicasts a joiner needs are kept from being purged while "
-           "members have not acked the view that admits it. On timeout, the joiner is excluded "
-           "and rejoins. Set it higher than the failure detection time."},
+    .doc = "Maximum time to retain multicasts for a joining member. They are retained until the "
+           "members have acked the view that admits it. On timeout, the joiner is excluded and "
+           "rejoins. Set this higher than the failure detection time."},
   {NEAP_PARAM, "policy_timeout", AT(policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Time a view change waits for the application's membership policy, a callback that "
@@ -654,7 +654,7 @@ static void gms_check(const struct neap_layer *layer)
   NEAP_ASSERT(!g->deferred.view || g->deferred.view == gms_view(g));
   if (g->state == GMS_MEMBER || g->state == GMS_LEAVING) {
     check_member(g);
-    /* Messages are never retained for a joiner without a timeout. */
+    /* While multicasts are retained for a joiner, the timer for hold_timeout must be running. */
     NEAP_ASSERT(first == UINT64_MAX || g->hold_timer.armed);
   } else if (g->state != GMS_LEFT) {
     NEAP_ASSERT(!gms_view(g) && !holds && !g->has_delivered_view);

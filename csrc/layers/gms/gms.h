@@ -68,7 +68,7 @@ struct gms_peer {
 /* A hold on a join digest. While it exists, multicasts above the digest are not purged, so the
  * joiners can still request their retransmission. */
 struct gms_hold {
-  uint64_t id;       /* hold_id of the hold and release events; 0 if the slot is free. */
+  uint64_t id;                /* hold_id in the HOLD and RELEASE events; 0: unused entry. */
   uint64_t view;     /* Number of the view that admitted the joiners. */
   uint64_t deadline; /* When hold_timeout expires. */
   /* Owned. The joiners need the multicasts after this digest. NULL until their view is created. */
@@ -237,8 +237,8 @@ void gms_send(struct gms *g, struct neap_msg *m);
 /* Stops all timers and abandons any view change or rediscovery in progress. */
 void gms_stop(struct gms *g);
 
-/* Records a decision about `peer` and reports it to the application. `action` must be a string
- * literal; `reason` is copied. */
+/* Logs a membership decision about `peer` and reports it to the application. `action` must be a
+ * string literal, such as "admitted" or "excluded". `reason` is copied. */
 void gms_log_decision(
   struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
 
@@ -256,10 +256,11 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m);
 /* Repeats discovery after a backoff, or abandons an unanswered JOIN_REQ. */
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Starts periodic rediscovery if this member is alone in its view, and stops it otherwise. */
+/* Starts rediscovery, a periodic search for a group to join, if this member is alone in its view.
+ * Stops it otherwise. */
 void gms_update_rediscovery(struct gms *g);
 
-/* Starts one rediscovery round. */
+/* Starts a discovery round in which this member, alone in its view, looks for a group to join. */
 void gms_on_rediscovery_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* ---- coordinator.c ---- */
@@ -330,8 +331,8 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
 /* Handles LEAVE_RSP: completes this member's leave. */
 void gms_on_leave_rsp(struct gms *g, struct neap_msg *m);
 
-/* Fires after half of leave_timeout to send LEAVE_REQ to the coordinator's successor, and at the
- * deadline to leave anyway. */
+/* Timer callback for a leave request that is still unanswered. After half of leave_timeout, sends
+ * LEAVE_REQ to the coordinator's successor too. After leave_timeout, leaves without a response. */
 void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Returns a static string for the decision log that explains why a member is departing. */
@@ -393,8 +394,8 @@ void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ex
  * A member that is already leaving completes its leave instead. */
 void gms_rejoin(struct gms *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* Starts polling for a new view if the coordinator is departing and another member should replace
- * it. Stops polling otherwise. */
+/* Starts or stops the view poll. The poll runs while the coordinator is departing and another
+ * member is due to replace it. It periodically asks that member for its view. */
 void gms_update_view_poll(struct gms *g);
 
 /* Requests the acting coordinator's view and doubles the polling interval. */
@@ -426,8 +427,9 @@ void gms_update_bypass(struct gms *g);
 /* Marks `peer` as resolved and delivers the deferred view if no other member is unresolved. */
 void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
 
-/* Flushes the deferred view if unicasts from `peer` are queued behind it. They belong to the old
- * connection, so upper layers must get them before the connection_opened event. */
+/* Called when `peer` opens a new unicast connection. Unicasts from its old connection may be queued
+ * behind a view that is waiting for member names. If so, passes up the view and the queue now,
+ * because upper layers must get those unicasts before the connection_opened event. */
 void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer);
 
 /* Looks up the unresolved members of the deferred view, or delivers it if no attempt is left. */

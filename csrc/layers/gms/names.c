@@ -5,9 +5,10 @@
  * name_timeout. After that the member's address is shown instead of its name, and the transport
  * looks up the physical address when it first needs it.
  *
- * While a view is deferred, and before the first view, incoming messages and their `stored` events
- * are queued so that they do not overtake it. Queued reliable messages have not been acked, so the
- * senders' windows limit their number. Unreliable messages are dropped when the queue is full. */
+ * While a view is deferred, and before the first view, incoming messages are queued so that they do
+ * not overtake the view. So are the `stored` events that report their arrival to rsvp. Queued
+ * reliable messages have not been acked, so the senders' windows limit their number. Unreliable
+ * messages are dropped when the queue is full. */
 
 #include "layers/gms/gms.h"
 

@@ -197,7 +197,8 @@ void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ex
     return;
   }
   if (!can_exclude(g, &hdr->creator, hdr->number)) {
-    /* The sender's view will show which side of the split is larger. */
+    /* A member without the authority to do so has excluded this one, so the group has split. Fetch
+     * the sender's view to find out which side is larger. */
     gms_request_view(g, m->from);
     return;
   }
@@ -434,9 +435,9 @@ static void record_view(struct gms *g, const struct neap_view *view)
       (struct gms_former){view->left[i]->addr, view->creator, view->number};
 }
 
-/* Updates the ack state after installing another coordinator's view. Counts the acks that arrived
- * before the view, and records when its joiners joined, so that no ack for an earlier view is
- * expected from them. */
+/* Updates the record of view acks after installing another coordinator's view. Acks that arrived
+ * before the view itself now count. Also notes the view in which each new member joined, so that
+ * the member is not expected to ack earlier views. */
 static void reconcile_acks(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);

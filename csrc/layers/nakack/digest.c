@@ -91,8 +91,8 @@ static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
   /* Compare directly: `from` is untrusted and may be too distant for neap_seqno_after(). */
   if (from >= last) return;
   if (last - from >= NEAP_RECEIPTS_SPAN) {
-    /* No sender retains this many messages, so clamp the range. The sender will answer the NAK with
-     * PURGED, which ends the replay. */
+    /* `from` is invalid: no sender retains this many messages. Shorten the range to replay. When
+     * asked for these messages, the sender will answer PURGED, which ends the replay. */
     n->stats.malformed++;
     from = last - (NEAP_RECEIPTS_SPAN - 1);
   }
@@ -201,7 +201,8 @@ bool nakack_can_provide_state(const struct nakack *n)
 
 /* ---- Installing a digest ---- */
 
-/* Reopens a remote stream at seqno `at`, keeping the state that does not depend on the window. */
+/* Discards the receive window for another member's multicasts, and opens a new one that expects
+ * seqno at + 1. Keeps what is known about the member, such as its acks and its ack or nak mode. */
 static void restart_stream(struct nakack *n, struct stream *s, uint64_t at)
 {
   struct neap_peer *peer = s->peer;

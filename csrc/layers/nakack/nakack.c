@@ -110,9 +110,9 @@ static const struct neap_attr nakack_attrs[] = {
            "members, it means 60 % of the smallest known socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(config.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
-    .doc = "Maximum number of multicast bytes sent but not yet received by every member. A "
-           "message that arrived out of order counts as received. auto (0): 60 % of the smallest "
-           "socket receive buffer in the group, up to 2MB."},
+    .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "
+           "block at this limit. A message that arrived out of order counts as received. auto (0): "
+           "60 % of the smallest socket receive buffer in the group, up to 2MB."},
   {NEAP_PARAM, "window_messages", AT(config.window_messages), "messages", 16384, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "

@@ -220,7 +220,7 @@ struct nakack_announce {
 
 /* A change of this sender's `retransmission` mode (ack or nak) that is in progress. */
 struct nakack_mode_change {
-  bool unsent; /* The MODE message waits for a view that has only Neap members. */
+  bool unsent;             /* MODE is not sent yet, because the view has a JGroups member. */
   /* The reconfig_done event, which reports the result of the change, has not been sent yet. */
   bool awaited;
   uint64_t seqno;          /* Seqno of the latest MODE message; 0 once all have acked it. */
@@ -295,9 +295,9 @@ static inline uint64_t nakack_highest_applied(const struct stream *s)
   return s->replay_receipts ? neap_min(applied, s->replay_receipts->applied) : applied;
 }
 
-/* Returns the seqno up to which this member needs no retransmission, normally the highest that the
- * application has processed. During a state transfer a higher layer queues all messages, so passing
- * them up is enough. */
+/* Returns the seqno up to which this member needs no retransmission from the stream `s`. Normally
+ * this is the highest seqno that the application has processed. While this member awaits a state,
+ * it is the highest seqno passed up, because a higher layer then queues all messages. */
 static inline uint64_t nakack_progress(const struct nakack *n, const struct stream *s)
 {
   return n->awaiting_state && s != n->own ? s->win.hd : nakack_highest_applied(s);
@@ -396,8 +396,9 @@ void nakack_receive(struct nakack *n, struct neap_batch *batch);
 /* Processes the messages that were queued before the first view. */
 void nakack_receive_early(struct nakack *n);
 
-/* Sends a STORED event for an RSVP message. `in_order` is true if no earlier message is missing,
- * and `is_new` if this is the first such event for the message. */
+/* Sends a STORED event, which tells the rsvp layer that the synchronous message `m` has arrived.
+ * `in_order` is true if no earlier message is missing. `is_new` is true if this is the first such
+ * event for `m`. */
 void nakack_notify_stored(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new);
 
@@ -415,7 +416,9 @@ void nakack_on_progress(struct nakack *n, struct stream *s);
  * members and `received` is the maximum. */
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 
-/* Callbacks of ack.timer, receiver.backpressure_timer and receiver.stability_timer. */
+/* Timer callbacks. The ack timer sends a delayed ack. The backpressure timer checks whether the
+ * application has caught up. The stability timer starts the recovery of missing messages that a
+ * stability round has revealed. */
 neap_timer_fn nakack_on_ack_timer, nakack_on_backpressure_timer, nakack_on_stability_timer;
 
 /* ---- nak.c ---- */
@@ -448,7 +451,8 @@ void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool 
 /* Counts a retransmission that filled a gap, and gradually lowers the NAK backoff. */
 void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno);
 
-/* Counts a duplicate and increases the NAK backoff if it shows that a NAK was sent too early. */
+/* Counts a duplicate of message `seqno`; `is_xmit` is true if it is a retransmission. If the
+ * duplicate shows that a NAK was sent or repeated too early, lengthens the delay of later NAKs. */
 void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
 
 /* Treats another member's multicast NAK for [from, to] as if this member had sent it. */
@@ -500,8 +504,8 @@ void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
 /* Sends REPLAY_CAUGHT_UP, once per state transfer, when all messages to redeliver have arrived. */
 void nakack_notify_if_caught_up(struct nakack *n);
 
-/* Sends the acks and the REPLAY_CAUGHT_UP event that may be due after messages were passed up
- * during a state transfer. */
+/* Called after messages were passed up during a state transfer. Sends the acks that are now due.
+ * Also sends REPLAY_CAUGHT_UP once all multicasts to be redelivered have been passed up. */
 void nakack_on_transfer_progress(struct nakack *n);
 
 /* Returns to normal operation after the awaited state was installed or its transfer `aborted`. */

@@ -19,7 +19,8 @@ enum { TYPE_PLACEHOLDER = 0 };
 
 /* Delay per rank before a solicited ack, so that the acks do not all reach the sender at once. */
 #define ACK_STAGGER NEAP_US(50)
-/* How long to cache whether the stack provides stability; finding out inspects every layer. */
+/* How long to cache whether this stack has a layer that votes in stability rounds. The answer is
+ * cached because finding it requires inspecting every layer. */
 #define VOTES_CACHE_TIME NEAP_MS(100)
 
 static struct stream *stream_of(struct nakack *n, const struct neap_peer *peer)
@@ -149,7 +150,7 @@ static void trim_copies(struct nakack *n, struct stream *s)
     nakack_drop_copies(n, s, w->low + 1);
 }
 
-/* Delivers the buffered messages from win.hd + 1 up to the next gap. */
+/* Moves the stream's buffered messages that are next in order to `out`, up to the first gap. */
 static void deliver_buffered(struct nakack *n, struct stream *s, struct neap_batch *out)
 {
   struct neap_window *w = &s->win;

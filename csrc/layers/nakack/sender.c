@@ -263,9 +263,9 @@ static uint64_t first_announce_delay(const struct nakack *n)
   return near_send_limit(n) ? neap_min(delay, URGENT_INTERVAL) : delay;
 }
 
-/* Returns the delay until the next highest-seqno announcement. A missing ack is usually a single
- * lost packet, so the delay starts small and doubles. Near a send limit it does not exceed
- * xmit_interval. */
+/* Returns the delay until this sender next announces its highest seqno. While it awaits acks, the
+ * delay starts small and doubles, because usually just one packet was lost. If sends are about to
+ * block, the delay is at most xmit_interval. */
 static uint64_t next_announce_delay(const struct nakack *n)
 {
   uint64_t doublings = neap_min(n->announce.count, MAX_DOUBLINGS);

@@ -1,4 +1,7 @@
-/* The receiving side of rsvp: decides when to ack a request.
+/* The receiving side of rsvp: decides when to ack a request (a synchronously sent message).
+ *
+ * A message is "stored" when the reliability layer below reports its arrival with a `stored` event.
+ * This layer keeps a record of each request that it has not finished handling.
  *
  *     ack_on            ack is sent when                    states of the record
  *     reception         the message is stored               ACKED_EARLY until it is passed up
@@ -10,23 +13,24 @@
  * If no `stored` event preceded it, a regular message with ack_on = reception or completion is
  * acked when it is passed up.
  *
- * A beacon is ordered after its request. When it reaches this layer, the request has therefore been
- * passed up or predates this member's start in the stream, so the beacon is acked unless the
- * application is still processing the request. A beacon stored behind a gap only repeats an ack.
+ * A beacon is an empty message with which the sender asks again for an ack. It is ordered after its
+ * request. So when a beacon reaches this layer, the request has been passed up, or was sent before
+ * this member began to receive. The beacon is acked unless the application is still processing the
+ * request. A beacon that is stored behind a gap can only cause an earlier ack to be repeated.
  *
  * During a state transfer, the receive windows are ahead of the application's state. Acks that rely
  * on their position are DEFERRED until the transfer commits or aborts. An abort restores the
  * previous positions, so no message is skipped.
  *
- * Invariant: a peer is held exactly while it has records. A PROCESSING record thus survives if its
- * sender leaves the view and returns. */
+ * Invariant: a peer's state is kept alive (neap_peer_hold) exactly while it has records. A
+ * PROCESSING record thus survives if its sender leaves the view and returns. */
 
 #include "layers/rsvp/rsvp.h"
 
 #include <stdlib.h>
 
-/* A msg_consumed event's tag is the 16-bit request id, plus this bit if the request had Neap's
- * extension header. */
+/* A msg_consumed event reports that the application has processed a request. The low 16 bits of its
+ * tag are the request id. This bit is set if the request had Neap's extension header. */
 enum { TAG_HAS_EXT = 1 << 16 };
 
 /* Returns the ack record for the synchronous send that peer `p` identifies by `id` and `number`.

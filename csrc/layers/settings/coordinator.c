@@ -195,8 +195,9 @@ static void commit_round(struct settings *s)
   settings_adopt(s, &s->round.table);
 }
 
-/* Aborts, commits or finishes the settings change once all members have responded in the current
- * phase of the two-phase commit. */
+/* Advances the two-phase commit of a settings change once all members have responded. After the
+ * prepare phase, commits the change, or aborts it if a member refused. After the commit phase,
+ * finishes it. */
 static void advance_round(struct settings *s)
 {
   if (s->missing_responses) return;
@@ -238,8 +239,9 @@ static void start_round(struct settings *s, const struct request *r)
   advance_round(s);
 }
 
-/* Refuses the request and returns true if a member seems to lack the settings layer: it has never
- * sent STATUS, and the view is older than `timeout`. */
+/* Refuses the settings change `r` and returns true if a member seems to lack the settings layer.
+ * That is assumed if the member has never reported its settings (STATUS) although the view is older
+ * than the `timeout` parameter. */
 static bool refuse_if_layer_missing(struct settings *s, struct request *r)
 {
   char text[SETTINGS_REASON_SIZE], name[NEAP_ADDR_TEXT];

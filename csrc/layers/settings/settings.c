@@ -54,7 +54,8 @@ static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_MAX_QUEUED,
     .live = NEAP_NOW,
     .doc = "Maximum number of changes of group-wide settings queued at the coordinator, "
-           "including the one in progress. Lowering it does not discard any."},
+           "including the one in progress. Further changes fail with \"would block\". Lowering "
+           "the limit does not discard queued changes."},
 
   {NEAP_GAUGE, "epoch", AT(epoch), "changes",
     .doc = "Version of the group-wide settings, incremented by each change. 0 means that nothing "

@@ -55,7 +55,7 @@ struct request {
   struct neap_peer *requester; /* Owned reference. */
   uint32_t request_id;
   bool undo;
-  uint64_t deadline; /* Covers the time in the queue and the prepare phase. */
+  uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
   char text[]; /* The requested entries, NUL-terminated. */
 };
@@ -113,7 +113,7 @@ struct settings {
   } prepared;
 
   bool is_coordinator;
-  struct neap_link queue; /* Owned requests, oldest first. */
+  struct neap_link queue; /* Owned. Members' requests to change settings, oldest first. */
   /* Members that have not reported their settings in the current view. */
   uint32_t missing_statuses;
   uint64_t view_installed_at;

@@ -111,8 +111,8 @@ struct state_transfer {
   uint64_t send_offset; /* Bytes of the current state sent so far. */
   uint64_t send_limit;  /* The application may write the state up to this offset. */
   uint64_t send_window; /* Value of window_bytes when the transfer started. */
-  /* Owned. The digest taken when the application began to read its state. Once the application has
-   * finished reading, this is the digest taken at that point. */
+  /* Owned. At first, the digest taken when the application began to read its state. Once reading
+   * has ended, the digest of all multicasts that the state may include. */
   struct neap_digest *provided_digest;
   struct neap_timer hold_timer;  /* Enforces hold_timeout. */
   struct neap_timer stall_timer; /* Enforces stall_timeout. */
@@ -152,7 +152,7 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 /* Handles get_state: starts a transfer, or replies with state_failed. */
 void state_fetch_start(struct state_transfer *s, const struct neap_get_state_event *event);
 
-/* Handles state_cancel: aborts the transfer, unless request_id is stale. */
+/* Handles state_cancel: aborts the fetch in progress if it has this request_id. */
 void state_fetch_cancel(struct state_transfer *s, uint32_t request_id);
 
 /* Handles state_ready: the application has processed the messages that preceded state_begin. */
@@ -185,8 +185,9 @@ void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer 
  * application can start to receive the state. */
 void state_fetch_on_rewound(struct state_transfer *s);
 
-/* Called when all multicasts after the provider's digest have been refetched. Tells the provider
- * (STORED) that they may be purged, or restarts the transfer if `code` is negative. */
+/* Called when nakack has refetched the multicasts that follow the provider's digest. Sends STORED
+ * to tell the provider that they may be purged. A negative `code` means that some were no longer
+ * available; the transfer then restarts instead. */
 void state_fetch_on_caught_up(struct state_transfer *s, int code);
 
 /* Warns that the provider has not responded within stall_timeout. */

@@ -19,8 +19,8 @@
 enum { SPARE_MIN = 8192 };
 
 enum {
-  SINGLE_HDR_BYTES = 8, /* Start of a single message: version, bits, type, leading byte, flags. */
-  LEAD_BYTES = 5,       /* Start of a message in a list: type, leading byte, flags. */
+  SINGLE_HDR_BYTES = 8, /* Start of a one-message packet: version (2), flags (1), LEAD_BYTES. */
+  LEAD_BYTES = 5,       /* Start of a message: type (2), address presence bits (1), flags (2). */
   ADDR_BYTES = 17,      /* An encoded member address. */
   NULL_ADDR_BYTES = 1,  /* An encoded null address. */
   COUNT_BYTES = 4,      /* The message count of a list. */

@@ -369,8 +369,8 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
 
 /* ---- Expiry ---- */
 
-/* Returns the expiry time of a connection that has been idle since `last_used`. Like the other
- * expiry functions, returns UINT64_MAX for never. */
+/* Returns the expiry time of a connection that has been idle since `last_used`. Returns UINT64_MAX
+ * (never) if conn_close_timeout is 0, or if the peer is a member and conn_expiry_timeout is 0. */
 static uint64_t idle_expiry(const struct unicast *u, const struct peer *p, uint64_t last_used)
 {
   if (!u->conn_close_timeout) return UINT64_MAX;

@@ -3,7 +3,7 @@
  *          low               high
  *     acked | [ ][ ][ ][ ][ ] | unsent
  *
- * Messages stay in the window until they are acked; purging them raises the limit at the send gate.
+ * Messages stay in the window until they are acked. A full window blocks the application's sends.
  * An ack counts only if it has the current connection id and a newer timestamp than any before.
  *
  * The receiver requests the messages in a gap, but cannot notice the loss of the last messages
@@ -11,7 +11,8 @@
  * retransmits the last message, with exponential backoff. During a sync handshake, the same timer
  * retransmits SYNC_OK instead.
  *
- * Invariant: charged - freed equals the gate charge of the messages in the window. */
+ * Invariant: `charged` and `freed` are the totals of bytes and messages that have entered and left
+ * the window, so their difference equals its contents. */
 
 #include "layers/unicast/unicast.h"
 
@@ -192,7 +193,8 @@ void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap
   const struct send_conn *out = &p->out;
   if (!neap_unicast_on_ack(u, p, (uint16_t)ext->conn, ext->stamp, ext->low)) return;
   if (!neap_unicast_has_unacked(out) || !neap_seqno_after(out->window.high, ext->high)) return;
-  /* A message sent less than one round trip ago may simply have crossed the ack. */
+  /* The receiver has not seen the last message. Retransmit it, unless it was sent less than one
+   * round trip ago: it may then have been in transit when the receiver sent this ack. */
   if (neap_now(&u->layer) - out->last_used > neap_unicast_rtt_estimate(p))
     neap_unicast_resend_tail(u, p);
 }

@@ -93,7 +93,7 @@ struct tombstone {
 
 /* The incoming connection from a peer. */
 struct recv_conn {
-  struct neap_window window;      /* Out-of-order messages; hd: highest delivered in order. */
+  struct neap_window window;      /* Buffers the messages that arrived out of order. */
   struct neap_receipts *receipts; /* Owned. Tracks how far the application has processed. */
   uint16_t conn, base;            /* The sender's current and original connection id. */
   uint8_t mode;                   /* enum neap_uni_mode */
@@ -106,12 +106,12 @@ struct recv_conn {
   uint64_t highest_known;        /* Highest seqno known to exist, even if it was dropped. */
   uint64_t highest_requested;    /* Highest seqno covered by a first NAK; retries stop here. */
   uint64_t highest_acked;        /* Seqno in the last ack sent. */
-  uint64_t ack_at_seqno;         /* Ack immediately once this seqno is applied; 0: unset. */
+  uint64_t ack_at_seqno;         /* Ack once the application has processed this; 0: unset. */
   uint64_t bytes_since_ack;      /* Payload bytes delivered since the last ack. */
   uint64_t backoff;              /* NAK retry interval; 0: derive it from the RTT. */
   uint64_t hd_at_last_nak;       /* window.hd at the last NAK, to detect progress. */
   uint64_t rtt_seqno, rtt_start; /* Seqno and time of the NAK being timed; seqno 0: none. */
-  uint64_t last_used;            /* Time of the last data message or deferred close. */
+  uint64_t last_used;            /* When data last arrived, or closing had to be postponed. */
   struct neap_timer nak_timer, nak_retry_timer, ack_timer;
 
   bool has_tombstone;
@@ -248,8 +248,9 @@ void neap_unicast_on_window_start(
   struct unicast *u, struct peer *p, const struct window_start *announced, struct neap_batch *up);
 /* True if `conn` is older than the id of the open connection or of the last closed one. */
 bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn);
-/* Closes the incoming connection as soon as that cannot cause duplicates. Keeps its id and last
- * processed seqno (a tombstone) in case the sender continues it. */
+/* Closes the incoming connection, or postpones that while messages are being processed or await
+ * delivery. Remembers the connection id and the last processed seqno (a tombstone), so that nothing
+ * is delivered twice if the sender continues to use the connection. */
 void neap_unicast_close_recv(struct unicast *u, struct peer *p);
 /* Immediately discards all receive state for the peer, including buffered messages and the record
  * of a closed connection. */
@@ -312,7 +313,8 @@ bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_
 /* Applies a validated ack: purges up to `seqno` and updates the RTT, the send limit and the
  * retransmission timer. */
 void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
-/* Handles ACK. Returns false if it was ignored because of its id, timestamp or seqno. */
+/* Handles an ACK of the messages up to `seqno`. Ignores it and returns false if `conn` is not the
+ * open connection, `seqno` was never sent, or the timestamp `stamp` is no newer than the last. */
 bool neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno);
 /* Handles STABLE, the ack of nak mode. Also retransmits the last message if the receiver has not
@@ -374,9 +376,11 @@ void neap_unicast_update_mode_pending(struct unicast *u);
 void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *m);
 /* True if `m` is an ack/nak mode change, which has a seqno but is never passed up. */
 bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m);
-/* Handles an ack/nak mode change that is next in order. Takes ownership of `m`. */
+/* Handles a MODE message, with which the sender switches between ack and nak mode. All earlier
+ * seqnos must have been delivered. Takes ownership of `m`. */
 void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno);
-/* Switches the incoming connection to `mode` if `epoch` is newer than its current epoch. */
+/* Switches the incoming connection to `mode` (ack or nak). `epoch` is the sender's count of mode
+ * changes; the call does nothing unless it is newer than the last one adopted. */
 void neap_unicast_adopt_mode(struct unicast *u, struct peer *p, uint32_t epoch, uint8_t mode);
 
 #endif

@@ -327,7 +327,7 @@ aliases.result_fields = {
   trace = { move = "kind", what = "label" },
 }
 
--- Causes of packet loss, which are the keys of sim:counts().lost.
+-- Renamed causes of packet loss (the keys of sim:counts().lost), as old name = current name.
 aliases.loss_causes = {
   ["lost at a cut"] = "link cut",
   ["lost by chance"] = "random loss",
@@ -343,7 +343,7 @@ aliases.options = {
   trace = { own = "internal" },
 }
 
--- Functions and methods, by the module or class that has them.
+-- Renamed functions and methods, as old name = current name, grouped by module or class.
 aliases.methods = {
   random = { yes = "chance" },
   sim = { complaints = "violations", keep = "record", place = "position" },

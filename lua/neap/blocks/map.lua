@@ -110,8 +110,9 @@ local function members_of(view)
   return keys.set(view.addresses)
 end
 
--- Encodes the orphans (map entries written by members that have left) that must be multicast: those
--- not announced before and newer than their version in `known`. Marks all orphans as announced.
+-- Returns the encoded orphans that this member must multicast. An orphan is a map entry whose
+-- writer has left the view. It is skipped if an earlier call has flagged it `announced`, or if it
+-- is no newer than the entry known[key]. Flags all orphans as `announced`.
 local function orphans(map, known)
   local replica, list = map[REPLICA], {}
   local in_view = members_of(replica.channel:view())
@@ -286,7 +287,8 @@ function Map:put(key, value, options)
 end
 
 --- Removes a key at all members, asynchronously like map:put.
---- Members remember all removals for ten minutes, and the last 1024 indefinitely.
+--- Members remember the removal, so that an older put that arrives late cannot restore the key.
+--- They remember every removal for ten minutes, and the last 1024 indefinitely.
 ---@api map:remove
 ---@param key string
 ---@param options? neap.SendOptions except `to`, `loopback` and `reliable`
@@ -325,7 +327,9 @@ end
 ---@param f function called as `f(key, value, previous, writer_address)`; `value` is nil for a
 ---  removal, and `previous` is nil for a new key
 function Map:watch(f)
-  if type(f) ~= "function" then errors.raise("watch: the argument must be a function") end
+  if type(f) ~= "function" then
+    errors.raise("watch: the argument must be a function, got %s", type(f))
+  end
   table.insert(self[REPLICA].watchers, f)
 end
 

@@ -243,8 +243,9 @@ local function drain_targets(self)
   end
 end
 
---- Yields until the callbacks have processed all messages that are deliverable now.
----@return boolean ok false if messages have no handler or the channel is closed
+--- Yields until the application's callbacks have processed all messages that are deliverable now.
+---@return boolean ok false if the channel is closed, or if messages are waiting and the application
+---  has set no message or batch handler
 function Dispatcher:drain()
   local targets = not self.private.closed and drain_targets(self)
   if not targets then return false end

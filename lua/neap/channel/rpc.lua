@@ -32,8 +32,8 @@ Rpc.__index = Rpc
 local PREFIX = "\0neap call "
 local HEADER_SIZE = #PREFIX + 1
 local NAME_MAX = 64
-local PENDING_MAX = 1024 -- Maximum number of outgoing calls in progress.
-local SERVING_MAX = 256 -- Maximum number of incoming requests in progress.
+local PENDING_MAX = 1024 -- Limit on outgoing calls in progress; more fail with "would block".
+local SERVING_MAX = 256 -- Limit on incoming calls in progress; more fail with "would block".
 local TIMEOUT = "5s"
 local OPTIONS = { timeout = "any", loopback = "any" }
 -- The RPC service through which other members inspect this one; see debug/remote.lua.

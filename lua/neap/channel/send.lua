@@ -332,8 +332,9 @@ end
 
 local function has_entries(queue) return queue and queue.first <= queue.last end
 
--- Sends a message, or queues it behind earlier blocked sends to the same destination. Returns true,
--- a neap.PendingSend, or nil, code, detail.
+-- Sends a message. If it cannot be sent now, queues it behind earlier sends to the same destination
+-- and may yield; if `may_block` is false, fails with "would block" instead. Returns true, a
+-- neap.PendingSend for a synchronous send, or nil, code, detail.
 function Sender:push(entry, may_block)
   local code = C.NEAP_WOULD_BLOCK
   if not has_entries(self.queues[entry.stream]) then code = self:try(entry) end

@@ -89,8 +89,8 @@ function LayerProxy.__index(self, name)
       local private = layer_self[CHANNEL][PRIVATE]
       record_operation(private, layer_self[LAYER_NAME], name, ...)
       if instance.class.definition.prepare_op then
-        -- Have C call the layer's prepare_op and run the stack, so that the queries that prepare_op
-        -- sends to other layers are answered before the operation starts.
+        -- The layer's prepare_op callback may query other layers for data that the operation needs.
+        -- core.op calls prepare_op and then runs the stack, which answers the queries.
         core.op(private.world.handle, private.id, layer_self[LAYER_NAME], name, "")
       end
       return lua_layer.run_operation(instance, name, ...)

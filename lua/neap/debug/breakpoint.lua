@@ -30,8 +30,8 @@ local breakpoint = {}
 local NON_FILTER_OPTIONS = keys.set { "above", "below", "violation", "counter", "times", "where" }
 
 -- Arbitrary, generous limits that keep sim:step and sim:run_until from running forever.
-local MAX_STEP_EVENTS = 10000
-local MAX_STEPS_UNTIL_TURN = 1000000
+local MAX_STEP_EVENTS = 10000 -- sim:step omits further trace events from its result.
+local MAX_STEPS_UNTIL_TURN = 1000000 -- sim:step(member) then returns even if the member never ran.
 local TIME_LIMIT = "1h"
 
 -- ---- Breakpoints --------------------------------------------------------------------------------
@@ -158,7 +158,8 @@ function Sim:stop_when(options)
   options = Options.check("stop_when", options,
     { where = "function", times = "number", ["*"] = "any" })
   if next(options) == nil then
-    errors.raise("stop_when: expected a condition, such as { layer = \"nakack\", seqno = 5 }")
+    errors.raise("stop_when: expected a condition, such as { layer = \"nakack\", seqno = 5 }, "
+      .. "got none")
   end
   if options.times and (options.times < 1 or options.times ~= options.times) then
     errors.raise("stop_when: option 'times' must be at least 1, got %s", options.times)
@@ -215,7 +216,7 @@ end
 ---@field time number virtual time in nanoseconds
 ---@field stop integer id of the breakpoint
 ---@field reason? string further detail, such as the change of a counter or the text of a violation
----@field mid_turn boolean true if a stack was stopped in the middle of a turn
+---@field mid_turn boolean true if a stack was stopped while processing its queued messages
 ---@field held boolean true if sim:held() has messages
 ---@field index? integer position of the matching message in sim:held()
 local StopLocation = {}
@@ -408,7 +409,8 @@ function Sim:run_to(position)
   self:check_not_inside "run_to"
   if type(position) ~= "table" or type(position.steps) ~= "number"
     or type(position.time) ~= "number" then
-    errors.raise("run_to: expected a position returned by sim:position()")
+    errors.raise("run_to: expected a position returned by sim:position(), got %s",
+      type(position) == "table" and "a different table" or type(position))
   end
   local stepping = { steps = position.steps, items = position.items or 0 }
   while position.halted and not is_at(self, position) do

@@ -251,8 +251,8 @@ end
 function header.build(layer, definition, doc)
   local list = definition.id and { definition } or definition
   if #list == 0 or #list > C.NEAP_LAYER_HEADERS then
-    errors.raise("%s: 'headers' must be one header with an id, or a list of 1 to %d headers", layer,
-      C.NEAP_LAYER_HEADERS)
+    errors.raise("%s: 'headers' must be one header with an id, or a list of 1 to %d headers, "
+      .. "got a table with no id and %d list entries", layer, C.NEAP_LAYER_HEADERS, #list)
   end
   local headers, accessors = ffi.new("struct neap_header[?]", #list + 1), {}
   for index, entry in ipairs(list) do

@@ -201,7 +201,9 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
     box.m, box.index = nil, 0
   end
   instance.held = {}
-  for _, tracker in next, instance.trackers do tracker:close() end -- any order: independent
+  for _, tracker in next, instance.trackers do -- any order: closing one does not affect the others
+    tracker:close()
+  end
   pcall(finish_call, instance)
   if not ok then error(err, 0) end
 end

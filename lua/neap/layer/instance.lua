@@ -657,7 +657,8 @@ function Layer:hold_member(member)
   C.neap_bind_peer_hold(pointer(instance), find_peer(instance, member))
 end
 
---- Undoes self:hold_member. Raises an error if the member is unknown.
+--- Undoes self:hold_member, so that the layer's state for the member can be freed once the member
+--- has left the view. Raises an error if the member is unknown.
 ---@api self:release_member
 ---@param member string|neap.Message
 function Layer:release_member(member)
@@ -876,8 +877,9 @@ function Layer:admit(box)
   return C.neap_bind_gate_admit(pointer(self[INSTANCE]), unbox(box))
 end
 
---- Sets the cumulative limit on synchronous sends. To allow n outstanding requests, keep the limit
---- at n plus the number of requests that have completed.
+--- Limits the total number of synchronous (RSVP) sends since the stack was opened. Further ones
+--- block until the limit is raised. To allow n at a time, keep the limit at n plus the number of
+--- synchronous sends that have completed.
 ---@api self:set_rsvp_limit
 ---@param count integer
 function Layer:set_rsvp_limit(count)

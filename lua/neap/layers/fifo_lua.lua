@@ -51,7 +51,7 @@ local function skip_to(self, p, seqno)
       self.skipped = self.skipped + 1
     end
   end
-  -- After MAX_WINDOW steps the buffer is empty, so skip the remainder in one step.
+  -- The loop has emptied the buffer, so all remaining messages before `seqno` are missing.
   self.skipped = self.skipped + seqno - p.next_seqno
   p.next_seqno = seqno
 end

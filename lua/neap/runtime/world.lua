@@ -439,9 +439,9 @@ function World:check_not_in_turn()
 end
 
 --- Records an application call that affects the simulation, such as a send. If the user makes such
---- a call during a replay, the replay ends. Call this only if `tracks_input` is set.
----@param entry table recording entry
----@return table|nil entry as recorded
+--- a call during a replay, the replay ends. Requires self.tracks_input to be set.
+---@param entry table describes the call
+---@return table|nil entry as recorded; nil if recording is off or the replay itself made the call
 function World:input(entry)
   self:check_not_in_turn()
   local player = self.player

@@ -148,7 +148,7 @@ function actions.policy(self, entry)
   if private.pointer then C.neap_bind_set_policy(private.pointer, entry[3]) end
 end
 
--- The membership policy chose the order of a proposed view.
+-- Replays the member order that the application's "membership" handler chose for a new view.
 function actions.ordered(self, entry)
   local _, private = channel_of(self, entry)
   require("neap.channel.policy").order(private.pointer, entry[3], entry[4])
@@ -303,6 +303,7 @@ end
 -- Repeats the calls that the application made in invocation number `call` of a channel's message
 -- callback, or just after it if `late` is true. If the original callback yielded, this function
 -- also yields, until the recording says that the callback returned.
+-- `delivered` is the message or batch that the callback received; it is only passed to self.watch.
 local function play_delivery(self, private, call, late, delivered)
   local label = private.label
   while true do

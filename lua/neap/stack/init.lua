@@ -111,7 +111,8 @@ local function add_entries(description, list, problems)
     elseif is_layer(entry) then
       table.insert(description.layers, entry)
     elseif type(entry) == "table" and entry.edit then
-      report(problems, entry.at, "%s is allowed only in extend: extend(\"lan\", { %s ... })",
+      report(problems, entry.at,
+        "%s is allowed only in extend, for example extend(\"lan\", { %s ... })",
         entry.edit, entry.edit)
     elseif type(entry) ~= "table" or not entry.invalid then
       report(problems, description.at, "stack entry %d must be a layer such as udp {}, got %s",

@@ -3,7 +3,8 @@
 local group = require "support.group"
 local neap = require "neap"
 
--- Starts ann and bob with a layer above nakack whose operation `run` calls `run(self, argument)`.
+-- Starts ann and bob with an extra layer, called `name`, above nakack. The given function becomes
+-- that layer's operation "run", so that a test can execute code inside the stack.
 local function start(name, run)
   local layer = neap.layer(name) { doc = "Drives nakack.",
     ops = { run = { doc = "Runs the test's function.", run = run } } }

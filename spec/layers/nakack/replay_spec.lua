@@ -248,7 +248,8 @@ describe("nakack replay", function()
     local refusal = c.sim:drop { from = "ann", to = "cho", layer = "state_transfer",
       type = "refuse" }
     local result = c:get("cho", { timeout = "1min" })
-    -- ann gives up retaining messages for the transfer, but the refusal that tells cho is dropped.
+    -- After hold_timeout, ann lets the group purge the multicasts that cho still needs. Her REFUSE
+    -- message, which would tell cho to restart the transfer, is dropped.
     c.sim:run "1s"
     assert(c.sim:hits(refusal) > 0)
     c.sim:clear(rule)

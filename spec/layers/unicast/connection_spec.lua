@@ -66,7 +66,8 @@ describe("a unicast connection", function()
     g.sim:run "10ms"
     assert.equal(ONE_TO_TEN, g:received "bob")
     g.bob.stack.unicast:drop_receiver "ann"
-    -- bob's request for the first seqno overtakes the ack. The response is delayed too.
+    -- bob now asks ann for her first seqno, and that request overtakes his delayed ack. Delay one
+    -- of the messages that ann resends, so that it is still missing when the old ack arrives.
     g.sim:delay { from = "ann", to = "bob", layer = "unicast", type = "data", seqno = 3,
       by = "50ms", times = 1 }
     send(g, "ann", "bob", 11, 15)

@@ -179,7 +179,8 @@ return stack "x" { "S.", udp {} }]]))
       only_problem 'return stack "x" { "S.", nil, udp {} }')
     assert.equal("mine.lua:1: 'fifo = ...' is not a valid stack entry; write fifo { ... }",
       only_problem 'return stack "x" { "S.", fifo = { window = 8 }, udp {} }')
-    assert.equal('mine.lua:2: before is allowed only in extend: extend("lan", { before ... })',
+    assert.equal(
+      'mine.lua:2: before is allowed only in extend, for example extend("lan", { before ... })',
       only_problem 'return stack "x" { "S.",\n  before("udp", discard {}), udp {} }')
   end)
 
