@@ -1,7 +1,7 @@
 /* Lua functions for read-only inspection of a channel.
  *
- * They neither run nor schedule a turn, so they do not change a simulated run. They also work on a
- * member that is paused or has a failed layer. */
+ * They never make the stack process messages or events, so they do not change a simulated run. They
+ * also work on a member that is paused or has a failed layer. */
 
 #include "bind/bind.h"
 

@@ -230,7 +230,8 @@ void neap_wire_begin(struct neap_wire *wire)
   neap_wire_fill(wire, NEAP_TYPE_EMPTY, 0, 0, NULL, 0);
 }
 
-/* Starts a new message without headers. `body` is borrowed until the message is written. */
+/* Starts a new message without headers. `type`, `flags` and `marks` set the fields of those names
+ * in struct neap_msg. `body` is borrowed until the message is written. */
 void neap_wire_fill(
   struct neap_wire *wire, int type, int flags, int marks, const char *body, int len)
 {

@@ -130,7 +130,7 @@ struct neap_wire {
 void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr);
 /* The inverse of neap_wire_export_addr(). Returns false if the address is invalid. */
 bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr *addr);
-/* Fills in `hdr` from a header definition and its decoded struct, which may be NULL. */
+/* Fills in `hdr` from the definition `header`. `memory` is the decoded header struct, or NULL. */
 void neap_wire_describe_header(
   struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory);
 

@@ -70,7 +70,7 @@ struct neap_channel {
   /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted
    * later. */
   uint64_t rx_limit;
-  uint64_t rx_dropped; /* Unreliable messages dropped because of rx_limit. */
+  uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
 
   uint32_t last_request_id;
   bool has_membership; /* The stack provides views, so a destination must be a member. */

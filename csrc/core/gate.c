@@ -97,8 +97,8 @@ void neap_gate_set_limit(
   uint64_t space = space_until(bytes, class->admitted.bytes);
   if (!class->owned[owner] || bytes < class->owner_limit[owner].bytes ||
       space > class->max_space[owner])
-    /* Estimate the layer's window size as the most free space seen since it last lowered its
-     * limit. */
+    /* The layer's window size is not known here. Estimate it as the largest free space seen since
+     * the layer last lowered its send limit. */
     class->max_space[owner] = space;
   class->owned[owner] = true;
   class->owner_limit[owner] = (struct neap_gate_position){bytes, messages};
@@ -134,8 +134,9 @@ static void mark_blocked(
   neap_stack_event_down(stack, &NEAP_EVENT(send_blocked, .peer = neap_peer_ref(peer)));
 }
 
-/* Decides whether to admit a message that exceeds the byte limit. It is admitted if every window is
- * at least half free; otherwise a message larger than a window would block forever. */
+/* Decides whether to admit a message that exceeds the byte limit. It is admitted if the send window
+ * of every layer is at least half free. Without this exception, a message larger than a window
+ * could never be sent. */
 static __attribute__((noinline)) bool allow_overdraft(
   const struct neap_gate_class *class, uint32_t len)
 {

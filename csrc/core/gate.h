@@ -63,8 +63,8 @@ struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct ne
  * NEAP_EVENT_SEND_BLOCKED is sent down when this becomes true. */
 bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Sets the total number of RSVP sends allowed since the stack opened, and wakes a blocked sender if
- * it can now proceed. */
+/* Makes RSVP sends block once `limit` of them have been made since the stack opened. Wakes a
+ * blocked sender if the new limit lets it proceed. */
 void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);
 
 /* ---- Admission ---- */

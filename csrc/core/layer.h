@@ -69,7 +69,7 @@ struct neap_class {
   const char *doc;  /* A one-sentence description, shown by `neap help`. */
   /* Space-separated lists of guarantees; see core/guarantee.h. */
   const char *requires, *requires_above, *provides, *breaks;
-  uint32_t abi;     /* Informational; the plug-in loader checks neap_plugin.abi. */
+  uint32_t abi;     /* ABI version, for information only. The loader checks neap_plugin.abi. */
   size_t size;      /* Size of the instance struct, which is zeroed before parameters are set. */
   size_t peer_size; /* Size of the state returned by neap_peer_state(); 0 if unused. */
 

@@ -123,8 +123,8 @@ struct neap_msg {
   /* 1 if this message counts towards the limits on the number of messages sent (core/gate.h). 0 for
    * most protocol messages, for clones, and for all fragments but the last. */
   uint8_t charge_count;
-  /* If the message has a header that no layer here handles (NEAP_STRAY): the index in stack->layers
-   * of the highest layer that may receive it. */
+  /* Used if the message has the header of a protocol that this stack lacks (NEAP_STRAY). It is
+   * dropped above the layer with this index, because higher layers would misinterpret it. */
   uint8_t stray_below;
   uint64_t hdrs[]; /* Header slots, laid out by core/registry.h. */
 };

@@ -15,9 +15,9 @@ struct neap_change {
   struct neap_layer *layer;
   const struct neap_attr *attr;
   struct neap_value value;
-  /* Used only for group-wide settings. In a request to the group, true removes the group-wide
-   * value, so that each member returns to its own. In neap_stack_set(), true records that the
-   * parameter had no group-wide value before this change. */
+  /* Used only for group-wide settings, which override each member's own (local) value.
+   * - In a request to the group: remove the override, so that members return to their local values.
+   * - In neap_stack_set(): the value being replaced is a local one. */
   bool is_local;
 };
 

@@ -18,9 +18,12 @@
 
 enum {
   NEAP_SLOTS_MAX = 64,
-  /* Maximum number of headers with the same fields but different wire ids that share a slot. */
+  /* Maximum number of variants of a header. Variants have the same fields but different wire ids,
+   * like the headers of NAKACK2 and NAKACK3. */
   NEAP_VARIANTS_MAX = 8,
-  NEAP_SLOT_PREFIX = 8, /* Bytes before each header struct; 8 keeps the struct aligned. */
+  /* Bytes before each header struct in a message. The first records which of the header's wire ids
+   * is used, and the others keep the struct aligned. */
+  NEAP_SLOT_PREFIX = 8,
   /* Spare bytes in each message struct, for the headers of layers added at run time. */
   NEAP_HDR_RESERVE = 128,
 };
@@ -43,7 +46,7 @@ struct neap_registry {
   uint32_t size;
   struct neap_slot slots[NEAP_SLOTS_MAX];
   uint8_t order[NEAP_SLOTS_MAX]; /* Slot numbers in encoding order: upper layers first. */
-  uint64_t seqno_mask;           /* One bit for each slot that has a "seqno" field. */
+  uint64_t seqno_mask;           /* Bit i is set if the header in slots[i] has a "seqno" field. */
   uint32_t variant_count;        /* Entries used in `index`, which is at most half full. */
   /* Hash table from (protocol, class) to (slot << 8 | variant) + 1; 0 marks an empty entry. */
   uint16_t index[256];

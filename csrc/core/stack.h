@@ -27,7 +27,7 @@
 #include "core/registry.h"
 #include "core/world.h"
 
-/* Limited by neap_stack.nonempty_mask, which has 64 bits and needs two per layer. */
+/* Maximum number of layers in a stack. Each needs two of the 64 bits in nonempty_mask. */
 enum { NEAP_LAYERS_MAX = 32 };
 
 /* Layer names are zero-padded to at least this size, so tracing can copy a fixed length. */
@@ -234,7 +234,8 @@ bool neap_stack_turn(struct neap_stack *stack);
 void neap_stack_pause(struct neap_stack *stack);
 void neap_stack_resume(struct neap_stack *stack);
 
-/* Schedules a turn. Does nothing if the stack is already scheduled, running, paused or closed. */
+/* Schedules the stack to process its queued messages and events. Does nothing if the stack is
+ * already scheduled, running, paused or closed. */
 void neap_stack_ready(struct neap_stack *stack);
 
 /* Queues a message from the application for the top layer, and schedules the stack to run. Takes
@@ -263,7 +264,8 @@ void neap_completions_notify(struct neap_stack *stack);
 /* Allocates the stack's peer table. */
 void neap_peers_open(struct neap_stack *stack);
 
-/* Frees the layer state of departed and expired peers, and the peers themselves if unreferenced. */
+/* Frees the layers' state for former members, and for non-members not seen for NONMEMBER_TIMEOUT.
+ * Also frees each such peer if nothing refers to it any more. */
 void neap_peers_collect(struct neap_stack *stack);
 
 /* Frees the layer state of all peers, calling `peer_gone` for each. */

@@ -89,7 +89,8 @@ struct neap_world_class {
    * heartbeats. */
   void (*port_send)(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
-  /* Transmits the datagrams that port_send has queued. Called at the end of a turn. */
+  /* Transmits the datagrams that port_send has queued. Called each time the stack finishes a round
+   * of processing (a turn). */
   void (*port_flush)(struct neap_port *port);
   /* Closes the port, which must not be used afterwards. */
   void (*port_close)(struct neap_port *port);

@@ -47,7 +47,7 @@ struct barrier {
   struct neap_peer *exempt_peer;
   struct neap_batch replayed_msgs; /* Multicasts replayed for a state transfer. */
   struct neap_batch new_msgs;      /* Messages received for the first time. */
-  bool caught_up_pending;          /* Send replay_caught_up when the barrier opens. */
+  bool caught_up_pending;          /* A replay_caught_up event waits for the barrier to open. */
   bool replay_end_pending;         /* Send replay_end when the barrier opens. */
   bool backpressure; /* The buffer is full, so multicast acks and stability votes are withheld. */
   bool delivery_suspended; /* Send resume_delivery when the barrier opens. */

@@ -48,8 +48,8 @@ struct fifo {
 #define AT(member) offsetof(struct fifo, member)
 static const struct neap_attr fifo_attrs[] = {
   {NEAP_PARAM, "window", AT(window), "messages", 64, 1, MAX_WINDOW, .live = NEAP_NOW,
-    .doc = "Maximum number of seqnos by which a sender's messages may run ahead of a missing one "
-           "before that one is skipped. Lowering it does not discard buffered messages."},
+    .doc = "A missing message is skipped when a message arrives that is at least this many "
+           "seqnos ahead of it. Lowering the value does not discard buffered messages."},
   {NEAP_PARAM, "gap_timeout", AT(gap_timeout), "ns", NEAP_MS(50), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Time to wait for a missing message before skipping it. A change applies the next "

@@ -354,7 +354,7 @@ static void serialize_and_split(struct frag *f, struct neap_msg *m, struct neap_
   struct neap_slab *slab = neap_slab_new(neap_world_of(&f->layer), neap_packet_size(registry, m));
   struct neap_writer w = {slab->at, slab->at + slab->size, false};
   neap_packet_write_message(&w, registry, m, NULL, NULL, 0);
-  NEAP_ASSERT(!w.full); /* neap_packet_size is an upper bound. */
+  NEAP_ASSERT(!w.full); /* The buffer was sized by neap_packet_size(), an upper bound. */
   slab->used = (uint32_t)(w.at - slab->at);
   f->serialized++;
   split(f, m, slab, slab->at, slab->used, true, out);

@@ -34,9 +34,11 @@
 #include "schema/protocols.h"
 #include "wire/payload.h"
 
-/* Delay per rank before a vote, so that the votes do not all reach the coordinator at once. */
+/* A member delays its vote by this time multiplied by its index in the view, so that the votes do
+ * not all reach the coordinator at once. */
 #define RANK_DELAY NEAP_US(50)
-/* Minimum time between two votes, per member of the view: 4000 votes a second in total. */
+/* Between two votes, a member waits at least this time multiplied by the size of the view. This
+ * limits the whole group to 4000 votes per second. */
 #define MEMBER_SPACING NEAP_US(250)
 /* The delay before a vote or a request for a stability round is repeated grows up to these limits.
  * Both values are guesses. */
@@ -74,7 +76,7 @@ struct hold {
   /* Borrowed. The layer that asked to delay stability; NULL if the application did so with the
    * `suspend` operation. */
   const struct neap_layer *origin;
-  uint64_t id;           /* Unique among the requests of the layer `origin`. */
+  uint64_t id;                /* Chosen by the layer `origin` to identify this entry. */
   uint64_t since, until; /* Creation and expiry time. */
   /* Owned. The highest seqnos that this member may report in its votes. NULL for a suspension, or
    * while the digest is not known yet; the member then does not vote at all. */
@@ -122,10 +124,10 @@ struct stable {
   uint64_t *stalled_since;  /* For each sender, when its stable seqno last changed. */
 
   /* The local member's votes. */
-  bool repeating_vote;  /* A vote triggered by max_bytes is waiting for STABILITY. */
+  bool repeating_vote;  /* max_bytes triggered a vote; repeat it until STABILITY arrives. */
   bool awaiting_digest; /* A GET_DIGEST query is outstanding. */
   bool digest_retried;  /* The last digest was unusable and is being queried once more. */
-  bool vote_deferred;   /* A vote became due while is_voting_blocked() was true. */
+  bool vote_deferred;   /* A vote is due; send it once is_voting_blocked() becomes false. */
   uint64_t last_vote_time;
   uint64_t vote_backoff;            /* Delay until the vote is next repeated. */
   struct neap_timer periodic_timer; /* Votes every `interval` on average. */
@@ -141,13 +143,14 @@ struct stable {
   uint64_t own_stable;
   struct neap_timer request_timer;
 
-  struct hold *hold_list;       /* Owned list of the active requests to delay stability. */
-  bool was_suspended;           /* Votes may have been dropped during a suspension. */
+  struct hold *hold_list; /* Owned list of the active requests to delay stability. */
+  bool was_suspended;     /* Stability was suspended, so received votes may have been dropped. */
   struct neap_timer hold_timer; /* Expires the entries of hold_list. */
 
-  /* The slow receivers reported by nakack, kept for the held_back_by diagnostic operation. */
-  struct neap_member_list *laggards; /* Owned, or NULL. */
-  uint64_t laggards_highest_sent;
+  /* The slow receivers reported by nakack, kept for the held_back_by diagnostic operation. Owned,
+   * or NULL. */
+  struct neap_member_list *laggards;
+  uint64_t laggards_highest_sent; /* Highest seqno sent when nakack reported the slow receivers. */
 };
 
 #define AT(member) offsetof(struct stable, member)
@@ -483,7 +486,8 @@ static uint64_t rate_limited_delay(const struct stable *s, uint64_t delay)
   return s->last_vote_time && ready > now + delay ? ready - now : delay;
 }
 
-/* Schedules a vote. vote_timer repeats it until STABILITY arrives; reply_timer sends it once. */
+/* Schedules this member's stability vote. If `timer` is s->vote_timer, the vote is repeated until
+ * STABILITY arrives. If it is s->reply_timer, the vote is sent once. */
 static void schedule_vote(struct stable *s, struct neap_timer *timer)
 {
   int rank = neap_rank(s->view, neap_self(&s->layer));
@@ -536,7 +540,8 @@ static bool build_vote(struct stable *s, const struct neap_digest *digest)
       if (cap && neap_seqno_after(s->input[i].applied, cap->delivered))
         s->input[i].applied = cap->delivered;
     }
-    /* After a forged digest, `received` can be implausibly far above the capped `applied`. */
+    /* The loop above may have lowered `applied` to a seqno from a forged digest. Do not vote if
+     * that leaves it implausibly far below `received`. */
     if (!neap_seqno_range_valid(s->input[i].applied, s->input[i].received)) return false;
   }
   return true;
@@ -666,7 +671,8 @@ static void warn_expired(struct stable *s, const struct hold *h)
       "stability suspended by %s for longer than max_suspend_time; resumed", h->origin_name);
   else
     neap_warn(&s->layer, NULL,
-      "hold %llu exceeded hold_timeout; the messages it protected may be purged",
+      "a join or state transfer (hold %llu) delayed purging for longer than hold_timeout; "
+      "the messages that it needs may now be purged",
       (unsigned long long)h->id);
 }
 
@@ -982,7 +988,8 @@ static void on_view(struct stable *s, struct neap_view *view)
   if (was_repeating) schedule_vote(s, &s->vote_timer);
   if (s->request != REQUEST_NONE)
     neap_timer_reduce(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
-  resume_voting(s); /* The last JGroups member may have left; see is_suspended(). */
+  /* Voting may have been suspended only because the old view had a JGroups member. */
+  resume_voting(s);
 }
 
 static int stable_open(struct neap_layer *layer, struct neap_error *err)

@@ -42,7 +42,7 @@ struct real {
   uint32_t steps_since_poll; /* Calls of real_step() since all sockets were last polled. */
   uint32_t spin_limit;       /* Number of yield-and-poll attempts before blocking. */
   uint32_t spin_backoff;     /* Number of blocking waits before spin_limit may be raised again. */
-  bool saw_traffic;          /* A packet has arrived since the last spin began. */
+  bool saw_traffic;          /* A packet has arrived since the loop last began busy polling. */
   bool watcher_called;       /* A watcher callback ran during the current real_step(). */
   struct neap_real_counts counts;
 };

@@ -116,7 +116,9 @@ struct neap_field {
    * is present. */
   uint8_t when_size;
   uint16_t when_at;
-  uint32_t when_mask; /* NEAP_IN or NEAP_BITS condition; 0 if the field is always present. */
+  /* The condition that an earlier field must meet for this one to be present, built with NEAP_IN or
+   * NEAP_BITS. 0 if this field is always present. */
+  uint32_t when_mask;
 };
 
 /* Returns a static array of field definitions and stores its length in `*count`. */

@@ -311,7 +311,8 @@ NEAP_HEADER(neap_fc_hdr, NEAP_FC_HDR)
 
 enum { NEAP_FC_REPLENISH = 1, NEAP_FC_REQUEST = 2 };
 
-/* Synchronous sends. */
+/* The RSVP header, which requests or carries the ack of a synchronous send. A beacon repeats a
+ * request that has not been acked. */
 #define NEAP_RSVP_HDR(FIELD, WHEN)                                                                 \
   FIELD(i8, type, "1 request, 2 beacon, 3 response")                                               \
   FIELD(i16, id, "request id; ids are reused")

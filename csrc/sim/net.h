@@ -296,7 +296,8 @@ enum rule_verdict {
 
 /* Applies the fault rules to a packet that would arrive at time `at`. Delayed and duplicated
  * messages are scheduled as separate packets. If this sets packet->modified, packet->slab is a new
- * slab that the caller must release. */
+ * slab that the caller must release. The result says whether the caller must still schedule the
+ * packet. */
 enum rule_verdict neap_sim_apply_rules(
   struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at);
 

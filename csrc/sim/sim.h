@@ -120,8 +120,8 @@ struct neap_sim_run {
   bool settle;    /* Stop when only periodic background work, such as heartbeats, remains. */
   bool once; /* Stop after one step: running one stack, delivering a packet or firing a timer. */
   uint64_t steps; /* Stop when world->steps reaches this value; UINT64_MAX for no limit. */
-  /* If nonzero, run part of one more step after `steps` is reached: stop just before the stack
-   * processes its nth batch or event, where n = `items`. See debug/breakpoint.h. */
+  /* Allows stopping in the middle of a step. With a value n > 0, the run completes `steps` steps,
+   * and stops just before the nth message batch or event of the next. See debug/breakpoint.h. */
   uint32_t items;
 };
 

@@ -292,9 +292,9 @@ static void require_match(struct neap_pattern *p, uint32_t word, uint32_t at, ui
   memset(mask, 0xff, len);
 }
 
-/* Adds a pointer-and-length field to the pattern. Returns false if the pointer could be invalid
- * when the pattern is reused: it must be NULL, l->constant (encoding) or within the message's
- * header bytes (decoding). */
+/* Adds a pointer-and-length field to the header pattern being cached. Returns false if the pointer
+ * could dangle when the pattern is reused. NULL is always safe. Otherwise the pointer must equal
+ * l->constant when encoding, or point into the message's header bytes when decoding. */
 static bool learn_slice(struct learner *l, uint32_t word, uint32_t at, const void *field)
 {
   struct neap_pattern *p = l->p;
@@ -311,7 +311,8 @@ static bool learn_slice(struct learner *l, uint32_t word, uint32_t at, const voi
   return true;
 }
 
-/* Consumes one encoded field and adds it to the pattern. Returns false if it cannot be cached. */
+/* Reads one encoded header field and adds it to l->p, the cached pattern against which later
+ * messages are matched. Returns false if the field cannot be cached. */
 static bool learn_field(
   struct learner *l, const struct neap_slot *slot, const struct neap_field *field, uint32_t word)
 {
@@ -417,7 +418,8 @@ static bool learn(struct learner *l, const struct neap_registry *registry, uint6
   if (lead & 1) neap_read_addr(&l->r, &addr);
   if (lead & 2) neap_read_addr(&l->r, &addr);
   const uint8_t *rest = l->r.at;
-  /* The pattern omits the addresses, so compute offsets as if the message had none. */
+  /* The source and destination addresses are not cached, so compute offsets as if the message had
+   * none. */
   l->begin = rest - LEAD;
   uint16_t header_count = neap_read_u16(&l->r);
   if (type != NEAP_TYPE_BYTES || l->m->marks & (NEAP_STRAY | NEAP_NULL_BODY)) return false;

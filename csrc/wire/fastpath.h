@@ -38,8 +38,8 @@ enum {
 /* Location of one cached header struct, including the preceding word that holds its variant (which
  * of the header's wire ids is used). */
 struct neap_pattern_slot {
-  uint32_t at;     /* Byte offset in the message; a multiple of 8. */
-  uint32_t first;  /* Index of the header's first word in neap_pattern.headers. */
+  uint32_t at;     /* Byte offset of the header in struct neap_msg; a multiple of 8. */
+  uint32_t first;  /* Index in neap_pattern.headers at which the header's cached copy starts. */
   uint16_t count;  /* Length in words. */
   uint16_t number; /* The header's slot number in the stack's header registry. */
 };
@@ -52,7 +52,7 @@ struct neap_pattern_check {
 
 /* A cached header field that points into the packet and must be updated for each new packet. */
 struct neap_pattern_slice {
-  uint32_t word; /* Index of the pointer in neap_pattern.headers. */
+  uint32_t word; /* Index of the word in neap_pattern.headers that holds the field's pointer. */
   /* Where the field points: a byte offset in the encoded headers before the seqno, or after the
    * seqno if in_suffix is set. */
   uint32_t to;
@@ -68,7 +68,8 @@ struct neap_pattern {
   uint32_t min_input; /* Minimum remaining input, in bytes, for 8-byte loads to stay in bounds. */
   uint32_t seqno_at;  /* Byte offset of the seqno field in the message. */
   uint64_t present;   /* Bitmap of the header slots that are on the wire. */
-  /* The headers in `present` that decoded messages get: all but the transport's constant ones. */
+  /* Bitmap of the headers to attach to a decoded message. It equals `present` without the
+   * transport's headers, which are the same in every message. */
   uint64_t attached;
   /* The encoded message before its seqno (`prefix`), and from the seqno to the body length
    * (`suffix`). `rest` is the part of the prefix that starts at the header count. */

@@ -313,7 +313,7 @@ void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *r
 
 uint32_t neap_packet_size(const struct neap_registry *registry, const struct neap_msg *m)
 {
-  /* 5 = the direct-buffer flag of an NIO message (1) plus the body length field (4). */
+  /* The 5 extra bytes are 4 for the body length and 1 for a flag of JGroups' NioMessage. */
   uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len;
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];

@@ -131,8 +131,8 @@ bool neap_subview_member(struct neap_subview *part, struct neap_addr *member);
 void neap_write_view_digest(
   struct neap_writer *w, const struct neap_view *view, const struct neap_digest *digest);
 
-/* Encodes a view-and-digest payload from already encoded parts. Use it for merge and delta
- * views. */
+/* Encodes a view-and-digest payload from already encoded parts. Unlike neap_write_view_digest(), it
+ * can write merge views and delta views. */
 void neap_view_digest_write(struct neap_writer *w, const struct neap_view_digest *payload);
 
 /* Encodes a join response, including its presence flag, from already encoded parts. */

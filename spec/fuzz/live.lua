@@ -299,8 +299,8 @@ end
 function Round:check_guarantees()
   local g = self.g
   for _, line in ipairs(g.sim:violations()) do
-    -- A non-member can use a member's name, and its messages reach the checkers below gms.
-    -- Deliveries are verified by address at the end of this function instead.
+    -- When fuzzing with non-members, ignore the checker layers below gms: a non-member that uses a
+    -- member's name causes false reports there. The end of this function verifies the deliveries.
     local below_gms = line:find("check_f", 1, true)
     if self.kind ~= "non_members" or not below_gms then
       error("a checker reported a violation: " .. line, 0)

@@ -59,7 +59,7 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
           local g, control = group_with_slow_receiver(seed, mode)
           local cho = g.cho.stack
           for i = 1, 5 do g.ann:send(i .. ("."):rep(600)) end
-          g.sim:run "3s" -- ann announces message 5, but cho's inbox is still full.
+          g.sim:run "3s" -- ann announces her highest seqno, but cho's receive queue is still full.
           assert.equal("0 1 2 3 4 5", g:received "bob")
           assert.equal("0", g:received "cho")
           assert(cho.nakack.dropped_backpressure >= 1)

@@ -18,8 +18,9 @@ local pair = require "support.unicast_pair"
 local send, assert_drained, await_count = pair.send, pair.assert_drained, pair.await_count
 
 local SYNC_METHODS, MODES = { "timestamp", "handshake" }, { "ack", "nak" }
--- Header types of the resync request, by unicast.sync, and of the ack, by retransmission mode.
+-- The header type of a resynchronization request, for each value of the parameter unicast.sync.
 local RESYNC_TYPE = { timestamp = "send_first", handshake = "sync" }
+-- The header type of an ack, for each retransmission mode.
 local ACK_TYPE = { ack = "ack", nak = "stable" }
 
 local function new_group(sync, mode, seed)

@@ -15,7 +15,7 @@ local SYSTEM_HEADERS = {
   ["histedit.h"] = "bind", ["editline/readline.h"] = "bind",
 }
 
--- Both paths are relative to csrc/.
+-- Tests whether the file `user` may depend on the file `used`. Both paths are relative to csrc/.
 local function may_use(user, used)
   local user_dir, user_module = user:match "^(%w+)/([%w_]+)"
   local used_dir, used_module = used:match "^(%w+)/([%w_]+)"

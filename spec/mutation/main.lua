@@ -60,7 +60,8 @@ function jobs.mutant(build_dir, id)
   local dir, built, output = mutator.build(mutant, build_dir)
   local status
   if built then
-    -- The expected assertion or output may come from a later test than the first one that fails.
+    -- If the mutant must trigger a specific assertion or output, keep going after the first failed
+    -- test, because a later test may be the one that triggers it.
     output, status = run_specs(dir, mutant.specs, mutant.asserts or mutant.output)
   end
   run("rm -rf " .. dir)

@@ -1,6 +1,6 @@
--- A connection reset discards a view or its ack during a join. These used to be sent only once, so
--- the coordinator held the join digest for a minute, which prevented purging, and then excluded
--- the joiner.
+-- A connection reset discards a view or its ack during a join, so they must be sent again. They
+-- used to be sent only once. The coordinator then waited for a minute, during which no multicasts
+-- could be purged, and finally excluded the joiner.
 
 local group = require "support.group"
 

@@ -27,7 +27,7 @@ function namespace.leave()
   original = nil
 end
 
---- Moves this process to a new namespace. Does nothing without the necessary privileges.
+--- Moves this process to a new network namespace. Does nothing without the necessary privileges.
 function namespace.enter()
   local current = io.open "/proc/self/ns/net"
   if not current then return end

@@ -268,7 +268,8 @@ function Oracle:delivered(entry, address)
   return false
 end
 
---- Like Oracle:delivered, but looks only at `received`, one record of the member's deliveries.
+--- Returns true if `received`, one record of the deliveries at `member`, shows that the message
+--- `entry` has been processed. In an ordered stream, this includes all earlier messages.
 function Oracle:has(entry, member, received)
   if entry.stream.oob or entry.stream.losses then
     for index, body in ipairs(received.bodies) do
@@ -320,8 +321,8 @@ local function staying(member, other, entry)
     and entry.view and entry.view.set[other.address]
 end
 
--- Returns the index in `entries` of the first message that had to be delivered but was not. The
--- delivered messages start at entries[offset + 1].
+-- Returns the index of the first undelivered message in `entries` for which required(entry) is
+-- true, or nil. `received` holds the delivered messages, which start at entries[offset + 1].
 local function missing(entries, received, offset, required)
   for index, entry in ipairs(entries) do
     if (index <= offset or index > offset + #received.bodies) and required(entry) then

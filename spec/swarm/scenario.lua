@@ -124,7 +124,8 @@ function Scenario:send(name)
   self.waiting = self.waiting + 1
   local ok, code, detail = channel:send(message.body, options)
   self.waiting = self.waiting - 1
-  -- `rsvp = true` uses rsvp.ack_on, which is "delivery" unless this run changes attributes.
+  -- Determine when the receivers ack. `rsvp = true` leaves that to the parameter rsvp.ack_on, which
+  -- is known to be "delivery" only if this run never changes parameters.
   local ack_on = options.rsvp == true and not self.plan.has.changes and "delivery" or options.rsvp
   if not ok then
     entry.refused = true

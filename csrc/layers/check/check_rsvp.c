@@ -189,7 +189,8 @@ static void free_records(const struct check_rsvp *c, uint32_t request_id)
   }
 }
 
-/* Checks all receivers of a synchronous send. Returns true if none must be checked again. */
+/* Verifies that each receiver of a successful synchronous send really has the message. Returns
+ * false if that cannot be decided yet for some receiver, so the check must be repeated later. */
 static bool check_targets(struct check_rsvp *c, const struct request *req)
 {
   bool all = true;

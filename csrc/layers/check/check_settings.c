@@ -24,7 +24,7 @@ struct check_settings {
   struct neap_layer layer;
   uint64_t tables_checked, changes_checked; /* counters */
   struct neap_checker judge;
-  uint64_t join_time; /* Time of the first view, or UINT64_MAX. */
+  uint64_t join_time; /* When this member got its first view; UINT64_MAX until then. */
   uint64_t epoch;
   struct neap_addr creator;
   char table[TABLE_BYTES];

@@ -20,8 +20,8 @@
 struct pending {
   struct pending *next;
   uint64_t seqno;
-  /* A state transfer began or ran meanwhile, so the multicast may be acked before it is
-   * processed. */
+  /* This member fetched a state while the multicast was unprocessed. Acking the multicast early is
+   * then not a violation. */
   bool exempt;
 };
 
@@ -205,8 +205,8 @@ static void check_entry(
         neap_peer_text(neap_self(remote->layer), member_name), (unsigned long long)b->seqno);
 }
 
-/* A member that fetches a state acks multicasts once they are stored, including those that the
- * application is still processing, so they are exempt from the check. */
+/* Normally, acking a multicast before the application has processed it is a violation. A member
+ * that is fetching a state may do so, so mark all its unprocessed multicasts as exempt. */
 static void on_state_fetch(struct check_stable *c)
 {
   struct peer *p;

@@ -1,5 +1,8 @@
 /* check_state: checks that a transferred state is consistent with the multicasts around it.
  *
+ * A state comes with two digests. The start digest lists the multicasts that the state certainly
+ * includes, and the end digest lists those that it may include.
+ *
  * At the provider, the start digest must not cover a multicast that the application is still
  * processing, and the end digest must cover every multicast that it has processed.
  *

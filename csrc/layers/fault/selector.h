@@ -108,7 +108,8 @@ void neap_delay_queue_flush(struct neap_delay_queue *queue);
 /* Makes a timer fire within `delay` ns, unless the queue is empty. */
 void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay);
 
-/* Returns the lowest key, or UINT64_MAX if the queue is empty. */
+/* Returns the sort key of the next message to be released, or UINT64_MAX if the queue is empty. In
+ * the delay layer, the key is the time at which the message is due. */
 uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue);
 
 /* Frees the queued messages and the heap, and stops the timers. */

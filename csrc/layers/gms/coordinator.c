@@ -23,8 +23,9 @@
 #include "base/minmax.h"
 #include "layers/gms/gms.h"
 
-/* With the names limited to MAX_NAME_BYTES in total, a join response for NEAP_MEMBERS_MAX members
- * is smaller than 60 kB and fits in the encoding buffer. */
+/* BUFFER_SIZE is the size of the buffer for encoding a message. MAX_NAME_BYTES limits the total
+ * size of the member names in it. With that limit, even a join response for NEAP_MEMBERS_MAX
+ * members is smaller than 60 kB and fits in the buffer. */
 enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
 
 /* Placeholder for the view number in gms_hold.view, until the view that admits the joiners has been
@@ -150,9 +151,9 @@ static void start_sync(struct gms *g)
   neap_event_up(&g->layer, &event);
 }
 
-/* Whether the synchronous send after a view succeeded is ignored. Success shows only that members
- * received the view, which may be a delta that they cannot apply, so view acks are still
- * required. */
+/* Handles the end of the synchronous send that follows a new view. Success and failure are treated
+ * alike, and view acks are still required. Success would prove only that the members received the
+ * view, which may be a delta that they cannot apply. */
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event)
 {
   /* Ignore the result of a synchronous send that was started for an earlier view. */

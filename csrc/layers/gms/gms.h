@@ -138,10 +138,11 @@ struct gms {
   struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */
   bool awaiting_digest;     /* The get_digest query for a join is outstanding. */
   bool awaiting_acks;       /* The current view has not been acked by all members yet. */
-  uint64_t sync_id;         /* Number of the view whose RSVP confirmation is pending, or 0. */
-  uint64_t view_sent_at;    /* When this member last multicast a view. */
-  bool must_renumber;       /* A conflict requires a new view even if the members are the same. */
-  bool can_send_delta;      /* This member multicast the current view, so a delta can follow. */
+  /* Number of the view whose reception by all members the rsvp layer is confirming; 0 if none. */
+  uint64_t sync_id;
+  uint64_t view_sent_at; /* When this member last multicast a view. */
+  bool must_renumber;    /* A conflict requires a new view even if the members are the same. */
+  bool can_send_delta;   /* This member multicast the current view, so a delta can follow. */
   uint64_t last_hold_id;
   struct gms_hold holds[GMS_MAX_HOLDS];
   struct neap_timer change_timer, ack_timer, hold_timer;
@@ -234,7 +235,8 @@ struct neap_msg *gms_msg_new(
 /* Passes `m` down the stack. Takes ownership of it. */
 void gms_send(struct gms *g, struct neap_msg *m);
 
-/* Stops all timers and abandons any view change or rediscovery in progress. */
+/* Stops all gms timers. Abandons any view change in progress, and the periodic search for a group
+ * that a member runs while it is alone (rediscovery). */
 void gms_stop(struct gms *g);
 
 /* Logs a membership decision about `peer` and reports it to the application. `action` must be a
@@ -253,7 +255,8 @@ void gms_on_members_found(struct gms *g, const struct neap_member_list *found);
 /* Handles JOIN_RSP: installs its view and digest, or reports that the join was rejected. */
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m);
 
-/* Repeats discovery after a backoff, or abandons an unanswered JOIN_REQ. */
+/* Retries the join. The timer fires when the delay after a failed attempt is over, or when the
+ * coordinator has not answered JOIN_REQ within join_timeout. */
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Starts rediscovery, a periodic search for a group to join, if this member is alone in its view.
@@ -275,7 +278,8 @@ void gms_clear_joiners(struct gms *g);
  * requests that arrive together share one view. */
 void gms_schedule_view_change(struct gms *g);
 
-/* Starts a view change if one is needed, none is in progress and this member is responsible. */
+/* Starts a view change if one is needed. Does nothing if another one is in progress or if this
+ * member is not acting as coordinator. */
 void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Continues a view change with the result of get_digest, which is NULL if no layer answered. */
@@ -288,9 +292,9 @@ void gms_on_view_ack(struct gms *g, struct neap_msg *m);
  * Handles the completion of that send, and checks whether the view change is now complete. */
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
 
-/* Stops retaining multicasts for joiners whose view all members have acked, and completes the
- * current view change if no ack is outstanding. Call it when an ack arrives or is no longer
- * required. */
+/* Call this when a view ack arrives or is no longer required. Once all members have acked the view
+ * that admitted a joiner, allows the multicasts retained for that joiner to be purged. Completes
+ * the current view change if no ack is outstanding. */
 void gms_check_acks(struct gms *g);
 
 /* Timer callback that ends the wait for view acks. Resends the view by unicast to each member that
@@ -300,7 +304,8 @@ void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer);
 /* After hold_timeout, stops retaining multicasts for joiners and schedules their exclusion. */
 void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Frees the retained join digests without notifying lower layers. Used when the layer closes. */
+/* Frees the holds, the records of which multicasts must be retained for joiners. Does not notify
+ * the lower layers, because it is called only when the layer closes. */
 void gms_free_holds(struct gms *g);
 
 /* Continues a view change with the member order chosen by the membership policy. */
@@ -309,7 +314,8 @@ void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *ev
 /* Warns that the membership policy timed out and continues with the default member order. */
 void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Discards the view proposed to the membership policy, so that a late answer is ignored. */
+/* Stops waiting for the application's membership policy to choose the member order of the next
+ * view. A late answer from the policy is ignored. */
 void gms_cancel_proposal(struct gms *g);
 
 /* ---- leave.c ---- */
@@ -403,7 +409,8 @@ void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* ---- names.c ---- */
 
-/* Passes `view` up the stack once its new members are resolved, or after name_timeout. */
+/* Passes `view` up the stack once the names and physical addresses of its new members are known,
+ * or after name_timeout at the latest. */
 void gms_deliver_view(struct gms *g, struct neap_view *view);
 
 /* Passes the messages up, or queues them until the next view is delivered. Takes ownership of the

@@ -273,7 +273,8 @@ void nakack_sample_repair_time(struct nakack *n, struct stream *s)
 
 void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent)
 {
-  uint64_t max = s->win.low + NAKACK_MAX_WINDOW_SPAN; /* No valid sender is further ahead. */
+  /* A valid seqno is never further ahead of the receive window than this. */
+  uint64_t max = s->win.low + NAKACK_MAX_WINDOW_SPAN;
   if (neap_seqno_after(seqno, max)) seqno = max;
   start_repair_sample(n, s, seqno);
   if (neap_seqno_after(seqno, s->nak.highest_known)) s->nak.highest_known = seqno;
@@ -298,8 +299,9 @@ void nakack_on_window_advanced(struct nakack *n, struct stream *s)
 
 /* ---- Rounds and retries ---- */
 
-/* Starts an RTT measurement with the first NAK for `seqno`, unless one is in progress. If another
- * member multicast the NAK (`overheard`), the measured time counts as half a round trip. */
+/* Starts measuring the RTT as the time from the first NAK for `seqno` to its retransmission. Does
+ * nothing if a measurement is in progress. `overheard` means that another member multicast the NAK.
+ * That NAK has already travelled one way, so the measured time is only half a round trip. */
 static void start_rtt_probe(struct nakack *n, struct stream *s, uint64_t seqno, bool overheard)
 {
   if (s->nak.probe_start) return;

@@ -170,8 +170,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_GAUGE, "buffered_early", AT(stats.buffered_early), "messages",
     .doc = "Number of messages queued until the first view is installed."},
   {NEAP_GAUGE, "holds", AT(stats.holds), "digests",
-    .doc = "Number of digests provided for a join or state transfer that is still in progress. "
-           "The multicasts after such a digest are not purged."},
+    .doc = "Number of joins and state transfers in progress that currently limit purging. Each "
+           "one retains the multicasts that the joiner or state requester may still need."},
 
   {NEAP_COUNTER, "sent", AT(sender.sent), "messages",
     .doc = "Number of multicasts sent, excluding retransmissions."},

@@ -43,7 +43,7 @@ enum {
 enum {
   NAKACK_RECENT_XMITS = 1024,    /* Sent retransmissions remembered to suppress repeats. */
   NAKACK_RECENT_REPAIRS = 64,    /* Received retransmissions remembered per stream. */
-  NAKACK_MAX_OUTSTANDING = 2048, /* Seqnos per stream that are requested but not received. */
+  NAKACK_MAX_OUTSTANDING = 2048, /* Most seqnos requested from a sender at once; others wait. */
   /* A checkpoint records the bytes sent up to a seqno, until all members have received that seqno.
    * At this limit, a new checkpoint replaces the newest one. */
   NAKACK_MAX_CHECKPOINTS = 16,
@@ -335,8 +335,8 @@ void nakack_stream_close(struct nakack *n, struct stream *s);
  * between ack and nak mode. If all have acked, reports that the switch is complete. */
 void nakack_update_mode_change(struct nakack *n);
 
-/* Applies another sender's switch between ack and nak mode when it is next in order. Takes
- * ownership of `m`. */
+/* Handles the MODE message `m`, with which another sender switches between ack and nak mode. Called
+ * when `m` is the next message to deliver from that sender. Takes ownership of `m`. */
 void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
 
 /* ---- sender.c ---- */
@@ -353,7 +353,8 @@ void nakack_purge(struct nakack *n);
 /* Recomputes the window and in-flight limits from the parameters and the view. */
 void nakack_update_limits(struct nakack *n);
 
-/* Updates the limits and purges the send window after the set of receivers has changed. */
+/* Handles a view change at the sender. Recomputes the limits on the send window and on the data in
+ * flight, and purges the messages that only departed members still needed. */
 void nakack_sender_on_view(struct nakack *n);
 
 /* Returns true if highest-seqno announcements currently ask the receivers for an ack. */

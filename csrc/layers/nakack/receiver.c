@@ -42,7 +42,8 @@ bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, 
 /* ---- Backpressure ---- */
 
 /* Returns true if the application's queue has more than `bytes` free. Messages passed up in the
- * current run of the stack have not reached the queue yet and are counted separately. */
+ * current run of the stack have not reached the queue yet, so their size (turn_bytes) is deducted
+ * from the free space. */
 static bool has_rx_space(struct nakack *n, uint64_t bytes)
 {
   uint64_t turn = n->layer.stack->turns;

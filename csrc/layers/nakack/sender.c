@@ -100,7 +100,8 @@ static struct neap_gate_position compute_pacing_limit(struct nakack *n)
   return limit;
 }
 
-/* Returns true if the mean body length is over 25 % away from the one used for pacing.budget. */
+/* Returns true if the mean body length has changed by more than 25 % since pacing.budget, the limit
+ * on data in flight, was computed from it. */
 static bool mean_len_changed(const struct nakack *n)
 {
   uint64_t mean = mean_len(n), previous = n->pacing.mean_len;
@@ -149,7 +150,8 @@ static uint64_t received_by_all(const struct nakack *n)
   return received;
 }
 
-/* Updates the totals that all members have received, which lets the application send more. */
+/* Updates how many of the sent bytes and messages have reached all members. That data is no longer
+ * in flight, so the application may send more. */
 static void advance_checkpoints(struct nakack *n)
 {
   struct nakack_pacing *p = &n->pacing;
@@ -242,7 +244,8 @@ bool nakack_announcement_needed(const struct nakack *n)
   return neap_seqno_after(n->own->win.high, n->sender.min_acked);
 }
 
-/* Returns true if the highest sent seqno should be announced again. */
+/* Returns true if the highest sent seqno should be announced again: acks are needed, sends are
+ * about to block, or the resend_last_seqno parameters call for another announcement. */
 static bool should_announce(const struct nakack *n)
 {
   if (nakack_solicits_acks(n) || near_send_limit(n)) return true;
@@ -502,7 +505,8 @@ void nakack_purge(struct nakack *n)
   n->sender.released.bytes += bytes;
   n->sender.released.messages += messages;
   n->stats.highest_purged = w->low;
-  /* Receivers are making progress and sends may still block, so reset the announcement backoff. */
+  /* Sends may still block, and announcing the highest seqno prompts the receivers to respond. They
+   * are making progress, so return to the shortest interval between announcements. */
   if (near_send_limit(n)) n->announce.count = 0;
   if (messages) update_gate(n);
 }
@@ -687,7 +691,8 @@ static void xmit_multicast(struct nakack *n, struct neap_msg *m)
   neap_pass_down_msg(&n->layer, copy);
 }
 
-/* Tells the requester how far the send window is purged. JGroups has no such message. */
+/* Tells `requester`, which sent a NAK, up to which seqno the send window has been purged. Does
+ * nothing for a JGroups member, because JGroups has no such message. */
 static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
 {
   if (!requester->generation) return;

@@ -117,8 +117,9 @@ static void add_record(
   neap_link_init(&record->link);
   neap_link_insert_before(&p->records, &record->link);
   r->pending_acks++;
-  /* A message acked while buffered in a lower layer never reaches this layer if its connection is
-   * reset, so limit such records by evicting the oldest. At worst this causes a duplicate ack. */
+  /* An ACKED_EARLY record stands for a message that was acked while a lower layer still buffered
+   * it. If a connection reset discards the message, the record is left behind. Evict the oldest
+   * record to bound their number; at worst this causes a duplicate ack. */
   if (state == ACKED_EARLY && ++p->early_acks > RSVP_MAX_EARLY_ACKS)
     free_matching(r, p, ACKED_EARLY, 1);
 }

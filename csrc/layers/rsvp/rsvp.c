@@ -73,8 +73,8 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_GAUGE, "pending", AT(pending), "requests",
     .doc = "Number of synchronous sends waiting for acks."},
   {NEAP_GAUGE, "lingering", AT(lingering), "requests",
-    .doc = "Number of finished requests whose id cannot be reused yet because a JGroups member "
-           "might still ack it."},
+    .doc = "Number of finished synchronous sends whose id cannot be reused yet, because a late "
+           "ack from a JGroups member might still arrive."},
   {NEAP_GAUGE, "pending_acks", AT(pending_acks), "requests",
     .doc = "Number of received synchronous sends that this member is still tracking in order to "
            "ack them."},
@@ -95,8 +95,8 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Number of unacked messages sent again in full because the `resend` parameter is set "
            "to `payload`."},
   {NEAP_COUNTER, "payloads_skipped", AT(payloads_skipped), "messages",
-    .doc = "Number of times the resend or empty follow-up message for an unacked synchronous "
-           "send was omitted because the lower layers had no capacity for it."},
+    .doc = "Number of reminders not sent because sending would have blocked. A reminder asks "
+           "the receivers again to ack a synchronous send."},
   {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
     .doc = "Number of RSVP acks sent, including those for beacons (empty messages that follow an "
            "unacked send)."},

@@ -17,8 +17,8 @@ enum resend { RESEND_AUTO, RESEND_BEACON, RESEND_PAYLOAD, RESEND_OFF };
 enum {
   RSVP_BUCKETS = 256, /* Hash buckets; 16 requests each at the default max_pending. */
   RSVP_IDS = 1 << 16, /* The id in the JGroups header has 16 bits. */
-  /* Messages per peer that are remembered as acked but not yet passed up. Equals the default
-   * max_pending. */
+  /* Maximum number of messages per sender that are remembered as acked while a lower layer still
+   * buffers them. Beyond it, the oldest is forgotten. Equals the default of max_pending. */
   RSVP_MAX_EARLY_ACKS = 4096,
 };
 
@@ -56,7 +56,7 @@ struct request {
   uint8_t ack_on;          /* enum neap_ack_on */
   bool id_only;            /* A receiver runs JGroups, so no extension header is sent. */
   bool in_flight;          /* The request has been sent. */
-  bool finished; /* The result was reported; kept so that late acks cannot match a reused id. */
+  bool finished;           /* The result was reported. The struct remains only to reserve its id. */
   bool ack_mode; /* nakack or unicast uses acks, and so resends a lost last message itself. */
 };
 
@@ -159,7 +159,8 @@ neap_timer_fn neap_rsvp_on_timer;
 /* Handles a `stored` event: a message has entered the receive window of nakack or unicast. If it is
  * a synchronous send, acks it, unless its ack_on setting requires waiting longer. */
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event);
-/* Acks or starts tracking `m` if it is a request. Call it before passing `m` up. */
+/* If the received message `m` asks for an RSVP ack, sends the ack now or arranges to send it later.
+ * Call this before passing `m` up. */
 void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m);
 /* Acks a request with ack_on = delivery once the application has processed its message. */
 void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event *event);

@@ -118,8 +118,8 @@ static struct neap_member_list *list_exceptions(const struct request *req)
   return members;
 }
 
-/* Reports `code` as the result. Frees the request unless a late ack could be mistaken for that of a
- * newer request with the same id. */
+/* Ends a synchronous send with the result `code`, and normally frees `req`. If a late ack could be
+ * mistaken for that of a newer send with the same id, `req` is kept to reserve the id. */
 static void finish_request(struct rsvp *r, struct request *req, int code)
 {
   struct neap_member_list *members = list_exceptions(req);
@@ -351,8 +351,8 @@ void neap_rsvp_on_view(struct rsvp *r)
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
     struct request *req = request_of(at);
     next = at->next;
-    /* A request that confirms view number sync_id ignores older views, which may lack some of the
-     * members that it waits for. */
+    /* If gms made this request to confirm a new view, sync_id is that view's number. Ignore older
+     * views: they lack the joiners, which would wrongly count as having left. */
     if (!req->in_flight || view->number < req->sync_id) continue;
     /* Use a local count, because resolve_target() frees the request after its last target. */
     uint32_t unvisited = req->waiting;

@@ -1,9 +1,10 @@
 /* A member's side of group settings: requesting changes, voting, and reporting its status.
  *
- * A request normally ends with RESULT from the coordinator. If the coordinator changes first, the
- * request is "orphaned". The new coordinator collects all statuses and sends the requester the
- * newest table before it starts another round. That table names the request that produced it, so
- * the requester can determine whether its change was the last one committed. */
+ * A request for a change normally ends with RESULT from the coordinator. If the coordinator is
+ * replaced first, the request is "orphaned". The new coordinator collects each member's version of
+ * the settings (its status), and sends the newest to the requester before it starts another change.
+ * Each version names the request that produced it, so the requester can tell whether its own change
+ * was the last one committed. */
 
 #include "layers/settings/settings.h"
 

@@ -86,8 +86,8 @@ static const struct neap_attr settings_attrs[] = {
     .doc = "Number of changes of group-wide settings aborted because the view changed before all "
            "members had agreed."},
   {NEAP_COUNTER, "xmits", AT(xmits), "messages",
-    .doc = "Number of requests that this coordinator sent again to members that had not "
-           "responded."},
+    .doc = "Number of prepare or commit requests for a settings change that this coordinator "
+           "sent again to members that had not responded."},
   {NEAP_COUNTER, "validated", AT(validated), "changes",
     .doc = "Number of proposed changes of group-wide settings validated against this member's "
            "stack."},

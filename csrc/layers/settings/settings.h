@@ -17,7 +17,7 @@
 
 enum {
   SETTINGS_TEXT_SIZE = 4096,  /* Buffer size for the text of a settings table or request. */
-  SETTINGS_MAX_CHANGES = 128, /* Maximum parameters modified by one settings update. */
+  SETTINGS_MAX_CHANGES = 128,  /* A change of more parameters than this is refused. */
   SETTINGS_MAX_QUEUED = 256,  /* Upper limit of max_queued. */
   /* Group-wide changes that one member can have in progress. More fail with NEAP_WOULD_BLOCK. */
   SETTINGS_MAX_PENDING = 16,
@@ -64,7 +64,7 @@ struct request {
 struct local_request {
   uint32_t request_id;          /* 0 if the slot is free. */
   struct neap_addr coordinator; /* The member that the request was sent to. */
-  bool orphaned;                /* The coordinator has changed since the request was sent. */
+  bool orphaned;                /* The coordinator was replaced before it reported the outcome. */
   uint64_t deadline;
 };
 
@@ -138,7 +138,8 @@ NEAP_HEADER_ACCESSORS(neap_settings_ext_hdr, 0);
 
 /* ---- settings.c ---- */
 
-/* Returns the header for a message of the given type that carries `table`. */
+/* Returns the header for a message that carries `table`, one version of the group's settings.
+ * `type` is the NEAP_SETTINGS_ message type. */
 struct neap_settings_ext_hdr settings_table_hdr(unsigned type, const struct table *table);
 
 /* Returns the payload for a message that carries `table`. It points into the table. */

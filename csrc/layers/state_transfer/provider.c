@@ -6,11 +6,13 @@
  * view. CLOSING is used in barrier mode; it also suspends delivery until the application starts to
  * read, so a backlog of undelivered messages neither delays the transfer nor counts in the digest.
  *
- * AWAIT_APP places a hold that freezes this member's acks and stability votes, so the start digest
- * cannot be lower than any of them. READING moves the hold to that digest, which keeps the senders
- * from purging the multicasts that the requester must refetch. If hold_timeout expires first, the
- * requester is told to restart. A requester that consumes no chunk for stall_timeout is aborted if
- * others are waiting.
+ * The start digest lists the multicasts that the state includes. The requester must refetch the
+ * later ones, so their senders must not purge them. The provider ensures this with a hold: a cap on
+ * the seqnos that it confirms in acks and stability votes. In AWAIT_APP the digest is not known
+ * yet, so the hold freezes those seqnos. In READING they may advance up to the start digest.
+ *
+ * If the hold lasts longer than hold_timeout, the requester is told to restart. A requester that
+ * consumes no chunk for stall_timeout is aborted if others are waiting.
  *
  * Invariant: the hold lasts from AWAIT_APP until STORED arrives or the transfer is aborted, and the
  * hold timer runs exactly as long. */
@@ -288,9 +290,9 @@ static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
     s, NEAP_EVENT(state_credit, .request_id = s->provide_id, .max_bytes = s->send_limit));
 }
 
-/* Builds the end digest, which lists the multicasts that the state may include. For a sender that
- * left while the state was read, the last seqno included is unknown, so its entry covers all its
- * multicasts. */
+/* Builds the end digest, which lists the multicasts that the state may include. `seen` is the
+ * digest taken after the application finished reading its state. It lacks the senders that left in
+ * the meantime, so their entries in the end digest cover all their multicasts. */
 static void on_read_end(struct state_transfer *s, const struct neap_digest *seen)
 {
   struct neap_digest *start_digest = s->provided_digest;

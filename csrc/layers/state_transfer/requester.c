@@ -373,9 +373,9 @@ static void rewind_streams(struct state_transfer *s)
     &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(s->start_digest), .replay = true));
 }
 
-/* Has nakack redeliver the multicasts after the provider's digest. First waits for the view in
- * which the digest was taken and, in barrier mode, for the barrier to close. Restarts the transfer
- * if that view is already outdated. */
+/* Prepares to rewind nakack, that is, to make it redeliver the multicasts after the provider's
+ * digest. The rewind must wait for the view in which the digest was taken and, in barrier mode, for
+ * the barrier to close. Restarts the transfer if this member already has a newer view. */
 static void prepare_rewind(struct state_transfer *s)
 {
   uint64_t local_view = s->layer.view->number;
@@ -435,7 +435,8 @@ static void deliver_chunk(struct state_transfer *s, struct neap_msg *m)
     s, NEAP_EVENT(state_chunk, .request_id = s->request_id, .total_bytes = hdr->total, .msg = m));
 }
 
-/* Tells the application to install the state once nothing else is outstanding. */
+/* Tells the application to install the state, provided that the application is ready and that all
+ * chunks and all multicasts to be redelivered have arrived. */
 static void install_if_complete(struct state_transfer *s)
 {
   if (s->fetch_step != FETCH_READING || !s->end_received || !s->app_ready) return;

@@ -37,7 +37,7 @@ enum provide_step {
   PROVIDE_AWAIT_VIEW, /* Waiting to install the requester's newer view. */
   PROVIDE_CLOSING,    /* Waiting for the barrier to close. */
   PROVIDE_AWAIT_APP,  /* Waiting for the application to start reading its state. */
-  PROVIDE_READING,    /* The start digest was sent; sending chunks. */
+  PROVIDE_READING,    /* The application is reading its state, which is sent in chunks. */
   PROVIDE_ENDED,      /* All state was sent; the requester is still refetching multicasts. */
 };
 
@@ -54,7 +54,7 @@ struct state_peer {
   bool declined;                  /* The member refused during the current get_state call. */
   uint32_t last_request_sent;     /* Number of the last transfer requested from the member, or 0. */
   uint32_t last_request_received; /* Number of the last transfer requested by the member, or 0. */
-  bool filtering;                 /* Multicasts that the state covers may still arrive. */
+  bool filtering;                 /* Drop the member's multicasts that the state includes. */
   uint64_t start_seqno;           /* The state includes the member's multicasts up to this seqno. */
   uint64_t end_seqno;             /* The state may also include those up to this seqno. */
 };

@@ -110,7 +110,7 @@ static void pass_batch_up(
   neap_pass_up(&t->layer, batch);
 }
 
-/* Decodes the messages of an opened packet and passes them up in batches. */
+/* Decodes the messages of `p` and passes them up in batches. The packet header is already read. */
 static void read_all(struct neap_transport *t, struct neap_packet *p, struct neap_slab *slab)
 {
   struct neap_peer *self = t->layer.stack->self, *from = NULL;

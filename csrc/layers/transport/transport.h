@@ -19,8 +19,8 @@ enum {
   NEAP_PACKET_OVERHEAD = 1024,  /* Reserved for the packet header and one message's headers. */
   NEAP_PACKET_MAX = 65507,      /* Largest UDP payload over IPv4. */
   NEAP_PACKET_AUTO_MAX = 61440, /* Limit for max_packet=auto; fits a full fragment. */
-  /* Packets that can be filled at once, one per destination. To make room for another destination,
-   * one of them is sent early. Each has a bit in the 32-bit mask neap_transport.open. */
+  /* Number of packets that can be filled at once, each for one destination. A further destination
+   * takes over the oldest unicast entry. Limited by the bits in neap_transport.open. */
   NEAP_BUNDLES = 32
 };
 
@@ -211,7 +211,8 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
  * discovery layer for it, at most once per who_has_cache_timeout. */
 struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to);
 
-/* Implements the `list_addresses` operation. Always returns 0. */
+/* Implements the `list_addresses` operation: adds each peer with a known physical address, and that
+ * address, to `result`. Ignores `argument` and always returns 0. */
 int neap_transport_list_addresses(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 

@@ -20,8 +20,8 @@
 
 #include "base/minmax.h"
 
-/* An ack is sent immediately after 1/8 of the window in ack mode and 1/4 in nak mode, well before
- * the sender would block. */
+/* The receiver acks without delay once the unacked messages fill 1/8 of the window (ack mode) or
+ * 1/4 of it (nak mode). This is well before the sender would block. */
 enum { ACK_MODE_DIVISOR = 8, NAK_MODE_DIVISOR = 4 };
 
 /* Lower limit of the NAK retry interval, to allow for scheduling delays at the sender. A guess. */
@@ -128,8 +128,9 @@ void neap_unicast_store(
     neap_msg_free(m);
     return;
   }
-  /* An OOB message is delivered now and leaves a placeholder in the window. An RSVP message leaves
-   * a clone instead, whose headers are needed for the `stored` event once it is in order. */
+  /* An OOB message is delivered now, so the window stores only a placeholder. If the message is
+   * also RSVP, the window stores a clone instead. The clone's headers are needed to notify the rsvp
+   * layer when all earlier messages have arrived. */
   if (neap_oob(m)) {
     entry = has_rsvp_flag(m) ? neap_msg_clone(m) : u->placeholder;
     if (entry == u->placeholder) entry->refs++;

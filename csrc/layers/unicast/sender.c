@@ -237,8 +237,9 @@ void neap_unicast_send_status(
   neap_pass_down_msg(&u->layer, m);
 }
 
-/* True if the sender can wait for the infrequent acks of nak mode: the peer has responded before,
- * no mode change is pending and the window is less than half full. */
+/* True if the sender may use a longer retransmission timeout, to wait for STABLE, the infrequent
+ * ack of nak mode. This requires that the peer has responded before, that no mode change is pending
+ * and that the send window is less than half full. */
 static bool can_await_stable(const struct unicast *u, const struct send_conn *out)
 {
   if (out->mode == NEAP_UNI_ACK_MODE) return false;

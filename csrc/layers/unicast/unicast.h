@@ -28,7 +28,9 @@ enum neap_uni_ext_type {
   NEAP_UNI_SYNC = 5,     /* The receiver asks to resynchronize the connection. */
   NEAP_UNI_SYNC_OK = 6,  /* Handshake response: new connection id and window bounds. */
   NEAP_UNI_SYNC_ACK = 7, /* The receiver confirms SYNC_OK. */
-  NEAP_UNI_EPOCH = 8,    /* Adds the original connection id and mode to DATA flagged `first`. */
+  /* Accompanies a DATA message flagged `first`. It tells the receiver the id with which the
+   * connection was opened, and whether it is in ack or nak mode. */
+  NEAP_UNI_EPOCH = 8,
 };
 
 /* Values are sent on the wire and index the choices of the `retransmission` attribute. */
@@ -68,9 +70,9 @@ struct send_conn {
   bool has_stamp;         /* A timestamp has been received from the peer. */
   uint32_t stamp;         /* Newest timestamp in the peer's acks and sync requests. */
   uint64_t last_used;     /* Time of the last send, excluding retransmissions. */
-  uint64_t xmit_deadline; /* When to stop resending the last message to a non-member. */
+  uint64_t xmit_deadline; /* If the peer is outside the view, retransmit only until this time. */
   uint64_t last_progress; /* Time of the last send, purge or tail retransmission. */
-  uint64_t backoff;       /* Retransmission timeout; 0: derive it from the RTT. */
+  uint64_t backoff;       /* Current retransmission timeout, or 0 to derive it from the RTT. */
   /* The message being timed for an RTT sample (0: none), and when it was sent. */
   uint64_t rtt_seqno, rtt_start;
   /* Time and seqno range of the last NAK that this sender answered, to detect duplicate NAKs. */
@@ -95,8 +97,10 @@ struct tombstone {
 struct recv_conn {
   struct neap_window window;      /* Buffers the messages that arrived out of order. */
   struct neap_receipts *receipts; /* Owned. Tracks how far the application has processed. */
-  uint16_t conn, base;            /* The sender's current and original connection id. */
-  uint8_t mode;                   /* enum neap_uni_mode */
+  /* `conn` is the sender's current connection id, which a resynchronization can change. `base` is
+   * the id with which the connection was opened. */
+  uint16_t conn, base;
+  uint8_t mode;   /* enum neap_uni_mode */
   /* The sender numbers its switches between ack and nak mode. This is the one that set `mode`. */
   uint32_t epoch;
   bool open;
@@ -369,7 +373,8 @@ neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_u
 
 /* Returns the mode for sending to `p`: always ack for the local member and JGroups members. */
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
-/* Recomputes the mode_pending gauge, and completes a pending mode change if it reaches 0. */
+/* Counts the peers that have not yet acked a switch between ack and nak mode, and stores the count
+ * in u->mode_pending. Completes the switch if there are none. */
 void neap_unicast_update_mode_pending(struct unicast *u);
 /* Adds an extension header with the connection's original id, mode and mode change count (epoch) to
  * a message flagged `first`. Omits it if all three have their default values. */

@@ -146,8 +146,8 @@ function receive.put(map, text)
   each_entry(text, function(key, entry) apply(map, key, entry) end)
 end
 
--- Applies map entries that were multicast again because their writers have left. Remembers the
--- versions that came from the coordinator, for receive.differences.
+-- Applies orphans: map entries that were multicast again because their writers have left. Records
+-- those that the coordinator sent, so that receive.differences can send only the ones it lacks.
 function receive.orphans(map, text, from)
   local replica = map[REPLICA]
   each_entry(text, function(key, entry)

@@ -20,7 +20,7 @@ Dispatcher.__index = Dispatcher
 
 local BATCH_MAX = 256 -- Maximum number of messages per call of a batch handler.
 
---- Creates the dispatcher of a channel.
+--- Creates the dispatcher, which passes a channel's received messages to the application.
 ---@param channel neap.Channel
 ---@return table dispatcher
 function Dispatcher.new(channel)

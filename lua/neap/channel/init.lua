@@ -125,7 +125,8 @@ end
 ---@return string? detail
 function Channel.open(world, cluster, options)
   if type(cluster) ~= "string" or cluster == "" or #cluster >= C.NEAP_NAME_MAX then
-    errors.raise("join: the group name must be a string of 1 to %d bytes", C.NEAP_NAME_MAX - 1)
+    errors.raise("join: the group name must be a string of 1 to %d bytes, got %s",
+      C.NEAP_NAME_MAX - 1, type(cluster) == "string" and #cluster .. " bytes" or type(cluster))
   end
   check_options(options)
   local prepared = stacks.prepare(options.stack, options.with)

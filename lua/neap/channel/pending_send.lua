@@ -31,7 +31,9 @@ end
 
 --- Converts the C list that says how a request, such as a synchronous send, ended at each member.
 ---@param list ffi.cdata* may be NULL
----@return table[] outcomes each `{ name, left, split, ignored_ack_on }`
+---@return table[] outcomes Each has the member's `name` and three flags: `left` (it left before it
+---  acked), `split` (it is in another partition) and `ignored_ack_on` (its own configuration, not
+---  the sender, decided when it acked).
 ---@package
 function PendingSend.read_outcomes(list)
   local outcomes = {}

@@ -68,7 +68,8 @@ end
 -- Validates { layer = { parameter = value } }. Returns one record per parameter, sorted by name.
 local function plans_of(channel, values)
   if type(values) ~= "table" then
-    errors.raise("set: expected parameters by layer, such as { stable = { interval = \"5s\" } }")
+    errors.raise("set: expected parameters by layer, such as { stable = { interval = \"5s\" } }, "
+      .. "got %s", type(values))
   end
   local plans, problems = {}, {}
   for _, layer in ipairs(keys.sorted(values)) do
@@ -122,8 +123,9 @@ end
 
 -- ---- Journal ------------------------------------------------------------------------------------
 
---- One parameter change in stack:journal(); `tostring` formats it as a line. Its array part has one
---- `{ layer, name, from, to, effect }` per parameter, where `effect` says when the value applies.
+--- An entry of stack:journal(): a change of one or more parameters. `tostring` formats it as a
+--- line. Its array part has one `{ layer, name, from, to, effect }` per parameter, where `effect`
+--- says when the new value applies.
 ---@class neap.JournalEntry
 ---@field time number When the change was applied, in nanoseconds.
 ---@field by string Name of the member that requested it.

@@ -296,7 +296,8 @@ function Rpc:on_message(m)
   read(self, ffi.string(m.body, m.len), message.address(m.from), message.name(m.from))
 end
 
--- Removes all RPC messages of one type from a sender's inbox and handles them.
+-- Handles queued RPC messages ahead of the other undelivered messages from their sender. `slot` is
+-- the sender's index in the peer table. `kind` is "!" for replies or "@" for inspection requests.
 local function expedite_all(self, slot, kind)
   while not self.private.closed do
     local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind,
@@ -330,8 +331,8 @@ function Rpc:expedite(slot)
   if not self.private.closed and should_scan(self, slot) then expedite_all(self, slot, "@") end
 end
 
---- During a replay, removes the queued RPC message that Rpc:expedite handled out of order in the
---- recorded run. The message is discarded, because a replay does not run application code.
+--- Replays the moment at which the recorded run took an RPC message from the receive queue out of
+--- order. Removes the same message but discards it, because a replay runs no application code.
 ---@param slot integer the sender's index in the peer table
 ---@param kind string "!" for a reply, "@" for an inspection request
 function Rpc:replay_expedite(slot, kind)

@@ -387,7 +387,8 @@ end
 function event.register(layer, declarations)
   for _, name in ipairs(keys.sorted(declarations)) do
     if type(name) ~= "string" then
-      errors.raise("%s: 'events' must map event names to declarations", layer)
+      errors.raise("%s: 'events' must map event names to declarations, got the key %s", layer,
+        tostring(name))
     end
     local context = ("%s: event '%s'"):format(layer, name)
     if aliases.layer_events[name] then

@@ -263,8 +263,8 @@ function header.build(layer, definition, doc)
     hdr.index = index - 1
     accessors[index] = hdr
     if #list > 1 and not hdr.name then
-      errors.raise("%s: header %d must start with a name, because the layer has several", layer,
-        index)
+      errors.raise("%s: header %d must start with a name, because the layer has several headers",
+        layer, index)
     end
     if hdr.name then accessors[hdr.name] = hdr end
   end

@@ -110,7 +110,8 @@ local function publish_metrics(instance)
 end
 
 -- Runs after each layer callback. Copies the metrics to C and frees the messages that the callback
--- did not pass on or retain. If `discarded` is given, they go there instead, for C to trace.
+-- did not pass on or retain. If the batch `discarded` is given, those messages are moved to it
+-- instead, so that C can record them in the trace as dropped.
 local function finish_call(instance, discarded)
   local current = instance.current
   -- `current` wraps the last message that batch:each() returned. If that message is still in the

@@ -93,8 +93,8 @@ return neap.layer "fifo_lua" {
 
   attrs = {
     param { "window", unit = "messages", default = 64, min = 1, max = MAX_WINDOW, live = "now",
-      doc = "Maximum number of seqnos by which a sender's messages may run ahead of a missing "
-        .. "one before that one is skipped. Lowering it does not discard buffered messages." },
+      doc = "A missing message is skipped when a message arrives that is at least this many "
+        .. "seqnos ahead of it. Lowering the value does not discard buffered messages." },
     param { "gap_timeout", unit = "ns", default = "50ms", min = "1ms", max = "60s", live = "now",
       doc = "Time to wait for a missing message before skipping it. A change applies the next "
         .. "time the timer starts." },

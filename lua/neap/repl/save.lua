@@ -15,9 +15,9 @@ local save = {}
 
 -- ---- Running a saved script ---------------------------------------------------------------------
 
--- Runs f in a coroutine until it finishes or blocks. Whenever f advances simulated time with
--- session.drive(g), calls serve(g) outside the coroutine. Returns f's error (or nil) and whether it
--- finished.
+-- Runs f in a coroutine until it finishes or blocks. To advance simulated time, f passes a function
+-- to session.drive. That function is handed to `serve`, which is called outside the coroutine.
+-- Returns the error that f raised (or nil), and whether f finished.
 local function run_coroutine(self, f, serve)
   local failure
   local co = coroutine.create(function()

@@ -8,7 +8,7 @@ const MARGIN = 48; // Pixels beside the leftmost and rightmost member lanes (ver
 const MIN_LANE_GAP = 84, MAX_LANE_GAP = 460; // Pixels between the lanes of adjacent members.
 const LOST_LENGTH = 0.62; // Fraction of the arrow that is drawn for a lost packet.
 
-// Labels, arrowheads and dashes are omitted when the viewport holds more arrows than this.
+// The numbers of visible arrows above which labels, arrowheads and dashes are no longer drawn.
 const MAX_LABELS = 1500, MAX_ARROWHEADS = 3000, MAX_DASHED = 5000;
 
 const canvas = byId("diagram");

@@ -169,6 +169,7 @@ init();
 window.neapReport = {
   packets, marks,
   // Scrolls to a packet, given by index, and returns the viewport position of its arrow's middle.
+  // A multicast has one arrow per receiver; `copy` is the index of the one to use.
   locate(packet, copy = 0) {
     scrollToTime(packets[packet].sent);
     drawDiagram();

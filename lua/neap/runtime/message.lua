@@ -81,8 +81,8 @@ function fields.body(m)
 end
 
 local function no_field(key)
-  -- After self.pass_up(m), with a dot, the method takes the message for `self` and indexes it with
-  -- the layer's private key, which is a table.
+  -- Detect the typo self.pass_up(m) for self:pass_up(m). The method then gets the message as
+  -- `self`, and looks up the layer's private key in it. That key is a table.
   if type(key) == "table" then
     errors.raise("layer methods must be called with a colon: self:pass_up(m)")
   end

@@ -54,8 +54,8 @@ function World.new(handle, env)
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
-    -- Counts the notifications from C to channels. A recording uses it to order its inputs.
     last_id = nil, -- id of the newest channel
+    -- Counts the notifications from C to channels. A recording uses it to order its inputs.
     items_taken = 0,
     quiet = true, -- the last engine step produced nothing for the application
     recorder = nil, -- records this run (recorder.lua)
@@ -341,8 +341,9 @@ end
 ---@param goal number time at which to return, in nanoseconds; may be math.huge
 ---@param settle? boolean return when only background timers, such as heartbeats, remain
 ---@param finished? function polled before every step; a true result makes this function return
----@param stepping? table Simulation only. `once` halts after each step. `steps` and `items` halt
----  when sim:position reaches these values. `again()` is called at each halt; true continues.
+---@param stepping? table Tells a simulation when to halt. If `once` is true, it halts after each
+---  step. If `steps` and `items` are set, it halts when sim:position() has these values. If the
+---  function `again` is set, it is called at each halt and can return true to keep running.
 ---@return string reason "time", "idle", "stop" (`finished` or World:stop) or "halt"
 function World:drive(goal, settle, finished, stepping)
   if self.finished then errors.raise("cannot run: the world is closed") end
@@ -385,8 +386,8 @@ local function run_sampled(world, limit, settle, stepping)
   end
 end
 
--- Passes pending events and messages to the application. The debugger counts this as one step, so
--- the result is "halt" when single-stepping or when the requested step has been reached.
+-- Passes pending events and messages to the application, which the debugger counts as one step.
+-- Returns "halt" if `stepping` (see World:drive) asks to stop after this step, otherwise nil.
 local function deliver_step(world, stepping)
   world:drain()
   if stepping.once then return "halt" end
@@ -435,7 +436,8 @@ end
 --- protocol stack is processing messages, when it must not be modified.
 function World:check_not_in_turn()
   if not self.in_turn then return end
-  errors.raise "a breakpoint condition may only read attributes; do this after the run has stopped"
+  errors.raise("a breakpoint condition may only read attributes; "
+    .. "send messages or make changes after the simulation has stopped")
 end
 
 --- Records an application call that affects the simulation, such as a send. If the user makes such

@@ -137,8 +137,8 @@ end
 --- is played only up to its last entry. Raises an error if the replay diverges.
 ---@param entries table[] result of replay.read
 ---@return table case `seed`, `direct`, `members`, `net`, `steps`, `stacks` (Lua source by member),
----  `delays` (a list of `{ member, body, nanoseconds }`), `omitted` (number of debugger inputs) and
----  `reloaded` (name of a reloaded layer, if any)
+---  `delays` (one `{ member, body, nanoseconds }` per slow message callback), `omitted` (number of
+---  debugger actions left out of the case) and `reloaded` (name of a reloaded layer, if any)
 ---@return neap.Player player the caller closes its simulation
 function from_recording.read(entries)
   local case = { seed = entries[1].seed, direct = entries[1].direct, members = {}, stacks = {},

@@ -55,8 +55,8 @@ for _, name in ipairs(Sim.INPUT_METHODS) do
   actions[name] = function(player, entry) pcall(Sim[name], player.sim, unpack(entry, 2)) end
 end
 
--- Loads a Lua layer from the source saved in the recording and returns its class. If a class with
--- the same name is already registered, the registry keeps the existing one.
+-- Loads a Lua layer from the source saved in the recording and returns the newly loaded class. If
+-- another class is already registered under that name, lookups by name still find the other class.
 local function load_class(entry)
   local name, before = entry[2], classes.find(entry[2])
   local chunk, problem = loadstring(entry.text, "@" .. tostring(entry.file))
@@ -341,9 +341,9 @@ function Player:next_time()
   return entry and entry.at and entry[1] ~= "idle" and entry.at or FOREVER
 end
 
---- Called when only background timers, such as heartbeats, remain. If the recorded run kept going
---- at this point to wake a sleeping coroutine, returns `limit` and `due` adjusted to that wake-up
---- time. Otherwise returns them unchanged.
+--- Called when only background timers, such as heartbeats, remain. The recorded run may have kept
+--- going at this point because a coroutine was sleeping. If so, returns `limit` capped at that
+--- coroutine's wake-up time, and the wake-up time as `due`. Otherwise returns both unchanged.
 ---@param limit number time up to which the engine may run
 ---@param due number time of the next wake-up
 ---@return number limit

@@ -121,7 +121,8 @@ function loader.monitor(chunk, body)
     if not running then return (errors.where()) end
     restore_hook() -- errors.where() must not count towards the stack file's instruction limit.
     local where = errors.where(body)
-    -- Reinstalling the hook resets Lua's instruction counter, so assume that it had run out.
+    -- Reinstalling the hook resets Lua's instruction counter. Charge a full step for the lost
+    -- count, or an endless loop that calls this function would never reach the instruction limit.
     steps = steps + 1
     install_hook()
     return where or ("%s:%d"):format(info.short_src,

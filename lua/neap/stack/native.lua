@@ -2,8 +2,9 @@
 --
 -- Values are parsed and validated in C, so stack files and run-time changes follow the same rules.
 -- The struct has a single file name, but an extended stack has settings from several files. The
--- file name is therefore set to LOCATION_MARK, and each line number to an index into a list of
--- locations. The caller replaces "\1:7" in a message from C with the seventh location.
+-- file name is therefore set to the placeholder "\1" (LOCATION_MARK), and each line number to an
+-- index into a list of real locations. For example, if an error message from C contains "\1:7", the
+-- caller replaces that with the seventh location.
 
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"

@@ -8,7 +8,7 @@ local text = require "neap.why.text"
 
 local message = {}
 
-local MAX_PACKETS = 12 -- Packets listed per diagnosis: half of the evidence lines that it prints.
+local MAX_PACKETS = 12 -- Most packets listed in a diagnosis, to leave room for other evidence.
 
 -- If the receiver `name` has not finished processing the sender's multicast `seqno`, adds how far
 -- it got, and the likely causes, to the diagnosis.

@@ -102,6 +102,8 @@ end
 --     new      -> jgroups   either direction started with a greeting (recorded in `greeted`)
 --     new      -> foreign   otherwise; this state is final
 --     resync   -> jgroups   the buffer looks like the start of a frame
+--
+-- A stream is in the state "resync" when missing or invalid data has hidden its frame boundaries.
 local function update_state(stream, greeted, counts)
   if stream.state == "new" and #stream.buffer >= 4 then
     if stream.buffer:sub(1, 4) == COOKIE then

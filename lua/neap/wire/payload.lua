@@ -147,7 +147,7 @@ function payload.read(kind, bytes)
 end
 
 --- Encodes a payload. Raises an error if the value is invalid.
----@param kind string
+---@param kind string the payload's format, as returned by payload.kind, for example "view_digest"
 ---@param value any
 ---@return string bytes
 function payload.write(kind, value)

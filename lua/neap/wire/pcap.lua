@@ -43,8 +43,8 @@ local function pcap_frames(text, little, hz)
   end
 end
 
--- Returns an interface's timestamp ticks per second. The option's value n means 10^n, or 2^n if
--- its top bit is set. The default is microseconds.
+-- Returns the timestamp ticks per second from the options of a pcapng interface block. A value n in
+-- the if_tsresol option means 10^n, or 2^(n - 128) if n >= 128. The default is 10^6.
 local function resolution(text, at, last, little)
   while at + 4 <= last do
     local code, len = number(text, at, 2, little), number(text, at + 2, 2, little)

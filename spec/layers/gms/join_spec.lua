@@ -202,8 +202,8 @@ describe("gms join", function()
   end)
 
   it("defers a view and the messages after it for at most name_timeout", function()
-    -- Messages skip the layers that ignore them only with even seeds, so two seeds cover both
-    -- cases.
+    -- Even seeds enable the optimization that lets messages bypass layers. Two seeds therefore test
+    -- with and without it.
     membership.each_seed(2, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       local received = {}

@@ -186,7 +186,8 @@ describe("stable", function()
       end)
     end
     g.sim:run "100ms"
-    -- Every message reaches max_bytes, but in a group of three votes are at least 750 us apart.
+    -- Each message is large enough to trigger a vote (max_bytes). However, with three members, the
+    -- rate limit allows each of them only one vote per 750 us.
     assert(total(g, "votes_sent") - votes <= 3 * 140, total(g, "votes_sent") - votes)
     assert(total(g, "votes_sent") - votes >= 3 * 20)
   end)

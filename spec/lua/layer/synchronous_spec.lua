@@ -1,5 +1,6 @@
--- The parts of the Lua layer API that an implementation of synchronous sends needs: request events
--- and limits, message flags, the events of the reliable layers, and early forwarding of events.
+-- Tests the API that a Lua layer needs to implement synchronous sends, as the rsvp layer does. Such
+-- a layer completes, fails or blocks sends, sets message flags, and handles events from nakack and
+-- unicast.
 
 local C = require "neap.base.cdef"
 local foreign = require "fixtures.jgroups_member"
