@@ -6,7 +6,8 @@ local fs = require "neap.base.fs"
 local guide = require "support.guide"
 local lfs = require "lfs"
 
--- The minimum numbers of blocks guard against a change of markup that would skip them silently.
+-- `lua_blocks` and `sessions` are the minimum numbers of Lua examples and REPL transcripts expected
+-- in each guide. Without them, a change of markup could skip the examples unnoticed.
 local GUIDES = {
   { path = "stacks/README.md", lua_blocks = 6, sessions = 1 },
   { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },

@@ -48,8 +48,8 @@ static struct sigaction saved_sigint;
 /* True while our SIGINT handler is installed: from core.line_start until core.line_end. */
 static bool handler_installed;
 static lua_State *editing; /* The Lua thread that edits a line, or NULL. */
-/* A callback counts as stuck if Lua runs this many instructions after SIGINT without handling the
- * signal. The value is a guess. */
+/* If Lua runs this many instructions after SIGINT without handling the signal, the running callback
+ * is considered stuck and is aborted with an "interrupted" error. The value is a guess. */
 enum { STUCK_THRESHOLD = 200000 };
 
 static bool sigint_pending(void)

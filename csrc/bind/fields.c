@@ -289,8 +289,10 @@ int neap_wire_value_write(struct neap_wire *wire, int type, const struct neap_wi
 
 /* ---- Serialized JGroups objects ---- */
 
-/* Decodes a serialized JGroups object (wire/object.h) and advances the cursor. Sets value->kind to
- * its class id, if it has one, and value->second to 1 if it is an ASCII string. */
+/* Decodes a serialized JGroups object (wire/object.h) and advances the cursor. `dialect` is an enum
+ * neap_dialect. Stores the object's type in *type, a floating-point value in *real, and an integer
+ * or bytes in `value`. value->kind gets the class id, if any, and value->second is 1 for an ASCII
+ * string. */
 void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t *type,
   struct neap_wire_value *value, double *real)
 {

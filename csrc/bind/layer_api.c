@@ -1,5 +1,5 @@
 /* FFI functions that give Lua layers the services that C layers get from core/layer.h: messages,
- * peers, events, receipts and the send gate.
+ * peers, events, receipts (notifications that a message was processed) and send limits.
  *
  * They never run a layer or raise a Lua error. A function without a comment only exports the
  * function that it calls. */

@@ -12,7 +12,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Default limit on the bytes waiting for the application: four send windows of the default size. */
+/* Default limit on the received bytes that wait for the application. It exceeds one sender's
+ * default send window. Above the limit, new messages are dropped. */
 #define RX_LIMIT ((uint64_t)16 << 20)
 
 /* Bounds of the backoff between attempts to reopen the stack. The values are guesses. */

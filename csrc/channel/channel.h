@@ -124,7 +124,7 @@ struct neap_send {
   uint64_t timeout; /* In ns; 0 for no limit, UINT64_MAX for the rsvp layer's setting. */
 };
 
-/* Queues a message for the next turn. Never blocks.
+/* Queues a message, which is sent when the protocol stack next runs. Never blocks.
  *
  * Returns 0, or for a synchronous send a positive request id that its rsvp_ack and rsvp_done events
  * carry. Returns NEAP_WOULD_BLOCK at a send limit: retry after a writable event. The other
@@ -139,8 +139,8 @@ int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, u
 /* ---- Receiving ---- */
 
 /* Moves the oldest entry of the delivery queue into `entry`. Returns false if the queue is empty.
- * The caller must free entry->event with neap_channel_free_event. For a message entry, `count` more
- * messages of entry->inbox are now deliverable; they stay there until they are taken. */
+ * If entry->event is set, the caller must free it with neap_channel_free_event. Otherwise the
+ * caller may now take entry->count more messages from entry->inbox with neap_inbox_take. */
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry);
 
 /* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */

@@ -11,8 +11,8 @@
 struct neap_digest_entry {
   struct neap_peer *peer; /* Owned; the sender. */
   uint64_t delivered, received;
-  /* The sender's retransmission mode (0 nak, 1 ack) and its epoch, which increases with every mode
-   * change, as known to the member that made the digest. Both are Neap extensions, which
+  /* `mode` is the sender's retransmission mode (0 nak, 1 ack), as known to the member that made the
+   * digest. `epoch` increases with every change of that mode. Both are Neap extensions, which
    * neap_write_digest() does not encode. */
   uint32_t epoch;
   uint8_t mode;

@@ -7,9 +7,9 @@
  *     ...
  *     if (event->kind == NEAP_EVENT_SUSPECT) exclude(event->suspect.peer);
  *
- * A query travels until a handler fills in its result fields and returns NEAP_ANSWER. It then goes
- * back to the layer that sent it, normally in the same turn. If no layer answers, it comes back
- * with `unhandled` set.
+ * A query is an event that asks for information. It travels until a handler fills in its result
+ * fields and returns NEAP_ANSWER. It then goes back to the layer that sent it, normally before the
+ * stack returns to the event loop. If no layer answers, it comes back with `unhandled` set.
  *
  * Ownership: an event owns one reference to each peer, view, digest, member list and message in its
  * payload. Sending it transfers these references to the engine. A handler only borrows the event;

@@ -10,8 +10,8 @@
  *     limit       per owner, the value that `admitted` may reach
  *     space       the lowest limit minus `admitted`
  *
- * For example, nakack's limit is its window size plus the sum of m->charge over all messages that
- * it has purged.
+ * Each message records in m->charge how many bytes were admitted for it. For example, nakack's
+ * limit is its window size plus the charges of all messages that it has purged.
  *
  * Protocol messages (NEAP_INTERNAL) bypass the gate, so a full window cannot block the view change
  * that would free it. RSVP sends have an additional cumulative limit, which bounds the number of
@@ -77,8 +77,9 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
          class->admitted.messages < class->limit.messages;
 }
 
-/* Accounts for a message of `len` bytes, or returns false if the send would block. On success the
- * caller must set m->charge and m->charge_count.
+/* Counts a message of `len` bytes against the send limits for `to`, or returns false if the send
+ * would block. On success the caller must set the message's `charge` to `len` and its
+ * `charge_count` to 1.
  *
  * A message that exceeds the free space is admitted when every layer has at least half of its
  * window free. Otherwise a message larger than the window would block forever. */

@@ -44,9 +44,10 @@ struct neap_op {
 
 /* Runs an operation. Returns 0 or a negative error code.
  *
- * If the class has `prepare_op`, calls it first and runs one turn so that its queries are answered;
- * the result is NEAP_CLOSED if that turn closes the stack. The preparation is skipped during a turn
- * and while the stack is paused or suspended, so the operation then works with older data. */
+ * If the layer's class has `prepare_op`, that is called first, so that the layer can query other
+ * layers. The stack then runs once to answer the queries; if it closes meanwhile, the result is
+ * NEAP_CLOSED. This preparation is skipped if the stack is already running, paused or suspended.
+ * The operation then works with older data. */
 int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument,
   struct neap_result *result);
 

@@ -5,8 +5,9 @@
  *
  * A peer is created when its address first appears, for example in a message or a view. It expires
  * when it has left the views of all layers or, if it never was a member, after a period of silence.
- * Each layer that has state for it then gets `peer_gone`, unless it called neap_peer_hold(). The
- * peer is freed and its slot reused once no hold and no reference remains. */
+ * Each layer that has state for the peer then gets a `peer_gone` call. A layer can postpone that
+ * call with neap_peer_hold(). The peer is freed and its slot reused once no layer holds it in this
+ * way and no reference remains. */
 
 #ifndef NEAP_CORE_PEER_H
 #define NEAP_CORE_PEER_H

@@ -127,9 +127,10 @@ struct neap_tap {
   uint32_t hide_count;
 };
 
-/* Opens a tap: a subscription, for `duration` ns, to the trace entries that match `filter`. Enables
- * tracing if necessary. Returns the tap's id and takes ownership of `filter`. If NEAP_TAPS_MAX taps
- * are already open, returns 0 and the caller keeps `filter`. */
+/* Opens a tap: a subscription, for `duration` ns, to the trace entries that match `filter`. Matches
+ * after the first `max_entries` are only counted. Enables tracing if necessary. Returns the tap's
+ * id and takes ownership of `filter`. If NEAP_TAPS_MAX taps are already open, returns 0 and the
+ * caller keeps `filter`. */
 uint32_t neap_tap_open(
   struct neap_world *world, struct neap_filter *filter, uint32_t max_entries, uint64_t duration);
 /* Hides messages whose payload starts with `bytes` from a trace subscription, for example the

@@ -61,7 +61,8 @@ struct partial {
   struct neap_msg *first_frag; /* Fragment 0, borrowed from `frags`. */
   struct neap_msg *event_msg;  /* Owned clone of fragment 0; represents the message in events. */
   uint64_t seqno;              /* Seqno of fragment 0, from its `stored` event. */
-  int conn_id;                 /* Connection of fragment 0, from its `stored` event. */
+  /* Id of the unicast connection on which fragment 0 arrived, as reported by the layer below. */
+  int conn_id;
 };
 
 /* Per-sender state. */
@@ -216,7 +217,9 @@ static void schedule_expiry(struct frag *f, struct peer *p)
   neap_timer_reduce(&f->layer, &f->expiry_timer, f->partial_timeout);
 }
 
-/* Allocates a pool entry, evicting the oldest if necessary. The pool is paged in only on demand. */
+/* Allocates the record for a message being reassembled. If all max_partials records are in use,
+ * discards the oldest incomplete message. Freed records are reused first, so that the rest of the
+ * pool needs no physical memory. */
 static struct partial *partial_new(struct frag *f)
 {
   if (neap_list_empty(&f->free_list) && f->pool_used < f->max_partials)
@@ -316,8 +319,9 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Fragmentation ---- */
 
-/* Splits `len` bytes at `at` into fragments of m, appends them to `out` and frees m. m->charge, the
- * bytes that count against the send window, is divided among the fragments. */
+/* Splits the `len` bytes at `at`, which lie in `slab`, into fragments. Appends the fragments to
+ * `out` and frees `m`. The bytes are the payload of `m` or, if `encoded`, the whole serialized
+ * message. m->charge, the size counted against the send window, is divided among the fragments. */
 static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, bool encoded, struct neap_batch *out)
 {
@@ -533,7 +537,8 @@ static void on_stored(struct frag *f, const struct neap_stored_event *event)
 {
   const struct neap_frag_hdr *hdr = neap_frag_hdr_get(event->msg, &f->layer);
   struct partial *t = get_partial(f, event->msg, hdr);
-  if (!t) return; /* The fragment is counted as malformed when it is passed up. */
+  /* Ignore an invalid header here. It is counted as malformed when the fragment itself arrives. */
+  if (!t) return;
   t->tagged = true;
   if (!hdr->index && !t->event_msg) {
     t->event_msg = neap_msg_clone(event->msg);

@@ -25,7 +25,8 @@
 #include "core/layer.h"
 #include "wire/payload.h"
 
-/* A lookup lists up to MAX_LOOKUP_MEMBERS addresses of 17 bytes, which fit in half the buffer. */
+/* BUFFER_SIZE limits the payload of a discovery message. A request for physical addresses lists up
+ * to MAX_LOOKUP_MEMBERS members. At 17 bytes each, they fit in half of BUFFER_SIZE. */
 enum { BUFFER_SIZE = 32768, MAX_LOOKUP_MEMBERS = 800 };
 
 /* Flags in a discovery record. */

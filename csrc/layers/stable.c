@@ -78,8 +78,8 @@ struct hold {
   const struct neap_layer *origin;
   uint64_t id;                /* Chosen by the layer `origin` to identify this entry. */
   uint64_t since, until; /* Creation and expiry time. */
-  /* Owned. The highest seqnos that this member may report in its votes. NULL for a suspension, or
-   * while the digest is not known yet; the member then does not vote at all. */
+  /* Owned. Multicasts after this digest must not be purged. NULL if `suspends` is set or the digest
+   * is not known yet. */
   struct neap_digest *digest;
   bool suspends;
   bool timed; /* A suspension with an explicit duration; its expiry is not an error. */
@@ -113,9 +113,11 @@ struct stable {
   struct progress *combined; /* Minimum applied and maximum received seqnos of the votes so far. */
   uint64_t *slowest;         /* For each sender, the rank of the member that is furthest behind. */
   uint64_t *voted;           /* Nonzero for the members that have voted in this round. */
-  uint64_t *voted_at; /* 1 + the time of each member's last vote, or else of the view change. */
-  uint32_t votes;     /* Number of members that have voted in this round. */
-  bool collecting;    /* The coordinator has asked for this round's votes with COLLECT. */
+  /* For each member, the time of its last vote, or of the view change if it has not voted since.
+   * Stored as time + 1, so that it is never 0. */
+  uint64_t *voted_at;
+  uint32_t votes;  /* Number of members that have voted in this round. */
+  bool collecting; /* The coordinator has asked for this round's votes with COLLECT. */
 
   /* The last stability round that the coordinator completed in this view. */
   bool has_result;
@@ -129,12 +131,13 @@ struct stable {
   bool digest_retried;  /* The last digest was unusable and is being queried once more. */
   bool vote_deferred;   /* A vote is due; send it once is_voting_blocked() becomes false. */
   uint64_t last_vote_time;
-  uint64_t vote_backoff;            /* Delay until the vote is next repeated. */
-  struct neap_timer periodic_timer; /* Votes every `interval` on average. */
-  struct neap_timer vote_timer;     /* Sends and repeats a vote triggered by max_bytes. */
-  struct neap_timer reply_timer;    /* Sends one vote for an on-demand stability round. */
+  uint64_t vote_backoff; /* Delay until the vote is next repeated. */
+  /* Sends this member's vote (its STABLE gossip) every `interval` on average. */
+  struct neap_timer periodic_timer;
+  struct neap_timer vote_timer;  /* Sends and repeats a vote triggered by max_bytes. */
+  struct neap_timer reply_timer; /* Sends one vote for an on-demand stability round. */
 
-  /* Stability rounds that are started on demand instead of periodically. */
+  /* This member's pending request, if any, for a stability round ahead of the periodic one. */
   enum request request;
   uint64_t request_backoff; /* Delay until the request for a round is repeated. */
   /* Seqno of the latest multicast that this member had sent when it last voted. */
@@ -829,7 +832,8 @@ static bool has_unstable_messages(const struct stable *s)
   return false;
 }
 
-/* Lists the missing votes and the slowest receiver of each sender. Coordinator only. */
+/* Appends to `result` the members that delay purging: those that have not voted in this stability
+ * round, and the slowest receiver of each sender. Only the coordinator has this information. */
 static void describe_votes(const struct stable *s, struct neap_result *result)
 {
   uint64_t now = neap_now(&s->layer);

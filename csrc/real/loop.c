@@ -12,11 +12,11 @@
 #include <time.h>
 #include <unistd.h>
 
-/* Adaptive spinning. While packets are arriving, the loop yields the CPU and polls SHORT_SPIN times
- * before it blocks: a wakeup costs tens of microseconds, and waking for each packet prevents
- * batching. If the previous blocking wait was ended by a packet within SHORT_WAIT, the loop polls
- * LONG_SPIN times instead (about 20 us on an idle core). If that finds nothing, it uses SHORT_SPIN
- * for the next SPIN_BACKOFF waits. */
+/* While packets are arriving, the loop spins (yields the CPU and polls) before it blocks. This
+ * saves a wakeup, which costs tens of microseconds, and lets packets be read in batches. The loop
+ * normally polls SHORT_SPIN times. If a packet ended the last blocking wait within SHORT_WAIT, it
+ * polls LONG_SPIN times (about 20 us on an idle core). A long spin that finds no packet disables
+ * long spins for the next SPIN_BACKOFF waits. */
 #define SHORT_WAIT NEAP_US(50)
 enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
 
@@ -24,8 +24,8 @@ enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
  * still does so once per this many steps or spins, so that no socket is starved. */
 enum { POLL_INTERVAL = 8 };
 
-/* Maximum number of times that protocol stacks run in one iteration of the event loop, so that
- * sockets and timers are not starved. */
+/* In a turn, one protocol stack processes its queued messages and events. This limits the turns of
+ * all stacks together per event loop iteration, so that sockets and timers are not starved. */
 enum { MAX_TURNS_PER_ITERATION = 16 };
 
 uint64_t neap_real_clock(void)

@@ -150,8 +150,8 @@ void neap_real_read(struct udp_socket *sock)
     }
     packets += (unsigned)received;
     sock->batch_size = received == (int)requested ? 2 * requested : (unsigned)received;
-    /* Read again only if recvmmsg filled all its buffers, which suggests that more packets are
-     * waiting. Filling a single buffer is not evidence of that. */
+    /* Read again only if recvmmsg was given several buffers and filled them all, which suggests
+     * that more packets are waiting. */
   } while (
     received == (int)requested && requested > 1 && packets < READ_PACKETS && bytes < READ_BYTES);
 }

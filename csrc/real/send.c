@@ -1,4 +1,5 @@
-/* Batched datagram transmission. Packets are queued during a turn and sent with sendmmsg.
+/* Batched datagram transmission. Packets are queued while a protocol stack runs, and then sent
+ * together with sendmmsg.
  *
  * With segmentation offload (UDP_SEGMENT, see udp(7)), a run of consecutive packets with the same
  * size and destination shares one msghdr. The last packet of a run may be shorter.

@@ -36,7 +36,9 @@ static uint32_t set_buffer_size(int fd, int force, int plain, uint32_t bytes)
   return (uint32_t)granted;
 }
 
-/* Creates and binds a socket. The caller must close a non-negative *fd, even on failure. */
+/* Creates a UDP socket in *fd and binds it to `addr`. `shared` sets SO_REUSEADDR. Returns 0, or a
+ * negative code with a message in `err`. The caller must close a non-negative *fd, even on
+ * failure. */
 static int open_socket(const struct neap_addr *addr, bool shared, int *fd, struct neap_error *err)
 {
   struct sockaddr_storage name;

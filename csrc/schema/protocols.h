@@ -324,8 +324,8 @@ enum { NEAP_RSVP_REQUEST = 1, NEAP_RSVP_BEACON = 2, NEAP_RSVP_RESPONSE = 3 };
  * reused, so a late response cannot complete a newer request. A seqno cannot serve this purpose:
  * it is assigned further down the stack, and a fragmented request has several.
  *
- * Without an RSVP header, it tells the destination that responses may have been lost and that it
- * should ask again. */
+ * A message with this extension but no RSVP header is a notice that its sender's acks may have been
+ * lost. The destination should then request those acks again. */
 #define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
   FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery")                                       \
   FIELD(clong, number, "request number, unique per sender and echoed in the response")

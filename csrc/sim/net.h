@@ -258,7 +258,8 @@ uint64_t neap_sim_next_arrival(const struct sim *sim);
 bool neap_sim_deliver_next(struct sim *sim, uint64_t last);
 /* Delivers one buffered packet to a host, even if it is paused. Returns false if there is none. */
 bool neap_sim_read_buffer(struct sim *sim, struct host *host);
-/* Reschedules all packets in the host's socket buffers to arrive now. */
+/* Empties the host's socket buffers, where packets wait while it is paused, and schedules those
+ * packets for immediate delivery. */
 void neap_sim_drain(struct sim *sim, struct host *host);
 /* Releases the packet buffer of a datagram and returns the struct to the free list. */
 void neap_sim_datagram_free(struct sim *sim, struct datagram *datagram);

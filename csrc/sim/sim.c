@@ -127,7 +127,8 @@ static int run_turn(struct sim *sim, const struct neap_sim_run *options)
 }
 
 /* Advances virtual time to the next packet arrival or timer, but not beyond options->until. Time
- * stands still while a stack or the application has work. */
+ * stands still while a stack or the application has work. Returns KEEP_RUNNING, or the NEAP_STEP_*
+ * reason for returning to the application. */
 static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
 {
   struct neap_world *world = &sim->world;

@@ -13,7 +13,8 @@
  * Invariant: the fast path gives the same result as the generic codec. Anything that does not match
  * falls back to that codec, which is the only place where faults are reported.
  *
- * A message qualifies if it has a byte payload, no extension header and exactly one clong field. */
+ * A message qualifies if it has a byte payload and no extension header, and if exactly one header
+ * field is a variable-length 64-bit integer (type clong), normally the seqno. */
 
 #ifndef NEAP_WIRE_FASTPATH_H
 #define NEAP_WIRE_FASTPATH_H
@@ -118,7 +119,8 @@ struct neap_batch_origin {
 };
 
 /* Decodes up to `max` consecutive messages that match the most recently used header pattern in
- * `cache`. Allocates them, appends them to `batch` and returns their number. */
+ * `cache`. Allocates them with the sender, destination and packet buffer given in `origin`. Appends
+ * them to `batch` and returns their number. */
 uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reader *r, uint32_t max,
   const struct neap_batch_origin *origin, struct neap_batch *batch);
 

@@ -120,7 +120,8 @@ void neap_packet_write_bare(struct neap_writer *w, const struct neap_registry *r
 /* Returns an upper bound on the bytes that neap_packet_write_message writes if `src` is NULL. */
 uint32_t neap_packet_size(const struct neap_registry *registry, const struct neap_msg *m);
 
-/* Maximum bytes that a single-message packet adds to neap_packet_size: its header and addresses. */
+/* Maximum size of the packet header and the two addresses in a packet with a single message.
+ * neap_packet_size() does not include these bytes. */
 enum { NEAP_PACKET_SINGLE_OVERHEAD = 3 + 2 * 24 };
 
 #endif

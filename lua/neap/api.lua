@@ -59,7 +59,7 @@ end
 local function rpc_of(channel, operation)
   local private = type(channel) == "table" and channel[PRIVATE]
   if not private then
-    errors.raise("%s: expected a channel: neap.%s(ann, ...)", operation, operation)
+    errors.raise("%s: expected a channel as the first argument, got %s", operation, type(channel))
   end
   return private.rpc
 end

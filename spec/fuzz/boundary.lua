@@ -116,7 +116,8 @@ function Mutator:is_target(message)
   return self.random:below(self.counts[class]) < 8
 end
 
---- Returns mutated copies of a packet; none if it contains no targeted message.
+--- Returns two mutated copies of a packet for each message in it that this mutator chooses to
+--- attack. Copies that cannot be encoded or are too large are omitted.
 ---@param bytes string a valid packet
 ---@return string[] packets
 function Mutator:mutate(bytes)

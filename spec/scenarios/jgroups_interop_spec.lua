@@ -74,7 +74,8 @@ for _, mode in ipairs { "nak", "ack" } do
           return g.ann:send("now", { rsvp = ack_on, timeout = "2s" })
         end)
         assert.is_true(ok)
-        -- The multicast could not carry the ack policy, so bob also used its own rsvp.ack_on.
+        -- fay runs JGroups, so the multicast omits Neap's extension header, which carries ack_on.
+        -- As a result bob, too, acked according to its own rsvp.ack_on.
         assert.same({ "bob", "fay" }, result.ignored_ack_on)
         local unicast_ok = g:call(function()
           return g.bob:send("now", { rsvp = ack_on, timeout = "2s", to = "fay" })

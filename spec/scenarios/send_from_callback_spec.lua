@@ -1,8 +1,8 @@
 -- Receive callbacks send more than flow control allows (JGRP-1665).
 --
--- Two members answer each message with three messages of 50 kB, to a depth of four, but have
--- credits for only two. If both callbacks waited for credits, the members would deadlock. All
--- messages must arrive.
+-- Two members answer each message with three messages of 50 kB, to a depth of four. Their credits
+-- cover only 100 kB. If both callbacks waited for credits, the members would deadlock. All messages
+-- must arrive.
 
 local group = require "support.group"
 local neap = require "neap"

@@ -33,8 +33,8 @@ function build.run(command)
   return text, tonumber(code)
 end
 
---- Creates an empty directory outside the source tree, whose own path may contain spaces or be too
---- long for a Unix socket. The caller removes the directory.
+--- Creates an empty temporary directory, which the caller removes. It is outside the source tree,
+--- because the path of the tree may contain spaces or be too long for a Unix socket.
 ---@return string path an absolute path that needs no quoting in a shell command
 function build.temp_dir()
   local path = os.tmpname()

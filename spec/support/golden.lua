@@ -61,7 +61,7 @@ function golden.addr(text)
   return (host:find ":" and ip6(host) or host) .. ":" .. port
 end
 
---- Converts a list of addresses.
+--- Converts a list of addresses from a golden file to the text that Neap prints; nil for null.
 function golden.addrs(list)
   list = non_null(list)
   if not list then return nil end

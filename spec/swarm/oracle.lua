@@ -224,8 +224,9 @@ function Oracle:on_state(address, state)
   member.providers = state.providers
 end
 
--- Returns true if the message `entry` may be missing from a transferred state. That is so if any of
--- the state's successive providers was not in the sender's view when the message was sent.
+-- Returns true if the message `entry` may be missing from a transferred state. A state can pass
+-- through a chain of providers, each of which fetched it from the previous one. The message may be
+-- missing if any of them was not in the sender's view when the message was sent.
 local function predates_provider(received, entry)
   if not received.providers or entry.index > received.sent then return false end
   for _, provider in ipairs(received.providers) do

@@ -74,8 +74,8 @@ local FEATURES = {
 -- the other random choices for a seed. See swarm.probabilities.
 local EXTRA_FEATURES = { "states", "crash_points", "third_party_xmit", "mixed_settings" }
 
--- Features that are enabled with a probability other than 0.5. Loss of unicast connection state is
--- rare, because delivery can be checked less strictly in such runs.
+-- Features that are enabled with a probability other than 0.5. table_losses discards unicast
+-- connection state. It is kept rare because such runs allow only weaker checks of delivery.
 local RARE = { table_losses = 0.15 }
 
 local function network(has, rng)

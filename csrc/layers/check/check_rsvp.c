@@ -2,12 +2,14 @@
  *
  * The sender adds the request id to the message. Each receiver records when the message is stored
  * by the layers below, when it is passed up, and when the application has processed it. When the
- * send succeeds, the sender inspects the records of its targets, except those that the result
- * lists as exceptions. What it requires depends on ack_on:
+ * send succeeds, the sender inspects the receivers' records. It skips any receiver that the send's
+ * result reports as not having acked as requested, for example because it left. The requirement
+ * depends on ack_on:
  *
  *     reception    The message is stored or was passed up.
  *     completion   The message is stored with no gap before it, or was passed up. It must be passed
- *                  up soon, unless the target is paused or its barrier is closed.
+ *                  up within RECHECK_INTERVAL, unless the receiver is paused or its barrier is
+ *                  closed.
  *     delivery     The application has processed the message.
  *
  * The layer belongs above rsvp. It reports violations to the oracle (debug/oracle.h). */

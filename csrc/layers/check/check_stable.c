@@ -148,7 +148,8 @@ static void check_stable_end_turn(struct neap_layer *layer)
   }
 }
 
-/* Forgets the hold (request to retain multicasts) with this id, or all if `origin` is NULL. */
+/* Forgets the hold (request to retain multicasts) that the layer `origin` made under `hold_id`.
+ * Forgets all holds if `origin` is NULL. */
 static void remove_hold(struct check_stable *c, const struct neap_layer *origin, uint64_t hold_id)
 {
   for (struct hold **at = &c->first; *at;) {

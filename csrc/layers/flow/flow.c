@@ -30,7 +30,8 @@ const struct neap_attr neap_flow_attrs[] = {
   {NEAP_GAUGE, "unapplied_bytes", AT(unapplied_bytes), "bytes",
     .doc = "Number of received bytes that the application has not finished processing."},
   {NEAP_COUNTER, "blocked", AT(blocked), "sends",
-    .doc = "Number of sends that were blocked while credits were low."},
+    .doc = "Number of sends that blocked, probably for lack of credits: the remaining credits "
+           "were below half of `max_credits` or below the replenishment threshold."},
   {NEAP_COUNTER, "credit_responses_sent", AT(credit_responses_sent), "messages",
     .doc = "Number of credit replenishments sent."},
   {NEAP_COUNTER, "credit_responses_received", AT(credit_responses_received), "messages",
@@ -126,9 +127,10 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
 
 /* ---- Receiver ---- */
 
-/* Sends the peer credits for the bytes processed here, once they reach a threshold. The threshold
- * is at most max_credits / 2: a send larger than the remaining credits waits until half of
- * max_credits is available, and could otherwise block forever. */
+/* Returns credits to a sender for the bytes that this member has processed, once they reach a
+ * threshold. A sender with a large message may be waiting for half of max_credits to become
+ * available. The threshold is therefore at most max_credits / 2; otherwise that sender could block
+ * forever. */
 static void replenish(struct neap_flow *f, struct flow_peer *c)
 {
   uint64_t threshold = f->credits - low_water_mark(f), half = f->credits / 2;
@@ -143,8 +145,9 @@ static void replenish(struct neap_flow *f, struct flow_peer *c)
   send_credit_msg(f, c, NEAP_FC_REPLENISH, (uint64_t)owed);
 }
 
-/* Grants the `missing` credits that a sender requests, minus the bytes that the application has yet
- * to process. Credits for those are sent after processing. */
+/* Handles a sender's request for `missing` credits. Withholds the credits for received bytes that
+ * the application has not processed yet, and grants the rest. replenish() sends the withheld
+ * credits later. */
 static void on_credit_request(struct neap_flow *f, struct flow_peer *c, uint64_t missing)
 {
   uint64_t unapplied = c->applied ? c->arrived - c->applied->bytes : 0;

@@ -171,8 +171,8 @@ void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
     const struct gms_peer *p = gms_peer_state(g, view->members[i]);
     if (p->peer->self || p->acked >= view->number) continue;
     g->acks_missing++;
-    /* The loss of a multicast can go unnoticed if no other multicast follows it, whereas a unicast
-     * is retransmitted until it is acked. */
+    /* Resend the view by unicast, which is retransmitted until it is acked. The member may not
+     * notice that it lost the multicast view if no other multicast follows. */
     if (!gms_is_departing(p)) gms_send_view(g, p->peer);
   }
   g->awaiting_acks = false;

@@ -2,10 +2,11 @@
  *
  *   gms.c          attributes, operations, message and event dispatch, invariants
  *   join.c         discovery, joining, and rediscovery by a member that is alone
- *   coordinator.c  creating views: join requests, holds, view acks, the membership policy
+ *   coordinator.c  creating views: join requests, retaining multicasts for joiners, view acks,
+ *                  the membership policy
  *   leave.c        graceful leave
  *   view.c         receiving and installing views; conflicts and exclusion
- *   names.c        delaying the delivery of a view until its new members are resolved
+ *   names.c        delaying a view until its new members' names and physical addresses are known
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
  * durations are in nanoseconds. */
@@ -141,8 +142,10 @@ struct gms {
   /* Number of the view whose reception by all members the rsvp layer is confirming; 0 if none. */
   uint64_t sync_id;
   uint64_t view_sent_at; /* When this member last multicast a view. */
-  bool must_renumber;    /* A conflict requires a new view even if the members are the same. */
-  bool can_send_delta;   /* This member multicast the current view, so a delta can follow. */
+  /* Another member has a competing view. To supersede it, create a view with a higher number even
+   * if the membership has not changed. */
+  bool must_renumber;
+  bool can_send_delta; /* This member multicast the current view, so a delta can follow. */
   uint64_t last_hold_id;
   struct gms_hold holds[GMS_MAX_HOLDS];
   struct neap_timer change_timer, ack_timer, hold_timer;
@@ -392,8 +395,9 @@ void gms_send_excluded(
  * sends nothing, if `peer` is not among the last num_prev_mbrs members that were removed. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
 
-/* Handles a notice that this member was excluded. Rejoins if the excluding view's creator had the
- * authority to do so; otherwise requests the sender's view. */
+/* Handles a notice that a view has excluded this member. Rejoins if that view comes from a
+ * coordinator that this member recognizes (see can_exclude() in view.c). Otherwise the group may
+ * have split, so requests the sender's view to find out which side is larger. */
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
 
 /* Stops the layer and asks the channel to rejoin under a new address, giving a printf-style reason.

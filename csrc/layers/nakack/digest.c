@@ -273,7 +273,8 @@ void nakack_set_digest(
   n->replay_caught_up = false;
   struct stream *s;
   neap_each_peer (&n->layer, s)
-    /* While the state is awaited, messages can be acked as soon as they have been passed up. */
+    /* Setting awaiting_state may allow a higher ack: during a state transfer, messages are acked
+     * once they have been passed up, without waiting for the application. */
     if (s->is_open) nakack_on_progress(n, s);
   nakack_notify_if_caught_up(n);
 }

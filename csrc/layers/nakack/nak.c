@@ -41,11 +41,12 @@
 
 /* These tuning values are guesses. */
 enum {
-  JITTER_RTTS = 10,          /* Multicast NAKs are spread over this many round trips. */
-  MAX_BACKOFF = 6,           /* NAK delays are doubled at most this many times. */
-  BACKOFF_DECAY_REPAIRS = 8, /* This many successful retransmissions halve a NAK delay again. */
-  MAX_NAKS_PER_ROUND = 2,    /* NAK messages sent at once; further gaps are requested later. */
-  LARGE_GROUP = 32,          /* View size from which use_mcast_xmit_req = "auto" multicasts. */
+  JITTER_RTTS = 10, /* Multicast NAKs are spread over this many round trips. */
+  MAX_BACKOFF = 6,  /* NAK delays are doubled at most this many times. */
+  /* Number of successful retransmissions after which one doubling of a NAK delay is undone. */
+  BACKOFF_DECAY_REPAIRS = 8,
+  MAX_NAKS_PER_ROUND = 2, /* NAK messages sent at once; further gaps are requested later. */
+  LARGE_GROUP = 32,       /* View size from which use_mcast_xmit_req = "auto" multicasts. */
 };
 
 /* ---- Sending NAKs ---- */
@@ -239,7 +240,7 @@ void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent)
   } else if (neap_seqno_after(limit, s->nak.highest_requested) &&
              s->nak.outstanding < s->nak.max_outstanding) {
     if (s->nak.gap_timer.armed && !urgent)
-      return; /* NAKs for the new gaps are scheduled once the running gap timer has fired. */
+      return; /* The timer is in use for earlier gaps. Newer ones are scheduled after it fires. */
     s->nak.highest_scheduled = limit;
     neap_timer_reduce(&n->layer, &s->nak.gap_timer, first_nak_delay(n, s, urgent));
   } else if (!s->nak.retry_timer.armed && !s->nak.gap_timer.armed) {

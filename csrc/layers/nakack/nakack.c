@@ -84,8 +84,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "resend_last_seqno", AT(config.resend_last_seqno), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "
-           "message. If off, receivers in nak mode detect it only through the `stable` layer. "
-           "Announcements that solicit acks are always sent."},
+           "message. If off, the sender announces it only when it needs acks, and receivers "
+           "otherwise rely on the `stable` layer to detect such a loss."},
   {NEAP_PARAM, "resend_last_seqno_max_times", AT(config.resend_last_seqno_max_times),
     "announcements", 2, 0, 1000, .live = NEAP_TICK,
     .doc = "Number of times an idle sender announces its highest sent seqno when the "
@@ -105,9 +105,10 @@ static const struct neap_attr nakack_attrs[] = {
            "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible."},
   {NEAP_PARAM, "window_bytes", AT(config.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0",
-    .doc = "Maximum size of the sent multicasts retained for retransmission; further sends "
-           "block. Lowering it discards nothing. auto (0) means 12MB; if the view has JGroups "
-           "members, it means 60 % of the smallest known socket receive buffer, up to 4MB."},
+    .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block "
+           "at this limit. Lowering it discards nothing. `auto` (0) normally means 12MB. If the "
+           "view has JGroups members, `auto` means 60 % of the smallest known socket receive "
+           "buffer, up to 4MB."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(config.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "

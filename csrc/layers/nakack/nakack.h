@@ -41,13 +41,15 @@ enum {
 
 /* Array sizes and limits. The values are guesses, not the result of measurements. */
 enum {
-  NAKACK_RECENT_XMITS = 1024,    /* Sent retransmissions remembered to suppress repeats. */
-  NAKACK_RECENT_REPAIRS = 64,    /* Received retransmissions remembered per stream. */
-  NAKACK_MAX_OUTSTANDING = 2048, /* Most seqnos requested from a sender at once; others wait. */
-  /* A checkpoint records the bytes sent up to a seqno, until all members have received that seqno.
-   * At this limit, a new checkpoint replaces the newest one. */
+  NAKACK_RECENT_XMITS = 1024, /* Sent retransmissions remembered to suppress repeats. */
+  NAKACK_RECENT_REPAIRS = 64, /* Received retransmissions remembered per stream. */
+  /* Maximum seqnos per sender that NAKs have requested and that have not arrived. Further gaps are
+   * requested later. */
+  NAKACK_MAX_OUTSTANDING = 2048,
   NAKACK_MAX_CHECKPOINTS = 16,
-  NAKACK_MAX_ROUNDS = 32, /* Seqno ranges per sender that await retransmission. */
+  /* Maximum seqno ranges (struct nak_round) per sender that await retransmission. A further range
+   * is merged into the last one. */
+  NAKACK_MAX_ROUNDS = 32,
 };
 
 /* Indexes of the JGroups header and of Neap's extension header. */
@@ -198,7 +200,8 @@ struct nakack_pacing {
   struct neap_gate_position budget; /* max_bytes converted to body bytes and messages. */
   uint64_t mean_len;                /* Mean body length used for `budget`; 0 if unknown. */
   uint64_t received_bytes, received_messages; /* Totals known to have reached every member. */
-  /* Ring of the highest-seqno announcements that not all members have confirmed. */
+  /* Ring of checkpoints. Each records how much this member had sent when it announced its highest
+   * seqno, and is kept until that seqno has reached every member. */
   struct checkpoint checkpoints[NAKACK_MAX_CHECKPOINTS];
   uint32_t first, count; /* Start and length of the ring. */
 };
@@ -248,8 +251,8 @@ struct recent_xmit {
   bool multicast;         /* The message was retransmitted to all members. */
 };
 
-/* A digest given to a joiner or state requester, which needs the messages after it. Until the hold
- * is released, this member neither acks nor purges those messages. */
+/* A hold is a request to retain the multicasts after `digest`, because a joiner or state requester
+ * needs them. Until the hold is released, this member neither acks nor purges those multicasts. */
 struct hold {
   uint64_t id;
   struct neap_digest *digest; /* Owned; NULL if the slot is free. */
@@ -367,8 +370,8 @@ bool nakack_announcement_needed(const struct nakack *n);
  * window is more than half full. */
 void nakack_announce(struct nakack *n);
 
-/* Schedules an announcement after a view with new members, to tell them where the stream ends and
- * to obtain their first ack. */
+/* Schedules an announcement of this member's highest sent seqno after new members have joined. It
+ * lets them detect missing multicasts, and asks for their first ack. */
 void nakack_announce_to_joiners(struct nakack *n);
 
 /* Restarts the repeated announcement of the highest sent seqno, as if a message had been sent. */

@@ -6,10 +6,12 @@
  *     6, 7 arrive, then 5    6 and 7 are buffered in the window and passed up after 5
  *     OOB message 7 arrives  it is passed up at once; a placeholder fills its slot in the window
  *
- * Each message is passed up with a receipt, through which the layer learns when it is applied. If
- * the application's queue is full, new messages are dropped and requested again later.
+ * Each message is passed up with a receipt, which notifies this layer when the application has
+ * processed the message. If the application's queue is full, new messages are dropped and requested
+ * again later.
  *
- * Invariant: between turns, no message is stored at win.hd + 1. */
+ * Invariant: the next message to deliver (win.hd + 1) is never left in the window when the stack
+ * stops running. */
 
 #include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
@@ -54,7 +56,8 @@ static bool has_rx_space(struct nakack *n, uint64_t bytes)
   return neap_rx_space(&n->layer) > n->receiver.turn_bytes + bytes;
 }
 
-/* Records a message dropped for lack of space, and suspends NAKs for its stream. */
+/* Records that message `seqno` was dropped because the application's queue is full. Suspends NAKs
+ * to its sender until the queue has space again. */
 static void begin_backpressure(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   n->stats.dropped_backpressure++;
@@ -362,7 +365,8 @@ struct header_filter {
   uint64_t mask, expected;
 };
 
-/* Returns true if `m` is a plain data message with the given seqno. */
+/* Returns true if `m` can take the fast path: it is an original multicast with the given seqno, its
+ * headers match `filter`, and it is not an RSVP message. */
 static inline bool continues_run(
   const struct nakack *n, struct header_filter filter, const struct neap_msg *m, uint64_t seqno)
 {

@@ -76,10 +76,10 @@ static uint64_t mean_len(const struct nakack *n)
   return n->sender.retained ? n->sender.retained_bytes / n->sender.retained : n->pacing.mean_len;
 }
 
-/* Recomputes pacing.budget, the data allowed in transit, and returns the totals of bytes and
- * messages at which sends must block. Those totals count only bodies, but headers fill a socket
- * buffer too, so the byte budget is reduced by their share. While the mean body length is unknown,
- * the number of messages is limited instead. */
+/* Recomputes pacing.budget, the amount of data that may be in transit. Returns the cumulative byte
+ * and message counts at which sends must block. The byte count covers only message bodies, so the
+ * budget is reduced to leave socket buffer space for the headers. That calculation needs the mean
+ * body length; until it is known, the number of messages is limited instead. */
 static struct neap_gate_position compute_pacing_limit(struct nakack *n)
 {
   struct neap_gate_position limit = {UINT64_MAX, UINT64_MAX};
@@ -125,8 +125,9 @@ static void update_gate(struct nakack *n)
     neap_min(n->sender.released.messages + n->config.window_messages, pace.messages));
 }
 
-/* Records the highest sent seqno with the totals sent so far, so that an ack for it can be
- * converted to bytes received. If the ring is full, replaces the newest checkpoint. */
+/* Adds a checkpoint: the highest sent seqno, with the total bytes and messages sent so far. An ack
+ * for that seqno then shows how many bytes have arrived. If the ring of checkpoints is full,
+ * replaces the newest one. */
 static void add_checkpoint(struct nakack *n)
 {
   struct nakack_pacing *p = &n->pacing;
@@ -389,7 +390,8 @@ static inline __attribute__((always_inline)) void loop_back(
   neap_batch_push(loopback, copy);
 }
 
-/* Assigns the next seqno to `m` and stores a reference in the send window. The caller must have
+/* Assigns the next seqno to `m` and stores a reference in the send window. If `m` is to be
+ * delivered locally too, appends a clone to `loopback`, unless that is NULL. The caller must have
  * called reserve_window(). */
 static inline __attribute__((always_inline)) void sequence_message(
   struct nakack *n, struct neap_msg *m, struct neap_batch *loopback)
@@ -552,7 +554,9 @@ static void raise_acked(struct nakack *n, struct stream *s, uint64_t seqno)
   s->remote.acked_at = neap_now(&n->layer);
 }
 
-/* Records a member's ack. Recomputes the minimum over all members only if the ack can matter. */
+/* Records that the member of stream `s` has acked our multicasts up to `seqno`. The lowest ack of
+ * all members is recomputed only if this is the member's first ack, if it was the slowest member,
+ * or if a change of retransmission mode is pending. */
 static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   if (neap_seqno_after(seqno, n->own->win.high)) {

@@ -56,10 +56,11 @@ static const struct neap_attr rsvp_attrs[] = {
            "interval. A change also applies to pending sends."},
   {NEAP_PARAM, "resend", AT(resend), "", RESEND_AUTO, .type = NEAP_CHOICE, .live = NEAP_TIMER,
     .choices = "auto beacon payload off",
-    .doc = "What the sender transmits while a synchronous send is unacked. `beacon`: an empty "
-           "message every `resend_interval`, so that receivers detect a loss. `auto`: the same, "
-           "but less often if `nakack` or `unicast` is in ack mode. `payload`: the original "
-           "message, for sends started after this value was set. `off`: nothing."},
+    .doc = "What the sender transmits every `resend_interval` while a synchronous send is "
+           "unacked. `beacon` sends an empty message, so that receivers detect a loss. `auto` "
+           "also sends beacons, but less often if `nakack` or `unicast` is in ack mode. "
+           "`payload` repeats the original message; it applies only to sends started after it "
+           "was set. `off` sends nothing."},
   {NEAP_PARAM, "release_on_suspect", AT(release_on_suspect), "", false, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Stop waiting for a member's ack as soon as it is suspected, instead of when it "
@@ -196,7 +197,8 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
     neap_rsvp_on_consumed(r, &event->msg_consumed);
     return NEAP_STOP;
   case NEAP_EVENT_GET_XMIT_MODE:
-    if (!event->answered) return NEAP_PASS; /* A query from another layer. */
+    /* This layer's own queries come back answered, so an unanswered one is another layer's. */
+    if (!event->answered) return NEAP_PASS;
     neap_rsvp_on_xmit_mode(r, event);
     return NEAP_STOP;
   case NEAP_EVENT_SYNC:

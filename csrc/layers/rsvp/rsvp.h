@@ -46,10 +46,12 @@ struct request {
   uint64_t number;
   uint64_t seqno; /* Assigned to the message by the reliability layer; 0 if unknown. */
   uint64_t started_at;
-  uint64_t deadline;       /* Time at which the request fails; 0 for no timeout. */
-  uint64_t beacon_at;      /* Time of the next beacon (reminder to ack); 0 if disabled. */
-  uint64_t interval;       /* Current interval between reminders to ack. */
-  uint64_t sync_id;        /* Number of the view that the request confirms for gms, or 0. */
+  uint64_t deadline;  /* Time at which the request fails; 0 for no timeout. */
+  uint64_t beacon_at; /* Time of the next beacon (reminder to ack); 0 if disabled. */
+  uint64_t interval;  /* Current interval between reminders to ack. */
+  /* If gms made this request to learn when all members have received a new view, the number of that
+   * view. Otherwise 0. */
+  uint64_t sync_id;
   uint32_t request_id;     /* Identifies the request to the channel. */
   uint32_t count, waiting; /* Number of targets, and of those in state WAITING. */
   uint16_t id;             /* Id in the JGroups header; reused after the request is freed. */
@@ -62,14 +64,14 @@ struct request {
 
 /* ---- Receiver state ---- */
 
-/* The values are bits so that a lookup can match several states. */
+/* The progress of a received RSVP message towards being acked and passed up. The values are bits so
+ * that a lookup can match several states. */
 enum ack_state {
   ACKED_EARLY = 1,   /* Acked while buffered in a lower layer; not passed up to rsvp yet. */
   OOB_DELIVERED = 2, /* OOB and passed up; the ack waits for earlier messages. */
   PROCESSING = 4,    /* Passed up; the ack waits for the application. */
   DEFERRED = 8,      /* The ack waits for the end of a state transfer. */
-  /* An OOB message that a lower layer has received and is about to pass up. The ack waits for
-   * earlier messages that are missing. */
+  /* An OOB message that nakack or unicast has received out of order and is about to pass up. */
   OOB_STORED = 16,
 };
 

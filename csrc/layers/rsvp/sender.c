@@ -310,8 +310,9 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
   start_request(r, req);
 }
 
-/* Starts a flush or view confirmation, which sends only a beacon (an empty message that asks for an
- * ack). Refused if a destination runs JGroups, which does not ack beacons. */
+/* Starts a request that only confirms the arrival of earlier messages, for a flush or for a view
+ * that gms has sent. It sends a beacon: an empty message that asks for an ack. The request is
+ * refused if no id is free, or if a destination runs JGroups, which does not ack beacons. */
 static void start_beacon_request(struct rsvp *r, struct request *req)
 {
   bool has_targets = req->waiting;

@@ -277,7 +277,8 @@ static void update_timer(struct settings *s)
   if (s->prepared.deadline) due = neap_min(due, s->prepared.deadline);
   for (struct neap_link *at = s->queue.next; at != &s->queue; at = at->next) {
     const struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
-    /* The request being served times out at round.deadline instead of its own deadline. */
+    /* Skip the first change request while its two-phase commit is running: round.deadline then
+     * replaces the request's own deadline. */
     if (s->round.active && at == s->queue.next) continue;
     due = neap_min(due, r->deadline);
     if (s->missing_statuses && status_deadline > now) due = neap_min(due, status_deadline);

@@ -16,10 +16,11 @@
 #include "core/layer.h"
 
 enum {
-  SETTINGS_TEXT_SIZE = 4096,  /* Buffer size for the text of a settings table or request. */
-  SETTINGS_MAX_CHANGES = 128,  /* A change of more parameters than this is refused. */
-  SETTINGS_MAX_QUEUED = 256,  /* Upper limit of max_queued. */
-  /* Group-wide changes that one member can have in progress. More fail with NEAP_WOULD_BLOCK. */
+  SETTINGS_TEXT_SIZE = 4096, /* Buffer size for the text of a settings table or request. */
+  /* Maximum number of parameters that one group-wide change modifies. A larger change fails. */
+  SETTINGS_MAX_CHANGES = 128,
+  SETTINGS_MAX_QUEUED = 256, /* Upper limit of max_queued. */
+  /* Maximum unfinished change requests per member. Further ones fail with NEAP_WOULD_BLOCK. */
   SETTINGS_MAX_PENDING = 16,
   SETTINGS_REASON_SIZE = 1024, /* Buffer size for the explanation of a failure. */
 };
@@ -195,7 +196,8 @@ void settings_adopt(struct settings *s, const struct table *table);
  * even if the request is rejected immediately. */
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
 
-/* Ends a local request and sends settings_done. An unknown request id is counted as stale. */
+/* Ends a settings change that this member requested, and reports `outcome` in a settings_done
+ * event. If the request id is unknown, only increments the `stale` counter. */
 void settings_complete(struct settings *s, const struct outcome *outcome);
 
 /* Completes this member's orphaned change requests: those sent to a coordinator that has since been
@@ -257,8 +259,9 @@ void settings_resend_table(struct settings *s, struct neap_peer *to);
 /* Unicasts the current PREPARE or COMMIT to the members that have not responded. */
 void settings_resend_phase(struct settings *s);
 
-/* Starts the two-phase commit for the next queued request, failing invalid requests on the way.
- * Waits if a change is in progress or a member has not reported its settings in this view. */
+/* Starts the two-phase commit for the first valid change request in the queue, and fails the
+ * invalid ones before it. Starts nothing while another change is in progress, or until every member
+ * has reported its settings in this view. */
 void settings_process_queue(struct settings *s);
 
 /* Times out the change in progress and the queued requests if their deadlines have passed. */

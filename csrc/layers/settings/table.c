@@ -205,7 +205,8 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
     change.is_local = !known;
     add_change(plan, change, entry.value);
   }
-  /* Restore the saved local values of the entries that the new table removes. */
+  /* A parameter that the new group settings no longer override returns to the local value that it
+   * had before the override, unless it has been changed locally since. */
   for (const char *at = s->current.text; next_entry(&at, &entry);) {
     struct neap_change change = {0};
     if (find_entry(text, entry.name, &old) || !find_entry(s->local_values, entry.name, &old))

@@ -175,7 +175,8 @@ static void serve_next(struct state_transfer *s)
   uint64_t index = state_next_request(s);
   if (s->provide_step || index == s->queued) return;
   s->current = s->queue[index];
-  /* Record the request again, in case the requester was not yet a member when it arrived. */
+  /* Remember the request's number, to detect duplicates. That was skipped on arrival if the
+   * requester was not yet a member. */
   record_request(s, s->current.peer, s->current.number);
   s->queued--;
   for (uint64_t i = index; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
@@ -239,8 +240,8 @@ void state_provide_on_view(struct state_transfer *s)
   serve_next(s);
 }
 
-/* REFUSE is sent even for a finished transfer, because the connection reset may have lost its last
- * messages. */
+/* After a connection reset, sends REFUSE so that `peer` restarts its last state transfer. This
+ * includes a transfer that is finished here, because the reset may have lost its last messages. */
 void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(&s->layer, peer);

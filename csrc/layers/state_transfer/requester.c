@@ -184,8 +184,8 @@ static void commit_rewind(struct state_transfer *s)
   neap_event_down(&s->layer, &NEAP_EVENT(commit_digest));
 }
 
-/* Delivers the buffered multicasts as if there had been no transfer, and tells nakack to stop
- * redelivering old ones. */
+/* Cancels the rewind, in which nakack redelivers the multicasts that are newer than the provider's
+ * digest. Delivers the buffered multicasts as if there had been no state transfer. */
 static void abort_rewind(struct state_transfer *s)
 {
   s->aborted = true;
@@ -590,7 +590,8 @@ void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer)
     send_cancel(s, peer, p->last_request_sent);
 }
 
-/* Chunks are not numbered, so a change of connection could lose or repeat one unnoticed. */
+/* Restarts the transfer if the provider opens a new unicast connection in the middle of it. State
+ * chunks are not numbered, so a lost or repeated chunk would otherwise go unnoticed. */
 void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer *peer)
 {
   if (peer == s->provider && s->fetch_step > FETCH_REQUESTED && !s->end_received)

@@ -18,7 +18,8 @@ NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
  * a transfer. With STATE_BARRIER, both sides pause delivery briefly. */
 enum { STATE_APPLIED, STATE_BARRIER };
 
-enum { STATE_QUEUE_MAX = 64 }; /* Capacity of the provider's request queue; a guess. */
+/* Maximum number of state requests that wait at a provider; further ones are refused. A guess. */
+enum { STATE_QUEUE_MAX = 64 };
 
 /* Steps of the requester. The code relies on their order. */
 enum fetch_step {
@@ -37,8 +38,9 @@ enum provide_step {
   PROVIDE_AWAIT_VIEW, /* Waiting to install the requester's newer view. */
   PROVIDE_CLOSING,    /* Waiting for the barrier to close. */
   PROVIDE_AWAIT_APP,  /* Waiting for the application to start reading its state. */
-  PROVIDE_READING,    /* The application is reading its state, which is sent in chunks. */
-  PROVIDE_ENDED,      /* All state was sent; the requester is still refetching multicasts. */
+  /* Sending chunks of state. The digest of the multicasts that the state includes was sent. */
+  PROVIDE_READING,
+  PROVIDE_ENDED, /* All state was sent; the requester is still refetching multicasts. */
 };
 
 /* A state request received by the provider. */
@@ -73,22 +75,23 @@ struct state_transfer {
   uint64_t skipped, replayed, stale, malformed, backpressure_events;
 
   /* Requester */
-  uint8_t fetch_step;  /* enum fetch_step */
-  bool fixed_provider; /* The application named the provider. */
-  bool begin_sent;     /* state_begin was sent to the application. */
-  bool app_ready;      /* The application has processed the messages before state_begin. */
+  uint8_t fetch_step;        /* enum fetch_step */
+  bool fixed_provider;       /* The application named the provider. */
+  bool begin_sent;           /* state_begin was sent to the application. */
+  bool app_ready;            /* The application has processed the messages before state_begin. */
   /* nakack has been told to deliver the multicasts after start_digest again. They are buffered
    * until the state is installed. */
   bool rewound;
-  bool caught_up;             /* All multicasts that must be replayed have arrived. */
-  bool end_received;          /* The provider's END has arrived. */
+  bool caught_up;            /* All multicasts that must be replayed have arrived. */
+  bool end_received;         /* The provider's END has arrived. */
   uint8_t fetch_mode;         /* STATE_APPLIED or STATE_BARRIER, as confirmed by the provider. */
-  uint8_t connection_resets;  /* Connection resets during the current get_state call. */
-  uint32_t request_id;        /* The application's id for the get_state call. */
-  uint32_t number;            /* Transfer number, incremented for each request sent. */
-  uint64_t provider_view;     /* The provider's view number when it began to read its state. */
-  uint64_t bytes_consumed;    /* Bytes of state that the application has processed. */
-  struct neap_peer *provider; /* Owned reference. */
+  uint8_t connection_resets; /* Connection resets during the current get_state call. */
+  uint32_t request_id;       /* The application's id for the get_state call. */
+  uint32_t number;           /* Transfer number, incremented for each request sent. */
+  /* Number of the provider's view when it began to read its state and took start_digest. */
+  uint64_t provider_view;
+  uint64_t bytes_consumed;          /* Bytes of state that the application has processed. */
+  struct neap_peer *provider;       /* Owned reference. */
   struct neap_digest *start_digest; /* Owned. Multicasts that the state includes. */
   struct neap_digest *end_digest;   /* Owned. Multicasts that the state may include. */
   struct neap_batch early_chunks;   /* Chunks that arrived before FETCH_READING. */
@@ -111,8 +114,8 @@ struct state_transfer {
   uint64_t send_offset; /* Bytes of the current state sent so far. */
   uint64_t send_limit;  /* The application may write the state up to this offset. */
   uint64_t send_window; /* Value of window_bytes when the transfer started. */
-  /* Owned. At first, the digest taken when the application began to read its state. Once reading
-   * has ended, the digest of all multicasts that the state may include. */
+  /* Owned. While the application reads its state, the digest of the multicasts that the state
+   * certainly includes. Afterwards, the digest of those that it may include. */
   struct neap_digest *provided_digest;
   struct neap_timer hold_timer;  /* Enforces hold_timeout. */
   struct neap_timer stall_timer; /* Enforces stall_timeout. */

@@ -4,10 +4,10 @@
  * packet is not used, because the packet may retransmit another member's message. A unicast to an
  * unknown address is dropped and starts a lookup; a reliable layer retransmits it later.
  *
- * An address is needed before its member joins and after it leaves, so each entry holds its peer.
- * Once a minute, the entries of non-members are evicted if they have expired, and then in LRU order
- * down to logical_addr_cache_max_size. Beyond NEAP_NONMEMBERS_MAX they are evicted immediately, so
- * that they cannot use up the peer slots that joiners need.
+ * An address is needed before its member joins and after it leaves, so each entry keeps its struct
+ * neap_peer alive. Once a minute, the expired entries of non-members are evicted. If more than
+ * logical_addr_cache_max_size remain, the least recently used are evicted too. Entries beyond
+ * NEAP_NONMEMBERS_MAX are evicted immediately, to leave space in the peer table for joiners.
  *
  * Invariant: cached_addresses is the number of entries with `known` set. */
 

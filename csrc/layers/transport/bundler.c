@@ -177,7 +177,8 @@ static inline bool encode_fast(
   return true;
 }
 
-/* Appends m by encoding every field. Returns false if it does not fit. */
+/* Appends `m` to the packet `b` with the generic encoder instead of the cached headers of
+ * wire/fastpath.h. Returns false if the message does not fit. */
 static bool encode(struct neap_transport *t, struct neap_bundle *b, struct neap_msg *m)
 {
   struct neap_stack *stack = t->layer.stack;

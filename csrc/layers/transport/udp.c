@@ -8,7 +8,7 @@
  * validated and decoded (receive.c). Packets may be lost, duplicated or reordered; reliability is
  * left to the layers above.
  *
- * Invariant: no packet is open while the stack is idle.
+ * Invariant: partly filled packets are sent before the stack becomes idle.
  *
  * Source: UDP in JGroups, with the same wire format. */
 

@@ -47,15 +47,15 @@ enum {
   /* Maximum number of non-members whose state is retained. They share the peer table's non-member
    * slots with joiners, so half are left free. */
   DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2,
-  /* Limit on requests for the first seqno that are sent to a non-member or JGroups member, which
-   * may never respond. A guess. */
+  /* Maximum number of times to ask a non-member or JGroups member for its connection's first seqno.
+   * Such a peer may never respond, so its buffered messages are then dropped. A guess. */
   MAX_SYNC_ATTEMPTS = 5,
   /* Source addresses are easy to forge, so the messages buffered for unknown connections, over all
    * peers, are limited to this multiple of max_buffered_early. */
   EARLY_TOTAL_FACTOR = 16,
-  /* Maximum number of times that resynchronization handshakes can change one connection's id. It is
-   * far below half the id space, where comparisons become ambiguous. Later handshakes keep the id
-   * and detect stale acks by their timestamps. */
+  /* A resynchronization handshake increments the connection id, to invalidate old acks. Ids wrap
+   * around and would compare wrongly after too many increments, so a connection gets at most this
+   * many. After that the id stays the same, and old acks are recognized by their timestamps. */
   MAX_ID_CHANGES = 1024,
 };
 

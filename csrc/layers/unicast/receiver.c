@@ -208,7 +208,8 @@ static bool is_fast_path_batch(
     const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
     if (!hdr || hdr->type != NEAP_UNI_DATA || hdr->seqno != next++) return false;
     if ((uint16_t)hdr->conn != in->conn || neap_oob(m) || has_rsvp_flag(m)) return false;
-    /* A lower reliability layer already tracks this message; the general path rejects it. */
+    /* A message with a receipt is already tracked by a lower reliability layer. Leave it to the
+     * slow path, which rejects it. */
     if (m->receipts) return false;
   }
   return true;

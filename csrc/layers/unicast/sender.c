@@ -331,7 +331,8 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
   } else if (p->peer->generation) {
     neap_unicast_send_status(u, p, out->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
   } else {
-    /* A JGroups peer cannot be told that the window is empty, so flag the next message instead. */
+    /* JGroups has no message that reports an empty send window. Instead, set the `first` flag on
+     * the next data message, so that the peer starts its receive window there. */
     out->mark_next_first = true;
   }
 }

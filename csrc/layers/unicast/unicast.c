@@ -87,9 +87,9 @@ static const struct neap_attr unicast_attrs[] = {
            "receive buffer, up to 4MB."},
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
-           "last unacked message. If the `retransmission` parameter is `nak`, those "
-           "retransmissions can be up to 4 * `stable_interval` apart."},
+    .doc = "Maximum interval between NAKs for the same gap. If the `retransmission` parameter is "
+           "`ack`, it is also the maximum interval between retransmissions of the last unacked "
+           "message. With `nak`, those can be up to 4 * `stable_interval` apart."},
   {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
            "request. 0 sends it immediately."},

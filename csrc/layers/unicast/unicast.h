@@ -115,7 +115,9 @@ struct recv_conn {
   uint64_t backoff;              /* NAK retry interval; 0: derive it from the RTT. */
   uint64_t hd_at_last_nak;       /* window.hd at the last NAK, to detect progress. */
   uint64_t rtt_seqno, rtt_start; /* Seqno and time of the NAK being timed; seqno 0: none. */
-  uint64_t last_used;            /* When data last arrived, or closing had to be postponed. */
+  /* When the last data message arrived, or when closing was last postponed because messages were
+   * still unprocessed. */
+  uint64_t last_used;
   struct neap_timer nak_timer, nak_retry_timer, ack_timer;
 
   bool has_tombstone;

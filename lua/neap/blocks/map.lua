@@ -183,8 +183,8 @@ local function catch_up(map)
   report_errors(replica)
 end
 
--- Detects a rejoin or a new coordinator. If members left, the coordinator multicasts the map
--- entries that they wrote, because their last updates may not have reached every member.
+-- Handles a new view. After a rejoin, fetches the map again. If members left, the coordinator
+-- multicasts the entries that they wrote, because their last updates may not have reached everyone.
 local function on_view(map, view)
   local replica = map[REPLICA]
   local channel = replica.channel
@@ -413,7 +413,7 @@ return function(join, group, options)
   }
   map[REPLICA] = replica
   if type(options) ~= "table" then
-    errors.raise("map: options must be a table, such as { stack = \"state\" }")
+    errors.raise("map: options must be a table, got %s", type(options))
   end
   local given = keys.copy(options)
   if given.watch then map:watch(given.watch) end

@@ -496,7 +496,8 @@ function on_event.resume_delivery(channel)
   channel[PRIVATE].dispatcher:deliver_waiting()
 end
 
--- The member was excluded and its stack restarts under a new address. Pending requests fail.
+-- The member was excluded and its stack restarts under a new address. Pending sends, RPC calls,
+-- parameter changes and state transfers fail with "reset".
 function on_event.rejoin(channel)
   channel[PRIVATE].dispatcher:retire()
   C.neap_bind_retain_view(channel[PRIVATE].pointer, nil)

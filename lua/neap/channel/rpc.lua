@@ -33,7 +33,7 @@ local PREFIX = "\0neap call "
 local HEADER_SIZE = #PREFIX + 1
 local NAME_MAX = 64
 local PENDING_MAX = 1024 -- Limit on outgoing calls in progress; more fail with "would block".
-local SERVING_MAX = 256 -- Limit on incoming calls in progress; more fail with "would block".
+local SERVING_MAX = 256
 local TIMEOUT = "5s"
 local OPTIONS = { timeout = "any", loopback = "any" }
 -- The RPC service through which other members inspect this one; see debug/remote.lua.

@@ -539,7 +539,8 @@ end
 ---@return true ok
 function Sim:held_edit(index, changes)
   if type(changes) ~= "table" or next(changes) == nil then
-    errors.raise("held_edit: expected changes, such as { body = \"x\", nakack = { seqno = 7 } }")
+    errors.raise("held_edit: expected a table of changes, for example { body = \"x\" }, got %s",
+      type(changes) == "table" and "an empty table" or type(changes))
   end
   for _, name in ipairs(keys.sorted(changes)) do
     if name == "body" then

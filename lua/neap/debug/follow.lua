@@ -189,8 +189,9 @@ local function add_transmission(self, packet, message, seqno)
     ("%s%s to %s, %s"):format(label, kind, packet.to, outcome(packet)), ORDER.packet)
 end
 
--- A message that a fault rule removed from a packet is not in the log. Detects the removal by
--- comparing the packet with the copies of the same multicast that went to other members.
+-- Adds an "a rule dropped it" line if a fault rule removed the followed multicast from `packet`.
+-- The log does not record such a removal. It is inferred from the other members' copies of the
+-- packet, which still contain the message.
 local function add_rule_drops(self, packet)
   if not packet.modified or self.target.to then return end
   for seqno = self.first, self.last do

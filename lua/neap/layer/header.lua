@@ -104,7 +104,8 @@ end
 
 local addr_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 
--- Converts a field to a Lua value. A 64-bit integer becomes a number if that is exact.
+-- Converts a header field to a Lua value. A 64-bit integer becomes a Lua number if that loses no
+-- precision, and otherwise stays cdata.
 local function to_lua(type_name, value)
   local ctype = TYPES[type_name].ctype
   if ctype == SLICE then

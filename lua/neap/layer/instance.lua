@@ -48,8 +48,8 @@ local view_of = require "neap.runtime.view"
 
 local MAX_TIMERS = C.NEAP_BIND_TIMERS
 local PREALLOCATED_BOXES = 128 -- Initial pool of Lua message wrappers; enough for a typical batch.
--- receipts:attach raises an error for a seqno that is more than this far beyond the seqno up to
--- which all messages are processed.
+-- How far a seqno given to receipts:attach may be ahead of the highest seqno processed in order. A
+-- higher seqno raises an error.
 local MAX_RECEIPTS_AHEAD = 1000000
 assert(MAX_RECEIPTS_AHEAD < C.NEAP_RECEIPTS_SPAN)
 -- Maps message options to C flags, as { option, enum neap_flag, inverted }. If `inverted`, the flag
@@ -362,8 +362,8 @@ function Layer:clone(box, options)
   return wrap_message(instance, m)
 end
 
---- Creates a protocol message, which is never blocked on sending or delivered to the application.
---- It is a multicast unless the option `to` is given.
+--- Creates a message for the layer's own protocol. Send limits do not apply to it, and it is not
+--- delivered to the application. It is a multicast unless the option `to` is given.
 ---
 ---     self:pass_down(self:put(self:new { to = m, oob = true }, { ack = seqno }))
 ---@api self:new
@@ -836,7 +836,8 @@ end
 local messages = ffi.new "uint64_t[1]"
 
 --- Limits how much the application may send. Limits are cumulative, like the right edge of a TCP
---- window: senders block when the totals of self:admitted reach the lowest limit of any layer.
+--- window: they apply to the total bytes and messages sent so far, which self:admitted returns.
+--- Senders block when a total reaches the lowest limit of any layer.
 ---@api self:set_send_limit
 ---@param bytes integer Limit on the total number of bytes.
 ---@param count integer Limit on the total number of messages.

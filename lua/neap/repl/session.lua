@@ -212,8 +212,8 @@ local function record_locals(self, text)
   end
 end
 
--- Returns a hint, such as "did you mean ...", for an error about the undefined `name`. Returns ""
--- if `name` is a correctly spelled member, method or layer.
+-- Returns a hint, such as "did you mean ...", for a Lua error that says `name` is nil. Returns ""
+-- if `name` is a known member, method or layer, because the mistake is then not a misspelling.
 local function hint_for(self, name)
   if expired_local_hint(self, name) then return expired_local_hint(self, name) end
   local known = complete.known(self)

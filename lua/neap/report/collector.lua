@@ -329,7 +329,7 @@ end
 
 -- ---- Timeline -----------------------------------------------------------------------------------
 
--- Adds the first MAX_MARKS messages that layers dropped to the timeline, and counts all drops.
+-- Counts the messages that layers have dropped. The first MAX_MARKS also get a timeline entry.
 local function read_drops(collector)
   local drops, _, omitted = core.tap_take(collector.world.handle, collector.tap)
   for _, drop in ipairs(drops) do

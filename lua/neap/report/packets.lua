@@ -282,7 +282,8 @@ local function learn_name(self, entry, packet)
   if address and not self.names[address] then self.names[address] = entry.from end
 end
 
--- Encodes a packet as an array for the report. `entries` are its log entries, one per receiver.
+-- Encodes a packet as an array for the report. `entries` are its log entries, one per receiver. Its
+-- send time is stored relative to `previous_time`, the send time of the previous packet.
 function Reader:encode_packet(entries, previous_time)
   local entry = entries[1]
   local decoded = dissect.packet(entry.bytes, nil, self.wire)

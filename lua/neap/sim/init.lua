@@ -44,7 +44,7 @@ end
 -- ---- Creation and settings ----------------------------------------------------------------------
 
 -- Returns an option's value, or raises an error unless it is a number or string. Callers first
--- convert the value to its recorded form (Recorder.plain), so that a replay passes the same to C.
+-- convert the value with Recorder.plain, so that a run and its replay use identical values.
 local function check_scalar(name, value)
   if type(value) == "number" or type(value) == "string" then return value end
   errors.raise("sim: option '%s' must be a number or string, got %s", name, type(value))

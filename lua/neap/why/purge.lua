@@ -47,9 +47,9 @@ local function explain_stability(answer, snapshot, channel)
   answer:suggest("%s.%s:gossip_now()", channel.name, layer)
 end
 
--- Adds a receiver whose ack is outstanding to the diagnosis. In nak mode that is normal between
--- stability rounds, so the receiver is named as a cause only if it lags behind, has some other
--- problem, or runs in another process and cannot be checked.
+-- Describes a receiver that has not acked yet in the diagnosis `answer`. In ack mode the receiver
+-- is always named as a cause. In nak mode a missing ack is normal between stability rounds, so the
+-- receiver is named only if it lags, has another problem, or cannot be checked from this process.
 local function explain_receiver(answer, snapshot, channel, own, window)
   local receiver = snapshot:member(window.member, channel.cluster, window.member_address)
   local actual = receiver and snapshot:window(receiver, channel.address)

@@ -3,8 +3,8 @@
 -- A snapshot covers the channels of this process. In a simulation these are all members, and the
 -- injected faults are visible too. Layers are selected by class name, so a renamed layer is found.
 --
--- Invariant: no method sends a message, runs a turn or yields. Results can therefore be cached,
--- and a query does not change the hash of a simulated run.
+-- Invariant: no method sends a message, lets a stack process its queues, or yields. Results can
+-- therefore be cached, and a query does not change the hash of a simulated run.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"

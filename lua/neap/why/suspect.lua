@@ -11,8 +11,9 @@ local suspect = {}
 -- admission, a suspicion and an exclusion.
 local MAX_DECISIONS = 3
 
--- Adds to the diagnosis when each channel in `observers` last heard from member `name`. Returns the
--- names of those that suspect it, and the longest silence that they have seen, in nanoseconds.
+-- Adds one line per channel in `observers` to the diagnosis `answer`, with the time since that
+-- channel last heard from member `name`. Returns the names of the observers that suspect the
+-- member, and the longest such time among them, in nanoseconds.
 local function add_last_heard(answer, snapshot, observers, name)
   local suspecting, silence = {}, 0
   for _, observer in ipairs(observers) do

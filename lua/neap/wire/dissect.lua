@@ -319,7 +319,7 @@ end
 ---  wire.FieldDeclaration) and optionally `type_names` (by number)
 function dissect.headers() return list_declarations(lib.neap_wire_known_header) end
 
---- Like headers(), but omits the headers that Neap can decode and no built-in layer declares.
+--- Like dissect.headers(), but returns only the headers that built-in layers declare.
 ---@return table[] headers
 function dissect.layer_headers() return list_declarations(lib.neap_wire_builtin_header) end
 

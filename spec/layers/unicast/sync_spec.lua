@@ -22,7 +22,7 @@ end
 
 local function unicast(g, name) return g[name].stack.unicast end
 
--- Returns the number of sync requests that bob has sent by either method.
+-- Returns how often bob has asked to resynchronize, by first-seqno request or by handshake.
 local function sync_requests(g)
   return unicast(g, "bob").first_seqno_reqs_sent + unicast(g, "bob").syncs_sent
 end

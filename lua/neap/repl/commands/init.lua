@@ -11,8 +11,9 @@
 -- The specs run every synopsis in a session with the members ann, bob and cho on the lan stack. An
 -- entry whose synopsis cannot run there provides an `example` instead.
 --
--- A command must advance time inside session.drive(f), and must wrap any user function that it
--- stores with session.guarded(f).
+-- A command must advance time inside session.drive(f), because the simulator cannot run in the
+-- coroutine of a REPL input. A user function that is stored for later must be wrapped with
+-- session.guarded(f), which enforces the time limit of the session.
 
 local examples = require "neap.repl.examples"
 local guide = require "neap.repl.guide"
