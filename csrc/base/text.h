@@ -32,7 +32,7 @@ unsigned neap_text_distance(const char *a, const char *b);
 struct neap_suggestion {
   const char *wanted; /* The misspelled name; borrowed. */
   const char *word;   /* Best candidate so far, or NULL if none is close enough; borrowed. */
-  unsigned distance;  /* A candidate must be closer than this to become the best. */
+  unsigned distance;  /* A candidate replaces `word` if its edit distance is less than this. */
 };
 
 /* Starts a search for names similar to `wanted`. */

@@ -16,7 +16,7 @@ struct neap_bind *neap_bind_enter(lua_State *L)
   struct neap_bind *bind = neap_bind_check_world(L)->host;
   if (bind->L)
     luaL_error(
-      L, "cannot run or change a stack in the middle of a turn, for example from a layer handler");
+      L, "cannot run or change a stack while layers are running, for example from a layer handler");
   lua_getfenv(L, 1);
   lua_insert(L, 2);
   bind->env = 2;

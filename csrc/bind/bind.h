@@ -119,8 +119,8 @@ struct neap_bind_layer {
   uint32_t number;      /* Index of the timer, attribute or operation for the current call. */
   struct neap_batch in; /* Input of the current `up` or `down` call. */
   struct neap_msg *at;  /* The next message of `in` that the layer's iterator returns. */
-  /* Number of messages at the head of `in` that the layer has passed up or down. They are later
-   * moved to `out_up` or `out_down` in one operation. */
+  /* Number of messages at the head of `in` that the Lua layer has asked to pass up or down. For
+   * speed, they stay in `in` and are later moved to `out_up` or `out_down` together. */
   uint32_t up_run, down_run;
 
   struct neap_batch out_up, out_down; /* Output, passed on when the handler returns. */
@@ -302,7 +302,7 @@ NEAP_BIND_LAYER_FUNCTIONS(X)
  * The caller must not raise an error before neap_bind_leave(), or every later call fails as nested;
  * check all arguments first. */
 struct neap_bind *neap_bind_enter(lua_State *L);
-/* Ends the section started by neap_bind_enter(). */
+/* Ends a call into the engine, during which Lua layers may run. Pairs with neap_bind_enter(). */
 void neap_bind_leave(struct neap_bind *bind);
 
 /* Returns the world passed as Lua argument 1, or raises an error if it is closed. Use

@@ -68,8 +68,9 @@ static uint64_t remaining(uint64_t limit, uint64_t position)
   return limit > position ? limit - position : 0;
 }
 
-/* Appends to the Lua list on top of the Lua stack how much more one flow-controlling layer allows
- * to be sent. `class` holds the limits for one destination; `owner` is the layer's index in it. */
+/* Appends an entry to the list on top of the Lua stack. The entry says how much more one layer lets
+ * the application send to one destination. `class` holds all layers' limits for that destination,
+ * and `owner` is the index of the layer's limit. */
 static void push_send_limit(
   lua_State *L, const struct neap_stack *stack, const struct neap_gate_class *class, unsigned owner)
 {

@@ -204,8 +204,8 @@ static void begin_turn(struct neap_stack *stack)
   stack->in_turn = true;
   stack->resuming = stack->suspended;
   if (stack->suspended) {
-    /* The resumed turn still counts as background work (such as heartbeats) only if no other work
-     * was queued while it was stopped at the breakpoint. */
+    /* Restore the flags saved at the breakpoint. If foreground work, such as a send, was queued
+     * during the stop, this run of the stack no longer counts as background work. */
     world->background = s->background && !stack->foreground;
     stack->foreground = s->foreground;
   } else {
@@ -223,8 +223,8 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
 {
   struct neap_world *world = stack->world;
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
-  /* Skip the check if the turn ended at TURN_BUDGET with work left: the layers have not flushed
-   * their output, so their invariants may not hold. */
+  /* A stack yields after TURN_BUDGET batches and events, even with work left. The layers have then
+   * not flushed their output and their invariants may not hold, so skip the check. */
   if (world->checking && !work_left && !stack->closing) neap_stack_check_invariants(stack);
   stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;

@@ -55,8 +55,8 @@ void neap_gate_set_limit(
 void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns the total bytes and messages that the application has sent to `peer` (NULL for
- * multicasts). Limits are cumulative, so a layer adds its window to these to get its first
- * limit. */
+ * multicasts). Send limits apply to these totals. For example, to allow 1 MB more, a layer sets its
+ * limit to the returned bytes plus 1 MB. */
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns true if a send to `peer` (NULL for multicasts) is blocked by a limit.

@@ -170,8 +170,9 @@ void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
 void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);
 
-/* Send `event` as a query. It returns to this layer's `event` handler, normally in the same turn,
- * with `answered` set, and also with `unhandled` set if no layer answered it. */
+/* Send `event` up or down as a query. After the calling handler has returned, the event comes back
+ * to this layer's `event` handler with `answered` set. If no layer answered it, `unhandled` is set
+ * as well. */
 void neap_query_up(struct neap_layer *layer, struct neap_event *event);
 void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 

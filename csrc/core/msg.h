@@ -120,8 +120,8 @@ struct neap_msg {
   uint16_t flags;      /* Bitwise OR of enum neap_flag. */
   uint8_t type;        /* enum neap_msg_type */
   uint8_t marks;       /* Bitwise OR of enum neap_mark. */
-  /* 1 if this message counts towards the limits on the number of messages sent (core/gate.h). 0 for
-   * most protocol messages, for clones, and for all fragments but the last. */
+  /* 1 if this message counts against the send limits (core/gate.h), as application sends do;
+   * otherwise 0. Of a fragmented message, only the last fragment counts. */
   uint8_t charge_count;
   /* Used if the message has the header of a protocol that this stack lacks (NEAP_STRAY). It is
    * dropped above the layer with this index, because higher layers would misinterpret it. */

@@ -1,8 +1,9 @@
-/* Receipts, byte counters and watches; see receipt.h.
+/* Trackers (receipts, byte counters and watches) tell a layer when the messages that it passed up
+ * have been processed and freed; see receipt.h.
  *
- * Messages can be freed anywhere, including inside handlers, so releasing a tracker only queues it
- * and never calls its layer. A closed tracker is freed once no message, queue or running handler
- * refers to it. */
+ * A message can be freed anywhere, even inside a layer's handler. Freeing it therefore only queues
+ * a notification and never calls the layer directly. A closed tracker is freed once no message,
+ * queue or running handler refers to it. */
 
 #include "core/receipt.h"
 

@@ -64,8 +64,9 @@ static inline bool neap_receipts_can_track(const struct neap_receipts *receipts,
  * attached to it are freed. */
 void neap_receipts_close(struct neap_receipts *receipts);
 
-/* Restarts tracking after the seqno `applied`, which may be lower than before. No message may still
- * be attached; if one is, close the tracker and create a new one instead. */
+/* Resets the tracker so that exactly the seqnos up to `applied` count as processed. `applied` may
+ * be lower than before. All messages given to neap_receipt_attach() must have been freed; otherwise
+ * close the tracker and create a new one instead. */
 void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
 
 /* Arranges for `seqno` to be marked as processed in `receipts` when `m` is freed. m->receipts must
@@ -79,7 +80,8 @@ static inline void neap_receipt_attach(
   receipts->completion.outstanding++;
 }
 
-/* The slow path of neap_receipt_release(). */
+/* Marks `seqno` as processed. neap_receipt_release() calls this if seqnos are out of order, or if
+ * no notification is queued for the tracker's layer yet. */
 void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
 
 /* Releases a seqno for which no message is passed up, such as a protocol message that the layer

@@ -136,7 +136,8 @@ struct neap_sweep {
   uint32_t processed; /* Number of batches and events processed so far in this turn. */
   uint8_t box;        /* Index of the current mailbox in stack->boxes. */
   uint8_t phase;      /* enum sweep_phase in engine.c */
-  /* The values of world->background and stack->foreground when the turn was suspended. */
+  /* Copies of world->background and stack->foreground, saved when a breakpoint stops the stack.
+   * They tell whether the work to resume is only periodic activity, such as heartbeats. */
   bool background, foreground;
 };
 
@@ -194,7 +195,7 @@ struct neap_stack {
   struct neap_sweep sweep;
   struct neap_delayed_msg *delayed; /* Messages that the user delayed at a breakpoint. */
 
-  bool collect_due; /* neap_peers_collect() must run at the end of the turn. */
+  bool collect_due; /* Free departed peers once the stack has processed its queued work. */
   /* Number of messages dropped for having the header of a protocol that this stack lacks. */
   uint64_t strays;
   uint64_t turns;

@@ -96,8 +96,8 @@ struct neap_world_class {
   void (*port_close)(struct neap_port *port);
   /* Optional. Returns true if `at` is an address of the local host with no socket bound to it. */
   bool (*port_vacant)(struct neap_port *port, const struct neap_addr *at);
-  /* Runs timers, I/O and turns until the application has work or the clock reaches `until` (ns).
-   * Returns an enum neap_step. */
+  /* Runs timers, I/O and the stacks' queued work until the application has something to process or
+   * the clock reaches `until` (ns). Returns an enum neap_step. */
   int (*step)(struct neap_world *world, uint64_t until);
   /* Optional. Called when a stack has new work, so that the event loop does not go to sleep. */
   void (*wake)(struct neap_world *world);
@@ -116,7 +116,7 @@ enum neap_step {
 struct neap_world {
   const struct neap_world_class *class;
   uint64_t now;  /* Cached monotonic time in ns; constant during a turn. */
-  uint64_t turn; /* Number of turns run so far by all stacks. */
+  uint64_t turn; /* Number of turns so far. In a turn, one stack processes its queued work. */
   uint64_t seed;
   struct neap_random random;
   struct neap_timers timers;

@@ -43,7 +43,7 @@ struct barrier {
   uint64_t closes, drain_timeouts, forced_opens, delayed, passed, duplicates, backpressure_events;
 
   uint64_t barrier_id; /* The id from close_barrier. */
-  /* Owned reference, or NULL. Unicasts from this member pass even a closed barrier. */
+  /* The peer whose unicasts pass even a closed barrier. Owned reference, or NULL. */
   struct neap_peer *exempt_peer;
   struct neap_batch replayed_msgs; /* Multicasts replayed for a state transfer. */
   struct neap_batch new_msgs;      /* Messages received for the first time. */
@@ -97,8 +97,8 @@ static const struct neap_attr barrier_attrs[] = {
     .doc = "Number of messages allowed through the closed barrier because they are exempt, such "
            "as unreliable messages and OOB unicasts."},
   {NEAP_COUNTER, "duplicates", AT(duplicates), "messages",
-    .doc = "Number of messages that were received again for a state transfer and dropped because "
-           "the barrier had already buffered them."},
+    .doc = "Number of duplicate multicasts dropped. They occur when a state transfer replays a "
+           "message that is already buffered at the closed barrier."},
   {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
     .doc = "Number of times the buffered messages exceeded `max_buffered_bytes`, so that "
            "backpressure was applied to the senders."},

@@ -50,12 +50,14 @@ struct partial {
   uint32_t stored;          /* Fragments that a lower layer reported as received (`stored`). */
   /* Number of fragments that a lower layer reported as received with no earlier message missing. */
   uint32_t stored_in_order;
-  uint8_t kind; /* KIND_* bits. */
+  uint8_t kind;             /* KIND_* bits. */
   bool tagged;                 /* A lower layer reported a fragment's arrival (`stored` event). */
   /* This layer has reported the whole message as received, by sending a `stored` event up. */
   bool stored_sent;
   /* The reassembled message has been passed up. This record remains until all fragments count as
    * stored_in_order, so that this layer can report the same for the whole message. */
+  /* The message was reassembled and passed up. The entry remains until the lower layer has reported
+   * every fragment as received in order, which an RSVP ack may depend on. */
   bool delivered;
   struct neap_msg *frags;      /* Owned list, highest index first. */
   struct neap_msg *first_frag; /* Fragment 0, borrowed from `frags`. */

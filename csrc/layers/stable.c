@@ -90,8 +90,8 @@ struct hold {
 enum request {
   REQUEST_NONE,
   REQUEST_ROUND, /* Satisfied by any completed stability round. */
-  /* Requested to free space in the send window. The request is repeated until a stability round
-   * lets this member purge some of its multicasts, or until it has none left to purge. */
+  /* The send window needs space. Rounds are requested until more of this member's own multicasts
+   * have become stable, or all of them are. */
   REQUEST_SPACE,
 };
 
@@ -113,8 +113,8 @@ struct stable {
   struct progress *combined; /* Minimum applied and maximum received seqnos of the votes so far. */
   uint64_t *slowest;         /* For each sender, the rank of the member that is furthest behind. */
   uint64_t *voted;           /* Nonzero for the members that have voted in this round. */
-  /* For each member, the time of its last vote, or of the view change if it has not voted since.
-   * Stored as time + 1, so that it is never 0. */
+  /* When each member last voted, or when the view was installed if it has not voted since. Stored
+   * as the time plus 1, so that it is never 0. */
   uint64_t *voted_at;
   uint32_t votes;  /* Number of members that have voted in this round. */
   bool collecting; /* The coordinator has asked for this round's votes with COLLECT. */
@@ -179,8 +179,8 @@ static const struct neap_attr stable_attrs[] = {
            "joins and transfers."},
   {NEAP_PARAM, "max_suspend_time", AT(max_suspend_time), "ns", NEAP_S(200), NEAP_MS(1),
     NEAP_S(86400), .live = NEAP_NOW,
-    .doc = "Maximum time that stability rounds stay suspended if the suspend request gave no "
-           "duration. They then resume with a warning. A change applies to later requests."},
+    .doc = "Time after which stability rounds resume, with a warning, if a layer or the `suspend` "
+           "operation suspended them without a duration. A change applies to later suspensions."},
   {NEAP_GAUGE, "bytes_since_vote", AT(bytes_since_vote), "bytes",
     .doc = "Number of multicast bytes received or sent since this member's last stability vote. "
            "It votes again when this reaches the `max_bytes` parameter."},
@@ -397,8 +397,9 @@ static void schedule_request_retry(struct stable *s)
   s->request_backoff = neap_min(2 * s->request_backoff, MAX_REQUEST_BACKOFF);
 }
 
-/* Passes the result of a stability round down as a STABLE event, and stops repeating the votes and
- * requests that it satisfies. */
+/* Passes the result of a stability round down as a STABLE event, and stops repeating this member's
+ * vote. If this member had requested a round, the request ends unless its send window still needs
+ * space. */
 static void apply_result(struct stable *s, const struct progress *entries)
 {
   struct neap_event stable = NEAP_EVENT(stable, .digest = neap_digest_new(member_count(s)));
@@ -611,8 +612,9 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
     schedule_vote(s, &s->reply_timer);
 }
 
-/* Requests a stability round as soon as possible. If a request is already pending, only upgrades it
- * from REQUEST_ROUND to REQUEST_SPACE where necessary. */
+/* Requests a stability round as soon as possible. REQUEST_ROUND asks for one round, and
+ * REQUEST_SPACE for as many as it takes to free send window space. Only one request is pending at a
+ * time; REQUEST_SPACE takes precedence. */
 static void request_round(struct stable *s, enum request request)
 {
   if (s->request == REQUEST_NONE) {
@@ -664,7 +666,8 @@ static void resume_voting(struct stable *s)
   if (is_coordinator(s)) request_round(s, REQUEST_ROUND);
 }
 
-/* Warns that a request to delay stability has expired, unless its requester chose the duration. */
+/* Warns that `h`, a hold or suspension that kept messages from becoming stable, has timed out. A
+ * suspension with an explicit duration is meant to expire, so it causes no warning. */
 static void warn_expired(struct stable *s, const struct hold *h)
 {
   if (h->timed) return;
@@ -751,8 +754,9 @@ static void on_hold(struct stable *s, const struct neap_event *event)
   resume_voting(s);
 }
 
-/* Suspends stability for `time`, or for max_suspend_time if it is 0. Repeating an id restarts the
- * suspension. `origin` is NULL for the `suspend` operation. */
+/* Suspends stability rounds for `time` ns, or for max_suspend_time if `time` is 0. `origin` is the
+ * requesting layer, or NULL for the `suspend` operation. Another call with the same `origin` and
+ * `id` restarts the suspension. */
 static void add_suspension(
   struct stable *s, const struct neap_layer *origin, uint64_t id, uint64_t time)
 {

@@ -11,8 +11,9 @@
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
  * members that crash together tend to be removed in one view change (JGRP-2556).
  *
- * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the port probe, and repeats the requests when the
- * silence may have a local cause: after this process was paused, or when another suspect responds.
+ * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the check for a closed port. It also repeats the
+ * requests after this process was paused, and when another suspect responds, which suggests that
+ * the local network has just recovered.
  *
  * Invariant: the timer is running if and only if a verification is pending. */
 

@@ -169,7 +169,8 @@ int neap_sim_inject_view(struct neap_world *world, const char *name, const char 
     neap_text_add(&text, "%s%s", m ? " " : "", neap_addr_text(&member->self->addr, address));
   }
   if (text.truncated) {
-    snprintf(reason, size, "inject_view: too many members (%u)", count);
+    snprintf(reason, size, "inject_view: too many members (%u); their addresses exceed %zu bytes",
+      count, sizeof list - 1);
     return NEAP_REFUSED;
   }
   neap_sim_hash_event(

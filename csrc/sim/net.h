@@ -140,14 +140,16 @@ struct sim {
    * phase in which stacks process their queued messages and events. */
   uint32_t turns;
   uint32_t stalled_iterations; /* Scheduler iterations since virtual time last advanced. */
-  /* Highest datagram id and timer id that the current scheduler iteration handles. Datagrams and
-   * timers created during their phase wait for the next iteration. */
+  /* Highest datagram id and timer id that the current scheduler iteration handles. A datagram sent
+   * while datagrams are being delivered thus waits for the next iteration, and so does a timer
+   * started while timers are firing. */
   uint64_t max_datagram_id, max_timer_id;
 
   /* Packets in flight (see packet_queue.c). */
   struct chain *heap; /* Binary min-heap with its root at index 1. */
   uint32_t heap_count, heap_capacity;
-  /* Head and tail of the list most recently added to the heap; NULL once it has been removed. */
+  /* First and last datagram of the newest chain (a list of datagrams with the same arrival time).
+   * NULL once that chain has left `heap`. */
   struct datagram *last_chain, *last;
   /* Datagrams that were removed from the heap but are not yet delivered. */
   struct datagram *arriving;

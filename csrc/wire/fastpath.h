@@ -67,7 +67,7 @@ struct neap_pattern {
   uint16_t flags;
   uint32_t prefix_len, suffix_len;
   uint32_t min_input; /* Minimum remaining input, in bytes, for 8-byte loads to stay in bounds. */
-  uint32_t seqno_at;  /* Byte offset of the seqno field in the message. */
+  uint32_t seqno_at;  /* Byte offset of the header's seqno field from the struct neap_msg. */
   uint64_t present;   /* Bitmap of the header slots that are on the wire. */
   /* Bitmap of the headers to attach to a decoded message. It equals `present` without the
    * transport's headers, which are the same in every message. */
@@ -134,9 +134,9 @@ bool neap_fastpath_read_rest(struct neap_fastpath *cache, struct neap_reader *r,
 bool neap_fastpath_write(
   struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m);
 
-/* Encodes the chain of messages starting at `first` while they match the most recently used header
- * pattern in `cache` and fit in `w`. Returns their number. Clears `*background` if one of them
- * lacks NEAP_BACKGROUND. */
+/* Encodes the list of messages starting at `first` with the most recently used header encoding in
+ * `cache`. Stops at a message that does not match that encoding or fit in `w`. Returns the number
+ * of messages encoded. Clears `*background` if one of them is not marked NEAP_BACKGROUND. */
 uint32_t neap_fastpath_write_batch(struct neap_fastpath *cache, struct neap_writer *w,
   const struct neap_msg *first, bool *background);
 

@@ -180,7 +180,8 @@ function Round:overtake(packet)
   sim:set { latency = OVERTAKEN_LATENCY }
 end
 
--- Processes the packets that the group has sent since the previous call.
+-- Adds the packets that the group has sent since the previous call to the fuzzing corpus. If
+-- self.boundary is set, instead sends mutated copies that overtake the originals.
 function Round:capture()
   local handle = self.g.sim.handle
   for n = 1, core.sim_log_count(handle) do

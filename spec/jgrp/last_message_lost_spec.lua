@@ -150,8 +150,8 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     g.ann.stack.nakack.resend_last_seqno_max_times = 4
     assert.equal(4, announcements(g, function() g.ann:send "6"; g.sim:run "20s" end))
     assert.equal(0, announcements(g, function() g.sim:run "60s" end))
-    -- A new send starts a new series of highest-seqno announcements. Lowering the limit to 3 also
-    -- applies to that series.
+    -- A new send starts a new series of highest-seqno announcements. Lowering
+    -- resend_last_seqno_max_times to 3 shortens the series that is already running.
     assert.equal(3, announcements(g, function()
       g.ann:send "7"
       g.sim:run "20ms"

@@ -160,8 +160,8 @@ describe("ping", function()
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
-      -- ann's response arrives after she has left. Depending on the seed, it comes before or after
-      -- those of bob and cho, which were sent while neither was coordinator.
+      -- Delay the discovery response of ann, the coordinator, until she has left. bob and cho
+      -- respond as ordinary members. With even seeds, their responses arrive after hers.
       local rule = group.sim:delay { layer = "ping", type = 2, from = "ann", to = "dee",
         by = 100 + seed .. "ms", times = 1 }
       for _, name in ipairs(seed % 2 == 0 and { "bob", "cho" } or {}) do

@@ -198,7 +198,8 @@ describe("a member that receives forged packets", function()
     end))
     local sent = { "one", "two", "six" }
     for id, tag in ipairs(sent) do
-      -- The encoder does not know this header, so replace the header count of 0 by hand.
+      -- The encoder does not know the test layer's header. Encode a message without headers, cut
+      -- off its header count, and append a count of 1 and the header by hand.
       local body = encode(bob.address, {}):sub(#encode(bob.address) + 1, -3)
       local fields = field.write("bytes", tag)
       for _, n in ipairs { 1, PROTOCOL, PROTOCOL, #fields } do

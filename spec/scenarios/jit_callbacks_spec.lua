@@ -123,7 +123,7 @@ describe("the Lua binding under the JIT compiler (H36)", function()
       up = function(self, batch)
         for m in batch:each() do
           local ok, problem = pcall(core.step, sim.handle, 1)
-          assert(not ok and problem:find("in the middle of a turn", 1, true), problem)
+          assert(not ok and problem:find("while layers are running", 1, true), problem)
           self:pass_up(m)
         end
       end,

@@ -2,8 +2,8 @@
 --
 -- The seed chooses the configuration, the network faults, the callback delays and up to two
 -- disturbances: a join, a crash, a leave, a pause or a competing transfer. In the end all states
--- must be equal, and no transfer, closed barrier or hold may remain. The environment variables
--- SEEDS and FROM set the number of seeds and an offset that is added to each.
+-- must be equal, all transfers finished, all barriers open and purging no longer held back. The
+-- environment variables SEEDS and FROM set the number of seeds and an offset that is added to each.
 
 local counters = require "support.counters"
 local random = require "support.random"

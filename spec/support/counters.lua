@@ -119,7 +119,7 @@ function Counters:handlers(name)
   }
 end
 
---- Opens a channel with empty counters. Returns the channel if options.now is set.
+--- Opens a channel with empty counters as self.members[name]. Returns it if options.now is set.
 function Counters:join(name, options)
   self.states[name] = {}
   self.members[name] = self.sim:join("count", {

@@ -80,7 +80,8 @@ local function run_command(run, command)
   if command.input ~= "" then run.sessions = run.sessions + 1 end
 end
 
--- `rest` is the text of the guide after the block.
+-- Runs a Lua code block of a guide. A block that starts with "-- NAME.lua" is only saved under that
+-- name, and must be used in `rest`, the text of the guide after the block.
 local function run_lua(run, body, rest)
   local name = body:match "^%-%- ([%w_]+)%.lua\n"
   assert(fs.write_file(("%s/%s.lua"):format(run.dir, name or "block"), body .. "\n"))

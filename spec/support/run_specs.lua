@@ -13,8 +13,12 @@ local FEW_SEEDS = os.getenv "NEAP_SEEDS" or "3"
 local TIMEOUT_SECONDS = 900 -- Per file; far above the slowest, so that it only ends a hang.
 local MEMCHECK = "valgrind -q --error-exitcode=9"
 
--- lua: the command that starts LuaJIT. paths: where the specs are. exclude: tags to leave out.
--- real: whether to run the #real specs. #once marks specs whose result no variant can change.
+-- The ways to run the specs, by name. Each variant has these fields:
+--
+--     lua      the command that starts LuaJIT
+--     paths    where the specs are
+--     exclude  tags to skip; for example, #once marks specs that need not run in every variant
+--     real     whether to run the specs tagged #real, which use real sockets
 local VARIANTS = {
   quick = { lua = "luajit", real = true },
   ["all-seeds"] = { lua = "NEAP_SEEDS= luajit" },

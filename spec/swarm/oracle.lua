@@ -188,7 +188,8 @@ function Oracle:on_done(token)
   while received.finished[received.done + 1] do received.done = received.done + 1 end
 end
 
---- Returns a snapshot of the multicasts a member has received, including running callbacks.
+--- Returns a snapshot of the multicasts that a member has received, including those whose callback
+--- is still running.
 function Oracle:state_of(address)
   local member = self.members[address]
   local state = { received = {}, providers = { address } }

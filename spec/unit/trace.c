@@ -54,7 +54,8 @@ void test_events(void)
   NEAP_ASSERT(strlen(err.text) == NEAP_ERROR_MAX - 1);
   NEAP_ASSERT(!strcmp(neap_code_text(NEAP_WOULD_BLOCK), "would block"));
 
-  struct fixture fixture; /* Clearing an event releases its references. */
+  /* Test that clearing an event releases the peers and messages that it refers to. */
+  struct fixture fixture;
   fixture_open(&fixture, 1);
   struct neap_peer *peer = fixture_peer(&fixture, 1);
   struct neap_member_list *members = neap_member_list_new(2);

@@ -36,7 +36,7 @@ struct check_state {
   bool fetching;
   /* Owned. The provider's digests from before and after it read the last installed state. */
   struct neap_digest *start_digest, *end_digest;
-  /* Owned. The start and end digests of the transfer in progress. */
+  /* Owned. The provider's digests from before and after it read the state now being fetched. */
   struct neap_digest *next_start, *next_end;
   struct neap_checker judge;
 };

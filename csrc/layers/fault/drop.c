@@ -67,7 +67,8 @@ static int add_rule(struct drop *d, const char *text, char *reason, size_t size)
     return NEAP_REFUSED;
   }
   if (strlen(text) >= NEAP_RULE_TEXT) {
-    snprintf(reason, size, "a drop rule must be at most %d bytes long", NEAP_RULE_TEXT - 1);
+    snprintf(reason, size, "a drop rule must be at most %d bytes long, got %zu", NEAP_RULE_TEXT - 1,
+      strlen(text));
     return NEAP_CONFIG;
   }
   struct entry *entry = &d->entries[d->rules];

@@ -73,7 +73,7 @@ struct neap_delay_queue {
   struct neap_delay_queue_entry *heap; /* Owned binary min-heap with its root at index 1. */
   uint32_t count, capacity;
   uint64_t next_id;
-  uint64_t max_key; /* Highest key ever pushed. */
+  uint64_t max_key; /* Highest sort key, such as a due time, of any message queued so far. */
   bool up;          /* The queue holds incoming messages. */
   /* Periodic traffic, such as heartbeats, uses background_timer, which the simulator ignores when
    * it decides whether the group is idle. */

@@ -237,8 +237,8 @@ static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     layer, &NEAP_CONTAINER_OF(timer, struct flow_stream, retry_timer)->request_timer);
 }
 
-/* Starts the credit request timer when an application send blocks, even if another layer has
- * blocked it. */
+/* Starts the credit request timer when an application send blocks. The timer also warns about long
+ * stalls, so it is started even if another layer has blocked the send. */
 static void on_send_blocked(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
 {
   f->blocked += is_low_on_credits(f, s, limit);

@@ -1,10 +1,12 @@
 /* Multicast flow control (JGroups MFC). flow.h describes the credit protocol.
  *
  * A multicast spends credits at every other member, so the slowest member limits the sender. For
- * example, after 3 MB sent with limits of 4 MB and 6 MB, the gate admits another 1 MB. The sender
- * needs no credits from itself, because nakack's send window already waits for local delivery.
+ * example, if two members have granted totals of 4 MB and 6 MB and 3 MB have been sent, the
+ * application may send another 1 MB. The sender needs no credits from itself, because nakack's send
+ * window already waits for local delivery.
  *
- * Invariant: the limit at the send gate derives from the lowest limit of any member. */
+ * Invariant: the limit on application sends (core/gate.h) derives from the lowest total that any
+ * member has granted. */
 
 #include "layers/flow/flow.h"
 

@@ -32,7 +32,8 @@ enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
  * created. */
 #define VIEW_PENDING UINT64_MAX
 
-/* Delay before retrying a join when the digest omits a member. The value is a guess. */
+/* The digest for a join response must list every member. If the lower layers return an incomplete
+ * one, the coordinator retries the view change after this delay. The value is a guess. */
 #define DIGEST_RETRY_DELAY NEAP_MS(100)
 
 /* ---- Holds ---- */
@@ -330,8 +331,9 @@ static bool matches_proposal(const struct gms *g, struct neap_peer *const *membe
   return true;
 }
 
-/* Submits the next view to the membership policy if necessary. Returns true if the view change
- * must wait for the answer. */
+/* Asks the application's membership policy to order the members of the next view, including the
+ * joiners if `with_joiners` is set. Returns true if the view change must wait for the answer.
+ * Returns false if there is no policy, only one member, or the order is already decided. */
 static bool consult_policy(struct gms *g, bool with_joiners)
 {
   struct neap_peer *members[NEAP_MEMBERS_MAX];

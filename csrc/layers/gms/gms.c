@@ -174,9 +174,9 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Number of membership conflicts detected: a received view showed that another member "
            "also acts as coordinator, or another member requested that this member leave."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "members",
-    .doc = "Number of joiners excluded because the multicasts they needed were no longer "
-           "retained. This happens when `hold_timeout` expires, or when a join response is lost "
-           "and the coordinator then changes."},
+    .doc = "Number of joiners excluded because multicasts that they needed may have been purged. "
+           "Either the join took longer than `hold_timeout`, or the join response was lost and "
+           "the coordinator then changed."},
   {NEAP_COUNTER, "exclusion_notices_sent", AT(exclusion_notices_sent), "messages",
     .doc = "Number of notices sent to former members to inform them of their exclusion."},
   {NEAP_COUNTER, "name_timeouts", AT(name_timeouts), "members",
@@ -581,7 +581,8 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   case NEAP_EVENT_REPLAY_BEGIN:
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
   case NEAP_EVENT_REPLAY_END:
-    /* These state transfer events must not overtake messages that are queued behind a view. */
+    /* Messages are queued while a new view waits for its members' names. Pass them up first, so
+     * that these state transfer events do not overtake them. */
     gms_flush_deferred(g);
     return NEAP_PASS;
   default:

@@ -139,13 +139,14 @@ struct gms {
   struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */
   bool awaiting_digest;     /* The get_digest query for a join is outstanding. */
   bool awaiting_acks;       /* The current view has not been acked by all members yet. */
-  /* Number of the view whose reception by all members the rsvp layer is confirming; 0 if none. */
+  /* Number of the view that the rsvp layer was asked to confirm as received by all members; 0 if no
+   * confirmation is pending. */
   uint64_t sync_id;
   uint64_t view_sent_at; /* When this member last multicast a view. */
   /* Another member has a competing view. To supersede it, create a view with a higher number even
    * if the membership has not changed. */
   bool must_renumber;
-  bool can_send_delta; /* This member multicast the current view, so a delta can follow. */
+  bool can_send_delta;   /* This member multicast the current view, so a delta can follow. */
   uint64_t last_hold_id;
   struct gms_hold holds[GMS_MAX_HOLDS];
   struct neap_timer change_timer, ack_timer, hold_timer;
@@ -186,7 +187,8 @@ struct gms {
   struct {
     struct neap_view *view;     /* Owned; NULL if no view is waiting. */
     struct neap_batch messages; /* Owned. */
-    /* Owned list of deferred `stored` events, which report that an RSVP message was received. */
+    /* Owned list of `stored` events, which report that an RSVP message was received. They are
+     * passed up after the waiting view. */
     struct neap_event *events, *last_event;
     unsigned lookups_left; /* Name lookups left before the view is delivered anyway. */
     struct neap_timer timer;
@@ -217,7 +219,7 @@ static inline bool gms_is_departing(const struct gms_peer *p)
   return p && (p->leaving || p->suspected || p->diverged || p->join_cancelled);
 }
 
-/* Like gms_is_departing(), but looks up the state of `peer`. */
+/* Returns true if `peer` is to be removed from the next view. */
 bool gms_peer_is_departing(const struct gms *g, const struct neap_peer *peer);
 
 /* Returns the first member of the view that is not leaving or being excluded (borrowed), or NULL if
@@ -408,7 +410,8 @@ void gms_rejoin(struct gms *g, const char *format, ...) __attribute__((format(pr
  * member is due to replace it. It periodically asks that member for its view. */
 void gms_update_view_poll(struct gms *g);
 
-/* Requests the acting coordinator's view and doubles the polling interval. */
+/* Fires while this member waits for a view from the successor of a departing coordinator. Asks the
+ * successor for its view, and restarts the timer with exponential backoff. */
 void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* ---- names.c ---- */

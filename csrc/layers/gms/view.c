@@ -92,7 +92,8 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
   if (g->state != GMS_MEMBER || !neap_in_view(view, to)) return;
   bool is_creator = created_by(view, gms_self(g));
   bool needs_ack = !is_creator || neap_addr_equal(&to->addr, &g->last_remote_view.creator);
-  /* A JGroups coordinator could mistake a repeated ack for the ack of a later view. */
+  /* Repeat the view ack only to a Neap member (nonzero generation). A JGroups coordinator could
+   * mistake it for the ack of a later view. */
   if (needs_ack && to->generation) gms_send_ack(g, to);
   if (is_creator && gms_peer_state(g, to)->acked < view->number) gms_send_view(g, to);
 }
@@ -169,9 +170,12 @@ bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
   return false;
 }
 
-/* True if the view with this id has the authority to exclude this member. The acting coordinator's
- * views do, and so do newer views from the creator of the current view. If this member has taken
- * over as coordinator, newer views from its predecessor do too. */
+/* Returns true if this member must accept its exclusion by the view (`creator`, `number`). That is
+ * the case for:
+ *
+ * - a newer view from the creator of the current view;
+ * - a view from the member that is taking over from a departing coordinator;
+ * - a newer view from the previous coordinator, if this member has taken over from it. */
 static bool can_exclude(const struct gms *g, const struct neap_addr *creator, uint64_t number)
 {
   const struct neap_view *view = gms_view(g);
@@ -205,8 +209,9 @@ void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ex
   gms_rejoin(g, "excluded according to %s", neap_peer_text(m->from, name));
 }
 
-/* Handles a view that omits this member: either rejoins or marks that view's members for
- * removal. */
+/* Handles a view that omits this member. If its creator may exclude this member, this member
+ * rejoins. Otherwise the group has split: this member stays if its own side is larger, and marks
+ * the other side's members for removal. If its side is not larger, it rejoins. */
 static void on_view_without_self(
   struct gms *g, const struct neap_peer *from, const struct neap_view *view)
 {
@@ -259,7 +264,8 @@ static void on_newer_view(
   }
 }
 
-/* Handles a view whose number is not higher than that of the current view. */
+/* Handles a view whose number is not higher than that of the current view. It is never installed,
+ * but it can reveal a competing coordinator or the exclusion of this member. */
 static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *view)
 {
   const struct neap_view *current = gms_view(g);

@@ -11,9 +11,12 @@
  *
  * OVERWRITE_DIGEST with `replay` starts a state transfer and leaves the streams where they are. A
  * higher layer queues messages until COMMIT_DIGEST or ABORT_DIGEST and omits those that the state
- * covers. Messages already delivered that the state does not cover are replayed. The transfer must
- * not complete before REPLAY_CAUGHT_UP, because only the state provider's hold keeps the senders
- * from purging those messages.
+ * covers. Messages already delivered that the state does not cover are replayed (delivered again).
+ * REPLAY_CAUGHT_UP reports that all of them have arrived.
+ *
+ * A hold keeps a member from acking the messages after a digest, so their senders cannot purge
+ * them. The state provider's hold protects the messages to be replayed. It ends with the transfer,
+ * so the transfer must not complete before REPLAY_CAUGHT_UP.
  *
  * Invariant: a digest never has a lower seqno than an earlier ack or digest of this member. */
 
@@ -57,9 +60,9 @@ static void redeliver(
   neap_batch_push(out, m);
 }
 
-/* Redelivers, for a state transfer, the messages after `from` that are still in the window: this
- * member's own multicasts, or OOB messages that were delivered ahead of a gap. The other seqnos in
- * the range were never delivered and are skipped. */
+/* Replays (delivers again) messages for a state transfer from the local window, for the seqnos in
+ * (from, replay_last]. The window has two kinds of delivered message: this member's own multicasts,
+ * and OOB messages that were delivered ahead of a gap. Seqnos never delivered are skipped. */
 static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
 {
   struct stream *replay = s->replay;

@@ -138,8 +138,9 @@ static uint64_t request_range(struct nakack *n, struct stream *s, uint64_t from,
 /* Returns a random delay for a NAK. For unicast NAKs it is uniformly distributed.
  *
  * One multicast NAK serves the whole group, so ideally one member sends early and the rest overhear
- * it. The interval is divided into about log2(members) slots, each twice as likely as the previous
- * one, so that about one member picks the first (RFC 5401, section 3.2.3.1). */
+ * it. The range of possible delays is therefore divided into about log2(members) slots. Each slot
+ * is twice as likely as the previous one, so that about one member picks the earliest (RFC 5401,
+ * section 3.2.3.1). */
 static uint64_t nak_jitter(struct nakack *n, const struct stream *s)
 {
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;

@@ -72,10 +72,9 @@ static const struct neap_attr nakack_attrs[] = {
            "of the highest sent seqno. 0 disables both, except when triggered manually."},
   {NEAP_PARAM, "gap_delay", AT(config.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
-    .doc = "Time to wait for a reordered message before sending a NAK, plus random jitter that "
-           "grows with the group size. 0 sends the NAK immediately. With the value `tick`, NAKs "
-           "are sent only every `xmit_interval`, for the messages that were already missing one "
-           "interval earlier."},
+    .doc = "Time to wait for a missing message before sending a NAK, in case it was only "
+           "reordered. Random jitter is added, more in larger groups. 0 sends the NAK immediately. "
+           "`tick` sends NAKs only every `xmit_interval`, for gaps at least one interval old."},
   {NEAP_PARAM, "announce_delay", AT(config.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
@@ -734,8 +733,8 @@ static void check_remote(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured ||
               !n->config.xmit_interval || s->nak.gap_timer.armed || s->nak.retry_timer.armed);
   NEAP_ASSERT(!s->backpressured || n->receiver.backpressure_timer.armed);
-  /* Every ack that is due is scheduled, unless this layer has yet to be notified that the
-   * application processed the messages. */
+  /* If an ack is due, the ack timer is running. An ack for processed messages becomes due only once
+   * this layer has been notified of the application's progress (`notified`). */
   NEAP_ASSERT(!s->ack.solicited || s->ack.timer.armed);
   NEAP_ASSERT(!notified || s->mode != NAKACK_ACK || s->ack.timer.armed ||
               !neap_seqno_after(nakack_ackable(n, s), s->ack.last_seqno));
@@ -757,8 +756,8 @@ static void check_own(const struct nakack *n)
     !nakack_solicits_acks(n) || !nakack_announcement_needed(n) || n->announce.timer.armed);
 }
 
-/* Asserts that redelivery for a state transfer requests only messages that were delivered before,
- * and that a NAK timer runs while any of them is missing. */
+/* Checks s->replay, the stream that delivers messages a second time for a state transfer. It must
+ * request only messages that were delivered before. A NAK timer must run while any is missing. */
 static void check_replay(const struct nakack *n, const struct stream *s)
 {
   const struct stream *r = s->replay;

@@ -197,7 +197,7 @@ struct checkpoint {
 struct nakack_pacing {
   uint64_t max_bytes;               /* Effective max_in_flight_bytes, including headers. */
   uint64_t limit;                   /* max_bytes, capped at the size of the send window. */
-  struct neap_gate_position budget; /* max_bytes converted to body bytes and messages. */
+  struct neap_gate_position budget; /* Body bytes and messages allowed in flight. */
   uint64_t mean_len;                /* Mean body length used for `budget`; 0 if unknown. */
   uint64_t received_bytes, received_messages; /* Totals known to have reached every member. */
   /* Ring of checkpoints. Each records how much this member had sent when it announced its highest
@@ -247,7 +247,7 @@ struct nakack_receiver {
 struct recent_xmit {
   uint64_t seqno, time;
   uint32_t stream;        /* The original sender. */
-  uint32_t first, second; /* The requesters that were answered by unicast. */
+  uint32_t first, second; /* Up to two members to which the message was resent by unicast. */
   bool multicast;         /* The message was retransmitted to all members. */
 };
 
@@ -377,7 +377,8 @@ void nakack_announce_to_joiners(struct nakack *n);
 /* Restarts the repeated announcement of the highest sent seqno, as if a message had been sent. */
 void nakack_restart_announcements(struct nakack *n);
 
-/* Stops the announcement timer if everything is acked, or starts it if acks must be solicited. */
+/* Updates the timer that announces the highest sent seqno. Stops it if all members have acked that
+ * seqno. Otherwise starts it if announcements are needed to ask the members for acks. */
 void nakack_update_announce_timer(struct nakack *n);
 
 /* Timer callback that announces the highest sent seqno. */
@@ -431,7 +432,8 @@ neap_timer_fn nakack_on_ack_timer, nakack_on_backpressure_timer, nakack_on_stabi
  * for its random jitter and not for gap_delay. */
 void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent);
 
-/* Records that the stream extends at least to `seqno`, then calls nakack_schedule_nak(). */
+/* Records that the sender has sent at least up to `seqno`, and schedules a NAK for any missing
+ * messages. With `urgent`, the NAK does not wait for gap_delay. */
 void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent);
 
 /* Updates the NAK timers after the highest delivered seqno has advanced, and stops them if no gap

@@ -145,8 +145,8 @@ void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to)
   s->copy_bytes -= bytes - w->bytes;
 }
 
-/* Limits the messages kept for xmit_from_random_member to one send window, since no member can be
- * further behind. */
+/* With xmit_from_random_member, a receiver keeps copies of delivered multicasts to answer NAKs.
+ * Drops the oldest copies beyond one send window, because no member can be further behind. */
 static void trim_copies(struct nakack *n, struct stream *s)
 {
   const struct neap_window *w = &s->win;
@@ -288,8 +288,9 @@ static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg 
   neap_msg_free(m);
 }
 
-/* Handles an announcement of the sender's highest seqno. A solicited ack is sent promptly, and
- * another one follows when the announced seqno has been applied. */
+/* Handles an announcement of the sender's highest seqno. If the sender asks for an ack
+ * (`solicits_ack`), one is sent promptly. If the application has not processed `seqno` yet, a
+ * second ack follows when it has. */
 static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, bool solicits_ack)
 {
   n->stats.announcements_received++;
@@ -561,8 +562,9 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
 
 /* ---- Stability ---- */
 
-/* Schedules NAKs for messages that a stability round revealed and that have still not arrived.
- * Without the delay, a slow reader would request messages that are waiting in its socket buffer. */
+/* Fires about one xmit_interval after a stability round revealed missing messages, and schedules
+ * NAKs for those that have still not arrived. An immediate NAK could request messages that are
+ * merely waiting in this member's socket buffer. */
 void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;

@@ -1,10 +1,12 @@
-/* The sending side of nakack: send window, pacing, announcements, acks and retransmission.
+/* The sending side of nakack: send window, pacing, announcements of the highest seqno, acks and
+ * retransmission.
  *
  * Each multicast gets the next seqno and stays in the send window until all members have applied
  * it. The window and the transport share the message; a clone is delivered locally.
  *
- * To keep the window from filling up, the layer sets a limit on the send gate (core/gate.h), which
- * keeps a running total of the bytes and messages that it has admitted, called charges:
+ * The send gate (core/gate.h) keeps the window from overflowing. It counts the bytes and messages
+ * that the application has sent, and blocks sends when a total reaches the limit that this layer
+ * sets. The number of bytes counted for one message is called its charge.
  *
  *                  win.low           win.high
  *     --- released ---|=== retained ===|--- free ---|  gate limit = released + window size
@@ -170,8 +172,9 @@ static void advance_checkpoints(struct nakack *n)
   if (p->received_messages != before) update_gate(n);
 }
 
-/* Limits set to `auto` follow the smallest receive window among the other members. A member that
- * has not advertised one is assumed to have the same as this member. */
+/* Recomputes the effective window_bytes and max_in_flight_bytes. Their `auto` values can depend on
+ * the smallest receive window among the other members. A member that has not advertised its receive
+ * window is assumed to have the same as this member. */
 void nakack_update_limits(struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
@@ -218,8 +221,8 @@ static bool near_send_limit(const struct nakack *n)
  *
  * Invariant: the timer is running while a solicited ack is missing, unless xmit_interval is 0. */
 
-/* Delay per rank after a view change, when simultaneous highest-seqno announcements could overflow
- * a switch. */
+/* After a view change, each member delays the announcement of its highest seqno by this time per
+ * rank in the view. Simultaneous announcements could overflow the buffers of a network switch. */
 #define ANNOUNCE_STAGGER NEAP_US(100)
 /* Initial interval between highest-seqno announcements when sends are about to block; roughly a LAN
  * round trip. */
@@ -360,10 +363,11 @@ void nakack_update_announce_timer(struct nakack *n)
 
 /* ---- Sending ---- */
 
-/* Returns true if the send window can take `count` more messages; if not, the caller drops them.
- * Multicasts from other layers never block, so a member that stays in the view but never acks can
- * fill the window. A drop breaks reliability, so this member then stops multicasting and rejoins
- * under a new address. */
+/* Returns true if the send window can take `count` more messages. If not, the caller drops them.
+ * That breaks reliability, so this member stops multicasting and rejoins under a new address.
+ *
+ * Application sends block before the window is full, but multicasts from other layers do not. They
+ * can fill the window if a member stays in the view and never acks. */
 static bool reserve_window(struct nakack *n, uint64_t count)
 {
   if (n->sender.overflowed) return false;

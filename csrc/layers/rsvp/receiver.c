@@ -181,8 +181,8 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   } else if (oob) {
     free_record(r, p, oob);
   } else if (event->is_new || !neap_oob(m)) {
-    /* Remember the ack so that it is not repeated when the message is passed up. An OOB message
-     * that is reported for the second time has been passed up already. */
+    /* Remember the ack so that it is not repeated when the message is passed up. This is not needed
+     * on the second `stored` event for an OOB message, which has been passed up already. */
     add_record(r, m->from, &info, ACKED_EARLY);
   }
 }

@@ -102,8 +102,8 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Number of RSVP acks sent, including those for beacons (empty messages that follow an "
            "unacked send)."},
   {NEAP_COUNTER, "beacons_acked", AT(beacons_acked), "messages",
-    .doc = "Number of beacons (empty messages that follow an unacked send) that this member "
-           "acked because it had already processed the original message."},
+    .doc = "Number of beacons that this member acked. A beacon is a sender's reminder to ack a "
+           "synchronous send. It is acked if the original message has already been processed."},
   {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
     .doc = "Number of RSVP acks received."},
   {NEAP_COUNTER, "ack_loss_notices", AT(ack_loss_notices), "messages",

@@ -54,11 +54,13 @@ struct request {
   uint64_t sync_id;
   uint32_t request_id;     /* Identifies the request to the channel. */
   uint32_t count, waiting; /* Number of targets, and of those in state WAITING. */
-  uint16_t id;             /* Id in the JGroups header; reused after the request is freed. */
+  uint16_t id;             /* Id in the JGroups RSVP header; reusable once this struct is freed. */
   uint8_t ack_on;          /* enum neap_ack_on */
   bool id_only;            /* A receiver runs JGroups, so no extension header is sent. */
   bool in_flight;          /* The request has been sent. */
-  bool finished;           /* The result was reported. The struct remains only to reserve its id. */
+  /* The result was reported. The request still reserves `id`, so that a late ack cannot be mistaken
+   * for the ack of a new request. */
+  bool finished;
   bool ack_mode; /* nakack or unicast uses acks, and so resends a lost last message itself. */
 };
 
@@ -75,7 +77,7 @@ enum ack_state {
   OOB_STORED = 16,
 };
 
-/* Tracks a received request until it has been both acked and passed up. */
+/* Tracks a received RSVP message until it has been both acked and passed up. */
 struct ack_record {
   struct neap_link link; /* In peer.records, oldest first. */
   uint64_t number;

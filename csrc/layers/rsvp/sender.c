@@ -42,7 +42,7 @@ static struct request *request_of(struct neap_link *link)
   return NEAP_CONTAINER_OF(link, struct request, link);
 }
 
-/* Returns the unfinished request with the channel's `request_id`, or NULL. */
+/* Returns the unfinished RSVP request to which the channel assigned `request_id`, or NULL. */
 static struct request *find_by_request_id(struct rsvp *r, uint32_t request_id)
 {
   for (struct neap_link *at = r->requests.prev; at != &r->requests; at = at->prev)

@@ -44,8 +44,8 @@ static const struct neap_header settings_headers[] = {
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Default time to wait for all members in each phase (prepare and commit) of a change "
-           "of group-wide settings. A member that does not report its settings version within "
-           "this time after a view change is assumed to have no `settings` layer."},
+           "of group-wide settings. It also limits the wait for their settings versions after a "
+           "view change. A member that reports none is assumed to have no `settings` layer."},
   {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT_SIZE - 1,
     .live = NEAP_NOW,
     .doc = "Maximum total size of the group-wide settings, encoded as text; they must also fit "
@@ -332,8 +332,8 @@ static void settings_up(struct neap_layer *layer, struct neap_batch *batch)
   if (has_header) update_timer(s);
 }
 
-/* Passes a view up early, so that the application sees it before the result of any settings request
- * that the view change ends. */
+/* Passes a copy of a view event up before this layer acts on it. A view change can end a pending
+ * settings request, and the application should see the view before that result. */
 static void pass_view(struct neap_layer *layer, const struct neap_event *event)
 {
   struct neap_event copy = neap_event_copy(event);

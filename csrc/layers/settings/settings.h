@@ -61,7 +61,7 @@ struct request {
   char text[]; /* The requested entries, NUL-terminated. */
 };
 
-/* A request from this member that is waiting for its outcome. */
+/* A change of the group-wide settings that this member requested and whose outcome is pending. */
 struct local_request {
   uint32_t request_id;          /* 0 if the slot is free. */
   struct neap_addr coordinator; /* The member that the request was sent to. */
@@ -267,7 +267,7 @@ void settings_process_queue(struct settings *s);
 /* Times out the change in progress and the queued requests if their deadlines have passed. */
 void settings_expire_queue(struct settings *s, uint64_t now);
 
-/* Frees all queued requests without notifying their requesters. */
+/* Frees the coordinator's queue of requested settings changes without notifying the requesters. */
 void settings_free_queue(struct settings *s);
 
 /* Handles a new view: aborts an uncommitted settings change, removes obsolete requests and starts

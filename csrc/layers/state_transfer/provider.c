@@ -26,8 +26,9 @@ static void serve_next(struct state_transfer *s);
 
 /* ---- Holds ---- */
 
-/* Keeps senders from purging the multicasts after `digest`, by capping this member's acks and
- * stability votes there. NULL caps them at their current values. */
+/* Sets a hold, which keeps senders from purging the multicasts after `digest`: this member's acks
+ * and stability votes do not advance beyond `digest`. If `digest` is NULL, they do not advance at
+ * all. */
 static void set_hold(struct state_transfer *s, struct neap_digest *digest)
 {
   neap_event_down(
@@ -266,7 +267,8 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
 /* ---- Sending the state ---- */
 
 /* Called when the application starts to read its state. Sends `digest` to the requester and lets
- * the application write the first window_bytes. Refuses the request if `digest` is NULL. */
+ * the application write the first window_bytes. `digest` is NULL if the lower layers have no digest
+ * that matches the application's state; the request is then refused. */
 static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
 {
   if (!digest) {

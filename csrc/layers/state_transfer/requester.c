@@ -4,8 +4,11 @@
  *
  * AWAIT_VIEW is used if the provider has a newer view, and CLOSING in barrier mode. INSTALLING
  * begins when END has arrived, all multicasts to be replayed have arrived, and the application has
- * processed the messages that preceded the transfer. The last condition keeps the transfer
- * abortable while a callback waits for send window space that buffered multicasts occupy.
+ * processed the messages that preceded the transfer.
+ *
+ * The last condition avoids a deadlock. A message callback may be blocked in a send, because the
+ * multicasts buffered for the transfer fill the send window. The transfer must then remain
+ * abortable, since an abort releases those multicasts.
  *
  * Before INSTALLING, the transfer is rolled back and restarted if the provider leaves, if its
  * digest expires or belongs to an older view, or if a member leaves before the replay is complete.
@@ -248,8 +251,8 @@ static void fail(struct state_transfer *s, int code, const char *reason)
   state_notify(s, notification);
 }
 
-/* Aborts the current attempt and sends a new request. Fails if the application chose the provider
- * and that member has left. */
+/* Aborts the current attempt because of `reason` and requests the state again. If the application
+ * chose the provider and that member has left, the transfer fails with the error `code` instead. */
 static void restart(struct state_transfer *s, const char *reason, int code)
 {
   struct neap_peer *last = neap_peer_ref(s->provider);

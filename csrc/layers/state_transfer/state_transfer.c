@@ -134,7 +134,8 @@ struct neap_msg *state_msg_new(
   return m;
 }
 
-/* Updates the gauges and the stall timer after a protocol step. */
+/* After a protocol step, updates the `fetching` and `providing` gauges and the timer that enforces
+ * stall_timeout. */
 static void update_status(struct state_transfer *s)
 {
   s->fetching = state_is_fetching(s);

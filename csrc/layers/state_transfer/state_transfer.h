@@ -109,7 +109,7 @@ struct state_transfer {
   uint8_t provide_step; /* enum provide_step */
   struct request current, queue[STATE_QUEUE_MAX];
   uint32_t provide_id;  /* Identifies the current request to the application and the barrier. */
-  uint64_t hold_id;     /* Id of the hold that retains multicasts for the requester, or 0. */
+  uint64_t hold_id;     /* Id of the `hold` event that delays purging for the requester, or 0. */
   uint64_t last_hold;   /* Counts the requests to retain multicasts; makes hold_id unique. */
   uint64_t send_offset; /* Bytes of the current state sent so far. */
   uint64_t send_limit;  /* The application may write the state up to this offset. */
@@ -121,8 +121,8 @@ struct state_transfer {
   struct neap_timer stall_timer; /* Enforces stall_timeout. */
 };
 
-/* High bits for the ids in this layer's `hold` and `close_barrier` events, so that they cannot
- * collide with the ids chosen by other layers. */
+/* This layer sends `hold` events to delay purging, and `close_barrier` events to pause delivery. It
+ * sets these high bits in their ids to avoid collisions with the ids that other layers choose. */
 #define STATE_PROVIDER_HOLD ((uint64_t)1 << 40)
 #define STATE_BACKPRESSURE_HOLD ((uint64_t)1 << 41)
 #define STATE_REQUESTER_BARRIER ((uint64_t)1 << 42)
@@ -158,7 +158,8 @@ void state_fetch_start(struct state_transfer *s, const struct neap_get_state_eve
 /* Handles state_cancel: aborts the fetch in progress if it has this request_id. */
 void state_fetch_cancel(struct state_transfer *s, uint32_t request_id);
 
-/* Handles state_ready: the application has processed the messages that preceded state_begin. */
+/* Handles state_ready, which reports that the application has processed the messages that preceded
+ * the transfer. Starts installing the state if everything else has arrived. */
 void state_fetch_on_ready(struct state_transfer *s, uint32_t request_id);
 
 /* Handles state_consumed: acks the consumed bytes to the provider. */
@@ -203,8 +204,9 @@ void state_deliver(struct state_transfer *s, struct neap_batch *batch);
 /* Stops comparing a member's multicasts with the digests of the installed state. */
 void state_stop_filtering(struct state_transfer *s, struct state_peer *p);
 
-/* Advances `digest` to at least the start digest (if is_start) or the end digest of the last state
- * installed here. That state may include multicasts that this member has not received yet. */
+/* Raises the seqnos of `digest` to cover the last state installed here, which may include
+ * multicasts that this member has not received yet. `is_start` selects the digest from before that
+ * state's provider read it; otherwise the digest from afterwards is used. */
 void state_advance_digest(
   const struct state_transfer *s, struct neap_digest *digest, bool is_start);
 

@@ -2,7 +2,7 @@
  *
  *     outgoing   closed --send--> open (next id) --expiry or close operation--> closed
  *
- *     incoming   none --window start--> open --CLOSE, expiry or close operation--> closing
+ *     incoming   none --first seqno known--> open --CLOSE, expiry or close operation--> closing
  *                closing --all messages processed--> tombstone --expiry--> none
  *
  * A tombstone records the id, applied seqno and mode of a closed incoming connection. If the sender
@@ -17,8 +17,8 @@
  *     peer state and id counter   idle and outside the view for 2 * conn_close_timeout
  *
  * Invariant: the id counter outlives the peer's tombstone, so an id is not reused while the peer
- * remembers it. The exception is the eviction of non-members beyond DEPARTED_MAX. If a peer returns
- * after a tombstone has expired, applied but unacked messages may be delivered again.
+ * remembers it. As an exception, state is kept for at most DEPARTED_MAX non-members. If a peer
+ * returns after a tombstone has expired, applied but unacked messages may be delivered again.
  *
  * Resynchronization. A receiver buffers messages of an unknown connection ("early" messages) and
  * requests the start of the send window every sync_min_interval until the sender responds. Neap
@@ -32,8 +32,10 @@
  *
  * A delayed ack from before the receiver lost its state must not purge messages that the receiver
  * now expects. The sender rejects it because its timestamp precedes the request or its id is old.
- * A handshake changes only the id of a connection; `base` remains its original id. A receiver that
- * knows any id from `base` onwards keeps its position and buffer, and its SYNC counts as an ack. */
+ *
+ * A handshake gives the connection a new id but keeps its messages. SYNC_OK carries the original id
+ * as `base`. A receiver that knows any id from `base` onwards is still on the same connection, so
+ * it keeps its position and buffer. The `applied` seqno in its SYNC then counts as an ack. */
 
 #include "layers/unicast/unicast.h"
 

@@ -324,7 +324,8 @@ static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mo
                              .uses_acks = mode == NEAP_UNI_ACK_MODE));
 }
 
-/* Applies the `retransmission` mode (ack or nak) to all peers and starts waiting for their acks. */
+/* Switches all outgoing connections to the mode in the `retransmission` parameter (ack or nak).
+ * Then starts waiting for the peers to ack the mode change. */
 static void change_all_modes(struct unicast *u)
 {
   struct peer *p;

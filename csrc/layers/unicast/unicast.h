@@ -169,8 +169,8 @@ struct unicast {
   bool reconfig_pending; /* A change of `retransmission` awaits its reconfig_done event. */
   struct neap_timer mode_timer;
   uint32_t stamp; /* Logical timestamp of the last ack or sync request sent to any peer. */
-  /* Bytes passed up in the turn (pass over the stack's queued work) numbered `delivery_turn`. They
-   * have not reached the application's queue, so neap_rx_space does not reflect them yet. */
+  /* Bytes passed up in turn number `delivery_turn` (a turn is one run of the stack). They have not
+   * reached the application's queue, so neap_rx_space does not reflect them yet. */
   uint64_t bytes_this_turn, delivery_turn;
   /* Owned. Occupies the window slots of OOB messages that have already been delivered. */
   struct neap_msg *placeholder;
@@ -286,8 +286,8 @@ void neap_unicast_on_empty(
  * resynchronization and closes the incoming connection. Ignores the reply unless `stamp` is the
  * timestamp of this member's latest request to resynchronize. */
 void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp);
-/* Handles a receiver's request to resynchronize: advances the connection id once per nonce and
- * responds with SYNC_OK. */
+/* Handles SYNC, a receiver's request to resynchronize: gives the connection a new id and responds
+ * with SYNC_OK. A repeated SYNC, recognized by its nonce, does not change the id again. */
 void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
 /* Handles SYNC_OK, the sender's reply to a resynchronization request. Adopts the connection id in
  * it, sends a NAK for missing messages and responds with SYNC_ACK. Appends the messages that become

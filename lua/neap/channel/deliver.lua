@@ -274,7 +274,8 @@ function Dispatcher:retire()
   self.workers, self.max_slot = {}, -1
 end
 
---- If called from a message callback, returns the per-sender delivery state; otherwise nil.
+--- Returns the worker that runs the current message callback, or nil outside a callback. A worker
+--- delivers the messages of one sender.
 ---@return table|nil worker
 function Dispatcher:current()
   local co = coroutine.running()

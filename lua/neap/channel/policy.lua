@@ -54,10 +54,10 @@ function policy.ranks(members, addresses, answer)
 end
 
 --- Calls the application's "membership" handler to order the members of a proposed view.
----@param payload ffi.cdata* of the order_view event
+---@param payload ffi.cdata* the payload of the order_view event, which holds the proposed view
 ---@param handler function the policy
 ---@param report function called with a message if the policy raises or its result is invalid
----@return integer[] ranks empty for the default order
+---@return integer[] ranks 0-based indices into that view, in the new order; empty to keep the order
 function policy.run(payload, handler, report)
   local change = view_of(payload.view)
   local members, addresses = {}, {} -- Copies, because the handler may modify `change`.

@@ -323,8 +323,8 @@ local function should_scan(self, slot)
   return true
 end
 
---- Handles a sender's RPC replies and remote inspection requests out of order, when they are queued
---- behind messages that the application has not processed yet.
+--- Takes RPC replies and remote inspection requests out of a sender's inbox and handles them now.
+--- They would otherwise wait until the application has processed that sender's earlier messages.
 ---@param slot integer the sender's index in the peer table
 function Rpc:expedite(slot)
   if self.count > 0 then expedite_all(self, slot, "!") end

@@ -152,8 +152,9 @@ local function acks_on_delivery(sender, entry)
   return rsvp and rsvp.ack_on == "delivery"
 end
 
--- Returns an explanation if waiting for a send in the current message callback could deadlock.
--- `sent_in` is the id of the callback that made the send; nil means the current one.
+-- Returns an explanation if the current message callback could deadlock by waiting for the
+-- synchronous send `entry`, and nil otherwise. `sent_in` is the id of the callback that made the
+-- send; nil means the current one. `limit` is the timeout of the wait, if any.
 function Sender:deadlock_reason(entry, sent_in, limit)
   local worker = self.private.dispatcher:current()
   if not worker or not acks_on_delivery(self, entry) then return end

@@ -257,8 +257,9 @@ function steps.state_failed(self, fetch, item)
   fetch.waiter.wake(nil, item.code, item.text)
 end
 
--- Processes the queued events. One coroutine serves all transfers, so that the `abort` of a
--- cancelled transfer precedes the `begin` of the next even if handlers yield.
+-- Passes the queued state transfer events to the application's handlers. One coroutine serves all
+-- transfers. The `abort` handler of a cancelled transfer thus finishes before the `begin` handler
+-- of the next starts, even if it yields.
 local function process_queue(self)
   while #self.queue > 0 do
     local item = table.remove(self.queue, 1)

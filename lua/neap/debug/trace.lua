@@ -171,7 +171,7 @@ local function to_stdout(text) io.write(text, "\n") end
 ---@param world table
 ---@param options? neap.TraceOptions|neap.TraceFilter|function
 ---@return neap.Trace trace
----@return string|nil warning see trace.check_target
+---@return string|nil warning if the filter names a member that has not joined yet
 function trace.new(world, options)
   options = check_options(options)
   local warning = trace.check_target(world, options)

@@ -346,7 +346,8 @@ local function first_to_decode(entries)
   return 1
 end
 
---- Decodes a packet log. The result has these fields:
+--- Decodes a packet log for the report. A lane is a host's column in the diagram. A key identifies
+--- one message across all its transmissions. The result has these fields:
 ---
 ---     list                         the encoded packets
 ---     strings, templates, layers   the tables that the packets refer to

@@ -34,7 +34,8 @@ return function(world, path, options)
     return frames and { frames = frames, bytes = bytes, dropped = dropped } or nil
   end
   if type(path) ~= "string" or path == "" then
-    errors.raise("capture: expected a file name, or false to stop capturing")
+    errors.raise("capture: expected a file name, or false to stop capturing, got %s",
+      path == "" and "an empty string" or type(path))
   end
   local bytes, wall_clock = max_bytes(options or {}), world.wall_clock
   local ok, problem = core.capture(world.handle, path, bytes, wall_clock and wall_clock() or 0,

@@ -9,9 +9,10 @@
 --     on_delivery, after_delivery    during and just after a message callback
 --     next_time, on_idle             to find out how far the engine may run
 --
--- The engine thus receives the same calls in the same order and must reach the same hash. If the
--- position of an entry never occurs, the replay has diverged and an error is raised. Any other
--- input, for example from the REPL, detaches the player and discards the remaining entries.
+-- The engine thus receives the same calls in the same order, so the hash of all simulated events
+-- must equal the recorded one. If the replay never reaches the position of an entry, it has
+-- diverged and an error is raised. A call that is not from the recording, for example from the
+-- REPL, ends the replay and discards the remaining entries.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -441,15 +442,16 @@ local function find_halt(self)
   return entry and entry[1] == "halt" and { steps = entry.steps, items = entry.items } or nil
 end
 
--- Tests whether the engine stopped at `position`, where the recorded run also stopped (see
--- find_halt), rather than at a breakpoint that the user set during the replay.
+-- Tests whether the simulation is at `position`, a point where the recorded run halted. This tells
+-- a recorded halt from a breakpoint that the user set during the replay.
 local function is_at(self, position)
   local steps, items = core.sim_position(self.world.handle)
   return position and position.steps == steps and position.items == items
 end
 
 -- Replays a sim:step that ended because the simulation had no more work. The time limit `goal` is
--- checked after each step, because passing it to the engine would advance the clock to that time.
+-- checked here after each step. If the engine were given the limit, it would advance the clock to
+-- `goal` when it ran out of work.
 local function drive_until_idle(world, goal)
   local result = world:drive(FOREVER, false, nil, { once = true, again = function()
     return not core.halted(world.handle) and world:now() <= goal

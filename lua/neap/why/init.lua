@@ -110,8 +110,8 @@ local function has_high_retention(snapshot, channel)
     and snapshot:number(channel, "nakack", "retained_bytes") >= capacity * RETENTION_THRESHOLD
 end
 
--- Appends a diagnosis to `answers` for each stalled join, send, configuration change, state
--- transfer or purge of the channel. Returns `answers`.
+-- Appends an answer (an explanation, as why() returns it) to `answers` for each stalled join, send,
+-- configuration change, state transfer or purge of the channel. Returns `answers`.
 local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
     if answer and answer.stuck then answers[#answers + 1] = answer end

@@ -234,7 +234,8 @@ function inet:frame(frame)
   if version == 6 then ip6(self, bytes, frame) end
 end
 
---- Ends the capture: skips all gaps and delivers the buffered TCP data, with a nil frame.
+--- Ends the capture: passes the TCP data that is still buffered behind missing segments to the
+--- `tcp` callback. The callback's `frame` argument is nil for this data.
 function inet:finish()
   for _, stream in ipairs(self.streams) do
     while #stream.pending > 0 do skip_gap(self, stream, nil) end

@@ -37,7 +37,7 @@ describe("a deprecated name", function()
     local ann = sim:join("group", { stack = "lan", name = "ann",
       on = { trouble = function(warning) warnings[#warnings + 1] = warning.text end } })
     sim:run "5s"
-    -- This causes a warning, because ann has no message handler to consume the message.
+    -- Provoke a warning: ann has no message handler, so she never acks her own RSVP multicast.
     ann:send("x", { rsvp = true, wait = false, timeout = "1s" })
     sim:run "2s"
     assert.matches("handler", table.concat(warnings))
