@@ -21,7 +21,8 @@ static inline bool neap_seqno_after(uint64_t a, uint64_t b)
   return (int64_t)(a - b) > 0;
 }
 
-/* Returns true if low <= high <= NEAP_SEQNO_MAX and the two are close enough to be compared. */
+/* Returns true if low <= high <= NEAP_SEQNO_MAX and the two are less than 2^63 apart, as
+ * neap_seqno_after() requires. */
 static inline bool neap_seqno_range_valid(uint64_t low, uint64_t high)
 {
   return low <= high && high <= NEAP_SEQNO_MAX && high - low <= INT64_MAX;

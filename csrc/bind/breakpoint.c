@@ -139,8 +139,10 @@ static int sim_position(lua_State *L)
 }
 
 /* core.run(world, until?, settle?, once?, steps?, items?) -> "work" | "time" | "idle" | "stop"
- * Runs a simulation like core.step. Also returns "stop" at a breakpoint, after one step if `once`
- * is true, or on reaching the point (steps, items) that core.sim_position reported. */
+ * Runs a simulation until there is work for the application ("work") or virtual time reaches
+ * `until` ns ("time"). With `settle`, returns "idle" when only periodic activity remains. Returns
+ * "stop" at a breakpoint, after one step if `once` is true, or on reaching the position
+ * (steps, items) that core.sim_position reported. */
 static int run(lua_State *L)
 {
   static const char *const results[] = {"work", "time", "idle", "stop"};

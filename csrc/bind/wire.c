@@ -304,7 +304,7 @@ void neap_wire_single(struct neap_wire *wire, int version, const struct neap_wir
     addr_of(dest, &to), addr_of(src, &from));
 }
 
-/* Writes the current message without a packet header. */
+/* Appends wire->msg to the output buffer, with the given addresses but without a packet header. */
 void neap_wire_bare(
   struct neap_wire *wire, const struct neap_wire_value *dest, const struct neap_wire_value *src)
 {

@@ -185,10 +185,11 @@ int neap_channel_order_view(
 
 /* ---- State transfer ---- */
 
-/* Returns a digest of the multicasts that the application has processed, or NULL if no layer
- * provides one. The caller must unref it. If the digest is for a state transfer (`for_state`), the
- * result is also NULL while some messages are acked but not yet processed. This calls the layers
- * directly, so it must not be used while the stack is running a turn. */
+/* Returns a digest of the multicasts that the application has processed. The caller must unref it.
+ * Returns NULL if no layer provides digests. With `for_state` (the digest is for a state transfer),
+ * also returns NULL while some messages are acked but not yet processed.
+ *
+ * This function calls the layers directly, so do not use it while the stack is running. */
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state);
 
 /* The arguments of neap_channel_send_state. Pointers are borrowed. */
@@ -203,10 +204,14 @@ struct neap_state_args {
   uint64_t total_bytes;
 };
 
-/* Builds and sends one of the downward state transfer events of events.def. For state_read_begin
- * and state_read_end it takes the digest immediately, so the application must not apply a message
- * between sending state_read_begin and starting to read. Returns 0, NEAP_CLOSED unless the channel
- * is joined, or NEAP_REFUSED if the stack has no state transfer or `kind` is not such an event. */
+/* Sends a state transfer event of type `kind` (see events.def) down the stack.
+ *
+ * state_read_begin and state_read_end carry a digest of the messages processed so far, which is
+ * taken during this call. After sending state_read_begin, the application must therefore start
+ * reading its state before it processes another message.
+ *
+ * Returns 0 on success, or NEAP_CLOSED if the channel is not joined. Returns NEAP_REFUSED if the
+ * stack has no state transfer or `kind` is not a downward state transfer event. */
 int neap_channel_send_state(
   struct neap_channel *channel, unsigned kind, const struct neap_state_args *args);
 

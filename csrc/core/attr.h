@@ -44,8 +44,8 @@ struct neap_attr {
   uint8_t type;        /* enum neap_attr_type */
   uint8_t live;        /* enum neap_live */
   const char *choices; /* NEAP_CHOICE: space-separated names of the alternatives. */
-  /* For NEAP_NUMBER: names for special values, such as "auto=0". These may be outside [min,
-   * max]. */
+  /* NEAP_NUMBER: space-separated names for special values, such as "auto=0". A named value may be
+   * below `min` or above `max`. */
   const char *words;
   const char *text; /* NEAP_TEXT: the default. */
   /* Help text: what the attribute controls, what 0 means and when a change applies. */

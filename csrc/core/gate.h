@@ -45,9 +45,9 @@ struct neap_gate_class {
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
 };
 
-/* Sets the total bytes and messages, counted from the start, that this layer allows the application
- * to send to `peer` (NULL for multicasts). Wakes a blocked sender once every limiting layer has at
- * least half of its window free. */
+/* Sets how many bytes and messages this layer allows the application to send to `peer` (NULL for
+ * multicasts). The limits are cumulative: they include everything sent so far. A blocked sender is
+ * woken when every limiting layer again allows at least half of its largest recent allowance. */
 void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
@@ -89,7 +89,8 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
  * `writable` callback when the limit increases. */
 bool neap_gate_rsvp_available(struct neap_stack *stack);
 
-/* Accounts for an RSVP send after neap_gate_rsvp_available() returned true. */
+/* Counts one synchronous (RSVP) send against the limit on such sends. Call it only after
+ * neap_gate_rsvp_available() returned true. */
 void neap_gate_admit_rsvp(struct neap_stack *stack);
 
 /* Returns the bytes and messages that the application may send to `peer` now; UINT64_MAX if there

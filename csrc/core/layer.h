@@ -117,7 +117,7 @@ struct neap_class {
   void (*close)(struct neap_layer *layer);
 
   /* Asserts the layer's invariants, without side effects. While world->checking is set, it runs
-   * after every turn that leaves the stack idle. */
+   * whenever the stack has finished processing all queued messages and events. */
   void (*check)(const struct neap_layer *layer);
 
   uint8_t bypass; /* Bitwise OR of enum neap_bypass. */

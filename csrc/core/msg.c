@@ -1,5 +1,7 @@
-/* Allocation of messages and slabs. Descriptors are pooled per stack, because their size depends on
- * the stack's headers. Slabs are pooled per world, and small bodies are packed into shared ones. */
+/* Allocation of message descriptors (struct neap_msg) and slabs (reference-counted body buffers).
+ *
+ * Descriptors are pooled per stack, because their size depends on the stack's headers. Slabs are
+ * pooled per world (event loop or simulation). Several small bodies share one slab. */
 
 #include "core/msg.h"
 

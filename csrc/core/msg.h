@@ -142,7 +142,7 @@ struct neap_batch {
    * pushed. It lets the batch skip a layer without a scan of its messages. */
   uint64_t hdr_mask;
   bool mixed; /* The messages may differ in sender, OOB flag or multicast versus unicast. */
-  bool stray; /* The batch may contain a message marked NEAP_STRAY. */
+  bool stray; /* A message may have a header of a protocol that this stack lacks. */
 };
 
 /* ---- Messages ---- */

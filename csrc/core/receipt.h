@@ -26,7 +26,8 @@ struct neap_completion {
    * neap_msg_watch, and borrowed otherwise. */
   struct neap_peer *peer;
   uint32_t outstanding; /* Number of messages that the tracker is attached to. */
-  uint8_t event;        /* Kind of event to send, which also identifies the tracker's type. */
+  /* Kind of event that notifies the layer. It also tells which struct contains this one. */
+  uint8_t event;
   bool queued;
   bool notifying; /* The layer's event handler is running for this tracker. */
   bool closed;    /* Closed by the layer; freed as soon as it is no longer referenced. */
@@ -84,8 +85,8 @@ static inline void neap_receipt_attach(
  * no notification is queued for the tracker's layer yet. */
 void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
 
-/* Releases a seqno for which no message is passed up, such as a protocol message that the layer
- * consumed. `seqno` must be after `applied` and satisfy neap_receipts_can_track(). */
+/* Marks `seqno` as processed although no message goes to the application, for example because the
+ * layer consumed it. `seqno` must be after `applied` and satisfy neap_receipts_can_track(). */
 static inline void neap_receipt_release(struct neap_receipts *receipts, uint64_t seqno)
 {
   bool in_order = seqno == receipts->applied + 1 && receipts->applied == receipts->highest;

@@ -57,8 +57,8 @@ static unsigned build_configs(const struct neap_stack *stack, const struct neap_
 /* Appends a problem, on a line of its own, to the struct neap_text in `context`. */
 static void add_problem(void *context, const char *text)
 {
-  /* Problems have the form "file:line: text", but at run time the location is empty. Skip the ":
-   * ". */
+  /* Error messages have the form "file:line: text". A run-time change has no file or line, so skip
+   * the separator that is left at the start. */
   while (*text == ':' || *text == ' ') text++;
   struct neap_text *reason = context;
   neap_text_add(reason, "%s%s", reason->len ? "\n" : "", text);

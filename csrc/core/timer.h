@@ -46,7 +46,8 @@ void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_ti
 void neap_timer_init_background(
   struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
-/* Starts or restarts the timer to expire in `delay` ns. It never fires within the current turn. */
+/* Starts or restarts the timer to expire in `delay` ns. Even with a delay of 0, it fires only after
+ * the stack has returned to the event loop. */
 void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 
 /* Like neap_timer_start(), but does not postpone a timer that is already running. */

@@ -6,6 +6,9 @@
  *        delivered,    waiting for delivery,
  *        retained      possibly with gaps
  *
+ * `low` is the highest seqno removed, `hd` the highest delivered and `high` the highest added.
+ * `waiting` counts the stored messages after `hd`.
+ *
  * The window owns the messages in it. They are stored in a ring whose size is a power of two. The
  * ring grows with high - low, up to `max`, and shrinks again when it stays mostly empty.
  *

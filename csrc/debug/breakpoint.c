@@ -497,7 +497,9 @@ static bool find_type(const struct neap_header *header, const char *name, int64_
   return false;
 }
 
-/* Sets a field from a type name, member name or address. Returns false if `text` is invalid. */
+/* Parses `text` into the header field at `at`. The field "type" takes a message type such as
+ * "xmit_req". An address field takes a member's name or address. Returns false for invalid text or
+ * any other field. */
 static bool put_text(struct neap_msg *m, const struct neap_field *field,
   const struct neap_header *header, void *at, const char *text)
 {

@@ -1,5 +1,8 @@
 /* Breakpoints for the simulator (sim:stop_when in Lua).
  *
+ * The simulator runs one member's stack at a time. In each such "turn", the layers process the
+ * message batches and events that are queued in their mailboxes.
+ *
  * When a breakpoint hits, virtual time halts for all members. The exact point depends on the cause:
  *
  *     batch or event     in the middle of a turn, while the item is still in the layer's mailbox

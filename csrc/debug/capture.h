@@ -13,8 +13,10 @@
 
 struct neap_capture_options {
   const char *path;
-  uint64_t bytes;   /* Maximum file size. */
-  uint64_t seconds; /* Current Unix time, or 0 to use the world's clock for timestamps. */
+  uint64_t bytes; /* Maximum file size. */
+  /* Unix time at which the capture starts; packet timestamps count from it. With 0, they are the
+   * unadjusted monotonic or simulated time. */
+  uint64_t seconds;
   /* Record received packets as well as sent ones. In a simulation, where all members share the
    * capture, each packet would then appear twice. */
   bool arrivals;

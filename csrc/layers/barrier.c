@@ -46,7 +46,7 @@ struct barrier {
   /* The peer whose unicasts pass even a closed barrier. Owned reference, or NULL. */
   struct neap_peer *exempt_peer;
   struct neap_batch replayed_msgs; /* Multicasts replayed for a state transfer. */
-  struct neap_batch new_msgs;      /* Messages received for the first time. */
+  struct neap_batch new_msgs;      /* All other messages that wait for the barrier to open. */
   bool caught_up_pending;          /* A replay_caught_up event waits for the barrier to open. */
   bool replay_end_pending;         /* Send replay_end when the barrier opens. */
   bool backpressure; /* The buffer is full, so multicast acks and stability votes are withheld. */

@@ -1,10 +1,12 @@
 /* Failure detection by multicast heartbeats.
  *
- * Once per interval, each member multicasts a heartbeat, unless it has sent another multicast since
- * the previous tick. Any message from a member counts as a heartbeat. The same tick suspects the
- * members that have been silent for `timeout`, so a crash is detected between timeout and
- * timeout + interval after the last message. (A retransmission by a third member, see
- * nakack.xmit_from_random_member, counts for the original sender and can add a few seconds.)
+ * A timer ticks once per `interval`. At each tick a member multicasts a heartbeat, unless it has
+ * sent another multicast since the previous tick. Any message counts as a heartbeat.
+ *
+ * At each tick a member also suspects those that have been silent for `timeout`. A crash is thus
+ * detected between timeout and timeout + interval after the last message. This can take a few
+ * seconds longer with nakack.xmit_from_random_member, because a retransmission by a third member
+ * counts as a message from the original sender.
  *
  * Every member raises its own suspect events, and the membership layer decides which member acts on
  * them. A message from a suspect withdraws the suspicion (JGRP-1922).
@@ -31,8 +33,8 @@ enum {
   /* The heartbeat interval is at most timeout / 4. A member skips a heartbeat after any other
    * multicast, so it can be silent for two intervals. That is still only half a timeout. */
   MIN_TICKS_PER_TIMEOUT = 4,
-  /* Warn about a suspect that is still in the view after this many timeouts of silence. The
-   * coordinator may need 2.5 timeouts to suspect the same member. */
+  /* Warn about a suspect that is still in the view after this many timeouts of silence. An earlier
+   * warning could be wrong: effective_timeout() can extend the coordinator's timeout 2.5-fold. */
   WARN_AFTER_TIMEOUTS = 3,
 };
 

@@ -101,7 +101,7 @@ static void skip_to(struct fifo *f, struct peer *p, uint64_t seqno, struct neap_
     p->next_seqno++;
     f->skipped++;
   }
-  /* After one pass over the slots the buffer is empty, so skip the remainder in one step. */
+  /* If the loop did not reach `seqno`, it has emptied the buffer, so jump straight there. */
   f->skipped += seqno - p->next_seqno;
   p->next_seqno = seqno;
 }

@@ -114,8 +114,9 @@ static const struct neap_attr frag_attrs[] = {
     .doc = "Time to keep a partially reassembled unicast after its sender leaves the view, in "
            "case the rest still arrives. 0 discards it at the view change."},
   {NEAP_GAUGE, "effective_frag_size", AT(effective_frag_size), "bytes",
-    .doc = "Fragment size in use: the `frag_size` parameter, adjusted to the size limit of the "
-           "lower layers and to the `max_message` parameter."},
+    .doc = "Fragment size in use. It is `frag_size`, capped at the largest payload that the lower "
+           "layers accept. It is raised if a message of `max_message` bytes would otherwise need "
+           "more than 65,536 fragments."},
   {NEAP_GAUGE, "partials", AT(partials), "messages",
     .doc = "Number of messages currently being reassembled."},
   {NEAP_GAUGE, "partial_bytes", AT(partial_bytes), "bytes",

@@ -54,7 +54,8 @@ struct ping_peer {
   uint32_t view_size;             /* As last reported by the peer; 0 if unknown. */
   uint8_t flags;                  /* PING_JOINED and PING_COORDINATOR. */
   bool lookup_queued;             /* The next lookup request will list this peer. */
-  bool lookup_sent;               /* A lookup was sent; the response will raise peer_resolved. */
+  /* The peer's name and physical address were requested. The response raises peer_resolved. */
+  bool lookup_sent;
 };
 
 struct ping {
@@ -68,7 +69,8 @@ struct ping {
 
   struct neap_addr physical_addr; /* This member's IP address and port. */
   bool leaving;                   /* This member is leaving and no longer answers requests. */
-  struct neap_timer lookup_timer; /* Zero-delay timer that batches lookups into one request. */
+  /* Zero-delay timer that combines address lookups into one request. */
+  struct neap_timer lookup_timer;
 
   /* The current or most recent discovery round. Times are in nanoseconds. */
   struct {
@@ -313,7 +315,8 @@ static void on_find_members(struct ping *p, const struct neap_find_members_event
   query_physical_addr(p);
 }
 
-/* Shortens discovery after a coordinator has responded, unless the full timeout was requested. */
+/* Handles a coordinator's response: discovery then waits at most `linger` for further responses.
+ * It keeps its full timeout if break_on_coord is off or all responses were asked for. */
 static void on_coordinator_found(struct ping *p)
 {
   uint64_t now = neap_now(&p->layer), linger = LINGER_FACTOR * (now - p->round.started_at);

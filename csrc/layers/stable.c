@@ -119,7 +119,7 @@ struct stable {
   uint32_t votes;  /* Number of members that have voted in this round. */
   bool collecting; /* The coordinator has asked for this round's votes with COLLECT. */
 
-  /* The last stability round that the coordinator completed in this view. */
+  /* At the coordinator: the result of the last stability round completed in this view, if any. */
   bool has_result;
   struct progress *result;
   uint64_t *result_slowest; /* For each sender, the rank of the member that was furthest behind. */
@@ -169,9 +169,9 @@ static const struct neap_attr stable_attrs[] = {
            "reset the byte count."},
   {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_MS(20), NEAP_MS(1), NEAP_S(10),
     .live = NEAP_NOW,
-    .doc = "Minimum time between this member's stability votes (STABLE gossip); if 250 us times "
-           "the group size is shorter, that is used instead. Also the initial delay before a "
-           "vote is repeated. A change applies to the next vote."},
+    .doc = "Minimum time between this member's stability votes (STABLE gossip). The effective "
+           "minimum is at most 250 us per group member. This parameter is also the initial "
+           "delay before an unanswered vote is resent. A change applies to the next vote."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
     .live = NEAP_NOW,
     .doc = "Maximum time that a join or state transfer may keep messages from becoming stable "
@@ -244,8 +244,8 @@ static bool is_suspended(const struct stable *s)
   return s->suspensions || (s->hold_list && s->view && !neap_view_all_neap(s->view));
 }
 
-/* Returns true if stability is suspended, or if votes must be capped at a digest that is not known
- * yet. */
+/* Returns true if this member must not send a stability vote now. Either stability is suspended, or
+ * a join or state transfer has asked to retain messages but has not yet said from which seqnos. */
 static bool is_voting_blocked(const struct stable *s)
 {
   for (const struct hold *h = s->hold_list; h; h = h->next)
@@ -529,9 +529,9 @@ static void on_periodic_timer(struct neap_layer *layer, struct neap_timer *timer
   restart_periodic_timer(s);
 }
 
-/* Fills s->input with this member's vote: the local digest, lowered to any digest that is retained
- * for a join or state transfer. Returns false if the digest omits a member of the view or yields an
- * invalid range. */
+/* Builds this member's stability vote in s->input from its local `digest`. Seqnos are lowered where
+ * necessary, so that messages needed by a join or state transfer are not purged. Returns false if
+ * the digest omits a member of the view or yields an invalid seqno range. */
 static bool build_vote(struct stable *s, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < member_count(s); i++) {

@@ -212,7 +212,9 @@ static bool spin(struct real *real)
   return false;
 }
 
-/* Waits for a packet, a watcher, the next timer or `until`, and adapts the spin limit. */
+/* Waits for a packet, a watched descriptor, the next timer or the time `until`. After recent
+ * traffic it busy-polls before blocking. If it then blocks only briefly, the next call may poll for
+ * longer. */
 static void wait_for_work(struct real *real, uint64_t until)
 {
   struct neap_world *world = &real->world;

@@ -160,7 +160,7 @@ enum encoding {
   IP,           /* IP address and port, without the leading address kind byte */
   IP_OPT,       /* presence flag, then IP */
   STR,          /* presence flag, then TEXT */
-  TEXT,         /* length of `width` bytes, then the content */
+  TEXT,         /* a length prefix that occupies `width` bytes, then the content */
   TEXT_OPT,     /* like TEXT, but length -1 means null */
   COMPOUND,     /* compound value that cannot be null */
   COMPOUND_OPT, /* presence flag, then a compound value */

@@ -293,7 +293,7 @@ void neap_sim_rules_free(struct sim *sim);
 
 enum rule_verdict {
   VERDICT_FORWARD, /* The caller must schedule the packet, which may have been modified. */
-  VERDICT_DELAYED, /* Only delayed messages remain, and they are already scheduled. */
+  VERDICT_DELAYED, /* Rules delayed all surviving messages; the caller schedules nothing. */
   VERDICT_DROPPED, /* Every message was dropped. */
 };
 

@@ -28,9 +28,8 @@ enum {
   NEAP_PATTERN_SLOTS = 4,      /* Maximum number of headers in a cached pattern. */
   NEAP_PATTERN_HDR_WORDS = 40, /* Maximum total size of the header structs, in words. */
   NEAP_PATTERN_SLICES = 4,     /* Maximum number of fields that point into the packet. */
-  /* Number of 64-bit words that are copied to put one cached header into a message. A fixed size
-   * lets the compiler inline the copy. For a shorter header, the excess spills into the message's
-   * following header slots. */
+  /* Maximum size of one cached header, in 8-byte words. For speed, this many words are always
+   * copied into a message, so copying a shorter header also overwrites the memory after it. */
   NEAP_PATTERN_BLOCK = 8,
   /* Number of cached patterns: typically one for multicasts and one for unicasts. */
   NEAP_PATTERNS = 2,

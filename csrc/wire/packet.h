@@ -61,7 +61,8 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
 
 /* Information about a decoded message that is not stored in struct neap_msg. */
 struct neap_decode_info {
-  /* The message's own addresses, or else those of the enclosing message list; may be null. */
+  /* The message's destination and source, taken from the enclosing bundle if the message omits
+   * them. Either can be the null address; a null `dest` means a multicast. */
   struct neap_addr dest, src;
   uint16_t stray_protocol;       /* Id of a known protocol that this stack lacks, or 0. */
   uint16_t skipped;              /* Number of unknown extension headers that were skipped. */

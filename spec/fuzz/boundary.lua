@@ -1,5 +1,5 @@
--- Sets decoded fields of a packet to boundary values: the limits of the integer types, and the
--- distances at which windows end and comparison by signed difference changes its result.
+-- Sets decoded fields of a packet to boundary values. These are the limits of the integer types,
+-- seqnos at the edge of a window, and values so far apart that their signed difference overflows.
 --
 -- Messages are classified by their headers and header types. Each mutator attacks a random subset
 -- of the classes (swarm testing, Groce et al. 2012), so that the group lives long enough to reach

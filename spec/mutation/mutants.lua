@@ -547,7 +547,7 @@ return {
       from = "if (s->is_open && s->replay && nakack_has_gap(s->replay)) return;",
       to = "" },
     { id = 979, specs = { "layers/check/check_spec" },
-      output = "has a hold from",
+      output = "asked to retain them from",
       from = "if (entry && entry->delivered < limit) limit = entry->delivered;",
       to = "(void)entry;" },
   },
@@ -844,7 +844,7 @@ return {
       from = "(struct progress){entry->delivered, entry->received}",
       to = "(struct progress){entry->received, entry->received}" },
     { id = 978, specs = { "layers/check/check_spec" },
-      output = "has a hold from",
+      output = "asked to retain them from",
       from = [[if (cap && neap_seqno_after(s->input[i].applied, cap->delivered))
         s->input[i].applied = cap->delivered;]],
       to = "(void)cap;" },

@@ -137,7 +137,7 @@ local function run(page)
 end
 
 --- Starts Chromium with a blank page. The caller must close the page.
----@param options table `width`, `height` and optionally `scheme`
+---@param options table `width` and `height` in pixels; `scheme` is "light" (default) or "dark"
 function chromium.start(options)
   local page = setmetatable({ last = 0, events = {} }, Page)
   run(page)

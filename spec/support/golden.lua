@@ -76,7 +76,7 @@ function golden.view_id(id)
   return id and { creator = golden.addr(id.creator), number = id.id }
 end
 
---- Converts a full view, a delta view or a merge view.
+--- Converts a full, delta or merge view in a JGroups test vector to Neap's decoded form.
 function golden.view(view)
   view = non_null(view)
   if not view then return nil end

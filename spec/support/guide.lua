@@ -96,10 +96,10 @@ local function run_lua(run, body, rest)
   run.lua_blocks = run.lua_blocks + 1
 end
 
---- Executes a guide. Raises an error for the first block that fails.
+--- Runs the code blocks of a Markdown guide. Raises an error for the first block that fails.
 ---@param path string the Markdown file
----@param check function Called at the end with a table that has the counts `lua_blocks`, `commands`
----  and `sessions`, and `dir`, the directory, which is removed afterwards.
+---@param check function Called at the end with a table. `lua_blocks`, `commands` and `sessions`
+---  count what was run. `dir` is the temporary working directory, which is removed afterwards.
 function guide.run(path, check)
   local text = assert(fs.read_file(path))
   local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {},

@@ -255,8 +255,9 @@ local function find_offset(stream, entries, received, member, first)
   end
 end
 
---- Returns true if the callbacks for this message and its predecessors have returned at `address`.
---- Predecessors are ignored in out-of-band streams and in streams that lost connection state.
+--- Returns true if the member at `address` has finished processing the message `entry` and all
+--- earlier messages of the same stream. The earlier ones are not required if the stream is out of
+--- band or has lost its connection state.
 function Oracle:delivered(entry, address)
   local member = self.members[address]
   if not member then return false end

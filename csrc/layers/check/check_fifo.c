@@ -103,7 +103,7 @@ static void check_regular(struct neap_layer *layer, struct stream_state *rx,
   if (position < rx->next)
     neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu",
       name, kind, (unsigned long long)position, (unsigned long long)rx->next);
-  /* Gaps in own messages may be due to NO_LOOPBACK. */
+  /* Allow gaps in this member's own messages: it does not receive those sent with NO_LOOPBACK. */
   else if (position > rx->next && !m->from->self)
     neap_checker_violation(layer, "%s's %s #%llu was delivered after a gap, expected #%llu", name,
       kind, (unsigned long long)position, (unsigned long long)rx->next);

@@ -156,7 +156,8 @@ static const char *describe_violation(const struct request *req, const struct re
 }
 
 /* Checks one receiver of a successful synchronous send and reports any violation. Returns false if
- * it must be checked again later. */
+ * the check must be repeated later, for example because the receiver is paused or has acked the
+ * message without passing it up yet. */
 static bool check_target(struct check_rsvp *c, const struct request *req, struct neap_peer *target)
 {
   struct neap_layer *layer = &c->layer;

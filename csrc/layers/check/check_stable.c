@@ -126,7 +126,7 @@ static void check_holds(struct check_stable *c, const struct neap_layer *holder,
       p->digest && remote ? neap_digest_find(p->digest, remote) : NULL;
     if (entry && highest_purged > entry->delivered)
       neap_checker_violation(&c->layer,
-        "%s's multicasts are purged up to #%llu, but %s has a hold from #%llu",
+        "%s's multicasts are purged up to #%llu, but %s asked to retain them from #%llu",
         neap_peer_text(sender, name), (unsigned long long)highest_purged,
         neap_peer_text(neap_self(holder), holder_name), (unsigned long long)entry->delivered + 1);
   }

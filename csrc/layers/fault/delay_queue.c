@@ -1,4 +1,5 @@
-/* A binary min-heap of delayed messages, ordered by key and then by arrival. See selector.h. */
+/* A binary min-heap of delayed messages; see selector.h. The caller gives each message a sort key,
+ * such as its release time. Messages with equal keys leave in arrival order. */
 
 #include "layers/fault/selector.h"
 

@@ -63,7 +63,8 @@ static int extract_direction(struct neap_selector *selector, struct neap_rule_te
     }
     bool up = terms[r].text && !strcmp(terms[r].text, "up");
     if (!up && (!terms[r].text || strcmp(terms[r].text, "down") != 0)) {
-      snprintf(reason, size, "rule key 'direction' must be 'up' or 'down'");
+      snprintf(reason, size, "rule key 'direction' must be 'up' or 'down', got %.40s",
+        terms[r].text ? terms[r].text : "a number");
       return NEAP_CONFIG;
     }
     selector->up = up;

@@ -273,7 +273,8 @@ static struct flow_peer *peer_state(struct neap_flow *f, struct neap_peer *peer)
   return c;
 }
 
-/* Gives a new member full credits in both directions, or removes a departed member's limit. */
+/* Records whether peer `c` is in the view (`member`). A peer that joins starts with full credits in
+ * both directions. A peer that leaves no longer limits this member's sends. */
 static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
 {
   if (c->is_member == member) return;
@@ -316,9 +317,9 @@ static bool costs_credits(const struct neap_msg *m)
   return m->len && !(m->flags & NEAP_NO_FC) && !(m->marks & NEAP_REPLAYED);
 }
 
-/* Spends credits for multicasts. The send limit needs an update only in the rare case that a
- * message's cost in credits differs from the bytes that the send gate counted for it
- * (m->charge). */
+/* Spends credits for a batch of multicasts. The stack has already counted m->charge bytes against
+ * the application's send limit for each message. That normally equals the cost in credits, so the
+ * limit is updated only if the two differ. */
 static void spend_mcast(struct neap_flow *f, const struct neap_batch *batch)
 {
   uint64_t charged = 0, spent = 0, mismatch = 0;

@@ -356,7 +356,8 @@ static bool consult_policy(struct gms *g, bool with_joiners)
   return true;
 }
 
-/* Resumes the view change after the policy has answered or timed out. */
+/* Resumes a view change that waited for the application's membership policy to order the members.
+ * Called when the policy has answered or timed out. */
 static void resume_view_change(struct gms *g)
 {
   g->policy.decided = true;
@@ -369,7 +370,7 @@ void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *ev
   const struct neap_view *view = g->policy.proposal;
   const struct neap_msg *m = event->ranks;
   uint16_t index;
-  /* Ignore an answer that is late or refers to a superseded proposal. */
+  /* Ignore the membership policy's answer if it is late or is for an earlier proposed view. */
   if (!view || g->policy.decided || event->proposal_id != g->policy.proposal_id) return;
   bool is_valid = m && m->len == view->count * sizeof index;
   for (uint32_t i = 0; is_valid && i < view->count; i++) {

@@ -420,25 +420,27 @@ void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer);
  * or after name_timeout at the latest. */
 void gms_deliver_view(struct gms *g, struct neap_view *view);
 
-/* Passes the messages up, or queues them until the next view is delivered. Takes ownership of the
- * messages and leaves `batch` empty. */
+/* Passes the messages up. Queues them instead if no view has been delivered yet, or if a view is
+ * waiting for name lookups. Takes ownership of the messages and leaves `batch` empty. */
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
 
-/* While messages are queued behind an undelivered view, queues their `stored` (RSVP message
- * received) events too. Returns true if it took over the contents of `event`. */
+/* Queues a `stored` event, which reports the arrival of an RSVP message, if incoming messages are
+ * currently waiting for a view to be delivered. Returns true if the event was queued; the queue
+ * then owns its contents. */
 bool gms_defer_event(struct gms *g, struct neap_event *event);
 
 /* If a view is waiting for names, delivers it now, followed by the queued events and messages. */
 void gms_flush_deferred(struct gms *g);
 
-/* Frees the queued events without delivering them. */
+/* Frees the events that gms_defer_event() has queued, without delivering them. */
 void gms_free_deferred_events(struct gms *g);
 
 /* Incoming application unicasts normally skip this layer. Disables that shortcut while messages
  * must be queued behind an undelivered view. */
 void gms_update_bypass(struct gms *g);
 
-/* Marks `peer` as resolved and delivers the deferred view if no other member is unresolved. */
+/* Records that discovery has found the name or physical address of `peer`. If a view was waiting
+ * only for this lookup, passes that view up. */
 void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
 
 /* Called when `peer` opens a new unicast connection. Unicasts from its old connection may be queued
@@ -446,7 +448,8 @@ void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
  * because upper layers must get those unicasts before the connection_opened event. */
 void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer);
 
-/* Looks up the unresolved members of the deferred view, or delivers it if no attempt is left. */
+/* Runs while a view waits for the names or physical addresses of its new members. Asks discovery
+ * for those that are still unknown. After the last attempt, passes the view up without them. */
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 #endif

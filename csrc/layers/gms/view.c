@@ -85,7 +85,8 @@ void gms_send_view(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
-/* Only views and view acks are resent; join and leave requests have their own timeouts. */
+/* Resends the view or view ack that a reset of the unicast connection to `to` may have discarded.
+ * Join and leave requests are not resent here, because they have their own timeouts. */
 void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
 {
   const struct neap_view *view = gms_view(g);

@@ -528,7 +528,8 @@ static bool mark_unrecoverable(struct stream *s, uint64_t low)
 void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low)
 {
   n->stats.purge_notices_received++;
-  /* If messages to be redelivered on top of the new state are purged, restart the transfer. */
+  /* A state transfer must redeliver the multicasts that the state does not include. If the sender
+   * has purged some of them, the transfer has to restart. */
   if (s->replay && nakack_has_gap(s->replay) && mark_unrecoverable(s->replay, low))
     neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up, .code = NEAP_RESET));
   if (!mark_unrecoverable(s, low)) return;

@@ -519,8 +519,9 @@ static const struct neap_op nakack_ops[] = {
   {0},
 };
 
-/* Adds the member to the event's list if it has not confirmed all local multicasts. The reported
- * seqno is exact only while this sender requests acks; otherwise it is a lower bound. */
+/* Adds s->peer and its highest acked seqno to the event's list, unless it has acked all of this
+ * member's multicasts. While this member requests no acks, the peer may be further ahead than that
+ * seqno shows. */
 static void add_if_lagging(
   const struct nakack *n, struct neap_get_laggards_event *event, const struct stream *s)
 {

@@ -98,8 +98,9 @@ struct nak_state {
   uint8_t gap_backoff;                      /* gap_delay is scaled by 2^gap_backoff. */
   uint8_t gap_successes;                    /* Gaps filled, counted towards lowering gap_backoff. */
   uint8_t retry_backoff;                    /* The retry interval is scaled by 2^retry_backoff. */
-  uint8_t retry_successes; /* Gaps filled, counted towards lowering retry_backoff. */
-  bool retry_backed_off;   /* retry_backoff was already raised since the last retry. */
+  /* Retransmissions that filled a gap. After BACKOFF_DECAY_REPAIRS, retry_backoff drops by 1. */
+  uint8_t retry_successes;
+  bool retry_backed_off; /* retry_backoff was already raised since the last retry. */
 };
 
 /* The acks that this member sends for one stream. */
@@ -200,8 +201,8 @@ struct nakack_pacing {
   struct neap_gate_position budget; /* Body bytes and messages allowed in flight. */
   uint64_t mean_len;                /* Mean body length used for `budget`; 0 if unknown. */
   uint64_t received_bytes, received_messages; /* Totals known to have reached every member. */
-  /* Ring of checkpoints. Each records how much this member had sent when it announced its highest
-   * seqno, and is kept until that seqno has reached every member. */
+  /* This sender records a checkpoint whenever it announces its highest seqno. The checkpoint stays
+   * in this ring until every member reports that it has received that seqno. */
   struct checkpoint checkpoints[NAKACK_MAX_CHECKPOINTS];
   uint32_t first, count; /* Start and length of the ring. */
 };
@@ -360,7 +361,8 @@ void nakack_update_limits(struct nakack *n);
  * flight, and purges the messages that only departed members still needed. */
 void nakack_sender_on_view(struct nakack *n);
 
-/* Returns true if highest-seqno announcements currently ask the receivers for an ack. */
+/* Returns true if this sender currently asks for acks when it announces its highest sent seqno.
+ * It always does in ack mode. In nak mode it does so only when needed, as during a mode change. */
 bool nakack_solicits_acks(const struct nakack *n);
 
 /* Returns true if another member has not acked all multicasts and xmit_interval is not 0. */
@@ -390,7 +392,8 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
 /* Treats a stable seqno of the local stream as an ack from every member. */
 void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno);
 
-/* Handles the NAK `m`: retransmits, or suppresses a local NAK for the same messages. */
+/* Handles the NAK `m`. If it asks this member for messages, retransmits them. If it is a multicast
+ * NAK meant for another sender, suppresses this member's own NAK for the same messages. */
 void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *hdr);
 
 /* ---- receiver.c ---- */
@@ -443,7 +446,8 @@ void nakack_on_window_advanced(struct nakack *n, struct stream *s);
 /* Requests the stream's missing messages without waiting for a timer. */
 void nakack_send_naks_now(struct nakack *n, struct stream *s);
 
-/* Stops or restarts NAKs and announcements after a change of xmit_interval. */
+/* Applies a new xmit_interval to the timers that repeat NAKs and announce the highest sent seqno.
+ * An interval of 0 stops them. */
 void nakack_on_xmit_interval_changed(struct nakack *n);
 
 /* Updates the repair_time gauge (from detecting a gap to filling it) if the message being timed has
@@ -494,7 +498,8 @@ void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest);
 /* Undoes nakack_hold(), so that acks and purging can advance. Ignores an unknown id. */
 void nakack_release(struct nakack *n, uint64_t id);
 
-/* Returns the seqno after which nakack_hold() retains the messages of `peer`, or UINT64_MAX. */
+/* Returns the highest seqno of `peer` that may be acked or purged while nakack_hold() retains the
+ * later messages. Returns UINT64_MAX if no such request covers `peer`. */
 uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer);
 
 /* Checks whether the duplicate `m` must be redelivered for a state transfer. If so, takes ownership

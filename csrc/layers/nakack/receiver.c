@@ -124,8 +124,8 @@ static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, stru
   neap_batch_push(out, m);
 }
 
-/* Counts `m` as kept in the window to answer other members' NAKs (xmit_from_random_member). Returns
- * a clone to deliver. */
+/* Returns a clone of `m` to deliver. The original stays in the receive window, so that this member
+ * can answer other members' NAKs for it (xmit_from_random_member). */
 static struct neap_msg *retain_copy(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   struct neap_msg *up = neap_msg_clone(m);

@@ -16,7 +16,8 @@
 #include "layers/nakack/nakack.h"
 
 enum {
-  /* An advertised receive window is rounded up to about one datagram, to guarantee progress. */
+  /* A receiver that advertises a smaller buffer is assumed to have this many bytes, about one
+   * datagram, so that the sender can always make progress. */
   MIN_RECEIVE_WINDOW = 64000,
   /* More data in flight does not raise throughput, and retransmissions would queue behind it. */
   MAX_AUTO_IN_FLIGHT = 2000000,
@@ -42,8 +43,10 @@ enum {
  *
  * Invariant: checkpoints are in increasing seqno order and never beyond win.high. */
 
-/* Estimated wire bytes of a message's headers, and of a whole message whose size is unknown. */
-enum { HEADER_OVERHEAD = 80, ASSUMED_MESSAGE_SIZE = 256 };
+enum {
+  HEADER_OVERHEAD = 80,       /* Estimated size of a message's headers on the wire, in bytes. */
+  ASSUMED_MESSAGE_SIZE = 256, /* Wire bytes assumed for a message whose size is unknown. */
+};
 
 /* Returns the total bytes of the multicasts sent so far, whether purged or still retained. */
 static uint64_t total_bytes_sent(const struct nakack *n)
@@ -711,7 +714,8 @@ static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
   neap_pass_down_msg(&n->layer, m);
 }
 
-/* Retransmits one stored message. Returns its cost in bytes (at least 1), or 0 if suppressed. */
+/* Retransmits one stored message and returns its cost in bytes (at least 1). Sends nothing and
+ * returns 0 if a recent retransmission is probably still on its way to the requester. */
 static uint64_t retransmit(
   struct nakack *n, struct stream *stream, uint64_t seqno, struct requester requester)
 {

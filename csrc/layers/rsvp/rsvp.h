@@ -17,8 +17,8 @@ enum resend { RESEND_AUTO, RESEND_BEACON, RESEND_PAYLOAD, RESEND_OFF };
 enum {
   RSVP_BUCKETS = 256, /* Hash buckets; 16 requests each at the default max_pending. */
   RSVP_IDS = 1 << 16, /* The id in the JGroups header has 16 bits. */
-  /* Maximum number of messages per sender that are remembered as acked while a lower layer still
-   * buffers them. Beyond it, the oldest is forgotten. Equals the default of max_pending. */
+  /* A receiver may ack a message that a lower layer still buffers. It remembers this many such acks
+   * per peer, to avoid acking twice, then forgets the oldest. Equals the default max_pending. */
   RSVP_MAX_EARLY_ACKS = 4096,
 };
 
@@ -49,14 +49,14 @@ struct request {
   uint64_t deadline;  /* Time at which the request fails; 0 for no timeout. */
   uint64_t beacon_at; /* Time of the next beacon (reminder to ack); 0 if disabled. */
   uint64_t interval;  /* Current interval between reminders to ack. */
-  /* If gms made this request to learn when all members have received a new view, the number of that
-   * view. Otherwise 0. */
+  /* If gms made this request to learn that all members have received a view: the number of that
+   * view. 0 for a request from the application. */
   uint64_t sync_id;
   uint32_t request_id;     /* Identifies the request to the channel. */
   uint32_t count, waiting; /* Number of targets, and of those in state WAITING. */
   uint16_t id;             /* Id in the JGroups RSVP header; reusable once this struct is freed. */
   uint8_t ack_on;          /* enum neap_ack_on */
-  bool id_only;            /* A receiver runs JGroups, so no extension header is sent. */
+  bool id_only;            /* A receiver runs JGroups, so only the JGroups header is sent. */
   bool in_flight;          /* The request has been sent. */
   /* The result was reported. The request still reserves `id`, so that a late ack cannot be mistaken
    * for the ack of a new request. */
@@ -147,8 +147,8 @@ void neap_rsvp_on_xmit_mode(struct rsvp *r, const struct neap_event *event);
 void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_peer *peer);
 /* Reschedules all reminders to ack after a change of `resend` or `resend_interval`. */
 void neap_rsvp_reschedule_beacons(struct rsvp *r);
-/* Sets how many more synchronous sends can start without blocking, given max_pending and the free
- * ids. */
+/* Tells the stack how many more synchronous sends can start without blocking. Each one counts
+ * against max_pending and needs an unused 16-bit id for its RSVP header. */
 void neap_rsvp_update_gate(struct rsvp *r);
 /* Frees all requests without reporting results. */
 void neap_rsvp_free_requests(struct rsvp *r);

@@ -139,7 +139,8 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   neap_rsvp_update_gate(r);
 }
 
-/* Stops waiting for the ack of `t`. If it was the last one, finishes and frees the request. */
+/* Stops waiting for the ack of receiver `t`. `state` (enum target_state) gives the reason, such as
+ * ACKED or LEFT. If no other ack is outstanding, finishes and frees the request. */
 static void resolve_target(struct rsvp *r, struct request *req, struct target *t, unsigned state)
 {
   t->state = (uint8_t)state;
@@ -198,7 +199,7 @@ void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
     if (req->to) { /* The reset may have discarded the request's message. */
       r->resets++;
       finish_request(r, req, NEAP_RESET);
-    } else { /* A multicast is unaffected, but the peer's ack may have been lost. */
+    } else { /* A unicast connection reset cannot lose a multicast, but it can lose the ack. */
       expedite_beacon(r, req);
     }
   }

@@ -346,9 +346,9 @@ void settings_resend_table(struct settings *s, struct neap_peer *to)
   if (p->has_status && s->epoch && !s->round.committed) send_table(s, to, false);
 }
 
-/* Called when every member has reported its settings, so the coordinator has the newest. They
- * reveal the outcome of requests made to an earlier coordinator, so send them to those
- * requesters. */
+/* Called when every member has reported its settings, so this coordinator has the newest table.
+ * Sends that table to the members that requested a change from an earlier coordinator and got no
+ * answer. The table shows them whether their change was committed. */
 static void on_all_statuses(struct settings *s)
 {
   settings_resolve_orphans(s);

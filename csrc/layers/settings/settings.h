@@ -82,9 +82,10 @@ struct outcome {
 
 /* The coordinator's state for each member. */
 struct peer {
-  bool has_layer;        /* The member has ever sent STATUS, so its stack has this layer. */
-  bool has_status;       /* The member has reported its settings (STATUS) in this view. */
-  bool has_orphans;      /* The member awaits the outcome of requests to an earlier coordinator. */
+  bool has_layer;  /* The member has ever sent STATUS, so its stack has this layer. */
+  bool has_status; /* The member has reported its settings (STATUS) in this view. */
+  /* The member has orphans: change requests that an earlier coordinator never answered. */
+  bool has_orphans;
   bool response_pending; /* The member has not yet answered the current PREPARE or COMMIT. */
 };
 
@@ -217,7 +218,8 @@ int settings_prepare(struct settings *s, const struct table *table, struct neap_
  * conflicting local parameter changes. */
 void settings_clear_prepared(struct settings *s);
 
-/* Handles PREPARE from the coordinator: prepares `table` and replies with VOTE. */
+/* Handles PREPARE from the coordinator. Validates the proposed settings in `table`, stores them if
+ * they are valid, and replies with a VOTE that accepts or refuses them. */
 void settings_on_prepare(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table);
 

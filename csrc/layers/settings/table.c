@@ -198,8 +198,8 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
     struct neap_change change = {0};
     bool known = find_entry(s->current.text, entry.name, &old);
     bool unchanged = known && !compare_slices(old.value, entry.value);
-    /* Report a parameter that this stack lacks only if its setting is new or changed. Otherwise it
-     * would make this member refuse every later change. */
+    /* The table may name a parameter that this stack lacks. Treat that as a problem only if the
+     * entry is new or changed, or one old entry would make this member refuse all later changes. */
     if (!find_attr(s, entry.name, &change, unchanged ? NULL : &plan->problems)) continue;
     if (unchanged && slice_equals(entry.value, format_current_value(&change, value))) continue;
     change.is_local = !known;

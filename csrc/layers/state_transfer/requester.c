@@ -315,8 +315,8 @@ static void send_request(struct state_transfer *s)
                                     .view = s->layer.view->number}));
 }
 
-/* Warns but does not fail the transfer: a request that waits in the provider's queue cannot be
- * distinguished from one that the provider's stack has dropped. */
+/* Warns that the provider has not answered the state request. The transfer does not fail, because
+ * the request may just be waiting in the provider's queue. */
 void state_on_response_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;

@@ -75,19 +75,19 @@ struct state_transfer {
   uint64_t skipped, replayed, stale, malformed, backpressure_events;
 
   /* Requester */
-  uint8_t fetch_step;        /* enum fetch_step */
-  bool fixed_provider;       /* The application named the provider. */
-  bool begin_sent;           /* state_begin was sent to the application. */
-  bool app_ready;            /* The application has processed the messages before state_begin. */
+  uint8_t fetch_step;  /* enum fetch_step */
+  bool fixed_provider; /* The application named the provider. */
+  bool begin_sent;     /* state_begin was sent to the application. */
+  bool app_ready;      /* The application has processed all messages that preceded state_begin. */
   /* nakack has been told to deliver the multicasts after start_digest again. They are buffered
    * until the state is installed. */
   bool rewound;
-  bool caught_up;            /* All multicasts that must be replayed have arrived. */
-  bool end_received;         /* The provider's END has arrived. */
+  bool caught_up;      /* All multicasts that must be replayed have arrived. */
+  bool end_received;   /* The provider's END has arrived. */
   uint8_t fetch_mode;         /* STATE_APPLIED or STATE_BARRIER, as confirmed by the provider. */
-  uint8_t connection_resets; /* Connection resets during the current get_state call. */
-  uint32_t request_id;       /* The application's id for the get_state call. */
-  uint32_t number;           /* Transfer number, incremented for each request sent. */
+  uint8_t connection_resets;        /* Connection resets during the current get_state call. */
+  uint32_t request_id;              /* The application's id for the get_state call. */
+  uint32_t number;                  /* Transfer number, incremented for each request sent. */
   /* Number of the provider's view when it began to read its state and took start_digest. */
   uint64_t provider_view;
   uint64_t bytes_consumed;          /* Bytes of state that the application has processed. */
@@ -103,7 +103,8 @@ struct state_transfer {
   bool backpressure;               /* The buffer is full; acks and stability votes are withheld. */
   bool replaying;                  /* Replayed multicasts may still arrive from below. */
   bool aborted;                    /* The transfer was aborted; drop redelivered multicasts. */
-  uint64_t filtered_senders;       /* Number of members with `filtering` set. */
+  /* Number of senders whose multicasts are checked, to drop those that the new state includes. */
+  uint64_t filtered_senders;
 
   /* Provider */
   uint8_t provide_step; /* enum provide_step */
@@ -117,8 +118,8 @@ struct state_transfer {
   /* Owned. While the application reads its state, the digest of the multicasts that the state
    * certainly includes. Afterwards, the digest of those that it may include. */
   struct neap_digest *provided_digest;
-  struct neap_timer hold_timer;  /* Enforces hold_timeout. */
-  struct neap_timer stall_timer; /* Enforces stall_timeout. */
+  struct neap_timer hold_timer;  /* Lets purging of multicasts resume after hold_timeout. */
+  struct neap_timer stall_timer; /* Aborts a stalled transfer if other requesters are waiting. */
 };
 
 /* This layer sends `hold` events to delay purging, and `close_barrier` events to pause delivery. It
@@ -201,7 +202,8 @@ neap_timer_fn state_on_response_timeout;
  * buffered during a transfer, and dropped if the installed state includes them. */
 void state_deliver(struct state_transfer *s, struct neap_batch *batch);
 
-/* Stops comparing a member's multicasts with the digests of the installed state. */
+/* After a state transfer, incoming multicasts are filtered to drop those that the state already
+ * includes. This function ends the filtering for sender `p`. */
 void state_stop_filtering(struct state_transfer *s, struct state_peer *p);
 
 /* Raises the seqnos of `digest` to cover the last state installed here, which may include

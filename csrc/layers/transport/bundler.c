@@ -23,8 +23,8 @@ enum {
   LEAD_BYTES = 5,       /* Start of a message: type (2), address presence bits (1), flags (2). */
   ADDR_BYTES = 17,      /* An encoded member address. */
   NULL_ADDR_BYTES = 1,  /* An encoded null address. */
-  COUNT_BYTES = 4,      /* The message count of a list. */
-  DEST_OFFSET = 3,      /* Offset of the destination in a list, after version and bits. */
+  COUNT_BYTES = 4,      /* The message count in the header of a bundled packet. */
+  DEST_OFFSET = 3,      /* Offset of a bundled packet's destination, after version and flags. */
 };
 /* Bits of an encoded message's leading byte, which tell which addresses are present. */
 enum { DESTINATION = 1, SOURCE = 2 };

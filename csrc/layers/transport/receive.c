@@ -91,7 +91,8 @@ static bool read_next(
     bool no_source = neap_addr_none(&arrival.src);
     drop(m, no_source ? &t->bad[NEAP_FAULT_ADDRESS] : &t->dropped_peer_limit);
   } else if (from->self) {
-    drop(m, &t->dropped_own); /* Another member retransmitted this member's message. */
+    /* Another member retransmitted a message that this member sent and therefore already has. */
+    drop(m, &t->dropped_own);
   } else {
     neap_msg_set_from(m, from);
     neap_msg_set_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);

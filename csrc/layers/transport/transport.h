@@ -48,7 +48,8 @@ struct neap_addr_entry {
 
 struct neap_transport {
   struct neap_layer layer;
-  /* Sends `len` bytes at `at`, inside the borrowed `slab`. Multicasts them if `to` is NULL. */
+  /* Sends `len` bytes at `at`, inside the borrowed buffer `slab`. Multicasts them if `to` is NULL.
+   * `background` is true if the packet has only periodic traffic, such as heartbeats. */
   void (*send_packet)(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
 
@@ -63,7 +64,7 @@ struct neap_transport {
 
   struct neap_addr physical_addr; /* This member's own address. */
   uint16_t version;
-  bool loopback;         /* No layer above delivers this member's multicasts locally. */
+  bool loopback;         /* Pass this member's multicasts back up, because no other layer does. */
   uint32_t auto_packet;  /* Largest packet that fits the MTU, in bytes. */
   uint32_t max_datagram; /* Largest packet that the socket accepts, in bytes. */
   struct neap_slice cluster;

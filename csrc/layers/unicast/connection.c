@@ -270,8 +270,8 @@ void neap_unicast_on_window_start(
   /* Ack the first message promptly: the sender retransmits until it sees an ack. */
   if (is_new && in->mode == NEAP_UNI_NAK_MODE) in->ack_at_seqno = in->window.hd + 1;
   neap_unicast_deliver_ready(u, p, in->window.hd, up);
-  /* End resynchronization if the connection id is new. An unchanged id ends it only if no handshake
-   * is waiting for SYNC_OK. */
+  /* End resynchronization and process the messages that were buffered during it. The exception is
+   * a handshake (nonce != 0) whose connection id is unchanged: it must still wait for SYNC_OK. */
   if (!same_id || (in->syncing && !in->nonce)) drain_early(u, p, up);
 }
 

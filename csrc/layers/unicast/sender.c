@@ -298,7 +298,7 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, out.tail_timer);
   struct send_conn *out = &p->out;
   uint64_t now = neap_now(layer);
-  /* Giving up on SYNC_OK is safe: a receiver that still needs it repeats its SYNC. */
+  /* Stop retransmitting SYNC_OK at the deadline. A receiver that still needs it repeats SYNC. */
   if (out->syncing && now >= out->sync_deadline) out->syncing = false;
   if (!needs_tail_timer(u, p)) return;
 

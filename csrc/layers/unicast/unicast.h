@@ -47,9 +47,9 @@ enum neap_uni_sync { NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE };
 /* Connection id in a SYNC from a receiver that knows no connection. */
 enum { NEAP_UNI_NO_CONN = -1 };
 
-/* Maximum number of unacked mode change messages per connection. A full send window does not block
- * them, so they need their own limit. The value is arbitrary but small compared with
- * NEAP_UNI_SEQNOS. */
+/* Maximum number of unacked mode change messages per connection. At this limit, further changes of
+ * the `retransmission` parameter are refused. These messages need their own limit because a full
+ * send window does not block them. The value is arbitrary but far below NEAP_UNI_SEQNOS. */
 enum { NEAP_UNI_MAX_UNACKED_MODES = 1024 };
 
 /* The outgoing connection to a peer. */
@@ -353,8 +353,8 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
  * the `first` flag opens the incoming connection. Takes ownership of `m`. */
 void neap_unicast_on_data(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
-/* Adds `m` to the open receive window, or drops it if it is a duplicate or does not fit, and
- * delivers the messages that are now in order. Takes ownership of `m`. */
+/* Adds `m` to the open receive window, or drops it if it is a duplicate or does not fit. Appends
+ * the messages that are now deliverable to `up`. Takes ownership of `m`. */
 void neap_unicast_store(
   struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, struct neap_batch *up);
 /* Delivers buffered messages up to the next gap. Sends a `stored` event for each RSVP message among

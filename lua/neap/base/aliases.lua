@@ -334,7 +334,7 @@ aliases.loss_causes = {
   ["nobody there"] = "port unreachable",
 }
 
--- Keys of option tables, by the function that takes the table.
+-- For each function that takes an option table: its deprecated keys, mapped to the current ones.
 aliases.options = {
   run = { prompt = "repl" },
   scenario = { lasts = "holds_for" },

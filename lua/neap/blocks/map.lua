@@ -334,8 +334,9 @@ function Map:watch(f)
 end
 
 --- Fetches the contents again from another member, and yields until that is done.
---- A member that was excluded does this automatically after rejoining. It then also contributes the
---- keys that the group has never seen, provided the group has had fewer than 1024 removals.
+--- A member that was excluded does this automatically after rejoining. It then also sends the group
+--- the local keys that the group has never seen. That step is skipped once the group has had 1024
+--- removals, because old removals may have been forgotten and their keys would reappear.
 ---@api map:refresh
 ---@param progress? function as for channel:get_state
 ---@return true|nil ok

@@ -28,7 +28,7 @@ function Dispatcher.new(channel)
   return setmetatable({
     channel = channel, private = private, world = private.world, handlers = private.handlers,
     rpc = private.rpc, -- handles RPC requests and replies, which message callbacks never see
-    -- One delivery coroutine per sender, indexed by peer.slot; `top` is the highest index in use.
+    -- One delivery coroutine per sender, indexed by peer.slot. max_slot is the highest index used.
     workers = {}, max_slot = -1,
     busy = 0,               -- workers whose callback has not returned
     errors = 0, last_callback_id = 0, deliveries = 0,
@@ -226,8 +226,9 @@ function Dispatcher:deliver_waiting()
   end
 end
 
--- Computes what Dispatcher:drain waits for: per sender, the total number of messages processed once
--- those deliverable now are done. Returns nil if messages are waiting and there is no handler.
+-- Returns the message counts that Dispatcher:drain waits for, indexed by the sender's peer.slot.
+-- Each count covers the messages already given to a callback plus those that are deliverable now.
+-- Returns nil if messages are waiting but the application has no callback for them.
 local function drain_targets(self)
   local slot, targets = ffi.new "uint32_t[1]", {}
   for at = 0, self.max_slot do

@@ -126,7 +126,8 @@ end
 
 local function check(name, options)
   if type(name) ~= "string" or #name == 0 or #name > NAME_MAX then
-    errors.raise("service name must be a string of 1 to %d bytes", NAME_MAX)
+    errors.raise("RPC service name must be a string of 1 to %d bytes, got %s", NAME_MAX,
+      type(name) == "string" and #name .. " bytes" or type(name))
   end
   Options.check("call", options, OPTIONS)
 end

@@ -222,7 +222,8 @@ function Sender:try(entry)
   return code
 end
 
--- Converts the result of Sender:try to true, a handle, or nil, code, detail.
+-- Converts `code`, the result of Sender:try, to Lua results. Returns true for an ordinary send, a
+-- handle that tracks the acks for a synchronous send, or nil, error code, detail on failure.
 function Sender:outcome(entry, code)
   if code < 0 then
     local name = errors.code_name(code)

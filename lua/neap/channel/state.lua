@@ -402,8 +402,8 @@ function State:applied()
 end
 
 --- Ends incoming and outgoing state transfers, because the stack has closed, failed or restarted.
----@param code string
----@param detail? string
+---@param code string the error code that a pending channel:get_state returns
+---@param detail? string the explanation returned with it
 function State:reset(code, detail)
   local fetch, session = self.fetch, self.session
   self.fetch, self.session = nil, nil

@@ -528,9 +528,9 @@ local function edit_header(sim, index, header, fields)
 end
 
 --- Changes the body or header fields of a message that is held at a breakpoint.
---- Copies at other members and in retransmission windows are not affected. Like all changes to held
---- messages, the call is recorded and affects the hash. Raises an error if the message, header or
---- field does not exist.
+--- Copies at other members and in retransmission windows are not affected. The change is recorded
+--- for replay and alters the run's fingerprint, sim:hash(). Raises an error if the message, header
+--- or field does not exist.
 ---
 ---     sim:held_edit(1, { body = "x", nakack = { seqno = 7, type = "xmit_rsp" } })
 ---@api sim:held_edit

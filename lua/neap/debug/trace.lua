@@ -39,7 +39,7 @@
 --- One traced occurrence: a batch or event entering a layer, a timer, a packet or a drop.
 ---@class neap.TraceEvent
 ---@field time number nanoseconds
----@field turn number number of the engine turn
+---@field turn number identifies the turn (one uninterrupted run of a stack) in which it occurred
 ---@field member string
 ---@field layer string
 ---@field kind string the kind of occurrence: "up", "down", "event up", "event down", "timer",

@@ -115,7 +115,8 @@ end
 ---@field name string
 ---@field doc string
 ---@field lua boolean whether the layer is written in Lua
----@field provides string a guarantee list, as are `requires`, `requires_above` and `breaks`
+---@field provides string The guarantees that the layer provides, separated by spaces. The fields
+---  `requires`, `requires_above` and `breaks` have the same format.
 ---@field attrs table[] each has the strings `name`, `kind`, `type`, `unit`, `doc` and `live`;
 ---  parameters also have `default` and `range`
 ---@field ops { name: string, doc: string, readonly: boolean }[]

@@ -48,7 +48,8 @@ local view_of = require "neap.runtime.view"
 
 local event = {}
 
--- The `index` of a Lua message object whose C message belongs to an event, not to the layer.
+-- Special value of the `index` field in a Lua message object. It marks a message that is carried by
+-- an event, and that the layer therefore does not own.
 event.IN_EVENT = -2
 
 -- The boolean and numeric fields of struct neap_member_info.

@@ -43,8 +43,8 @@ local next_message, IN_BATCH = layer_api.next_message, layer_api.IN_BATCH
 local function attr_constructor(kind)
   return function(t)
     if type(t) ~= "table" or type(t[1]) ~= "string" then
-      errors.raise("%s: expected a table that starts with a name: %s { \"name\", doc = \"...\" }",
-        kind, kind)
+      errors.raise("%s: expected a table whose first element is the attribute's name, for example "
+        .. "%s { \"size\", doc = \"...\" }", kind, kind)
     end
     t.kind, t.name = kind, t[1]
     return t

@@ -563,7 +563,7 @@ end
 --- Returns the monotonic time, which is virtual in a simulation. It does not advance during a
 --- callback.
 ---@api self:now
----@return number time Nanoseconds. Compare differences with a parameter as `self.timeout.ns`.
+---@return number time In nanoseconds, for example `self:now() - started > self.timeout.ns`.
 function Layer:now()
   return tonumber(self[INSTANCE].c.layer.stack.world.now)
 end
@@ -710,8 +710,9 @@ end
 local Receipts = {}
 Receipts.__index = Receipts
 
--- Marks `seqno` as used in a receipt tracker, and forgets the seqnos already processed. Raises a
--- usage error for a reused or out-of-range seqno, which would otherwise fail an assertion in C.
+-- Reserves `seqno` in `tracker`, which tracks the messages that the application has processed.
+-- Raises a usage error if the seqno is out of range or was reserved before, because that would
+-- fail an assertion in C. Also discards the reservations of processed messages.
 local function claim_seqno(tracker, seqno)
   local applied = tracker:applied()
   while tracker.prune_from <= applied do
@@ -754,7 +755,7 @@ function Receipts:applied() return quantity.exact(self.c.applied) end
 --- Restarts the tracking of processed messages at another seqno, which may be lower.
 ---@api receipts:reset
 ---@param applied integer The next seqno is `applied` + 1.
----@return boolean ok False, with nothing changed, if earlier seqnos are still outstanding.
+---@return boolean ok False, with nothing changed, if a tracked message is not yet processed.
 function Receipts:reset(applied)
   if not C.neap_bind_receipts_reset(self.c, applied) then return false end
   self.prune_from, self.claimed = applied + 1, {}

@@ -16,7 +16,8 @@ local script = {}
 
 --- Runs a saved REPL script in a new simulated session. Raises the errors of `f`.
 ---@param options table the options of the original session: stack, nodes, group, seed, loss
----@param f function runs with the globals of the REPL, plus `try` and `meanwhile`
+---@param f function The script. It sees the globals of the REPL and two more: `try(g)` runs an
+---  input that raised an error in the original session, and `meanwhile(g)` one that was suspended.
 ---@return table session its simulation is still open
 function script.run(options, f)
   local session, err = simulated(options)

@@ -37,7 +37,8 @@ function applyLaneFilter() {
   applyFilters();
 }
 
-// Creates a toggle button for a filter. `count` and `picture` may be null.
+// Creates a toggle button for a filter, with the tooltip `title`. It shows the element `picture`
+// before the label and the number `count` after it; either may be null.
 function chip(label, count, title, picture) {
   const button = element("button", "chip");
   button.type = "button";

@@ -172,8 +172,9 @@ local function join_entry(self, name, cluster, description)
   return { "join", label, name = name, cluster = cluster, stack = number }
 end
 
--- Records an input, such as a send, that a sim:run_until predicate made between two simulator
--- steps. A replay has no predicate, so this writes three entries: halt here, the input, continue.
+-- Records a call, such as a send, that a sim:run_until predicate made between two simulator steps.
+-- A replay does not run the predicate, so it needs three entries: one that halts the simulation at
+-- this step, one that repeats the call, and one that resumes the run.
 local function add_between(self, entry)
   local steps, items = core.sim_position(self.world.handle)
   table.insert(self.entries, { "halt", steps = steps, items = items })
@@ -249,7 +250,7 @@ function Recorder:add_error(text, time)
   self:flush()
 end
 
---- Records an error that terminates the program in all active recordings.
+--- Adds an error message to all active recordings. Called when that error terminates the program.
 ---@param text string
 function Recorder.on_fatal_error(text)
   for recorder in pairs(recorders) do recorder:add_error(text) end -- any order: independent

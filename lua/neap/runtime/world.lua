@@ -305,7 +305,7 @@ function World:deliver_pending()
   if not ok then error(problem, 0) end
 end
 
--- Wakes the waiters whose deadline has passed. Returns the next deadline.
+-- Wakes the coroutines whose deadline has passed. Returns the next deadline, or FOREVER if none.
 local function wake_sleepers(world)
   local sleepers, now = world.sleepers, world:now()
   while sleepers[1] and sleepers[1].at <= now do sleepers[1].wake(nil, "timeout") end
@@ -352,7 +352,8 @@ function World:drive(goal, settle, finished, stepping)
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false
   local ok, result = pcall(run_loop, self, goal, settle, finished, stepping or {})
-  -- between_steps is still set if the stepping.again callback raised. That counts as a halt too.
+  -- Note whether the run stopped early, so that a replay can stop at the same point. An error in
+  -- the stepping.again callback also stops it early, and leaves between_steps set.
   self.halted = result == "halt" or self.between_steps == true
   self.driving, self.between_steps = false, false
   if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
@@ -378,7 +379,8 @@ local function run_sampled(world, limit, settle, stepping)
   local collector = world.collector
   if not collector or limit == FOREVER then return run_engine(world, limit, settle, stepping) end
   while true do
-    -- After Ctrl-C, stop sampling: the engine halts only at its next event, which may be far off.
+    -- Ctrl-C takes effect only at the next simulated event, which may be far in the future. Go
+    -- straight there instead of pausing for every metrics sample on the way.
     local slice_end = core.guard_interrupted() and limit or math.min(limit, collector.due)
     local outcome = run_engine(world, slice_end, settle, stepping)
     if world:now() >= collector.due then collector:sample(world:now()) end

@@ -107,7 +107,8 @@ local function stack_source(entry)
   return table.concat(lines, "\n")
 end
 
--- Measures how long each message callback was suspended. Batch callbacks are not tracked.
+-- Measures how long message callbacks stay suspended. A "waits" entry of the recording adds an item
+-- to `suspensions`, and the matching "returns" entry sets its duration. Ignores batch callbacks.
 local function track_suspension(suspensions, entry, now, msg)
   if entry[1] == "waits" and type(msg) ~= "table" and msg and msg.body then
     table.insert(suspensions, { by = entry.by, call = entry.call, body = msg.body, start = now })

@@ -56,7 +56,8 @@ local function remove_steps(self)
   end
 end
 
--- Some steps can only be removed together, such as a pause and the matching resume.
+-- Removes each pair of steps without which the scenario still fails. Some steps can only be removed
+-- together, such as a pause and the matching resume.
 local function remove_step_pairs(self)
   local first = 1
   while first < #self.case.steps and #self.case.steps <= MAX_STEPS_FOR_PAIRS do

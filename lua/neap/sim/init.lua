@@ -125,7 +125,7 @@ end
 ---  stays in memory until sim:record saves it.
 ---@field report? boolean|string[] Collect events and metrics for sim:report. A list names extra
 ---  attributes to chart, such as "nakack.buffered". Does not change the run.
----@field checking? boolean check each layer's invariants after every turn (default true)
+---@field checking? boolean check each layer's invariants when its stack goes idle (default true)
 ---@field direct? boolean Let batches bypass layers that would only forward them, as on a real
 ---  network. Does not change the run.
 
@@ -575,7 +575,8 @@ end
 --- Without the option `report` of neap.sim, it is drawn from the packet log alone.
 ---@api sim:report
 ---@param path string
----@param options? table `title`, and `events`: the maximum size of the diagram (default 20000)
+---@param options? table `title` is the report's title. `events` is the number of most recent packet
+---  log entries that the diagram shows (default 20000).
 ---@return true|nil ok
 ---@return string? code "system" if the file cannot be written
 ---@return string? detail

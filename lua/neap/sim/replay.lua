@@ -362,13 +362,13 @@ end
 
 --- Options of replay.open.
 ---@class neap.ReplayOptions
----@field handlers? table observers by member name, as in `{ ann = { message = f } }`
+---@field handlers? table event handlers by member name, for example `{ ann = { message = f } }`
 ---@field log? integer as for neap.sim
 ---@field report? boolean|string[] as for neap.sim
 ---@field record? string|true record the replay and any input that follows it, as for neap.sim
 ---@field now? boolean use the currently loaded Lua layers instead of their recorded source
----@field watch? function Called as `watch(entry, time, message)` before each input is played.
----  `message` is set only where a callback yielded.
+---@field watch? function Called as `watch(entry, time, message)` before each recorded entry is
+---  played. If the entry records that a message callback yielded, `message` is what it received.
 ---@field stop? boolean do not run past the last entry, which avoids repeating a recorded crash
 
 --- Creates a simulation that replays a recording. The application's code is not needed.

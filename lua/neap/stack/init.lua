@@ -237,8 +237,8 @@ local function new_edit(kind, at, problems, name, layer)
     end
     return { invalid = true }
   elseif kind ~= "replace" and type(name) ~= "string" then
-    report(problems, at, "%s: the first argument must be a layer name: %s(\"name\", layer {})",
-      kind, kind)
+    report(problems, at, "%s: the first argument must be a layer name such as \"udp\", got %s",
+      kind, type(name))
     return { invalid = true }
   end
   return { edit = kind, name = name, layer = layer, at = at }
@@ -326,7 +326,8 @@ local function env(name, default, at, problems)
   return default
 end
 
--- Calls load(...) to get a layer class. If it raises, adds to `problems` and returns nil, true.
+-- Returns the layer class from load(...). If that raises an error, adds it to `problems` with the
+-- source location `at`, and returns nil, true. The second result means "already reported".
 local function try_load(at, problems, load, ...)
   local ok, class = pcall(load, ...)
   if ok then return class end
@@ -534,8 +535,8 @@ local function check_bottom(layers, problems)
   for index = 2, #layers do
     local above, layer = layers[index - 1], layers[index]
     if above.class.name == "udp" then
-      report(problems, layer.at, "%s is below %s and would get no messages; use before(%q, ...)",
-        layer.name, above.name, above.name)
+      report(problems, layer.at, "%s is below the transport %s and would get no messages; "
+        .. "insert it with before(%q, ...)", layer.name, above.name, above.name)
     end
   end
 end

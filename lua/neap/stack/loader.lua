@@ -73,7 +73,8 @@ function loader.short_path(path)
   return path:match "[^/]*/?[^/]*$"
 end
 
--- Returns the last line up to `line` that contains `return`, or `line` if there is none.
+-- Finds the start of a stack file's `return` statement, for error messages. Returns the number of
+-- the last line up to `line` that contains `return`, or else `line`. `source` is "@" and the path.
 local function return_line(source, line)
   local file = io.open(source:match "^@(.*)$" or "", "r")
   local found, number = line, 0

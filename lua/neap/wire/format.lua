@@ -87,7 +87,7 @@ function value_text(names, value)
 end
 
 --- Formats a header, for example as "nakack msg seqno=5".
----@param names table<string, string>
+---@param names table<string, string> member names to show instead of addresses, by address
 ---@param header wire.Header
 ---@return string
 function format.header(names, header)

@@ -233,7 +233,8 @@ describe("checker layers", function()
   it("detect a purge of messages that a hold protects", function()
     for _, mode in ipairs { "nak", "ack" } do assert.equal("", run_with_hold(CHECKED, mode)) end
     assert.matches(
-      "check_stable: %a+'s multicasts are purged up to #%d+, but %a+ has a hold from #%d+",
+      "check_stable: %a+'s multicasts are purged up to #%d+, "
+        .. "but %a+ asked to retain them from #%d+",
       run_with_hold(stack_with("forgets", "unicast"), "ack"))
   end)
 

@@ -161,7 +161,8 @@ describe("drop", function()
       refused { layer = "nakak" })
     contains("no header of nakack has a field 'seqn' (did you mean 'seqno'?)",
       refused { layer = "nakack", seqn = 1 })
-    contains("rule key 'direction' must be 'up' or 'down'", refused { direction = "left" })
+    contains("rule key 'direction' must be 'up' or 'down', got left",
+      refused { direction = "left" })
     contains("invalid rule term, expected name=value", refused "seqno")
     contains("unterminated quoted string", refused 'body="x')
     contains("invalid escape sequence", refused 'body="\\y"')

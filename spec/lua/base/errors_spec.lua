@@ -41,7 +41,8 @@ describe("diagnostics", function()
       return s.extend("lan", { s.after("udp", s.discard { up = 0.5 }) })
     end)
     assert.equal(1, #problems)
-    has(problems[1], 'discard is below udp and would get no messages; use before("udp", ...)')
+    has(problems[1], 'discard is below the transport udp and would get no messages; '
+      .. 'insert it with before("udp", ...)')
   end)
 
   it("reject a map's reserved and unknown handlers, while the others are called", function()
