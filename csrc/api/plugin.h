@@ -25,7 +25,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#pragma GCC visibility push(hidden) /* Do not export the stubs from a plug-in. */
+/* A plug-in gets its own forwarding stub for each Neap function. It must not export them. */
+#pragma GCC visibility push(hidden)
 
 #include "base/text.h"
 #include "core/layer.h"
@@ -82,8 +83,8 @@ NEAP_STUB void neap_assert_failed(const char *expression, const char *file, int 
   __builtin_unreachable();
 }
 
-/* C cannot forward variadic arguments, so the variadic stubs format them into a local buffer.
- * The output is truncated to NEAP_ERROR_MAX bytes. */
+/* Formats the arguments of a printf-style function into the local buffer `message`, truncating at
+ * NEAP_ERROR_MAX bytes. A plug-in passes that text to Neap, because C cannot forward `...`. */
 #define NEAP_FORMAT_ARGS(message)                                                                  \
   char message[NEAP_ERROR_MAX];                                                                    \
   va_list arguments;                                                                               \

@@ -10,9 +10,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Highest seqno accepted from the network as the start or end of a window. It is 2^61 above the
- * maximum of the `first_seqno` parameter and 2^61 below 2^64, so a correct sender never reaches it
- * and seqnos never wrap to 0. */
+/* Highest seqno accepted from the network as the start or end of a window. A correct sender never
+ * reaches it, since that takes at least 2^61 messages. It is also 2^61 below 2^64, so an accepted
+ * seqno cannot grow enough to wrap to 0. */
 #define NEAP_SEQNO_MAX ((uint64_t)7 << 61)
 
 /* Returns true if seqno `a` is later than seqno `b`. */

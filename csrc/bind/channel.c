@@ -46,9 +46,10 @@ static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
   return slot >= 0 && (uint32_t)slot < channel->inboxes_capacity ? channel->inboxes[slot] : NULL;
 }
 
-/* Moves the next deliverable message from a sender's queue to `in_flight` and returns it, or
- * returns NULL. `slot` is the sender's index in the peer table. Lua passes an index rather than a
- * pointer, because the queue is freed if the stack closes while a callback is suspended. */
+/* Takes the next deliverable message from a sender's queue and returns it, or NULL if there is
+ * none. `in_flight` owns the message while the application's callback processes it. `slot` is the
+ * sender's index in the peer table. A pointer to the queue would be unsafe, because the stack can
+ * close while a callback is suspended. */
 struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
 {
   struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);

@@ -1,6 +1,6 @@
 /* A channel is one member's connection to a group. It sits above the top layer and owns the stack.
  *
- * The channel never calls the application, so application code cannot re-enter a turn. Instead, the
+ * The channel never calls the application, so application code cannot re-enter a layer. The
  * code that drives the world polls the delivery queue after each step. An entry in that queue is
  * either an event (one with NEAP_EVF_APP in events.def) or a number of messages from one sender.
  * The messages themselves wait in the sender's inbox and become deliverable when their entry is
@@ -100,7 +100,8 @@ void neap_channel_leave(struct neap_channel *channel);
  * event. Has no effect on a closed channel. The pointer stays valid until neap_channel_free. */
 void neap_channel_close(struct neap_channel *channel);
 
-/* Closes the channel if necessary and frees it with its queued events. Call it outside a turn. */
+/* Closes the channel if necessary and frees it with its queued events. Must not be called while the
+ * stack is running, for example from a layer's handler. */
 void neap_channel_free(struct neap_channel *channel);
 
 /* Returns the channel that opened `stack`, or NULL once the stack is closed. */

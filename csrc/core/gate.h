@@ -38,7 +38,8 @@ struct neap_gate_position {
 struct neap_gate_class {
   struct neap_gate_position admitted;
   struct neap_gate_position owner_limit[NEAP_GATE_OWNERS];
-  /* For each limiting layer, the most free bytes seen so far: an estimate of its window size. */
+  /* Estimated window size of each layer that limits sending. It is the largest number of bytes that
+   * the layer has allowed to be sent at once. */
   uint64_t max_space[NEAP_GATE_OWNERS];
   bool owned[NEAP_GATE_OWNERS];    /* Whether each layer currently limits this traffic class. */
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */

@@ -290,7 +290,8 @@ static void check_requires_above(struct validator *validator, unsigned at)
   }
 }
 
-/* Reports unknown names and syntax errors in a list of guarantees of the layer's class. */
+/* Reports unknown names and syntax errors in `list`, a list of guarantees declared by the layer at
+ * index `at`. `verb`, such as "requires", names the list in the error message. */
 static void check_names(
   struct validator *validator, unsigned at, const char *verb, const char *list)
 {

@@ -101,8 +101,8 @@ struct neap_class {
    * the operation needs; see neap_op_run(). */
   void (*prepare_op)(struct neap_layer *layer, const struct neap_op *op);
 
-  /* Flushes buffered output. Called when all mailboxes are empty, which can happen more than once
-   * in a turn if flushing queues more work. */
+  /* Flushes buffered output. Called when no layer has messages or events left to process. If
+   * flushing queues more work, it can be called again in the same turn (run of the stack). */
   void (*end_turn)(struct neap_layer *layer);
 
   /* Checks a run-time parameter change against constraints that the attribute table cannot

@@ -176,8 +176,8 @@ static inline void neap_msg_free(struct neap_msg *m)
 }
 
 /* Returns a new message that shares the body of `m` and has a copy of its headers. The clone does
- * not inherit the send limit accounting (`charge`), the trackers of core/receipt.h or the fragments
- * in `origin`. */
+ * not count against send limits, and freeing it notifies no layer (see core/receipt.h). If `m` was
+ * reassembled, the clone does not refer to its fragments. */
 struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
 /* Returns a message that the caller can pass on while it continues to store `m`: a new reference to

@@ -25,11 +25,12 @@ struct neap_completion {
   /* The sender of the tracked messages. The reference is owned if this struct is part of a struct
    * neap_msg_watch, and borrowed otherwise. */
   struct neap_peer *peer;
-  uint32_t outstanding; /* Number of messages that the tracker is attached to. */
+  /* Number of messages being tracked that have not been freed yet. */
+  uint32_t outstanding;
   /* Kind of event that notifies the layer. It also tells which struct contains this one. */
   uint8_t event;
   bool queued;
-  bool notifying; /* The layer's event handler is running for this tracker. */
+  bool notifying; /* `layer` is handling `event` right now. */
   bool closed;    /* Closed by the layer; freed as soon as it is no longer referenced. */
 };
 
@@ -90,7 +91,8 @@ void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
 static inline void neap_receipt_release(struct neap_receipts *receipts, uint64_t seqno)
 {
   bool in_order = seqno == receipts->applied + 1 && receipts->applied == receipts->highest;
-  /* The layer is already due to be notified, so only the seqnos need updating. */
+  /* Fast path: an event that reports `applied` to the layer is already queued. It will cover this
+   * seqno too, so only the counters need updating. */
   if (in_order && receipts->completion.queued)
     receipts->applied = receipts->highest = seqno;
   else

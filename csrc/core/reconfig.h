@@ -52,7 +52,9 @@ void neap_stack_restore_settings(struct neap_stack *stack);
 enum { NEAP_JOURNAL_SIZE = 256 };
 
 struct neap_journal_entry {
-  uint64_t set;   /* Shared by the entries that were applied together; counts from 1. */
+  /* Number of the change set, from 1. Parameters that were changed together have the same
+   * number. */
+  uint64_t set;
   uint64_t time;  /* World time of the change in ns. */
   uint64_t epoch; /* Version of the group-wide settings, or 0 for a local change. */
   const char *by; /* Name of the requester. */
@@ -75,7 +77,8 @@ struct neap_journal {
 /* Appends a copy of `entry`, including its strings. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);
 
-/* Returns entry number `n`, counting from 0, or NULL if it was overwritten or does not exist. */
+/* Returns the `n`th parameter change ever recorded, counting from 0. Returns NULL if that entry was
+ * overwritten or does not exist yet. */
 struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n);
 
 /* Marks all entries of change set number `set` as reverted. */

@@ -45,9 +45,11 @@ struct neap_registry {
   /* Bytes to allocate for a struct neap_msg, including all header slots and NEAP_HDR_RESERVE. */
   uint32_t size;
   struct neap_slot slots[NEAP_SLOTS_MAX];
-  uint8_t order[NEAP_SLOTS_MAX]; /* Slot numbers in encoding order: upper layers first. */
+  /* Indexes into `slots`, in the order in which headers are encoded: upper layers first. */
+  uint8_t order[NEAP_SLOTS_MAX];
   uint64_t seqno_mask;           /* Bit i is set if the header in slots[i] has a "seqno" field. */
-  uint32_t variant_count;        /* Entries used in `index`, which is at most half full. */
+  /* Number of registered (protocol, class) pairs. They fill at most half of `index`. */
+  uint32_t variant_count;
   /* Hash table from (protocol, class) to (slot << 8 | variant) + 1; 0 marks an empty entry. */
   uint16_t index[256];
 };
@@ -64,7 +66,9 @@ void neap_registry_init(struct neap_registry *registry);
 int neap_registry_add(struct neap_registry *registry, const struct neap_header *defs,
   unsigned owner, uint8_t *slots, char *reason, size_t size);
 
-/* Looks up a header by its wire ids. Sets *slot and *variant, or returns false if it is unknown. */
+/* Looks up a header by its wire ids, and returns false if it is unknown. Sets *slot to its index in
+ * registry->slots. Headers with the same fields, such as NAKACK2 and NAKACK3, share a slot;
+ * *variant tells them apart. */
 bool neap_registry_find(const struct neap_registry *registry, uint16_t protocol, uint16_t class,
   unsigned *slot, unsigned *variant);
 

@@ -149,8 +149,9 @@ static const char *spec_value(const void *context, const char *name)
   return neap_attr_text(attr, &value, d->text, sizeof d->text);
 }
 
-/* Fills in `layers` for core/guarantee.h, using `values` and `locations` as backing storage.
- * Each array has one element per layer. */
+/* Converts the layers of `spec` to `layers`, the input of neap_guarantees_check(). The result
+ * points into `values` and `locations`, which are filled in too. Each array has one element per
+ * layer. */
 static void build_configs(const struct neap_stack_spec *spec, struct spec_values *values,
   char (*locations)[LOCATION_SIZE], struct neap_layer_config *layers)
 {

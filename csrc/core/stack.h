@@ -51,7 +51,7 @@ struct neap_item {
  * stack. */
 struct neap_mailbox {
   struct neap_item *first, *last;
-  uint32_t count; /* Number of items, not of messages. */
+  uint32_t count; /* Number of queued batches and events; a batch counts as one. */
 };
 
 /* ---- Stack specifications ---- */
@@ -106,7 +106,8 @@ bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *gu
 struct neap_stack_owner {
   const struct neap_stack_owner_ops *ops;
   struct neap_journal *journal; /* Borrowed; records attribute changes. */
-  const char *name; /* Borrowed; recorded in the journal as the author of local changes. */
+  /* Borrowed. The journal of parameter changes shows this name as the author of local changes. */
+  const char *name;
 };
 
 /* Callbacks from a stack to its owner, normally the channel. All are required. */
@@ -135,7 +136,8 @@ struct neap_sweep {
   uint32_t remaining; /* Items still to be taken from the current mailbox. */
   uint32_t processed; /* Number of batches and events processed so far in this turn. */
   uint8_t box;        /* Index of the current mailbox in stack->boxes. */
-  uint8_t phase;      /* enum sweep_phase in engine.c */
+  /* Which mailboxes are being visited: upward, the channel's or downward (enum sweep_phase). */
+  uint8_t phase;
   /* Copies of world->background and stack->foreground, saved when a breakpoint stops the stack.
    * They tell whether the work to resume is only periodic activity, such as heartbeats. */
   bool background, foreground;
@@ -169,8 +171,8 @@ struct neap_stack {
   bool rsvp_limited;
   bool rsvp_has_waiter; /* An RSVP send is blocked; call `writable` when rsvp_limit increases. */
 
-  /* Queue of the trackers whose layers must be told that messages were processed; see
-   * core/receipt.h. */
+  /* Queue of pending notifications. Each tells a layer that the application has processed messages
+   * which the layer passed up; see core/receipt.h. */
   struct neap_completion *completions, *completions_last;
 
   struct neap_slab *body_slab; /* Owned; the buffer that new message bodies are copied into. */

@@ -27,8 +27,10 @@ struct neap_timer {
   struct neap_world *world;
   struct neap_layer *layer; /* NULL if the timer does not belong to a layer. */
   neap_timer_fn *fire;
-  struct neap_timer *parked; /* Link in stack->parked, if it expired while the stack was paused. */
-  /* 1-based index in the timer heap; 0 if the timer is stopped or in stack->parked. */
+  /* Next timer in stack->parked, the list of timers that expired while the stack was paused. */
+  struct neap_timer *parked;
+  /* 1-based index in the timer heap. 0 if the timer is stopped, or has expired and is waiting for
+   * its paused stack to resume. */
   uint32_t heap_index;
   bool armed;
   /* The timer drives periodic work such as heartbeats, which the simulator does not wait for. */

@@ -1,5 +1,5 @@
-/* The scheduling code shared by the real and the simulated world. Ready stacks get their turns in
- * round-robin order. */
+/* The scheduling code shared by the real event loop and the simulator. Stacks that have work queued
+ * run in round-robin order, each for a bounded amount of work (a turn). */
 
 #include "core/world.h"
 

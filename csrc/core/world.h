@@ -125,7 +125,9 @@ struct neap_world {
   struct neap_link busy;   /* FIFO queue of the channels that have deliveries pending. */
   bool background;         /* The running code is periodic background work, such as a heartbeat. */
   bool checking;           /* Assert all invariants after each turn. */
-  bool direct;             /* Let batches bypass layers even while tracing; see core/layer.h. */
+  /* Batches normally skip the layers that have no work for them, except while tracing. If this is
+   * set, they do so while tracing too. */
+  bool direct;
   volatile bool halt;      /* Asks `step` to return as soon as possible. */
   struct neap_slab *slabs; /* Free list of slabs of NEAP_SLAB_BYTES. */
   uint32_t slab_count;     /* Number of slabs in the free list. */

@@ -134,8 +134,9 @@ struct neap_tap {
 uint32_t neap_tap_open(
   struct neap_world *world, struct neap_filter *filter, uint32_t max_entries, uint64_t duration);
 /* Hides messages whose payload starts with `bytes` from a trace subscription, for example the
- * traffic of remote inspection. A batch is omitted only if all its messages are hidden. The limit
- * is NEAP_TAP_MAX_PREFIXES prefixes of up to NEAP_TAP_PREFIX_SIZE bytes. */
+ * traffic of remote inspection. A batch is omitted only if all its messages are hidden. Asserts
+ * that there are at most NEAP_TAP_MAX_PREFIXES prefixes, of up to NEAP_TAP_PREFIX_SIZE bytes
+ * each. */
 void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len);
 /* Returns the trace subscription with this id, or NULL. Valid until any subscription is closed. */
 struct neap_tap *neap_tap_find(const struct neap_world *world, uint32_t id);

@@ -123,9 +123,9 @@ static void set_backpressure(struct barrier *b, bool backpressure)
   neap_event_down(&b->layer, &event);
 }
 
-/* For a multicast m that a state transfer redelivers, returns true if its first copy is still
- * buffered. Regular multicasts arrive in order, so one seqno comparison is enough; an OOB multicast
- * needs a search. */
+/* Returns true if the barrier still buffers the original of `m`, a multicast redelivered for a
+ * state transfer. Regular multicasts arrive in order, so it is enough to compare with the first
+ * buffered seqno. For an OOB multicast, the buffer must be searched. */
 static bool is_buffered(const struct barrier *b, const struct neap_msg *m)
 {
   const struct peer *p = neap_peer_state_find(&b->layer, m->from);
@@ -286,7 +286,8 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
     if (!b->closed || !(b->barrier_id & MANUAL_CLOSE) || event->replay_caught_up.code < 0)
       return NEAP_PASS;
-    /* Defer the event, which must not overtake the replayed multicasts in the buffer. */
+    /* REPLAY_CAUGHT_UP announces that all multicasts were redelivered for a state transfer. The
+     * closed barrier may still buffer some of them, so the event has to wait too. */
     b->caught_up_pending = true;
     return NEAP_STOP;
   case NEAP_EVENT_REPLAY_END:

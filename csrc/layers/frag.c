@@ -33,8 +33,8 @@
 #include "schema/protocols.h"
 #include "wire/packet.h"
 
-/* At the minimum fragment size a 16 MB message has 65,536 fragments, which still fit a send
- * window. */
+/* The minimum fragment size in bytes, and the maximum number of fragments per message. Together
+ * they allow a 16 MB message, whose fragments still fit in a send window. */
 enum { FRAG_SIZE_MIN = 256, FRAG_COUNT_MAX = 1 << 16 };
 
 /* Bits of partial.kind. A sender's messages are ordered only among those of the same kind. */

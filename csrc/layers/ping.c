@@ -53,7 +53,8 @@ struct ping_peer {
   uint64_t round;                 /* Number of the last discovery round that found the peer. */
   uint32_t view_size;             /* As last reported by the peer; 0 if unknown. */
   uint8_t flags;                  /* PING_JOINED and PING_COORDINATOR. */
-  bool lookup_queued;             /* The next lookup request will list this peer. */
+  /* The next request for unknown names and physical addresses will list this peer. */
+  bool lookup_queued;
   /* The peer's name and physical address were requested. The response raises peer_resolved. */
   bool lookup_sent;
 };

@@ -113,8 +113,8 @@ struct stable {
   struct progress *combined; /* Minimum applied and maximum received seqnos of the votes so far. */
   uint64_t *slowest;         /* For each sender, the rank of the member that is furthest behind. */
   uint64_t *voted;           /* Nonzero for the members that have voted in this round. */
-  /* When each member last voted, or when the view was installed if it has not voted since. Stored
-   * as the time plus 1, so that it is never 0. */
+  /* For each member, the time of its last vote, or of the view change if it has not voted since.
+   * Stored as time + 1, like the entries of `voted`, where 0 means no vote. */
   uint64_t *voted_at;
   uint32_t votes;  /* Number of members that have voted in this round. */
   bool collecting; /* The coordinator has asked for this round's votes with COLLECT. */
@@ -202,8 +202,8 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Number of stability messages dropped because they were malformed, for another view "
            "or from a non-member."},
   {NEAP_COUNTER, "dropped_suspended", AT(dropped_suspended), "messages",
-    .doc = "Number of stability votes and STABILITY messages dropped while stability was "
-           "suspended."},
+    .doc = "Number of stability votes and STABILITY messages dropped while this member took no "
+           "part in stability rounds, for example after the `suspend` operation."},
   {NEAP_COUNTER, "duplicate_votes", AT(duplicate_votes), "messages",
     .doc = "Number of stability votes received from a member that had already voted in the "
            "current round. The coordinator answers them with its last STABILITY message."},
@@ -449,8 +449,8 @@ static void count_vote(struct stable *s, uint32_t rank)
     return;
   }
 
-  /* Votes that are valid one by one can still be too far apart to combine. At least one of them is
-   * forged, and there is no way to tell which, so the round is discarded. */
+  /* Each vote was valid, but the seqnos of different votes can still be 2^63 or more apart. One of
+   * the votes must then be forged. There is no way to tell which, so discard the round. */
   for (uint32_t i = 0; i < count; i++) {
     if (neap_seqno_range_valid(s->combined[i].applied, s->combined[i].received)) continue;
     s->dropped++;
@@ -767,9 +767,9 @@ static void add_suspension(
 
 /* ---- Operations ---- */
 
-/* The held_back_by operation lists, in this order:
+/* The held_back_by operation lists what keeps multicasts from being purged, in this order:
  *
- * 1. Local holds and suspensions.
+ * 1. Local requests to retain multicasts (holds) or to suspend stability rounds.
  * 2. Members that have not applied all of this member's multicasts, according to nakack. In nak
  *    mode, nakack knows only the members that it polled because its window was filling up.
  * 3. At the coordinator: members that have not voted, and the slowest receiver of each sender. */
@@ -981,8 +981,8 @@ static void on_message(struct stable *s, const struct neap_msg *m)
   }
 }
 
-/* Discards the stability round in progress, and repeats any pending vote or request in the new
- * view. */
+/* Discards the stability round in progress. If this member was still repeating its vote, or had
+ * requested a round, it does so again in the new view. */
 static void on_view(struct stable *s, struct neap_view *view)
 {
   set_view(s, view);

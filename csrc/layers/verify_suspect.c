@@ -40,8 +40,8 @@ struct verification {
   struct neap_peer *peer; /* Borrowed; kept alive by neap_peer_hold() while pending. */
   uint64_t started_at;    /* Start of the period in which the suspect must respond. */
   bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
-  /* ARE_YOU_DEAD has been resent to this suspect. That happens once, when a response from another
-   * suspect suggests that the local network has just recovered. */
+  /* ARE_YOU_DEAD was sent to this suspect again. That happens once, when another suspect responds,
+   * because the local network may just have recovered. */
   bool repeated;
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
 };

@@ -44,7 +44,8 @@ uint64_t neap_real_clock(void);
  * = 0 when the descriptor becomes readable or the time from neap_real_next() is reached. */
 int neap_real_fd(struct neap_world *world);
 
-/* Returns the time (ns) at which the `step` method is due even without I/O, or UINT64_MAX. */
+/* Returns the time (ns) at which the world's `step` method must be called even if there is no I/O.
+ * Returns UINT64_MAX if no timer is running and no work is queued. */
 uint64_t neap_real_next(struct neap_world *world);
 
 struct neap_real_counts {

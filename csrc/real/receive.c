@@ -52,7 +52,8 @@ static void count_overflow(struct udp_socket *sock, uint32_t dropped)
   sock->overflow = dropped;
 }
 
-/* Processes control messages. Returns the GRO segment size, or 0 for a single packet. */
+/* Reads the ancillary data (cmsg) of a received datagram and records the kernel's drop count. If
+ * the kernel coalesced several packets (UDP_GRO), returns the size of each; otherwise returns 0. */
 static uint32_t read_control(struct udp_socket *sock, struct msghdr *hdr)
 {
   uint32_t dropped, segment = 0;
@@ -91,7 +92,8 @@ static struct neap_slab *take_buffer(struct real *real, int i, uint32_t len, con
   return neap_slab_ref(real->copy_slab);
 }
 
-/* Splits a receive buffer into packets and passes them to the transport. */
+/* Splits the `len` bytes at `at` into packets of `segment` bytes and passes them to the transport.
+ * The last packet may be shorter. If `segment` is 0, the bytes are a single packet. */
 static void deliver(struct udp_socket *sock, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, uint32_t segment, const struct neap_addr *from)
 {

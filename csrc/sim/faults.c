@@ -155,7 +155,9 @@ static struct neap_writer slab_writer(struct neap_slab *slab, const struct decod
   return w;
 }
 
-/* Points `packet` at the bytes assembled in `slab` and patches their message count. */
+/* Completes a packet that a fault rule has rebuilt. Its bytes run from the start of `slab` to `end`
+ * and hold `count` messages. Writes that count into the packet header and points `packet` at the
+ * bytes. */
 static void finish_packet(struct packet *packet, const struct decoder *decoder,
   struct neap_slab *slab, const uint8_t *end, uint32_t count)
 {

@@ -70,8 +70,8 @@ struct datagram {
   uint64_t at, id;   /* Arrival time, and a serial number that breaks ties. */
   uint64_t log_id;   /* Id of the packet's log entry; 0 if it was not logged. */
   uint64_t checksum; /* Hash of the packet's bytes. */
-  /* Next datagram in the same list: those with one arrival time, a socket buffer, or the free
-   * list. */
+  /* Link in the list that currently holds the datagram. That is a list of datagrams that arrive at
+   * the same time, a socket's receive buffer, or the free list. */
   struct datagram *next;
   struct endpoint *to;
   struct neap_addr from;

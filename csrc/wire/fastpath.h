@@ -25,7 +25,8 @@ enum {
   /* Maximum length, in 64-bit words, of the cached bytes before the seqno (prefix) or after it
    * (suffix). */
   NEAP_PATTERN_WORDS = 16,
-  NEAP_PATTERN_SLOTS = 4,      /* Maximum number of headers in a cached pattern. */
+  /* Maximum number of headers per message. Messages with more use the generic codec. */
+  NEAP_PATTERN_SLOTS = 4,
   NEAP_PATTERN_HDR_WORDS = 40, /* Maximum total size of the header structs, in words. */
   NEAP_PATTERN_SLICES = 4,     /* Maximum number of fields that point into the packet. */
   /* Maximum size of one cached header, in 8-byte words. For speed, this many words are always
@@ -53,8 +54,8 @@ struct neap_pattern_check {
 /* A cached header field that points into the packet and must be updated for each new packet. */
 struct neap_pattern_slice {
   uint32_t word; /* Index of the word in neap_pattern.headers that holds the field's pointer. */
-  /* Where the field points: a byte offset in the encoded headers before the seqno, or after the
-   * seqno if in_suffix is set. */
+  /* Byte offset of the data that the header field points to. It is relative to the encoded bytes
+   * before the seqno (the prefix), or to those after the seqno if in_suffix is set. */
   uint32_t to;
   bool in_suffix;
 };
@@ -71,8 +72,9 @@ struct neap_pattern {
   /* Bitmap of the headers to attach to a decoded message. It equals `present` without the
    * transport's headers, which are the same in every message. */
   uint64_t attached;
-  /* The encoded message before its seqno (`prefix`), and from the seqno to the body length
-   * (`suffix`). `rest` is the part of the prefix that starts at the header count. */
+  /* The cached encoding of a message. `prefix` has the bytes before the seqno, and `suffix` those
+   * between the seqno and the body length. `rest` is a copy of `prefix` without the leading type
+   * and flag bytes, for matching when those have already been read. */
   uint64_t prefix[NEAP_PATTERN_WORDS + 2], suffix[NEAP_PATTERN_WORDS + 2];
   uint64_t rest[NEAP_PATTERN_WORDS + 2];
   /* Masks that select the valid bytes among the first 16 of `prefix`, `suffix` and `rest`. */

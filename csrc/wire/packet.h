@@ -38,8 +38,9 @@ struct neap_packet {
   uint8_t bits;
   uint8_t type;    /* Message type, if `bare` is set. */
   bool own_source; /* The last decoded message had its own source address. */
-  bool bare;       /* The input is one message without packet header or type. */
-  int32_t left;    /* Number of messages not yet decoded. */
+  /* The input is a single message, not preceded by a packet header or a message type field. */
+  bool bare;
+  int32_t left; /* Number of messages not yet decoded. */
   /* Addresses shared by a message list; null in a single-message packet. */
   struct neap_addr dest, src;
   /* Cluster name of a message list; null in a single-message packet. */

@@ -119,7 +119,9 @@ end
 ---@param f function
 ---@param ... any arguments for `f`
 function neap.spawn(f, ...)
-  if type(f) ~= "function" then errors.raise("spawn: the first argument must be a function") end
+  if type(f) ~= "function" then
+    errors.raise("spawn: the first argument must be a function, got %s", type(f))
+  end
   world_for("spawn"):spawn(f, nil, ...)
 end
 

@@ -1,10 +1,14 @@
 /* libFuzzer target for the packet and payload codecs (`make fuzz`).
  *
- * The low two bits of the first byte select how the rest is decoded: 0 as a packet with all known
- * headers registered, 1 with those of four layers, 2 as a bare message, 3 as a payload.
+ * The low two bits of the first byte select how the rest is decoded:
  *
- * Re-encoding a decoded message must be idempotent and stay within neap_packet_size, and the fast
- * path must agree with the generic codec. The sanitizers detect out-of-bounds reads. */
+ *     0  as a packet, with all known headers registered
+ *     1  as a packet, with only the rsvp, unicast, nakack and transport headers registered
+ *     2  as one message without a packet header
+ *     3  as a payload
+ *
+ * Re-encoding a decoded message must be idempotent and stay within neap_packet_size. The optimized
+ * codec (wire/fastpath.h) must agree with the generic one. Sanitizers detect invalid reads. */
 
 #include "schema/protocols.h"
 #include "core/layer.h"

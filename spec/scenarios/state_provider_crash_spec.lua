@@ -6,8 +6,9 @@
 
 local counters = require "support.counters"
 
--- Kills ann once dee has `fraction` of the state. `from` is the optional provider for get_state.
--- Returns the group, the result of get_state and the time in ms at which dee saw ann excluded.
+-- Kills ann once dee has `fraction` of the state. With `restart`, ann then joins again. `from` is
+-- the optional provider for get_state. Returns the group, the result of get_state and the time in
+-- ms at which dee saw ann excluded.
 local function run_scenario(seed, fraction, restart, from)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 400000,
     with = { state_transfer = { chunk_size = "1kB", window_bytes = "3kB",

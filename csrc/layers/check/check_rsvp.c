@@ -132,10 +132,11 @@ static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_even
   c->requests = req;
 }
 
+/* Returns true if `peer` is in `exempt`, which may be NULL. Such a member need not have the message
+ * of a synchronous send: it has left the view, or acked according to its own ack_on setting. */
 static bool is_exempt(const struct neap_member_list *exempt, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; exempt && i < exempt->count; i++)
-    /* A listed member has left the view, or acked according to its own ack_on setting. */
     if (exempt->entries[i].peer == peer) return true;
   return false;
 }

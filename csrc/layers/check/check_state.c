@@ -108,7 +108,7 @@ static void check_digest(struct check_state *c, const struct neap_digest *digest
     const struct peer *p = neap_peer_state_find(&c->layer, entry->peer);
     if (p && !is_start && p->applied_last_turn > entry->delivered)
       neap_checker_violation(&c->layer,
-        "state includes %s's multicast #%llu, but its end digest stops at #%llu",
+        "state includes %s's multicast #%llu, but the digest sent after the state stops at #%llu",
         neap_peer_text(entry->peer, name), (unsigned long long)p->applied_last_turn,
         (unsigned long long)entry->delivered);
     for (const struct pending *b = p && is_start ? p->pending : NULL; b; b = b->next)

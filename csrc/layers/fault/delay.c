@@ -130,7 +130,8 @@ static void delay_batch(
       neap_batch_push(&out, m);
       continue;
     }
-    /* Pass on the undelayed messages first: enqueue() emits a message if the queue is full. */
+    /* If the queue is full, enqueue() passes a message on at once. Pass on the undelayed messages
+     * in `out` first, so that they are not overtaken. */
     neap_delay_queue_pass(queue, &out);
     enqueue(d, queue, m, delay);
   }

@@ -12,9 +12,10 @@ NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
-    .doc = "Maximum number of bytes sent to a receiver and not yet processed by it. Use the same "
-           "value at all members: a sender with a much lower value than its receivers blocks "
-           "once, for `max_block_time`. Lowering it does not affect messages in flight."},
+    .doc = "Maximum number of bytes sent to a receiver and not yet processed by it. Lowering it "
+           "does not affect messages in flight. Use the same value at all members. A sender with "
+           "a much lower value runs out of credits before its receivers replenish them; the first "
+           "time, it blocks for `max_block_time`."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "

@@ -54,7 +54,7 @@ struct flow_peer {
   bool is_member;
 
   /* Sending to the peer. */
-  uint64_t limit; /* Total bytes that the peer's credits allow this member to send. */
+  uint64_t limit; /* Total bytes of credit granted so far; compare flow_stream.spent. */
   /* This member has asked the peer for credits, so the peer may now replenish them earlier than
    * usual. If max_credits is raised, the peer is told to return to its normal threshold. */
   bool sent_request;

@@ -1,9 +1,9 @@
 /* Creating views. The acting coordinator runs one view change at a time, and each change handles
  * all pending joins, leaves and suspicions:
  *
- *   1. Wait for the next turn, so that requests that arrive together share one view.
+ *   1. Wait for the next run of the stack, so that requests that arrive together share one view.
  *   2. If the application has a membership policy, ask it for the member order.
- *   3. If there are joiners, place a hold and fetch the local digest.
+ *   3. If there are joiners, fetch the local digest and stop purging above it (a hold; see below).
  *   4. Notify the departing members, install and multicast the view, and send JOIN_RSP to joiners.
  *   5. Wait for the acks, for at most view_ack_collection_timeout. With view_ack = "rsvp", also
  *      wait for a synchronous send, which reveals a lost view message as a gap (JGRP-1389).
@@ -541,7 +541,8 @@ static void log_takeover(struct gms *g, struct neap_peer *from)
     g, from, "replaced_as_coordinator", p ? gms_departure_reason(p) : "removed from the view");
 }
 
-/* Creates, installs and sends the next view. Admits joiners only if `digest` is not NULL. */
+/* Creates, installs and sends the next view. `digest` has the seqnos at which joiners start to
+ * receive multicasts. If it is NULL, the view admits no joiners. */
 static void commit_view(struct gms *g, struct neap_digest *digest)
 {
   struct neap_peer *members[NEAP_MEMBERS_MAX];

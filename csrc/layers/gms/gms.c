@@ -68,8 +68,8 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "view_ack_collection_timeout", AT(ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "
-           "After a coordinator fails or leaves, members also wait this long for a new view "
-           "before they request one from the next coordinator."},
+           "It is also the time that members wait for a new view after losing their coordinator. "
+           "If none arrives, they request one from the next coordinator."},
   {NEAP_PARAM, "view_ack", AT(view_ack), "", GMS_ACK_MESSAGE, .type = NEAP_CHOICE, .live = NEAP_NOW,
     .choices = "message rsvp",
     .doc = "How the coordinator confirms that members have received a view. `message`: it waits "

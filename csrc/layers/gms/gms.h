@@ -66,8 +66,8 @@ struct gms_peer {
   bool join_cancelled;
 };
 
-/* A hold on a join digest. While it exists, multicasts above the digest are not purged, so the
- * joiners can still request their retransmission. */
+/* A hold keeps multicasts from being purged while members join. It covers those above the digest
+ * sent in JOIN_RSP, so that the joiners can still request their retransmission. */
 struct gms_hold {
   uint64_t id;                /* hold_id in the HOLD and RELEASE events; 0: unused entry. */
   uint64_t view;     /* Number of the view that admitted the joiners. */
@@ -143,10 +143,10 @@ struct gms {
    * confirmation is pending. */
   uint64_t sync_id;
   uint64_t view_sent_at; /* When this member last multicast a view. */
-  /* Another member has a competing view. To supersede it, create a view with a higher number even
-   * if the membership has not changed. */
+  /* Another member has a conflicting view. Override it with a higher-numbered view, even if the
+   * membership is unchanged. */
   bool must_renumber;
-  bool can_send_delta;   /* This member multicast the current view, so a delta can follow. */
+  bool can_send_delta; /* This member multicast the current view, so a delta can follow. */
   uint64_t last_hold_id;
   struct gms_hold holds[GMS_MAX_HOLDS];
   struct neap_timer change_timer, ack_timer, hold_timer;
@@ -371,7 +371,8 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
 /* Refreshes the `view` and `coordinator` gauges after the view or a member's name has changed. */
 void gms_update_view_gauges(struct gms *g);
 
-/* Handles VIEW: installs the view, ignores it or starts to resolve a conflict. */
+/* Handles a VIEW message. Normally installs a newer view and ignores an older one. If the message
+ * shows that members disagree about the view, starts to resolve that conflict. */
 void gms_on_view(struct gms *g, struct neap_msg *m);
 
 /* Unicasts the current view in full. */
@@ -429,7 +430,8 @@ void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
  * then owns its contents. */
 bool gms_defer_event(struct gms *g, struct neap_event *event);
 
-/* If a view is waiting for names, delivers it now, followed by the queued events and messages. */
+/* A view is deferred while the names of its new members are being looked up. This passes such a
+ * view up at once, followed by the events and messages queued behind it. */
 void gms_flush_deferred(struct gms *g);
 
 /* Frees the events that gms_defer_event() has queued, without delivering them. */

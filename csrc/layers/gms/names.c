@@ -15,8 +15,10 @@
 #include <stdlib.h>
 
 enum {
-  MAX_LOOKUPS = 4,     /* Name lookups can be lost, so several are spread over name_timeout. */
-  MAX_DEFERRED = 1024, /* Queue length at which unreliable messages are dropped. */
+  MAX_LOOKUPS = 4, /* Name lookups can be lost, so several are spread over name_timeout. */
+  /* Incoming messages are queued while a view waits for member names. Once this many are queued,
+   * further unreliable messages are dropped. */
+  MAX_DEFERRED = 1024,
 };
 
 static bool is_resolved(const struct gms *g, const struct neap_peer *peer)

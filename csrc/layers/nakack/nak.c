@@ -46,7 +46,8 @@ enum {
   /* Number of successful retransmissions after which one doubling of a NAK delay is undone. */
   BACKOFF_DECAY_REPAIRS = 8,
   MAX_NAKS_PER_ROUND = 2, /* NAK messages sent at once; further gaps are requested later. */
-  LARGE_GROUP = 32,       /* View size from which use_mcast_xmit_req = "auto" multicasts. */
+  /* With use_mcast_xmit_req = "auto", NAKs are multicast in views of at least this size. */
+  LARGE_GROUP = 32,
 };
 
 /* ---- Sending NAKs ---- */
@@ -460,8 +461,9 @@ void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
   }
 }
 
-/* With multicast NAKs, any arrival of `seqno` ends the measurement, because a multicast
- * retransmission cannot be distinguished from the original. */
+/* The RTT is measured from a NAK to the retransmission that answers it. With multicast NAKs, any
+ * copy of `seqno` counts as the answer, because a multicast retransmission looks like the
+ * original. */
 void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
 {
   if (!s->nak.probe_start || s->nak.probe_seqno != seqno || !(is_xmit || use_multicast_naks(n)))

@@ -711,8 +711,8 @@ static void nakack_peer_gone(struct neap_layer *layer, struct neap_peer *peer, v
 
 /* ---- Invariants ---- */
 
-/* Checking a window takes linear time, so large windows are checked only once in CHECK_EVERY_TURNS
- * runs of the stack. */
+/* Checking a window's invariants takes linear time. A window that spans more than ALWAYS_CHECK_SPAN
+ * seqnos is therefore checked only once in CHECK_EVERY_TURNS runs of the stack. */
 enum { ALWAYS_CHECK_SPAN = 64, CHECK_EVERY_TURNS = 64 };
 
 static void check_window(const struct nakack *n, const struct neap_window *w)

@@ -42,7 +42,8 @@ enum {
 /* Array sizes and limits. The values are guesses, not the result of measurements. */
 enum {
   NAKACK_RECENT_XMITS = 1024, /* Sent retransmissions remembered to suppress repeats. */
-  NAKACK_RECENT_REPAIRS = 64, /* Received retransmissions remembered per stream. */
+  /* Number of received retransmissions remembered per sender, to detect unnecessary NAKs. */
+  NAKACK_RECENT_REPAIRS = 64,
   /* Maximum seqnos per sender that NAKs have requested and that have not arrived. Further gaps are
    * requested later. */
   NAKACK_MAX_OUTSTANDING = 2048,
@@ -70,9 +71,10 @@ struct nak_round {
 
 /* Gap detection and NAK timing for one stream. nak.c has a diagram of the first three fields. */
 struct nak_state {
-  uint64_t highest_requested;    /* Gaps up to this seqno were requested at least once. */
-  uint64_t highest_scheduled;    /* gap_timer will request the gaps up to this seqno. */
-  uint64_t highest_known;        /* Highest seqno known to exist; meaningful if after win.hd. */
+  uint64_t highest_requested; /* Gaps up to this seqno were requested at least once. */
+  uint64_t highest_scheduled; /* gap_timer will request the gaps up to this seqno. */
+  /* Highest seqno known to exist. Valid only while it is above the highest delivered seqno. */
+  uint64_t highest_known;
   uint64_t stability_high;       /* Highest seqno at any member, according to stability rounds. */
   bool unrecoverable;            /* The sender purged a missing message; no NAKs are sent. */
   struct neap_timer gap_timer;   /* Sends the first NAK for new gaps. */
@@ -83,14 +85,16 @@ struct nak_state {
   uint32_t outstanding;     /* Number of seqnos requested and not yet received. */
   uint32_t max_outstanding; /* Limit on `outstanding`; shrinks when retransmissions are lost. */
 
-  uint64_t rtt;          /* Smoothed time from NAK to retransmission; 0 if unknown. */
-  uint64_t probe_seqno;  /* The requested message that is being timed for `rtt`. */
-  uint64_t probe_start;  /* When probe_seqno was requested; 0 if no message is being timed. */
-  bool probe_overheard;  /* The RTT probe started with another member's multicast NAK. */
+  uint64_t rtt;         /* Smoothed time from NAK to retransmission; 0 if unknown. */
+  uint64_t probe_seqno; /* The requested message that is being timed for `rtt`. */
+  uint64_t probe_start; /* When probe_seqno was requested; 0 if no message is being timed. */
+  /* Another member requested probe_seqno, and this member overheard its multicast NAK. */
+  bool probe_overheard;
   uint64_t repair_seqno; /* The missing message that is being timed for repair_time. */
   uint64_t repair_start; /* When repair_seqno was found missing; 0 if none is being timed. */
-  /* Highest known seqno at the last NAK. With xmit_from_random_member, an increase shows that the
-   * sender is still alive. */
+  /* The sender's highest known seqno when the last NAK was sent. While it keeps advancing, the
+   * sender is known to be alive. Only then does xmit_from_random_member send NAKs to other
+   * members. */
   uint64_t advanced_to;
   uint64_t advanced_at; /* When advanced_to last changed. */
 
@@ -98,7 +102,7 @@ struct nak_state {
   uint8_t gap_backoff;                      /* gap_delay is scaled by 2^gap_backoff. */
   uint8_t gap_successes;                    /* Gaps filled, counted towards lowering gap_backoff. */
   uint8_t retry_backoff;                    /* The retry interval is scaled by 2^retry_backoff. */
-  /* Retransmissions that filled a gap. After BACKOFF_DECAY_REPAIRS, retry_backoff drops by 1. */
+  /* Counts filled gaps. At BACKOFF_DECAY_REPAIRS, it is reset and retry_backoff drops by one. */
   uint8_t retry_successes;
   bool retry_backed_off; /* retry_backoff was already raised since the last retry. */
 };
@@ -227,8 +231,9 @@ struct nakack_mode_change {
   bool unsent;             /* MODE is not sent yet, because the view has a JGroups member. */
   /* The reconfig_done event, which reports the result of the change, has not been sent yet. */
   bool awaited;
-  uint64_t seqno;          /* Seqno of the latest MODE message; 0 once all have acked it. */
-  struct neap_timer timer; /* Expires after mode_timeout. */
+  uint64_t seqno; /* Seqno of the latest MODE message; 0 once all have acked it. */
+  /* Reports a timeout if some member has not acked the new mode within mode_timeout. */
+  struct neap_timer timer;
 };
 
 /* Receive state that is shared by all streams. */
@@ -472,7 +477,8 @@ void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, 
  * here, stops sending NAKs for the stream until the next view or digest. */
 void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low);
 
-/* Callbacks of nak.gap_timer and nak.retry_timer. */
+/* Timer callbacks. The gap timer sends the first NAK for newly missing messages. The retry timer
+ * repeats a NAK whose messages are still missing. */
 neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
 
 /* ---- digest.c ---- */
@@ -481,9 +487,14 @@ neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
  * in rank order, or all open streams before the first view. */
 struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member);
 
-/* Installs a digest. `kind` is NEAP_EVENT_SET_DIGEST, _MERGE_DIGEST or _OVERWRITE_DIGEST. With
- * `for_state`, the digest describes a state that is about to arrive, and the messages after it are
- * delivered again. */
+/* Adjusts the receive windows to a digest. `kind` is one of:
+ *
+ *     NEAP_EVENT_SET_DIGEST        creates the windows that do not exist yet
+ *     NEAP_EVENT_MERGE_DIGEST      also advances the windows that are behind the digest
+ *     NEAP_EVENT_OVERWRITE_DIGEST  restarts delivery after the seqnos of the digest
+ *
+ * With `for_state`, the digest describes an application state that is about to arrive. The
+ * multicasts that this state does not include are then delivered again. */
 void nakack_set_digest(
   struct nakack *n, unsigned kind, const struct neap_digest *digest, bool for_state);
 

@@ -743,8 +743,9 @@ static bool can_retransmit(const struct stream *stream, uint64_t seqno)
   return m && !(m->marks & NEAP_STRAY);
 }
 
-/* Retransmits the requested seqnos, stopping after an eighth of the in-flight limit so that the
- * burst does not cause new loss. The requester asks for the rest when it retries. */
+/* Retransmits the seqnos that a NAK requests. A large burst could cause new loss, so this stops
+ * after an eighth of the bytes allowed in transit (pacing.limit). The requester asks for the rest
+ * when it retries. */
 static void answer_nak(
   struct nakack *n, struct stream *stream, struct neap_seqnos *seqnos, struct requester requester)
 {

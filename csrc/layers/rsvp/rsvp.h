@@ -120,10 +120,12 @@ void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_eve
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m);
 /* Starts a request that completes when the destinations have received all earlier messages. */
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
-/* Like neap_rsvp_flush, for the members of event->view. Sends the result down to gms in a `synced`
- * event. */
+/* Starts a request that completes when the members of event->view have received all earlier
+ * multicasts from this member. The result is sent down to gms in a `synced` event. */
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
-/* Records an ack from `peer`, or counts it as stale. `number` is valid only with `has_ext`. */
+/* Records an ack from `peer` for the synchronous send `id`, or counts it as stale if no send waits
+ * for it. The 16-bit ids are reused, so an ack with Neap's extension header (`has_ext`) must also
+ * match the send's 64-bit `number`. */
 void neap_rsvp_record_ack(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, bool has_ext, uint64_t number);
 /* Returns the ack_on setting of the local request `id`, or the default if there is none. */

@@ -338,8 +338,9 @@ static void send_table_to_rank(struct settings *s, uint32_t rank)
   if (!s->layer.view->members[rank]->self) send_table(s, s->layer.view->members[rank], false);
 }
 
-/* The settings table is not resent in the commit phase. A member answers COMMIT only if the table
- * is new to it, so a TABLE message that overtook the COMMIT would suppress its DONE. */
+/* Nothing is resent while a change is being committed, because the TABLE message could overtake the
+ * COMMIT. The member would then already have the new settings, and would not answer COMMIT with the
+ * DONE that the coordinator waits for. */
 void settings_resend_table(struct settings *s, struct neap_peer *to)
 {
   const struct peer *p = neap_peer_state(&s->layer, to);

@@ -77,8 +77,8 @@ static const struct neap_attr settings_attrs[] = {
   {NEAP_COUNTER, "commits", AT(commits), "changes",
     .doc = "Number of changes of group-wide settings committed by this member as coordinator."},
   {NEAP_COUNTER, "refused", AT(refused), "changes",
-    .doc = "Number of changes of group-wide settings coordinated by this member that were "
-           "refused."},
+    .doc = "Number of requests to change group-wide settings that were refused, for example "
+           "because a member rejected a value. Counted at the coordinator."},
   {NEAP_COUNTER, "timeouts", AT(timeouts), "changes",
     .doc = "Number of changes of group-wide settings that timed out waiting for a member's "
            "response."},

@@ -31,9 +31,10 @@ enum {
 
 /* One version of the group settings. table.c describes the text format. */
 struct table {
-  uint64_t epoch;             /* Version number; 0 until the first change. */
-  struct neap_addr creator;   /* The coordinator that committed this version. */
-  struct neap_addr requester; /* With request_id, identifies the request for this version. */
+  uint64_t epoch;           /* Version number; 0 until the first change. */
+  struct neap_addr creator; /* The coordinator that committed this version. */
+  /* The member that requested the change which produced this version of the settings. */
+  struct neap_addr requester;
   uint32_t request_id;
   bool undo; /* The request reverted an earlier change. */
   uint32_t len;
@@ -272,8 +273,9 @@ void settings_expire_queue(struct settings *s, uint64_t now);
 /* Frees the coordinator's queue of requested settings changes without notifying the requesters. */
 void settings_free_queue(struct settings *s);
 
-/* Handles a new view: aborts an uncommitted settings change, removes obsolete requests and starts
- * to collect the members' settings. Every member must call it, before settings_member_on_view(). */
+/* Handles a new view. Aborts an uncommitted settings change and drops the queued change requests of
+ * departed members. A former coordinator fails all its queued requests. The coordinator starts to
+ * collect the members' settings. Every member must call this before settings_member_on_view(). */
 void settings_coordinator_on_view(struct settings *s);
 
 #endif

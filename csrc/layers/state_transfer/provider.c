@@ -64,7 +64,7 @@ static void send_refusal(
   neap_pass_down_msg(&s->layer, m);
 }
 
-/* Releases the current request and starts the next one. */
+/* Frees the resources of the state request being served, and starts to serve the next one. */
 static void finish_request(struct state_transfer *s)
 {
   release_hold(s);

@@ -92,8 +92,8 @@ void state_advance_digest(const struct state_transfer *s, struct neap_digest *di
   }
 }
 
-/* Passes a batch up, except multicasts included in the state and those redelivered for an aborted
- * transfer. */
+/* Passes a batch up after dropping two kinds of multicast: those that the fetched state already
+ * includes, and those that nakack redelivered for a state transfer that has since been aborted. */
 static void filter_and_pass_up(struct state_transfer *s, struct neap_batch *batch)
 {
   struct neap_batch out = {0};
@@ -225,7 +225,8 @@ static void send_cancel(struct state_transfer *s, struct neap_peer *to, uint32_t
   neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
 }
 
-/* Rolls back the current attempt and notifies the provider and the application. */
+/* Abandons the current attempt to fetch the state, and reopens the barrier. Tells the provider to
+ * stop. If the application has begun to receive the state, it gets a state_aborted event. */
 static void abort_attempt(struct state_transfer *s, const char *reason)
 {
   if (s->provider && neap_in_view(s->layer.view, s->provider))

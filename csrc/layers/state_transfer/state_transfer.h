@@ -40,7 +40,8 @@ enum provide_step {
   PROVIDE_AWAIT_APP,  /* Waiting for the application to start reading its state. */
   /* Sending chunks of state. The digest of the multicasts that the state includes was sent. */
   PROVIDE_READING,
-  PROVIDE_ENDED, /* All state was sent; the requester is still refetching multicasts. */
+  /* All state was sent. The requester is still fetching the multicasts that the state lacks. */
+  PROVIDE_ENDED,
 };
 
 /* A state request received by the provider. */
@@ -186,8 +187,8 @@ void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer);
 /* Restarts the transfer if `peer` is the provider and opens a new connection mid-transfer. */
 void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer *peer);
 
-/* Handles replay_begin: nakack now redelivers the multicasts after the provider's digest, so the
- * application can start to receive the state. */
+/* Handles the replay_begin event. It means that nakack has rewound to the provider's digest and
+ * will deliver the later multicasts again. Starts passing the state to the application. */
 void state_fetch_on_rewound(struct state_transfer *s);
 
 /* Called when nakack has refetched the multicasts that follow the provider's digest. Sends STORED
@@ -222,7 +223,8 @@ void state_provide_on_request(
 void state_provide_on_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 
-/* Drops the requests of members that left, and starts a request that waited for the new view. */
+/* Handles a new view at the provider. Drops the state requests of members that left. If the current
+ * request came from a newer view than ours, tries again to start serving it. */
 void state_provide_on_view(struct state_transfer *s);
 
 /* Tells `peer` to restart its last transfer after the connection to it was reset. */

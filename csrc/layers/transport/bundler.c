@@ -1,7 +1,8 @@
 /* The bundler: encodes each outgoing message directly into the open packet of its destination.
  *
- * A packet is sent when the next message does not fit, after a message flagged DONT_BUNDLE, when
- * its bundle is needed for another destination, and at the end of the turn.
+ * A packet is sent when the next message does not fit, after a message flagged DONT_BUNDLE, and
+ * when the stack has no more work queued. Each open packet occupies one of a fixed number of
+ * bundles, so a packet is also sent when another destination needs its bundle.
  *
  *   slab   | earlier packet | version bits dest src cluster | count | message | message | free |
  *                           ^begin                  count_at^       ^first              ^w.at
@@ -47,7 +48,8 @@ static void packet_close(struct neap_transport *t, struct neap_bundle *b)
   t->open &= ~((uint32_t)1 << (b - t->bundles));
 }
 
-/* Copies the pre-encoded list header into the packet and fills in the destination. */
+/* Starts a multi-message packet (a JGroups message list): copies the pre-encoded packet header into
+ * the buffer and fills in the destination. */
 static void open_list(struct neap_transport *t, struct neap_bundle *b)
 {
   struct neap_writer w = {b->begin + DEST_OFFSET, b->begin + DEST_OFFSET + ADDR_BYTES, false};
@@ -279,7 +281,8 @@ void neap_transport_bundler_open(struct neap_transport *t)
 {
   t->mcast_hdr_len = write_list_hdr(t, t->mcast_hdr, NULL);
   t->ucast_hdr_len = write_list_hdr(t, t->ucast_hdr, &t->layer.stack->self->addr);
-  /* The transport header never changes, so the fast path need not set it on each message. */
+  /* The transport header is the same for all messages, so declare it implicit. The fast path codec
+   * then always encodes it, and does not attach it to decoded messages. */
   t->tx_fastpath.implicit = t->rx_fastpath.implicit = t->layer.hdr_mask;
 }
 

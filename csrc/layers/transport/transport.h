@@ -71,7 +71,8 @@ struct neap_transport {
   struct neap_bundle bundles[NEAP_BUNDLES]; /* Bundle 0 is for multicasts. */
   uint32_t open;                            /* Bit i is set if bundle i has an open packet. */
   uint32_t last_assigned; /* Index of the bundle last given to a unicast peer, round-robin. */
-  bool urgent;            /* Flush the socket now instead of when the stack has finished running. */
+  /* A DONT_BUNDLE message was encoded, so flush the socket right after the current batch. */
+  bool urgent;
   struct neap_slab *spare_slab; /* Owned, or NULL. A buffer with space for another packet. */
   struct neap_peer *sender;     /* Owned. Caches the sender of the previous packet. */
   struct neap_fastpath rx_fastpath, tx_fastpath;

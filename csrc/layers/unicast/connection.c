@@ -46,8 +46,8 @@
 #define CLOSE_RETRY_INTERVAL NEAP_S(1)
 
 enum {
-  /* Maximum number of non-members whose state is retained. They share the peer table's non-member
-   * slots with joiners, so half are left free. */
+  /* Maximum number of non-members whose connection state is retained. The peer table holds at most
+   * NEAP_NONMEMBERS_MAX non-members, and half of those entries are left free for joiners. */
   DEPARTED_MAX = NEAP_NONMEMBERS_MAX / 2,
   /* Maximum number of times to ask a non-member or JGroups member for its connection's first seqno.
    * Such a peer may never respond, so its buffered messages are then dropped. A guess. */

@@ -71,9 +71,9 @@ void neap_unicast_deliver_ready(
   }
 }
 
-/* Returns true, and counts a drop, if `m` is more than two windows ahead or too far ahead of the
- * application for in->receipts to track. Raises highest_known, by at most two windows, so that NAKs
- * recover the message. */
+/* Returns true, and counts a drop, if `m` is too far ahead to be buffered. The limits are twice the
+ * window size, and the range of unprocessed seqnos that in->receipts can track. A rejected message
+ * still raises highest_known, up to two windows ahead, so that a NAK requests it later. */
 static bool reject_out_of_window(
   struct unicast *u, struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
 {

@@ -260,7 +260,8 @@ static struct neap_member_list *list_mode_pending(const struct unicast *u)
   return found;
 }
 
-/* Reports the result of a change of `retransmission` to the channel. */
+/* Ends a switch between nak and ack mode and reports the result to the channel. `code` is 0, or
+ * NEAP_TIMEOUT if some receivers did not ack the switch in time. */
 static void finish_mode_change(struct unicast *u, int code)
 {
   struct neap_event event =

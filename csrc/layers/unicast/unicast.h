@@ -198,9 +198,9 @@ static inline bool has_rsvp_flag(const struct neap_msg *m)
   return (m->flags & (NEAP_RSVP | NEAP_RSVP_NB)) != 0;
 }
 
-/* Makes `timer` fire within `delay`. The simulator ignores timers started by periodic (background)
- * traffic when it decides whether the group is idle, so such a timer is restarted when other
- * traffic needs it. */
+/* Makes `timer` fire within `delay`. The timer may already be running because of background traffic
+ * such as heartbeats, in which case the simulator does not wait for it. If regular traffic now
+ * needs the timer, it is restarted so that the simulator does wait. */
 static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
 {
   if (timer->armed && timer->background_now && !timer->background &&
@@ -303,7 +303,8 @@ void neap_unicast_on_sync_ack(
 /* Adds a DATA header with the next seqno and stores a new reference to `m` in the send window.
  * The caller keeps its reference and passes the message down. */
 void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* Stores a message to the local member and delivers a copy. Takes ownership of `m`. */
+/* Handles a unicast from this member to itself. Stores `m` in the send window, taking ownership.
+ * Appends a copy to `up` for delivery, unless `m` is marked NEAP_NO_LOOPBACK. */
 void neap_unicast_loopback(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
 /* Gives back the send window space reserved for an unreliable message, which is never stored. */
@@ -313,8 +314,8 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p);
 /* Frees sent messages up to and including `seqno`. Blocked sends resume only after
  * neap_unicast_update_gate(). */
 void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno);
-/* Records the timestamp of an ack or sync request and returns true if it is the peer's newest.
- * Otherwise counts the message as stale. */
+/* Checks the timestamp of an ack or sync request from the peer. If it is newer than all earlier
+ * ones, records it and returns true. Otherwise counts the message as stale and returns false. */
 bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp);
 /* Applies a validated ack: purges up to `seqno` and updates the RTT, the send limit and the
  * retransmission timer. */

@@ -156,8 +156,9 @@ function receive.orphans(map, text, from)
   end)
 end
 
--- Called when the coordinator has multicast all its map entries written by departed members.
--- Multicasts any such entries that the coordinator lacks or has in an older version.
+-- Handles the `differences` message. The coordinator sends it after multicasting its orphans, the
+-- map entries written by departed members. This member replies by multicasting the orphans that the
+-- coordinator lacks or has in an older version.
 function receive.differences(map)
   local replica = map[REPLICA]
   local encoded = orphans(map, replica.known)
@@ -370,7 +371,9 @@ end
 
 -- Combines the map's channel handlers with those of the application.
 local function handlers_of(map, given)
-  if type(given) ~= "table" then errors.raise("map: option 'on' must be a table of handlers") end
+  if type(given) ~= "table" then
+    errors.raise("map: option 'on' must be a table of handlers, got %s", type(given))
+  end
   local on = {
     message = function(msg) on_message(map, msg) end,
     state = function(text) set_state(map, text) end,
@@ -407,7 +410,7 @@ return function(join, group, options)
     entries = {}, size = 0, -- `size` does not count tombstones
     clock = 0, -- the highest Lamport timestamp seen
     tombstones = { first = 1, last = 0 }, -- queue, oldest first
-    -- Entries whose writers have left the group and that the coordinator has multicast, by key.
+    -- Entries written by departed members that the coordinator has multicast, by key.
     known = {},
     watchers = {},
     problems = {}, -- errors that have not been reported yet

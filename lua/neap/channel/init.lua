@@ -466,7 +466,8 @@ end
 function on_event.order_view(channel, payload)
   local private = channel[PRIVATE]
   local handler = private.handlers.membership
-  -- If the handler was removed meanwhile, the stack already knows and expects no answer.
+  -- The application may have removed its membership handler since this event was queued. The stack
+  -- was told of the removal and no longer waits for a member order.
   if not handler then return end
   local ranks = policy.run(payload, handler, function(text) private.dispatcher:report(text) end)
   local proposal_id = tonumber(payload.proposal_id)

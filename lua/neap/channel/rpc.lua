@@ -38,7 +38,8 @@ local TIMEOUT = "5s"
 local OPTIONS = { timeout = "any", loopback = "any" }
 -- The RPC service through which other members inspect this one; see debug/remote.lua.
 local INSPECT = "neap.look"
--- Minimum time, in ns, between searches of undelivered messages for remote inspection requests.
+-- A remote inspection request may be queued behind a sender's undelivered messages. Scanning that
+-- queue is costly, so routine scans are at least this many nanoseconds apart.
 local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT

@@ -317,8 +317,8 @@ function Sender:blocked(entry, may_block)
   local limit = entry.rsvp and self:limit(entry)
   if limit then entry.deadline = self.world:now() + limit end
   enqueue(queue, entry)
-  -- A channel without a message handler eventually blocks its own sends. Warn about that after a
-  -- delay, because the undelivered messages that reveal it may not have arrived yet.
+  -- Without a message handler, a channel never consumes its own multicasts, so its sends eventually
+  -- block. The warning depends on finding undelivered messages, so give them time to arrive.
   if not has_handler(self) and not self.private.warned_no_handler then
     self.world:spawn(function()
       self.world:wait(self.world:waiter(), NO_HANDLER_DELAY)

@@ -261,8 +261,8 @@ function StackProxy.__index(self, name)
 end
 
 function StackProxy.__newindex(_, name)
-  errors.raise("cannot assign to a layer; assign to a parameter: stack.%s.name = value",
-    tostring(name))
+  errors.raise("cannot assign to a layer; to change one of its parameters, write "
+    .. "stack.%s.<parameter> = <value>", tostring(name))
 end
 
 function StackProxy.__tostring(self)

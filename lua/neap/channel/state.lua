@@ -171,7 +171,8 @@ local function on_credit(self, payload)
   local session = self.session
   if not session or session.request_id ~= payload.request_id then return end
   session.credit_limit = tonumber(payload.max_bytes)
-  -- Nothing has been consumed when the first credit arrives, so its limit is the window size.
+  -- credit_limit is the number of state bytes that the requester has consumed, plus the flow
+  -- control window. Nothing has been consumed at first, so the first limit equals the window.
   session.window = session.window or session.credit_limit
   session.consumed = session.credit_limit - session.window
   if session.waiter then session.waiter.wake(true) end

@@ -75,7 +75,7 @@ local function to_json_value(value)
   if type(value) ~= "table" then return value end
   local object, list = {}, {}
   for index, element in ipairs(value) do list[index] = to_json_value(element) end
-  for key, element in pairs(value) do -- any order: the encoder sorts the keys
+  for key, element in pairs(value) do -- any order will do: the JSON encoder sorts the keys
     if type(key) == "string" then object[key] = to_json_value(element) end
   end
   if next(object) == nil then return list end

@@ -49,7 +49,8 @@ local function parse_query(query)
     errors.raise("follow: 'from' and 'to' must be member names or channels, got %s", type(found))
   end
   if type(query.seqno) ~= "number" and type(query.body) ~= "string" then
-    errors.raise("follow: expected 'seqno' (a number) or 'body' (a string) to select the message")
+    errors.raise("follow: expected 'seqno' (a number) or 'body' (a string) to select the message, "
+      .. "got %s and %s", type(query.seqno), type(query.body))
   end
   return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = query.body }
 end
@@ -128,7 +129,8 @@ local function find_body(self, packets)
     end
   end
   if self.target.seqno then return end
-  errors.raise("follow: the packet log has no message from %s with this body", self.target.from)
+  errors.raise("follow: the packet log has no message from %s with the body %q", self.target.from,
+    self.target.body)
 end
 
 -- Sets self.first and self.last to the seqno range of the message being followed. If that message
@@ -255,8 +257,9 @@ local function add_trace_events(self)
   local to = self.target.to
   local events = core.trace_find(self.sim.handle, self.target.from, self.stream.header, self.first,
     self.last)
-  -- The engine turn in which a layer dropped the message. Later batches in that turn are ignored: a
-  -- trace event has only a batch's first and last seqno, so it may seem to include the message.
+  -- The turn (one run of a stack) in which a layer dropped the message. Later trace events of that
+  -- turn are ignored. They record only the first and last seqno of a batch, so the dropped message
+  -- could appear to be still in the batch.
   local drop_turn
   for _, event in ipairs(events) do
     local stage, is_data = STAGES[event.layer], DATA_TYPES[event.type]

@@ -185,7 +185,8 @@ local function fill_attr(layer, def, index, c, methods)
       layer, def.name)
   end
   if type(def.doc) ~= "string" then
-    errors.raise("%s.%s: 'doc' must be a string that describes the attribute", layer, def.name)
+    errors.raise("%s.%s: 'doc' must be a string that describes the attribute, got %s", layer,
+      def.name, type(def.doc))
   end
   if def.live and not LIVE[def.live] then
     errors.raise("%s.%s: 'live' must be no, now, tick or timer, got %s", layer, def.name,
@@ -225,8 +226,8 @@ local function build_attrs(layer, defs, methods)
   local list, metrics = ffi.new("struct neap_attr[?]", #defs + 1), {}
   for index, def in ipairs(defs) do
     if type(def) ~= "table" or not KINDS[def.kind] then
-      errors.raise("%s: attrs[%d] must be created by neap.param, neap.gauge or neap.counter",
-        layer, index)
+      errors.raise("%s: attrs[%d] must be created by neap.param, neap.gauge or neap.counter, "
+        .. "got a plain %s", layer, index, type(def))
     end
     fill_attr(layer, def, index - 1, list[index - 1], methods)
     if def.kind ~= "param" then metrics[#metrics + 1] = { name = def.name, index = index - 1 } end
@@ -281,8 +282,8 @@ local function build_ops(layer, ops)
   for index, name in ipairs(names) do
     local op = ops[name]
     if type(op) ~= "table" or type(op.doc) ~= "string" or type(op.run) ~= "function" then
-      errors.raise("%s: operation '%s' must be a table with a string 'doc' and a function 'run'",
-        layer, tostring(name))
+      errors.raise("%s: operation '%s' must be a table with the fields 'doc' (a string) and "
+        .. "'run' (a function)", layer, tostring(name))
     end
     list[index - 1].name, list[index - 1].doc = name, op.doc
     list[index - 1].run = pointer(C.neap_bind_layer_op)

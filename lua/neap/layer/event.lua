@@ -151,7 +151,8 @@ local function integer_parser(min, limit, expected)
   return function(value)
     local is_64_bit = ffi.istype("uint64_t", value) or ffi.istype("int64_t", value)
     local number = (is_64_bit or type(value) == "number") and tonumber(value)
-    -- The largest 64-bit integers round to 2^64, but that Lua number itself does not fit.
+    -- `limit` can be 2^64, because tonumber rounds the largest uint64_t values up to that. A plain
+    -- Lua number of 2^64 would pass the range check but does not fit in 64 bits, so reject it.
     if not is_64_bit and number == 2 ^ 64 then return nil, expected end
     if number and number % 1 == 0 and number >= min and number <= limit then return value end
     return nil, expected

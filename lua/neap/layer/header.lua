@@ -78,8 +78,8 @@ end
 local function check_field(layer, index, field)
   if type(field) ~= "table" or type(field[1]) ~= "string" or
     not field[1]:match "^[%a_][%w_]*$" then
-    errors.raise("%s: header field %d must start with an identifier: { \"seq\", \"clong\" }",
-      layer, index)
+    errors.raise("%s: header field %d must be a table that starts with an identifier, "
+      .. 'for example { "seq", "clong" }', layer, index)
   end
   if not TYPES[field[2]] then
     errors.raise("%s: header field '%s' has unknown type '%s'%s", layer, field[1],
@@ -121,7 +121,8 @@ local function to_lua(type_name, value)
   return type(value) == "cdata" and quantity.exact(value) or value
 end
 
--- Writes one field. Returns the size of its variable-length data, which the caller must check.
+-- Writes one header field. Returns the size in bytes of its variable-length data. Data longer than
+-- MAX_BYTES is not stored, and the caller must then raise an error.
 local function write_field(m, hdr, member, type_name, value)
   local ctype = TYPES[type_name].ctype
   if ctype == SLICE then
@@ -205,7 +206,8 @@ local function builtin_fields(c_fields, count)
   return fields
 end
 
--- Validates one declaration, fills in its struct neap_header, `c`, and returns its accessors.
+-- Validates the definition of one message header and fills in `c`, its struct neap_header. Returns
+-- a table with the functions that read and write this header in a message.
 local function build_header(layer, definition, doc, c)
   local id, class = definition.id, definition.class or definition.id
   local name = type(definition[1]) == "string" and definition[1] or nil

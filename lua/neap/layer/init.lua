@@ -122,7 +122,8 @@ local function finish_call(instance, discarded)
     for index = 1, instance.boxes_used do
       local box = boxes[index]
       if box.index > 0 then
-        -- The layer retained this message object with self:hold, so replace it in the pool.
+        -- The layer retained this message wrapper (box) with self:hold. The next callback cannot
+        -- reuse it and needs a new one.
         boxes[index] = new_box()
       elseif box.m ~= nil then
         if discarded then C.neap_bind_batch_push(discarded, box.m) else free(box.m) end

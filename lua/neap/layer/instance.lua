@@ -409,7 +409,7 @@ function Layer:put(box, fields, name)
   local layer = instance.c.layer
   hdr.put(unbox(box), layer.slots[hdr.index], layer.at[hdr.index], fields)
   if box.index ~= IN_BATCH then return box end
-  -- A batch tracks which headers its messages carry. Update that if this message is still in it.
+  -- The message is still in the input batch, so add the new header to the batch's set of headers.
   local batch = instance.c.batch
   batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[hdr.index]))
   return box

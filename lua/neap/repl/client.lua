@@ -51,8 +51,9 @@ local function await(conn, wanted, ms)
   end
 end
 
--- Sends a request. Outstanding responses are counted, so that a late response to an abandoned
--- request is not mistaken for the response to this one.
+-- Sends a request frame of type `kind`. `response` is the frame type of the expected reply.
+-- Expected replies are counted, so that a late reply to an abandoned request is not taken for this
+-- one's.
 local function request(conn, kind, text, response)
   conn.outstanding[response] = (conn.outstanding[response] or 0) + 1
   frames.write(conn.fd, kind, text)

@@ -42,7 +42,8 @@ local session = {}
 
 local guard_coroutine, guarded, drive -- Forward declarations.
 
--- Lines printed per input, so that a runaway loop cannot flood the terminal.
+-- Maximum number of lines printed for one REPL input. Further output is discarded, so that a
+-- runaway loop cannot flood the terminal.
 local LINES_MAX = 10000
 local UNPRINTABLE = "(error object cannot be converted to a string)"
 
@@ -190,8 +191,9 @@ local function compile(text, env)
   if not chunk then chunk, err = load(text, "=prompt", "t", env) end
   if not chunk and expression_err:find "near '<eof>'$" then err = expression_err end
   if chunk then
-    -- Never JIT-compile the input: compiled code cannot be interrupted, and after a yield the input
-    -- may continue with the JIT compiler enabled.
+    -- JIT-compiled code cannot be interrupted, so disable compilation for this chunk. Disabling it
+    -- globally is not enough: the compiler may be enabled again when the chunk resumes after a
+    -- yield.
     jit.off(chunk, true)
     return chunk
   end

@@ -113,7 +113,7 @@ local function is_records(list)
     if key < 1 or key > #list or key % 1 ~= 0 or rawget(list, math.max(key - 1, 1)) == nil then
       return false
     end
-    for name, value in next, row do -- any order: every field must pass the test
+    for name, value in next, row do -- any order of iteration gives the same result
       if not is_scalar(value) or rawget(first, name) == nil then return false end
     end
   end

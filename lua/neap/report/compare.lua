@@ -63,7 +63,8 @@ end
 ---@return string text
 return function(runs)
   if type(runs) ~= "table" or runs[1] == nil then
-    errors.raise "compare: expected a non-empty list of { title, sim } pairs"
+    errors.raise("compare: expected a non-empty list of { title, sim } pairs, got %s",
+      type(runs) == "table" and "a table without list elements" or type(runs))
   end
   local heading, lines = LABEL_FORMAT:format "", {}
   for index, run in ipairs(runs) do

@@ -16,7 +16,7 @@ end
 ---@param collector table
 ---@param decoded table the result of packets.read
 ---@return number[] deliveries four numbers per delivery: nanoseconds since the previous delivery,
----  the receiver's lane, the message key, and the latency in nanoseconds
+---  the receiver's column in the diagram, the message's id in the report, and the latency in ns
 function delays.read(collector, decoded)
   local list, sent, next_first, previous_time = {}, {}, 1, 0
   collector:each_delivery(function(time, member, from, to, seqno)

@@ -1,8 +1,8 @@
 -- Classifies messages by purpose. Each kind has its own line style in the space-time diagram.
 --
--- Headers are examined from the top of the stack down, and the first whose kind is not "data"
--- decides. Otherwise the message is "data". The exception is a message without a body whose only
--- classifiable header is from a layer missing from HEADER_KINDS; its kind is "other".
+-- The table HEADER_KINDS assigns a kind to each header. A message gets the kind of its topmost
+-- header that is not "data", or else it is "data". There is one exception, for layers that the
+-- table does not list: their messages are "other" if they have no body and no "data" header.
 
 local kinds = {}
 

@@ -21,7 +21,8 @@ local function max_bytes(options)
   Options.check("capture", options, { bytes = "any" })
   local bytes = options.bytes == nil and DEFAULT_BYTES or quantity.bytes(options.bytes)
   if bytes < BYTES_MIN or bytes > BYTES_MAX then
-    errors.raise("capture: option 'bytes' must be between 1 KB and 1 TB")
+    errors.raise("capture: option 'bytes' must be between 1 KB and 1 TB, got %s",
+      tostring(options.bytes))
   end
   return bytes
 end

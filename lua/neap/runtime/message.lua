@@ -84,7 +84,7 @@ local function no_field(key)
   -- Detect the typo self.pass_up(m) for self:pass_up(m). The method then gets the message as
   -- `self`, and looks up the layer's private key in it. That key is a table.
   if type(key) == "table" then
-    errors.raise("layer methods must be called with a colon: self:pass_up(m)")
+    errors.raise("layer methods must be called with a colon, for example self:pass_up(m)")
   end
   errors.raise("a message has no field '%s'%s", tostring(key),
     suggest.choices(key, keys.sorted(fields)))

@@ -277,8 +277,9 @@ function Recorder:after_resume(delivery)
   self.delivery = delivery
 end
 
---- Notes that a message callback has returned. Inputs recorded from now until end_delivery get the
---- flag `late`, so that a replay repeats them after the callback's messages have been freed.
+--- Notes that a message callback has returned. From now until end_delivery, application calls such
+--- as sends are recorded with the flag `late`. A replay repeats those calls only after it has freed
+--- the callback's messages.
 ---@param delivery table
 function Recorder:callback_returned(delivery)
   if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end

@@ -98,7 +98,8 @@ local function new_metatable(order)
     __tostring = function(value) return format(value, order) end }
 end
 
---- Makes a value from a Lua layer or a remote member behave like the result of a C operation.
+--- Turns a value from a Lua layer or a remote member into a neap.Result. Its tables then support
+--- `tostring` and the method `get`, like the result of a C layer's operation.
 ---@param value any plain tables are copied; other values are returned as they are
 ---@param order? string[] fields to print first; by default only `member`
 ---@return any result

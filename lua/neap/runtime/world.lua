@@ -258,7 +258,8 @@ local function report_layer_failures(world)
   end
 end
 
---- Raises the first unhandled error, if there is one, and clears the list.
+--- Raises the first of the unhandled errors collected in self.unhandled, with a count of the
+--- others, and forgets them all. Does nothing if there are none.
 function World:raise_errors()
   -- A Lua layer may have raised an error while closing, after World:drain last checked.
   report_layer_failures(self)
@@ -363,6 +364,8 @@ function World:drive(goal, settle, finished, stepping)
 end
 
 -- Runs the C event loop until the time `limit` at the latest, then prints any new trace events.
+-- Returns the reason why the loop ended. `settle` and `stepping` are further conditions for ending
+-- it, described at World:drive.
 local function run_engine(world, limit, settle, stepping)
   limit = limit < FOREVER and limit or nil
   local outcome = world.is_sim

@@ -541,8 +541,9 @@ local function check_bottom(layers, problems)
   end
 end
 
--- Validates a stack description in C. Returns its struct neap_stack_spec and the memory that it
--- points to. If there were earlier problems, C is told that some layers may be missing.
+-- Validates a stack description and appends any errors to `problems`. Returns its struct
+-- neap_stack_spec and the memory that the struct points to. If there were earlier problems, layers
+-- may be missing, so the guarantees that layers require of each other are not checked.
 local function validate(description, problems)
   local partial = #problems > 0
   local spec, locations, anchors = native.build(description, function(at, ...)

@@ -47,7 +47,8 @@ local function fill_setting(c, setting, layer, report)
   return value
 end
 
---- Builds the C form of a description. Settings that cannot be converted are reported and omitted.
+--- Converts a stack description to a C struct. If a parameter value cannot be converted, omits it
+--- and calls `report` with its source location and an error message.
 ---@param description neap.StackDescription must outlive the result
 ---@param report fun(location:string,format:string,...)
 ---@return ffi.cdata* spec struct neap_stack_spec

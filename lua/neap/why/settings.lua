@@ -1,6 +1,6 @@
--- Explains configuration changes that are waiting for other members: a change of the multicast or
--- unicast retransmission mode, which receivers acknowledge, and a group-wide change, on which
--- they vote.
+-- Explains why a configuration change is still waiting for other members. A change of the multicast
+-- or unicast retransmission mode waits for the receivers' acks. A change of group-wide settings
+-- waits for the members' votes.
 
 local Answer = require "neap.why.answer"
 local member = require "neap.why.member"

@@ -75,7 +75,7 @@ local function table_text(names, value)
 end
 
 --- Formats the value of a field or payload.
----@param names table<string, string>
+---@param names table<string, string> maps addresses to the member names to show instead
 ---@param value any
 ---@return string
 function value_text(names, value)
@@ -105,7 +105,7 @@ function format.header(names, header)
 end
 
 --- Formats a message's decoded payload or, if it is opaque, its length and first 32 bytes.
----@param names table<string, string>
+---@param names table<string, string> maps addresses to the member names to show instead
 ---@param message wire.Message
 ---@return string
 function format.body(names, message)

@@ -67,9 +67,9 @@ local function bits_of(kind, real)
   return ffi.cast("int64_t *", ffi.new("double[1]", real))[0]
 end
 
---- Encodes a value.
+--- Encodes a Java value as JGroups does: a type byte followed by the value.
 ---@param input wire.Object
----@param dialect "buffer"|"stream"
+---@param dialect "buffer"|"stream" "buffer" for a whole payload, "stream" inside other data
 ---@return string bytes
 function object.write(input, dialect)
   local value, bytes = value_t(), nil

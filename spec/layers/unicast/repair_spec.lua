@@ -82,7 +82,8 @@ describe("unicast", function()
       table.insert(g.bodies.bob, msg.body)
     end)
     send(g, "ann", "bob", 1, 50)
-    assert.is_true(await_count(g, "bob", 50) > 100) -- Acks keep arriving during this time.
+    -- bob takes over 100 ms to process the 50 messages, and keeps sending acks meanwhile.
+    assert.is_true(await_count(g, "bob", 50) > 100)
     g.sim:settle()
     assert.equal(0, unicast(g, "ann").tail_xmits)
     -- Drop all acks. ann still does not retransmit while each new send restarts its timeout.

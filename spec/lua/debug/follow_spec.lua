@@ -92,7 +92,7 @@ describe("follow", function()
     has(m.sim:follow { from = "ann", seqno = 99 }, "ann#99", "the message is not in the packet log")
     fails("follow: expected a message", m.sim.follow, m.sim, 5)
     fails("expected 'seqno' (a number) or 'body'", m.sim.follow, m.sim, { from = "ann" })
-    fails("the packet log has no message from ann with this body", m.sim.follow, m.sim,
+    fails('the packet log has no message from ann with the body "?"', m.sim.follow, m.sim,
       { from = "ann", body = "?" })
   end)
 end)
