@@ -255,7 +255,7 @@ void neap_trace_item(
   struct neap_world *world = stack->world;
   if (world->taps) offer_item_to_taps(stack, layer, item, up);
   /* Subscriptions (taps) have their own queues. If tracing was enabled only for them (owns_ring),
-   * nobody reads the ring buffer, so do not write to it. */
+   * the ring buffer has no reader, so do not write to it. */
   if (world->taps && world->taps->owns_ring) return;
   struct neap_trace_entry *entry = next_entry(world->trace);
   if (world->trace->detailed || item->is_event) {

@@ -148,4 +148,4 @@ function bench.main(args)
   return (code == true or code == 0) and 0 or 1
 end
 
-os.exit(bench.main { ... } or 0)
+os.exit(bench.main { ... } or 0, true)

@@ -605,7 +605,7 @@ void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (!hold && !any_departing(g) && !g->must_renumber) return;
   if (consult_policy(g, hold != NULL)) return;
   if (!hold) {
-    /* Admit nobody: there are no joiners, or GMS_MAX_HOLDS earlier joins are unfinished. */
+    /* Admit no joiners: there are none, or GMS_MAX_HOLDS earlier joins are unfinished. */
     commit_view(g, NULL);
     return;
   }
