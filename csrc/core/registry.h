@@ -47,7 +47,7 @@ struct neap_registry {
   struct neap_slot slots[NEAP_SLOTS_MAX];
   /* Indexes into `slots`, in the order in which headers are encoded: upper layers first. */
   uint8_t order[NEAP_SLOTS_MAX];
-  uint64_t seqno_mask;           /* Bit i is set if the header in slots[i] has a "seqno" field. */
+  uint64_t seqno_mask; /* Bit i is set if the header in slots[i] has a "seqno" field. */
   /* Number of registered (protocol, class) pairs. They fill at most half of `index`. */
   uint32_t variant_count;
   /* Hash table from (protocol, class) to (slot << 8 | variant) + 1; 0 marks an empty entry. */

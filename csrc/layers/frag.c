@@ -50,8 +50,8 @@ struct partial {
   uint32_t stored;          /* Fragments that a lower layer reported as received (`stored`). */
   /* Number of fragments that a lower layer reported as received with no earlier message missing. */
   uint32_t stored_in_order;
-  uint8_t kind;             /* KIND_* bits. */
-  bool tagged;                 /* A lower layer reported a fragment's arrival (`stored` event). */
+  uint8_t kind; /* KIND_* bits. */
+  bool tagged;  /* A lower layer reported a fragment's arrival (`stored` event). */
   /* This layer has reported the whole message as received, by sending a `stored` event up. */
   bool stored_sent;
   /* The reassembled message has been passed up. This record remains until all fragments count as

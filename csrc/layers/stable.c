@@ -76,7 +76,7 @@ struct hold {
   /* Borrowed. The layer that asked to delay stability; NULL if the application did so with the
    * `suspend` operation. */
   const struct neap_layer *origin;
-  uint64_t id;                /* Chosen by the layer `origin` to identify this entry. */
+  uint64_t id;           /* Chosen by the layer `origin` to identify this entry. */
   uint64_t since, until; /* Creation and expiry time. */
   /* Owned. Multicasts after this digest must not be purged. NULL if `suspends` is set or the digest
    * is not known yet. */

@@ -49,7 +49,7 @@ struct check_fifo {
   struct neap_layer layer;
   uint64_t marked, checked; /* counters */
   uint64_t sent, sent_oob;  /* Multicasts sent. */
-  struct neap_checker judge;
+  struct neap_checker checker;
 };
 
 #define AT(member) offsetof(struct check_fifo, member)
@@ -64,7 +64,7 @@ static const struct neap_attr check_fifo_attrs[] = {
 static int check_fifo_open(struct neap_layer *layer, struct neap_error *err)
 {
   (void)err;
-  neap_checker_open(&((struct check_fifo *)layer)->judge, layer);
+  neap_checker_open(&((struct check_fifo *)layer)->checker, layer);
   return 0;
 }
 
@@ -193,7 +193,7 @@ static const struct neap_op check_fifo_ops[] = {
 
 static void check_fifo_close(struct neap_layer *layer)
 {
-  neap_checker_close(&((struct check_fifo *)layer)->judge);
+  neap_checker_close(&((struct check_fifo *)layer)->checker);
 }
 
 const struct neap_class neap_check_fifo = {

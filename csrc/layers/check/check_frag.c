@@ -16,7 +16,7 @@ NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
 struct check_frag {
   struct neap_layer layer;
   uint64_t marked, checked; /* counters */
-  struct neap_checker judge;
+  struct neap_checker checker;
 };
 
 #define AT(member) offsetof(struct check_frag, member)
@@ -44,7 +44,7 @@ static bool has_null_body(const struct neap_msg *m)
 static int check_frag_open(struct neap_layer *layer, struct neap_error *err)
 {
   (void)err;
-  neap_checker_open(&((struct check_frag *)layer)->judge, layer);
+  neap_checker_open(&((struct check_frag *)layer)->checker, layer);
   return 0;
 }
 
@@ -87,7 +87,7 @@ static void check_frag_up(struct neap_layer *layer, struct neap_batch *batch)
 
 static void check_frag_close(struct neap_layer *layer)
 {
-  neap_checker_close(&((struct check_frag *)layer)->judge);
+  neap_checker_close(&((struct check_frag *)layer)->checker);
 }
 
 const struct neap_class neap_check_frag = {

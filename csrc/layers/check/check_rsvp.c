@@ -51,7 +51,7 @@ struct check_rsvp {
   struct neap_layer layer;
   uint64_t requests_checked, targets_checked; /* counters */
   bool barrier_closed; /* Between a close_barrier event and the next open_barrier. */
-  struct neap_checker judge;
+  struct neap_checker checker;
   struct request *requests;
   struct record *records;
   struct neap_timer recheck_timer;
@@ -325,7 +325,7 @@ static int check_rsvp_open(struct neap_layer *layer, struct neap_error *err)
 {
   (void)err;
   struct check_rsvp *c = (struct check_rsvp *)layer;
-  neap_checker_open(&c->judge, layer);
+  neap_checker_open(&c->checker, layer);
   neap_timer_init_background(layer, &c->recheck_timer, on_recheck_timer);
   return 0;
 }
@@ -333,7 +333,7 @@ static int check_rsvp_open(struct neap_layer *layer, struct neap_error *err)
 static void check_rsvp_close(struct neap_layer *layer)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
-  neap_checker_close(&c->judge);
+  neap_checker_close(&c->checker);
   neap_timer_stop(&c->recheck_timer);
   while (c->requests) request_free(&c->requests);
   while (c->records) record_free(&c->records);

@@ -23,7 +23,7 @@ struct request {
 struct check_settings {
   struct neap_layer layer;
   uint64_t tables_checked, changes_checked; /* counters */
-  struct neap_checker judge;
+  struct neap_checker checker;
   uint64_t join_time; /* When this member got its first view; UINT64_MAX until then. */
   uint64_t epoch;
   struct neap_addr creator;
@@ -98,7 +98,7 @@ static int check_settings_open(struct neap_layer *layer, struct neap_error *err)
   struct check_settings *c = (struct check_settings *)layer;
   (void)err;
   c->join_time = UINT64_MAX;
-  neap_checker_open(&c->judge, layer);
+  neap_checker_open(&c->checker, layer);
   return 0;
 }
 
@@ -120,7 +120,7 @@ static enum neap_verdict check_settings_event(
 
 static void check_settings_close(struct neap_layer *layer)
 {
-  neap_checker_close(&((struct check_settings *)layer)->judge);
+  neap_checker_close(&((struct check_settings *)layer)->checker);
 }
 
 const struct neap_class neap_check_settings = {

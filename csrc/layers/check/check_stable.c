@@ -49,7 +49,7 @@ struct check_stable {
   const struct neap_attr *purged_attr;
   /* Value of that layer's highest_purged gauge when the stack last finished running. */
   uint64_t highest_purged;
-  struct neap_checker judge;
+  struct neap_checker checker;
 };
 
 #define AT(member) offsetof(struct check_stable, member)
@@ -78,7 +78,7 @@ static int check_stable_open(struct neap_layer *layer, struct neap_error *err)
     c->purging_layer = layer->stack->layers[i];
     c->purged_attr = neap_attr_find(c->purging_layer->class, "highest_purged");
   }
-  neap_checker_open(&c->judge, layer);
+  neap_checker_open(&c->checker, layer);
   return 0;
 }
 
@@ -243,7 +243,7 @@ static void check_stable_close(struct neap_layer *layer)
 {
   struct check_stable *c = (struct check_stable *)layer;
   remove_hold(c, NULL, 0);
-  neap_checker_close(&c->judge);
+  neap_checker_close(&c->checker);
 }
 
 static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

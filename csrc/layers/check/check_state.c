@@ -38,7 +38,7 @@ struct check_state {
   struct neap_digest *start_digest, *end_digest;
   /* Owned. The provider's digests from before and after it read the state now being fetched. */
   struct neap_digest *next_start, *next_end;
-  struct neap_checker judge;
+  struct neap_checker checker;
 };
 
 #define AT(member) offsetof(struct check_state, member)
@@ -138,7 +138,7 @@ static void on_app_event(struct check_state *c, const struct neap_event *event)
 static int check_state_open(struct neap_layer *layer, struct neap_error *err)
 {
   (void)err;
-  neap_checker_open(&((struct check_state *)layer)->judge, layer);
+  neap_checker_open(&((struct check_state *)layer)->checker, layer);
   return 0;
 }
 
@@ -201,7 +201,7 @@ static void check_state_close(struct neap_layer *layer)
   neap_digest_unref(c->end_digest);
   neap_digest_unref(c->next_start);
   neap_digest_unref(c->next_end);
-  neap_checker_close(&c->judge);
+  neap_checker_close(&c->checker);
 }
 
 static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

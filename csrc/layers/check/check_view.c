@@ -12,7 +12,7 @@
 struct check_view {
   struct neap_layer layer;
   uint64_t views, messages; /* counters */
-  struct neap_checker judge;
+  struct neap_checker checker;
   struct neap_view *previous; /* Owned reference; NULL before the first view. */
 };
 
@@ -68,7 +68,7 @@ static int check_view_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_view *c = (struct check_view *)layer;
   (void)err;
-  neap_checker_open(&c->judge, layer);
+  neap_checker_open(&c->checker, layer);
   return 0;
 }
 
@@ -96,7 +96,7 @@ static enum neap_verdict check_view_event(
 static void check_view_close(struct neap_layer *layer)
 {
   struct check_view *c = (struct check_view *)layer;
-  neap_checker_close(&c->judge);
+  neap_checker_close(&c->checker);
   neap_view_unref(c->previous);
 }
 

@@ -69,7 +69,7 @@ struct gms_peer {
 /* A hold keeps multicasts from being purged while members join. It covers those above the digest
  * sent in JOIN_RSP, so that the joiners can still request their retransmission. */
 struct gms_hold {
-  uint64_t id;                /* hold_id in the HOLD and RELEASE events; 0: unused entry. */
+  uint64_t id;       /* hold_id in the HOLD and RELEASE events; 0: unused entry. */
   uint64_t view;     /* Number of the view that admitted the joiners. */
   uint64_t deadline; /* When hold_timeout expires. */
   /* Owned. The joiners need the multicasts after this digest. NULL until their view is created. */

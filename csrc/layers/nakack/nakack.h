@@ -228,7 +228,7 @@ struct nakack_announce {
 
 /* A change of this sender's `retransmission` mode (ack or nak) that is in progress. */
 struct nakack_mode_change {
-  bool unsent;             /* MODE is not sent yet, because the view has a JGroups member. */
+  bool unsent; /* MODE is not sent yet, because the view has a JGroups member. */
   /* The reconfig_done event, which reports the result of the change, has not been sent yet. */
   bool awaited;
   uint64_t seqno; /* Seqno of the latest MODE message; 0 once all have acked it. */

@@ -83,12 +83,12 @@ struct state_transfer {
   /* nakack has been told to deliver the multicasts after start_digest again. They are buffered
    * until the state is installed. */
   bool rewound;
-  bool caught_up;      /* All multicasts that must be replayed have arrived. */
-  bool end_received;   /* The provider's END has arrived. */
-  uint8_t fetch_mode;         /* STATE_APPLIED or STATE_BARRIER, as confirmed by the provider. */
-  uint8_t connection_resets;        /* Connection resets during the current get_state call. */
-  uint32_t request_id;              /* The application's id for the get_state call. */
-  uint32_t number;                  /* Transfer number, incremented for each request sent. */
+  bool caught_up;            /* All multicasts that must be replayed have arrived. */
+  bool end_received;         /* The provider's END has arrived. */
+  uint8_t fetch_mode;        /* STATE_APPLIED or STATE_BARRIER, as confirmed by the provider. */
+  uint8_t connection_resets; /* Connection resets during the current get_state call. */
+  uint32_t request_id;       /* The application's id for the get_state call. */
+  uint32_t number;           /* Transfer number, incremented for each request sent. */
   /* Number of the provider's view when it began to read its state and took start_digest. */
   uint64_t provider_view;
   uint64_t bytes_consumed;          /* Bytes of state that the application has processed. */

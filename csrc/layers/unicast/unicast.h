@@ -100,7 +100,7 @@ struct recv_conn {
   /* `conn` is the sender's current connection id, which a resynchronization can change. `base` is
    * the id with which the connection was opened. */
   uint16_t conn, base;
-  uint8_t mode;   /* enum neap_uni_mode */
+  uint8_t mode; /* enum neap_uni_mode */
   /* The sender numbers its switches between ack and nak mode. This is the one that set `mode`. */
   uint32_t epoch;
   bool open;
