@@ -311,12 +311,12 @@ aliases.channel_events = {
   trouble = "warning",
 }
 
--- Fields of the channels in a scenario.
+-- Renamed fields of the channels in a test scenario, as old name = current name.
 aliases.channel_fields = {
   got = "received",
 }
 
--- Fields of results, by the function that returns them.
+-- Renamed fields of result tables, grouped by the function that returns the table.
 aliases.result_fields = {
   held = { own = "internal" },
   scenario = { what = "subject" },
@@ -349,17 +349,17 @@ aliases.methods = {
   sim = { complaints = "violations", keep = "record", place = "position" },
 }
 
--- REPL commands.
+-- Renamed REPL commands, as old name = current name.
 aliases.repl_commands = {
   keep = "record",
 }
 
--- Command-line flags.
+-- Renamed command-line flags, as old name = current name.
 aliases.flags = {
   ["--prompt"] = "--repl",
 }
 
--- Environment variables.
+-- Renamed environment variables, as old name = current name.
 aliases.environment = {
   NEAP_PROMPT = "NEAP_REPL",
 }

@@ -78,8 +78,9 @@ local function report_errors(replica)
   end
 end
 
--- Queues the tombstone of a removed key for expiry, and deletes expired ones. Does nothing while
--- joining, because the state transfer then replaces the whole map.
+-- Schedules the expiry of a tombstone, the entry that remembers that a key was removed. Also
+-- deletes expired tombstones. Does nothing while joining, because the state transfer then replaces
+-- the whole map.
 local function add_tombstone(replica, key, entry)
   if not replica.channel then return end
   local tombstones, now = replica.tombstones, replica.channel[PRIVATE].world:now()
@@ -110,9 +111,9 @@ local function members_of(view)
   return keys.set(view.addresses)
 end
 
--- Returns the encoded orphans that this member must multicast. An orphan is a map entry whose
--- writer has left the view. It is skipped if an earlier call has flagged it `announced`, or if it
--- is no newer than the entry known[key]. Flags all orphans as `announced`.
+-- Returns the encoded map entries that this member must multicast because their writers have left
+-- the view. An entry is skipped if it is no newer than known[key], the version that the group
+-- already has. All entries of departed writers are flagged `announced`, so later calls skip them.
 local function orphans(map, known)
   local replica, list = map[REPLICA], {}
   local in_view = members_of(replica.channel:view())
@@ -146,8 +147,9 @@ function receive.put(map, text)
   each_entry(text, function(key, entry) apply(map, key, entry) end)
 end
 
--- Applies orphans: map entries that were multicast again because their writers have left. Records
--- those that the coordinator sent, so that receive.differences can send only the ones it lacks.
+-- Applies map entries that member `from` multicast again because their writers have left. Entries
+-- from the coordinator are also remembered, so that this member can later send only the entries
+-- that the coordinator lacks.
 function receive.orphans(map, text, from)
   local replica = map[REPLICA]
   each_entry(text, function(key, entry)
@@ -213,8 +215,9 @@ local function state_text(map)
   return table.concat(encoded)
 end
 
--- After a rejoin, restores and multicasts the local keys that the group lacks. Skipped if the
--- group may have expired tombstones, because removed keys could then reappear.
+-- After a rejoin, restores and multicasts the keys that are in this member's old map, `before`, but
+-- not in the group's map. Does nothing if the group may have forgotten old removals, because
+-- removed keys could then reappear.
 local function contribute_keys(map, before)
   local replica, encoded = map[REPLICA], {}
   if replica.tombstones.last >= MIN_TOMBSTONES then return end
@@ -407,10 +410,13 @@ end
 return function(join, group, options)
   local map = setmetatable({}, Map)
   local replica = {
-    entries = {}, size = 0, -- `size` does not count tombstones
+    -- `entries` also remembers removed keys. `size` counts only the keys that have a value.
+    entries = {}, size = 0,
     clock = 0, -- the highest Lamport timestamp seen
-    tombstones = { first = 1, last = 0 }, -- queue, oldest first
-    -- Entries written by departed members that the coordinator has multicast, by key.
+    -- Queue of the removed keys that are still remembered, oldest first.
+    tombstones = { first = 1, last = 0 },
+    -- When members leave, the coordinator multicasts the entries that they wrote. Those entries are
+    -- collected here by key, so that this member does not multicast them again.
     known = {},
     watchers = {},
     problems = {}, -- errors that have not been reported yet

@@ -30,7 +30,8 @@ function Dispatcher.new(channel)
     rpc = private.rpc, -- handles RPC requests and replies, which message callbacks never see
     -- One delivery coroutine per sender, indexed by peer.slot. max_slot is the highest index used.
     workers = {}, max_slot = -1,
-    busy = 0,               -- workers whose callback has not returned
+    -- The number of message callbacks that have started and not yet returned.
+    busy = 0,
     errors = 0, last_callback_id = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
   }, Dispatcher)
@@ -99,7 +100,8 @@ local function end_delivery(self, worker, token, ok, text)
   return true
 end
 
--- Handles an RPC request or reply, which message callbacks never see.
+-- Passes a request or reply to the RPC module instead of the application's message callback. When a
+-- recorded simulation is being replayed, repeats the recorded calls instead.
 local function deliver_rpc(self, m)
   local player = self.world.player
   if player then player:on_delivery(self.private) else self.rpc:on_message(m) end
@@ -226,9 +228,10 @@ function Dispatcher:deliver_waiting()
   end
 end
 
--- Returns the message counts that Dispatcher:drain waits for, indexed by the sender's peer.slot.
--- Each count covers the messages already given to a callback plus those that are deliverable now.
--- Returns nil if messages are waiting but the application has no callback for them.
+-- Returns, for each sender, how many of its messages the application must have processed before
+-- Dispatcher:drain can return. The count includes the messages already given to a callback and
+-- those deliverable now. The table is indexed by peer.slot. Returns nil if messages are waiting but
+-- the application has no callback for them.
 local function drain_targets(self)
   local slot, targets = ffi.new "uint32_t[1]", {}
   for at = 0, self.max_slot do

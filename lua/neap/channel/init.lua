@@ -510,14 +510,15 @@ function on_event.rejoin(channel)
   refresh_address(channel)
 end
 
---- Called by the event loop when messages from a sender are ready for delivery.
+--- Starts passing a sender's queued messages to the application. Called by the event loop.
 ---@package
 ---@param slot integer the sender's index in the peer table
 function Channel:on_messages(slot)
   self[PRIVATE].dispatcher:on_messages(slot)
 end
 
---- Called by the event loop for each event that leaves the top of the protocol stack.
+--- Passes an event from the top of the protocol stack to its handler in `on_event`. Frees the event
+--- afterwards, unless the handler keeps it.
 ---@package
 ---@param event ffi.cdata* struct neap_event; this function takes ownership
 function Channel:on_event(event)

@@ -222,8 +222,9 @@ end
 
 -- ---- Mode switches ------------------------------------------------------------------------------
 
--- Returns the name of a layer in `plans` that is still switching between NAK-based and ACK-based
--- retransmission, or nil if there is none. Returns nil, "closed" if the stack no longer exists.
+-- Checks the layers named in `plans`, a list of parameter changes. Returns the name of a layer that
+-- is still switching between NAK-based and ACK-based retransmission, or nil if there is none.
+-- Returns nil, "closed" if the stack no longer exists.
 local function switching_layer(channel, plans)
   local pointer = channel[PRIVATE].pointer
   for _, item in ipairs(plans) do
@@ -303,7 +304,8 @@ local TimeoutDetail = {
   __tostring = function(detail) return "missing " .. table.concat(detail.missing, ", ") end,
 }
 
--- Builds the detail of a "timeout" result. `text` has the name of one missing member per line.
+-- Builds the error detail for a group-wide parameter change that timed out. `text` names the
+-- members that did not answer, one per line. `committed` is true if the change took effect anyway.
 local function timeout_detail(text, committed)
   local names = {}
   for name in text:gmatch "[^\n]+" do names[#names + 1] = name end

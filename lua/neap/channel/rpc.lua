@@ -38,8 +38,8 @@ local TIMEOUT = "5s"
 local OPTIONS = { timeout = "any", loopback = "any" }
 -- The RPC service through which other members inspect this one; see debug/remote.lua.
 local INSPECT = "neap.look"
--- A remote inspection request may be queued behind a sender's undelivered messages. Scanning that
--- queue is costly, so routine scans are at least this many nanoseconds apart.
+-- Minimum time (ns) between routine searches of a sender's undelivered messages for debugging
+-- requests (debug/remote.lua). Those requests may skip the queue, but searching for them is costly.
 local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT
@@ -62,7 +62,9 @@ function Rpc.new(channel)
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     served = {}, names = {}, serving = 0, scanned = {},
     pending = {}, count = 0, last_id = 0, -- outgoing calls by id, their count, the last id used
-    replied = {}, -- by caller address: ring buffer of the ids most recently replied to
+    -- For each caller's address, a ring buffer with the ids of recently answered requests. After a
+    -- connection reset, the caller is told that those replies may have been lost.
+    replied = {},
     malformed = 0, -- requests and replies that could not be decoded
   }, Rpc)
 end
@@ -85,7 +87,8 @@ local function finish(self, call)
   call.waiter.wake(true)
 end
 
--- Stores the result for one target. The call ends when every target has a result.
+-- Stores one member's reply or error in an RPC call. The call ends when all called members have
+-- one.
 local function resolve(self, call, result, fields)
   if not result or result.done then return end
   result.done = true
@@ -292,7 +295,8 @@ local function read(self, text, address, name)
   end
 end
 
---- Handles a request or reply that was delivered in order.
+--- Decodes an RPC message. A request starts its service in a new coroutine, and a reply is stored
+--- in the pending call. A malformed message is counted in self.malformed.
 ---@param m ffi.cdata* struct neap_msg, borrowed
 function Rpc:on_message(m)
   read(self, ffi.string(m.body, m.len), message.address(m.from), message.name(m.from))
@@ -333,8 +337,9 @@ function Rpc:expedite(slot)
   if not self.private.closed and should_scan(self, slot) then expedite_all(self, slot, "@") end
 end
 
---- Replays the moment at which the recorded run took an RPC message from the receive queue out of
---- order. Removes the same message but discards it, because a replay runs no application code.
+--- Removes and discards a queued RPC message while a recorded simulation is being replayed. The
+--- original run handled that message at this point, ahead of its sender's other messages. The
+--- replay only removes it, because a replay runs no application code.
 ---@param slot integer the sender's index in the peer table
 ---@param kind string "!" for a reply, "@" for an inspection request
 function Rpc:replay_expedite(slot, kind)

@@ -96,7 +96,8 @@ function Sender:peer(to)
     table.concat(addresses, " "))
 end
 
--- Resolves the ack policy now, so that a change of rsvp.ack_on does not affect a queued send.
+-- Converts the `rsvp` option of a send to the point at which receivers must ack, such as delivery.
+-- The default, rsvp.ack_on, is read now, so changing it later does not affect a queued send.
 local function ack_on_of(value, rsvp)
   if value == true then return rsvp and ACK_ON[rsvp.ack_on] or DEFAULT_ACK_ON end
   local number = ACK_ON[value]

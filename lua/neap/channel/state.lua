@@ -308,11 +308,13 @@ end
 local provider_events = { state_request = on_request, state_credit = on_credit,
   state_stop = on_stop }
 
---- Handles one of State.EVENTS.
+--- Passes a state transfer event to the code that provides the state or to the code that fetches
+--- it, depending on `kind`.
 ---@param kind string event name
 ---@param payload ffi.cdata* borrowed
 function State:on_event(kind, payload)
-  -- During a replay, no state handlers run: their responses come from the recording.
+  -- When a recorded simulation is replayed, the application's state handlers do not run. Their
+  -- responses come from the recording.
   if self.world.player then return end
   local f = provider_events[kind]
   if f then return f(self, payload) end

@@ -22,8 +22,8 @@ local function parse_condition(text)
   return condition
 end
 
--- Returns a table that yields channel handlers for any member name. The handlers print delivered
--- messages once the REPL is open (state.verbose).
+-- Returns a table whose value for any member name is a set of channel handlers. The handlers print
+-- delivered messages once the REPL is open (state.verbose).
 local function handlers_for(state)
   return setmetatable({}, { __index = function(_, name)
     return { message = function(msg)

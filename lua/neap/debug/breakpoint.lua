@@ -31,7 +31,8 @@ local NON_FILTER_OPTIONS = keys.set { "above", "below", "violation", "counter", 
 
 -- Arbitrary, generous limits that keep sim:step and sim:run_until from running forever.
 local MAX_STEP_EVENTS = 10000 -- sim:step omits further trace events from its result.
-local MAX_STEPS_UNTIL_TURN = 1000000 -- sim:step(member) then returns even if the member never ran.
+-- sim:step(member) waits for that member to run, but gives up after this many simulator steps.
+local MAX_STEPS_UNTIL_TURN = 1000000
 local TIME_LIMIT = "1h"
 
 -- ---- Breakpoints --------------------------------------------------------------------------------

@@ -191,9 +191,9 @@ local function add_transmission(self, packet, message, seqno)
     ("%s%s to %s, %s"):format(label, kind, packet.to, outcome(packet)), ORDER.packet)
 end
 
--- Adds an "a rule dropped it" line if a fault rule removed the followed multicast from `packet`.
--- The log does not record such a removal. It is inferred from the other members' copies of the
--- packet, which still contain the message.
+-- Adds "a rule dropped it" to the timeline if fault injection removed the multicast being traced
+-- from `packet`. The packet log does not record such removals. They are detected by comparing with
+-- the other members' copies of the packet, which still contain the multicast.
 local function add_rule_drops(self, packet)
   if not packet.modified or self.target.to then return end
   for seqno = self.first, self.last do

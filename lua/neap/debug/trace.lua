@@ -85,8 +85,8 @@ local KIND_SELECTORS = keys.set { "dropped", "timer", "event", "packet", "view" 
 local Trace = {}
 Trace.__index = Trace
 
--- Maps each trace to its world (event loop). A field in the trace would let any code that has the
--- trace reach all the channels of that world.
+-- Maps each trace object to its event loop. The loop is not stored in the trace object, because any
+-- code with that object could then reach all channels of the loop.
 local worlds = setmetatable({}, { __mode = "k" })
 
 -- ---- Filters ------------------------------------------------------------------------------------

@@ -8,8 +8,9 @@ local ffi = require "ffi"
 
 local reference = {}
 
---- The ways in which a layer can relate to a guarantee, such as providing it. `field` is the key in
---- doc.Layer, `label` is the heading in a layer's help, and `inverse` that in a guarantee's help.
+--- The ways in which a layer can relate to a guarantee such as FIFO order, for example by providing
+--- or requiring it. `field` is the key in doc.Layer. `label` is the heading in the layer's help
+--- text, and `inverse` is the heading in the guarantee's help text.
 reference.RELATIONS = {
   { field = "provides", label = "Provides", inverse = "Provided by" },
   { field = "requires", label = "Requires", inverse = "Required by" },
@@ -163,7 +164,8 @@ function reference.guarantees()
   return result
 end
 
---- Tests whether a guarantee list contains a guarantee, with or without conditions.
+--- Tests whether a layer's list of guarantees contains `name`. Ignores any condition on the layer's
+--- parameters, such as "(force=false)", that follows the name.
 ---@param list string for example "view stable(force=false)"
 ---@param name string
 ---@return boolean
@@ -179,7 +181,8 @@ local function conditions_text(list)
   return (list:gsub("!=", " is not "):gsub("=", " = "):gsub(",", " and "))
 end
 
---- Formats a guarantee list, grouping adjacent guarantees that have the same conditions.
+--- Formats a layer's list of guarantees for help text. Parentheses after a guarantee give the
+--- parameter values under which it applies. Adjacent guarantees with equal conditions are grouped.
 ---
 ---     a b(x=1,y!=0) c(x=1,y!=0)  -->  a, b c (if x = 1 and y is not 0)
 ---@param list string

@@ -232,8 +232,8 @@ function parsers.members(list, find_peer)
   end), "a list of members, each with a name or an address and only unsigned numbers"
 end
 
--- For each field type that points to memory, a function that takes the reference or makes the copy
--- that the event will own. The values are already validated, so these functions cannot fail.
+-- Functions that give an event ownership of a field's value, by field type. Each takes a reference
+-- or makes a copy. The values are already validated, so these functions cannot fail.
 local acquire = { peer = C.neap_bind_peer_ref, message = C.neap_bind_msg_ref }
 
 function acquire.digest(entries)

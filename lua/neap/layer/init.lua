@@ -122,8 +122,8 @@ local function finish_call(instance, discarded)
     for index = 1, instance.boxes_used do
       local box = boxes[index]
       if box.index > 0 then
-        -- The layer retained this message wrapper (box) with self:hold. The next callback cannot
-        -- reuse it and needs a new one.
+        -- The layer called self:hold to keep this message after the callback. The message's Lua
+        -- wrapper is thus still in use, so put a new wrapper in the pool.
         boxes[index] = new_box()
       elseif box.m ~= nil then
         if discarded then C.neap_bind_batch_push(discarded, box.m) else free(box.m) end
@@ -296,7 +296,8 @@ local function set_batch_handlers(instance, definition)
     or pass "pass_down"
 end
 
--- Switches a running instance to a reloaded class. `replacements` maps old functions to new ones.
+-- Makes a running Lua layer use its reloaded code, `class`. `replacements` maps old functions to
+-- their new versions, and is used to update the callbacks of the layer's timers.
 local function adopt(instance, class, replacements)
   -- The stack points to the original struct neap_class, so update that struct in place.
   local c_class = instance.class.class

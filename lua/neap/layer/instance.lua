@@ -48,8 +48,9 @@ local view_of = require "neap.runtime.view"
 
 local MAX_TIMERS = C.NEAP_BIND_TIMERS
 local PREALLOCATED_BOXES = 128 -- Initial pool of Lua message wrappers; enough for a typical batch.
--- How far a seqno given to receipts:attach may be ahead of the highest seqno processed in order. A
--- higher seqno raises an error.
+-- A layer can track which of a sender's seqnos the application has processed (self:receipts). This
+-- limits how far a tracked seqno may be ahead of the highest one processed in order. Exceeding the
+-- limit raises an error.
 local MAX_RECEIPTS_AHEAD = 1000000
 assert(MAX_RECEIPTS_AHEAD < C.NEAP_RECEIPTS_SPAN)
 -- Maps message options to C flags, as { option, enum neap_flag, inverted }. If `inverted`, the flag
@@ -710,9 +711,9 @@ end
 local Receipts = {}
 Receipts.__index = Receipts
 
--- Reserves `seqno` in `tracker`, which tracks the messages that the application has processed.
--- Raises a usage error if the seqno is out of range or was reserved before, because that would
--- fail an assertion in C. Also discards the reservations of processed messages.
+-- Records that `seqno` is in use in `tracker`, which tracks the messages that the application has
+-- processed. Raises a usage error for a repeated or out-of-range seqno, because C would fail an
+-- assertion on it. Also forgets the seqnos that have been processed.
 local function claim_seqno(tracker, seqno)
   local applied = tracker:applied()
   while tracker.prune_from <= applied do
@@ -739,7 +740,8 @@ function Receipts:attach(box, seqno)
   end
 end
 
---- Counts a seqno as processed now. Use it when no message is passed up for that seqno.
+--- Records `seqno` as processed by the application, so that the tracker can advance past it. Use
+--- this method when the layer passes no message up for that seqno.
 ---@api receipts:mark
 ---@param seqno integer As for receipts:attach.
 function Receipts:mark(seqno)
@@ -796,8 +798,9 @@ function ByteCounter:close()
   C.neap_bind_byte_counter_close(self.c)
 end
 
--- Creates the Lua object for a C receipt tracker or byte counter. It is stored by C address, so
--- that events can be mapped to it and it can be closed with the layer.
+-- Creates the Lua wrapper for `c`, a C object that tracks the seqnos or bytes that the application
+-- has processed. The wrapper is stored under the address of `c`, so that Neap can find the wrapper
+-- for an event and close it when the layer closes.
 local function new_tracker(instance, c, member, class)
   local tracker = { c = c, key = tostring(c), trackers = instance.trackers, address = member }
   setmetatable(tracker, class)

@@ -52,8 +52,7 @@ local function await(conn, wanted, ms)
 end
 
 -- Sends a request frame of type `kind`. `response` is the frame type of the expected reply.
--- Expected replies are counted, so that a late reply to an abandoned request is not taken for this
--- one's.
+-- Outstanding replies are counted, so that late replies to abandoned requests can be skipped.
 local function request(conn, kind, text, response)
   conn.outstanding[response] = (conn.outstanding[response] or 0) + 1
   frames.write(conn.fd, kind, text)

@@ -158,8 +158,8 @@ local function end_search(self, text)
   restart(self, text)
 end
 
--- Handles a key during a Ctrl-R history search. Returns false if the key ended the search and must
--- also be processed as ordinary input.
+-- Applies a key to the Ctrl-R history search: edits the search text, finds an older match or ends
+-- the search. Returns false if the caller must also process the key as ordinary input.
 local function search_key(self, key)
   local search = self.searching
   if key == CTRL_R then

@@ -44,7 +44,8 @@ local function terminal(self, wait)
   return 0
 end
 
--- Runs input from a pipe or file, without prompt or echo. Returns 1 if any chunk failed, else 0.
+-- Runs REPL input from a pipe or file, without prompt or echo. Returns the exit status: 1 if any
+-- input failed, otherwise 0.
 local function piped(self, wait, run_until)
   self.sequential = run_until ~= nil
   local text, bytes, failed = nil, "", 0

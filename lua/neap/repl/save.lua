@@ -15,9 +15,9 @@ local save = {}
 
 -- ---- Running a saved script ---------------------------------------------------------------------
 
--- Runs f in a coroutine until it finishes or blocks. To advance simulated time, f passes a function
--- to session.drive. That function is handed to `serve`, which is called outside the coroutine.
--- Returns the error that f raised (or nil), and whether f finished.
+-- Runs the script f in a coroutine until f finishes or blocks. Simulated time cannot advance inside
+-- a coroutine, so each function that f passes to session.drive is handed to `serve`, outside the
+-- coroutine. Returns the error that f raised (or nil), and whether f finished.
 local function run_coroutine(self, f, serve)
   local failure
   local co = coroutine.create(function()

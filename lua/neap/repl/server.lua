@@ -92,8 +92,8 @@ function handlers.hello(server, client, text)
   send(server, client, "hello", names_of(server.world))
 end
 
--- Sends the `done` response to a client's `run` request. For piped input, the response must wait
--- until the code has finished; Server:serve calls this again until it has.
+-- Tells a REPL client that its input has been evaluated, by sending a `done` frame. If the input
+-- was piped and its code is still suspended, sends nothing; Server:serve tries again later.
 local function send_done(server, client, result)
   client.awaiting_done = client.session.sequential and session.is_suspended(client.session)
   if client.awaiting_done then return end

@@ -93,9 +93,9 @@ local function resolve_member(self, member)
     or errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
 end
 
--- Creates the environment of chunks. A name is looked up among the locals of neap.repl's caller,
--- the session's globals, members, the sandbox and _G, in that order. An undefined name raises an
--- error if it looks like a misspelling, and is nil otherwise.
+-- Creates the global environment for code typed in the REPL. A name is looked up among the locals
+-- of neap.repl's caller, the session's globals, members, the sandbox and _G, in that order. An
+-- undefined name raises an error if it looks like a misspelling, and is nil otherwise.
 local function environment(self)
   local env = {}
   self.globals, self.builtins = {}, sandbox(self)
@@ -334,8 +334,8 @@ local function stringify_error(ok, ...)
   error(type(text) == "string" and text or UNPRINTABLE, 0)
 end
 
--- Wraps a user callback, such as a trace filter, that may be called after its chunk has finished.
--- The wrapper enforces the time limit and raises an error if the callback yields.
+-- Wraps a user callback, such as a trace filter, that can outlive the REPL input that defined it.
+-- The wrapper enforces the session's time limit and raises an error if the callback yields.
 function guarded(self, f)
   return function(...)
     local co = coroutine.create(function(...) return stringify_error(pcall(f, ...)) end)
@@ -401,8 +401,8 @@ local function execute(self, text, chunk)
     self.request_error = not ok and err or nil
     resume(self, co)
   end
-  -- session.drive() yields to the loop above, which has now ended. Clear active_chunk so that a
-  -- later call raises an error instead of waiting forever.
+  -- The loop above advanced the simulation whenever the REPL input called session.drive(). That
+  -- loop has ended, so clear active_chunk to make later calls raise an error instead of hanging.
   self.active_chunk = nil
   if not outcome and self.run_due then self.run_due() end
   return finished or outcome ~= nil
@@ -426,7 +426,8 @@ local function expand_shorthand(self, text)
   return BARE[text:match "^%s*(%a+)%s*$"] or text
 end
 
--- Resets state that a chunk may have left behind, for example because it was interrupted.
+-- Cleans up after a REPL input, even an interrupted one. Restarts the garbage collector, stops
+-- printing parameter assignments, and discards any pending request to advance the simulation.
 local function reset(self)
   collectgarbage "restart"
   if self.world then self.world.on_assign = nil end

@@ -262,9 +262,8 @@ end
 
 local Full = {}
 
--- Maps each wrapper that show.full returns to its list of values. The values are stored here, out
--- of reach of REPL code, because they may include channels. A read-only session must get only
--- read-only proxies of those.
+-- Maps each wrapper that show.full returns to the values to print. The values are kept outside the
+-- wrapper because they may include channels, which a read-only REPL must not be able to modify.
 local lists = setmetatable({}, { __mode = "k" })
 
 function Full.__tostring(full) return values_text(lists[full], UNLIMITED) end

@@ -30,8 +30,8 @@ local MAX_BACKOFF = 128 -- While the simulation is idle, sampling slows by up to
 
 -- These limits keep the HTML report to a few megabytes.
 local MAX_SAMPLES = 1024
--- Limit on marks (timeline events); later ones are omitted from the report. It applies separately
--- to parameter changes, to dropped messages and to all other events.
+-- Maximum number of timeline events in the report; later events are omitted. Parameter changes,
+-- dropped messages and all other events are counted separately against this limit.
 local MAX_MARKS = 4096
 local MAX_DELIVERIES = 65536
 local MAX_TEXT_BYTES = 240

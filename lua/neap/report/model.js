@@ -6,8 +6,8 @@
 const run = JSON.parse(document.getElementById("run").textContent);
 const NS = { us: 1e3, ms: 1e6, s: 1e9 };
 
-// Flags of a packet, flags of one receiver's copy of a packet, and the number of bits in a packet's
-// layer mask. These must match packets.lua.
+// Constants for unpacking packets, defined in packets.lua. The first three are flags of a packet,
+// and the next two are flags of one receiver's copy. MAX_LAYERS is the width of a layer bit mask.
 const { MULTICAST, BACKGROUND, MALFORMED, DUPLICATE, MODIFIED, MAX_LAYERS } = run.constants;
 
 const byId = (id) => document.getElementById(id);

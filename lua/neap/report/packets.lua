@@ -30,7 +30,8 @@ local BODY_PREVIEW_BYTES = 48
 local MAX_RANGES = 6 -- Maximum number of seqno ranges in the label of a packet's arrow.
 local MAX_LAYERS = 30 -- A packet's mask has one bit per layer and must fit in a positive int32.
 
--- Flags of a packet, then flags of one receiver's copy of it. model.js has the same values.
+-- Bit flags in the report's data. The first line applies to a whole packet, and the second to one
+-- receiver's copy of the packet.
 local MULTICAST, BACKGROUND, MALFORMED = 1, 2, 4
 local DUPLICATE, MODIFIED = 1, 2
 
@@ -224,9 +225,9 @@ local function stream_position(message, packet, header)
     header.name, conn and " " .. conn or ""), seqno
 end
 
--- Returns a message's kind (see kinds.lua) and the header that determined it. For data with a
--- seqno, also returns a key that is the same for all transmissions of the message. A repeated key
--- counts as a retransmission, unless the network duplicated the packet.
+-- Returns a message's kind, such as "data" or "ack", and the header that determined the kind. For
+-- data with a seqno, also returns an id that all transmissions of the message share. A message
+-- whose id was seen before is a "retransmission", unless the network duplicated the packet.
 function Reader:classify(entry, message, packet)
   local kind, header = kinds.classify(message)
   local stream, seqno

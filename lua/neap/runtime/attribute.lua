@@ -13,7 +13,8 @@ local attribute = {}
 --- returns the layer's proxy object or nil. The key is a table, so no layer name can clash with it.
 attribute.LAYER = {}
 
---- Describes when a new value takes effect, by the parameter's `live` setting.
+--- Phrases that tell the user when a change to a parameter takes effect. The key is the `live`
+--- field of the parameter's declaration.
 attribute.TAKES_EFFECT = { now = "applies at its next use", tick = "applies from the next round",
   timer = "restarts its timer immediately", no = "set in the stack file only" }
 

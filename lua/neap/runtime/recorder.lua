@@ -258,8 +258,9 @@ end
 
 -- ---- Deliveries ---------------------------------------------------------------------------------
 
---- Notes that a message or batch callback is about to be called. Inputs recorded from now on are
---- tagged with this invocation, so that a replay repeats them at the same point.
+--- Called before a message or batch callback runs. From now on, each recorded application call,
+--- such as a send, names this invocation of the callback. A replay of the recording can then repeat
+--- the call at the same point.
 ---@param label string the channel's label
 ---@param call integer counts the deliveries at that channel, from 1
 ---@return table delivery
@@ -287,7 +288,8 @@ function Recorder:callback_returned(delivery)
   self.delivery = delivery
 end
 
---- Notes that a message callback has returned and that its error, if any, has been reported.
+--- Stops attributing recorded application calls to a message callback. Called after the callback
+--- has returned and any error from it has been reported.
 ---@param delivery table
 function Recorder:end_delivery(delivery)
   if self.delivery ~= delivery then self:add { "returns", delivery.by, delivery.call } end

@@ -55,12 +55,16 @@ function World.new(handle, env)
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
     last_id = nil, -- id of the newest channel
-    -- Counts the notifications from C to channels. A recording uses it to order its inputs.
+    -- The number of times that C has passed an event or a sender's messages to a channel. When a
+    -- simulation is recorded, this count identifies the point at which each application call was
+    -- made.
     items_taken = 0,
     quiet = true, -- the last engine step produced nothing for the application
     recorder = nil, -- records this run (recorder.lua)
     player = nil, -- replays a recording (sim/replay.lua)
-    tracks_input = false, -- true if application calls, such as sends, must go to World:input
+    -- True if application calls such as sends must be reported to World:input. That is the case
+    -- while a simulation is recorded or replayed, and while a breakpoint condition runs.
+    tracks_input = false,
     open_channels = 0,
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     sleepers = heap(), -- waiters that have a deadline, earliest first
@@ -68,7 +72,8 @@ function World.new(handle, env)
     unhandled = {}, -- messages of the first unhandled errors
     unhandled_count = 0,
     halted = false, -- World:drive last returned at a breakpoint or after a single step
-    suspended = false, -- the engine is halted in the middle of a step
+    -- True if a breakpoint has stopped the simulator partway through a step.
+    suspended = false,
     traces = {}, -- active traces (debug/trace.lua)
   }, World)
   env[1] = errors.traceback
@@ -353,8 +358,8 @@ function World:drive(goal, settle, finished, stepping)
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false
   local ok, result = pcall(run_loop, self, goal, settle, finished, stepping or {})
-  -- Note whether the run stopped early, so that a replay can stop at the same point. An error in
-  -- the stepping.again callback also stops it early, and leaves between_steps set.
+  -- Remember whether the run stopped early, so that a replay of its recording can stop at the same
+  -- point. between_steps is still set if the stepping.again callback ended the run with an error.
   self.halted = result == "halt" or self.between_steps == true
   self.driving, self.between_steps = false, false
   if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
@@ -437,16 +442,16 @@ function World:stop()
   self.stopping = true
 end
 
---- Raises a usage error if called from a breakpoint's condition function. Those run while the
---- protocol stack is processing messages, when it must not be modified.
+--- Raises a usage error if called from a breakpoint's condition function. Such a function runs
+--- while a protocol stack is processing messages, so it must not send or change parameters.
 function World:check_not_in_turn()
   if not self.in_turn then return end
   errors.raise("a breakpoint condition may only read attributes; "
     .. "send messages or make changes after the simulation has stopped")
 end
 
---- Records an application call that affects the simulation, such as a send. If the user makes such
---- a call during a replay, the replay ends. Requires self.tracks_input to be set.
+--- Records an application call that affects the simulation, such as a send. If a recording is being
+--- replayed, a new call from the user ends the replay. Call this only if self.tracks_input is set.
 ---@param entry table describes the call
 ---@return table|nil entry as recorded; nil if recording is off or the replay itself made the call
 function World:input(entry)

@@ -56,8 +56,8 @@ local function remove_steps(self)
   end
 end
 
--- Removes each pair of steps without which the scenario still fails. Some steps can only be removed
--- together, such as a pause and the matching resume.
+-- Tries removing two schedule steps at a time, and keeps each removal if the scenario still fails.
+-- Some steps can only be removed together, such as a pause and the matching resume.
 local function remove_step_pairs(self)
   local first = 1
   while first < #self.case.steps and #self.case.steps <= MAX_STEPS_FOR_PAIRS do

@@ -137,13 +137,15 @@ function actions.takes(self, entry)
   private.handlers[entry[3]] = entry[4] and handler or nil
 end
 
--- A handler was set, so the messages that were waiting for it are delivered.
+-- Delivers the messages that were queued while the channel had no message handler. The recorded
+-- application set a handler at this point.
 function actions.serve(self, entry)
   local _, private = channel_of(self, entry)
   private.dispatcher:deliver_waiting()
 end
 
--- The application set or removed its membership policy.
+-- Tells the stack whether the recorded application had a "membership" handler from this point on.
+-- That handler chooses the order of the members in a new view.
 function actions.policy(self, entry)
   local _, private = channel_of(self, entry)
   if private.pointer then C.neap_bind_set_policy(private.pointer, entry[3]) end
@@ -180,7 +182,8 @@ function actions.change(self, entry)
   require("neap.channel.reconfig").replay(channel_of(self, entry), entry)
 end
 
--- A journal entry was marked as reverted.
+-- Flags a parameter change as reverted in the channel's history, as stack:undo did in the recorded
+-- run.
 function actions.undone(self, entry)
   local _, private = channel_of(self, entry)
   if private.pointer then C.neap_bind_journal_undone(private.pointer, entry[3]) end
@@ -211,7 +214,8 @@ function actions.drained(self, entry)
   C.neap_bind_drained(private.pointer, entry[3], entry[4])
 end
 
--- An RPC message was taken from an inbox ahead of its turn; see Rpc:expedite.
+-- Removes an RPC message from a receive queue. At this point, the recorded run handled that message
+-- ahead of its sender's earlier messages; see Rpc:expedite.
 function actions.pick(self, entry)
   local _, private = channel_of(self, entry)
   private.rpc:replay_expedite(entry[3], entry[4])
@@ -222,8 +226,8 @@ function actions.stop(self) self.world:stop() end
 -- A "typed" entry is a line of REPL input. It needs no replay; its effects are recorded separately.
 function actions.typed() end
 
--- Handles a "raised" entry: saves the text and time of an error that the recorded run raised. The
--- error is not raised again here.
+-- Saves the text and time of an error that the recorded run raised, in self.raised. The error is
+-- not raised again here.
 function actions.raised(self, entry)
   self.raised = { text = entry[2], time = entry.time }
 end
@@ -449,9 +453,9 @@ local function is_at(self, position)
   return position and position.steps == steps and position.items == items
 end
 
--- Replays a sim:step that ended because the simulation had no more work. The time limit `goal` is
--- checked here after each step. If the engine were given the limit, it would advance the clock to
--- `goal` when it ran out of work.
+-- Repeats a recorded sim:step call that ended because the simulation had no more work. The time
+-- limit `goal` is checked in Lua after each step. Given that limit, the C simulator would wrongly
+-- advance the clock to `goal` on running out of work.
 local function drive_until_idle(world, goal)
   local result = world:drive(FOREVER, false, nil, { once = true, again = function()
     return not core.halted(world.handle) and world:now() <= goal

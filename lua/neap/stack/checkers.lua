@@ -9,8 +9,9 @@ local stacks = require "neap.stack"
 
 local checkers = {}
 
--- Checkers to omit if the stack provides the given guarantee. State transfer can redeliver
--- multicasts, which check_fifo would report as duplicates.
+-- Maps a checker layer to a guarantee that conflicts with it. The checker is not added to stacks
+-- that provide the guarantee. State transfer can redeliver multicasts, which check_fifo would
+-- report as duplicates.
 local OMIT_WITH = { check_fifo = "state" }
 
 -- Returns the guarantee names in a layer class's `provides` or `requires`, as a set and as a list.
@@ -25,8 +26,9 @@ local function guarantees_of(class, field)
   return set, list
 end
 
--- Returns the index of the layer above which a checker layer belongs, or nil if the stack does not
--- provide all the guarantees that the checker verifies.
+-- Finds where to insert `checker`, a layer that verifies guarantees such as FIFO order. Returns the
+-- index of the layer that will be directly below it, or nil if the stack lacks one of the
+-- guarantees.
 local function insertion_index(checker, layers)
   local _, required = guarantees_of(checker, "requires")
   local top

@@ -7,8 +7,8 @@ local errors = require "neap.base.errors"
 
 local loader = {}
 
--- A debug hook runs every STEP_INSTRUCTIONS Lua VM instructions and aborts a stack file after
--- MAX_STEPS such steps. That takes about a quarter of a second.
+-- Limits that stop an endless loop in a stack file. A debug hook runs every STEP_INSTRUCTIONS Lua
+-- VM instructions, and aborts the file after MAX_STEPS calls (about a quarter of a second).
 local STEP_INSTRUCTIONS, MAX_STEPS = 1000, 1000
 local LIMIT_ERROR =
   "%s:%d: stack file did not finish within a million instructions (infinite loop?)"
@@ -122,8 +122,9 @@ function loader.monitor(chunk, body)
     if not running then return (errors.where()) end
     restore_hook() -- errors.where() must not count towards the stack file's instruction limit.
     local where = errors.where(body)
-    -- Reinstalling the hook resets Lua's instruction counter. Charge a full step for the lost
-    -- count, or an endless loop that calls this function would never reach the instruction limit.
+    -- Reinstalling the debug hook resets Lua's instruction counter, so count this call as
+    -- STEP_INSTRUCTIONS instructions. Otherwise an endless loop that calls this function would
+    -- never reach the instruction limit.
     steps = steps + 1
     install_hook()
     return where or ("%s:%d"):format(info.short_src,

@@ -77,7 +77,8 @@ function why.no_state(channel) return query("why.no_state", state.explain, chann
 ---@return neap.Answer answer
 function why.settings(channel) return query("why.settings", settings.explain, channel) end
 
---- Reports which members have received and applied a multicast.
+--- Reports which members have received a multicast, and whether their applications have processed
+--- it.
 --- In a simulation with a packet log, also lists the packets that carried it.
 ---@api why.message
 ---@param channel neap.Channel the sender
@@ -110,8 +111,8 @@ local function has_high_retention(snapshot, channel)
     and snapshot:number(channel, "nakack", "retained_bytes") >= capacity * RETENTION_THRESHOLD
 end
 
--- Appends an answer (an explanation, as why() returns it) to `answers` for each stalled join, send,
--- configuration change, state transfer or purge of the channel. Returns `answers`.
+-- Appends a diagnosis to `answers` for each activity of the channel that is stuck: joining,
+-- sending, changing parameters, fetching state or purging sent messages. Returns `answers`.
 local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
     if answer and answer.stuck then answers[#answers + 1] = answer end

@@ -230,7 +230,7 @@ end
 --- Looks for reasons why a member makes no progress, in its process, links, callbacks and layers.
 ---@param observer table the channel that is waiting for the member
 ---@param name string the member; may be the observer itself
----@param expected_seqno? integer the observer's multicast that the member should have applied
+---@param expected_seqno? integer the observer's multicast that the member should have processed
 ---@param address? string selects one incarnation if the member has restarted under the same name
 ---@return Finding[] findings
 function member.findings(snapshot, observer, name, expected_seqno, address)

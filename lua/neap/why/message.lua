@@ -1,4 +1,4 @@
--- Locates one multicast: which members have received and applied it, whether the sender still
+-- Locates one multicast: which members have received and processed it, whether the sender still
 -- retains it, and, in a simulation with a packet log, what happened to the packets that carried it.
 
 local Answer = require "neap.why.answer"
@@ -10,8 +10,8 @@ local message = {}
 
 local MAX_PACKETS = 12 -- Most packets listed in a diagnosis, to leave room for other evidence.
 
--- If the receiver `name` has not finished processing the sender's multicast `seqno`, adds how far
--- it got, and the likely causes, to the diagnosis.
+-- Checks whether member `name` has finished processing the sender's multicast `seqno`. If not, adds
+-- that member's progress and the likely causes to the diagnosis `answer`.
 local function check_receiver(answer, snapshot, sender, name, address, seqno)
   local receiver = snapshot:member(name, sender.cluster, address)
   local window = receiver and snapshot:window(receiver, sender.address)

@@ -10,8 +10,8 @@ local text = require "neap.why.text"
 
 local purge = {}
 
--- A sentence for each reason that stable:held_back_by() gives for messages not being stable yet.
--- Each $name is replaced by that field of the returned record.
+-- Text templates that explain why messages are not stable yet, keyed by the reason that
+-- stable:held_back_by() returns. Each $name is replaced by that field of the operation's result.
 local BLOCKERS = {
   lagging = "$member has applied $sender#$applied of #$sent, with no progress for $age",
   no_vote = "$member has not voted in this round; its last vote was $age ago",

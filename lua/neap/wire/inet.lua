@@ -224,7 +224,8 @@ local function ip6(self, bytes, frame)
   transport(self, protocol, from, to, data, frame)
 end
 
---- Processes the next frame. Frames that are not UDP or TCP over IP are ignored.
+--- Parses a captured frame, and passes any completed UDP datagram or in-order TCP data to the `udp`
+--- or `tcp` callback. Ignores frames of other protocols.
 ---@param frame wire.Frame
 function inet:frame(frame)
   local start = links[frame.link] and links[frame.link](frame.bytes)

@@ -29,7 +29,8 @@ local kinds = { [C.NEAP_VALUE_NULL] = "null", [C.NEAP_VALUE_BOOL] = "bool",
   [C.NEAP_VALUE_CLASS] = "class", [C.NEAP_VALUE_OBJECT] = "object" }
 
 local function kind_of(code)
-  -- Each Java primitive type has two consecutive codes (boxed and not); `kinds` has the first.
+  -- Each Java primitive type has two consecutive type codes, for its boxed and unboxed forms.
+  -- `kinds` lists only the lower code, so also try code - 1.
   return kinds[code] or code < C.NEAP_VALUE_STRING and kinds[code - 1] or nil
 end
 

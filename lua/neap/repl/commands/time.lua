@@ -88,8 +88,8 @@ local function register_held(session, define)
   held.dupl, held.delay = then_list(sim.held_duplicate), then_list(sim.held_delay)
 end
 
--- Makes session.run_due, which runs pending simulation work after an input, do nothing while the
--- simulation is stopped at a breakpoint. It would otherwise continue past the breakpoint.
+-- After each input, the REPL calls session.run_due to run pending simulation work. This function
+-- disables that call while the simulation is at a breakpoint, so that the simulation stays stopped.
 local function respect_breakpoints(session)
   local run_due, sim = session.run_due, session.sim
   if not run_due then return end

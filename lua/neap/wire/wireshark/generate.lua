@@ -52,7 +52,7 @@ local function to_source(value, indent)
   return "{" .. separator .. table.concat(entries, "," .. separator) .. " }"
 end
 
--- A conditional header field lists the values of an earlier field for which it is present. Converts
+-- Some header fields are present only if an earlier field has one of a list of values. Converts
 -- each such list to a set, as reader.lua expects.
 local function index_conditions(fields)
   for _, field in ipairs(fields) do field.values = field.values and keys.set(field.values) end

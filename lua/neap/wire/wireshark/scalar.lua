@@ -290,7 +290,8 @@ end
 ---@return wire.Object?
 function scalar.object(c, dialect, skip, depth)
   local code = scalar.u8(c)
-  -- Each Java primitive type has two consecutive codes (boxed and not); `kinds` has the first.
+  -- Each Java primitive type has two consecutive type codes, for its boxed and unboxed forms.
+  -- `kinds` lists only the lower code, so also try code - 1.
   local kind = kinds[code] or code < C.NEAP_VALUE_STRING and kinds[code - 1] or nil
   if not kind then return fault(c, "java") end
   local result = { code = code, kind = kind }

@@ -287,7 +287,8 @@ neap:register_heuristic("tcp", function(tvb, pinfo, root)
   return true
 end)
 
---- Called by Wireshark for TCP connections that the heuristic accepted, and for "Decode As".
+--- Decodes a datagram or TCP data and adds it to Wireshark's packet details. Wireshark calls this
+--- for TCP connections recognized as Neap traffic, and when the user chooses "Decode As".
 ---@return integer consumed number of bytes
 function neap.dissector(tvb, pinfo, root)
   if pinfo.port_type == 2 then return dissect_stream(tvb, pinfo, root) end -- 2 is PT_TCP.
