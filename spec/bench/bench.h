@@ -50,10 +50,14 @@ struct bench_load {
   unsigned cores;    /* Pin members round-robin to this many CPUs; 0 disables pinning. */
   double loss;       /* Drop probability at each member; needs the discard layer. */
   uint64_t interval; /* Recovery workload: ns between messages. */
-  uint64_t late;     /* Recovery workload: a latency of this many ns counts as a loss. */
-  uint64_t state;    /* State transfer workload: state size in bytes. */
-  double seconds;    /* Length of the measured interval. */
-  unsigned run;      /* UDP port offset, from bench_port_offset. */
+  /* Used by the loss recovery workload. A message whose latency is at least this many ns is assumed
+   * to have been lost and retransmitted. */
+  uint64_t late;
+  uint64_t state; /* State transfer workload: state size in bytes. */
+  double seconds; /* Length of the measured interval. */
+  /* Offset added to the UDP port numbers, so that concurrent benchmark runs use different ports. It
+   * comes from bench_port_offset(). */
+  unsigned run;
   const char *stack; /* Space-separated layer names, top first. */
   const char *set;   /* Space-separated "layer.attr=value" overrides, or NULL. */
 };

@@ -39,7 +39,7 @@ local function call(g, f)
 end
 
 -- Returns the longest gap in ms between deliveries at a receiver. ann sends 200 messages, 100 us
--- apart, and calls `switch` halfway; sending stops for as long as `switch` yields.
+-- apart. Halfway, she calls the function `switch`, and sends nothing until it returns.
 local function longest_pause(options, switch)
   local neap = require "neap"
   local g = group { names = THREE_MEMBERS, seed = options.seed, jitter = "50us",

@@ -115,8 +115,9 @@ bool member_send(struct member *m, struct neap_peer *to)
   return m->writable;
 }
 
-/* Records the latency of `msg` if it is at least load->late. Of consecutive late messages only the
- * first is recorded, because the others were just queued behind it. */
+/* Records the latency of `msg` if the message took at least load->late ns, which indicates a
+ * retransmission. Of consecutive late messages only the first is recorded, because the others were
+ * just queued behind it. */
 static void record_if_late(struct member *m, const struct neap_msg *msg)
 {
   uint64_t sent, now = bench_now();

@@ -16,13 +16,15 @@ struct member {
   struct neap_channel *channel;
   struct neap_peer *other; /* Borrowed. The last member of the view, not counting this one. */
   uint8_t *body;
-  unsigned view;                    /* Number of members in the current view. */
-  bool writable;                    /* False from a blocked send until the WRITABLE event. */
-  bool echo;                        /* Members other than 0 reply to each message. */
-  bool rsvp;                        /* Send with RSVP. */
-  bool done;                        /* The last RSVP has completed. */
-  bool stamped;                     /* Payloads begin with their send time. */
-  bool previous_late;               /* The previous message's latency reached load->late. */
+  unsigned view; /* Number of members in the current view. */
+  bool writable; /* False from a blocked send until the WRITABLE event. */
+  bool echo;     /* Members other than 0 reply to each message. */
+  bool rsvp;     /* Send with RSVP. */
+  bool done;     /* The last RSVP has completed. */
+  bool stamped;  /* Payloads begin with their send time. */
+  /* True if the previous message took at least load->late ns to arrive. A late message that follows
+   * it is not recorded, because it only waited for the same retransmission. */
+  bool previous_late;
   const struct neap_attr *overflow; /* The transport's receive_overflow metric. */
   uint64_t delivered;
   void (*on_event)(struct member *m, const struct neap_event *event); /* Optional. */

@@ -167,7 +167,8 @@ static void drain_channel(struct side *side)
   }
 }
 
-/* These have external linkage and are not inlined, so that callgrind can find them by name. */
+/* bench_sender_side and bench_receiver_side have external linkage and are not inlined, so that
+ * callgrind can find them by name. */
 void bench_sender_side(
   struct wire *wire, struct side *side, const struct neap_send *send, unsigned batch);
 void bench_receiver_side(struct wire *wire, struct side *side);

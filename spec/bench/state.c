@@ -197,7 +197,8 @@ static void rate(bool json)
   bench_print_row(json, "state transfer, 256 MB", figures, 3);
 }
 
-/* Compares both transfer modes while a third member multicasts 10 MB/s. */
+/* Measures how long a state transfer stalls other traffic in each transfer mode, and prints the
+ * results. The traffic comes from a third member, which multicasts 10 MB/s. */
 static void stalls(bool json)
 {
   struct bench_load load = bench_default_load(1000);

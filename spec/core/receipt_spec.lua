@@ -1,4 +1,5 @@
--- Runs the C unit tests in spec/unit/receipt.c.
+-- Runs spec/unit/receipt.c, which tests how a stack tracks the messages that the application has
+-- finished processing.
 
 local unit = require "support.unit"
 

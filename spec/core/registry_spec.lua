@@ -90,8 +90,8 @@ describe("header registry", function()
     local decoded, ids = receive(stack "rsvp nakack tp", packet("rsvp", "frag", "nakack", "tp"))
     assert(math.floor(decoded.marks / STRAY) % 2 == 1)
     assert.equal(4, decoded.stray_protocol)
-    -- The missing frag layer would be between rsvp (position 0) and nakack (position 1), so nakack
-    -- is the highest layer that may see the message.
+    -- The message has a frag header, but this stack has no frag layer. That layer would be between
+    -- rsvp (position 0) and nakack (position 1), so the message must not travel above nakack.
     assert.equal(1, decoded.stray_below)
     assert.same({ 39, 41, 57 }, ids)
   end)

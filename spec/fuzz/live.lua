@@ -29,7 +29,8 @@ local CORPUS_SIZE = 400 -- captured packets available for mutation
 local LOG_CAPACITY = 4096
 local SENDS = 40 -- Messages that each member sends in one fuzzing round.
 local STEP = "5ms"
--- Longer than STEP, so that the fuzzer sees a packet before it arrives and can get a copy in first.
+-- Network latency when mutated packets must arrive before their originals. It is longer than STEP,
+-- the fuzzer's polling interval, so the fuzzer sees each packet while it is still in flight.
 local OVERTAKEN_LATENCY = "6ms"
 local NON_MEMBERS = 4
 
@@ -180,8 +181,9 @@ function Round:overtake(packet)
   sim:set { latency = OVERTAKEN_LATENCY }
 end
 
--- Adds the packets that the group has sent since the previous call to the fuzzing corpus. If
--- self.boundary is set, instead sends mutated copies that overtake the originals.
+-- Adds the packets that the group has sent since the previous call to the fuzzing corpus. When
+-- fuzzing with boundary values (self.boundary), it instead injects mutated copies of each packet,
+-- which arrive before the original.
 function Round:capture()
   local handle = self.g.sim.handle
   for n = 1, core.sim_log_count(handle) do
@@ -264,7 +266,8 @@ function Round:listen(name)
   end)
 end
 
--- Triggers the protocols that plain sends do not use. The operations are allowed to fail.
+-- Makes a random member start a state transfer, a stability round, an OOB send or a group-wide
+-- settings change, so that the fuzzer also sees those packets. The operation may fail.
 function Round:run_control_operation()
   local r = self.random
   local channel = self.g[pick(r, self.g.names)]

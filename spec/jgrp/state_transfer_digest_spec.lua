@@ -20,7 +20,8 @@ local function new_group(on)
   return m
 end
 
--- Returns the highest seqnos that dee has applied from ann (A), bob (B) and cho (C).
+-- Returns the highest seqnos that dee's application has finished processing, for the senders ann
+-- (A), bob (B) and cho (C).
 local function applied(m)
   local positions = m.dee.stack:applied()
   return { A = positions.ann, B = positions.bob, C = positions.cho }
@@ -30,7 +31,8 @@ local function send_messages(channel, count)
   for i = 1, count do channel:send(tostring(i)) end
 end
 
--- The provider takes the digest after applying 5 messages, but reads the state after 8.
+-- Tests a state that is newer than its digest: the provider takes the digest after processing 5
+-- messages, but reads the application state after 8.
 local function check_replay(seed, mode)
   local state, fresh, replayed = 0, {}, {}
   local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
@@ -38,7 +40,8 @@ local function check_replay(seed, mode)
   sim:join("state", { stack = "state", name = "dee", with = with, on = {
     message = function() state = state + 1 end,
     state_request = function()
-      -- Messages applied during this sleep are in the state but not in the digest.
+      -- Messages that the provider processes during this sleep are included in its state. The
+      -- digest was taken earlier and does not cover them.
       neap.sleep "50ms"
       return tostring(state)
     end,

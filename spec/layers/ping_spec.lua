@@ -88,7 +88,8 @@ describe("ping", function()
         latency = "1ms", seed = seed,
         with = { gms = { join_timeout = "100s" }, ping = { num_discovery_runs = 1 } },
       }
-      -- cho's traffic triggers the expiry of non-members that have been silent for 30 s.
+      -- A member forgets non-members that have been silent for 30 s. cho's discovery traffic
+      -- triggers that cleanup at ann and bob, while both are still joining.
       group:join("ann"):join("bob"):run("50s"):join("cho"):run "50010ms"
       local founders = 0
       for _, name in ipairs { "ann", "bob" } do

@@ -50,7 +50,8 @@ describe("layer code #once", function()
   it("allocates from pools", forbid_calls(LAYERS, "malloc calloc realloc",
     function(path) return MAY_ALLOCATE[path:match "^csrc/layers/(.*)"] end))
 
-  -- Messages are pooled, so a header slot still contains the fields of the previous message.
+  -- Messages are pooled, so a new header still contains the fields of an earlier message. Assigning
+  -- the whole struct ensures that no stale field remains.
   it("assigns a new header as a whole", source.line_rule(LAYERS, function(line)
     return line:find "_hdr_put%(.-%)%s*%->"
   end))
@@ -64,7 +65,8 @@ describe("Lua code #once", function()
   it("calls print only in the REPL",
     forbid_calls(LUA, "print", function(path) return path:find "repl" end))
 
-  -- The order of pairs varies between runs, and a seed must reproduce a simulation.
+  -- The iteration order of `pairs` varies between runs, but a seed must reproduce a simulation.
+  -- Each use therefore needs an "any order" comment to confirm that the order does not matter.
   it("marks each use of pairs as independent of order", source.line_rule(LUA, function(line)
     return line:find "%f[%w_]pairs%s*%(" and not line:find "%-%- any order"
   end))
@@ -105,7 +107,7 @@ describe("every source file #once", function()
     end
   end))
 
-  -- The brackets keep the patterns from matching themselves.
+  -- The patterns below contain brackets so that this check does not report its own source lines.
   it("has no unfinished work and no path outside the tree", source.line_rule(ALL, function(line)
     for _, pattern in ipairs { "TO[D]O", "FIX[M]E", "X[X]X", "%.%./[s]hared", "/[w]ork/",
       "/[r]oot/" } do

@@ -48,7 +48,8 @@ local function judge(mutant, output, status)
   return true, ("\n" .. output):match "\nnot ok %d+ %- ([^\n]*)" or "exit status " .. status
 end
 
--- The jobs that run in child processes. Their results have the same form as those of judge().
+-- The jobs that run in child processes, by kind. Each returns whether it succeeded, and optionally
+-- an explanation and the location of a failed C assertion.
 local jobs = {}
 
 function jobs.baseline(build_dir, spec)

@@ -10,7 +10,8 @@ local at = scenario.at
 local NAMES = { "ann", "bob", "cho" }
 local STEPS, TIME = 60, 600 -- Number of steps in a schedule, and its duration in ms.
 
--- The application state is a set of strings, so replaying a message after a transfer is harmless.
+-- Sets up the test application of one member. Its state is a set of strings, so a message that is
+-- delivered again after a state transfer has no further effect.
 local function application(name, m)
   local apps = m.apps or {}
   m.apps = apps
@@ -52,8 +53,8 @@ local function states_equal(m)
   return true
 end
 
--- Returns true if state transfers restarted more often than refusals by providers explain. That
--- means that messages which the requester needed were purged too early.
+-- Returns true if state transfers were restarted more often than providers refused a request. Each
+-- extra restart means that the group purged messages that a requester still needed.
 local function has_unexplained_restart(m)
   local restarts, refused = 0, 0
   for _, name in ipairs(NAMES) do

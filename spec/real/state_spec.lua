@@ -63,7 +63,8 @@ for _, mode in ipairs { "applied", "barrier" } do
       assert.is_true(ok)
       assert.equal(#CHUNK * CHUNKS + 20, bytes)
       assert.is_true(count.ann > 20)
-      -- The count in the state excludes the replayed messages, so none is counted twice.
+      -- bob's count comes from the state and from new messages. Messages that were delivered again
+      -- after the transfer are counted separately, in `replayed`. The sum must equal ann's count.
       assert.equal(count.ann, count.bob + replayed)
     end)
   end)

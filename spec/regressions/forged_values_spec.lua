@@ -123,7 +123,8 @@ describe("a member that receives forged packets", function()
 
   it("limits the replay for a state digest that is more than 2^20 behind", function()
     forge_state_digest(1, { nakack = { first_seqno = 2 ^ 21 } })
-    assert.equal(2, bob.nakack.malformed) -- Once for each of the other senders.
+    -- bob counts the forged digest as malformed once for each of the two other senders.
+    assert.equal(2, bob.nakack.malformed)
   end)
 
   -- ---- packets built from scratch ----

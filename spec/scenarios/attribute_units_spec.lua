@@ -46,7 +46,8 @@ local readers = {
   count = function(channel) return channel.h42.count end,
 }
 
--- Each way of setting an attribute returns the resulting value, or false and the error message.
+-- Sets the attribute in the definition of a new stack. Returns the resulting value, or false and
+-- the error message. The other setters below return the same.
 local function at_load(attr, value)
   local sim = neap.sim { seed = 1 }
   local ok, result = pcall(function()

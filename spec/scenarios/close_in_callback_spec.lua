@@ -31,7 +31,8 @@ local SHUTDOWNS = {
   end },
 }
 
--- The contexts from which bob runs the action, as { description, driver }.
+-- The places from which bob shuts his channel down. Each entry has a description and a function
+-- that arranges for the shutdown to be called from that place.
 local CONTEXTS = {
   { "the message callback", function(sim, m, act)
     m.bob:on("message", function() act(m.bob) end)

@@ -158,8 +158,8 @@ for _, mode in ipairs { "nak", "ack" } do
 
     it("stays in the view while other members join, crash and leave", function()
       local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
-      -- Keep fay, the JGroups member, from receiving while cho joins. Until cho's first view tells
-      -- it about fay, cho may send headers that only Neap understands.
+      -- While cho joins, fay (the JGroups member) must not report Neap-only headers in multicasts.
+      -- cho may send such headers until its first view tells it about fay.
       fay.listening = false
       g:join("cho", { with = { nakack = { retransmission = mode } } })
       g.sim:run "5s"

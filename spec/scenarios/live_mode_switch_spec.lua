@@ -26,7 +26,7 @@ local function switch_group(g, name, mode)
   for _ = 1, 100 do
     local ok, code, detail = g[name].stack:set(mode_settings(mode), { all = true })
     if ok then return end
-    -- Committed, but not yet confirmed by every member.
+    -- The mode change was committed and only some members' confirmations are late, so do not retry.
     if code == "timeout" and detail.committed then return end
     assert(code == "reset" or code == "timeout", code)
     neap.sleep "50ms"

@@ -42,7 +42,8 @@ end
 
 local WINDOW, MESSAGES = 200e3, 500
 
--- If `flows` is set, sends must keep succeeding; otherwise the sender must end up blocked.
+-- The situations to test. In a case with `flows = true`, sends must keep succeeding. In the others,
+-- the sender must end up blocked.
 local CASES = {
   { title = "with a paused member", pause = true },
   { title = "with unawaited synchronous sends and a paused member",

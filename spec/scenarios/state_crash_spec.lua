@@ -21,8 +21,8 @@ local function run_scenario(seed, msg_type, lost, mode)
   for _, name in ipairs(ALL) do c:start_sender(name, 40, "2ms") end
   c.sim:run "50ms"
   local rule = { layer = "state_transfer", type = msg_type, times = 1 }
-  -- The rule's hit count shows when the message is sent. If the message must not be lost, a
-  -- harmless duplicate rule provides that count.
+  -- The test detects that the message was sent by watching the hit count of a fault rule. If the
+  -- message is meant to arrive, use a rule that duplicates it, which is harmless.
   local id = lost and c.sim:drop(rule) or c.sim:duplicate(rule)
   local result = c:get("cho", { timeout = "1min" })
   for _ = 1, 20000 do

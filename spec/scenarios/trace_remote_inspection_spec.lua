@@ -35,7 +35,8 @@ describe("tracing everything during remote inspection (H47) #once", function()
     local received, lines = { ann = 0, bob = 0, cho = 0 }, {}
     local g = group.new { message = function(_, name) received[name] = received[name] + 1 end }
     local enter, env = repl_at_ann(g, lines)
-    g.sim.world.pointer.checking = false -- Invariant checks after every turn would be too slow.
+    -- Disable the layers' invariant checks, which are too slow for this much traffic.
+    g.sim.world.pointer.checking = false
     enter "everything = trace { count = 200, time = '61s' }"
     enter "function at_bob(own) return trace { member = 'bob', to = 'bob', layer = 'app', \z
       internal = own, count = 1000, time = '61s', print = function() end } end"

@@ -79,7 +79,8 @@ local function run_scenario(seed, mode)
   local rule = group.sim:drop { layer = "ping", from = "cho", to = "bob" }
   join "cho"
   group:run "1s"
-  assert.equal(3, group:gms("bob").members) -- Installed in gms, but not yet passed up.
+  -- bob's gms layer has installed the three-member view, but has not passed it to the application.
+  assert.equal(3, group:gms("bob").members)
   assert.equal(2, #group.channels.bob:view().members)
   join "dee"
   group:run "20s":agree(NAMES)

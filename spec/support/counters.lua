@@ -57,7 +57,9 @@ function Counters:problem(text, ...)
   self.problems[#self.problems + 1] = text:format(...)
 end
 
---- Applies one message. A replayed message is skipped if the state already includes it.
+--- Increments the sender's counter at member `name`. Skips a message that is delivered again after
+--- a state transfer (msg.replayed) if the state already includes it. Records a failure for any
+--- other duplicate.
 function Counters:apply(name, msg)
   local entry = self.states[name][msg.from] or { n = 0, last = 0 }
   self.states[name][msg.from] = entry
@@ -70,8 +72,9 @@ function Counters:apply(name, msg)
   entry.n, entry.last = entry.n + 1, msg.seqno
 end
 
---- Handles a state request. With write_delay it yields between writes, so that deliveries can
---- interleave with the transfer.
+--- Provides the counters of member `name`, followed by padding, as the state for a transfer.
+--- Normally returns the state as a string. With options.write_delay, writes it to `out` in pieces
+--- and sleeps between them, so that messages are delivered during the transfer.
 function Counters:provide_state(name, out)
   local options = self.options
   local filler = ("."):rep(options.filler or 0)

@@ -162,8 +162,9 @@ golden.fields = {
   [100] = uni,
 }
 
---- Converts a header and returns only the fields listed in `order`. The files also contain default
---- values for fields that this header variant does not put on the wire.
+--- Converts the `fields` of a header in a JGroups test vector to Neap's names and values. Returns
+--- only the fields listed in `order`, because the vectors also contain default values for fields
+--- that are not on the wire.
 function golden.header(class, fields, order)
   local all, result = {}, {}
   local entries = assert(golden.fields[class], "no field mapping for this header class")

@@ -8,8 +8,8 @@ local neap = require "neap"
 local session = require "neap.repl.session"
 local commands = require "neap.repl.commands"
 
--- The REPL interrupts user code only. Give the output callback a chunk name inside Neap's source
--- directory so that it is never interrupted.
+-- The callback that collects output must never be interrupted. The REPL interrupts only code from
+-- outside Neap's source directory, so load the callback under a file name inside that directory.
 local collector = load("local t = ... return function(text) table.insert(t.out, text) end",
   errors.source_prefix .. "typed")
 

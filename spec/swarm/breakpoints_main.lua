@@ -21,7 +21,8 @@ local first, last = (arg[1] or "1..10"):match "^(%d+)%.%.(%d+)$"
 local mode = arg[2] or "stops"
 local drive, halts = World.drive, 0
 
--- Disable crashes at specific messages, because they are implemented with breakpoints too.
+-- Disable the swarm fault that crashes a member at a chosen message. That fault uses breakpoints,
+-- which would interfere with those of this test.
 swarm.probabilities.crash_points = 0
 
 local BREAKPOINTS = { { direction = "up", layer = "nakack" },

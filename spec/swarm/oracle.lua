@@ -166,8 +166,9 @@ local function history_of(member, key)
   return received
 end
 
---- Records the start of a message callback. Returns a token for on_done, or nil for a replayed
---- message that the member's state already includes.
+--- Records the start of a message callback, and returns a token to pass to on_done. A state
+--- transfer can deliver a message that the transferred state already includes. Such a message is
+--- not recorded, and the result is nil.
 function Oracle:on_receive(address, name, message)
   local member = self:member(address, name)
   local key = key_of(message.from_address, message.to and address, message.oob)
@@ -366,7 +367,8 @@ function Oracle:check_regular(stream, member)
     stream.key, label(entries[lost].body), #received.bodies, #entries)
 end
 
---- Checks a stream that lost connection state, allowing one discontinuity per loss.
+--- Checks the deliveries at `member` of a unicast stream whose connection state was discarded. The
+--- stream may skip or repeat messages once for each time that this happened.
 function Oracle:check_after_reset(stream, member)
   local sender = self.members[stream.from]
   local received = member.received[stream.key] or { bodies = {} }

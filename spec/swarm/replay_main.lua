@@ -11,7 +11,8 @@ local swarm = require "swarm.swarm"
 -- Runs a seed and returns the entries of its recording, or nil and an error message.
 local function record_run(seed)
   local plan, new_sim, sim = swarm.plan(seed), neap.sim, nil
-  -- Small inboxes are set by writing to a C struct, which a recording does not capture.
+  -- Disable the swarm feature that shrinks the receive queues. It writes directly to a C struct, so
+  -- it would be missing from the recording.
   plan.has.small_inboxes = false
   neap.sim = function(options) -- luacheck: ignore
     options.record = true

@@ -18,7 +18,8 @@ function Scenario.new(plan, sim)
     plan = plan, sim = sim, rng = plan.rng, oracle = Oracle.new(), names = {},
     -- Indexed by member name.
     channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, restarted = {},
-    states = {}, -- Oracle snapshots of the states provided so far.
+    -- One entry per state provided so far: a snapshot of the multicasts that its provider had.
+    states = {},
     crash_points = {}, -- Breakpoints that will crash a member, by breakpoint id.
     labels = 0, -- Number of the last message generated.
     echoes = 300, -- Remaining sends from callbacks; the limit prevents endless chains of replies.
@@ -153,7 +154,9 @@ function Scenario:sleep(ms)
   neap.sleep(("%dus"):format(math.floor(ms * 1000)))
 end
 
---- Handles a delivery. Depending on the plan, it may yield, send a message or raise an error.
+--- The message callback of member `name`. Reports the delivery to the oracle, which checks the
+--- guarantees. If the run enables these faults, it randomly sleeps, sends a message or raises an
+--- error.
 function Scenario:on_message(name, message)
   local channel = self.channels[name]
   local rng, has = self.rng, self.plan.has
@@ -225,7 +228,8 @@ function Scenario:clear_crash_points()
   self.crash_points = {}
 end
 
---- Advances virtual time, handling any breakpoint that was set to crash a member.
+--- Advances virtual time by `seconds`. At each breakpoint, calls on_crash_point, which may crash a
+--- member, and then continues.
 function Scenario:run(seconds)
   local goal = self.sim:now() + seconds * 1e9
   repeat
@@ -254,7 +258,8 @@ function Scenario:provide_state(name, out)
   end
 end
 
---- Returns handlers that verify a received state and install its snapshot in the oracle.
+--- Returns the state transfer callbacks of a member. They verify a received state, and then replace
+--- the member's recorded deliveries in the oracle with those of the provider.
 function Scenario:state_handlers(name)
   local parts
   return {

@@ -70,8 +70,8 @@ local FEATURES = {
   "extreme_settings", "group_changes", "expiries", "table_losses",
 }
 
--- These features are chosen with other random generators than FEATURES, so that they do not affect
--- the other random choices for a seed. See swarm.probabilities.
+-- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
+-- chosen by separate random generators, so they do not affect a seed's other random choices.
 local EXTRA_FEATURES = { "states", "crash_points", "third_party_xmit", "mixed_settings" }
 
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast

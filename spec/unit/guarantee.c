@@ -71,8 +71,9 @@ void test_guarantee(void)
   NEAP_ASSERT(strstr(problems, "my.lua:4: votes requires 'digest'"));
   NEAP_ASSERT(strstr(problems, "orders provides it but is higher in the stack"));
 
-  /* The test layer `maybe` lists the guarantee "view" twice, so either condition is enough. The
-   * layer `picky` lists it once with two conditions, which must both hold. */
+  /* A layer can provide or require a guarantee only for certain parameter values, as in
+   * "view(mode!=z,mode!=y)". All comparisons within one such entry must be true (test layer
+   * `picky`). If a layer has two entries for a guarantee, one true entry is enough (`maybe`). */
   NEAP_ASSERT(!check(STACK(&picky, &maybe), "a"));
   NEAP_ASSERT(!check(STACK(&picky), "z") && !check(STACK(&picky), "y"));
   NEAP_ASSERT(check(STACK(&picky, &maybe), "x") == 1);

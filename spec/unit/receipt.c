@@ -29,7 +29,8 @@ static void release_in_random_order(uint64_t seed)
     while (applied < MESSAGES && released[applied + 1]) applied++;
     NEAP_ASSERT(receipts->applied == applied && receipts->completion.outstanding == left - 1);
     fixture_run_turns(&p);
-    /* Exactly one APPLIED event is raised if the applied seqno advanced, and none otherwise. */
+    /* `advanced` is true if the seqno up to which all messages are freed has increased. The layer
+     * must then get exactly one APPLIED event, and otherwise none. */
     NEAP_ASSERT(p.applied == events_before + advanced);
   }
   neap_receipts_close(receipts);
@@ -40,7 +41,8 @@ void test_receipt(void)
 {
   for (uint64_t seed = 0; seed < 20; seed++) release_in_random_order(seed);
 
-  /* A fragment counts as applied only when the reassembled message is freed. */
+  /* A fragment counts as processed by the application only when the reassembled message is
+   * freed. */
   struct fixture p;
   fixture_open(&p, 1);
   struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 7);
@@ -55,14 +57,16 @@ void test_receipt(void)
   neap_receipt_release(receipts, 9);
   NEAP_ASSERT(receipts->applied == 9);
 
-  /* A receipt tracker can be closed while a message that it tracks is still allocated. */
+  /* A layer may close its tracker of processed messages (neap_receipts) while one of the tracked
+   * messages is still allocated. */
   struct neap_msg *late = neap_msg_new(p.stack);
   neap_receipt_attach(receipts, late, 10);
   neap_receipts_close(receipts);
   neap_msg_free(late);
   fixture_run_turns(&p);
 
-  /* A receipt tracker can be closed from the handler of the APPLIED event that it raised. */
+  /* A tracker of processed messages (neap_receipts) reports progress with an APPLIED event. The
+   * layer may close the tracker while it handles that event. */
   p.closes = neap_receipts_new(p.layer, p.stack->self, 0);
   neap_receipt_release(p.closes, 1);
   fixture_run_turns(&p);

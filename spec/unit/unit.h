@@ -14,7 +14,8 @@ struct fixture {
   struct neap_stack *stack;
   struct neap_layer *layer;
   uint64_t applied; /* Number of NEAP_EVENT_APPLIED events that the layer received. */
-  /* If set, the test layer closes this tracker while handling the tracker's APPLIED event. */
+  /* An optional tracker of processed messages. When the tracker reports progress with an APPLIED
+   * event, the test layer closes it from within the event handler. */
   struct neap_receipts *closes;
 };
 

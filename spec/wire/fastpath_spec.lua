@@ -82,8 +82,8 @@ describe("the codec fast path", function()
   it("encodes all similar messages after the first two", function()
     local messages = {}
     for n = 1, 50 do messages[n] = message(n, "") end
-    -- Omit the cluster name. It would decode to a pointer into the packet, which differs for each
-    -- message.
+    -- Omit the cluster name. It decodes to a different pointer for each message, so the fast path
+    -- would not recognize the headers as equal.
     for n = 1, 50 do messages[n].headers[2].fields.cluster = nil end
     local read, written, bytes, encoded = round_trip(messages)
     assert.equal(bytes, encoded)

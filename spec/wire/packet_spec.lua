@@ -37,7 +37,8 @@ local function same_view(expected, read)
   end
 end
 
--- A digest without addresses lists the members of the view, in order.
+-- Asserts that a decoded digest has the expected seqnos. This encoding omits the addresses, so also
+-- asserts that the accompanying view lists the expected members in the same order.
 local function same_pairs(expected, read)
   assert.same(golden.digest(expected, true), read.pairs)
   for n, entry in ipairs(golden.non_null(expected) or {}) do
@@ -89,7 +90,8 @@ function checks.object(expected, message, all)
   assert.equal(expected, tostring(message.payload.value.value))
 end
 
--- The golden records contain only the first 64 bytes of a body.
+-- Asserts that the message body starts with the bytes in `hex`. Only a prefix can be compared,
+-- because the golden files record at most 64 bytes of a body.
 local function same_start(hex, message)
   local start = hex:gsub("%.%.%.$", "")
   assert.equal(start, Field.hex(message.body):sub(1, #start))

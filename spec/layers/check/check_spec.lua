@@ -181,7 +181,9 @@ describe("checker layers", function()
     local g = group.new { stack = stack_with("loses", "rsvp") }
     assert.is_true((g:call(function() return g.ann:send("lost", { rsvp = "completion" }) end)))
     assert.same({}, g.sim:violations())
-    g.sim:run "3s" -- The checker allows the message to stay buffered for 2 s.
+    -- The checker layer allows an acked message to remain undelivered for 2 s. Wait longer, so that
+    -- it reports a violation.
+    g.sim:run "3s"
     assert.matches("send 1 succeeded, but %a+ is still missing earlier messages",
       table.concat(g.sim:violations(), "\n"))
   end)
@@ -210,9 +212,9 @@ describe("checker layers", function()
       table.concat(g.sim:violations(), "\n"))
   end)
 
-  -- dee joins while view acks are dropped, so the coordinator keeps preventing the purging of
-  -- messages that dee needs. All members then send and run stability rounds. Returns the violations
-  -- that the checker layers report.
+  -- Makes dee join while view acks are dropped. The join stays unconfirmed, so the group must
+  -- retain the multicasts that dee needs. All members then send and run stability rounds. Returns
+  -- the violations that the checker layers report.
   local function run_with_hold(stack, mode)
     local with = { nakack = { retransmission = mode },
       stable = { interval = "50ms", max_bytes = "1GB" } }

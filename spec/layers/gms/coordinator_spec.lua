@@ -111,7 +111,8 @@ describe("gms hold on a join digest", function()
       local group = membership.group {
         seed = seed, latency = "1ms", jitter = "2ms", loss = loss,
         with = {
-          stable = { interval = "100ms" }, -- Purge aggressively.
+          -- Run frequent stability rounds, so that messages are purged as early as possible.
+          stable = { interval = "100ms" },
           nakack = { retransmission = seed % 2 == 0 and "ack" or "nak" },
         },
       }

@@ -329,7 +329,7 @@ describe("gms choice of coordinator", function()
     local group = membership.group { latency = "1ms" }
     group.sim:partition({ "ann", "cho" }, { "bob" })
     group:join "ann":join "bob":run "1100ms"
-    -- ann admits cho, but the response is delayed until cho has joined bob.
+    -- ann admits cho, but her join response is delayed until cho has joined bob's group instead.
     group.sim:delay { layer = "gms", type = "join_rsp", from = "ann", by = "2500ms", times = 10 }
     group:join "cho"
     repeat group:run "1ms" until group:view "ann":find "cho"

@@ -77,7 +77,8 @@ describe("gms view change traffic", function()
       local group = group_of(count)
       local udp = group.channels.m1.stack.udp
       local before = udp.bytes_sent
-      -- Stop before the coordinator acknowledges each member's VIEW_ACK.
+      -- Run only until the new view has been sent. The coordinator later sends a unicast ack for
+      -- each member's VIEW_ACK, and those bytes would grow with the size of the group.
       group:leave("m" .. count):run "2500us"
       sent[count] = udp.bytes_sent - before
       assert.equal(count - 1, group:gms("m1").members)

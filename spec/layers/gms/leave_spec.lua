@@ -136,7 +136,7 @@ describe("gms leave", function()
       latency = "1ms", with = { gms = { leave_timeout = "30s", num_prev_mbrs = 0 } },
     }
     group:form { "ann", "bob", "cho" }
-    -- cho is removed but receives neither the response nor the view.
+    -- The coordinator removes cho, but cho receives neither the leave response nor the new view.
     group.sim:drop { layer = "gms", type = "leave_rsp", times = 1 }
     group.sim:drop { layer = "gms", type = "view", to = "cho" }
     group:leave "cho":wait({ "ann", "bob" }, 1e9)
@@ -160,7 +160,8 @@ describe("gms leave", function()
     for step = 0, 60 do
       local group = membership.group { latency = "1ms" }
       group:form { "ann", "bob", "cho" }
-      -- If ann did not wait, her leave request would reach bob before this delayed view.
+      -- Delay the view that admits dee on its way to bob. ann, the coordinator, must finish that
+      -- view change before she leaves; otherwise her leave request would reach bob before the view.
       group.sim:delay { layer = "gms", type = "view", to = "bob", by = "20ms", times = 1 }
       group:join "dee":run(step .. "ms")
       local address = group.channels.dee.address

@@ -198,8 +198,8 @@ describe("nakack", function()
   end)
 
   it("retains the messages after a join digest until all members have the view", function()
-    -- bob does not know yet that dee has joined. Only the coordinator, which holds back stability
-    -- during the join, keeps him from purging messages that dee needs.
+    -- bob does not know yet that dee has joined, so he could purge messages that dee needs. The
+    -- coordinator prevents this by not declaring those messages stable during the join.
     for _, mode in ipairs(MODES) do
       local with = { nakack = { retransmission = mode }, stable = { max_bytes = "1KB" } }
       local g = new { with = with }

@@ -1,5 +1,5 @@
--- During a state transfer, nakack replays the delivered messages that the state does not cover.
--- A transfer that fails must leave delivery unaffected.
+-- After a state is installed, nakack delivers again (replays) the multicasts that are newer than
+-- that state. A transfer that fails must leave delivery unaffected.
 
 local counters = require "support.counters"
 local neap = require "neap"
@@ -272,7 +272,8 @@ describe("a member that joins in the middle of a fragmented message", function()
       c.sim:spawn(function()
         c.members.ann:send(("x"):rep(20000), { oob = seed % 4 < 2 })
       end)
-      -- While bob waits for a state, he acks fragments even though their message is incomplete.
+      -- bob lacks one fragment of ann's message. Because he is waiting for a state, he acks the
+      -- fragments that he has without waiting for the message to be reassembled.
       c.sim:run "20ms"
       c:join "cho"
       c.sim:run "300ms"

@@ -157,7 +157,7 @@ describe("rsvp beacons", function()
     assert.equal(0, beacons_after(function() g.sim:run "1s" end))
     -- The interval between beacons (repeated ack requests) has doubled to 4 s.
     assert.equal(1, beacons_after(function() g.sim:run "3s" end))
-    -- The beacon interval has doubled again, to 8 s.
+    -- The interval between rsvp's repeated ack requests has doubled to 8 s, so 7 s contain none.
     assert.equal(0, beacons_after(function() g.sim:run "7s" end))
     assert.equal(1, beacons_after(function() g.sim:run "1s" end))
   end)

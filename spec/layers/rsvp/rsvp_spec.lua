@@ -74,7 +74,7 @@ describe("rsvp", function()
       g.sim:run "1us" -- Let the message pass down the stack.
       rsvp.ack_on = "reception"
       assert.equal(2, (timed_send(g, "then", { rsvp = true })))
-      -- Message "z" was sent before the change, so it still uses ack_on = "delivery".
+      -- Message "z" was sent before ack_on was set to "reception", so it still uses "delivery".
       assert.same({ "bob" }, before.missing)
       g.sim:run "1s"
       assert.same({}, before.missing)
@@ -143,7 +143,7 @@ describe("rsvp", function()
     g.sim:run "5s"
     assert.equal(1, g.ann.stack.rsvp.timeouts)
     assert.equal(1, g.ann.stack.rsvp.completed)
-    -- The late ack does not affect the next send.
+    -- An ack that arrives after its send has timed out does not affect the next send.
     assert.is_true((select(2, timed_send(g, "y", { rsvp = true }))))
     assert.equal("x y", g:received "cho")
   end))

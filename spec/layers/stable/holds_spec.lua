@@ -153,7 +153,8 @@ describe("stable", function()
     local g = group.new { stack = SUSPENDING, with = quiet() }
     g.ann.stack.suspender:begin()
     g.ann.stack.stable:suspend()
-    -- Only the direct call counts so far; the event from the suspender layer is still queued.
+    -- Only the suspension from the direct suspend() call is in effect. The test layer has also
+    -- requested one, but its event is still queued.
     assert.equal(1, g.ann.stack.stable.suspensions)
     g.sim:run "1ms"
     assert.equal(2, g.ann.stack.stable.suspensions)

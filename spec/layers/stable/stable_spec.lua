@@ -295,7 +295,8 @@ describe("stable", function()
         assert.equal(group.sequence(8), g:received "bob") -- bob is unaware of message 9.
         g.ann.stack.stable:gossip_now()
         g.sim:run "2s"
-        assert.equal(6, g.ann.stack.nakack.retained) -- cho is still applying message 4.
+        -- cho's callback is still processing message 4, so ann must retain messages 4 to 9.
+        assert.equal(6, g.ann.stack.nakack.retained)
         -- bob learned of message 9 from the stability round and requested it.
         assert.equal(group.sequence(9), g:received "bob")
         g.sim:close()
@@ -331,7 +332,8 @@ describe("stable", function()
       assert.equal(1, total(g, "rounds"))
       for _, name in ipairs(g.names) do
         local bytes = g[name].stack.stable.bytes_since_vote
-        -- The stability round has reset the counter, which stood at 54 kB.
+        -- The six messages raised bytes_since_vote to 54 kB. The stability round must have reset
+        -- it.
         assert(bytes == 0 or bytes.bytes < 1000, tostring(bytes))
       end
       g.sim:close()

@@ -23,8 +23,9 @@ describe("state provider", function()
       counters.each_seed(20, function(seed)
         local c, rule = lagging_provider(seed, mode)
         local result = c:get("cho", { from = "ann", timeout = "1min" })
-        -- ann has now processed all messages, but acks none beyond the state's digest until cho has
-        -- caught up.
+        -- ann, the provider, has now processed all multicasts. She does not ack those that are
+        -- newer than the state she sent, so that they are not purged before cho has received them
+        -- again.
         c.sim:run "500ms"
         assert(c.sim:hits(rule) > 0)
         assert.is_nil(result.at)

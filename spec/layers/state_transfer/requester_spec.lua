@@ -24,7 +24,8 @@ local function new(seed, filler)
     with = { state_transfer = { mode = seed % 2 == 0 and "applied" or "barrier" } } }
 end
 
--- Much shorter than the 500 ms after which nakack would recover the lost view anyway.
+-- Time allowed for the requester to fetch a view that it has missed. It is much shorter than the
+-- 500 ms after which nakack would retransmit that view anyway.
 local SOON = "10ms"
 
 describe("state requester", function()

@@ -393,7 +393,9 @@ describe("state request", function()
       if mode == "applied" then c.members.ann:send("wait", { to = "cho" }) end
       c.sim:run "10ms"
       local result = c:get("cho", { from = "ann", timeout = "1s" })
-      c.sim:run "10ms" -- The barrier closes now, but lets the provider's unicasts pass.
+      -- In barrier mode, cho's barrier layer now starts to buffer incoming messages. It still
+      -- passes up unicasts from the provider, ann.
+      c.sim:run "10ms"
       if mode == "barrier" then c.members.ann:send("wait", { to = "cho" }) end
       c.sim:run "100ms"
       c.members.bob:send "I am here"

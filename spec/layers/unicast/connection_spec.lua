@@ -301,7 +301,9 @@ describe("a unicast connection", function()
       send(g, "ann", "bob", 8, 10)
       g.sim:settle()
       assert.equal(ONE_TO_TEN, g:received "bob")
-      g.sim:run "1s" -- settle() does not wait for the repair of lost background traffic.
+      -- settle() can return while a lost protocol message still awaits retransmission. Allow time
+      -- for that, so that the windows are empty.
+      g.sim:run "1s"
       assert_drained(g)
       g.sim:close()
     end)

@@ -358,7 +358,7 @@ describe("the unicast sync handshake", function()
     send(g, "ann", "bob", 1, 10)
     g.sim:run "10ms"
     unicast(g, "bob"):drop_receiver "ann"
-    -- Drops data and SYNC_OK.
+    -- Drop all of ann's unicasts to bob, including SYNC_OK, her reply to his resync request.
     local rule = g.sim:drop { from = "ann", to = "bob", layer = "unicast" }
     unicast(g, "bob"):sync_now "ann"
     g.sim:run "20ms"
@@ -385,7 +385,8 @@ describe("the unicast sync handshake", function()
     assert.equal(6, unicast(g, "ann").unacked)
     unicast(g, "bob"):sync_now "ann"
     g.sim:run "4ms"
-    assert.equal(4, unicast(g, "ann").unacked) -- SYNC has acked messages 1 and 2.
+    -- bob's resync request (SYNC) also served as an ack for messages 1 and 2.
+    assert.equal(4, unicast(g, "ann").unacked)
     assert.equal(3, unicast(g, "bob").buffered)
     assert.equal(conn_of(g, "ann", "to"), conn_of(g, "bob", "from"))
     g.sim:clear(acks)
@@ -403,7 +404,8 @@ describe("the unicast sync handshake", function()
     send(g, "ann", "bob", 4, 6)
     g.sim:run "30ms"
     unicast(g, "bob"):expire "ann"
-    -- With SYNC_OK lost, bob learns the new id only from DATA flagged `first`.
+    -- Drop SYNC_OK, the handshake reply that carries the new connection id. bob must then learn the
+    -- id from the data message that has the `first` flag.
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "sync_ok" }
     unicast(g, "bob"):sync_now "ann"
     g.sim:run "3s"

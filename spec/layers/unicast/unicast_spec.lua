@@ -120,7 +120,8 @@ describe("unicast", function()
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "ack" }
     send(g, "ann", "bob", 1, 5)
     g.sim:run "3s"
-    -- The timeout starts at a few milliseconds and doubles up to xmit_interval (500 ms).
+    -- The retransmission timeout starts at a few milliseconds and doubles up to xmit_interval (500
+    -- ms), which limits how often the last message is resent.
     assert.is_true(g.ann.stack.unicast.tail_xmits < 14)
     g.sim:clear(rule)
     g.sim:settle()

@@ -265,12 +265,13 @@ describe("a simulation that was halted", function()
   it("produces the same hash for a swarm run", function()
     local swarm, drive = require "swarm.swarm", World.drive
     local crash_points = swarm.probabilities.crash_points
-    -- Disable crashes at specific messages, because they are implemented with breakpoints too.
+    -- Disable the swarm fault that crashes a member at a chosen message. That fault uses
+    -- breakpoints, which would interfere with those of this test.
     swarm.probabilities.crash_points = 0
     local _, _, first = swarm.try(3)
     local halts = 0
-    -- Replace the simulator's main loop with one that sets breakpoints and resumes after each. Seed
-    -- 3 covers a stop while a stack already has work queued for its next turn.
+    -- Replace the simulator's main loop with one that sets breakpoints and resumes after each. With
+    -- seed 3, a breakpoint is hit while a stack is already scheduled to run again.
     function World:drive(goal, settle, finished)
       if not self.stops_set then
         self.stops_set = true

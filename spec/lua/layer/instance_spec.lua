@@ -1,4 +1,5 @@
--- The methods of `self` in a Lua layer: events, receipts, send limits, members and timers.
+-- Tests the methods of `self` in a Lua layer: events, tracking of processed messages (receipts),
+-- send limits, members and timers.
 
 local fails = require("support.expect").fails
 local members = require "support.members"

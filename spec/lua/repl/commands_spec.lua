@@ -219,7 +219,8 @@ describe("a rule installed in fault layers", function()
     local function stack(s) return s.extend("lan", { "Drops.", s.before("udp", s.drop {}) }) end
     local t = repl_session.new(nil, { stack = stack })
     t.session = require("neap.repl.session").new { world = t.sim.world, print = t.session.notify }
-    require("neap.repl.commands").register(t.session) -- No sim, as in a live process.
+    -- Register the commands without a simulator, as when the REPL is attached to a real process.
+    require("neap.repl.commands").register(t.session)
     t:eval "drop { body = 'x' } ann:close()"
     has(t:eval "rules()", 'body="x"')
     assert.equal("true", t:eval "clear()")

@@ -57,7 +57,9 @@ describe("the report collector", function()
     end
     members.ann:send(("x"):rep(50000))
     for n = 1, 5000 do
-      collector.turn = -1 -- Force a fresh sample by pretending that a stack has run since the last.
+      -- The collector reads the metrics again only if a stack has run since the previous sample.
+      -- Invalidate its saved run counter (`turn`) to force a new reading.
+      collector.turn = -1
       if n == 1234 then sim:run(0) end
       collector:sample(3e9 + n * 1e6)
       if n == 1234 then collector.members[1].channel = nil end -- Later samples have no value.

@@ -146,7 +146,8 @@ describe("a recording", function()
     finally(function() neap.sim = layer end)
     for _, seed in ipairs { 3, 12 } do
       local plan = swarm.plan(seed)
-      -- Small inboxes are set by writing to a C struct, which a recording does not capture.
+      -- Disable the swarm feature that shrinks the receive queues. It writes directly to a C
+      -- struct, so it would be missing from the recording.
       plan.has.small_inboxes = false
       neap.sim = function(options) -- luacheck: ignore
         options.record = true
