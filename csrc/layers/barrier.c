@@ -28,8 +28,10 @@
 
 /* Per-sender state. */
 struct peer {
-  bool has_buffered;    /* Regular multicasts from this sender are buffered. */
-  uint64_t first_seqno; /* Lowest seqno among the buffered regular multicasts. */
+  /* True if the closed barrier has buffered a new non-OOB multicast from this sender. */
+  bool has_buffered;
+  /* Seqno of the first new non-OOB multicast from this sender that the closed barrier buffered. */
+  uint64_t first_seqno;
 };
 
 struct barrier {
@@ -42,20 +44,32 @@ struct barrier {
   /* counters */
   uint64_t closes, drain_timeouts, forced_opens, delayed, passed, duplicates, backpressure_events;
 
-  uint64_t barrier_id; /* The id from close_barrier. */
+  /* Id from the close_barrier event that closed the barrier. An open_barrier event is ignored
+   * unless it has the same id. */
+  uint64_t barrier_id;
   /* The peer whose unicasts pass even a closed barrier. Owned reference, or NULL. */
   struct neap_peer *exempt_peer;
-  struct neap_batch replayed_msgs; /* Multicasts replayed for a state transfer. */
-  struct neap_batch new_msgs;      /* All other messages that wait for the barrier to open. */
-  bool caught_up_pending;          /* A replay_caught_up event waits for the barrier to open. */
-  bool replay_end_pending;         /* Send replay_end when the barrier opens. */
-  bool backpressure; /* The buffer is full, so multicast acks and stability votes are withheld. */
-  bool delivery_suspended; /* Send resume_delivery when the barrier opens. */
+  /* Buffered multicasts that nakack delivered a second time, because the state being fetched may
+   * lack them. When the barrier opens, they are passed up before new_msgs. */
+  struct neap_batch replayed_msgs;
+  struct neap_batch new_msgs; /* All other messages that wait for the barrier to open. */
+  /* True if the closed barrier has deferred a replay_caught_up event until it opens. With that
+   * event, nakack reports that it has refetched the multicasts that a transferred state lacks. */
+  bool caught_up_pending;
+  /* True if the closed barrier has deferred a replay_end event until it opens. With that event,
+   * nakack reports that it has stopped redelivering old multicasts for a state transfer. */
+  bool replay_end_pending;
+  /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
+   * stability votes then stop advancing, so senders block when their windows fill. */
+  bool backpressure;
+  /* True if closing the barrier also paused the messages already queued for the application.
+   * Opening the barrier must then send a resume_delivery event to release them. */
+  bool delivery_suspended;
   struct neap_timer drain_timer, max_close_timer;
 };
 
-/* High bits for the ids in this layer's `hold` and `close_barrier` events, so that they cannot
- * collide with the ids chosen by other layers. */
+/* Id of the `hold` event with which a full barrier stops this member from acking multicasts. The
+ * high bit keeps the id distinct from those that other layers use. */
 #define BACKPRESSURE_HOLD ((uint64_t)1 << 43)
 /* Set in barrier_id if the application closed the barrier with the `close` operation. */
 #define MANUAL_CLOSE ((uint64_t)1 << 44)
@@ -97,8 +111,8 @@ static const struct neap_attr barrier_attrs[] = {
     .doc = "Number of messages allowed through the closed barrier because they are exempt, such "
            "as unreliable messages and OOB unicasts."},
   {NEAP_COUNTER, "duplicates", AT(duplicates), "messages",
-    .doc = "Number of duplicate multicasts dropped. They occur when a state transfer replays a "
-           "message that is already buffered at the closed barrier."},
+    .doc = "Number of multicasts dropped because the closed barrier had already buffered a copy. "
+           "Such duplicates occur when multicasts are delivered again for a state transfer."},
   {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
     .doc = "Number of times the buffered messages exceeded `max_buffered_bytes`, so that "
            "backpressure was applied to the senders."},
@@ -123,9 +137,9 @@ static void set_backpressure(struct barrier *b, bool backpressure)
   neap_event_down(&b->layer, &event);
 }
 
-/* Returns true if the barrier still buffers the original of `m`, a multicast redelivered for a
- * state transfer. Regular multicasts arrive in order, so it is enough to compare with the first
- * buffered seqno. For an OOB multicast, the buffer must be searched. */
+/* Returns true if the barrier already buffers another copy of the multicast `m`. That can happen
+ * when nakack redelivers `m` for a state transfer. Non-OOB multicasts arrive in order, so comparing
+ * with the first buffered seqno is enough. An OOB multicast requires a search. */
 static bool is_buffered(const struct barrier *b, const struct neap_msg *m)
 {
   const struct peer *p = neap_peer_state_find(&b->layer, m->from);
@@ -222,8 +236,9 @@ static void on_max_close_time(struct neap_layer *layer, struct neap_timer *timer
       (unsigned long long)(b->max_close_time / NEAP_MS(1)));
     open_barrier(b);
   } else {
-    /* Only report the timeout. The layer that closed the barrier must first abort its state
-     * transfer; otherwise the application could get multicasts replayed for that transfer. */
+    /* Report the timeout, but leave the barrier closed. The layer that closed it will abort its
+     * state transfer and then open it. Opening it now would release the old multicasts that nakack
+     * redelivered for the transfer, and the application could process them twice. */
     send_close_result(b, NEAP_TIMEOUT);
   }
 }
@@ -286,8 +301,9 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
   case NEAP_EVENT_REPLAY_CAUGHT_UP:
     if (!b->closed || !(b->barrier_id & MANUAL_CLOSE) || event->replay_caught_up.code < 0)
       return NEAP_PASS;
-    /* REPLAY_CAUGHT_UP announces that all multicasts were redelivered for a state transfer. The
-     * closed barrier may still buffer some of them, so the event has to wait too. */
+    /* This event tells the layers above that they now have the multicasts that a fetched state
+     * lacks. Some of those may still be buffered here, so defer the event until the barrier
+     * opens. */
     b->caught_up_pending = true;
     return NEAP_STOP;
   case NEAP_EVENT_REPLAY_END:

@@ -37,41 +37,58 @@
  * they allow a 16 MB message, whose fragments still fit in a send window. */
 enum { FRAG_SIZE_MIN = 256, FRAG_COUNT_MAX = 1 << 16 };
 
-/* Bits of partial.kind. A sender's messages are ordered only among those of the same kind. */
+/* Flags that classify a message being reassembled (partial.kind). Two messages from one sender can
+ * be assumed to arrive in order only if their flags are equal. KIND_REPLAYED marks a multicast that
+ * nakack delivers again for a state transfer. */
 enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
 
 /* A message that is being reassembled. */
 struct partial {
-  struct neap_link link;    /* In frag.in_use or frag.free_list. */
-  struct partial *next;     /* Next partial message from the same sender. */
-  struct peer *peer;        /* Borrowed. */
-  uint64_t id, bytes;       /* Message id from the header; payload bytes received. */
+  struct neap_link link; /* In frag.in_use or frag.free_list. */
+  struct partial *next;  /* Next partial message from the same sender. */
+  /* This layer's state for the sender of the message. Borrowed. */
+  struct peer *peer;
+  /* `id` is the message id that all fragments carry. `bytes` is the payload size received so
+   * far. */
+  uint64_t id, bytes;
   uint32_t count, received; /* Fragments expected and received. */
-  uint32_t stored;          /* Fragments that a lower layer reported as received (`stored`). */
-  /* Number of fragments that a lower layer reported as received with no earlier message missing. */
+  /* Number of fragments whose arrival nakack or unicast has reported with a `stored` event. These
+   * events let the rsvp layer ack a synchronous message before it is delivered. */
+  uint32_t stored;
+  /* Number of fragments that nakack or unicast has reported as received in order, meaning that no
+   * earlier message from the sender is missing. */
   uint32_t stored_in_order;
   uint8_t kind; /* KIND_* bits. */
-  bool tagged;  /* A lower layer reported a fragment's arrival (`stored` event). */
+  /* True if a lower layer has reported the arrival of a fragment with a `stored` event, as it does
+   * for RSVP messages. This layer must then send such an event for the whole message. */
+  bool tagged;
   /* This layer has reported the whole message as received, by sending a `stored` event up. */
   bool stored_sent;
-  /* The reassembled message has been passed up. This record remains until all fragments count as
-   * stored_in_order, so that this layer can report the same for the whole message. */
-  /* The message was reassembled and passed up. The entry remains until the lower layer has reported
-   * every fragment as received in order, which an RSVP ack may depend on. */
+  /* True once the message has been reassembled and passed up. For an RSVP message, this record is
+   * kept until a lower layer has reported every fragment as received in order. This layer then
+   * reports the same for the whole message, so that the rsvp layer can ack it. */
   bool delivered;
   struct neap_msg *frags;      /* Owned list, highest index first. */
   struct neap_msg *first_frag; /* Fragment 0, borrowed from `frags`. */
-  struct neap_msg *event_msg;  /* Owned clone of fragment 0; represents the message in events. */
-  uint64_t seqno;              /* Seqno of fragment 0, from its `stored` event. */
+  /* Owned clone of fragment 0, which carries the headers of the layers above. It stands in for the
+   * whole message when this layer reports the message's arrival with a `stored` event. */
+  struct neap_msg *event_msg;
+  /* Seqno that nakack or unicast reported for fragment 0. It serves as the seqno of the whole
+   * message. */
+  uint64_t seqno;
   /* Id of the unicast connection on which fragment 0 arrived, as reported by the layer below. */
   int conn_id;
 };
 
 /* Per-sender state. */
 struct peer {
-  struct partial *first;    /* List of the sender's partial messages. */
-  struct neap_peer *sender; /* Kept alive with neap_peer_hold while `first` is set. */
-  uint64_t nonmember_since; /* Time at which the sender was found outside the view, or 0. */
+  struct partial *first; /* List of the sender's partial messages. */
+  /* The sending member. neap_peer_hold keeps it from being freed while any of its messages is being
+   * reassembled. */
+  struct neap_peer *sender;
+  /* Time at which the sender was first found to be outside the view, or 0. Its incomplete messages
+   * are discarded partial_timeout later. */
+  uint64_t nonmember_since;
 };
 
 struct frag {
@@ -80,13 +97,17 @@ struct frag {
   uint64_t effective_frag_size, partials, partial_bytes;                             /* gauges */
   uint64_t fragmented, frags_sent, frags_received, reassembled, serialized;          /* counters */
   uint64_t duplicates, abandoned, malformed;
-  uint64_t next_warning_time; /* Limits eviction warnings to one per second. */
+  /* Earliest time for the next warning about a discarded incomplete message. Such warnings are
+   * limited to one per second. */
+  uint64_t next_warning_time;
   uint64_t next_id;
   uint64_t lower_max_body;            /* Largest payload that the layers below accept. */
   struct partial *pool;               /* Owned array of max_partials entries. */
   uint64_t pool_used;                 /* Pool entries from this index on have never been used. */
   struct neap_link in_use, free_list; /* Lists of pool entries; in_use has the oldest first. */
-  struct neap_timer expiry_timer;     /* Enforces partial_timeout. */
+  /* Discards a sender's incomplete messages once it has been outside the view for
+   * partial_timeout. */
+  struct neap_timer expiry_timer;
 };
 
 NEAP_HEADER_ACCESSORS(neap_frag_hdr, 0);
@@ -179,8 +200,9 @@ static void abandon(struct frag *f, struct partial *t)
   partial_free(f, t);
 }
 
-/* Discards the oldest partial message because the parameter named `bound` was exceeded. Its
- * fragments will not be retransmitted, so this violates reliability and deserves a warning. */
+/* Discards the oldest incomplete message to stay within a limit. `bound` is the name of the
+ * parameter that sets the limit. Warns if the message was reliable, because its fragments will not
+ * be retransmitted and the message is lost. */
 static void evict_oldest(struct frag *f, const char *bound)
 {
   struct partial *t = NEAP_CONTAINER_OF(f->in_use.next, struct partial, link);
@@ -202,9 +224,9 @@ static uint8_t kind_of(const struct neap_msg *m)
   return (uint8_t)kind;
 }
 
-/* Discards the sender's partial messages of the same kind that are older than `started`, of which
- * `m` is a fragment. They can never be completed, because a Neap member sends all fragments of one
- * message before it starts the next. */
+/* Called when `m`, the first fragment to arrive of the message `started`, has been stored. Discards
+ * the sender's older incomplete messages of the same kind (equal KIND_* flags). They can never be
+ * completed, because a Neap member sends all fragments of one message before the next. */
 static void abandon_older(struct frag *f, struct partial *started, const struct neap_msg *m)
 {
   if (neap_oob(m) || !m->from->generation) return;
@@ -233,7 +255,8 @@ static struct partial *partial_new(struct frag *f)
   return t;
 }
 
-/* Finds or creates the partial message of a fragment. Returns NULL if the header is invalid. */
+/* Returns the reassembly record for the message that fragment `m` belongs to, creating the record
+ * if needed. Returns NULL if the fragment's index or count is invalid. */
 static struct partial *get_partial(
   struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
@@ -252,7 +275,8 @@ static struct partial *get_partial(
   if (!p->first) {
     p->sender = m->from;
     neap_peer_hold(&f->layer, p->sender);
-    /* A non-member's fragments expire, unless a view admits the sender first. */
+    /* The sender is not a member, so discard its fragments after partial_timeout unless it
+     * joins. */
     if (!neap_in_view(f->layer.view, p->sender)) schedule_expiry(f, p);
   }
   p->first = t;
@@ -293,9 +317,9 @@ static void on_connection_opened(struct frag *f, struct neap_peer *peer)
   }
 }
 
-/* Discards the incomplete messages whose fragments were replayed (redelivered for a state
- * transfer). If the replay ended in the middle of a message, that message is not lost: it is
- * reassembled separately from the normally delivered fragments. */
+/* Called when nakack stops redelivering old multicasts for a state transfer. Discards the
+ * redelivered fragments that do not form a complete message. No message is lost, because the
+ * original copies of those fragments are reassembled separately. */
 static void on_replay_end(struct frag *f)
 {
   struct peer *p;
@@ -534,8 +558,9 @@ static void send_stored(struct frag *f, struct partial *t, bool in_order)
   neap_event_up(&f->layer, &event);
 }
 
-/* Handles a lower layer's report that a fragment of an RSVP message is in the receive window. Once
- * all fragments are, sends a `stored` event up for the whole message. */
+/* Counts a lower layer's report (a `stored` event) that a fragment of an RSVP message has arrived.
+ * When all fragments have arrived, sends a `stored` event up for the whole message, so that the
+ * rsvp layer can ack it. */
 static void on_stored(struct frag *f, const struct neap_stored_event *event)
 {
   const struct neap_frag_hdr *hdr = neap_frag_hdr_get(event->msg, &f->layer);

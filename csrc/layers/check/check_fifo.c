@@ -21,7 +21,8 @@ static const struct neap_header check_fifo_headers[] = {
 };
 NEAP_HEADER_ACCESSORS(neap_check_fifo_hdr, 0);
 
-/* Number of recent OOB messages among which a duplicate is detected. */
+/* The checker remembers this many recent OOB message numbers per sender to detect duplicates. Older
+ * OOB messages are not checked. */
 enum { SEEN_MAX = 4096 };
 
 enum stream { MCAST, UCAST, STREAMS };
@@ -38,9 +39,11 @@ struct stream_state {
 };
 
 struct peer {
-  uint64_t sent, sent_oob; /* Unicasts sent to this member. */
-  /* Distinguishes the current numbering of unicasts to this member from earlier ones. It is the
-   * time of the first unicast plus 1, or 0 if none was sent. */
+  /* Numbers of regular and of OOB unicasts sent to this peer. */
+  uint64_t sent, sent_oob;
+  /* Identifies the current numbering of unicasts to this peer, so that the peer can tell when the
+   * numbering restarts. The value is the time of the first unicast plus 1, or 0 if none was
+   * sent. */
   uint64_t incarnation;
   struct stream_state rx[STREAMS];
 };
@@ -48,7 +51,8 @@ struct peer {
 struct check_fifo {
   struct neap_layer layer;
   uint64_t marked, checked; /* counters */
-  uint64_t sent, sent_oob;  /* Multicasts sent. */
+  /* Numbers of regular and of OOB multicasts sent by this member. */
+  uint64_t sent, sent_oob;
   struct neap_checker checker;
 };
 
@@ -98,7 +102,9 @@ static void check_regular(struct neap_layer *layer, struct stream_state *rx,
   }
   if (hdr->incarnation > rx->incarnation) rx->started = false;
   rx->incarnation = hdr->incarnation;
-  if (!rx->started) rx->next = position; /* This member may have joined mid-stream. */
+  /* Accept any number on the first message, because the sender may have sent others before this
+   * member joined. */
+  if (!rx->started) rx->next = position;
   rx->started = true;
   if (position < rx->next)
     neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu",
@@ -131,7 +137,8 @@ static void check_oob(struct neap_layer *layer, struct stream_state *rx, const s
   }
   for (; rx->oob_end <= position; rx->oob_end++)
     rx->seen[rx->oob_end % SEEN_MAX / 64] &= ~((uint64_t)1 << (rx->oob_end % 64));
-  if (rx->oob_end - position > SEEN_MAX) return; /* Too old for the bitmap. */
+  /* The `seen` bitmap covers only the last SEEN_MAX messages, so an older one cannot be checked. */
+  if (rx->oob_end - position > SEEN_MAX) return;
   uint64_t *word = &rx->seen[position % SEEN_MAX / 64], bit = (uint64_t)1 << (position % 64);
   if (*word & bit)
     neap_checker_violation(layer, "%s's OOB %s #%llu was delivered twice",

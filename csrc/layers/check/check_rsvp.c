@@ -26,16 +26,20 @@ static const struct neap_header check_rsvp_headers[] = {
 };
 NEAP_HEADER_ACCESSORS(neap_check_rsvp_hdr, 0);
 
-/* Progress of a synchronous message at a receiver. */
+/* Records how far the message of a synchronous (RSVP) send has got at one receiver. The sender's
+ * checker reads this record to verify that the send did not complete too early. */
 struct record {
   struct record *next;
   struct neap_addr from;
   uint32_t request_id;
-  bool in_order;           /* All earlier messages from the sender are stored too. */
-  bool passed_up, applied; /* Passed to the layer above; processed by the application. */
+  /* True once this message and all earlier ones from its sender have been received. */
+  bool in_order;
+  /* `passed_up` is set when this layer passes the message up. `applied` is set when the application
+   * has finished processing the message. */
+  bool passed_up, applied;
 };
 
-/* A synchronous send of this member. */
+/* A synchronous (RSVP) send by this member, remembered until its receivers have been checked. */
 struct request {
   struct request *next;
   struct neap_view *view; /* Owned reference. The view in which the message was sent. */
@@ -43,14 +47,20 @@ struct request {
   uint32_t request_id;
   uint8_t ack_on;
   bool without_self;
-  bool ended; /* The send succeeded; still checking that all receivers pass the message up. */
-  struct neap_member_list *exempt; /* Owned reference. Receivers that are not checked. */
+  /* True once the send has been reported as successful. The request is kept after that to check
+   * later that the receivers pass the message up. */
+  bool ended;
+  /* Members that need not have the message when the send succeeds, for example because they left
+   * the view. Owned reference, or NULL. */
+  struct neap_member_list *exempt;
 };
 
 struct check_rsvp {
   struct neap_layer layer;
   uint64_t requests_checked, targets_checked; /* counters */
-  bool barrier_closed; /* Between a close_barrier event and the next open_barrier. */
+  /* True while the barrier layer pauses delivery. Late delivery is not a violation during that
+   * time. */
+  bool barrier_closed;
   struct neap_checker checker;
   struct request *requests;
   struct record *records;
@@ -146,8 +156,9 @@ static bool is_target(const struct request *req, const struct neap_peer *member)
   return (!req->to || req->to == member) && !(req->without_self && member->self);
 }
 
-/* Returns NULL if a receiver's progress `rec` satisfies the send's ack_on condition. Otherwise
- * returns a phrase for the violation report. */
+/* Checks that a receiver has got as far with a message as the synchronous send `req` requires.
+ * `rec` is the receiver's record of the message, or NULL. Returns NULL if the check passes, or else
+ * a phrase for the violation report, such as "has not received it". */
 static const char *describe_violation(const struct request *req, const struct record *rec)
 {
   if (!rec || (req->ack_on >= NEAP_ACK_ON_COMPLETION && !rec->in_order && !rec->passed_up))
@@ -183,7 +194,8 @@ static bool check_target(struct check_rsvp *c, const struct request *req, struct
   return req->ack_on != NEAP_ACK_ON_RECEPTION || (rec && rec->passed_up);
 }
 
-/* Frees the record of a send at every receiver that has processed the message. */
+/* Frees the receivers' progress records for the synchronous send `request_id`. A receiver keeps its
+ * record if its application has not processed the message yet. */
 static void free_records(const struct check_rsvp *c, uint32_t request_id)
 {
   for (struct neap_checker *j = NULL; (j = neap_checker_next(&c->layer, j));) {
@@ -249,7 +261,9 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
     if (!m->request_id) continue;
     struct request **at = find_request(c, m->request_id);
     if (!*at) continue;
-    if (m->to ? !m->to->generation : !all_neap) { /* JGroups cannot decode the header. */
+    /* A JGroups member cannot decode this checker's header, so leave sends to such members
+     * unchecked. */
+    if (m->to ? !m->to->generation : !all_neap) {
       request_free(at);
       continue;
     }

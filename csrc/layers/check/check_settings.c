@@ -28,7 +28,8 @@ struct check_settings {
   uint64_t epoch;
   struct neap_addr creator;
   char table[TABLE_BYTES];
-  struct request requests[REQUESTS_MAX]; /* Ring of this member's latest change requests. */
+  /* Ring buffer of this member's latest requests to change the group-wide settings. */
+  struct request requests[REQUESTS_MAX];
   unsigned next;
 };
 

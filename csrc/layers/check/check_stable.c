@@ -20,16 +20,19 @@
 struct pending {
   struct pending *next;
   uint64_t seqno;
-  /* This member fetched a state while the multicast was unprocessed. Acking the multicast early is
-   * then not a violation. */
+  /* True if this member fetched a state while the multicast was unprocessed. A state transfer acks
+   * multicasts before they are processed, so the checker allows this one to become stable early. */
   bool exempt;
 };
 
 struct peer {
-  struct pending *pending; /* Owned list, unordered. */
+  /* This sender's multicasts that the application has not finished processing. Owned, unordered
+   * list. */
+  struct pending *pending;
 };
 
-/* A request not to purge the multicasts after a digest, identified by its layer and an id. */
+/* A hold is a request that senders keep the multicasts after a digest available for retransmission,
+ * for a join or state transfer. The requesting layer and hold_id identify it. */
 struct hold {
   struct hold *next;
   const struct neap_layer *origin;
@@ -42,12 +45,14 @@ struct check_stable {
   struct neap_layer layer;
   uint64_t unapplied, holds;                           /* gauges */
   uint64_t delivered, entries_checked, purges_checked; /* counters */
-  struct hold *first;                                  /* Owned list of requests not to purge. */
-  bool awaiting_state;                                 /* This member is fetching a state. */
+  /* Owned list of this member's active requests that senders keep multicasts for retransmission. */
+  struct hold *first;
+  bool awaiting_state; /* This member is fetching a state. */
   /* Borrowed. The layer that purges multicasts, recognized by its highest_purged gauge. */
   const struct neap_layer *purging_layer;
   const struct neap_attr *purged_attr;
-  /* Value of that layer's highest_purged gauge when the stack last finished running. */
+  /* Highest seqno purged from this member's send window, as of the last check. A different value in
+   * nakack's gauge of the same name reveals a new purge. */
   uint64_t highest_purged;
   struct neap_checker checker;
 };
@@ -114,8 +119,9 @@ static void on_consumed(struct check_stable *c, const struct neap_msg_consumed_e
 
 /* ---- Holds ---- */
 
-/* Reports a violation if the member `holder` has asked to retain (has a hold on) any of the
- * sender's multicasts up to highest_purged. */
+/* Reports a violation if multicasts were purged too early. `sender`'s multicasts count as purged up
+ * to the seqno highest_purged. That is too early if the member whose checker is `holder` has asked
+ * to keep any of them for a join or state transfer. */
 static void check_holds(struct check_stable *c, const struct neap_layer *holder,
   const struct neap_peer *sender, uint64_t highest_purged)
 {
@@ -188,8 +194,8 @@ static void add_hold(struct check_stable *c, const struct neap_event *event)
 
 /* ---- Stability ---- */
 
-/* Checks that one entry of a stability digest covers no multicast that the member `remote` is still
- * processing or has asked to retain. */
+/* `entry` declares one sender's multicasts stable up to a seqno, which allows purging them. Reports
+ * a violation if the member `remote` is still processing one of them or has asked to keep it. */
 static void check_entry(
   struct check_stable *c, const struct neap_checker *remote, const struct neap_digest_entry *entry)
 {
@@ -206,8 +212,9 @@ static void check_entry(
         neap_peer_text(neap_self(remote->layer), member_name), (unsigned long long)b->seqno);
 }
 
-/* Normally, acking a multicast before the application has processed it is a violation. A member
- * that is fetching a state may do so, so mark all its unprocessed multicasts as exempt. */
+/* Called when this member starts to fetch a state. During a state transfer, a member may ack
+ * multicasts before its application has processed them. Marks the unprocessed multicasts as exempt,
+ * so that the checker does not report them when they become stable. */
 static void on_state_fetch(struct check_stable *c)
 {
   struct peer *p;

@@ -23,10 +23,13 @@ struct pending {
 };
 
 struct peer {
-  struct pending *pending; /* Owned list, unordered. */
+  /* This sender's multicasts that the application has not finished processing. Owned, unordered
+   * list. */
+  struct pending *pending;
   uint64_t highest_applied;
-  /* The value of highest_applied at the end of the last turn (pass over the stack's queued work).
-   * State digests are taken between turns, so they are checked against this value. */
+  /* Highest seqno from this sender that the application had processed when the stack last ran out
+   * of queued work. State digests are taken at such moments, so they are checked against this
+   * value. */
   uint64_t applied_last_turn;
 };
 
@@ -34,9 +37,11 @@ struct check_state {
   struct neap_layer layer;
   uint64_t unapplied, delivered, states_sent, states_received;
   bool fetching;
-  /* Owned. The provider's digests from before and after it read the last installed state. */
+  /* Owned digests of the last installed state. That state certainly includes the multicasts up to
+   * start_digest, and may include those up to end_digest. */
   struct neap_digest *start_digest, *end_digest;
-  /* Owned. The provider's digests from before and after it read the state now being fetched. */
+  /* Owned digests of the state now being fetched. They replace start_digest and end_digest when the
+   * application has installed that state. */
   struct neap_digest *next_start, *next_end;
   struct neap_checker checker;
 };

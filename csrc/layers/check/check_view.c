@@ -25,7 +25,8 @@ static const struct neap_attr check_view_attrs[] = {
   {NEAP_END},
 };
 
-/* Returns true if `list` differs from the members of `a` that are not in `b`, in view order. */
+/* Verifies a list of joined or departed members. `list` should contain exactly the members that are
+ * in view `a` but not in view `b`, in the order of `a`. Returns true if the list is wrong. */
 static bool differs(const struct neap_view *a, const struct neap_view *b,
   struct neap_peer *const *list, uint32_t count)
 {

@@ -45,7 +45,8 @@ static int dupl_open(struct neap_layer *layer, struct neap_error *err)
   return neap_selector_open(layer, &d->selector, d->when, err);
 }
 
-/* Moves each message to `out`, followed by its copies if it is selected. */
+/* Moves all messages from `batch` to `out`. With the configured probability, a message that matches
+ * the `when` rule is followed by d->copies duplicates. */
 static void duplicate_batch(
   struct dupl *d, struct neap_batch *batch, bool up, struct neap_batch *out)
 {

@@ -15,7 +15,8 @@ static bool has_name_or_addr(const struct neap_peer *peer, const char *name)
   return !strcmp(peer->name, name) || !strcmp(neap_addr_text(&peer->addr, text), name);
 }
 
-/* Resolves a member named in a rule. Returns false unless it is this member or is in the view. */
+/* Looks up a member by the name or address text used in a match rule, and stores its address in
+ * *addr. Returns false if `name` matches neither this member nor a member of the view. */
 static bool address_of(const void *context, const char *name, struct neap_addr *addr)
 {
   const struct neap_layer *layer = context;

@@ -20,19 +20,22 @@ enum { NEAP_DELAY_QUEUE_MAX = 65536 }; /* Maximum capacity of a delay queue, in 
 
 struct neap_selector {
   struct neap_rule rule;
-  bool all;      /* The rule is empty and matches every message. */
-  bool up, down; /* Directions in which the rule applies. */
+  bool all; /* The rule is empty and matches every message. */
+  /* Whether the rule applies to incoming (`up`) and to outgoing (`down`) messages. */
+  bool up, down;
 };
 
-/* Parses a rule; "" matches every message. Returns 0, or a negative code with an explanation in
- * `reason`, a buffer of `size` bytes. After a failure there is nothing to free. */
+/* Initializes `selector` from a rule such as "layer=nakack seqno=5". An empty rule matches every
+ * message. Returns 0, or a negative code with an explanation in `reason`, a buffer of `size` bytes.
+ * After a failure there is nothing to free. */
 int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector, const char *text,
   char *reason, size_t size);
 
 /* Frees the memory owned by a selector, but not the struct itself. */
 void neap_selector_free(struct neap_selector *selector);
 
-/* Returns true if m is selected, and counts the match towards the rule's `times` limit. */
+/* Returns true if `m` matches the selector's rule. `up` is true for an incoming message. Each match
+ * is counted, because a rule with the term `times=N` matches only N messages. */
 bool neap_selector_match(
   struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up);
 
@@ -41,11 +44,13 @@ bool neap_selector_match(
 int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector, const char *when,
   struct neap_error *err);
 
-/* Replaces the rule with `when`, which must have passed neap_selector_validate. */
+/* Replaces the selector's match rule with the rule text `when`. The text must already have been
+ * accepted by neap_selector_validate. */
 void neap_selector_set(struct neap_layer *layer, struct neap_selector *selector, const char *when);
 
-/* A `validate` handler that checks the `when` parameter and accepts all others. Returns 0, or a
- * negative code with an explanation in `reason`. */
+/* Validates a new parameter value for a fault injection layer. The `when` parameter must be a valid
+ * match rule; other parameters are not checked. Returns 0, or a negative code with an explanation
+ * in `reason`. */
 int neap_selector_validate(const struct neap_layer *layer, const struct neap_attr *attr,
   const struct neap_value *value, char *reason, size_t size);
 
@@ -69,14 +74,16 @@ int neap_selector_validate(const struct neap_layer *layer, const struct neap_att
 /* ---- Delay queue ---- */
 
 struct neap_delay_queue {
-  struct neap_layer *layer;            /* Borrowed. */
+  /* The layer that this queue belongs to. Borrowed. */
+  struct neap_layer *layer;
   struct neap_delay_queue_entry *heap; /* Owned binary min-heap with its root at index 1. */
   uint32_t count, capacity;
   uint64_t next_id;
   uint64_t max_key; /* Highest sort key, such as a due time, of any message queued so far. */
   bool up;          /* The queue holds incoming messages. */
-  /* Periodic traffic, such as heartbeats, uses background_timer, which the simulator ignores when
-   * it decides whether the group is idle. */
+  /* Both timers release queued messages. background_timer is used for periodic traffic, such as
+   * heartbeats, because the simulator ignores that timer when it decides whether the group is
+   * idle. */
   struct neap_timer timer, background_timer;
 };
 
@@ -99,13 +106,14 @@ void neap_delay_queue_push(
 void neap_delay_queue_pop(
   struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out);
 
-/* Passes the messages of `out` to the next layer in the direction of the queue. */
+/* Passes the messages of `out` up the stack if the queue is for incoming messages, or else down. */
 void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *out);
 
-/* Passes on all queued messages, lowest key first, and stops the timers. */
+/* Passes all queued messages to the next layer at once, in queue order, and stops the timers. */
 void neap_delay_queue_flush(struct neap_delay_queue *queue);
 
-/* Makes a timer fire within `delay` ns, unless the queue is empty. */
+/* Arms the timer that releases queued messages, so that it fires within `delay` ns. Does nothing if
+ * the queue is empty. */
 void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay);
 
 /* Returns the sort key of the next message to be released, or UINT64_MAX if the queue is empty. In

@@ -29,7 +29,8 @@ static const struct neap_attr shuffle_attrs[] = {
     .doc = "Number of outgoing messages to collect and release in random order; 0 disables it."},
   {NEAP_PARAM, "max_time", AT(max_time), "ns", NEAP_MS(10), NEAP_US(1), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "Maximum time to collect messages before an incomplete batch is released."},
+    .doc = "Maximum time to collect messages for shuffling. After it, the collected messages are "
+           "released even if there are fewer than the `up` or `down` parameter asks for."},
   NEAP_FAULT_ATTR_WHEN(struct shuffle),
   NEAP_FAULT_ATTR_DECLARE_BREAKS(struct shuffle),
   {NEAP_GAUGE, "buffered_up", AT(buffered_up), "messages",
@@ -48,7 +49,8 @@ static void update_gauges(struct shuffle *s)
   s->buffered_down = s->down_queue.count;
 }
 
-/* Passes on the collected messages. They were queued with random keys, which shuffles them. */
+/* Passes all queued messages to the next layer. They leave in random order, because each was queued
+ * with a random sort key. */
 static void release_shuffled(struct shuffle *s, struct neap_delay_queue *queue)
 {
   s->shuffled += queue->count;

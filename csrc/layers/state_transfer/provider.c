@@ -26,9 +26,9 @@ static void serve_next(struct state_transfer *s);
 
 /* ---- Holds ---- */
 
-/* Sets a hold, which keeps senders from purging the multicasts after `digest`: this member's acks
- * and stability votes do not advance beyond `digest`. If `digest` is NULL, they do not advance at
- * all. */
+/* Keeps senders from purging the multicasts after `digest`, which the state requester still needs.
+ * To do so, tells the layers below not to advance this member's acks and stability votes beyond
+ * `digest`. If `digest` is NULL, the acks and votes do not advance at all. */
 static void set_hold(struct state_transfer *s, struct neap_digest *digest)
 {
   neap_event_down(
@@ -52,7 +52,8 @@ static void reopen_barrier(struct state_transfer *s)
   if (s->current.mode == STATE_BARRIER) neap_event_down(&s->layer, &event);
 }
 
-/* Sends REFUSE for a transfer. The requester retries if `code` is NEAP_RESET. */
+/* Sends a REFUSE message to tell `peer` that its state request `number` is rejected or aborted. The
+ * code NEAP_RESET marks the refusal as temporary, so the requester tries again. */
 static void send_refusal(
   struct state_transfer *s, struct neap_peer *peer, uint32_t number, int code, const char *reason)
 {
@@ -102,9 +103,9 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
   refuse_current(s, NEAP_RESET, "the state provider's hold_timeout expired");
 }
 
-/* Aborts a transfer whose requester has stopped acking while other requesters are waiting. The code
- * NEAP_REFUSED tells it not to retry at this provider. With retries, two slow requesters could keep
- * causing each other's transfers to be aborted. */
+/* Aborts a state transfer whose requester has stopped acking while other requesters are waiting.
+ * The refusal is marked as permanent (NEAP_REFUSED). If they retried, two slow requesters could
+ * keep causing each other's transfers to be aborted. */
 void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   (void)timer;
@@ -176,8 +177,8 @@ static void serve_next(struct state_transfer *s)
   uint64_t index = state_next_request(s);
   if (s->provide_step || index == s->queued) return;
   s->current = s->queue[index];
-  /* Remember the request's number, to detect duplicates. That was skipped on arrival if the
-   * requester was not yet a member. */
+  /* Remember the request's number, to detect duplicates. The number was not recorded on arrival if
+   * the requester was not yet a member. */
   record_request(s, s->current.peer, s->current.number);
   s->queued--;
   for (uint64_t i = index; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
@@ -185,8 +186,9 @@ static void serve_next(struct state_transfer *s)
   start_request(s);
 }
 
-/* Returns true if `peer` may request the state. `view` is the view number in its request. A
- * non-member is accepted if that view is newer than the local one, as it may have just joined. */
+/* Returns true if `peer` may request the state. Members of the local view always may. A non-member
+ * may if `view`, the view number in its request, is higher than the local one: the peer may have
+ * joined in a view that has not arrived here yet. */
 static bool is_valid_requester(
   const struct state_transfer *s, const struct neap_peer *peer, uint64_t view)
 {
@@ -266,9 +268,10 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
 
 /* ---- Sending the state ---- */
 
-/* Called when the application starts to read its state. Sends `digest` to the requester and lets
- * the application write the first window_bytes. `digest` is NULL if the lower layers have no digest
- * that matches the application's state; the request is then refused. */
+/* Called when the provider's application starts to read its state. `digest` lists the multicasts
+ * that the state includes. Sends the digest to the requester and lets the application write the
+ * first window_bytes of state. Refuses the request if no accurate digest exists (`digest` is
+ * NULL). */
 static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
 {
   if (!digest) {
@@ -293,9 +296,9 @@ static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
     s, NEAP_EVENT(state_credit, .request_id = s->provide_id, .max_bytes = s->send_limit));
 }
 
-/* Builds the end digest, which lists the multicasts that the state may include. `seen` is the
- * digest taken after the application finished reading its state. It lacks the senders that left in
- * the meantime, so their entries in the end digest cover all their multicasts. */
+/* Builds the end digest, an upper bound on the multicasts that the state may include. `seen` is the
+ * digest taken after the application finished reading its state. A sender that left during the read
+ * is missing from `seen`, so its bound is unknown and is set to INT64_MAX. */
 static void on_read_end(struct state_transfer *s, const struct neap_digest *seen)
 {
   struct neap_digest *start_digest = s->provided_digest;

@@ -51,8 +51,9 @@ static bool is_reliable_mcast(const struct neap_msg *m)
   return !m->to && (m->receipts || m->fragments);
 }
 
-/* Returns true if the installed state certainly includes the multicast m. If the state may or may
- * not include it, marks m as NEAP_REPLAYED and returns false. */
+/* Returns true if the installed state certainly includes the multicast `m`, so that `m` must be
+ * dropped. Otherwise returns false. If it is uncertain whether the state includes `m`, also sets
+ * NEAP_REPLAYED on `m` to warn the application of a possible duplicate. */
 static bool in_state(struct state_transfer *s, struct neap_msg *m)
 {
   struct state_peer *p = neap_peer_state_find(&s->layer, m->from);
@@ -160,8 +161,9 @@ static struct state_peer *start_filtering(struct state_transfer *s, struct neap_
   return p;
 }
 
-/* Records, per sender, which multicasts the state certainly includes (start digest) and which it
- * may include (end digest). A sender that is only in the end digest keeps start_seqno 0. */
+/* Copies the seqnos from the fetched state's two digests into the per-sender records. Incoming
+ * multicasts are then compared with these seqnos, to drop those that the state already includes. A
+ * sender that is missing from start_digest gets start_seqno 0. */
 static void record_digests(struct state_transfer *s)
 {
   struct state_peer *p;
@@ -187,8 +189,8 @@ static void commit_rewind(struct state_transfer *s)
   neap_event_down(&s->layer, &NEAP_EVENT(commit_digest));
 }
 
-/* Cancels the rewind, in which nakack redelivers the multicasts that are newer than the provider's
- * digest. Delivers the buffered multicasts as if there had been no state transfer. */
+/* Tells nakack to stop redelivering old multicasts, because the state transfer is aborted. Drops
+ * the redelivered copies that are buffered here, and passes the other buffered multicasts up. */
 static void abort_rewind(struct state_transfer *s)
 {
   s->aborted = true;
@@ -271,7 +273,8 @@ static void restart(struct state_transfer *s, const char *reason, int code)
 
 /* ---- Request ---- */
 
-/* Returns the first other Neap member of the view that has not refused, or NULL. */
+/* Returns the first member of the view that can be asked for the state, or NULL. Skips this member,
+ * JGroups members, and members that have already refused. */
 static struct neap_peer *first_candidate(const struct state_transfer *s)
 {
   const struct neap_view *view = s->layer.view;
@@ -328,7 +331,8 @@ void state_on_response_timeout(struct neap_layer *layer, struct neap_timer *time
     s->provider->name);
 }
 
-/* Returns the reason why a transfer cannot start, or NULL. `provider` may be NULL. */
+/* Returns an error message if this member cannot fetch a state now, or NULL if it can. `provider`
+ * is the member that the application wants the state from, or NULL for any member. */
 static const char *validate_request(
   const struct state_transfer *s, const struct neap_peer *provider)
 {
@@ -439,8 +443,9 @@ static void deliver_chunk(struct state_transfer *s, struct neap_msg *m)
     s, NEAP_EVENT(state_chunk, .request_id = s->request_id, .total_bytes = hdr->total, .msg = m));
 }
 
-/* Tells the application to install the state, provided that the application is ready and that all
- * chunks and all multicasts to be redelivered have arrived. */
+/* Tells the application to install the fetched state. Does nothing until three conditions hold: all
+ * chunks have arrived, nakack has refetched the multicasts that the state lacks, and the
+ * application has processed the messages delivered before the transfer. */
 static void install_if_complete(struct state_transfer *s)
 {
   if (s->fetch_step != FETCH_READING || !s->end_received || !s->app_ready) return;
@@ -589,8 +594,8 @@ void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer)
   if (peer == s->provider && s->fetch_step < FETCH_INSTALLING)
     on_connection_lost(s);
   else if (p && p->last_request_sent)
-    /* The peer may still be retaining multicasts for an earlier transfer, if the reset lost the
-     * STORED or CANCEL message that releases them. */
+    /* The reset may have lost the last message of an earlier state transfer from this peer. Cancel
+     * that transfer, or the peer could keep preventing multicasts from being purged. */
     send_cancel(s, peer, p->last_request_sent);
 }
 

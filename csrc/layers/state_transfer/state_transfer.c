@@ -48,9 +48,10 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "mode", AT(mode), "", STATE_APPLIED, STATE_APPLIED, STATE_BARRIER,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "applied barrier",
     .doc = "How the state that this member fetches is kept consistent with concurrent "
-           "multicasts. `applied`: the provider keeps delivering and reports which messages the "
-           "state includes. `barrier`: both sides pause delivery briefly, which requires the "
-           "`barrier` layer. A change applies to the next transfer."},
+           "multicasts. With the value `applied`, the member that provides the state keeps "
+           "delivering messages and reports which ones the state includes. With `barrier`, both "
+           "members pause delivery, which requires the `barrier` layer. A change applies to the "
+           "next transfer."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(30), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time that the state provider prevents the purging of multicasts that are "
@@ -94,16 +95,18 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Number of bytes of state received."},
   {NEAP_COUNTER, "bytes_sent", AT(bytes_sent), "bytes", .doc = "Number of bytes of state sent."},
   {NEAP_COUNTER, "restarts", AT(restarts), "transfers",
-    .doc = "Number of transfers restarted because the provider left or refused, the connection "
-           "was reset, or delivery could not resume from the state's digest."},
+    .doc = "Number of times this member requested the state again after a failed attempt. An "
+           "attempt fails if, for example, the provider leaves or refuses, the connection is "
+           "reset, or multicasts that the state lacks can no longer be retransmitted."},
   {NEAP_COUNTER, "aborts", AT(aborts), "transfers",
     .doc = "Number of incoming transfers aborted after the application had started to receive "
            "the state."},
   {NEAP_COUNTER, "refused", AT(refused), "requests",
     .doc = "Number of state requests that this member refused or aborted as the provider."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "transfers",
-    .doc = "Number of outgoing transfers invalidated because the requester did not receive the "
-           "multicasts that follow the state within `hold_timeout`."},
+    .doc = "Number of state transfers that this member aborted as the provider because "
+           "`hold_timeout` expired. The requester has that long to fetch the multicasts that are "
+           "newer than the state."},
   {NEAP_COUNTER, "skipped", AT(skipped), "messages",
     .doc = "Number of multicasts not delivered because the received state already includes them."},
   {NEAP_COUNTER, "replayed", AT(replayed), "messages",
@@ -143,9 +146,9 @@ static void update_status(struct state_transfer *s)
   state_update_stall_timer(s);
 }
 
-/* A digest in a DIGEST or END payload has the standard encoding, followed by a u32 epoch (mode
- * change count) and a u8 retransmission mode for each entry, in the same order. This size is enough
- * for NEAP_MEMBERS_MAX entries. */
+/* Size of the buffer for encoding a digest, enough for NEAP_MEMBERS_MAX entries. A state transfer
+ * appends two fields per sender to the standard digest encoding: the number of times the sender has
+ * changed its retransmission mode (u32), and its current mode, ack or nak (u8). */
 enum { DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)

@@ -21,26 +21,35 @@ enum { STATE_APPLIED, STATE_BARRIER };
 /* Maximum number of state requests that wait at a provider; further ones are refused. A guess. */
 enum { STATE_QUEUE_MAX = 64 };
 
-/* Steps of the requester. The code relies on their order. */
+/* Steps that a member goes through to fetch a state. The code compares these values with < and >,
+ * so they must stay in chronological order. */
 enum fetch_step {
   FETCH_IDLE,       /* No transfer is in progress. */
   FETCH_REQUESTED,  /* The request was sent; waiting for the provider's digest. */
   FETCH_AWAIT_VIEW, /* Waiting for the view in which the provider took its digest. */
   FETCH_CLOSING,    /* Waiting for the barrier to close. */
-  FETCH_REWIND,     /* Waiting for nakack to start redelivering from the provider's digest. */
-  FETCH_READING,    /* Passing chunks to the application and buffering multicasts. */
+  /* The requester has asked nakack to deliver again the multicasts that the provider's state lacks,
+   * and is waiting for nakack to confirm. */
+  FETCH_REWIND,
+  /* The requester passes chunks of state to the application. Incoming multicasts are buffered until
+   * the state is installed. */
+  FETCH_READING,
   FETCH_INSTALLING, /* Waiting for the application to install the complete state. */
 };
 
-/* Steps of the provider. The code relies on their order. */
+/* Steps that a member goes through to send its state. The code compares these values with < and >,
+ * so they must stay in chronological order. */
 enum provide_step {
-  PROVIDE_IDLE,       /* No request is being served. */
-  PROVIDE_AWAIT_VIEW, /* Waiting to install the requester's newer view. */
-  PROVIDE_CLOSING,    /* Waiting for the barrier to close. */
-  PROVIDE_AWAIT_APP,  /* Waiting for the application to start reading its state. */
-  /* Sending chunks of state. The digest of the multicasts that the state includes was sent. */
+  PROVIDE_IDLE, /* No request is being served. */
+  /* The requester has a newer view. The provider waits until it has installed that view too. */
+  PROVIDE_AWAIT_VIEW,
+  PROVIDE_CLOSING,   /* Waiting for the barrier to close. */
+  PROVIDE_AWAIT_APP, /* Waiting for the application to start reading its state. */
+  /* The provider is sending chunks of state. It has already sent a digest, which tells the
+   * requester which multicasts the state includes. */
   PROVIDE_READING,
-  /* All state was sent. The requester is still fetching the multicasts that the state lacks. */
+  /* The provider has sent the whole state. It now waits for the requester to confirm that it has
+   * also received the multicasts that the state lacks. */
   PROVIDE_ENDED,
 };
 
@@ -54,12 +63,21 @@ struct request {
 
 /* Per-member state. */
 struct state_peer {
-  bool declined;                  /* The member refused during the current get_state call. */
+  /* True if this peer refused to provide its state during the current get_state call. Other members
+   * are then asked first. */
+  bool declined;
   uint32_t last_request_sent;     /* Number of the last transfer requested from the member, or 0. */
   uint32_t last_request_received; /* Number of the last transfer requested by the member, or 0. */
-  bool filtering;                 /* Drop the member's multicasts that the state includes. */
-  uint64_t start_seqno;           /* The state includes the member's multicasts up to this seqno. */
-  uint64_t end_seqno;             /* The state may also include those up to this seqno. */
+  /* True while this peer's multicasts are compared with the last fetched state, to drop those that
+   * the state already includes. Cleared by the first non-OOB multicast that is newer than the
+   * state. */
+  bool filtering;
+  /* The last fetched state includes this peer's multicasts up to this seqno, so they are not
+   * delivered. */
+  uint64_t start_seqno;
+  /* The last fetched state may or may not include this peer's multicasts in (start_seqno,
+   * end_seqno]. They are delivered with the NEAP_REPLAYED mark, as possible duplicates. */
+  uint64_t end_seqno;
 };
 
 struct state_transfer {
@@ -76,50 +94,88 @@ struct state_transfer {
   uint64_t skipped, replayed, stale, malformed, backpressure_events;
 
   /* Requester */
-  uint8_t fetch_step;  /* enum fetch_step */
-  bool fixed_provider; /* The application named the provider. */
-  bool begin_sent;     /* state_begin was sent to the application. */
-  bool app_ready;      /* The application has processed all messages that preceded state_begin. */
-  /* nakack has been told to deliver the multicasts after start_digest again. They are buffered
-   * until the state is installed. */
+  uint8_t fetch_step; /* enum fetch_step */
+  /* True if the application chose the member to fetch the state from. No other member is tried. */
+  bool fixed_provider;
+  /* True once a state_begin event has told the application that a state is about to arrive. */
+  bool begin_sent;
+  /* True once the application has processed all messages delivered before the transfer began. The
+   * fetched state is not installed until then. */
+  bool app_ready;
+  /* True from when nakack starts to redeliver the multicasts that the fetched state lacks, until
+   * the state is installed or the transfer is aborted. Incoming multicasts are buffered
+   * meanwhile. */
   bool rewound;
-  bool caught_up;            /* All multicasts that must be replayed have arrived. */
-  bool end_received;         /* The provider's END has arrived. */
-  uint8_t fetch_mode;        /* STATE_APPLIED or STATE_BARRIER, as confirmed by the provider. */
+  /* True once nakack has refetched the earlier multicasts that the provider's state lacks. The
+   * state is not installed until then. */
+  bool caught_up;
+  /* True once the provider's END message, which follows the last chunk of state, has arrived. */
+  bool end_received;
+  /* The `mode` parameter in effect for the current fetch: STATE_APPLIED or STATE_BARRIER. It is
+   * taken from the provider's reply. */
+  uint8_t fetch_mode;
   uint8_t connection_resets; /* Connection resets during the current get_state call. */
   uint32_t request_id;       /* The application's id for the get_state call. */
   uint32_t number;           /* Transfer number, incremented for each request sent. */
   /* Number of the provider's view when it began to read its state and took start_digest. */
   uint64_t provider_view;
-  uint64_t bytes_consumed;          /* Bytes of state that the application has processed. */
-  struct neap_peer *provider;       /* Owned reference. */
-  struct neap_digest *start_digest; /* Owned. Multicasts that the state includes. */
-  struct neap_digest *end_digest;   /* Owned. Multicasts that the state may include. */
-  struct neap_batch early_chunks;   /* Chunks that arrived before FETCH_READING. */
+  uint64_t bytes_consumed; /* Bytes of state that the application has processed. */
+  /* The member that the state is being fetched from, or NULL. Owned reference. */
+  struct neap_peer *provider;
+  /* For each sender, the seqno up to which the fetched state certainly includes its multicasts. The
+   * provider took this digest before reading its state. Owned. */
+  struct neap_digest *start_digest;
+  /* For each sender, the highest seqno that the fetched state may include. The provider took this
+   * digest after reading its state. Owned. */
+  struct neap_digest *end_digest;
+  /* Chunks of state that arrived before the application was told to expect them. They are passed to
+   * the application when the transfer reaches FETCH_READING. */
+  struct neap_batch early_chunks;
   struct neap_timer response_timer; /* Warns once if the provider does not respond. */
 
   /* Requester: multicasts buffered during a transfer */
-  struct neap_batch new_msgs;      /* Multicasts received for the first time. */
-  struct neap_batch replayed_msgs; /* Earlier multicasts, replayed by nakack. */
-  bool backpressure;               /* The buffer is full; acks and stability votes are withheld. */
-  bool replaying;                  /* Replayed multicasts may still arrive from below. */
-  bool aborted;                    /* The transfer was aborted; drop redelivered multicasts. */
+  /* Multicasts that first arrived during the transfer. They wait here until the transfer ends. */
+  struct neap_batch new_msgs;
+  /* Older multicasts that nakack delivered a second time, because the fetched state may lack them.
+   * Once the state is installed, they are passed up before new_msgs. */
+  struct neap_batch replayed_msgs;
+  /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
+   * stability votes then stop advancing, so senders block when their windows fill. */
+  bool backpressure;
+  /* True while nakack may still redeliver old multicasts for a state transfer. Such copies can
+   * arrive even after the transfer has ended. */
+  bool replaying;
+  /* True if a transfer was aborted while nakack was redelivering old multicasts for it. The
+   * remaining copies are dropped, because the application keeps its old state and already got the
+   * originals. */
+  bool aborted;
   /* Number of senders whose multicasts are checked, to drop those that the new state includes. */
   uint64_t filtered_senders;
 
   /* Provider */
   uint8_t provide_step; /* enum provide_step */
   struct request current, queue[STATE_QUEUE_MAX];
-  uint32_t provide_id;  /* Identifies the current request to the application and the barrier. */
-  uint64_t hold_id;     /* Id of the `hold` event that delays purging for the requester, or 0. */
-  uint64_t last_hold;   /* Counts the requests to retain multicasts; makes hold_id unique. */
+  /* Id of the state request being served. Events from the application and from the barrier layer
+   * are ignored unless they carry this id. */
+  uint32_t provide_id;
+  /* The provider sends a `hold` event to keep senders from purging multicasts that the requester
+   * still needs. This is the id of that event, needed to allow purging again. 0 if none is in
+   * effect. */
+  uint64_t hold_id;
+  /* Counter that is incremented for each state request served, to generate a unique hold_id. */
+  uint64_t last_hold;
   uint64_t send_offset; /* Bytes of the current state sent so far. */
-  uint64_t send_limit;  /* The application may write the state up to this offset. */
+  /* Flow control limit: the total number of bytes of state that the application may write. It rises
+   * as the requester acks chunks. */
+  uint64_t send_limit;
   uint64_t send_window; /* Value of window_bytes when the transfer started. */
-  /* Owned. While the application reads its state, the digest of the multicasts that the state
-   * certainly includes. Afterwards, the digest of those that it may include. */
+  /* Owned digest of the state being sent. At first it lists the multicasts that the state certainly
+   * includes. When the application has finished reading its state, it is replaced by a digest of
+   * all multicasts that the state may include. */
   struct neap_digest *provided_digest;
-  struct neap_timer hold_timer;  /* Lets purging of multicasts resume after hold_timeout. */
+  /* Aborts the transfer if the requester takes longer than hold_timeout to fetch the multicasts
+   * that the state lacks. This limits how long senders are kept from purging them. */
+  struct neap_timer hold_timer;
   struct neap_timer stall_timer; /* Aborts a stalled transfer if other requesters are waiting. */
 };
 
@@ -140,12 +196,14 @@ static inline bool state_is_fetching(const struct state_transfer *s)
 /* Sends an event up to the application. Takes ownership of the references in the event. */
 void state_notify(struct state_transfer *s, struct neap_event event);
 
-/* Returns a new protocol message, owned by the caller. It bypasses flow control and the receiver's
- * barrier, which may stay closed until the transfer ends. */
+/* Returns a new state transfer message for `to` with the header `hdr`. The caller owns the message.
+ * The message bypasses flow control. It also bypasses the receiver's barrier layer, which may block
+ * other messages until the transfer ends. */
 struct neap_msg *state_msg_new(
   struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
 
-/* Encodes a digest, with each sender's retransmission mode and epoch, as the payload of m. */
+/* Encodes `digest` as the payload of `m`. The encoding includes each sender's retransmission mode
+ * (ack or nak) and the number of times that mode has changed. */
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
 
 /* Decodes the payload of m into a digest owned by the caller. Returns NULL and counts the message
@@ -154,46 +212,63 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 
 /* ---- requester.c ---- */
 
-/* Handles get_state: starts a transfer, or replies with state_failed. */
+/* Starts fetching the state for the application's get_state call, by sending a request to another
+ * member. If the transfer cannot start, sends the application a state_failed event with the
+ * reason. */
 void state_fetch_start(struct state_transfer *s, const struct neap_get_state_event *event);
 
-/* Handles state_cancel: aborts the fetch in progress if it has this request_id. */
+/* Aborts the state transfer in progress at the application's request, and tells the provider to
+ * stop sending. Does nothing unless `request_id` identifies the current get_state call. */
 void state_fetch_cancel(struct state_transfer *s, uint32_t request_id);
 
-/* Handles state_ready, which reports that the application has processed the messages that preceded
- * the transfer. Starts installing the state if everything else has arrived. */
+/* Records that the application has processed all messages delivered before the state transfer. If
+ * the whole state and the multicasts that it lacks have arrived, tells the application to install
+ * the state. */
 void state_fetch_on_ready(struct state_transfer *s, uint32_t request_id);
 
-/* Handles state_consumed: acks the consumed bytes to the provider. */
+/* Called when the application has processed more of the incoming state. Acks the total byte count
+ * to the provider, which can then send more chunks. */
 void state_fetch_on_consumed(
   struct state_transfer *s, const struct neap_state_consumed_event *event);
 
-/* Handles state_installed: completes the transfer and resumes delivery. */
+/* Completes the transfer after the application has installed the fetched state. Delivers the
+ * multicasts that were buffered meanwhile, except those that the state includes. */
 void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id);
 
-/* Handles a DIGEST, CHUNK, END or REFUSE message. Takes ownership of m. */
+/* Processes a message from the state provider, and takes ownership of `m`. DIGEST starts the
+ * refetch of the multicasts that the state lacks. CHUNK is passed to the application. END marks the
+ * state as complete. REFUSE restarts or fails the transfer. Messages of earlier transfers are
+ * dropped. */
 void state_fetch_on_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 
-/* Continues a transfer that waited for the new view, or restarts one that the view invalidates. */
+/* Called at the state requester on a view change. Continues the transfer if it was waiting for this
+ * view. Restarts the transfer if it cannot complete, for example after a merge or because the
+ * provider left. */
 void state_fetch_on_view(struct state_transfer *s);
 
-/* Continues once the barrier has closed (code 0), or fails the transfer with a negative code. */
+/* Called at the state requester with the result of closing the barrier, which pauses delivery. If
+ * `code` is 0, asks nakack to redeliver the multicasts that the provider's state lacks. If `code`
+ * is negative, get_state fails with that code. */
 void state_fetch_on_barrier(struct state_transfer *s, int code);
 
-/* Recovers from a reset of the connection to `peer`, which may have lost messages sent to it. */
+/* Called when the unicast connection to `peer` is reset, which may lose messages. If this member is
+ * receiving a state from `peer`, restarts the transfer, or fails it after too many resets.
+ * Otherwise cancels the last state request sent to `peer`, in case `peer` is still serving it. */
 void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer);
 
-/* Restarts the transfer if `peer` is the provider and opens a new connection mid-transfer. */
+/* Called when `peer` opens a new unicast connection to this member. If `peer` is in the middle of
+ * sending its state, restarts the transfer, because chunks may have been lost or repeated. */
 void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer *peer);
 
-/* Handles the replay_begin event. It means that nakack has rewound to the provider's digest and
- * will deliver the later multicasts again. Starts passing the state to the application. */
+/* Called when nakack confirms that it will redeliver the multicasts that the provider's state
+ * lacks. Starts passing chunks of state to the application. Restarts the transfer instead if the
+ * view has changed since the provider began to read its state. */
 void state_fetch_on_rewound(struct state_transfer *s);
 
-/* Called when nakack has refetched the multicasts that follow the provider's digest. Sends STORED
- * to tell the provider that they may be purged. A negative `code` means that some were no longer
- * available; the transfer then restarts instead. */
+/* Called when nakack has refetched the multicasts that the provider's state lacks. Sends a STORED
+ * message, so that the provider lets their senders purge them. A negative `code` means that some
+ * multicasts were no longer available; the transfer then restarts instead. */
 void state_fetch_on_caught_up(struct state_transfer *s, int code);
 
 /* Warns that the provider has not responded within stall_timeout. */
@@ -207,41 +282,50 @@ void state_deliver(struct state_transfer *s, struct neap_batch *batch);
  * includes. This function ends the filtering for sender `p`. */
 void state_stop_filtering(struct state_transfer *s, struct state_peer *p);
 
-/* Raises the seqnos of `digest` to cover the last state installed here, which may include
- * multicasts that this member has not received yet. `is_start` selects the digest from before that
- * state's provider read it; otherwise the digest from afterwards is used. */
+/* Corrects `digest` before this member sends it with its state. If this member once fetched a state
+ * itself, that state may include multicasts that have not arrived here yet. Raises the seqnos of
+ * `digest` to cover them: those certainly included if `is_start` is true, or else all that may be
+ * included. */
 void state_advance_digest(
   const struct state_transfer *s, struct neap_digest *digest, bool is_start);
 
 /* ---- provider.c ---- */
 
-/* Handles a REQUEST message: queues or refuses the request. */
+/* Queues another member's request for the state, and starts serving it if no other request is being
+ * served. Refuses the request if the queue is full or this member is fetching a state itself.
+ * Ignores duplicate requests. */
 void state_provide_on_request(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 
-/* Handles a STORED, CHUNK_ACK or CANCEL message. */
+/* Processes a message from a state requester. STORED confirms that the requester has the multicasts
+ * that the state lacks, so purging may resume. CHUNK_ACK lets the application write more state.
+ * CANCEL aborts the transfer or removes the request from the queue. */
 void state_provide_on_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 
-/* Handles a new view at the provider. Drops the state requests of members that left. If the current
- * request came from a newer view than ours, tries again to start serving it. */
+/* Called at the state provider on a view change. Drops the state requests of members that left, and
+ * starts serving a request that was waiting for this view. */
 void state_provide_on_view(struct state_transfer *s);
 
 /* Tells `peer` to restart its last transfer after the connection to it was reset. */
 void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer);
 
-/* Handles the result of closing the barrier, which pauses delivery at the state provider. If `code`
- * is 0, asks the application for its state. If it is negative, refuses the state request. */
+/* Called at the state provider with the result of closing the barrier, which pauses delivery. If
+ * `code` is 0, asks the application for its state. If `code` is negative, refuses the state
+ * request. */
 void state_provide_on_barrier(struct state_transfer *s, int code);
 
-/* Handles the application's state_read_*, state_write* and state_refuse events. Takes ownership of
- * a state_write event's message if that chunk is sent. */
+/* Turns an event from the provider's application into a message to the state requester.
+ * state_read_begin sends the digest, state_write a chunk, state_write_end the END message, and
+ * state_refuse a refusal. state_read_end only records the digest that END will carry. If a chunk is
+ * sent, takes ownership of the event's message. */
 void state_provide_on_event(struct state_transfer *s, struct neap_event *event);
 
 /* Returns the index of the first queued request from a member of the view, or s->queued if none. */
 uint64_t state_next_request(const struct state_transfer *s);
 
-/* Runs the stall timer while chunks are unacknowledged and another requester is waiting. */
+/* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
+ * runs only while chunks are unacknowledged and another requester is waiting. */
 void state_update_stall_timer(struct state_transfer *s);
 
 /* Timer callbacks that abort the outgoing transfer when hold_timeout or stall_timeout expires. */

@@ -15,7 +15,8 @@
 
 #include <stdio.h>
 
-/* Interval between scans for expired addresses. It is long because they last minutes by default. */
+/* Interval between scans of the address cache for expired entries. Entries expire after several
+ * minutes by default, so one scan per minute is enough. */
 #define REAP_INTERVAL NEAP_S(60)
 
 static void add_address(

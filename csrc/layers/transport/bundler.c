@@ -20,12 +20,16 @@
 enum { SPARE_MIN = 8192 };
 
 enum {
-  SINGLE_HDR_BYTES = 8, /* Start of a one-message packet: version (2), flags (1), LEAD_BYTES. */
-  LEAD_BYTES = 5,       /* Start of a message: type (2), address presence bits (1), flags (2). */
-  ADDR_BYTES = 17,      /* An encoded member address. */
-  NULL_ADDR_BYTES = 1,  /* An encoded null address. */
-  COUNT_BYTES = 4,      /* The message count in the header of a bundled packet. */
-  DEST_OFFSET = 3,      /* Offset of a bundled packet's destination, after version and flags. */
+  /* Bytes before the addresses in a single-message packet: the version (2), the packet flags (1)
+   * and the message's fixed fields (LEAD_BYTES). */
+  SINGLE_HDR_BYTES = 8,
+  /* Size of the fixed fields that start an encoded message: the type (2), a byte that tells which
+   * addresses follow (1), and the flags (2). */
+  LEAD_BYTES = 5,
+  ADDR_BYTES = 17,     /* An encoded member address. */
+  NULL_ADDR_BYTES = 1, /* An encoded null address. */
+  COUNT_BYTES = 4,     /* The message count in the header of a bundled packet. */
+  DEST_OFFSET = 3,     /* Offset of a bundled packet's destination, after version and flags. */
 };
 /* Bits of an encoded message's leading byte, which tell which addresses are present. */
 enum { DESTINATION = 1, SOURCE = 2 };
@@ -38,7 +42,8 @@ static void recycle_slab(struct neap_transport *t, struct neap_slab *slab)
     neap_slab_free(neap_world_of(&t->layer), slab);
 }
 
-/* Releases the buffer of the bundle's packet. The bundle keeps its destination. */
+/* Releases the packet buffer of `b`, keeping any large unused part for a later packet. `b` stays
+ * assigned to its destination. */
 static void packet_close(struct neap_transport *t, struct neap_bundle *b)
 {
   b->slab->used = (uint32_t)(b->w.at - b->slab->at + 7) & ~7u;
@@ -122,7 +127,8 @@ static void packet_send(struct neap_transport *t, struct neap_bundle *b)
   packet_close(t, b);
 }
 
-/* Sends the open packet, if any, and frees the bundle for another destination. */
+/* Sends the partly filled packet in `b`, if any, and makes `b` available for another
+ * destination. */
 static void bundle_release(struct neap_transport *t, struct neap_bundle *b)
 {
   if (b->slab) packet_send(t, b);
@@ -143,7 +149,8 @@ void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry 
   if (p->bundle) bundle_release(t, &t->bundles[p->bundle]);
 }
 
-/* Returns the bundle for the destination of m, or NULL if its physical address is unknown. */
+/* Returns the bundle (packet under construction) for the destination of `m`, assigning one if
+ * needed. Returns NULL if the destination's physical address is unknown. */
 static struct neap_bundle *bundle_for(struct neap_transport *t, const struct neap_msg *m)
 {
   if (!m->to) return &t->bundles[0];
@@ -168,8 +175,8 @@ static inline void count_message(
   t->messages_sent++;
 }
 
-/* Appends m by reusing the encoding of an earlier message with a new seqno and payload. Returns
- * false if m differs in anything else or does not fit. */
+/* Appends `m` to the packet in `b` by copying the cached headers of an earlier message. Returns
+ * false if `m` does not fit, or differs from that message in more than its seqno and payload. */
 static inline bool encode_fast(
   struct neap_transport *t, struct neap_bundle *b, const struct neap_msg *m)
 {
@@ -197,7 +204,8 @@ static bool encode(struct neap_transport *t, struct neap_bundle *b, struct neap_
   return true;
 }
 
-/* Sends a message larger than max_packet on its own, or drops it if it exceeds a datagram. */
+/* Sends a message that exceeds max_packet in a packet of its own. Drops the message if it also
+ * exceeds the maximum datagram size. */
 static void send_oversize(struct neap_transport *t, struct neap_bundle *b, struct neap_msg *m)
 {
   uint32_t capacity = b->slab->size - b->slab->used;
@@ -226,7 +234,8 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
   if (m->flags & NEAP_DONT_BUNDLE || !b->slab) bundle_release(t, b);
 }
 
-/* Delivers m locally. It is cloned because a retransmission window may also hold it. */
+/* Adds a clone of the outgoing message `m` to the batch `up`, for delivery to this member. A clone
+ * is needed because a retransmission window may still refer to `m`. */
 static void loop_back(struct neap_transport *t, struct neap_msg *m, struct neap_batch *up)
 {
   t->looped_back++;
@@ -281,8 +290,9 @@ void neap_transport_bundler_open(struct neap_transport *t)
 {
   t->mcast_hdr_len = write_list_hdr(t, t->mcast_hdr, NULL);
   t->ucast_hdr_len = write_list_hdr(t, t->ucast_hdr, &t->layer.stack->self->addr);
-  /* The transport header is the same for all messages, so declare it implicit. The fast path codec
-   * then always encodes it, and does not attach it to decoded messages. */
+  /* The transport header (the cluster name) is the same on all messages, so avoid attaching it to
+   * each one. The fast path encoder writes an `implicit` header even if the message lacks it, and
+   * the fast path decoder skips it. */
   t->tx_fastpath.implicit = t->rx_fastpath.implicit = t->layer.hdr_mask;
 }
 

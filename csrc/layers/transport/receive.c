@@ -40,12 +40,13 @@ static bool is_other_target(const struct neap_transport *t, const struct neap_ad
          !neap_addr_equal(dest, &t->physical_addr);
 }
 
-/* Checks that a decoded message is meant for this cluster and this member. */
+/* Returns NEAP_FAULT_NONE if a decoded message is meant for this cluster and this member. Otherwise
+ * returns the reason for dropping the message. */
 static enum neap_fault validate_msg(const struct neap_transport *t, const struct neap_packet *p,
   const struct neap_msg *m, const struct neap_decode_info *arrival)
 {
   const struct neap_tp_hdr *hdr = neap_tp_hdr_get(m, &t->layer);
-  /* For a message list, open_packet() has already checked the cluster and destination. */
+  /* For a multi-message packet, open_packet() has already checked the cluster and destination. */
   if (p->bits & NEAP_PACKET_LIST) return NEAP_FAULT_NONE;
   if (hdr && hdr->cluster.at && is_other_cluster(t, hdr->cluster)) return NEAP_FAULT_CLUSTER;
   return is_other_target(t, &arrival->dest) ? NEAP_FAULT_TARGET : NEAP_FAULT_NONE;
@@ -101,8 +102,9 @@ static bool read_next(
   return true;
 }
 
-/* Passes a batch up. If the packet was background traffic, such as heartbeats, marks its messages
- * as such, so that they do not keep a simulation from becoming idle. */
+/* Passes a batch up. If its packet had only periodic traffic, such as heartbeats, first marks the
+ * messages NEAP_BACKGROUND. The simulator ignores such messages when it decides whether the group
+ * is idle. */
 static void pass_batch_up(
   struct neap_transport *t, struct neap_batch *batch, const struct neap_slab *slab)
 {
@@ -179,7 +181,8 @@ bool neap_transport_parse_version(const char *text, uint16_t *version)
   return true;
 }
 
-/* True if the stack has a reliable multicast layer, which delivers local multicasts itself. */
+/* Returns true if the stack has a reliable multicast layer. Such a layer delivers this member's own
+ * multicasts locally, so the transport must not loop them back too. */
 static bool looped_above(const struct neap_stack *stack)
 {
   for (uint32_t i = 0; i < stack->count; i++) {
@@ -204,7 +207,9 @@ void neap_transport_open(struct neap_transport *t)
   t->cluster =
     (struct neap_slice){(const uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
   t->loopback = !looped_above(stack);
-  stack->max_body = t->max_datagram - NEAP_PACKET_OVERHEAD; /* The frag layer raises this limit. */
+  /* Limit payloads to what fits in one datagram. A frag layer, if present, raises the limit
+   * later. */
+  stack->max_body = t->max_datagram - NEAP_PACKET_OVERHEAD;
   neap_transport_bundler_open(t);
   neap_transport_update_max_packet(t);
   neap_transport_cache_open(t);

@@ -15,22 +15,32 @@
 #include "core/view.h"
 
 enum {
-  NEAP_PACKET_MIN = 512,        /* Fits a message list header with the longest cluster name. */
-  NEAP_PACKET_OVERHEAD = 1024,  /* Reserved for the packet header and one message's headers. */
-  NEAP_PACKET_MAX = 65507,      /* Largest UDP payload over IPv4. */
-  NEAP_PACKET_AUTO_MAX = 61440, /* Limit for max_packet=auto; fits a full fragment. */
-  /* Number of packets that can be filled at once, each for one destination. A further destination
-   * takes over the oldest unicast entry. Limited by the bits in neap_transport.open. */
+  /* Lowest packet size limit, in bytes. It leaves space for a packet header with the longest
+   * cluster name. */
+  NEAP_PACKET_MIN = 512,
+  /* Bytes of a datagram reserved for the packet header and one message's headers. The rest is
+   * available for the payload. */
+  NEAP_PACKET_OVERHEAD = 1024,
+  NEAP_PACKET_MAX = 65507, /* Largest UDP payload over IPv4. */
+  /* Largest packet size, in bytes, chosen when the max_packet parameter is `auto`. It fits a
+   * fragment of the frag layer's default size with its headers. */
+  NEAP_PACKET_AUTO_MAX = 61440,
+  /* Number of outgoing packets that can be filled at once, each for one destination. If more are
+   * needed, the oldest unicast packet is sent early. The number must not exceed the width of the
+   * bit mask neap_transport.open. */
   NEAP_BUNDLES = 32
 };
 
-/* A packet being written. */
+/* An outgoing packet under construction. It collects the messages for one destination. */
 struct neap_bundle {
-  struct neap_peer *to;           /* Owned reference; NULL for multicast or an unused bundle. */
+  /* Destination member of the packet. Owned reference; NULL for a multicast or an unused bundle. */
+  struct neap_peer *to;
   struct neap_addr physical_addr; /* Destination of a unicast packet. */
-  struct neap_slab *slab;         /* Owned; NULL if no packet is open. */
+  /* Buffer that the packet is written into. Owned; NULL if no packet is being filled. */
+  struct neap_slab *slab;
   struct neap_writer w;
-  uint8_t *begin;            /* Start of the message list header. */
+  /* First byte of the packet within the buffer `slab`. */
+  uint8_t *begin;
   uint8_t *count_at, *first; /* Positions of the message count and of the first message. */
   uint32_t count;            /* Messages in the packet. */
   bool background;           /* The packet has only periodic traffic, such as heartbeats. */
@@ -38,12 +48,18 @@ struct neap_bundle {
 
 /* Per-member state: an entry of the address cache. */
 struct neap_addr_entry {
-  struct neap_peer *peer; /* Kept alive by neap_peer_hold while the address is known. */
+  /* The member that this address belongs to. neap_peer_hold keeps the peer from being freed while
+   * its address is cached. */
+  struct neap_peer *peer;
   struct neap_addr physical_addr;
-  bool known;           /* physical_addr is valid. */
-  uint8_t bundle;       /* Index of the bundle open for this member, or 0. */
-  uint64_t last_used;   /* Time at which the address was last learned or used. */
-  uint64_t last_lookup; /* Time of the last resolve_peer event, or 0. */
+  bool known; /* physical_addr is valid. */
+  /* Index in neap_transport.bundles of the packet being filled for this peer, or 0 if there is
+   * none. */
+  uint8_t bundle;
+  uint64_t last_used; /* Time at which the address was last learned or used. */
+  /* Time at which the discovery layer was last asked for this address, or 0. Used to limit the rate
+   * of lookups. */
+  uint64_t last_lookup;
 };
 
 struct neap_transport {
@@ -64,19 +80,29 @@ struct neap_transport {
 
   struct neap_addr physical_addr; /* This member's own address. */
   uint16_t version;
-  bool loopback;         /* Pass this member's multicasts back up, because no other layer does. */
+  /* True if the transport delivers this member's own multicasts locally. It does so only if the
+   * stack has no reliable multicast layer to do that. */
+  bool loopback;
   uint32_t auto_packet;  /* Largest packet that fits the MTU, in bytes. */
   uint32_t max_datagram; /* Largest packet that the socket accepts, in bytes. */
   struct neap_slice cluster;
-  struct neap_bundle bundles[NEAP_BUNDLES]; /* Bundle 0 is for multicasts. */
-  uint32_t open;                            /* Bit i is set if bundle i has an open packet. */
-  uint32_t last_assigned; /* Index of the bundle last given to a unicast peer, round-robin. */
-  /* A DONT_BUNDLE message was encoded, so flush the socket right after the current batch. */
+  /* Outgoing packets being filled, one per destination. Entry 0 is reserved for multicasts. */
+  struct neap_bundle bundles[NEAP_BUNDLES];
+  /* Bit i is set while bundles[i] contains a packet that has not been sent yet. */
+  uint32_t open;
+  /* Index of the entry of `bundles` most recently assigned to a unicast destination. Entries are
+   * assigned round-robin. */
+  uint32_t last_assigned;
+  /* True if the current batch had a message flagged DONT_BUNDLE. Queued packets are then written to
+   * the socket right after the batch, instead of when the stack runs out of work. */
   bool urgent;
   struct neap_slab *spare_slab; /* Owned, or NULL. A buffer with space for another packet. */
-  struct neap_peer *sender;     /* Owned. Caches the sender of the previous packet. */
+  /* Sender of the last received packet, cached to save a lookup in the peer table. Owned
+   * reference. */
+  struct neap_peer *sender;
   struct neap_fastpath rx_fastpath, tx_fastpath;
-  /* Pre-encoded message list headers. */
+  /* Packet headers for multicasts and for unicasts. They are encoded once and copied to the start
+   * of each outgoing packet. */
   uint8_t mcast_hdr[NEAP_PACKET_MIN], ucast_hdr[NEAP_PACKET_MIN];
   uint32_t mcast_hdr_len, ucast_hdr_len;
   struct neap_timer reaper; /* Evicts unused entries from the address cache. */
@@ -156,12 +182,12 @@ extern const struct neap_header neap_transport_headers[];
 
 /* ---- receive.c ---- */
 
-/* Initializes the shared state. The caller has opened its socket and set send_packet,
- * physical_addr, version, auto_packet and max_datagram. */
+/* Initializes the bundler and the address cache of `t`. The caller must first open its socket and
+ * set the fields send_packet, physical_addr, version, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t);
 
-/* Sends the partly filled packets and releases the shared state. Call it before closing the
- * socket. */
+/* Sends the partly filled packets, frees the transport's buffers and stops its timer. Call this
+ * function while the socket is still open. */
 void neap_transport_close(struct neap_transport *t);
 
 /* Asserts the invariants of the address cache and the bundler. */
@@ -180,7 +206,8 @@ void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
 
 /* ---- bundler.c ---- */
 
-/* The `down` handler: encodes and frees the messages, and loops back those for this member. */
+/* Encodes the messages of `batch` into outgoing packets and frees them. Messages addressed to this
+ * member are passed back up the stack instead of being sent. */
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch);
 
 /* Sends all partly filled packets. */
@@ -189,13 +216,15 @@ void neap_transport_flush(struct neap_transport *t);
 /* Sends the partly filled packet for one member, if there is one. */
 void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p);
 
-/* Pre-encodes the message list headers. `cluster` and `version` must be set. */
+/* Encodes the multicast and unicast packet headers once, for copying into each outgoing packet.
+ * t->cluster and t->version must already be set. */
 void neap_transport_bundler_open(struct neap_transport *t);
 
 /* Sends all partly filled packets and frees the spare packet buffer. */
 void neap_transport_bundler_close(struct neap_transport *t);
 
-/* Asserts the invariants of the bundler. */
+/* Asserts that the packets being filled agree with the t->open bit mask and with the address cache
+ * entries of their destinations. */
 void neap_transport_bundler_check(const struct neap_transport *t);
 
 /* ---- addr_cache.c ---- */
@@ -203,10 +232,13 @@ void neap_transport_bundler_check(const struct neap_transport *t);
 /* Starts the periodic eviction of unused addresses. */
 void neap_transport_cache_open(struct neap_transport *t);
 
-/* The `event` handler: handles add_physical_addr and get_physical_addr, and passes other events. */
+/* Event handler for transports. For add_physical_addr, caches the peer's address and returns
+ * NEAP_STOP. For get_physical_addr, stores this member's address in the event and returns
+ * NEAP_ANSWER. Returns NEAP_PASS for all other events. */
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up);
 
-/* The `peer_gone` handler: sends the member's pending packet and removes its cache entry. */
+/* Called when the stack discards its state for `peer`. Sends the partly filled packet for that
+ * peer, if any, and removes the peer from the count of cached addresses. */
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
 
 /* Returns the cache entry of `to` (borrowed). If the address is unknown, returns NULL and asks the

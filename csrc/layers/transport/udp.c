@@ -26,8 +26,11 @@ struct udp {
   bool offload;
   uint64_t local_port, effective_receive_buffer, effective_send_buffer; /* gauges */
   struct neap_port_counts counts;                                       /* counters */
-  struct neap_port_counts warned; /* The counters at the last packet loss warning. */
-  struct neap_port *port;         /* Owned. */
+  /* Copy of `counts` at the last packet loss warning. The next warning reports the increase since
+   * then. */
+  struct neap_port_counts warned;
+  /* The unicast and multicast sockets, real or simulated. Owned. */
+  struct neap_port *port;
   struct neap_timer warning_timer;
 };
 
