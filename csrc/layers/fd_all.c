@@ -30,11 +30,13 @@
 enum {
   HEARTBEAT_HEADER_CLASS = 62, /* The JGroups class id (magic number) of the header. */
   HISTORY_SIZE = 20,           /* Entries retained for the `history` operation. */
-  /* The heartbeat interval is at most timeout / 4. A member skips a heartbeat after any other
-   * multicast, so it can be silent for two intervals. That is still only half a timeout. */
+  /* The heartbeat interval is capped at `timeout` divided by this number. A member skips a
+   * heartbeat after any other multicast, so a healthy member can be silent for two intervals. The
+   * cap keeps that silence within half of `timeout`, which avoids false suspicions. */
   MIN_TICKS_PER_TIMEOUT = 4,
-  /* Warn about a suspect that is still in the view after this many timeouts of silence. An earlier
-   * warning could be wrong: effective_timeout() can extend the coordinator's timeout 2.5-fold. */
+  /* A warning is raised if a suspect is still in the view after being silent for this multiple of
+   * `timeout`. The coordinator may legitimately take 2.5 times `timeout` to suspect a member (see
+   * effective_timeout()), so a smaller multiple would cause false warnings. */
   WARN_AFTER_TIMEOUTS = 3,
 };
 
@@ -48,7 +50,9 @@ struct fd_peer {
   struct neap_peer *peer; /* Borrowed. */
   uint64_t last_heard;    /* Time of the peer's last message, or when its timeout was restarted. */
   bool suspected;
-  bool warned; /* A warning about the current suspicion has been raised. */
+  /* This member has already warned that the peer is suspected but remains in the view. The warning
+   * is raised once per suspicion. */
+  bool warned;
 };
 
 struct history_entry {
@@ -65,10 +69,16 @@ struct fd_all {
   uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed;
   uint64_t suspects, suspected, unsuspected, local_pauses, non_members_seen;
 
-  uint64_t tick_due;   /* When the tick should fire; a late tick reveals a process pause. */
-  bool sent_multicast; /* An upper layer has sent a multicast since the last tick. */
+  /* When the heartbeat timer should fire. If it fires a whole interval later, this process was
+   * paused, and the other members' timeouts restart. */
+  uint64_t tick_due;
+  /* An upper layer has sent a multicast in the current heartbeat interval. Receivers treat any
+   * message as a sign of life, so the next heartbeat is skipped. */
+  bool sent_multicast;
   uint64_t history_count;
-  struct history_entry history[HISTORY_SIZE]; /* Ring indexed by history_count. */
+  /* Ring buffer of recent suspicions and their withdrawals. The next entry is stored at index
+   * history_count % HISTORY_SIZE. */
+  struct history_entry history[HISTORY_SIZE];
   struct neap_timer tick;
 };
 
@@ -140,8 +150,8 @@ static void suspect(struct fd_all *f, struct fd_peer *p)
   raise_suspect_event(f, p);
 }
 
-/* Warns once about a suspect that is not being removed. The coordinator evidently still receives
- * its messages, which suggests that only the link to this member has failed. */
+/* Warns once if a suspect is still in the view after a long silence. The coordinator evidently
+ * still hears the suspect, so probably only the link from the suspect to this member has failed. */
 static void warn_if_not_removed(struct fd_all *f, struct fd_peer *p)
 {
   if (p->warned || neap_now(&f->layer) - p->last_heard < WARN_AFTER_TIMEOUTS * f->timeout) return;
@@ -280,7 +290,8 @@ static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
 static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fd_all *f = (struct fd_all *)layer;
-  /* A batch has one sender and never mixes multicasts with unicasts, so one test is enough. */
+  /* A multicast from this member replaces its next heartbeat. Checking the first message is enough,
+   * because a batch has one sender and never mixes multicasts with unicasts. */
   f->sent_multicast |= !batch->first->to && batch->first->from->self;
   neap_pass_down(layer, batch);
 }

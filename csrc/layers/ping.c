@@ -29,11 +29,13 @@
  * to MAX_LOOKUP_MEMBERS members. At 17 bytes each, they fit in half of BUFFER_SIZE. */
 enum { BUFFER_SIZE = 32768, MAX_LOOKUP_MEMBERS = 800 };
 
-/* Flags in a discovery record. */
+/* Flags with which a discovery message describes a member: it has joined a group, and it is that
+ * group's coordinator. */
 enum { PING_JOINED = 1, PING_COORDINATOR = 2 };
 
-/* After a coordinator responds, discovery continues for LINGER_FACTOR times the elapsed time, since
- * other members probably have a similar latency. MIN_LINGER allows for scheduling delays. */
+/* After a coordinator responds, discovery waits a little longer for other members, which probably
+ * have a similar latency. The wait is LINGER_FACTOR times as long as the coordinator took. It is
+ * raised to MIN_LINGER to allow for scheduling delays, and capped by the `linger` parameter. */
 enum { LINGER_FACTOR = 2 };
 #define MIN_LINGER NEAP_MS(1)
 
@@ -48,14 +50,18 @@ NEAP_HEADER_ACCESSORS(neap_ping_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_ping_ext_hdr, 1);
 
 struct ping_peer {
-  struct neap_peer *peer;         /* Borrowed. */
-  struct neap_addr physical_addr; /* Its kind is 0 while the address is unknown. */
-  uint64_t round;                 /* Number of the last discovery round that found the peer. */
-  uint32_t view_size;             /* As last reported by the peer; 0 if unknown. */
-  uint8_t flags;                  /* PING_JOINED and PING_COORDINATOR. */
-  /* The next request for unknown names and physical addresses will list this peer. */
+  struct neap_peer *peer; /* Borrowed. */
+  /* The peer's IP address and port. physical_addr.kind is 0 while they are unknown. */
+  struct neap_addr physical_addr;
+  uint64_t round; /* Number of the last discovery round that found the peer. */
+  /* Number of members in the peer's view, according to its last response; 0 if unknown. */
+  uint32_t view_size;
+  /* Whether the peer said that it is a member (PING_JOINED) or coordinator (PING_COORDINATOR). */
+  uint8_t flags;
+  /* The peer's name or physical address is needed. It is requested when lookup_timer fires. */
   bool lookup_queued;
-  /* The peer's name and physical address were requested. The response raises peer_resolved. */
+  /* This member has asked the peer for its name and physical address. When they arrive, a
+   * peer_resolved event is sent up the stack. */
   bool lookup_sent;
 };
 
@@ -77,11 +83,16 @@ struct ping {
   struct {
     uint64_t number;
     uint64_t timeout, started_at, deadline;
-    uint64_t interval;  /* Time between requests. */
-    uint64_t timer_due; /* When the timer should fire; lateness reveals a process pause. */
-    bool requested;     /* Discovery starts once the transport reports our physical address. */
+    uint64_t interval; /* Time between requests. */
+    /* When the timer should fire. If it fires much later, this process was paused, and the
+     * discovery timeout restarts. */
+    uint64_t timer_due;
+    /* An upper layer has asked for discovery. The round has not started yet, because the transport
+     * must first report the local physical address, which goes into each request. */
+    bool requested;
     bool running;
-    bool wait_for_all; /* Do not end early when a coordinator responds. */
+    /* Run discovery for its full timeout, even after a coordinator has responded. */
+    bool wait_for_all;
     bool found_coordinator;
     struct neap_timer timer;
   } round;
@@ -205,8 +216,9 @@ static void notify_resolved(struct ping *p, struct ping_peer *entry)
   neap_event_up(&p->layer, &event);
 }
 
-/* Caches the name and physical address in a record. Only a first-hand record, sent by the member it
- * describes, replaces known values. Returns NULL for this member or if no peer can be created. */
+/* Caches a member's name and physical address from a discovery message. `first_hand` means that the
+ * member sent the message itself; only then are known values replaced. Returns the member's cache
+ * entry. Returns NULL if `record` describes the local member or no peer can be created. */
 static struct ping_peer *cache_record(
   struct ping *p, const struct neap_ping_record *record, bool first_hand)
 {
@@ -234,7 +246,7 @@ static void mark_found(
   entry->flags = (uint8_t)record->bits & PING_JOINED;
   if (record->bits & PING_COORDINATOR) entry->flags = PING_JOINED | PING_COORDINATOR;
   entry->round = p->round.number;
-  /* Keep the peer alive: a non-member could otherwise expire before discovery ends. */
+  /* Keep the peer allocated until discovery ends. An idle non-member could otherwise be freed. */
   neap_peer_hold(&p->layer, entry->peer);
 }
 
@@ -273,7 +285,8 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct ping *p = (struct ping *)layer;
   uint64_t now = neap_now(layer);
   (void)timer;
-  /* This process was paused and responses may still be unread, so restart the timeout. */
+  /* A timer that is a whole interval late means that this process was paused. Responses may still
+   * be unread, so restart the discovery timeout. */
   if (now - p->round.timer_due >= p->round.interval) {
     p->local_pauses++;
     p->round.deadline = now + p->round.timeout;
@@ -306,8 +319,8 @@ static void query_physical_addr(struct ping *p)
   neap_query_down(&p->layer, &NEAP_EVENT(get_physical_addr));
 }
 
-/* Requests a discovery round. It starts when the transport has reported the local physical address,
- * which may have changed. */
+/* Prepares a discovery round and asks the transport for the local physical address, because that
+ * address may have changed since the last round. The round starts when the transport answers. */
 static void on_find_members(struct ping *p, const struct neap_find_members_event *event)
 {
   p->round.timeout = event->timeout;
@@ -316,8 +329,8 @@ static void on_find_members(struct ping *p, const struct neap_find_members_event
   query_physical_addr(p);
 }
 
-/* Handles a coordinator's response: discovery then waits at most `linger` for further responses.
- * It keeps its full timeout if break_on_coord is off or all responses were asked for. */
+/* Shortens the discovery round after a coordinator has responded, so that it ends within `linger`.
+ * The round keeps its full timeout if break_on_coord is false or round.wait_for_all is true. */
 static void on_coordinator_found(struct ping *p)
 {
   uint64_t now = neap_now(&p->layer), linger = LINGER_FACTOR * (now - p->round.started_at);
@@ -332,7 +345,8 @@ static void on_coordinator_found(struct ping *p)
 
 /* ---- Lookups ---- */
 
-/* Sends one request for the queued address lookups, and restarts the timer if some did not fit. */
+/* Multicasts one request for the names and physical addresses of all peers with lookup_queued set.
+ * If they do not all fit in the request, restarts the timer to send another. */
 static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct ping *p = (struct ping *)layer;
@@ -358,7 +372,8 @@ static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
   send_request(p, (struct neap_slice){bytes, (uint32_t)(w.at - bytes)});
 }
 
-/* Answers a resolve_peer event from the cache if possible, and queues a lookup otherwise. */
+/* Finds the name and physical address of `peer`. If both are cached, sends a peer_resolved event up
+ * at once. Otherwise schedules a discovery request that asks the peer for them. */
 static void on_resolve_peer(struct ping *p, struct neap_peer *peer)
 {
   if (peer->self) return;
@@ -384,9 +399,10 @@ static bool is_self_wanted(const struct ping *p, struct neap_slice wanted)
   return false;
 }
 
-/* True if this member need not answer a discovery request. A member that is still discovering stays
- * silent if it has found a coordinator, or if it will multicast another request, which tells the
- * others about it anyway. Otherwise n members that start together would send n * n responses. */
+/* Returns true if this member need not answer a discovery request. That applies only to a joiner
+ * that is running discovery itself, in two cases: it has already found a coordinator, or its own
+ * next request will announce it anyway. This avoids n * n responses when n members start
+ * together. */
 static bool can_skip_response(const struct ping *p)
 {
   bool will_request_again = neap_now(&p->layer) + p->round.interval < p->round.deadline;

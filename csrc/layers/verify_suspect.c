@@ -37,11 +37,13 @@ NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
 /* Per-peer state. */
 struct verification {
-  struct neap_peer *peer; /* Borrowed; kept alive by neap_peer_hold() while pending. */
-  uint64_t started_at;    /* Start of the period in which the suspect must respond. */
-  bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
-  /* ARE_YOU_DEAD was sent to this suspect again. That happens once, when another suspect responds,
-   * because the local network may just have recovered. */
+  /* The suspected member (borrowed). neap_peer_hold() keeps it allocated during verification. */
+  struct neap_peer *peer;
+  uint64_t started_at; /* Start of the period in which the suspect must respond. */
+  bool pending;        /* The suspicion has been neither confirmed nor withdrawn. */
+  /* True once ARE_YOU_DEAD has been repeated to this suspect because a different suspect responded.
+   * Such a response suggests that the local network has just recovered. The flag prevents further
+   * repeats. */
   bool repeated;
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
 };
@@ -54,7 +56,9 @@ struct verify_suspect {
   uint64_t pending_verifications, requests_sent, responses_sent;
   uint64_t confirmed, confirmed_port_closed, unsuspected, local_pauses;
 
-  uint64_t timer_due; /* When the timer should fire; lateness reveals a process pause. */
+  /* When the timer should fire. If it fires much later, this process was paused, and the suspects
+   * get a new timeout. */
+  uint64_t timer_due;
   struct neap_timer timer;
 };
 
@@ -110,7 +114,8 @@ static void start_timer(struct verify_suspect *v)
   neap_timer_start(&v->layer, &v->timer, v->timeout);
 }
 
-/* Ends a verification, whatever its outcome. Returns false if `entry` is NULL or not pending. */
+/* Stops waiting for a response from the suspect in `entry`, and stops the timer if no other suspect
+ * remains. Returns false if `entry` is NULL or the member was not being verified. */
 static bool end_verification(struct verify_suspect *v, struct verification *entry)
 {
   if (!entry || !entry->pending) return false;
@@ -152,7 +157,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct verification *entry;
-  /* A late timer means that this process was paused, and responses may still be unread. */
+  /* A late timer means that this process was paused, and responses may still be unread. In that
+   * case, ask the suspects again instead of declaring them dead. */
   bool paused = neap_now(layer) - v->timer_due > v->timeout / 2;
   (void)timer;
   v->local_pauses += paused;

@@ -38,8 +38,8 @@ enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
 
 /* ---- Holds ---- */
 
-/* Asks the lower layers to keep the multicasts after `digest` from being purged, for the join in
- * progress. NULL stands for this member's current digest. */
+/* Asks the lower layers not to purge multicasts with seqnos above `digest`, because a joiner may
+ * need them retransmitted. If `digest` is NULL, they use this member's current digest. */
 static void send_hold(struct gms *g, struct neap_digest *digest)
 {
   neap_event_down(
@@ -143,7 +143,8 @@ void gms_check_acks(struct gms *g)
   gms_schedule_view_change(g);
 }
 
-/* Asks the rsvp layer to confirm that all members have our multicasts, including the view. */
+/* Asks the rsvp layer to confirm that all members have received this member's multicasts, including
+ * the new view. The result arrives in gms_on_synced(). */
 static void start_sync(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(sync, .sync_id = gms_view(g)->number,
@@ -152,9 +153,9 @@ static void start_sync(struct gms *g)
   neap_event_up(&g->layer, &event);
 }
 
-/* Handles the end of the synchronous send that follows a new view. Success and failure are treated
- * alike, and view acks are still required. Success would prove only that the members received the
- * view, which may be a delta that they cannot apply. */
+/* Records that the synchronous (RSVP) multicast after a new view has finished, successfully or not.
+ * The coordinator needs the view acks in both cases. Success proves only that the view message
+ * arrived; a member may still be unable to install it if it is a delta. */
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event)
 {
   /* Ignore the result of a synchronous send that was started for an earlier view. */
@@ -191,7 +192,8 @@ void gms_on_view_ack(struct gms *g, struct neap_msg *m)
   uint64_t number = ext && ext->type == NEAP_GMS_INSTALLED ? ext->number : gms_view(g)->number;
   g->acks_received++;
   if (number > gms_view(g)->number) {
-    /* The ack is for another coordinator's view, which has not arrived here yet. */
+    /* The ack is for another coordinator's view, which has not arrived here yet. Remember the ack,
+     * so that it counts once that view is installed. */
     p->early_ack = number;
     return;
   }
@@ -233,14 +235,16 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
     g->malformed++;
     return;
   }
-  /* A joiner that contacted the wrong member times out and repeats discovery. */
+  /* Only the coordinator answers a join request. If this member is not the coordinator, the joiner
+   * will time out and repeat discovery. */
   if (g->state != GMS_MEMBER || !gms_is_acting_coordinator(g)) return;
   g->join_requests++;
   struct gms_peer *p = gms_peer_state(g, m->from);
   if (neap_in_view(gms_view(g), m->from)) {
     p->needs_join_rsp = true;
   } else if (m->from->generation && !p->joining && gms_notify_former_member(g, m->from)) {
-    return; /* The joiner was already admitted and excluded. It must use a new address. */
+    /* The joiner is a former member. It has just been told to rejoin under a new address. */
+    return;
   } else if (gms_view(g)->count + g->pending_joins >= g->max_members) {
     gms_log_decision(g, m->from, "refused", "the group is full");
     reject_join(g, m->from, "the group is full");
@@ -264,8 +268,9 @@ void gms_schedule_view_change(struct gms *g)
 
 /* ---- Member order ---- */
 
-/* Fills `members`, which must hold NEAP_MEMBERS_MAX entries, with the members that stay and
- * optionally the joiners. Returns their number. */
+/* Fills `members` with the members that stay in the next view, in their current order. Appends the
+ * queued joiners if `with_joiners` is set. Returns the number of entries. The array must have space
+ * for NEAP_MEMBERS_MAX. */
 static uint32_t default_members(struct gms *g, bool with_joiners, struct neap_peer **members)
 {
   const struct neap_view *view = gms_view(g);
@@ -399,7 +404,8 @@ void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Sending views and join responses ---- */
 
-/* Returns a new digest with one entry per member, in view order. Missing entries are zero. */
+/* Returns a copy of `digest`, owned by the caller, with one entry per member of `view` in view
+ * order. A member that is missing from `digest` gets seqnos of 0. */
 static struct neap_digest *digest_for_view(
   const struct neap_view *view, const struct neap_digest *digest)
 {
@@ -411,8 +417,8 @@ static struct neap_digest *digest_for_view(
   return ordered;
 }
 
-/* Writes each sender's retransmission mode (ack or nak) and its epoch (the count of mode changes),
- * which a JGroups digest does not carry. */
+/* Writes two values for each sender in `digest`: how often it has switched retransmission mode (its
+ * epoch), and its current mode (ack or nak). The JGroups digest format has no place for them. */
 static void write_epochs(struct neap_writer *w, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
@@ -421,8 +427,9 @@ static void write_epochs(struct neap_writer *w, const struct neap_digest *digest
   }
 }
 
-/* Writes the member names, each prefixed by its length. This saves the joiner from looking them up,
- * which would fail for a crashed member. Names that exceed MAX_NAME_BYTES are written as empty. */
+/* Writes the member names for a join response, each prefixed by its length. The joiner then need
+ * not look them up, which would fail for a crashed member. A name is written as empty if it would
+ * take the total above MAX_NAME_BYTES. */
 static void write_names(struct neap_writer *w, const struct neap_digest *digest)
 {
   uint32_t remaining = MAX_NAME_BYTES;
@@ -551,7 +558,9 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   struct gms_hold *hold = digest ? find_hold(g, g->last_hold_id) : NULL;
   bool unchanged = count == previous->count && !g->must_renumber;
   for (uint32_t i = 0; unchanged && i < count; i++) unchanged = members[i] == previous->members[i];
-  if (unchanged) { /* The reason for the change has disappeared since it was started. */
+  /* The next view would equal the current one, for example because a suspicion was withdrawn in the
+   * meantime. Cancel the view change. */
+  if (unchanged) {
     gms_cancel_proposal(g);
     if (hold) release_hold(g, hold);
     return;
@@ -582,7 +591,8 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   g->view_sent_at = neap_now(&g->layer);
   neap_timer_start(&g->layer, &g->ack_timer, g->ack_timeout);
   if (g->view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);
-  gms_check_acks(g); /* Completes the change immediately if this member is alone. */
+  /* If this member is alone, no ack will arrive, and this call completes the view change. */
+  gms_check_acks(g);
 }
 
 static bool any_departing(struct gms *g)
@@ -599,20 +609,23 @@ void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (g->state != GMS_MEMBER || g->awaiting_digest || g->awaiting_acks ||
       !gms_is_acting_coordinator(g))
     return;
-  if (g->policy.proposal && !g->policy.decided) return; /* Waiting for the membership policy. */
+  /* Wait until the application's membership policy callback has ordered the proposed view. */
+  if (g->policy.proposal && !g->policy.decided) return;
   resend_join_rsps(g);
   struct gms_hold *hold = neap_list_empty(&g->joiners) ? NULL : find_hold(g, 0);
   if (!hold && !any_departing(g) && !g->must_renumber) return;
   if (consult_policy(g, hold != NULL)) return;
   if (!hold) {
-    /* Admit no joiners: there are none, or GMS_MAX_HOLDS earlier joins are unfinished. */
+    /* Create the view without admitting anyone. Either no joiner is waiting, or multicasts are
+     * already being retained for the maximum number of unfinished joins (GMS_MAX_HOLDS). */
     commit_view(g, NULL);
     return;
   }
   *hold = (struct gms_hold){.id = ++g->last_hold_id, .view = VIEW_PENDING, .deadline = UINT64_MAX};
   g->active_holds++;
   g->awaiting_digest = true;
-  /* Stop purging before fetching the digest, so that the messages after it stay available. */
+  /* The joiners will need every multicast after the digest in their join response. Stop the purging
+   * of multicasts before fetching that digest, so that none is purged in between. */
   send_hold(g, NULL);
   neap_query_down(layer, &NEAP_EVENT(get_digest, .query_id = g->last_hold_id));
 }

@@ -72,15 +72,17 @@ static const struct neap_attr gms_attrs[] = {
            "If none arrives, they request one from the next coordinator."},
   {NEAP_PARAM, "view_ack", AT(view_ack), "", GMS_ACK_MESSAGE, .type = NEAP_CHOICE, .live = NEAP_NOW,
     .choices = "message rsvp",
-    .doc = "How the coordinator confirms that members have received a view. `message`: it waits "
-           "for their view acks. `rsvp`: it also multicasts a synchronous (RSVP) message after "
-           "the view, if the members support that. A member that missed the view then sees a gap "
-           "in the seqnos. A change applies to the next view."},
+    .doc = "How the coordinator confirms that members have received a view. With the value "
+           "`message`, it waits for their view acks. With the value `rsvp`, it also multicasts a "
+           "synchronous message after the view, if the members support that. This message lets a "
+           "member detect a lost view promptly and request its retransmission. A change applies "
+           "to the next view."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(60), NEAP_MS(100), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time to retain multicasts for a joining member. They are retained until the "
-           "members have acked the view that admits it. On timeout, the joiner is excluded and "
-           "rejoins. Set this higher than the failure detection time."},
+    .doc = "Maximum time that the coordinator keeps multicasts available for retransmission to a "
+           "joiner while it waits for all members to ack the new view. On timeout, the joiner is "
+           "excluded and rejoins. Set this higher than the failure detection time, or one "
+           "crashed member can make a join fail."},
   {NEAP_PARAM, "policy_timeout", AT(policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Time a view change waits for the application's membership policy, a callback that "
@@ -117,8 +119,8 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_GAUGE, "pending_joins", AT(pending_joins), "members",
     .doc = "Number of join requests waiting for a view change."},
   {NEAP_GAUGE, "holds", AT(active_holds), "digests",
-    .doc = "Number of digests given to joining members that still prevent purging. The "
-           "multicasts after such a digest are retained until all members have installed the new "
+    .doc = "Number of views for whose joiners this coordinator is keeping multicasts available "
+           "for retransmission. The multicasts can be purged once all members have acked the "
            "view."},
   {NEAP_GAUGE, "installing", AT(awaiting_acks), "", .type = NEAP_BOOL,
     .doc = "True while this coordinator is waiting for the members to ack its latest view."},
@@ -162,14 +164,14 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_COUNTER, "acks_missing", AT(acks_missing), "members",
     .doc = "Number of view acks that were still missing when the coordinator stopped waiting."},
   {NEAP_COUNTER, "stale", AT(stale), "views",
-    .doc = "Number of outdated views received: views other than the current one whose view "
-           "number was not higher."},
+    .doc = "Number of received views that were not installed because their view number was too "
+           "low. Duplicates of the current view are not counted."},
   {NEAP_COUNTER, "dropped_non_member", AT(dropped_non_member), "messages",
     .doc = "Number of membership messages (views, responses and exclusion notices) ignored "
            "because they originated from a member outside the current view."},
   {NEAP_COUNTER, "delta_view_misses", AT(delta_view_misses), "views",
-    .doc = "Number of delta views based on a view that this member does not have; the full view "
-           "was requested instead."},
+    .doc = "Number of times a view arrived as a list of changes (a delta) to a view that this "
+           "member does not have. Each time, this member requested the full view."},
   {NEAP_COUNTER, "conflicts", AT(conflicts), "views",
     .doc = "Number of membership conflicts detected: a received view showed that another member "
            "also acts as coordinator, or another member requested that this member leave."},
@@ -260,8 +262,8 @@ void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action,
 
 /* ---- Suspicion ---- */
 
-/* Marks a member as departing. This can complete an ack collection that was waiting for it, and
- * can change the acting coordinator. */
+/* Marks `peer` as suspected, so that the next view excludes it. The coordinator stops waiting for
+ * the peer's view ack. If the peer is the coordinator, the next member in the view takes over. */
 static void suspect(struct gms *g, struct neap_peer *peer, const char *reason)
 {
   if (!gms_view(g) || peer->self || !neap_in_view(gms_view(g), peer)) return;
@@ -283,7 +285,8 @@ static void unsuspect(struct gms *g, struct neap_peer *peer, const char *reason)
     p->suspected = false;
     gms_update_view_poll(g);
   } else if (g->state == GMS_MEMBER && g->is_coordinator) {
-    /* A non-member that is still sending may not know that it was excluded. */
+    /* The peer is not in the view but is still sending. It may not know that it was excluded, so
+     * tell it again. */
     gms_notify_former_member(g, peer);
   }
 }
@@ -518,10 +521,13 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
       neap_batch_push(&out, m);
       continue;
     }
-    /* Earlier messages must be delivered before a view that m may install. */
+    /* The membership message `m` may install a view. Pass up the messages that preceded `m` first,
+     * so that the application receives them in the old view. */
     gms_deliver_messages(g, &out);
     if (m->marks & NEAP_REPLAYED)
-      g->replayed++; /* Ignore GMS messages that a state transfer redelivers. */
+      /* A state transfer can deliver old multicasts again. Membership messages among them are
+       * outdated, so they are only counted. */
+      g->replayed++;
     else if (hdr)
       dispatch(g, m, hdr);
     else if (ext->type == NEAP_GMS_EXCLUDED)
@@ -531,7 +537,8 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
   gms_deliver_messages(g, &out);
 }
 
-/* Enables or disables the membership policy. Disabling it resumes a waiting view change. */
+/* Enables or disables the membership policy, the application's callback that orders the members of
+ * a new view. If it is disabled while a view change awaits its answer, that change resumes. */
 static void set_policy(struct gms *g, bool enabled)
 {
   g->policy.enabled = enabled;

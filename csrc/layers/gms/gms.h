@@ -22,17 +22,21 @@ NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_gms_ext_hdr, 1);
 
 enum {
-  /* Maximum number of views that have admitted joiners and still await acks. Each needs a struct
-   * gms_hold. At the limit, further joiners wait. */
+  /* After admitting joiners, the coordinator retains multicasts for them until all members have
+   * acked the new view. It can do so for this many views at once. Further joiners must wait. */
   GMS_MAX_HOLDS = 8,
-  GMS_MAX_FORMER_MEMBERS = 64, /* Upper limit of num_prev_mbrs. */
-  GMS_MAX_PAST_VIEWS = 32,     /* Upper limit of num_prev_views. */
-  GMS_MAX_DECISIONS = 32,      /* Entries retained in the decision log. */
-  GMS_TEXT_SIZE = 192,         /* Size of a text field in the view history and the decision log. */
+  /* Upper limit of the num_prev_mbrs parameter, the number of former members to remember. */
+  GMS_MAX_FORMER_MEMBERS = 64,
+  /* Upper limit of the num_prev_views parameter, the length of the view history. */
+  GMS_MAX_PAST_VIEWS = 32,
+  /* Number of recent membership decisions, such as exclusions, that are kept for diagnostics. */
+  GMS_MAX_DECISIONS = 32,
+  GMS_TEXT_SIZE = 192, /* Size of a text field in the view history and the decision log. */
 };
 
 enum gms_state {
-  GMS_IDLE,        /* The connect event has not arrived yet. */
+  /* The application has not asked to join the group yet. */
+  GMS_IDLE,
   GMS_DISCOVERING, /* A discovery round is looking for the coordinator. */
   GMS_BACKOFF,     /* Waiting to repeat discovery after a failed join attempt. */
   GMS_JOINING,     /* JOIN_REQ was sent; waiting for JOIN_RSP. */
@@ -41,38 +45,51 @@ enum gms_state {
   GMS_LEFT,        /* Final: the member left, was rejected, or will rejoin with a new stack. */
 };
 
-/* Values of the view_ack parameter. */
+/* Values of the view_ack parameter. With GMS_ACK_MESSAGE, the coordinator only waits for view acks.
+ * With GMS_ACK_RSVP, it also follows each view with a synchronous (RSVP) multicast. */
 enum gms_view_ack { GMS_ACK_MESSAGE, GMS_ACK_RSVP };
 
 /* Per-peer state for a member or a joiner. */
 struct gms_peer {
-  struct neap_peer *peer;     /* Borrowed. */
-  struct neap_link join_link; /* Entry in gms.joiners. */
-  uint64_t acked;             /* Highest view number that the peer has acked. */
+  struct neap_peer *peer; /* Borrowed. */
+  /* Links the peer into gms.joiners, the coordinator's queue of join requests. */
+  struct neap_link join_link;
+  uint64_t acked; /* Highest view number that the peer has acked. */
   /* Number of a view that the peer has acked but this member has not installed yet, or 0. */
   uint64_t early_ack;
-  uint64_t joined_in;   /* Number of the first view known to include the peer, or 0. */
-  uint32_t policy_rank; /* 1-based position chosen by the membership policy; 0 if none. */
-  bool joining;         /* The peer's join request is queued in gms.joiners. */
-  bool needs_join_rsp;  /* The peer is in the view but has repeated its JOIN_REQ. */
-  bool resolved;        /* Discovery has reported the peer's name or physical address. */
+  uint64_t joined_in; /* Number of the first view known to include the peer, or 0. */
+  /* The peer's position in the next view, counted from 1, as chosen by the application's membership
+   * policy callback. It is 0 if the callback has not chosen one. */
+  uint32_t policy_rank;
+  bool joining; /* The peer's join request is queued in gms.joiners. */
+  /* The peer is already in the view but has repeated its JOIN_REQ, so it may have lost the
+   * JOIN_RSP. The coordinator will resend the response unless the peer has acked a view. */
+  bool needs_join_rsp;
+  bool resolved; /* Discovery has reported the peer's name or physical address. */
 
   /* Reasons to remove the peer from the next view. */
   bool leaving;   /* A LEAVE_REQ for the peer arrived, directly or forwarded. */
   bool suspected; /* Failure detection suspects the peer. */
   bool diverged;  /* The peer belongs to a competing view that excludes this member. */
-  /* The peer joined, but the multicasts that it needs are no longer retained for it. The next view
-   * excludes it, so that it joins again. */
+  /* The coordinator admitted this peer, but stopped retaining multicasts for it before the join was
+   * complete. The peer might never receive those multicasts, so the next view excludes it and it
+   * must join again. */
   bool join_cancelled;
 };
 
-/* A hold keeps multicasts from being purged while members join. It covers those above the digest
- * sent in JOIN_RSP, so that the joiners can still request their retransmission. */
+/* A hold keeps multicasts from being purged while members join. JOIN_RSP gives the joiners a digest
+ * with a starting seqno for each sender. The hold covers all later multicasts, so that the joiners
+ * can request their retransmission. */
 struct gms_hold {
-  uint64_t id;       /* hold_id in the HOLD and RELEASE events; 0: unused entry. */
-  uint64_t view;     /* Number of the view that admitted the joiners. */
-  uint64_t deadline; /* When hold_timeout expires. */
-  /* Owned. The joiners need the multicasts after this digest. NULL until their view is created. */
+  /* Identifies this entry in the events that tell the lower layers to start (HOLD) and stop
+   * (RELEASE) retaining multicasts. The value 0 marks an unused entry. */
+  uint64_t id;
+  uint64_t view; /* Number of the view that admitted the joiners. */
+  /* If view acks are still missing at this time, the coordinator stops retaining multicasts for the
+   * joiners and excludes those joiners. */
+  uint64_t deadline;
+  /* The digest that was sent to the joiners in JOIN_RSP (owned). Multicasts with higher seqnos are
+   * retained. It is NULL until the view that admits the joiners has been created. */
   struct neap_digest *digest;
 };
 
@@ -85,13 +102,16 @@ struct gms_former {
 /* A previously installed view, as listed by the `history` operation. */
 struct gms_past_view {
   char id[GMS_TEXT_SIZE];
-  char names[GMS_TEXT_SIZE]; /* Space-separated; truncated in a large view. */
+  /* The members' names, separated by spaces. The list is truncated if it does not fit. */
+  char names[GMS_TEXT_SIZE];
   uint32_t size;
 };
 
 /* A logged membership decision, such as an exclusion, as listed by the `decisions` operation. */
 struct gms_decision {
-  const char *action; /* A string literal. Programs compare it, so it is part of the API. */
+  /* What was decided, as a string literal such as "admitted" or "excluded". Applications compare
+   * these strings, so they are part of the API. */
+  const char *action;
   char member[NEAP_ADDR_TEXT], reason[GMS_TEXT_SIZE];
 };
 
@@ -120,15 +140,18 @@ struct gms {
   uint8_t state;              /* enum gms_state */
   uint64_t max_view_number;   /* Highest view number seen, including views that were rejected. */
   uint64_t first_view_number; /* Number of the first view that this member installed. */
-  struct gms_decision decisions[GMS_MAX_DECISIONS]; /* Ring indexed by decisions_logged. */
+  /* Ring buffer of recent membership decisions. The next one is stored at index decisions_logged %
+   * GMS_MAX_DECISIONS. */
+  struct gms_decision decisions[GMS_MAX_DECISIONS];
 
   struct {
-    uint64_t attempts;        /* Attempts counted against max_join_attempts. */
+    /* Join attempts so far. After max_join_attempts, this member forms its own group. */
+    uint64_t attempts;
     struct neap_peer *target; /* Owned; destination of the last JOIN_REQ, or NULL. */
     struct neap_timer timer;  /* Ends the retry delay or the wait for JOIN_RSP. */
   } join;
 
-  /* Periodic discovery while this member is alone in its view. */
+  /* A member that is alone in its view periodically repeats discovery to find a group to join. */
   struct {
     uint64_t interval;
     bool running; /* A discovery round is in progress. */
@@ -137,39 +160,52 @@ struct gms {
 
   /* View changes made by this member as coordinator. */
   struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */
-  bool awaiting_digest;     /* The get_digest query for a join is outstanding. */
-  bool awaiting_acks;       /* The current view has not been acked by all members yet. */
-  /* Number of the view that the rsvp layer was asked to confirm as received by all members; 0 if no
-   * confirmation is pending. */
+  /* The coordinator has asked the lower layers for the digest to send to joiners. The view change
+   * continues when they answer. */
+  bool awaiting_digest;
+  bool awaiting_acks; /* The current view has not been acked by all members yet. */
+  /* With view_ack = "rsvp", the coordinator asks the rsvp layer to confirm that all members have
+   * received a new view. This is the number of that view, or 0 if no confirmation is pending. */
   uint64_t sync_id;
   uint64_t view_sent_at; /* When this member last multicast a view. */
-  /* Another member has a conflicting view. Override it with a higher-numbered view, even if the
-   * membership is unchanged. */
+  /* Another member has installed a conflicting view. This coordinator must supersede that view by
+   * creating one with a higher number, even if the membership is unchanged. */
   bool must_renumber;
-  bool can_send_delta; /* This member multicast the current view, so a delta can follow. */
+  /* This member multicast the current view. It may therefore send the next view as a delta, which
+   * lists only the members that joined or left. */
+  bool can_send_delta;
   uint64_t last_hold_id;
   struct gms_hold holds[GMS_MAX_HOLDS];
   struct neap_timer change_timer, ack_timer, hold_timer;
 
-  /* The application's membership policy, which orders the members of the next view. */
+  /* The membership policy is an application callback that orders the members of the next view. */
   struct {
     bool enabled;
-    bool decided;               /* The policy has answered the proposal or has timed out. */
-    struct neap_view *proposal; /* Owned; the view submitted to the policy, or NULL. */
+    /* The membership policy callback has answered or timed out, so the view change can go on. */
+    bool decided;
+    /* The proposed next view (owned), or NULL. The application's membership policy callback has
+     * been asked to order its members. */
+    struct neap_view *proposal;
     uint64_t proposal_id;
-    uint64_t deadline; /* When policy_timeout expires for this view change; 0 if not started. */
+    /* When the view change stops waiting for the application's membership policy callback. It is 0
+     * until the callback is first consulted for this view change. */
+    uint64_t deadline;
     struct neap_timer timer;
   } policy;
 
   struct {
-    struct neap_peer *target; /* Owned; the acting coordinator that got our LEAVE_REQ, or NULL. */
+    /* The coordinator to which this member last sent its LEAVE_REQ (owned), or NULL. */
+    struct neap_peer *target;
     uint64_t deadline;
     struct neap_timer timer;
   } leave;
 
-  struct gms_former former_members[GMS_MAX_FORMER_MEMBERS]; /* Ring indexed by former_count. */
+  /* Ring buffer of recently removed members. If one of them keeps sending, the coordinator tells it
+   * again that it was excluded. former_count is the number of entries ever added. */
+  struct gms_former former_members[GMS_MAX_FORMER_MEMBERS];
   uint64_t former_count;
-  struct gms_past_view history[GMS_MAX_PAST_VIEWS]; /* Ring indexed by the `views` counter. */
+  /* Ring buffer of recent views. The next one is stored at index views % GMS_MAX_PAST_VIEWS. */
+  struct gms_past_view history[GMS_MAX_PAST_VIEWS];
 
   /* Id of the last installed view that another member created. */
   struct {
@@ -177,18 +213,22 @@ struct gms {
     uint64_t number;
   } last_remote_view;
 
-  /* Polling for a new view while another member should be replacing the coordinator. */
+  /* When the coordinator fails or leaves, its successor must send a new view. Until that view
+   * arrives, this member periodically asks the successor for it. */
   struct {
     uint64_t interval;
     struct neap_timer timer;
   } view_poll;
 
-  /* The view that is waiting for member names, and the traffic queued behind it. */
+  /* A new view is passed up only after its new members' names and physical addresses have been
+   * looked up. Meanwhile, incoming messages are queued here so that they do not overtake it. */
   struct {
-    struct neap_view *view;     /* Owned; NULL if no view is waiting. */
-    struct neap_batch messages; /* Owned. */
-    /* Owned list of `stored` events, which report that an RSVP message was received. They are
-     * passed up after the waiting view. */
+    /* The view to pass up when the name lookups end (owned), or NULL if no view is waiting. */
+    struct neap_view *view;
+    /* Incoming messages that must not be passed up before the new view (owned). */
+    struct neap_batch messages;
+    /* Queue of `stored` events (owned). Each tells the rsvp layer that a synchronous message has
+     * arrived. They wait here until the new view has been passed up. */
     struct neap_event *events, *last_event;
     unsigned lookups_left; /* Name lookups left before the view is delivered anyway. */
     struct neap_timer timer;
@@ -222,8 +262,9 @@ static inline bool gms_is_departing(const struct gms_peer *p)
 /* Returns true if `peer` is to be removed from the next view. */
 bool gms_peer_is_departing(const struct gms *g, const struct neap_peer *peer);
 
-/* Returns the first member of the view that is not leaving or being excluded (borrowed), or NULL if
- * all are. Requires an installed view. */
+/* Returns the member that must create the next view (borrowed). That is the first member of the
+ * current view that is not leaving or being excluded. Returns NULL if there is no such member. A
+ * view must be installed. */
 struct neap_peer *gms_acting_coordinator(const struct gms *g);
 
 /* True if this member is responsible for creating the next view. */
@@ -240,8 +281,8 @@ struct neap_msg *gms_msg_new(
 /* Passes `m` down the stack. Takes ownership of it. */
 void gms_send(struct gms *g, struct neap_msg *m);
 
-/* Stops all gms timers. Abandons any view change in progress, and the periodic search for a group
- * that a member runs while it is alone (rediscovery). */
+/* Stops all gms timers and abandons any view change in progress. If this member is alone in its
+ * view, it also stops searching for a group to join. */
 void gms_stop(struct gms *g);
 
 /* Logs a membership decision about `peer` and reports it to the application. `action` must be a
@@ -254,10 +295,13 @@ void gms_log_decision(
 /* Starts joining the group. Does nothing unless the state is GMS_IDLE. */
 void gms_connect(struct gms *g);
 
-/* Handles the result of a discovery round that was started for a join or for rediscovery. */
+/* Acts on the members that discovery found. A joiner sends JOIN_REQ to a coordinator; if there is
+ * none, it retries or forms its own group. A member that is alone in its view rejoins if it found a
+ * larger group, or a single member with a lower address. */
 void gms_on_members_found(struct gms *g, const struct neap_member_list *found);
 
-/* Handles JOIN_RSP: installs its view and digest, or reports that the join was rejected. */
+/* Completes this member's join: installs the view and digest from the JOIN_RSP `m`, and acks the
+ * view. If the coordinator rejected the join, sends a connect_failed event up instead. */
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m);
 
 /* Retries the join. The timer fires when the delay after a failed attempt is over, or when the
@@ -273,28 +317,33 @@ void gms_on_rediscovery_timer(struct neap_layer *layer, struct neap_timer *timer
 
 /* ---- coordinator.c ---- */
 
-/* Handles JOIN_REQ: queues the sender for the next view change, or rejects it. */
+/* Queues the sender of the JOIN_REQ `m` for admission in the next view, or rejects it if the group
+ * is full. Ignores the request unless this member is acting as coordinator. */
 void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
 
 /* Discards all queued join requests. The joiners time out and repeat discovery. */
 void gms_clear_joiners(struct gms *g);
 
-/* If this member is the acting coordinator, schedules a view change with zero delay, so that
- * requests that arrive together share one view. */
+/* Schedules a view change, provided that this member is responsible for creating the next view. The
+ * change starts from a zero-delay timer, so that requests that arrive together share one view. */
 void gms_schedule_view_change(struct gms *g);
 
 /* Starts a view change if one is needed. Does nothing if another one is in progress or if this
  * member is not acting as coordinator. */
 void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Continues a view change with the result of get_digest, which is NULL if no layer answered. */
+/* Creates and sends the view that admits the queued joiners, now that the lower layers have
+ * supplied `digest` for the join responses. If `digest` is NULL or lacks a member, retries the view
+ * change later. */
 void gms_on_digest(struct gms *g, struct neap_digest *digest);
 
-/* Handles VIEW_ACK: records which view the sender has installed. */
+/* Records which view the sender of the VIEW_ACK `m` has installed. Completes the view change if
+ * this was the last missing ack. */
 void gms_on_view_ack(struct gms *g, struct neap_msg *m);
 
-/* If the view_ack parameter is "rsvp", the coordinator follows each view with a synchronous send.
- * Handles the completion of that send, and checks whether the view change is now complete. */
+/* With view_ack = "rsvp", the coordinator follows each view with a synchronous multicast. This
+ * function records that the multicast has finished. It completes the view change if all view acks
+ * have arrived too. */
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
 
 /* Call this when a view ack arrives or is no longer required. Once all members have acked the view
@@ -306,17 +355,22 @@ void gms_check_acks(struct gms *g);
  * has not acked it, unless that member is leaving or being excluded. */
 void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* After hold_timeout, stops retaining multicasts for joiners and schedules their exclusion. */
+/* Timer callback for joins that are still incomplete after hold_timeout, because some member has
+ * not acked the new view. Stops retaining multicasts for the joiners. Schedules a view that
+ * excludes them, since they might never receive those multicasts. */
 void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Frees the holds, the records of which multicasts must be retained for joiners. Does not notify
- * the lower layers, because it is called only when the layer closes. */
+/* Frees the digests that record which multicasts must be retained for joiners. The lower layers are
+ * not notified, so call this only when the stack closes. */
 void gms_free_holds(struct gms *g);
 
-/* Continues a view change with the member order chosen by the membership policy. */
+/* Resumes a view change with the member order that the application's membership policy callback
+ * returned in `event`. Uses the default order if the callback failed. Ignores a late answer. */
 void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event);
 
-/* Warns that the membership policy timed out and continues with the default member order. */
+/* Fires if the application's membership policy callback has not ordered the next view within
+ * policy_timeout. Raises a warning and resumes the view change. Existing members keep their order,
+ * and joiners are appended. */
 void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Stops waiting for the application's membership policy to choose the member order of the next
@@ -328,29 +382,34 @@ void gms_cancel_proposal(struct gms *g);
 /* Starts a graceful leave. It completes immediately if this member has not joined yet. */
 void gms_leave(struct gms *g);
 
-/* Advances this member's leave; does nothing unless the state is GMS_LEAVING. If the acting
- * coordinator has changed, sends it all known leave requests. If all members are leaving, completes
- * the leave. */
+/* Sends this member's leave request, and those of all other known leavers, to the first member that
+ * stays in the group. Does not send them to the same member twice in a row. If no member stays,
+ * completes the leave at once. Does nothing unless the state is GMS_LEAVING. */
 void gms_continue_leave(struct gms *g);
 
-/* Enters GMS_LEFT and sends the disconnected event, unless the state is GMS_LEFT already. */
+/* Completes this member's leave: enters GMS_LEFT, stops all timers and sends the `disconnected`
+ * event up the stack. Does nothing if the member has already left. */
 void gms_finish_leave(struct gms *g);
 
-/* Handles LEAVE_REQ: marks the named member as leaving, then serves or forwards the request. */
+/* Records that the member named in a LEAVE_REQ wants to leave. The coordinator then schedules a
+ * view without that member. Any other member forwards the request to the coordinator. */
 void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
 
-/* Handles LEAVE_RSP: completes this member's leave. */
+/* Completes this member's leave on receipt of the LEAVE_RSP `m`. Ignores the message if this member
+ * is not leaving or the sender is not in the view. */
 void gms_on_leave_rsp(struct gms *g, struct neap_msg *m);
 
 /* Timer callback for a leave request that is still unanswered. After half of leave_timeout, sends
  * LEAVE_REQ to the coordinator's successor too. After leave_timeout, leaves without a response. */
 void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Returns a static string for the decision log that explains why a member is departing. */
+/* Returns the reason why the next view removes member `p`, as a static string such as "leave
+ * requested". */
 const char *gms_departure_reason(const struct gms_peer *p);
 
-/* Sends LEAVE_RSP or an exclusion notice to each departing member. Call it before installing the
- * view that removes them; `number` is the number of that view. */
+/* Notifies the members that the next view removes. A member that asked to leave gets LEAVE_RSP, and
+ * the others get an exclusion notice. `number` is the number of the next view. Call this before
+ * installing that view, while the members are still listed in the current one. */
 void gms_notify_departing(struct gms *g, uint64_t number);
 
 /* ---- view.c ---- */
@@ -360,37 +419,41 @@ void gms_notify_departing(struct gms *g, uint64_t number);
 struct neap_view *gms_decode_view(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members);
 
-/* True if `view` can be sent as a delta: it starts with the remaining members of `previous`, in
- * the same order. */
+/* Returns true if `view` can be sent as a delta, which lists only the members that joined or left
+ * since `previous`. That requires the remaining members to come first and to keep their order. */
 bool gms_is_delta(const struct neap_view *previous, const struct neap_view *view);
 
-/* Installs `view`, which must include this member and be newer than the current view. Takes
- * ownership of one reference to it. `digest`, if not NULL, is first passed to the lower layers. */
+/* Makes `view` the current view and announces it to the other layers. The view must include this
+ * member and be newer than the current one. Takes ownership of one reference to `view`. If `digest`
+ * is not NULL, the lower layers get it before the view, to initialize each sender's seqnos. */
 void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest *digest);
 
 /* Refreshes the `view` and `coordinator` gauges after the view or a member's name has changed. */
 void gms_update_view_gauges(struct gms *g);
 
-/* Handles a VIEW message. Normally installs a newer view and ignores an older one. If the message
- * shows that members disagree about the view, starts to resolve that conflict. */
+/* Installs and acks the view in the VIEW message `m` if it is newer than the current view. A view
+ * that omits this member can make it rejoin instead. A view from a competing coordinator can
+ * trigger a new view with a higher number. The top of view.c lists all cases. */
 void gms_on_view(struct gms *g, struct neap_msg *m);
 
-/* Unicasts the current view in full. */
+/* Unicasts the current view to `to`, as a complete member list rather than a delta. */
 void gms_send_view(struct gms *g, struct neap_peer *to);
 
 /* Sends VIEW_ACK for the current view, unless `to` is this member. */
 void gms_send_ack(struct gms *g, struct neap_peer *to);
 
-/* Sends GET_VIEW, which asks `to` for its view if that differs from the current view. */
+/* Sends GET_VIEW to the member `to`. That member replies with its view, unless both members have
+ * the same view. */
 void gms_request_view(struct gms *g, struct neap_peer *to);
 
-/* Handles GET_VIEW: replies with the current view unless the sender already has it. */
+/* Answers the GET_VIEW request `m` with the current view, unless the sender already has it. */
 void gms_on_get_view(struct gms *g, struct neap_msg *m);
 
 /* Resends a view or view ack that may have been lost when the connection to `to` was reset. */
 void gms_on_connection_reset(struct gms *g, struct neap_peer *to);
 
-/* Notifies `peer` that the view with the given id excluded it. Skips JGroups members. */
+/* Tells `peer` that it was excluded by the view with id (`creator`, `number`), so that it can
+ * rejoin. Sends nothing to a JGroups member, which would not understand the message. */
 void gms_send_excluded(
   struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number);
 
@@ -398,17 +461,19 @@ void gms_send_excluded(
  * sends nothing, if `peer` is not among the last num_prev_mbrs members that were removed. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
 
-/* Handles a notice that a view has excluded this member. Rejoins if that view comes from a
- * coordinator that this member recognizes (see can_exclude() in view.c). Otherwise the group may
- * have split, so requests the sender's view to find out which side is larger. */
+/* Acts on a notice that a view has excluded this member. If that view was created by this member's
+ * coordinator (see can_exclude() in view.c), this member rejoins under a new address. Otherwise the
+ * group may have split, and this member requests the sender's view to learn which side is
+ * larger. */
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
 
 /* Stops the layer and asks the channel to rejoin under a new address, giving a printf-style reason.
  * A member that is already leaving completes its leave instead. */
 void gms_rejoin(struct gms *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* Starts or stops the view poll. The poll runs while the coordinator is departing and another
- * member is due to replace it. It periodically asks that member for its view. */
+/* Starts the view_poll timer if the coordinator is leaving or being excluded and another member
+ * must succeed it. Stops the timer otherwise. The timer periodically asks the successor for its
+ * view, in case this member has missed that view. */
 void gms_update_view_poll(struct gms *g);
 
 /* Fires while this member waits for a view from the successor of a departing coordinator. Asks the
@@ -421,13 +486,14 @@ void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer);
  * or after name_timeout at the latest. */
 void gms_deliver_view(struct gms *g, struct neap_view *view);
 
-/* Passes the messages up. Queues them instead if no view has been delivered yet, or if a view is
- * waiting for name lookups. Takes ownership of the messages and leaves `batch` empty. */
+/* Passes the messages in `batch` up the stack. Messages must not overtake a view, so they are
+ * queued instead before the first view, and while a new view waits for its members' names to be
+ * looked up. Takes ownership of the messages and leaves `batch` empty. */
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
 
-/* Queues a `stored` event, which reports the arrival of an RSVP message, if incoming messages are
- * currently waiting for a view to be delivered. Returns true if the event was queued; the queue
- * then owns its contents. */
+/* Keeps a `stored` event, which reports the arrival of an RSVP message, from overtaking a view. If
+ * a view has yet to be passed up, queues the event, takes ownership of its contents and returns
+ * true. Otherwise, and for all other kinds of event, returns false. */
 bool gms_defer_event(struct gms *g, struct neap_event *event);
 
 /* A view is deferred while the names of its new members are being looked up. This passes such a
@@ -437,8 +503,8 @@ void gms_flush_deferred(struct gms *g);
 /* Frees the events that gms_defer_event() has queued, without delivering them. */
 void gms_free_deferred_events(struct gms *g);
 
-/* Incoming application unicasts normally skip this layer. Disables that shortcut while messages
- * must be queued behind an undelivered view. */
+/* Sets whether incoming application unicasts may skip this layer. Normally they may. While a view
+ * has yet to be passed up they may not, because this layer must queue them behind that view. */
 void gms_update_bypass(struct gms *g);
 
 /* Records that discovery has found the name or physical address of `peer`. If a view was waiting

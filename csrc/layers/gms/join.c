@@ -19,8 +19,8 @@
 
 #include "base/minmax.h"
 
-/* Encoded size of one sender's retransmission mode (8 bits) and mode change count (epoch, 32 bits)
- * in a join response. */
+/* A join response describes each sender's multicast retransmission mode in this many bytes: four
+ * for the number of mode changes so far (the epoch), and one for the mode (ack or nak). */
 enum { EPOCH_ENTRY_SIZE = 5 };
 
 static void discover(struct gms *g, bool wait_for_all)
@@ -57,7 +57,8 @@ static void found_group(struct gms *g, const char *reason)
   neap_digest_unref(digest);
 }
 
-/* Schedules another attempt after `delay`, or founds a group if max_join_attempts is reached. */
+/* Schedules another join attempt after `delay` nanoseconds. If max_join_attempts has been reached,
+ * creates a new group with only this member instead. */
 static void retry_join(struct gms *g, uint64_t delay)
 {
   if (g->max_join_attempts && g->join.attempts >= g->max_join_attempts) {
@@ -141,7 +142,8 @@ static void on_join_discovery(struct gms *g, const struct neap_member_list *foun
     found_group(g, found->count ? "lowest address among the joiners" : "no members discovered");
     return;
   }
-  /* A group exists and will soon replace its coordinator, so this attempt does not count. */
+  /* Members of a group responded, but their coordinator did not. The group will soon replace that
+   * coordinator, so do not count this attempt towards max_join_attempts. */
   if (group_exists) g->join.attempts--;
   retry_join(g, g->retry_timeout);
 }
@@ -166,7 +168,8 @@ void gms_on_rediscovery_timer(struct neap_layer *layer, struct neap_timer *timer
   (void)timer;
   g->rediscoveries++;
   g->rediscovery.running = true;
-  discover(g, true); /* Wait for all coordinators to respond, so that the best can be chosen. */
+  /* Run discovery for its full timeout, so that the largest of several groups can be chosen. */
+  discover(g, true);
 }
 
 /* Returns the size of a coordinator's view. JGroups members do not report it, so it is estimated:
@@ -210,8 +213,9 @@ void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
 
 /* ---- Join responses ---- */
 
-/* Reads the Neap extension of a join response, if present: copies each sender's retransmission mode
- * and mode change count (epoch) into `digest`, and sets the member names that are not known yet. */
+/* Reads the extra header that a Neap coordinator adds to the join response `m`, if present. Copies
+ * each sender's retransmission mode (ack or nak) and its count of mode changes into `digest`. Also
+ * stores the member names that are not known yet. */
 static void read_join_extension(struct gms *g, struct neap_msg *m, struct neap_digest *digest)
 {
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
@@ -250,8 +254,8 @@ static void complete_join(
   gms_send_ack(g, creator);
 }
 
-/* Answers a late join response from another group with LEAVE_REQ. Its coordinator has added this
- * member to its view and would otherwise keep waiting for acks from it. */
+/* Sends LEAVE_REQ in reply to a join response that arrived after this member joined a different
+ * group. The sender has added this member to its view and would otherwise keep waiting for acks. */
 static void decline_join(struct gms *g, struct neap_msg *m)
 {
   g->dropped_non_member++;

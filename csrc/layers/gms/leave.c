@@ -70,8 +70,8 @@ void gms_continue_leave(struct gms *g)
   }
 }
 
-/* Sends LEAVE_REQ to the acting coordinator's successor too. If the acting coordinator has crashed,
- * the successor can then remove this member without waiting for failure detection. */
+/* Sends this member's LEAVE_REQ to the next in line after the coordinator, which has not answered.
+ * If the coordinator has crashed, its successor then already knows that this member has left. */
 static void notify_successor(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
@@ -102,7 +102,8 @@ void gms_leave(struct gms *g)
 {
   if (g->state == GMS_LEFT || g->state == GMS_LEAVING) return;
   if (g->state != GMS_MEMBER) {
-    /* The coordinator may already have admitted this member. */
+    /* If JOIN_REQ was sent, the coordinator may already have added this member to its view. Ask to
+     * be removed, but do not wait for the response. */
     if (g->state == GMS_JOINING) send_leave_req(g, g->join.target, gms_self(g));
     gms_finish_leave(g);
     return;
@@ -123,11 +124,12 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   struct neap_peer *leaver = neap_peer_find(g->layer.stack, &hdr->member);
   if (!view || g->state == GMS_LEFT) return;
   if (!leaver || !neap_in_view(view, leaver)) {
-    /* The leaver has already been removed but may have missed the response. */
+    /* The leaver is no longer in the view but may have missed its LEAVE_RSP, so send another. */
     if (leaver == m->from) send_leave_rsp(g, leaver);
     return;
   }
-  if (leaver->self) { /* Only the local application can make this member leave. */
+  /* Ignore a LEAVE_REQ that names this member. Only the local application can make it leave. */
+  if (leaver->self) {
     g->conflicts++;
     return;
   }

@@ -15,7 +15,9 @@
 #include <stdlib.h>
 
 enum {
-  MAX_LOOKUPS = 4, /* Name lookups can be lost, so several are spread over name_timeout. */
+  /* Number of attempts to look up a new member's name. Requests can be lost, so the attempts are
+   * spread evenly over name_timeout. */
+  MAX_LOOKUPS = 4,
   /* Incoming messages are queued while a view waits for member names. Once this many are queued,
    * further unreliable messages are dropped. */
   MAX_DEFERRED = 1024,
@@ -27,8 +29,8 @@ static bool is_resolved(const struct gms *g, const struct neap_peer *peer)
   return peer->self || (peer->name[0] && p && p->resolved);
 }
 
-/* True if the view's new members need no name or address lookup. Older members are not checked, so
- * that one failed lookup does not delay every later view. */
+/* Returns true if the names and physical addresses of all new members of `view` are known. Older
+ * members are not checked, so that one failed lookup does not delay every later view. */
 static bool all_resolved(const struct gms *g, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->joined_count; i++)
@@ -86,7 +88,8 @@ static void deliver_events(struct gms *g)
   }
 }
 
-/* Passes up the deferred view, then the events and messages that were queued behind it. */
+/* Passes up the view that was waiting for its new members' names. Then passes up the events and
+ * messages that arrived during the wait. */
 static void deliver_deferred(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(view, .view = g->deferred.view);
@@ -132,7 +135,8 @@ void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer)
 
 void gms_deliver_view(struct gms *g, struct neap_view *view)
 {
-  gms_flush_deferred(g); /* Only one view can be deferred at a time. */
+  /* Only one view can wait for name lookups. If an earlier view is waiting, pass it up now. */
+  gms_flush_deferred(g);
   g->deferred.view = neap_view_ref(view);
   gms_update_bypass(g);
   g->deferred.lookups_left = g->name_timeout && !all_resolved(g, view) ? MAX_LOOKUPS : 0;

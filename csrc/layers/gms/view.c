@@ -191,7 +191,8 @@ static bool can_exclude(const struct gms *g, const struct neap_addr *creator, ui
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr)
 {
   char name[NEAP_ADDR_TEXT];
-  /* This member was admitted and excluded again without receiving the join response. */
+  /* The coordinator admitted this member and then excluded it before the join response arrived. An
+   * excluded address cannot be reused, so rejoin under a new one. */
   if (g->state == GMS_JOINING && m->from == g->join.target) {
     gms_rejoin(g, "excluded by %s before the join completed", neap_peer_text(m->from, name));
     return;
@@ -202,17 +203,18 @@ void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ex
     return;
   }
   if (!can_exclude(g, &hdr->creator, hdr->number)) {
-    /* A member without the authority to do so has excluded this one, so the group has split. Fetch
-     * the sender's view to find out which side is larger. */
+    /* The view that excludes this member does not come from this member's coordinator, so the group
+     * may have split. Fetch the sender's view to find out which side is larger. */
     gms_request_view(g, m->from);
     return;
   }
   gms_rejoin(g, "excluded according to %s", neap_peer_text(m->from, name));
 }
 
-/* Handles a view that omits this member. If its creator may exclude this member, this member
- * rejoins. Otherwise the group has split: this member stays if its own side is larger, and marks
- * the other side's members for removal. If its side is not larger, it rejoins. */
+/* Decides whether to rejoin after receiving a view that omits this member. If can_exclude() accepts
+ * the view's creator as coordinator, this member rejoins. Otherwise the group has split in two.
+ * This member then rejoins unless its own side is larger, in which case the members of the other
+ * side are removed from the next view. */
 static void on_view_without_self(
   struct gms *g, const struct neap_peer *from, const struct neap_view *view)
 {
@@ -265,14 +267,16 @@ static void on_newer_view(
   }
 }
 
-/* Handles a view whose number is not higher than that of the current view. It is never installed,
- * but it can reveal a competing coordinator or the exclusion of this member. */
+/* Checks a received view for conflicts when its number is too low for it to be installed. If the
+ * view omits this member, this member may have to rejoin. If it reveals a competing coordinator,
+ * this member replies with the current view or creates one with a higher number. */
 static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *view)
 {
   const struct neap_view *current = gms_view(g);
   if (neap_view_compare(current, view->number, &view->creator) == 0) return;
   g->stale++;
-  if (created_by(current, m->from)) return; /* The sender has since created the current view. */
+  /* The sender also created the current view, so its older view is no sign of a conflict. */
+  if (created_by(current, m->from)) return;
   /* If `view` predates this member's join, it is normal that the member is missing from it. If
    * `view` was created after the join, the absence means an exclusion or a split. That is true even
    * though `view` is not newer than the current view. */
@@ -281,11 +285,13 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)) && is_relevant) {
     on_view_without_self(g, m->from, view);
   } else if (!m->to && created_by(view, m->from)) {
-    /* The sender is acting as coordinator but has missed the current view. */
+    /* The sender is acting as coordinator but has missed the current view. Send it that view, so
+     * that it can create one with a higher number. */
     g->conflicts++;
     gms_send_view(g, m->from);
   } else if (m->to && created_by(current, gms_self(g)) && view->number == current->number) {
-    /* The sender rejected our view because it has a different one with the same number. */
+    /* The sender rejected this coordinator's view because it has a different one with the same
+     * number. Supersede both with a higher-numbered view. */
     g->conflicts++;
     g->must_renumber = true;
     gms_schedule_view_change(g);
@@ -301,7 +307,8 @@ bool gms_is_delta(const struct neap_view *previous, const struct neap_view *view
   return true;
 }
 
-/* Applies a delta to the current view. Returns a new view, or NULL if the result is invalid. */
+/* Builds a new view, owned by the caller, by removing parts->left from the current view and
+ * appending parts->joined. Returns NULL if the result is not a valid view. */
 static struct neap_view *apply_delta(struct gms *g, const struct neap_delta_view_parts *parts)
 {
   struct neap_peer *peers[NEAP_MEMBERS_MAX];
@@ -328,8 +335,9 @@ static struct neap_view *apply_delta(struct gms *g, const struct neap_delta_view
   return neap_view_new(g->layer.stack, &parts->creator, parts->number, peers, count, current);
 }
 
-/* Decodes a VIEW message into `payload` and returns a new view. Returns NULL if the message is
- * malformed, or is a delta that is outdated or is not based on the current view. */
+/* Decodes the VIEW message `m` into `payload` and returns its view, owned by the caller. Returns
+ * NULL if the message is malformed or is an outdated delta view. For a newer delta that is not
+ * based on the current view, requests the full view and returns NULL. */
 static struct neap_view *read_view(
   struct gms *g, struct neap_msg *m, struct neap_view_digest *payload)
 {
@@ -374,8 +382,9 @@ static struct neap_digest *read_digest(
   return neap_read_digest_pairs(&r, view->members, view->count);
 }
 
-/* Sends LEAVE_REQ to a non-member that has created a view listing this member. Our heartbeats still
- * reach that coordinator, so it would otherwise never remove us. */
+/* Sends LEAVE_REQ if the VIEW message `m` shows that another group's coordinator lists this member
+ * in its view. That coordinator still receives this member's heartbeats, so it would otherwise
+ * never remove this member. */
 static void leave_foreign_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_view_digest payload;

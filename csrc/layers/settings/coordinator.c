@@ -18,12 +18,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* In NAK mode, the loss of a sender's last multicast can go unnoticed for a long time. PREPARE and
- * COMMIT are therefore resent once, by unicast, after this delay. The value is a guess that exceeds
- * the normal retransmission time on most networks. */
+/* With NAK-based retransmission, the loss of a sender's last multicast can go unnoticed for a long
+ * time. After this delay, the coordinator therefore unicasts PREPARE or COMMIT once to each member
+ * that has not responded. The value is a guess, above the usual retransmission time. */
 #define RESEND_DELAY NEAP_MS(200)
 
-/* Returns the state of the member with this rank, creating it if necessary. */
+/* Returns this layer's state for the member at index `rank` of the view, creating it if needed. */
 static struct peer *member_at(const struct settings *s, uint32_t rank)
 {
   return neap_peer_state((struct neap_layer *)(uintptr_t)&s->layer, s->layer.view->members[rank]);
@@ -142,12 +142,15 @@ static void abort_round(struct settings *s, int code, const char *text)
 {
   struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_ABORT, .round = s->round.number};
   close_round(s);
-  /* After a view change (NEAP_RESET), members discard the prepared change without an ABORT. */
+  /* The code NEAP_RESET means that the view changed. No ABORT is needed then, because each member
+   * discards an uncommitted settings change when it installs a view. */
   if (code != NEAP_RESET) settings_send_all(s, &hdr, (struct neap_slice){0});
   fail_request(s, first_request(s), code, text);
 }
 
-/* Ends the commit phase. `missing` lists the members that have not confirmed the change, if any. */
+/* Ends a committed settings change and sends the result to its requester. `missing` names the
+ * members that have not confirmed the change. The result is success if `missing` is empty, and
+ * NEAP_TIMEOUT otherwise. */
 static void finish_round(struct settings *s, const char *missing)
 {
   struct request *r = first_request(s);
@@ -338,9 +341,9 @@ static void send_table_to_rank(struct settings *s, uint32_t rank)
   if (!s->layer.view->members[rank]->self) send_table(s, s->layer.view->members[rank], false);
 }
 
-/* Nothing is resent while a change is being committed, because the TABLE message could overtake the
- * COMMIT. The member would then already have the new settings, and would not answer COMMIT with the
- * DONE that the coordinator waits for. */
+/* Resends the group settings to `to` in a TABLE message, except while a change is being committed.
+ * TABLE could then overtake COMMIT. The member would ignore that COMMIT as a duplicate, and would
+ * never send the confirmation (DONE) that the coordinator waits for. */
 void settings_resend_table(struct settings *s, struct neap_peer *to)
 {
   const struct peer *p = neap_peer_state(&s->layer, to);
@@ -388,8 +391,8 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
 
 /* ---- View changes and timeouts ---- */
 
-/* After a view change, aborts a settings change that is not committed yet. A committed change only
- * stops waiting for members that have left. */
+/* Updates the settings change in progress after a view change. An uncommitted change is aborted.
+ * For a committed change, the coordinator stops expecting confirmations from members that left. */
 static void update_round_for_view(struct settings *s)
 {
   if (!s->round.committed) {

@@ -11,8 +11,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Added to a member's deadlines so that the coordinator's timeout, whose result is more precise,
- * normally arrives first. The value is a guess. */
+/* A member waits this much longer than the coordinator before it gives up on a settings change. The
+ * coordinator's timeout report, which names the unresponsive members, then normally arrives first.
+ * The value is a guess. */
 #define GRACE_PERIOD NEAP_S(1)
 
 static struct neap_slice slice_of(const char *text)
@@ -32,7 +33,8 @@ static void report_failure(
   neap_event_up(&s->layer, &event);
 }
 
-/* Fails a request that cannot even be sent to the coordinator. Returns true if it did so. */
+/* Checks whether a request to change group settings can be sent to the coordinator. If not, for
+ * example because it is too large, reports the failure to the application and returns true. */
 static bool reject_locally(struct settings *s, const struct neap_settings_request_event *event)
 {
   char text[SETTINGS_REASON_SIZE], name[NEAP_ADDR_TEXT];
@@ -99,7 +101,7 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   neap_event_up(&s->layer, &event);
 }
 
-/* True if the current group settings resulted from this local request. */
+/* Returns true if this member's request `request_id` produced the current group settings. */
 static bool is_committed(const struct settings *s, uint32_t request_id)
 {
   return request_id == s->current.request_id &&
@@ -119,8 +121,9 @@ void settings_resolve_orphans(struct settings *s)
   }
 }
 
-/* Cancels a request that has timed out. Unicasts are ordered, so a stalled coordinator that later
- * reads the request also finds this ABORT, normally before it has collected the votes. */
+/* Sends ABORT to the coordinator to cancel a change request that has timed out at this member. If
+ * the coordinator was only stalled, it will read the request and then the ABORT. That normally
+ * happens before all votes arrive, so the change is not committed. */
 static void withdraw_request(struct settings *s, uint32_t request_id)
 {
   const struct neap_view *view = s->layer.view;

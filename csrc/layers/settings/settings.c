@@ -44,8 +44,9 @@ static const struct neap_header settings_headers[] = {
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Default time to wait for all members in each phase (prepare and commit) of a change "
-           "of group-wide settings. It also limits the wait for their settings versions after a "
-           "view change. A member that reports none is assumed to have no `settings` layer."},
+           "of group-wide settings. Members also have this long after a view change to report "
+           "their settings to the coordinator. A member that has never done so is then assumed "
+           "to lack the `settings` layer, and changes are refused."},
   {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT_SIZE - 1,
     .live = NEAP_NOW,
     .doc = "Maximum total size of the group-wide settings, encoded as text; they must also fit "
@@ -185,8 +186,8 @@ static bool has_table(unsigned type)
          type == NEAP_SETTINGS_COMMIT || type == NEAP_SETTINGS_TABLE;
 }
 
-/* A settings table may store only UUIDs: other kinds of address can point into the received
- * packet. */
+/* Returns true if `addr` is a UUID. Only UUIDs are safe to store in a settings table, because other
+ * kinds of address can point into a received packet that will be freed. */
 static bool is_uuid(const struct neap_addr *addr)
 {
   return addr->kind == NEAP_ADDR_UUID;
@@ -209,7 +210,9 @@ static bool read_table(
          is_uuid(&table->requester) == has_origin;
 }
 
-/* Handles PREPARE, COMMIT, ABORT or TABLE from the coordinator. `table` is unset for ABORT. */
+/* Acts on a message from the coordinator. PREPARE makes this member vote on the settings in
+ * `table`. COMMIT and TABLE make it adopt them if they are newer than its own. ABORT discards the
+ * change that it voted for; `table` is uninitialized in that case. */
 static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
   const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
@@ -246,7 +249,7 @@ static void dispatch(struct settings *s, struct neap_msg *m)
     s->malformed++;
   else if (rank < 0 || m->from->self)
     s->stale++;
-  else if (hdr->type == NEAP_SETTINGS_REQUEST) /* A non-coordinator replies with an error. */
+  else if (hdr->type == NEAP_SETTINGS_REQUEST)
     settings_on_request(s, m->from, hdr, body);
   else if (hdr->type == NEAP_SETTINGS_ABORT && s->is_coordinator)
     settings_on_withdrawal(s, m->from, hdr->request_id);
@@ -323,8 +326,11 @@ static void settings_up(struct neap_layer *layer, struct neap_batch *batch)
       neap_batch_push(&out, m);
       continue;
     }
-    neap_pass_up(layer, &out); /* Earlier messages go up before any event that m causes. */
-    /* Messages replayed by a state transfer are meant for the application only. */
+    /* Pass up the messages that preceded `m` first, so that an event caused by `m`, such as
+     * settings_changed, does not overtake them. */
+    neap_pass_up(layer, &out);
+    /* A state transfer can deliver old multicasts again (NEAP_REPLAYED). Settings messages among
+     * them are outdated, so ignore them. */
     if (!(m->marks & NEAP_REPLAYED)) dispatch(s, m);
     neap_msg_free(m);
   }
@@ -340,9 +346,9 @@ static void pass_view(struct neap_layer *layer, const struct neap_event *event)
   neap_event_up(layer, &copy);
 }
 
-/* Recovers from a reset of the unicast connection to `peer`, which may have lost a message. The
- * coordinator resends the group settings (TABLE); any other member reports its own to the
- * coordinator again (STATUS). No timeout would detect the loss of these two messages. */
+/* Resends the group settings after a reset of the unicast connection to `peer`, which may have
+ * discarded them. The coordinator resends TABLE to a member, and a member resends STATUS to the
+ * coordinator. No timeout would detect the loss of these two messages. */
 static void on_connection_reset(struct settings *s, struct neap_peer *peer)
 {
   int rank = neap_rank(s->layer.view, peer);
@@ -395,7 +401,8 @@ static void settings_check(const struct neap_layer *layer)
   NEAP_ASSERT(s->is_coordinator || (!queued && !s->round.active));
   NEAP_ASSERT(
     !s->round.active || (queued && missing && !s->missing_statuses) || s->round.committed);
-  /* Requests wait only for a change in progress or for members to report their settings. */
+  /* A change request may stay queued for only two reasons: a two-phase commit is running, or some
+   * member has not yet reported its settings in this view. */
   NEAP_ASSERT(!queued || s->round.active || s->missing_statuses);
   NEAP_ASSERT(!(pending || queued) || s->timer.armed);
 }

@@ -19,24 +19,28 @@ enum {
   SETTINGS_TEXT_SIZE = 4096, /* Buffer size for the text of a settings table or request. */
   /* Maximum number of parameters that one group-wide change modifies. A larger change fails. */
   SETTINGS_MAX_CHANGES = 128,
-  SETTINGS_MAX_QUEUED = 256, /* Upper limit of max_queued. */
+  /* Upper limit of the max_queued parameter, which bounds the coordinator's request queue. */
+  SETTINGS_MAX_QUEUED = 256,
   /* Maximum unfinished change requests per member. Further ones fail with NEAP_WOULD_BLOCK. */
   SETTINGS_MAX_PENDING = 16,
   SETTINGS_REASON_SIZE = 1024, /* Buffer size for the explanation of a failure. */
 };
 
-/* Failure messages that both the coordinator and the requester can produce. */
+/* Error messages for a failed change of group settings. Both the coordinator and the member that
+ * requested the change use them. */
 #define SETTINGS_VIEW_CHANGED "the view changed before all members agreed; nothing was changed"
 #define SETTINGS_NOT_NEAP_FORMAT "%s: does not run Neap and cannot apply group settings"
 
-/* One version of the group settings. table.c describes the text format. */
+/* One version of the group settings, the parameter values that all members share. The text has one
+ * "layer.parameter=value" line per setting. */
 struct table {
   uint64_t epoch;           /* Version number; 0 until the first change. */
   struct neap_addr creator; /* The coordinator that committed this version. */
   /* The member that requested the change which produced this version of the settings. */
   struct neap_addr requester;
   uint32_t request_id;
-  bool undo; /* The request reverted an earlier change. */
+  /* This version of the settings resulted from a request to undo an earlier change. */
+  bool undo;
   uint32_t len;
   char text[SETTINGS_TEXT_SIZE]; /* NUL-terminated. */
 };
@@ -47,11 +51,12 @@ struct plan {
   unsigned count;
   char values[2 * SETTINGS_TEXT_SIZE]; /* Storage for the strings that `changes` points to. */
   uint32_t used;                       /* Bytes used in `values`. */
-  struct neap_text problems;           /* One line per entry that is invalid for this stack. */
+  /* Error messages, one line for each group setting that this member's stack cannot apply. */
+  struct neap_text problems;
   char problems_text[SETTINGS_REASON_SIZE];
 };
 
-/* A change request in the coordinator's queue. */
+/* A member's request to change the group settings, as queued at the coordinator. */
 struct request {
   struct neap_link link;
   struct neap_peer *requester; /* Owned reference. */
@@ -59,33 +64,41 @@ struct request {
   bool undo;
   uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
-  char text[]; /* The requested entries, NUL-terminated. */
+  /* The requested settings, as NUL-terminated text with one "layer.parameter=value" per line. */
+  char text[];
 };
 
 /* A change of the group-wide settings that this member requested and whose outcome is pending. */
 struct local_request {
   uint32_t request_id;          /* 0 if the slot is free. */
   struct neap_addr coordinator; /* The member that the request was sent to. */
-  bool orphaned;                /* The coordinator was replaced before it reported the outcome. */
+  /* The coordinator was replaced before it answered this request. The settings that the new
+   * coordinator sends will show whether the change was committed. */
+  bool orphaned;
   uint64_t deadline;
 };
 
-/* The outcome of a request, as reported in the settings_done event. */
+/* The result of a request to change group settings, as reported in the settings_done event. */
 struct outcome {
   uint32_t request_id;
   int code; /* 0, or a negative error code. */
   /* Version number of the new group settings if the change is known to be committed; otherwise
    * 0. */
   uint64_t epoch;
-  struct neap_slice text; /* The members that did not respond, or the reason for the failure. */
-  bool all_applied;       /* Every member has confirmed the change. */
+  /* After a timeout, the names of the members that did not respond. After any other failure, an
+   * error message. */
+  struct neap_slice text;
+  bool all_applied; /* Every member has confirmed the change. */
 };
 
 /* The coordinator's state for each member. */
 struct peer {
-  bool has_layer;  /* The member has ever sent STATUS, so its stack has this layer. */
+  /* The member has reported its settings (STATUS) at least once, in any view. This proves that its
+   * stack includes the settings layer. */
+  bool has_layer;
   bool has_status; /* The member has reported its settings (STATUS) in this view. */
-  /* The member has orphans: change requests that an earlier coordinator never answered. */
+  /* The member requested a settings change from an earlier coordinator and got no answer. This
+   * coordinator must send it the newest settings, which show whether the change was committed. */
   bool has_orphans;
   bool response_pending; /* The member has not yet answered the current PREPARE or COMMIT. */
 };
@@ -100,15 +113,18 @@ struct settings {
   uint64_t statuses_received, apply_failures, stale, malformed;
 
   struct table current;
-  /* This member's own values of the parameters that group settings replaced, as name=value
-   * lines. */
+  /* The values that this member's parameters had before group settings overrode them, as name=value
+   * lines. A value is restored when its group setting is removed. */
   char local_values[SETTINGS_TEXT_SIZE];
   struct local_request requests[SETTINGS_MAX_PENDING];
-  uint32_t max_payload;    /* Longest text that fits in one packet. */
-  uint64_t finished_round; /* Number of the last two-phase commit that ended in this view. */
+  uint32_t max_payload; /* Longest text that fits in one packet. */
+  /* Number of the last two-phase commit for which COMMIT or ABORT arrived in this view. A delayed
+   * PREPARE with this number or a lower one is ignored. */
+  uint64_t finished_round;
 
-  /* The settings change that this member has voted for. While stack->prepared points to `set`, the
-   * stack rejects local parameter changes that would make it invalid. */
+  /* The settings change that this member has voted for in a two-phase commit. Until the commit
+   * ends, stack->prepared points to `set`. The stack then rejects local parameter changes that
+   * conflict with the promised change. */
   struct {
     struct plan plan;
     struct neap_set set;
@@ -117,7 +133,8 @@ struct settings {
 
   bool is_coordinator;
   struct neap_link queue; /* Owned. Members' requests to change settings, oldest first. */
-  /* Members that have not reported their settings in the current view. */
+  /* Number of members that have not reported their settings to this coordinator in the current
+   * view. No change starts until it is 0, because one of them may have a newer version. */
   uint32_t missing_statuses;
   uint64_t view_installed_at;
 
@@ -125,16 +142,19 @@ struct settings {
   struct {
     uint64_t number;
     bool active;
-    bool committed;     /* False in the prepare phase, true in the commit phase. */
-    uint64_t deadline;  /* When the current phase times out. */
-    uint64_t resend_at; /* When to unicast to the members that have not responded; 0 for never. */
-    struct table table; /* The proposed settings. */
-    bool refused;       /* At least one member has voted against the change. */
+    bool committed;    /* False in the prepare phase, true in the commit phase. */
+    uint64_t deadline; /* When the current phase times out. */
+    /* When to resend PREPARE or COMMIT by unicast to the members that have not responded. The value
+     * 0 means that no resend is scheduled. */
+    uint64_t resend_at;
+    struct table table;       /* The proposed settings. */
+    bool refused;             /* At least one member has voted against the change. */
     struct neap_text reasons; /* The name and reason of each member that refused. */
     char reasons_text[SETTINGS_REASON_SIZE];
   } round;
 
-  struct neap_timer timer; /* Fires at the earliest of all deadlines. */
+  /* One timer serves all timeouts and resends of this layer. It is set to the earliest one. */
+  struct neap_timer timer;
 };
 
 NEAP_HEADER_ACCESSORS(neap_settings_ext_hdr, 0);
@@ -166,8 +186,9 @@ struct neap_peer *settings_find_jgroups_member(const struct settings *s);
 
 /* ---- table.c ---- */
 
-/* Orders two settings tables by version (epoch), then by creator. The sign of the result is as for
- * strcmp(). */
+/* Compares two versions of the group settings. Returns a negative value if `a` is older than `b`, 0
+ * if they are the same, and a positive value if `a` is newer. Equal version numbers (epochs) are
+ * ordered by the address of the coordinator that created them. */
 int settings_compare(const struct table *a, const struct table *b);
 
 /* Applies the name=value lines of `change` to the settings in `table`, and writes the resulting
@@ -183,76 +204,84 @@ uint32_t settings_count(const char *text);
 /* Appends a record with `name` and `value` to `result` for each setting in `text`. */
 void settings_describe(const char *text, struct neap_result *result);
 
-/* Computes the local parameter changes needed to go from the current group settings to the
- * well-formed table `text`. Entries that are invalid for this stack are omitted and reported in
- * plan->problems. */
+/* Fills `plan` with the parameter changes that this member must make to adopt the group settings in
+ * `text`. Applies nothing. `text` must satisfy settings_is_valid(). Settings that are invalid for
+ * this stack are omitted and reported in plan->problems. */
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);
 
-/* Makes a copy of `table` the current group settings, applies it and sends settings_changed.
- * Entries that cannot be applied to this stack are skipped with a warning. */
+/* Copies `table` into the current group settings, sets this member's parameters accordingly, and
+ * sends a settings_changed event up. Skips, with a warning, any setting that this stack rejects. */
 void settings_adopt(struct settings *s, const struct table *table);
 
 /* ---- member.c ---- */
 
-/* Submits the application's request to the coordinator. A settings_done event reports the outcome,
- * even if the request is rejected immediately. */
+/* Sends the application's request to change group settings to the coordinator. A settings_done
+ * event reports the outcome, even if the request is rejected immediately. */
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
 
 /* Ends a settings change that this member requested, and reports `outcome` in a settings_done
  * event. If the request id is unknown, only increments the `stale` counter. */
 void settings_complete(struct settings *s, const struct outcome *outcome);
 
-/* Completes this member's orphaned change requests: those sent to a coordinator that has since been
- * replaced. A request succeeds if the group settings show that it was committed, and fails with
- * NEAP_RESET otherwise. The local copy of the settings must therefore be the newest in the view. */
+/* Completes the change requests that this member sent to a coordinator that has since been
+ * replaced. A request succeeds if it produced the current group settings, and fails with NEAP_RESET
+ * otherwise. Call this only when this member has the newest settings, or a committed change could
+ * be reported as failed. */
 void settings_resolve_orphans(struct settings *s);
 
 /* Cancels this member's requests to change group settings if their deadline has passed. They fail
  * with NEAP_TIMEOUT. */
 void settings_expire_local_requests(struct settings *s, uint64_t now);
 
-/* Validates `table` against this stack and records it as the prepared change. Returns 0, or a
- * negative error code with an explanation appended to `reason`. */
+/* Checks that this member can apply the proposed group settings in `table`. If so, returns 0, and
+ * the stack rejects conflicting local parameter changes until settings_clear_prepared(). Otherwise
+ * returns a negative error code and appends an explanation to `reason`. */
 int settings_prepare(struct settings *s, const struct table *table, struct neap_text *reason);
 
 /* Forgets the settings change that this member voted for, if any, so that it no longer blocks
  * conflicting local parameter changes. */
 void settings_clear_prepared(struct settings *s);
 
-/* Handles PREPARE from the coordinator. Validates the proposed settings in `table`, stores them if
- * they are valid, and replies with a VOTE that accepts or refuses them. */
+/* Answers the coordinator's PREPARE with a VOTE. The vote accepts the proposed settings in `table`
+ * if this member can apply them. Otherwise it refuses them and gives the reason. */
 void settings_on_prepare(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table);
 
-/* Sends this member's settings table to the coordinator, which ignores repeats within a view. */
+/* Sends this member's copy of the group settings to the coordinator in a STATUS message, so that
+ * the coordinator can find the newest version. Only the first such message in each view counts. */
 void settings_send_status(struct settings *s);
 
-/* Handles a new view. Discards any uncommitted settings change and reports this member's settings
- * to the coordinator. If this member sent change requests to a previous coordinator, marks them as
- * `orphaned`, so that settings_resolve_orphans() completes them later. */
+/* Call this after a view change. Discards any uncommitted settings change and reports this member's
+ * settings to the coordinator. Requests that this member sent to a previous coordinator are
+ * flagged, so that settings_resolve_orphans() determines their outcome later. */
 void settings_member_on_view(struct settings *s);
 
 /* ---- coordinator.c ---- */
 
-/* Handles REQUEST: queues a copy of the request, or fails it if this member is not the
- * coordinator, the queue is full or the text is malformed. */
+/* Queues a copy of a member's request to change the group settings, and starts its two-phase commit
+ * if possible. Replies with an error instead if this member is not the coordinator, the queue is
+ * full or `text` is malformed. */
 void settings_on_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text);
 
-/* Handles ABORT from a requester: cancels the request unless it is already committed. */
+/* Cancels a requested settings change because `requester` has timed out and sent ABORT. A change
+ * that is already committed is not affected. */
 void settings_on_withdrawal(
   struct settings *s, const struct neap_peer *requester, uint32_t request_id);
 
-/* Handles STATUS, in which a member reports its settings table. If that table is newer than the
- * coordinator's, adopts and distributes it. If it is older, sends the member the current one. */
+/* Compares the coordinator's group settings with `table`, which the member `from` reported in a
+ * STATUS message. If the member's version is newer, the coordinator adopts and distributes it. If
+ * the member's version is older, the coordinator replies with its own. */
 void settings_on_status(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table);
 
-/* Handles VOTE. A negative code in the header is a refusal, which `reason` explains. */
+/* Records a member's vote on the proposed settings. A negative hdr->code is a refusal, explained by
+ * `reason`. After the last vote, commits the change, or aborts it if any member refused. */
 void settings_on_vote(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice reason);
 
-/* Handles DONE, a member's confirmation that it has applied the committed change. */
+/* Records a member's confirmation (DONE) that it has applied the committed settings change. After
+ * the last confirmation, reports success to the requester and starts the next queued change. */
 void settings_on_done(
   struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *hdr);
 
@@ -267,15 +296,18 @@ void settings_resend_phase(struct settings *s);
  * has reported its settings in this view. */
 void settings_process_queue(struct settings *s);
 
-/* Times out the change in progress and the queued requests if their deadlines have passed. */
+/* Ends the coordinator's active and queued settings changes whose deadline has passed. Each
+ * requester gets NEAP_TIMEOUT, or NEAP_REFUSED if a member had voted against its change. A change
+ * that was already committed stays in effect. */
 void settings_expire_queue(struct settings *s, uint64_t now);
 
 /* Frees the coordinator's queue of requested settings changes without notifying the requesters. */
 void settings_free_queue(struct settings *s);
 
-/* Handles a new view. Aborts an uncommitted settings change and drops the queued change requests of
- * departed members. A former coordinator fails all its queued requests. The coordinator starts to
- * collect the members' settings. Every member must call this before settings_member_on_view(). */
+/* Updates the coordinator's state after a view change. Aborts an uncommitted settings change and
+ * drops the requests of members that left. If this member is no longer coordinator, fails all
+ * queued requests. Also forgets which members have reported their settings, so every member must
+ * call this before settings_member_on_view() makes the first report of the new view. */
 void settings_coordinator_on_view(struct settings *s);
 
 #endif

@@ -21,7 +21,8 @@ enum { VALUE_SIZE = 256 };
 /* One name=value line of a settings table or request. The slices point into its text. */
 struct entry {
   struct neap_slice name, value;
-  bool is_removal; /* The line has no value. */
+  /* The line has a name but no "=value". It asks to remove that parameter's group setting. */
+  bool is_removal;
 };
 
 /* ---- Entries ---- */
@@ -198,15 +199,16 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
     struct neap_change change = {0};
     bool known = find_entry(s->current.text, entry.name, &old);
     bool unchanged = known && !compare_slices(old.value, entry.value);
-    /* The table may name a parameter that this stack lacks. Treat that as a problem only if the
-     * entry is new or changed, or one old entry would make this member refuse all later changes. */
+    /* The group settings may name a parameter that this stack lacks. Report that as an error only
+     * if the setting is new or changed. Otherwise one old setting would make this member refuse all
+     * later changes. */
     if (!find_attr(s, entry.name, &change, unchanged ? NULL : &plan->problems)) continue;
     if (unchanged && slice_equals(entry.value, format_current_value(&change, value))) continue;
     change.is_local = !known;
     add_change(plan, change, entry.value);
   }
-  /* A parameter that the new group settings no longer override returns to the local value that it
-   * had before the override, unless it has been changed locally since. */
+  /* For each group setting that is being removed, restore the value that the parameter had before
+   * the group set it. Skip parameters that have been changed locally in the meantime. */
   for (const char *at = s->current.text; next_entry(&at, &entry);) {
     struct neap_change change = {0};
     if (find_entry(text, entry.name, &old) || !find_entry(s->local_values, entry.name, &old))
@@ -252,8 +254,8 @@ static void warn_not_applied(struct settings *s, const char *reason)
   neap_warn(&s->layer, NULL, "cannot apply a group setting at this member: %s", reason);
 }
 
-/* Applies the planned parameter changes atomically. If the stack refuses that, applies each change
- * that it accepts. */
+/* Applies all parameter changes in `plan` atomically. If the stack rejects them as a whole, applies
+ * them one at a time and warns about each one that fails. */
 static void apply_plan(struct settings *s, const struct plan *plan, const struct table *table)
 {
   char name[NEAP_ADDR_TEXT], reason[SETTINGS_REASON_SIZE];
