@@ -106,7 +106,8 @@ static void skip_to(struct fifo *f, struct peer *p, uint64_t seqno, struct neap_
   p->next_seqno = seqno;
 }
 
-/* Skips the first gap of every sender that has buffered messages. */
+/* Stops waiting for missing messages when gap_timeout expires. For each sender, skips the first gap
+ * and delivers the buffered messages up to the next gap. */
 static void on_gap_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fifo *f = NEAP_CONTAINER_OF(timer, struct fifo, gap_timer);
@@ -141,7 +142,8 @@ static void fifo_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Orders incoming multicasts. The handler owns each message and must pass, store or free it. */
+/* Passes each sender's multicasts up in seqno order, buffering those that arrive early. Like every
+ * handler, it owns the messages in `batch` and must pass, store or free each one. */
 static void fifo_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fifo *f = (struct fifo *)layer;
@@ -200,9 +202,10 @@ static void fifo_check(const struct neap_layer *layer)
   NEAP_ASSERT(!buffered || f->gap_timer.armed);
 }
 
-/* The layer's definition. `requires`, `provides` and `breaks` name guarantees, which are checked
- * when a stack is built. JGroups does not know the fifo header, so the layer breaks "jgroups5"
- * (wire compatibility with JGroups 5). */
+/* The layer's definition. `requires` names the properties that lower layers must supply, `provides`
+ * those that this layer adds, and `breaks` those that it removes. They are checked when a stack is
+ * built. JGroups does not know the fifo header, so this layer breaks "jgroups5" (wire compatibility
+ * with JGroups 5). */
 const struct neap_class neap_fifo = {
   .name = "fifo",
   .doc = "Delivers each sender's multicasts in FIFO order, without retransmission.",

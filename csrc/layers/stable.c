@@ -1,10 +1,12 @@
-/* Message stability: finds the multicasts that all members have applied, so they can be purged.
+/* Message stability: finds the multicasts that all members have processed, so they can be purged.
  *
  * Each member sends the coordinator a vote, which is its digest: the highest applied and received
- * seqno for every sender. It votes every `interval` on average, after `max_bytes` of multicasts,
- * and on request. When all others have voted, the coordinator adds its own vote and multicasts
- * STABILITY with the minimum applied and maximum received seqnos. Every member passes the result
- * down to nakack as a STABLE event.
+ * seqno for every sender. A message is "applied" once the application has processed it.
+ *
+ * A member votes every `interval` on average, after `max_bytes` of multicasts, and on request.
+ * When all others have voted, the coordinator adds its own vote and multicasts STABILITY with the
+ * minimum applied and maximum received seqnos. Every member passes the result down to nakack as a
+ * STABLE event.
  *
  *     ann (coordinator)       bob            cho
  *       |<----- VOTE 7 5 3 ----|              |     applied seqnos from ann, bob and cho
@@ -34,11 +36,12 @@
 #include "schema/protocols.h"
 #include "wire/payload.h"
 
-/* A member delays its vote by this time multiplied by its index in the view, so that the votes do
- * not all reach the coordinator at once. */
+/* A member delays its stability vote (STABLE gossip) by this time multiplied by its index in the
+ * view, so that the votes do not all reach the coordinator at once. */
 #define RANK_DELAY NEAP_US(50)
-/* Between two votes, a member waits at least this time multiplied by the size of the view. This
- * limits the whole group to 4000 votes per second. */
+/* Between two stability votes (STABLE gossip), a member waits this time multiplied by the size of
+ * the view, or min_interval if that is shorter. The aim is at most 4000 votes per second in the
+ * whole group. */
 #define MEMBER_SPACING NEAP_US(250)
 /* The delay before a vote or a request for a stability round is repeated grows up to these limits.
  * Both values are guesses. */
@@ -64,13 +67,15 @@ static const struct neap_header stable_headers[] = {
 NEAP_HEADER_ACCESSORS(neap_stable_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_stable_ext_hdr, 1);
 
-/* The highest applied and highest received seqno of one sender's multicasts. */
+/* Progress through one sender's multicasts: the highest seqno that the application has processed
+ * (`applied`), and the highest that has arrived (`received`). */
 struct progress {
   uint64_t applied, received;
 };
 
-/* A request to delay stability. A hold caps this member's votes at a digest, so that later messages
- * are not purged. A suspension stops its votes altogether. */
+/* A request to keep multicasts from becoming stable and being purged. There are two kinds. Under a
+ * hold, this member reports no seqno above `digest` as processed. Under a suspension (`suspends`),
+ * it takes no part in stability rounds at all. */
 struct hold {
   struct hold *next;
   /* Borrowed. The layer that asked to delay stability; NULL if the application did so with the
@@ -82,14 +87,16 @@ struct hold {
    * is not known yet. */
   struct neap_digest *digest;
   bool suspends;
-  bool timed; /* A suspension with an explicit duration; its expiry is not an error. */
+  /* The requester suspended stability for an explicit duration, so the expiry causes no warning. */
+  bool timed;
   char origin_name[NEAP_NAME_MAX];
 };
 
 /* Kinds of pending request for a stability round. A higher value supersedes a lower one. */
 enum request {
   REQUEST_NONE,
-  REQUEST_ROUND, /* Satisfied by any completed stability round. */
+  /* One stability round is wanted. The request ends when the result of any round arrives. */
+  REQUEST_ROUND,
   /* The send window needs space. Rounds are requested until more of this member's own multicasts
    * have become stable, or all of them are. */
   REQUEST_SPACE,
@@ -104,51 +111,78 @@ struct stable {
   uint64_t votes_sent, votes_received, duplicate_votes, votes_skipped, rounds;
   uint64_t stability_received, stability_requests, dropped, dropped_suspended, hold_timeouts;
 
-  /* All arrays in this struct are owned, sized for this view and indexed by rank. */
-  struct neap_view *view; /* Owned reference; NULL before the first view. */
-  struct progress *input; /* Scratch digest: one just received, or this member's own vote. */
-  uint8_t *scratch;       /* Buffer for encoding a message. */
+  /* The current view: an owned reference, or NULL before the first view. The per-member arrays in
+   * this struct are owned, and are indexed by a member's position in this view (its rank). */
+  struct neap_view *view;
+  /* The digest being processed, with one entry per sender. It is either decoded from an incoming
+   * message, or built locally as this member's stability vote. */
+  struct progress *input;
+  uint8_t *scratch; /* Buffer for encoding a message. */
 
-  /* The stability round in progress at the coordinator. */
-  struct progress *combined; /* Minimum applied and maximum received seqnos of the votes so far. */
-  uint64_t *slowest;         /* For each sender, the rank of the member that is furthest behind. */
-  uint64_t *voted;           /* Nonzero for the members that have voted in this round. */
-  /* For each member, the time of its last vote, or of the view change if it has not voted since.
-   * Stored as time + 1, like the entries of `voted`, where 0 means no vote. */
+  /* The following fields describe the stability round in progress at the coordinator. In a round,
+   * each member sends one vote: a digest of the multicasts that it has processed and received. */
+
+  /* For each sender, the lowest processed and the highest received seqno that the members have
+   * reported so far in this stability round. */
+  struct progress *combined;
+  /* For each sender, the rank of the member that has processed the fewest of its multicasts. */
+  uint64_t *slowest;
+  uint64_t *voted; /* Nonzero for the members that have voted in this round. */
+  /* For each member, the time of its last stability vote, or of the view change if it has not voted
+   * since. Used to report for how long a vote has been missing. Stored as time + 1. */
   uint64_t *voted_at;
-  uint32_t votes;  /* Number of members that have voted in this round. */
-  bool collecting; /* The coordinator has asked for this round's votes with COLLECT. */
+  uint32_t votes; /* Number of members that have voted in this round. */
+  /* The coordinator has sent COLLECT to ask all members for their stability votes. A retry then
+   * asks only the members that have not answered. */
+  bool collecting;
 
   /* At the coordinator: the result of the last stability round completed in this view, if any. */
   bool has_result;
   struct progress *result;
-  uint64_t *result_slowest; /* For each sender, the rank of the member that was furthest behind. */
-  uint64_t *stalled_since;  /* For each sender, when its stable seqno last changed. */
+  /* For each sender, the rank of its slowest receiver in the last completed stability round. */
+  uint64_t *result_slowest;
+  uint64_t *stalled_since; /* For each sender, when its stable seqno last changed. */
 
-  /* The local member's votes. */
-  bool repeating_vote;  /* max_bytes triggered a vote; repeat it until STABILITY arrives. */
-  bool awaiting_digest; /* A GET_DIGEST query is outstanding. */
-  bool digest_retried;  /* The last digest was unusable and is being queried once more. */
-  bool vote_deferred;   /* A vote is due; send it once is_voting_blocked() becomes false. */
+  /* This member has seen max_bytes of multicasts, which triggers a stability vote. Votes can be
+   * lost, so the vote is repeated until the coordinator's STABILITY message arrives. */
+  bool repeating_vote;
+  /* This layer has asked nakack for the digest to send as its stability vote, and awaits the
+   * answer. */
+  bool awaiting_digest;
+  /* nakack's last digest was unusable, for example because it lacked a member of the view, and is
+   * being requested again. If the second attempt also fails, the stability vote is skipped. */
+  bool digest_retried;
+  /* A stability vote became due while voting was blocked, for example by the `suspend` operation.
+   * resume_voting() sends the vote later. */
+  bool vote_deferred;
   uint64_t last_vote_time;
-  uint64_t vote_backoff; /* Delay until the vote is next repeated. */
+  /* Delay before an unanswered stability vote is resent. It doubles with each attempt. */
+  uint64_t vote_backoff;
   /* Sends this member's vote (its STABLE gossip) every `interval` on average. */
   struct neap_timer periodic_timer;
-  struct neap_timer vote_timer;  /* Sends and repeats a vote triggered by max_bytes. */
-  struct neap_timer reply_timer; /* Sends one vote for an on-demand stability round. */
+  /* Sends a stability vote after max_bytes of multicasts, and repeats it until STABILITY
+   * arrives. */
+  struct neap_timer vote_timer;
+  /* Sends a single stability vote when a member has requested a round ahead of the periodic one. */
+  struct neap_timer reply_timer;
 
   /* This member's pending request, if any, for a stability round ahead of the periodic one. */
   enum request request;
-  uint64_t request_backoff; /* Delay until the request for a round is repeated. */
-  /* Seqno of the latest multicast that this member had sent when it last voted. */
+  /* Delay before the request for a stability round is repeated. It doubles with each attempt. */
+  uint64_t request_backoff;
+  /* Highest seqno that this member had sent at its last stability vote. Once that seqno is stable,
+   * the member stops requesting rounds to free its send window. */
   uint64_t own_sent;
   /* This member's own multicasts are stable up to this seqno. */
   uint64_t own_stable;
   struct neap_timer request_timer;
 
   struct hold *hold_list; /* Owned list of the active requests to delay stability. */
-  bool was_suspended;     /* Stability was suspended, so received votes may have been dropped. */
-  struct neap_timer hold_timer; /* Expires the entries of hold_list. */
+  /* Stability rounds were suspended, so incoming votes may have been dropped. When rounds resume,
+   * the coordinator asks the members to vote again. */
+  bool was_suspended;
+  /* Removes the requests to delay stability (hold_list) when they time out. */
+  struct neap_timer hold_timer;
 
   /* The slow receivers reported by nakack, kept for the held_back_by diagnostic operation. Owned,
    * or NULL. */
@@ -169,9 +203,9 @@ static const struct neap_attr stable_attrs[] = {
            "reset the byte count."},
   {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_MS(20), NEAP_MS(1), NEAP_S(10),
     .live = NEAP_NOW,
-    .doc = "Minimum time between this member's stability votes (STABLE gossip). The effective "
-           "minimum is at most 250 us per group member. This parameter is also the initial "
-           "delay before an unanswered vote is resent. A change applies to the next vote."},
+    .doc = "Rate limit for this member's stability votes (STABLE gossip). Votes are spaced by "
+           "this time, or by 250 us times the group size if that is shorter. This is also the "
+           "initial delay before an unanswered vote is resent. A change applies to the next vote."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
     .live = NEAP_NOW,
     .doc = "Maximum time that a join or state transfer may keep messages from becoming stable "
@@ -215,9 +249,9 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Number of stability rounds requested manually or because a send window was filling "
            "up."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
-    .doc = "Number of requests to delay the purging of multicasts that timed out. A request for a "
-           "join or state transfer (a hold) lasts at most `hold_timeout`. A suspension of "
-           "stability rounds counts only if it was ended by `max_suspend_time`."},
+    .doc = "Number of times that a request to delay the purging of multicasts timed out: a join "
+           "or state transfer exceeded `hold_timeout`, or a suspension of stability rounds was "
+           "ended by `max_suspend_time`."},
   {NEAP_COUNTER, "votes_skipped", AT(votes_skipped), "votes",
     .doc = "Number of stability votes not sent because the digest from the reliable multicast "
            "layer did not cover every member of the view, even after a retry."},
@@ -236,9 +270,9 @@ static bool is_coordinator(const struct stable *s)
   return s->view && s->view->members[0] == neap_self(&s->layer);
 }
 
-/* Returns true if this member takes no part in stability rounds. One cause is an explicit
- * suspension. The other is a hold (a request to retain the multicasts after a digest) while the
- * view has a JGroups member. Among Neap members, a hold only limits the seqnos in the votes. */
+/* Returns true if this member currently takes no part in stability rounds. That is the case when a
+ * layer or the application has suspended them. In a view with a JGroups member, it is also the case
+ * while a join or state transfer needs multicasts to be retained. */
 static bool is_suspended(const struct stable *s)
 {
   return s->suspensions || (s->hold_list && s->view && !neap_view_all_neap(s->view));
@@ -375,7 +409,8 @@ static bool decode_digest(struct stable *s, const struct neap_msg *m)
 
 /* ---- Rounds ---- */
 
-/* Starts a vote by querying the local digest. on_digest() casts it when the answer arrives. */
+/* Asks nakack for this member's digest. When the answer arrives, on_digest() sends it to the
+ * coordinator as this member's stability vote. */
 static void start_vote(struct stable *s)
 {
   if (s->awaiting_digest || !s->view) return;
@@ -471,7 +506,7 @@ static void count_vote(struct stable *s, uint32_t rank)
   apply_result(s, s->result);
 }
 
-/* Returns true if the coordinator's own vote is the only one missing. */
+/* Returns true if all members except the coordinator have voted in the current stability round. */
 static bool last_to_vote(const struct stable *s)
 {
   return !s->voted[0] && s->votes + 1 == member_count(s);
@@ -544,14 +579,17 @@ static bool build_vote(struct stable *s, const struct neap_digest *digest)
       if (cap && neap_seqno_after(s->input[i].applied, cap->delivered))
         s->input[i].applied = cap->delivered;
     }
-    /* The loop above may have lowered `applied` to a seqno from a forged digest. Do not vote if
-     * that leaves it implausibly far below `received`. */
+    /* A join or state transfer can cap the processed seqno (`applied`) with a digest from the
+     * network, which may be forged. Do not vote if the result is implausibly far below
+     * `received`. */
     if (!neap_seqno_range_valid(s->input[i].applied, s->input[i].received)) return false;
   }
   return true;
 }
 
-/* Handles the answer to GET_DIGEST by casting this member's vote. */
+/* Sends the digest in `event`, nakack's answer to GET_DIGEST, to the coordinator as this member's
+ * stability vote. The coordinator counts its own vote directly. While voting is blocked, the vote
+ * is postponed. */
 static void on_digest(struct stable *s, const struct neap_event *event)
 {
   s->awaiting_digest = false;
@@ -652,8 +690,8 @@ static void hold_free(struct stable *s, struct hold **link)
   free(h);
 }
 
-/* Sends the vote and the request for a stability round that were deferred, if any. Does nothing
- * while is_voting_blocked() is still true, for example because stability is suspended. */
+/* Sends the stability vote and the request for a round that were postponed while voting was
+ * blocked, for example by the `suspend` operation. Does nothing if voting is still blocked. */
 static void resume_voting(struct stable *s)
 {
   if (is_voting_blocked(s)) return;
@@ -666,8 +704,8 @@ static void resume_voting(struct stable *s)
   if (is_coordinator(s)) request_round(s, REQUEST_ROUND);
 }
 
-/* Warns that `h`, a hold or suspension that kept messages from becoming stable, has timed out. A
- * suspension with an explicit duration is meant to expire, so it causes no warning. */
+/* Warns that `h`, a request to keep multicasts from being purged, has timed out. A request with an
+ * explicit duration is meant to expire, so it causes no warning. */
 static void warn_expired(struct stable *s, const struct hold *h)
 {
   if (h->timed) return;
@@ -699,9 +737,9 @@ static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
   resume_voting(s);
 }
 
-/* Returns the request to delay stability (struct hold) that layer `origin` identifies by `id`,
- * creating it if necessary. `suspends` selects a request that stops votes instead of capping
- * them. */
+/* Returns the request to delay stability that layer `origin` identifies by `id`, creating it if
+ * necessary. With `suspends`, the request takes this member out of stability rounds. Otherwise it
+ * only limits the seqnos that this member reports as processed. */
 static struct hold *find_or_add_hold(
   struct stable *s, const struct neap_layer *origin, uint64_t id, bool suspends)
 {
@@ -742,9 +780,9 @@ static void remove_hold(
   resume_voting(s);
 }
 
-/* Handles a HOLD event, a request not to purge the multicasts that follow a digest. While the hold
- * lasts, this member's stability votes report no seqno above that digest. A second event with the
- * same hold_id replaces the digest and restarts hold_timeout. */
+/* Keeps the multicasts after the digest in the HOLD `event` from being purged. Until a RELEASE
+ * event or hold_timeout, this member reports none of them as processed. A second event with the
+ * same hold_id replaces the digest and restarts the timeout. */
 static void on_hold(struct stable *s, const struct neap_event *event)
 {
   struct hold *h = find_or_add_hold(s, event->origin, event->hold.hold_id, false);
@@ -770,7 +808,7 @@ static void add_suspension(
 /* The held_back_by operation lists what keeps multicasts from being purged, in this order:
  *
  * 1. Local requests to retain multicasts (holds) or to suspend stability rounds.
- * 2. Members that have not applied all of this member's multicasts, according to nakack. In nak
+ * 2. Members that have not processed all of this member's multicasts, according to nakack. In nak
  *    mode, nakack knows only the members that it polled because its window was filling up.
  * 3. At the coordinator: members that have not voted, and the slowest receiver of each sender. */
 
@@ -812,7 +850,8 @@ static void describe_lag(struct neap_result *result, const struct neap_peer *mem
   neap_result_end(result);
 }
 
-/* Lists the lagging receivers. Returns the number of members whose progress is unknown. */
+/* Appends to `result` the members that have not processed all of this member's multicasts. Omits
+ * those for which nakack has no current ack, and returns the number omitted. */
 static unsigned describe_laggards(const struct stable *s, struct neap_result *result)
 {
   unsigned unknown = 0;
@@ -827,7 +866,8 @@ static unsigned describe_laggards(const struct stable *s, struct neap_result *re
   return unknown;
 }
 
-/* Returns true if some multicast may not be stable yet, so that a missing vote matters. */
+/* Returns true if some multicast may not be stable yet. Only then does a member delay purging by
+ * not sending its stability vote. */
 static bool has_unstable_messages(const struct stable *s)
 {
   if (!s->has_result || s->bytes_since_vote) return true;
@@ -926,7 +966,7 @@ static const struct neap_op stable_ops[] = {
     "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "
     "The default duration is max_suspend_time.",
     suspend},
-  {"resume", "Ends a suspension started by `suspend` and runs any overdue round.", resume},
+  {"resume", "Resumes stability rounds after `suspend` and runs any overdue round.", resume},
   {0},
 };
 
@@ -957,7 +997,8 @@ static void on_stability(struct stable *s, const struct neap_msg *m, int rank)
   apply_result(s, s->input);
 }
 
-/* Handles a message that has one of this layer's headers. The caller frees it. */
+/* Acts on a stability message: counts a vote, passes the result of a round down, or schedules the
+ * requested round or vote. Ignores messages for another view. The caller frees `m`. */
 static void on_message(struct stable *s, const struct neap_msg *m)
 {
   const struct neap_stable_hdr *hdr = neap_stable_hdr_get(m, &s->layer);
@@ -981,8 +1022,8 @@ static void on_message(struct stable *s, const struct neap_msg *m)
   }
 }
 
-/* Discards the stability round in progress. If this member was still repeating its vote, or had
- * requested a round, it does so again in the new view. */
+/* Installs `view` and discards the stability round in progress. An unanswered vote or request for a
+ * round is sent again in the new view. */
 static void on_view(struct stable *s, struct neap_view *view)
 {
   set_view(s, view);
@@ -996,7 +1037,8 @@ static void on_view(struct stable *s, struct neap_view *view)
   if (was_repeating) schedule_vote(s, &s->vote_timer);
   if (s->request != REQUEST_NONE)
     neap_timer_reduce(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
-  /* Voting may have been suspended only because the old view had a JGroups member. */
+  /* In a view with a JGroups member, a join or state transfer blocks stability votes. That member
+   * may have left now, so send any postponed vote. */
   resume_voting(s);
 }
 
@@ -1015,7 +1057,8 @@ static int stable_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-/* Counts multicast bytes and schedules a vote once they reach max_bytes. */
+/* Adds `bytes` to the count of multicast bytes. When the count reaches max_bytes, schedules a
+ * stability vote so that the senders can purge those multicasts. */
 static void count_bytes(struct stable *s, uint64_t bytes)
 {
   s->bytes_since_vote += bytes;
@@ -1028,7 +1071,9 @@ static void stable_down(struct neap_layer *layer, struct neap_batch *batch)
   struct stable *s = (struct stable *)layer;
   uint64_t bytes = 0;
   for (const struct neap_msg *m = batch->first->to ? NULL : batch->first; m; m = m->next)
-    if (m->marks & NEAP_NO_LOOPBACK) bytes += m->len; /* stable_up() counts all other multicasts. */
+    /* Count only multicasts that are not delivered locally. stable_up() counts the others on
+     * delivery. */
+    if (m->marks & NEAP_NO_LOOPBACK) bytes += m->len;
   neap_pass_down(layer, batch);
   if (bytes) count_bytes(s, bytes);
 }
@@ -1062,7 +1107,8 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
     if (s->view != event->view.view) on_view(s, event->view.view);
     return NEAP_PASS;
   case NEAP_EVENT_GET_DIGEST:
-    if (!event->answered) return NEAP_PASS; /* A query from a higher layer. */
+    /* An unanswered event is another layer's query on its way to nakack, so let it pass. */
+    if (!event->answered) return NEAP_PASS;
     on_digest(s, event);
     return NEAP_STOP;
   case NEAP_EVENT_REQUEST_STABLE:
@@ -1096,7 +1142,9 @@ static void stable_changed(struct neap_layer *layer, const struct neap_attr *att
   if (attr->at == AT(interval)) restart_periodic_timer(s);
   if (attr->at == AT(max_bytes)) count_bytes(s, 0);
   if (s->max_bytes || !s->repeating_vote) return;
-  s->repeating_vote = false; /* max_bytes is now 0, so stop repeating the vote that it triggered. */
+  /* Setting max_bytes to 0 disables stability votes triggered by traffic, so cancel the pending
+   * one. */
+  s->repeating_vote = false;
   neap_timer_stop(&s->vote_timer);
 }
 
@@ -1139,7 +1187,7 @@ static void stable_check(const struct neap_layer *layer)
 
 const struct neap_class neap_stable = {
   .name = "stable",
-  .doc = "Finds the multicasts that all members have applied, so that senders can purge them.",
+  .doc = "Finds the multicasts that all members have processed, so that senders can purge them.",
   .requires = "multicast unicast digest",
   .requires_above = "view",
   .provides = "stable(interval!=0) stable(max_bytes!=0)",

@@ -1,6 +1,6 @@
 /* Digests, holds and state transfer support for nakack.
  *
- * A digest lists, for each sender, the highest applied and received seqnos and the mode. Joins,
+ * A digest lists, for each sender, the highest processed and received seqnos and the mode. Joins,
  * merges and state transfers use it to tell a member where to start each stream. The events
  * correspond to those of JGroups' NAKACK2:
  *
@@ -60,9 +60,9 @@ static void redeliver(
   neap_batch_push(out, m);
 }
 
-/* Replays (delivers again) messages for a state transfer from the local window, for the seqnos in
- * (from, replay_last]. The window has two kinds of delivered message: this member's own multicasts,
- * and OOB messages that were delivered ahead of a gap. Seqnos never delivered are skipped. */
+/* Passes up copies of delivered messages after seqno `from`, because the state being transferred
+ * lacks them. Covers only messages that are still in the local window: this member's own
+ * multicasts, and OOB messages that were delivered ahead of a gap. */
 static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
 {
   struct stream *replay = s->replay;
@@ -83,7 +83,7 @@ static void replay_stored(struct nakack *n, struct stream *s, uint64_t from)
 }
 
 /* Starts delivering the messages after seqno `from` a second time, because the state being fetched
- * does not include them. Replaces any earlier replay. */
+ * does not include them. Cancels any redelivery already in progress for this sender. */
 static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
 {
   bool own = s == n->own;
@@ -91,11 +91,13 @@ static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
   nakack_end_replay(n, s, true);
   /* Purged messages were processed by all members, so any transferred state includes them. */
   if (own) from = neap_max(from, s->win.low);
-  /* Compare directly: `from` is untrusted and may be too distant for neap_seqno_after(). */
+  /* `from` comes from the network and can have any value. Use a plain comparison, because
+   * neap_seqno_after() is correct only for seqnos that are less than 2^63 apart. */
   if (from >= last) return;
   if (last - from >= NEAP_RECEIPTS_SPAN) {
-    /* `from` is invalid: no sender retains this many messages. Shorten the range to replay. When
-     * asked for these messages, the sender will answer PURGED, which ends the replay. */
+    /* `from` is invalid: no sender retains this many messages. Shorten the range to a size that can
+     * be tracked. The sender will report the messages as purged, and the state transfer
+     * restarts. */
     n->stats.malformed++;
     from = last - (NEAP_RECEIPTS_SPAN - 1);
   }
@@ -157,8 +159,8 @@ void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted)
 
 /* ---- Reading the digest ---- */
 
-/* Adds the digest entry for `peer`. Its seqno does not go back when a state transfer redelivers
- * messages, because senders may have purged everything that this member confirmed earlier. */
+/* Adds the highest processed and received seqnos of `peer` to `digest`. The entry is never lower
+ * than an earlier ack or digest of this member, because the sender may have purged up to there. */
 static void add_entry(struct nakack *n, struct neap_digest *digest, struct neap_peer *peer)
 {
   struct stream *s = neap_peer_state_find(&n->layer, peer);

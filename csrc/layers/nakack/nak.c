@@ -45,7 +45,8 @@ enum {
   MAX_BACKOFF = 6,  /* NAK delays are doubled at most this many times. */
   /* Number of successful retransmissions after which one doubling of a NAK delay is undone. */
   BACKOFF_DECAY_REPAIRS = 8,
-  MAX_NAKS_PER_ROUND = 2, /* NAK messages sent at once; further gaps are requested later. */
+  /* Maximum number of NAK messages sent in one burst. Gaps that do not fit are requested later. */
+  MAX_NAKS_PER_ROUND = 2,
   /* With use_mcast_xmit_req = "auto", NAKs are multicast in views of at least this size. */
   LARGE_GROUP = 32,
 };
@@ -72,7 +73,8 @@ static bool recently_advanced(struct nakack *n, struct neap_peer *sender)
   return now - s->nak.advanced_at < THIRD_PARTY_XMIT_TIMEOUT;
 }
 
-/* Returns the destination of a unicast NAK: the sender, or a random member that keeps copies. */
+/* Returns the destination of a unicast NAK. This is the original sender, unless
+ * xmit_from_random_member is set and selects a random Neap member. */
 static struct neap_peer *nak_destination(struct nakack *n, const struct stream *s)
 {
   const struct neap_view *view = n->layer.view;
@@ -120,8 +122,9 @@ static uint32_t count_missing(const struct stream *s, uint64_t from, uint64_t *e
   return count;
 }
 
-/* Requests the missing seqnos in [from, to], oldest first, within max_outstanding and
- * MAX_NAKS_PER_ROUND. Returns the seqno up to which the range was covered. */
+/* Sends NAKs for the missing seqnos in [from, to], oldest first. Stops after MAX_NAKS_PER_ROUND
+ * NAKs, or when max_outstanding messages await retransmission. Returns the last seqno covered, so
+ * that the caller can request the rest later. */
 static uint64_t request_range(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
   uint32_t allowed =
@@ -183,9 +186,9 @@ static void add_round(struct nakack *n, struct stream *s, struct nak_round r)
   s->nak.rounds[s->nak.round_count++] = r;
 }
 
-/* Congestion control for retransmissions, which on a slow link would otherwise keep displacing each
- * other. Halves max_outstanding if less than half of the requested messages arrived; doubles it if
- * all did. */
+/* Adjusts how many retransmissions may be requested at a time (max_outstanding), so that they do
+ * not overload a slow link. Halves the limit if less than half of the requested messages arrived,
+ * and doubles it if all did. */
 static void adapt_max_outstanding(struct stream *s, uint32_t requested, uint32_t arrived)
 {
   if (arrived < requested / 2)
@@ -224,7 +227,8 @@ static void clear_rounds(struct stream *s)
   neap_timer_stop(&s->nak.retry_timer);
 }
 
-/* Returns the highest seqno worth requesting. Later ones would be dropped as out of window. */
+/* Returns the highest seqno to request in a NAK: the sender's highest known seqno, capped at the
+ * end of the receive window. A message beyond the window would be dropped on arrival. */
 static uint64_t highest_requestable(const struct nakack *n, const struct stream *s)
 {
   uint64_t max = s->win.hd + 2 * n->config.window_messages;
@@ -254,7 +258,8 @@ void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent)
   }
 }
 
-/* Starts timing a newly detected gap for the repair_time gauge, unless one is being timed. */
+/* Starts measuring how long the first newly missing message up to `seqno` takes to arrive, for the
+ * repair_time gauge. Does nothing if a measurement for this sender is already in progress. */
 static void start_repair_sample(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   uint64_t from =
@@ -276,7 +281,7 @@ void nakack_sample_repair_time(struct nakack *n, struct stream *s)
 
 void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent)
 {
-  /* A valid seqno is never further ahead of the receive window than this. */
+  /* No sender can be more than NAKACK_MAX_WINDOW_SPAN ahead, so clamp a corrupt or forged seqno. */
   uint64_t max = s->win.low + NAKACK_MAX_WINDOW_SPAN;
   if (neap_seqno_after(seqno, max)) seqno = max;
   start_repair_sample(n, s, seqno);
@@ -313,8 +318,8 @@ static void start_rtt_probe(struct nakack *n, struct stream *s, uint64_t seqno, 
   s->nak.probe_start = neap_now(&n->layer);
 }
 
-/* Periodic task for gap_delay = "tick": requests the messages that were already missing when it
- * last ran. */
+/* Sends NAKs for the messages that were already missing at the previous call. Runs every
+ * xmit_interval when the gap_delay parameter has the value `tick`, which imitates JGroups. */
 static void run_tick(struct nakack *n, struct stream *s)
 {
   clear_rounds(s);
@@ -379,7 +384,8 @@ static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
   r.interval =
     r.count && !arrived ? neap_min(2 * r.interval, n->config.xmit_interval) : retry_interval(n, s);
   s->nak.outstanding -= s->nak.outstanding < missing ? s->nak.outstanding : missing;
-  /* Cancel the RTT probe, since a response could belong to either request (Karn's algorithm). */
+  /* Cancel a round-trip measurement for this range. A retransmission could answer either the first
+   * NAK or the repeated one, so its timing would be ambiguous (Karn's algorithm). */
   if (!neap_seqno_after(s->nak.probe_seqno, r.to) && !neap_seqno_after(r.from, s->nak.probe_seqno))
     s->nak.probe_start = 0;
   uint32_t before = s->nak.outstanding;
@@ -397,7 +403,8 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, nak.retry_timer);
   if (!n->config.xmit_interval) return;
   struct nak_round *next = next_round(s);
-  /* Skip the retry if gap_delay has since been set to "tick", where gap_timer repeats NAKs. */
+  /* The gap_delay parameter may have been set to `tick` since this timer started. With that value,
+   * gap_timer sends all NAKs periodically, so no retry is sent here. */
   if (n->config.gap_delay != GAP_DELAY_TICK && next) {
     struct nak_round r = *next;
     *next = s->nak.rounds[--s->nak.round_count];
@@ -488,7 +495,8 @@ void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, boo
     s->nak.retry_successes = 0;
     if (s->nak.retry_backoff < MAX_BACKOFF) s->nak.retry_backoff++;
   }
-  /* The NAK itself was spurious only if both the original and a retransmission arrived. */
+  /* If both the original and a retransmission arrived, the message was late rather than lost. Only
+   * in that case, wait longer before the first NAK for future gaps. */
   if (is_xmit == was_repaired) return;
   n->stats.spurious_xmits++;
   s->nak.gap_successes = 0;

@@ -68,13 +68,15 @@ static const struct neap_attr nakack_attrs[] = {
            "parameter (nak or ack mode). The mode changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "xmit_interval", AT(config.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .or_zero = true, .live = NEAP_TICK,
-    .doc = "Maximum interval between NAKs for the same gap, and interval between announcements "
-           "of the highest sent seqno. 0 disables both, except when triggered manually."},
+    .doc = "Maximum interval between NAKs for the same gap. It is also the interval at which an "
+           "idle sender announces its highest seqno. With 0, NAKs and these announcements are "
+           "sent only by the `trigger_xmit` and `announce_now` operations."},
   {NEAP_PARAM, "gap_delay", AT(config.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
     .doc = "Time to wait for a missing message before sending a NAK, in case it was only "
-           "reordered. Random jitter is added, more in larger groups. 0 sends the NAK immediately. "
-           "`tick` sends NAKs only every `xmit_interval`, for gaps at least one interval old."},
+           "reordered. Random jitter is added, more in larger groups. 0 sends the NAK "
+           "immediately. The value `tick` selects the JGroups behaviour: NAKs are sent every "
+           "`xmit_interval`, for gaps at least one interval old."},
   {NEAP_PARAM, "announce_delay", AT(config.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
@@ -91,9 +93,9 @@ static const struct neap_attr nakack_attrs[] = {
            "`retransmission` parameter is `nak`. 0 repeats the announcement until all members "
            "have acked."},
   {NEAP_PARAM, "force", AT(config.force), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Allow the `retransmission` parameter to be `nak` in a stack without a stability "
-           "layer, which is otherwise rejected. To purge its send window, the sender then "
-           "requests acks whenever the window is half full."},
+    .doc = "Allow `retransmission` to be set to `nak` without a `stable` layer. This is normally "
+           "rejected, because nak mode relies on that layer to free sent messages. The sender "
+           "then frees them by requesting acks whenever its send window is half full."},
   {NEAP_PARAM, "resend_last_seqno_bytes", AT(config.resend_last_seqno_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW,
     .doc = "Number of bytes sent after which the sender announces its highest seqno, in addition "
@@ -104,15 +106,16 @@ static const struct neap_attr nakack_attrs[] = {
            "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible."},
   {NEAP_PARAM, "window_bytes", AT(config.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0",
-    .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block "
-           "at this limit. Lowering it discards nothing. `auto` (0) normally means 12MB. If the "
-           "view has JGroups members, `auto` means 60 % of the smallest known socket receive "
-           "buffer, up to 4MB."},
+    .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
+           "this limit. Lowering it discards nothing. The value `auto` (0) normally means 12MB. "
+           "If the view has JGroups members, `auto` means 60 % of the smallest known socket "
+           "receive buffer, up to 4MB."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(config.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "
-           "block at this limit. A message that arrived out of order counts as received. auto (0): "
-           "60 % of the smallest socket receive buffer in the group, up to 2MB."},
+           "block at this limit. A message that arrived out of order counts as received. The "
+           "value `auto` (0) means 60 % of the smallest socket receive buffer in the group, up to "
+           "2MB."},
   {NEAP_PARAM, "window_messages", AT(config.window_messages), "messages", 16384, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
@@ -131,9 +134,10 @@ static const struct neap_attr nakack_attrs[] = {
            "theirs. The value `auto` enables this in views of 32 or more Neap members."},
   {NEAP_PARAM, "xmit_from_random_member", AT(config.xmit_from_random_member), "", 0,
     .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Send NAKs to a random member instead of only to the sender. Members then retain "
-           "copies of each sender's multicasts (at most one send window) until they are stable; "
-           "turning this off frees them. After 5 s without progress, NAKs go to the sender only."},
+    .doc = "Send NAKs to a random member instead of only to the sender. To answer such NAKs, each "
+           "member keeps copies of other senders' multicasts until they are stable, at most one "
+           "send window per sender. Turning this off frees the copies. If a sender's highest "
+           "seqno has not risen for 5 s, NAKs go to that sender only."},
   {NEAP_PARAM, "first_seqno", AT(config.first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
     .doc = "Seqno of each member's first multicast, for testing large seqnos. Must be the same "
            "at all members."},
@@ -279,7 +283,8 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   neap_timer_stop(&s->nak.retry_timer);
   neap_timer_stop(&s->ack.timer);
   neap_window_deinit(&s->win);
-  /* `receipts` is NULL if nakack_end_replay() has moved it to the sender's live stream. */
+  /* `receipts` is NULL in a temporary stream that redelivered messages for a completed state
+   * transfer. nakack_end_replay() has passed ownership of it to the sender's regular stream. */
   if (s->receipts) neap_receipts_close(s->receipts);
   if (s->replay_receipts) neap_receipts_close(s->replay_receipts);
   *s = (struct stream){0};
@@ -347,7 +352,8 @@ void nakack_update_mode_change(struct nakack *n)
 }
 
 /* Tells the group that this member has switched between ack and nak mode, if it has not done so
- * yet. The message is postponed while the view has a JGroups member. */
+ * yet. The message is postponed while the view has a JGroups member, which would not understand
+ * it. */
 static void send_pending_mode(struct nakack *n)
 {
   if (!n->mode_change.unsent || !n->layer.view || !n->all_neap) return;
@@ -360,8 +366,9 @@ static void send_pending_mode(struct nakack *n)
   nakack_update_mode_change(n);
 }
 
-/* Handles an assignment to the `retransmission` parameter. A RECONFIG_DONE event reports completion
- * even if the value did not change. */
+/* Switches this sender to the mode (ack or nak) just assigned to the `retransmission` parameter,
+ * and tells the group. A RECONFIG_DONE event follows when all members have acked the switch or
+ * mode_timeout expires. The event is sent even if the value did not change. */
 static void change_mode(struct nakack *n)
 {
   n->mode_change.awaited = true;
@@ -519,9 +526,9 @@ static const struct neap_op nakack_ops[] = {
   {0},
 };
 
-/* Adds s->peer and its highest acked seqno to the event's list, unless it has acked all of this
- * member's multicasts. While this member requests no acks, the peer may be further ahead than that
- * seqno shows. */
+/* Adds s->peer to the event's list of slow receivers, unless it has acked all of this member's
+ * multicasts. The entry has the peer's highest acked seqno. That seqno is marked as inexact if this
+ * member is not currently asking for acks, because it may then be out of date. */
 static void add_if_lagging(
   const struct nakack *n, struct neap_get_laggards_event *event, const struct stream *s)
 {
@@ -538,7 +545,8 @@ static void add_if_lagging(
   neap_member_list_add(event->members, info);
 }
 
-/* Answers GET_LAGGARDS with the members that keep the send window from being purged. */
+/* Fills in the GET_LAGGARDS event with the members that have not confirmed all of this member's
+ * multicasts. These members keep the send window from being purged. */
 static void get_laggards(const struct nakack *n, struct neap_get_laggards_event *event)
 {
   const struct neap_view *view = n->layer.view;
@@ -752,7 +760,8 @@ static void check_own(const struct nakack *n)
   NEAP_ASSERT(n->stats.current_seqno == w->high && n->stats.highest_purged == w->low);
   NEAP_ASSERT(!n->mode_change.seqno || neap_seqno_after(n->mode_change.seqno, n->sender.min_acked));
   NEAP_ASSERT(!n->mode_change.awaited || n->mode_change.timer.armed || !n->config.mode_timeout);
-  /* The highest seqno keeps being announced for as long as a solicited ack is missing. */
+  /* The sender asks for acks by announcing its highest seqno. The announcement timer must therefore
+   * run for as long as a requested ack is missing. */
   NEAP_ASSERT(
     !nakack_solicits_acks(n) || !nakack_announcement_needed(n) || n->announce.timer.armed);
 }

@@ -21,28 +21,37 @@
 
 /* Values of the `retransmission` parameter. */
 enum {
-  NAKACK_NAK, /* Stability rounds purge the send window. */
-  NAKACK_ACK, /* Receivers send acks, which purge the send window. */
+  /* The sender frees a multicast when the `stable` layer reports that all members have processed
+   * it. */
+  NAKACK_NAK,
+  /* The sender frees a multicast when every receiver has acked it. */
+  NAKACK_ACK,
 };
 
 /* Values of the `use_mcast_xmit_req` parameter. */
 enum { NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_ON, NAKACK_MCAST_NAK_AUTO };
 
-/* Values of `votes` in a WINDOW header: whether the member takes part in stability rounds. */
+/* Values of the `votes` field, which a receiver adds to its acks. The field tells the sender
+ * whether the receiver's stack has a layer that takes part in stability rounds. */
 enum { NAKACK_VOTES_UNKNOWN, NAKACK_VOTES_YES, NAKACK_VOTES_NO };
 
 enum {
-  NAKACK_MAX_WINDOW_BYTES = 1 << 30, /* Upper limit of the parameters that are sizes. */
+  /* Upper limit of the parameters that are given in bytes, such as window_bytes. */
+  NAKACK_MAX_WINDOW_BYTES = 1 << 30,
   /* Upper limit of window_messages. The slots of a window of this size take 2 MB. */
   NAKACK_MAX_WINDOW_MESSAGES = 1 << 18,
-  /* Seqnos that a window can span: twice the largest send window, plus internal messages. */
+  /* Maximum range of seqnos in a send or receive window. A receiver accepts up to twice the largest
+   * send window. The rest is headroom for multicasts sent by protocol layers, which never block. */
   NAKACK_MAX_WINDOW_SPAN = 1 << 20,
 };
 
 /* Array sizes and limits. The values are guesses, not the result of measurements. */
 enum {
-  NAKACK_RECENT_XMITS = 1024, /* Sent retransmissions remembered to suppress repeats. */
-  /* Number of received retransmissions remembered per sender, to detect unnecessary NAKs. */
+  /* Number of sent retransmissions that are remembered, so that a burst of NAKs for one message
+   * does not retransmit it each time. */
+  NAKACK_RECENT_XMITS = 1024,
+  /* Number of received retransmissions that are remembered per sender. If a remembered message
+   * arrives again, a NAK was sent too early, and later NAKs are delayed for longer. */
   NAKACK_RECENT_REPAIRS = 64,
   /* Maximum seqnos per sender that NAKs have requested and that have not arrived. Further gaps are
    * requested later. */
@@ -53,7 +62,8 @@ enum {
   NAKACK_MAX_ROUNDS = 32,
 };
 
-/* Indexes of the JGroups header and of Neap's extension header. */
+/* Indexes of this layer's two message headers: the NAKACK header that JGroups defines, and an
+ * extension header that only Neap members understand. */
 enum { NAKACK_HDR, NAKACK_EXT_HDR };
 NEAP_HEADER_ACCESSORS(neap_nak_hdr, NAKACK_HDR);
 NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, NAKACK_EXT_HDR);
@@ -63,92 +73,142 @@ NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, NAKACK_EXT_HDR);
 /* A seqno range whose missing messages were requested together and are retried together. */
 struct nak_round {
   uint64_t from, to;
-  uint64_t interval; /* Current retry interval. */
-  uint64_t due;      /* Time of the next retry. */
+  /* Time to wait for the retransmissions before the NAK is repeated. */
+  uint64_t interval;
+  /* Time at which the NAK for this range is next repeated. */
+  uint64_t due;
   /* Number of seqnos in the range that this member requested; 0 if it has sent no NAK for them. */
   uint32_t count;
 };
 
-/* Gap detection and NAK timing for one stream. nak.c has a diagram of the first three fields. */
+/* State for detecting the missing multicasts of one sender, and for timing the NAKs that request
+ * them. nak.c has a diagram of the first three fields. */
 struct nak_state {
   uint64_t highest_requested; /* Gaps up to this seqno were requested at least once. */
-  uint64_t highest_scheduled; /* gap_timer will request the gaps up to this seqno. */
-  /* Highest seqno known to exist. Valid only while it is above the highest delivered seqno. */
+  /* When gap_timer fires, it sends the first NAK for the missing messages up to this seqno. */
+  uint64_t highest_scheduled;
+  /* Highest seqno that the sender is known to have sent. In-order delivery does not update this
+   * field, so it is meaningful only while it is above the highest delivered seqno. */
   uint64_t highest_known;
-  uint64_t stability_high;       /* Highest seqno at any member, according to stability rounds. */
-  bool unrecoverable;            /* The sender purged a missing message; no NAKs are sent. */
+  /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
+   * It reveals lost messages that no later message follows. */
+  uint64_t stability_high;
+  /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
+   * are sent until the next view or digest. */
+  bool unrecoverable;
   struct neap_timer gap_timer;   /* Sends the first NAK for new gaps. */
   struct neap_timer retry_timer; /* Repeats the NAK whose retry is due first. */
 
   struct nak_round rounds[NAKACK_MAX_ROUNDS];
   uint32_t round_count;
-  uint32_t outstanding;     /* Number of seqnos requested and not yet received. */
-  uint32_t max_outstanding; /* Limit on `outstanding`; shrinks when retransmissions are lost. */
+  uint32_t outstanding; /* Number of seqnos requested and not yet received. */
+  /* Maximum number of seqnos that may be requested and not yet received. The limit is halved when
+   * most retransmissions are lost, to relieve a congested link. */
+  uint32_t max_outstanding;
 
-  uint64_t rtt;         /* Smoothed time from NAK to retransmission; 0 if unknown. */
-  uint64_t probe_seqno; /* The requested message that is being timed for `rtt`. */
-  uint64_t probe_start; /* When probe_seqno was requested; 0 if no message is being timed. */
-  /* Another member requested probe_seqno, and this member overheard its multicast NAK. */
+  uint64_t rtt; /* Smoothed time from NAK to retransmission; 0 if unknown. */
+  /* The round-trip time is sampled on one missing message at a time, from its NAK to its
+   * retransmission. This is the seqno of that message. */
+  uint64_t probe_seqno;
+  /* Time of the NAK that started the current round-trip measurement; 0 if there is no
+   * measurement. */
+  uint64_t probe_start;
+  /* The current round-trip measurement started when another member's multicast NAK arrived here. It
+   * therefore covers only half a round trip, and the result is doubled. */
   bool probe_overheard;
-  uint64_t repair_seqno; /* The missing message that is being timed for repair_time. */
-  uint64_t repair_start; /* When repair_seqno was found missing; 0 if none is being timed. */
+  /* The repair_time gauge samples one missing message at a time, from the detection of the loss to
+   * the arrival of the message. This is the seqno of that message. */
+  uint64_t repair_seqno;
+  /* Time at which message repair_seqno was found missing; 0 if no recovery is being timed. */
+  uint64_t repair_start;
   /* The sender's highest known seqno when the last NAK was sent. While it keeps advancing, the
    * sender is known to be alive. Only then does xmit_from_random_member send NAKs to other
    * members. */
   uint64_t advanced_to;
-  uint64_t advanced_at; /* When advanced_to last changed. */
+  /* Time at which the sender's highest known seqno (advanced_to) was last seen to change. */
+  uint64_t advanced_at;
 
   uint64_t repaired[NAKACK_RECENT_REPAIRS]; /* Seqnos recently received as retransmissions. */
-  uint8_t gap_backoff;                      /* gap_delay is scaled by 2^gap_backoff. */
-  uint8_t gap_successes;                    /* Gaps filled, counted towards lowering gap_backoff. */
-  uint8_t retry_backoff;                    /* The retry interval is scaled by 2^retry_backoff. */
-  /* Counts filled gaps. At BACKOFF_DECAY_REPAIRS, it is reset and retry_backoff drops by one. */
+  /* The delay before the first NAK for a gap is gap_delay * 2^gap_backoff. The exponent rises by
+   * one when a requested message turns out to have been late rather than lost. */
+  uint8_t gap_backoff;
+  /* Counts the retransmissions that filled a gap. At BACKOFF_DECAY_REPAIRS, the count restarts and
+   * gap_backoff drops by one, which halves the delay before a first NAK. */
+  uint8_t gap_successes;
+  /* The delay before a NAK is repeated is multiplied by 2^retry_backoff. The exponent rises by one
+   * when a retransmission arrives twice, which shows that the NAK was repeated too early. */
+  uint8_t retry_backoff;
+  /* Counts the retransmissions that filled a gap. At BACKOFF_DECAY_REPAIRS, the count restarts and
+   * retry_backoff drops by one, which halves the delay before a NAK is repeated. */
   uint8_t retry_successes;
-  bool retry_backed_off; /* retry_backoff was already raised since the last retry. */
+  /* Set when a duplicate retransmission raises retry_backoff, and cleared when a NAK is repeated.
+   * One premature NAK can cause many duplicates, but must raise the backoff only once. */
+  bool retry_backed_off;
 };
 
-/* The acks that this member sends for one stream. */
+/* State of the acks that this member sends for the multicasts of one sender. */
 struct ack_state {
   uint64_t last_seqno; /* Seqno in the last ack sent. */
   /* Ack without delay once the application has processed this seqno; 0 if none. */
   uint64_t due_seqno;
   uint64_t unacked_bytes; /* Body bytes passed up since the last ack. */
-  bool solicited;         /* The sender asked for an ack; send one even without progress. */
+  /* The sender has asked for an ack. One is sent even if it only repeats the last acked seqno. */
+  bool solicited;
   struct neap_timer timer;
 };
 
 /* What is known about another member as a receiver of this member's multicasts. */
 struct remote_receiver {
-  bool in_view;              /* The member is in the current view, so its acks count. */
-  bool has_acked;            /* Since joining, the member has acked or voted for stability. */
-  bool lacks_stable;         /* The member declared that it takes no part in stability rounds. */
+  /* The member is in the current view, so sent multicasts are retained until it confirms them. */
+  bool in_view;
+  /* The member has confirmed a seqno since it joined, in an ack or through a stability round. Until
+   * a Neap member has done so, this sender keeps asking for acks. */
+  bool has_acked;
+  /* The member has reported that it takes no part in stability rounds. Nak mode relies on those
+   * rounds to free sent messages, so a switch to nak mode is normally refused. */
+  bool lacks_stable;
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
 };
 
-/* The multicasts of one member. For the local member, `win` is the send window. */
+/* A stream is the sequence of multicasts from one member, with the state needed to deliver them
+ * reliably. `win` is the receive window, or the send window in the local member's stream. */
 struct stream {
   struct neap_peer *peer; /* The sender; borrowed. */
   bool is_open;           /* nakack_stream_open() has initialized this struct. */
-  bool backpressured;     /* A message was dropped because the application is behind. */
-  uint8_t mode;           /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
-  uint32_t epoch;         /* Number of the mode change that set `mode`. */
+  /* A message from this sender was dropped because the application's queue was full. No NAKs are
+   * sent until the queue has space again. */
+  bool backpressured;
+  uint8_t mode; /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
+  /* The sender numbers its switches between ack and nak mode. This is the highest number seen so
+   * far; a switch with the same or a lower number is ignored. */
+  uint32_t epoch;
   struct neap_window win;
-  struct neap_receipts *receipts; /* Owned. Tracks how far the application has processed. */
+  /* Owned. Tracks which of the delivered messages the application has finished processing. */
+  struct neap_receipts *receipts;
   /* Do not ack or purge beyond this seqno: a joiner or a state transfer needs the later
    * messages. */
   uint64_t hold_limit;
-  uint64_t highest_published; /* Highest seqno ever confirmed in an ack or a digest. */
-  uint64_t backlog_bytes;     /* Bytes behind a gap, as last reported to flow control. */
-  uint64_t copy_bytes;        /* Delivered bytes retained for xmit_from_random_member. */
+  /* Highest seqno that this member has reported as processed, in an ack or a digest. Later digests
+   * never report less, because the sender may have purged the messages up to it. */
+  uint64_t highest_published;
+  /* Total size of the messages that wait in the receive window for an earlier, missing message.
+   * This is the value last reported to flow control, kept so that only changes are reported. */
+  uint64_t backlog_bytes;
+  /* Total size of the delivered messages that this member keeps in order to answer other members'
+   * NAKs (the xmit_from_random_member parameter). */
+  uint64_t copy_bytes;
 
-  struct stream *replay; /* Messages to redeliver after a state transfer; owned, or NULL. */
-  /* Owned, or NULL. After a state transfer, tracks how far the application has processed the
-   * redelivered messages. */
+  /* A state transfer overwrites the application's state, so delivered multicasts that the new state
+   * lacks must be delivered again. This temporary second stream fetches them. Owned, or NULL. */
+  struct stream *replay;
+  /* Some multicasts are delivered a second time because a transferred state lacks them. This tracks
+   * which of them the application has processed, so that acks do not run ahead. Owned, or NULL. */
   struct neap_receipts *replay_receipts;
-  uint64_t replay_last; /* Last seqno to redeliver after a state transfer. */
+  /* Last seqno that must be delivered a second time because a transferred state lacks it. */
+  uint64_t replay_last;
 
   struct ack_state ack;
   struct remote_receiver remote;
@@ -180,35 +240,51 @@ struct nakack_stats {
   uint64_t malformed;
 };
 
-/* Retransmission mode and send window accounting. Byte counts are sums of neap_msg.charge. */
+/* The sender's retransmission mode and the fill level of its send window. A message counts with the
+ * number of bytes that were reserved for it when it was sent (neap_msg.charge). */
 struct nakack_sender {
-  uint8_t mode;                       /* NAKACK_NAK or NAKACK_ACK. */
-  uint32_t epoch;                     /* Incremented by each mode change. */
-  uint64_t sent;                      /* Number of seqnos assigned so far. */
-  uint64_t retained, retained_bytes;  /* Messages and bytes in the send window. */
-  uint64_t max_bytes;                 /* Effective window_bytes; computed if that is `auto`. */
+  uint8_t mode; /* NAKACK_NAK or NAKACK_ACK. */
+  /* Number of the latest switch between ack and nak mode. Receivers use it to ignore stale
+   * switches. */
+  uint32_t epoch;
+  uint64_t sent;                     /* Number of seqnos assigned so far. */
+  uint64_t retained, retained_bytes; /* Messages and bytes in the send window. */
+  /* Size limit of the send window: the window_bytes parameter, or a computed size if that is
+   * `auto`. */
+  uint64_t max_bytes;
   struct neap_gate_position released; /* Total bytes and messages sent and no longer retained. */
-  uint64_t min_acked;                 /* Lowest ack of the other members; UINT64_MAX if alone. */
-  bool overflowed;                    /* The window overflowed, and the stack is about to close. */
-  uint32_t unacked_joiners;           /* Neap members that have not acked since they joined. */
+  /* All other members have confirmed this member's multicasts up to this seqno. UINT64_MAX if there
+   * is no other member. */
+  uint64_t min_acked;
+  bool overflowed;          /* The window overflowed, and the stack is about to close. */
+  uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
 };
 
-/* The total bytes and messages that had been sent when `seqno` was announced. */
+/* Maps a seqno to the total bytes and messages sent up to it. Receivers report only seqnos, so the
+ * sender needs this to work out how many bytes are still in transit. */
 struct checkpoint {
   uint64_t seqno, bytes, messages;
 };
 
 /* Limits the data in flight, which is sent but not yet received by every member. */
 struct nakack_pacing {
-  uint64_t max_bytes;               /* Effective max_in_flight_bytes, including headers. */
-  uint64_t limit;                   /* max_bytes, capped at the size of the send window. */
+  /* Maximum bytes in transit, including headers: the max_in_flight_bytes parameter, or a computed
+   * size if that is `auto`. */
+  uint64_t max_bytes;
+  /* The smaller of the limit on bytes in transit (max_bytes) and the size of the send window. */
+  uint64_t limit;
   struct neap_gate_position budget; /* Body bytes and messages allowed in flight. */
-  uint64_t mean_len;                /* Mean body length used for `budget`; 0 if unknown. */
-  uint64_t received_bytes, received_messages; /* Totals known to have reached every member. */
+  /* Mean message body length when `budget` was last computed; 0 if unknown. It determines what
+   * share of the bytes in transit is set aside for headers. */
+  uint64_t mean_len;
+  /* Total bytes and number of this member's multicasts that are known to have reached every
+   * member. */
+  uint64_t received_bytes, received_messages;
   /* This sender records a checkpoint whenever it announces its highest seqno. The checkpoint stays
    * in this ring until every member reports that it has received that seqno. */
   struct checkpoint checkpoints[NAKACK_MAX_CHECKPOINTS];
-  uint32_t first, count; /* Start and length of the ring. */
+  /* Index of the oldest entry in the `checkpoints` ring, and the number of entries in use. */
+  uint32_t first, count;
 };
 
 /* Timing of the announcements of the highest sent seqno. */
@@ -217,39 +293,56 @@ struct nakack_announce {
   uint64_t count;
   uint64_t last_send_time;
   uint64_t mean_send_gap; /* Smoothed time between sends; 0 at the start of a burst. */
-  uint64_t unacked_since; /* Since when some multicast has been unacked; 0 if none is. */
-  uint64_t bytes_sent;    /* Bytes counted towards resend_last_seqno_bytes. */
-  /* Highest seqno sent when acks were last requested because sends were about to block; else 0. */
+  /* Start of the current period in which some sent multicast has been awaiting an ack; 0 if all are
+   * acked. Used to report for how long a slow receiver has stalled. */
+  uint64_t unacked_since;
+  /* Counts sent bytes. When the count reaches the resend_last_seqno_bytes parameter, the sender
+   * announces its highest seqno and the count restarts. */
+  uint64_t bytes_sent;
+  /* When sends are about to block, the sender asks the receivers for acks. This is its highest sent
+   * seqno at the last such request. It is reset to 0 by a send that is not close to blocking. */
   uint64_t poll_seqno;
-  /* Total bytes sent when acks were last requested (see poll_seqno). Spaces out such requests. */
+  /* Total bytes sent when the sender last asked for acks to avoid blocking. It asks again after
+   * sending another quarter of the bytes allowed in transit. */
   uint64_t poll_bytes;
   struct neap_timer timer;
 };
 
 /* A change of this sender's `retransmission` mode (ack or nak) that is in progress. */
 struct nakack_mode_change {
-  bool unsent; /* MODE is not sent yet, because the view has a JGroups member. */
+  /* The group has not been told of the new mode yet. The MODE message that does so is postponed
+   * until there is a view without JGroups members, which would not understand it. */
+  bool unsent;
   /* The reconfig_done event, which reports the result of the change, has not been sent yet. */
   bool awaited;
-  uint64_t seqno; /* Seqno of the latest MODE message; 0 once all have acked it. */
+  /* Seqno of the multicast that told the group of the new mode; 0 once all members have acked
+   * it. */
+  uint64_t seqno;
   /* Reports a timeout if some member has not acked the new mode within mode_timeout. */
   struct neap_timer timer;
 };
 
-/* Receive state that is shared by all streams. */
+/* Receive state that is not specific to one sender. */
 struct nakack_receiver {
   uint64_t capacity; /* Receive window advertised to each sender, in bytes. */
-  /* turn_bytes is the number of bytes passed up in one turn (one pass over the stack's queued
-   * work). `turn` is the value of stack->turns that identifies that turn. */
+  /* turn_bytes counts the bytes passed up in the current turn (one pass over the stack's queued
+   * work). They have not reached the application's queue yet, but will need space there. The count
+   * restarts when `turn` differs from stack->turns. */
   uint64_t turn, turn_bytes;
-  uint8_t votes; /* Cached NAKACK_VOTES_*: whether this stack votes for stability. */
+  /* Caches whether this stack takes part in stability rounds, as a NAKACK_VOTES_* value. */
+  uint8_t votes;
   uint64_t votes_checked_at;
-  struct neap_batch early;              /* Messages received before the first view; owned. */
-  struct neap_timer backpressure_timer; /* Polls until the application has caught up. */
-  struct neap_timer stability_timer;    /* Delays NAKs for gaps revealed by a stability round. */
+  struct neap_batch early; /* Messages received before the first view; owned. */
+  /* Runs after multicasts were dropped because the application's queue was full. It checks the
+   * queue periodically, and requests the dropped messages once there is space. */
+  struct neap_timer backpressure_timer;
+  /* Runs when a stability round shows that other members have messages that this member lacks. The
+   * NAKs wait for this timer, because the messages may still be on their way. */
+  struct neap_timer stability_timer;
 };
 
-/* A recent retransmission. Members are stored as their peer table index + 1; 0 is none. */
+/* Records a retransmission, so that further NAKs for the message can be ignored while it is in
+ * transit. A member is stored as its index in the peer table plus 1; 0 means no member. */
 struct recent_xmit {
   uint64_t seqno, time;
   uint32_t stream;        /* The original sender. */
@@ -269,22 +362,31 @@ struct nakack {
   struct nakack_config config;
   struct nakack_stats stats;
 
-  struct stream *own;    /* The local member's stream; borrowed from the peer table. */
-  bool all_neap;         /* The view has only Neap members, so extensions can be used. */
-  bool awaiting_state;   /* A state transfer to this member is in progress. */
-  bool replay_caught_up; /* REPLAY_CAUGHT_UP was sent for the current state transfer. */
+  /* The send window and other state of this member's own multicasts; borrowed from the peer
+   * table. */
+  struct stream *own;
+  /* The view has no JGroups member, so Neap's protocol extensions can be used. */
+  bool all_neap;
+  bool awaiting_state; /* A state transfer to this member is in progress. */
+  /* During a state transfer, delivered multicasts that the new state lacks are passed up again.
+   * This flag is set once the REPLAY_CAUGHT_UP event has reported that all of them were passed up,
+   * so that the event is not repeated. */
+  bool replay_caught_up;
 
   struct nakack_sender sender;
   struct nakack_pacing pacing;
   struct nakack_announce announce;
   struct nakack_mode_change mode_change;
   struct nakack_receiver receiver;
-  struct hold *holds; /* Owned array of requests to retain messages; grows on demand. */
+  /* Requests to keep multicasts from being purged, because a join or state transfer needs them. The
+   * array is owned and grows on demand. */
+  struct hold *holds;
   uint32_t hold_capacity;
   struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
 
-/* Returns the header variant (NAKACK2 or NAKACK4) for data and NAKs of a stream in `mode`. */
+/* Returns the JGroups header format for data and NAKs: NAKACK4 if the sender's `mode` is
+ * NAKACK_ACK, otherwise NAKACK2. */
 static inline uint8_t nakack_variant(uint8_t mode)
 {
   return mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
@@ -312,8 +414,9 @@ static inline uint64_t nakack_progress(const struct nakack *n, const struct stre
   return n->awaiting_state && s != n->own ? s->win.hd : nakack_highest_applied(s);
 }
 
-/* Returns the highest seqno that may be acked: nakack_progress(), or less while messages are
- * retained for a joiner or a state transfer. */
+/* Returns the highest seqno that this member may ack to the sender of `s`. This is normally the
+ * last message that the application has processed (see nakack_progress()). It is lower while a
+ * joiner or state requester needs messages that an ack would let the sender purge. */
 static inline uint64_t nakack_ackable(const struct nakack *n, const struct stream *s)
 {
   return neap_min(nakack_progress(n, s), s->hold_limit);
@@ -325,7 +428,8 @@ static inline bool nakack_has_gap(const struct stream *s)
   return neap_seqno_after(s->nak.highest_known, s->win.hd);
 }
 
-/* Returns `step` times this member's rank. Delaying by it keeps members from sending at once. */
+/* Returns a delay of `step` nanoseconds times this member's index in the view. Each member gets a
+ * different delay, so members that react to the same event do not all send at the same moment. */
 static inline uint64_t nakack_stagger(const struct nakack *n, uint64_t step)
 {
   int rank = neap_rank(n->layer.view, neap_self(&n->layer));
@@ -344,8 +448,9 @@ void nakack_stream_close(struct nakack *n, struct stream *s);
  * between ack and nak mode. If all have acked, reports that the switch is complete. */
 void nakack_update_mode_change(struct nakack *n);
 
-/* Handles the MODE message `m`, with which another sender switches between ack and nak mode. Called
- * when `m` is the next message to deliver from that sender. Takes ownership of `m`. */
+/* Records that the sender of `s` has switched between ack and nak mode, and arranges an ack to
+ * confirm the switch. `m` is the MODE message that announces the switch; it must be the next
+ * message to deliver from that sender. Takes ownership of `m`. */
 void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
 
 /* ---- sender.c ---- */
@@ -356,25 +461,28 @@ void nakack_send(struct nakack *n, struct neap_batch *batch);
 /* Multicasts one internal message reliably, without local delivery. Takes ownership of `m`. */
 void nakack_send_internal(struct nakack *n, struct neap_msg *m);
 
-/* Frees the sent messages that every member, including this one, has applied. */
+/* Frees the multicasts in the send window that every member, including this one, has processed. The
+ * freed space allows blocked sends to continue. */
 void nakack_purge(struct nakack *n);
 
-/* Recomputes the window and in-flight limits from the parameters and the view. */
+/* Recomputes the two limits at which sends block: the size of the send window, and the bytes that
+ * may be in transit. Both depend on the parameters and on the members' receive buffers. */
 void nakack_update_limits(struct nakack *n);
 
-/* Handles a view change at the sender. Recomputes the limits on the send window and on the data in
- * flight, and purges the messages that only departed members still needed. */
+/* Adapts the sender to a new view. Recomputes the limits on the send window and on the data in
+ * transit, and purges the messages that only departed members still needed. */
 void nakack_sender_on_view(struct nakack *n);
 
 /* Returns true if this sender currently asks for acks when it announces its highest sent seqno.
  * It always does in ack mode. In nak mode it does so only when needed, as during a mode change. */
 bool nakack_solicits_acks(const struct nakack *n);
 
-/* Returns true if another member has not acked all multicasts and xmit_interval is not 0. */
+/* Returns true if there is reason to announce the highest sent seqno, because another member has
+ * not acked it yet. Returns false if xmit_interval is 0, which disables timed announcements. */
 bool nakack_announcement_needed(const struct nakack *n);
 
-/* Multicasts the highest sent seqno. In nak mode, also requests a stability round if the send
- * window is more than half full. */
+/* Multicasts the highest sent seqno, so that receivers can detect lost messages. If the send window
+ * is more than half full in nak mode, also requests a stability round to free space. */
 void nakack_announce(struct nakack *n);
 
 /* Schedules an announcement of this member's highest sent seqno after new members have joined. It
@@ -391,22 +499,28 @@ void nakack_update_announce_timer(struct nakack *n);
 /* Timer callback that announces the highest sent seqno. */
 neap_timer_fn nakack_on_announce_timer;
 
-/* Handles the ack `m` for `seqno`. `s` is the acking member's stream, or NULL if it has none. */
+/* Records that the sender of the ack `m` has confirmed this member's multicasts up to `seqno`, and
+ * frees those that all members have now confirmed. `s` is the state kept for the acking member, or
+ * NULL if there is none. An ack from a non-member is ignored. */
 void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno);
 
-/* Treats a stable seqno of the local stream as an ack from every member. */
+/* Records that every member has processed this member's multicasts up to `seqno`, and purges the
+ * send window accordingly. Called with the result of a stability round. */
 void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno);
 
-/* Handles the NAK `m`. If it asks this member for messages, retransmits them. If it is a multicast
- * NAK meant for another sender, suppresses this member's own NAK for the same messages. */
+/* Retransmits the messages that the NAK `m` requests from this member. If `m` is a multicast NAK
+ * meant for another sender, suppresses this member's own NAK for the same messages instead. */
 void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *hdr);
 
 /* ---- receiver.c ---- */
 
-/* Processes a batch of messages from one sender. Takes ownership of the messages. */
+/* Receives a batch of messages from one sender. Passes multicasts up in seqno order, buffers those
+ * that follow a gap and drops duplicates. NAKs, acks and other control messages are consumed. Takes
+ * ownership of the messages. */
 void nakack_receive(struct nakack *n, struct neap_batch *batch);
 
-/* Processes the messages that were queued before the first view. */
+/* Empties the queue of multicasts that arrived before the first view. Each is delivered, buffered
+ * or dropped as if it had just arrived. Called when the first view is installed. */
 void nakack_receive_early(struct nakack *n);
 
 /* Sends a STORED event, which tells the rsvp layer that the synchronous message `m` has arrived.
@@ -415,29 +529,33 @@ void nakack_receive_early(struct nakack *n);
 void nakack_notify_stored(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new);
 
-/* Returns true if the window entry at `seqno` stands for an OOB message already passed up. */
+/* Returns true if the window entry at `seqno` is a placeholder. An OOB message is passed up on
+ * arrival, and leaves a placeholder so that it is neither requested nor delivered again. */
 bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno);
 
-/* Frees the messages up to seqno `to` that were retained for xmit_from_random_member. */
+/* Frees this member's copies of another sender's delivered multicasts, up to seqno `to`. The copies
+ * are kept to answer other members' NAKs when xmit_from_random_member is set. */
 void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to);
 
-/* Call it when the seqno that may be acked (nakack_ackable) may have changed. Purges the send
- * window if `s` is this member's own stream; otherwise sends or schedules an ack. */
+/* Sends or schedules an ack to the sender of `s` if one is due. For this member's own multicasts,
+ * purges the send window instead. Call it whenever the result of nakack_ackable() may have changed,
+ * for example after the application has processed messages. */
 void nakack_on_progress(struct nakack *n, struct stream *s);
 
-/* Handles the result of a stability round. In each entry, `delivered` is the minimum over all
+/* Frees the multicasts that a stability round has found stable, and schedules NAKs for those that
+ * only other members have received. In each entry of `digest`, `delivered` is the minimum over all
  * members and `received` is the maximum. */
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 
-/* Timer callbacks. The ack timer sends a delayed ack. The backpressure timer checks whether the
- * application has caught up. The stability timer starts the recovery of missing messages that a
- * stability round has revealed. */
+/* Timer callbacks. The ack timer sends a delayed ack. The backpressure timer requests dropped
+ * messages again once the application's queue has space. The stability timer schedules NAKs for
+ * missing messages that a stability round has revealed. */
 neap_timer_fn nakack_on_ack_timer, nakack_on_backpressure_timer, nakack_on_stability_timer;
 
 /* ---- nak.c ---- */
 
-/* Starts the appropriate NAK timer if the stream has a gap. With `urgent`, a first NAK waits only
- * for its random jitter and not for gap_delay. */
+/* Schedules a first or repeated NAK if messages from the sender of `s` are missing. A first NAK
+ * normally waits for gap_delay plus a random time; with `urgent`, it waits only the random time. */
 void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent);
 
 /* Records that the sender has sent at least up to `seqno`, and schedules a NAK for any missing
@@ -455,26 +573,31 @@ void nakack_send_naks_now(struct nakack *n, struct stream *s);
  * An interval of 0 stops them. */
 void nakack_on_xmit_interval_changed(struct nakack *n);
 
-/* Updates the repair_time gauge (from detecting a gap to filling it) if the message being timed has
- * arrived. nak.repair_start must be set. */
+/* Ends the timing of a loss if the missing message s->nak.repair_seqno has arrived. The time since
+ * the loss was detected is averaged into the repair_time gauge. Call only while a loss is being
+ * timed (s->nak.repair_start is nonzero). */
 void nakack_sample_repair_time(struct nakack *n, struct stream *s);
 
-/* Updates the RTT estimate if `seqno`, which has just arrived, is being timed. `is_xmit` is true if
- * the message arrived as a unicast retransmission. */
+/* Called when message `seqno` arrives. If the NAK for that message started a round-trip
+ * measurement, updates s->nak.rtt with the elapsed time. `is_xmit` is true if the message arrived
+ * as a unicast retransmission. */
 void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
 
-/* Counts a retransmission that filled a gap, and gradually lowers the NAK backoff. */
+/* Records that the missing message `seqno` arrived as a retransmission. If the NAK delays were
+ * lengthened after unnecessary NAKs, they are halved again on every BACKOFF_DECAY_REPAIRS calls. */
 void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno);
 
 /* Counts a duplicate of message `seqno`; `is_xmit` is true if it is a retransmission. If the
  * duplicate shows that a NAK was sent or repeated too early, lengthens the delay of later NAKs. */
 void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
 
-/* Treats another member's multicast NAK for [from, to] as if this member had sent it. */
+/* Suppresses this member's pending NAK for the seqnos [from, to], because another member has just
+ * multicast a NAK for them. Schedules a retry in case the retransmissions do not arrive here. */
 void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to);
 
-/* Handles a notice that the sender has purged all messages up to `low`. If one of them is missing
- * here, stops sending NAKs for the stream until the next view or digest. */
+/* Called when the sender reports that it has purged its messages up to seqno `low`. If this member
+ * still lacks one of them, the gap cannot be filled, so NAKs to that sender stop until the next
+ * view or digest. */
 void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low);
 
 /* Timer callbacks. The gap timer sends the first NAK for newly missing messages. The retry timer
@@ -483,8 +606,9 @@ neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
 
 /* ---- digest.c ---- */
 
-/* Returns a new digest, owned by the caller, for `member`. If `member` is NULL, it covers the view
- * in rank order, or all open streams before the first view. */
+/* Returns a new digest with the highest seqnos that this member has processed and received from
+ * `member`. If `member` is NULL, the digest lists every member of the view in order, or every known
+ * sender before the first view. The caller owns the digest. */
 struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member);
 
 /* Adjusts the receive windows to a digest. `kind` is one of:
@@ -502,35 +626,43 @@ void nakack_set_digest(
  * application has processed every message that it has confirmed in an ack or digest. */
 bool nakack_can_provide_state(const struct nakack *n);
 
-/* Keeps the messages after `digest` from being acked or purged until nakack_release(id). Replaces
- * an earlier hold with the same id. Takes ownership of `digest`. */
+/* Retains the multicasts with seqnos above `digest` for a joiner or state requester: this member
+ * neither acks nor purges them until nakack_release() is called with the same `id`. A second call
+ * with that `id` replaces the digest. Takes ownership of `digest`. */
 void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest);
 
-/* Undoes nakack_hold(), so that acks and purging can advance. Ignores an unknown id. */
+/* Cancels the request to retain multicasts that nakack_hold() registered under `id`, so that they
+ * can be acked and purged again. Ignores an unknown id. */
 void nakack_release(struct nakack *n, uint64_t id);
 
-/* Returns the highest seqno of `peer` that may be acked or purged while nakack_hold() retains the
- * later messages. Returns UINT64_MAX if no such request covers `peer`. */
+/* Returns the highest seqno from `peer` that may be acked or purged without losing messages that a
+ * joiner or state requester needs (see nakack_hold()). Returns UINT64_MAX if there is no limit. */
 uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer);
 
-/* Checks whether the duplicate `m` must be redelivered for a state transfer. If so, takes ownership
- * of `m`, appends the messages that became deliverable to `out` and returns true. */
+/* Accepts the duplicate multicast `m` if it must be delivered again because the state being
+ * transferred lacks it. In that case, takes ownership of `m`, appends the messages that are now in
+ * order to `out` and returns true. Otherwise returns false, and the caller keeps `m`. */
 bool nakack_replay_accept(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out);
 
-/* Ends the replay (redelivery for a state transfer) of the multicasts of stream `s`, if one is in
- * progress. Unless `aborted` is set, this member's acks for `s` do not advance until the
- * application has processed the replayed messages. */
+/* Frees s->replay, if it exists. That temporary stream delivers multicasts a second time because a
+ * transferred state lacks them. Unless the transfer was `aborted`, acks to the sender do not
+ * advance until the application has processed those multicasts again. */
 void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
 
-/* Sends REPLAY_CAUGHT_UP, once per state transfer, when all messages to redeliver have arrived. */
+/* During a state transfer, delivered multicasts that the new state lacks are fetched and passed up
+ * again. If none is missing any more, this function sends the REPLAY_CAUGHT_UP event, which allows
+ * the transfer to complete. It does so only once per transfer. */
 void nakack_notify_if_caught_up(struct nakack *n);
 
 /* Called after messages were passed up during a state transfer. Sends the acks that are now due.
- * Also sends REPLAY_CAUGHT_UP once all multicasts to be redelivered have been passed up. */
+ * Also calls nakack_notify_if_caught_up(), because the transfer may have been waiting for those
+ * messages. */
 void nakack_on_transfer_progress(struct nakack *n);
 
-/* Returns to normal operation after the awaited state was installed or its transfer `aborted`. */
+/* Called when a state transfer to this member has completed or was `aborted`. Stops fetching old
+ * multicasts for redelivery, and tells the higher layers with a REPLAY_END event. From then on,
+ * messages are again acked only after the application has processed them. */
 void nakack_end_state_transfer(struct nakack *n, bool aborted);
 
 #endif

@@ -16,10 +16,12 @@
 #include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
 
-/* Header type of the window entry for an OOB message that was already passed up. Never sent. */
+/* An OOB message is passed up on arrival. A copy with this header type stays in the receive window,
+ * so that the message is neither requested nor delivered again. The type is never sent. */
 enum { TYPE_PLACEHOLDER = 0 };
 
-/* Delay per rank before a solicited ack, so that the acks do not all reach the sender at once. */
+/* When a sender asks for acks, each member waits this time multiplied by its index in the view, so
+ * that the acks do not all reach the sender at once. */
 #define ACK_STAGGER NEAP_US(50)
 /* How long to cache whether this stack has a layer that votes in stability rounds. The answer is
  * cached because finding it requires inspecting every layer. */
@@ -104,8 +106,9 @@ static void notify_if_rsvp(struct nakack *n, struct neap_msg *m, bool in_order, 
   nakack_notify_stored(n, m, neap_nak_hdr_get(m, &n->layer)->seqno, in_order, is_new);
 }
 
-/* Appends the next in-order message to `out`. Consumes it instead if it is a mode change or the
- * placeholder of an OOB message that was already delivered. */
+/* Appends `m`, the sender's next message in seqno order, to `out` for delivery. Two kinds of
+ * message are freed instead: an OOB message that was already delivered on arrival, and a notice of
+ * a switch between ack and nak mode, which takes effect here. */
 static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, struct neap_batch *out)
 {
   const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
@@ -180,7 +183,8 @@ static void buffer_message(struct nakack *n, struct stream *s, struct neap_msg *
   n->stats.buffered++;
 }
 
-/* Delivers an OOB message immediately and buffers a placeholder under its seqno. */
+/* Appends the OOB message `m` to `out` without waiting for earlier messages. A marked copy stays in
+ * the receive window, so that the seqno is neither requested nor delivered again. */
 static void deliver_oob(
   struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
@@ -194,7 +198,7 @@ static void deliver_oob(
   neap_batch_push(out, m);
 }
 
-/* Returns the body bytes that are buffered behind a gap. */
+/* Returns the total body size of the messages that wait for an earlier, missing message. */
 static uint64_t buffered_bytes(const struct stream *s)
 {
   return s->win.bytes - s->copy_bytes;
@@ -221,7 +225,9 @@ static bool is_out_of_window(
          buffered_bytes(s) + len > 2 * n->sender.max_bytes;
 }
 
-/* Handles a data message, which is a unicast retransmission if `is_xmit`. Takes ownership. */
+/* Delivers the multicast `m` by appending it to `out`, or buffers it until earlier messages arrive.
+ * Drops it if it is an unneeded duplicate, is too far ahead, or does not fit in the application's
+ * queue. `is_xmit` is true for a unicast retransmission. Takes ownership of `m`. */
 static void on_data(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out)
 {
@@ -276,8 +282,8 @@ static void on_unknown_sender(struct nakack *n, struct neap_msg *m)
   }
 }
 
-/* Handles and frees a sender's notice that requested messages are already purged. It is the only
- * valid message that has Neap's extension header but no NAKACK header. */
+/* Validates and frees `m`, a sender's notice that it has already purged the requested messages. If
+ * this member still lacks one of them, it stops sending NAKs to that sender. */
 static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
@@ -288,9 +294,9 @@ static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg 
   neap_msg_free(m);
 }
 
-/* Handles an announcement of the sender's highest seqno. If the sender asks for an ack
- * (`solicits_ack`), one is sent promptly. If the application has not processed `seqno` yet, a
- * second ack follows when it has. */
+/* Schedules NAKs for any missing messages up to `seqno`, which the sender has announced as its
+ * highest. If the sender asks for an ack (`solicits_ack`), one is sent promptly. If the application
+ * has not processed `seqno` yet, a second ack follows when it has. */
 static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, bool solicits_ack)
 {
   n->stats.announcements_received++;
@@ -303,7 +309,8 @@ static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, 
   neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
 }
 
-/* Handles and frees a NAK, an announcement or an ack. `s` is NULL for an unknown sender. */
+/* Passes the control message `m` (a NAK, an ack or a highest-seqno announcement) to its handler,
+ * then frees it. `s` is NULL for an unknown sender. */
 static void on_control(
   struct nakack *n, struct stream *s, struct neap_msg *m, const struct neap_nak_hdr *hdr)
 {
@@ -321,7 +328,8 @@ static void on_control(
   neap_msg_free(m);
 }
 
-/* Handles one message of any type, appending deliverable messages to `out`. Takes ownership. */
+/* Passes the incoming message `m` to the handler for its header type. Messages that become ready
+ * for delivery are appended to `out`. Takes ownership of `m`. */
 static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *out)
 {
   struct stream *s = stream_of(n, m->from);
@@ -361,7 +369,8 @@ static void infer_jgroups_mode(struct nakack *n, struct stream *s, const struct 
 
 /* ---- Fast path for runs of consecutive seqnos ---- */
 
-/* Selects messages by the headers that they carry: (m->present & mask) == expected. */
+/* Tests which headers a message carries. m->present has one bit per header, and a message matches
+ * if (m->present & mask) == expected. */
 struct header_filter {
   uint64_t mask, expected;
 };
@@ -476,9 +485,10 @@ void nakack_receive_early(struct nakack *n)
 
 /* ---- Sending acks ----
  *
- * Acks are cumulative. In ack mode, one is sent within ack_delay of applying a message, or at once
- * when it covers an eighth of window_messages or a quarter of the in-flight limit. In either mode,
- * one is sent when an announcement solicits it and when a MODE message has been applied. */
+ * Acks are cumulative. In ack mode, one is sent within ack_delay after the application processes a
+ * message. It is sent at once if it covers an eighth of window_messages or a quarter of the bytes
+ * allowed in transit. In both ack and nak mode, a receiver also acks when the sender asks it to,
+ * and to confirm that the sender has switched modes. */
 
 /* Returns NAKACK_VOTES_YES if this member takes part in stability rounds, else NAKACK_VOTES_NO. */
 static uint8_t local_votes(struct nakack *n)

@@ -1,7 +1,7 @@
 /* The sending side of nakack: send window, pacing, announcements of the highest seqno, acks and
  * retransmission.
  *
- * Each multicast gets the next seqno and stays in the send window until all members have applied
+ * Each multicast gets the next seqno and stays in the send window until all members have processed
  * it. The window and the transport share the message; a clone is delivered locally.
  *
  * The send gate (core/gate.h) keeps the window from overflowing. It counts the bytes and messages
@@ -19,7 +19,8 @@ enum {
   /* A receiver that advertises a smaller buffer is assumed to have this many bytes, about one
    * datagram, so that the sender can always make progress. */
   MIN_RECEIVE_WINDOW = 64000,
-  /* More data in flight does not raise throughput, and retransmissions would queue behind it. */
+  /* Upper limit on the bytes in transit when max_in_flight_bytes is `auto`. More does not raise
+   * throughput, and retransmissions would queue behind the extra data. */
   MAX_AUTO_IN_FLIGHT = 2000000,
   /* Send window for window_bytes = auto: about what a loopback interface carries in the time needed
    * to recover from two losses. */
@@ -35,8 +36,8 @@ enum {
  *     --- received by all ---|=========== in flight ===========|
  *                        checkpoint       checkpoint        win.high
  *
- * Pacing uses received rather than applied seqnos. Messages buffered behind a gap have already left
- * the socket buffer, and waiting for them to be applied would stall the sender on every loss.
+ * Pacing uses received, not processed, seqnos. Messages buffered behind a gap have already left
+ * the socket buffer, and waiting for their delivery would stall the sender on every loss.
  *
  * JGroups members do not report received seqnos. With one in the view, pacing is off and the
  * automatic send window shrinks to the receive window instead.
@@ -81,10 +82,10 @@ static uint64_t mean_len(const struct nakack *n)
   return n->sender.retained ? n->sender.retained_bytes / n->sender.retained : n->pacing.mean_len;
 }
 
-/* Recomputes pacing.budget, the amount of data that may be in transit. Returns the cumulative byte
- * and message counts at which sends must block. The byte count covers only message bodies, so the
- * budget is reduced to leave socket buffer space for the headers. That calculation needs the mean
- * body length; until it is known, the number of messages is limited instead. */
+/* Returns the totals of sent bytes and messages at which sends must block because too much data is
+ * in transit. Also stores the amount allowed in transit in pacing.budget. Only body bytes are
+ * counted, so the limit is reduced by the share that headers take at the mean body length. While
+ * that length is unknown, the number of messages is limited instead. */
 static struct neap_gate_position compute_pacing_limit(struct nakack *n)
 {
   struct neap_gate_position limit = {UINT64_MAX, UINT64_MAX};
@@ -206,7 +207,8 @@ static bool window_above_high_water(const struct nakack *n)
          n->sender.retained > n->config.window_messages / 2;
 }
 
-/* Returns true if sends may soon block on the window or the in-flight limit unless acks arrive. */
+/* Returns true if sends may soon block unless acks arrive: the send window is more than half full,
+ * or the data in transit exceeds a quarter of its limit. */
 static bool near_send_limit(const struct nakack *n)
 {
   return window_above_high_water(n) || in_flight_above_high_water(n);
@@ -231,7 +233,9 @@ static bool near_send_limit(const struct nakack *n)
  * round trip. */
 #define URGENT_INTERVAL NEAP_MS(1)
 enum {
-  MAX_DOUBLINGS = 20, /* Keeps the backoff shift from overflowing. */
+  /* Maximum number of times that the announcement interval is doubled; prevents an integer
+   * overflow. */
+  MAX_DOUBLINGS = 20,
   /* Longest interval between announcements of the highest sent seqno, as a multiple of
    * xmit_interval. The value is a guess. */
   MAX_INTERVAL_FACTOR = 16,
@@ -340,7 +344,8 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
 void nakack_announce_to_joiners(struct nakack *n)
 {
   if (!nakack_announcement_needed(n)) return;
-  /* If the announcements of the highest seqno have ended, set their count so that one remains. */
+  /* An idle sender announces its highest seqno only max_times times. If it has already stopped,
+   * lower the count so that it sends one more announcement for the new members. */
   uint64_t max_times = n->config.resend_last_seqno_max_times;
   if (!n->announce.timer.armed) n->announce.count = max_times > 1 ? max_times - 1 : 0;
   neap_timer_reduce(
@@ -382,8 +387,9 @@ static bool reserve_window(struct nakack *n, uint64_t count)
   return false;
 }
 
-/* Appends a clone of `m` to `loopback` for local delivery. If `loopback` is NULL or the message is
- * not delivered locally, it counts as applied immediately. */
+/* Appends a clone of this member's multicast `m` to `loopback` for local delivery. If `loopback` is
+ * NULL or `m` is marked NEAP_NO_LOOPBACK, records `seqno` as processed instead, so that purging
+ * does not wait for the local application. */
 static inline __attribute__((always_inline)) void loop_back(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, struct neap_batch *loopback)
 {
@@ -433,8 +439,8 @@ void nakack_send_internal(struct nakack *n, struct neap_msg *m)
   announce_after_send(n, 0);
 }
 
-/* Handles an unreliable multicast: gives back the send window space reserved for it, since it is
- * not retained, and adds a clone to `loopback` if it is to be delivered locally. */
+/* Gives back the send window space reserved for the unreliable multicast `m`, which is not kept for
+ * retransmission. Adds a clone to `loopback` if `m` is to be delivered locally. */
 static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap_batch *loopback)
 {
   n->sender.released.bytes += m->charge;
@@ -496,7 +502,8 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
  *
  * Acks and stability rounds both raise a member's highest_acked, whatever the current mode. The
  * window is purged up to the minimum over the view. Acks from non-members are ignored (JGRP-2904).
- * The local member counts with its current progress, which a digest can move backwards. */
+ * The local member sends itself no acks, so the last seqno that its application processed is used.
+ * That seqno can decrease when a state transfer delivers messages again. */
 
 void nakack_purge(struct nakack *n)
 {
@@ -514,8 +521,8 @@ void nakack_purge(struct nakack *n)
   n->sender.released.bytes += bytes;
   n->sender.released.messages += messages;
   n->stats.highest_purged = w->low;
-  /* Sends may still block, and announcing the highest seqno prompts the receivers to respond. They
-   * are making progress, so return to the shortest interval between announcements. */
+  /* If sends are still close to blocking, more acks are needed. The purge shows that the receivers
+   * are responding, so reset the backoff of the announcements that ask them for acks. */
   if (near_send_limit(n)) n->announce.count = 0;
   if (messages) update_gate(n);
 }
@@ -543,7 +550,9 @@ void nakack_sender_on_view(struct nakack *n)
   update_gate(n);
 }
 
-/* Updates everything that depends on how far the other members have acked. */
+/* Called when a member's acked seqno has changed. Frees the multicasts that all members have acked,
+ * and lets blocked sends continue. Also completes a fully acked switch between ack and nak mode,
+ * and stops announcing the highest seqno once all members have acked it. */
 static void on_acks_changed(struct nakack *n)
 {
   update_min_acked(n);
@@ -641,7 +650,8 @@ void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
 /* Repeated NAKs for a message are ignored for one round trip, but at least for this long, which is
  * roughly a LAN round trip. */
 #define MIN_HOLD_OFF NEAP_MS(1)
-/* All streams share recent_xmits. A prime offset per stream keeps equal seqnos from colliding. */
+/* The recent_xmits table is indexed by seqno plus this prime times the sender's index, so that
+ * equal seqnos from different senders use different slots. */
 enum { STREAM_STRIDE = 97 };
 
 enum xmit_method { XMIT_SUPPRESS, XMIT_UNICAST, XMIT_MULTICAST };
@@ -714,8 +724,9 @@ static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
   neap_pass_down_msg(&n->layer, m);
 }
 
-/* Retransmits one stored message and returns its cost in bytes (at least 1). Sends nothing and
- * returns 0 if a recent retransmission is probably still on its way to the requester. */
+/* Retransmits one stored message. Returns its body length plus 1, so that empty messages also count
+ * towards the caller's burst limit. Sends nothing and returns 0 if a recent retransmission is
+ * probably still on its way to the requester. */
 static uint64_t retransmit(
   struct nakack *n, struct stream *stream, uint64_t seqno, struct requester requester)
 {
