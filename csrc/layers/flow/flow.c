@@ -5,8 +5,8 @@
 
 NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 
-/* A send that is blocked for this long causes a warning. The shipped stacks exclude a crashed
- * member sooner, so a crash alone does not trigger it. */
+/* A send that is blocked for this long causes a warning. The predefined stacks remove a crashed
+ * member from the view in less time, so a crash alone does not cause the warning. */
 #define STALL_WARNING_TIME NEAP_S(60)
 
 #define AT(member) offsetof(struct neap_flow, member)
@@ -22,8 +22,9 @@ const struct neap_attr neap_flow_attrs[] = {
            "`max_credits`. Values below 0.5 act as 0.5."},
   {NEAP_PARAM, "min_credits", AT(min_credits), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0",
-    .doc = "Remaining credits, in bytes, at which a receiver replenishes a sender. auto (0): use "
-           "`min_threshold` instead. Values below half of `max_credits` are raised to that half."},
+    .doc = "A receiver replenishes a sender's credits when they fall to this number of bytes. "
+           "Values below half of `max_credits` are raised to that half. The value `auto` (0) uses "
+           "`min_threshold` instead."},
   {NEAP_PARAM, "max_block_time", AT(max_block_time), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .or_zero = true, .live = NEAP_TICK,
     .doc = "Time a send may be blocked before the sender requests credits from the receivers. 0 "
@@ -46,20 +47,22 @@ const struct neap_attr neap_flow_attrs[] = {
   {NEAP_END},
 };
 
-/* ---- Send gate ---- */
+/* ---- Limiting the application's sends ---- */
 
 static struct flow_stream *stream_of(struct neap_flow *f, struct flow_peer *c)
 {
   return f->multicast ? &f->mcast : &c->stream;
 }
 
-/* Returns the credits left before `limit`; negative if a large message has overdrawn them. */
+/* Returns the unspent credits in bytes, where `limit` is the total granted so far. The result is
+ * negative if a message was larger than the credits that remained. */
 static int64_t credits_left(const struct flow_stream *s, uint64_t limit)
 {
   return (int64_t)(limit - s->spent);
 }
 
-/* Returns the replenishment threshold in bytes, from min_credits or else min_threshold. */
+/* Returns the level, in bytes, to which a sender's credits may fall before they are replenished.
+ * This is min_credits if set, and otherwise the fraction min_threshold of max_credits. */
 static uint64_t low_water_mark(const struct neap_flow *f)
 {
   uint64_t low = (uint64_t)((double)f->credits * f->min_threshold);
@@ -67,10 +70,10 @@ static uint64_t low_water_mark(const struct neap_flow *f)
   return neap_min(low, f->credits);
 }
 
-/* Makes application sends block once s->spent, the total of credits used, reaches `limit`.
- *
- * The send gate (core/gate.h) does the blocking. Its byte count, s->charged, includes messages that
- * cost no credits. The gate's limit is therefore s->charged plus the credits that are left. */
+/* Makes the application's sends block once the total of credits used (s->spent) reaches `limit`.
+ * The stack does the blocking (core/gate.h), but it counts all bytes sent (s->charged), including
+ * those that cost no credits. It is therefore given s->charged plus the remaining credits as its
+ * limit. */
 static void set_gate_limit(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
 {
   int64_t left = credits_left(s, limit);
@@ -81,7 +84,8 @@ static void set_gate_limit(struct neap_flow *f, struct flow_stream *s, uint64_t 
   neap_gate_set_limit(&f->layer, s->peer, gate_limit, UINT64_MAX);
 }
 
-/* Limits multicasts by the member with the fewest credits. A lone member has no limit. */
+/* Makes multicasts block when the credits from the slowest member run out. Removes the limit if the
+ * view has no other members. */
 static void update_mcast_gate(struct neap_flow *f)
 {
   const struct flow_peer *c;
@@ -159,7 +163,8 @@ static void on_credit_request(struct neap_flow *f, struct flow_peer *c, uint64_t
   send_credit_msg(f, c, NEAP_FC_REPLENISH, missing - unapplied);
 }
 
-/* Records that `bytes` of the peer's multicasts are buffered behind a gap in the layer below. */
+/* Records that nakack is buffering `bytes` of the peer's multicasts until a lost message arrives.
+ * Returns credits for those bytes in advance, so that the loss does not block the sender. */
 static void on_backlog(struct neap_flow *f, struct flow_peer *c, uint64_t bytes)
 {
   if (!c->applied) c->applied = neap_byte_counter_new(&f->layer, c->peer);
@@ -170,7 +175,8 @@ static void on_backlog(struct neap_flow *f, struct flow_peer *c, uint64_t bytes)
 
 /* ---- Sender ---- */
 
-/* True if so few credits remain before `limit` that they may be what blocks a send. */
+/* True if the remaining credits are low enough to be the likely cause of a blocked send. `limit` is
+ * the total of credits granted so far. */
 static bool is_low_on_credits(
   const struct neap_flow *f, const struct flow_stream *s, uint64_t limit)
 {
@@ -186,7 +192,8 @@ static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t byte
   uint64_t missing = (uint64_t)((int64_t)f->credits - credits_left(s, c->limit));
   c->limit += bytes < missing ? bytes : missing;
   update_gate(f, c);
-  /* Credits have arrived, so a send that is still blocked waits for max_block_time again. */
+  /* Credits have arrived. If a send is still blocked, wait a full max_block_time before requesting
+   * more. */
   if (s->request_timer.armed || s->retry_timer.armed) {
     neap_timer_stop(&s->retry_timer);
     if (neap_gate_has_waiter(&f->layer, s->peer) && f->max_block_time)
@@ -312,7 +319,8 @@ int neap_flow_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-/* True if `m` costs credits. A message replayed after a state transfer was counted before. */
+/* True if `m` costs credits. Empty and NO_FC messages are free. So is a message that is delivered
+ * again after a state transfer (NEAP_REPLAYED), because its first delivery was counted. */
 static bool costs_credits(const struct neap_msg *m)
 {
   return m->len && !(m->flags & NEAP_NO_FC) && !(m->marks & NEAP_REPLAYED);
@@ -359,7 +367,8 @@ void neap_flow_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Handles a REPLENISH or REQUEST message. Takes ownership of `m`. */
+/* Adds the credits in a REPLENISH message to this member's balance, or answers a REQUEST for
+ * credits. Counts any other message as malformed. Frees `m`. */
 static void on_credit_msg(struct neap_flow *f, struct neap_msg *m)
 {
   struct flow_peer *c = peer_state(f, m->from);
@@ -377,8 +386,9 @@ static void on_credit_msg(struct neap_flow *f, struct neap_msg *m)
   neap_msg_free(m);
 }
 
-/* Attaches the sender's counter of processed bytes to `m` and the following messages, stopping at
- * the first REPLENISH or REQUEST. Returns that message, or NULL if there is none. */
+/* Counts the received bytes of `m` and the messages after it in the batch, and arranges to be
+ * notified when the application has processed them. Stops at the first credit message (REPLENISH or
+ * REQUEST) and returns it. Returns NULL if there is none. */
 static struct neap_msg *count_received(struct neap_flow *f, struct neap_msg *m)
 {
   struct neap_layer *layer = &f->layer;
@@ -538,8 +548,9 @@ static int op_unblock(struct neap_layer *layer, const char *argument, struct nea
 
 const struct neap_op neap_flow_ops[] = {
   {"credits",
-    "Lists the credits per member, in bytes: remaining (for sending to it), unapplied (received "
-    "from it but not yet applied) and owed (not yet returned to it).",
+    "Lists the credits per member, in bytes: remaining (available for sending to the member), "
+    "unapplied (received from the member but not yet processed by the application) and owed (due "
+    "to be returned to the member).",
     op_credits},
   {"unblock", "Restores full credits for all members without waiting for replenishment.",
     op_unblock},

@@ -42,8 +42,10 @@ struct flow_stream {
   /* Total bytes counted against the application's send limit (core/gate.h), whether or not they
    * cost credits. */
   uint64_t charged;
-  uint64_t gate_limit; /* Sends block when `charged` reaches this; UINT64_MAX for no limit. */
-  uint64_t warn_at;    /* Time after which a send that is still blocked causes a warning. */
+  /* The application's sends block when the byte total in `charged` reaches this value. UINT64_MAX
+   * means no limit. */
+  uint64_t gate_limit;
+  uint64_t warn_at; /* Time after which a send that is still blocked causes a warning. */
   /* Timers for the first and the subsequent credit requests while a send is blocked. */
   struct neap_timer request_timer, retry_timer;
 };
@@ -54,21 +56,33 @@ struct flow_peer {
   bool is_member;
 
   /* Sending to the peer. */
-  uint64_t limit; /* Total bytes of credit granted so far; compare flow_stream.spent. */
-  /* This member has asked the peer for credits, so the peer may now replenish them earlier than
-   * usual. If max_credits is raised, the peer is told to return to its normal threshold. */
+  /* Running total of the credits, in bytes, that the peer has granted to this member. Subtracting
+   * flow_stream.spent gives the credits that remain. */
+  uint64_t limit;
+  /* True if this member has asked a Neap peer for credits. A small request makes the peer return
+   * credits in smaller amounts from then on. If max_credits is raised later, this member tells the
+   * peer to go back to the normal amount. */
   bool sent_request;
   struct flow_stream stream; /* Unicasts to the peer; ufc only. */
 
   /* Receiving from the peer. */
-  struct neap_byte_counter *applied; /* Owned count of processed bytes; NULL until needed. */
-  uint64_t arrived;                  /* Total bytes passed up. */
-  /* Total bytes processed (applied->bytes) when this layer last handled a bytes_consumed event. */
+  /* Counts the bytes from this peer that the application has finished processing. Owned; NULL until
+   * first needed. */
+  struct neap_byte_counter *applied;
+  /* Total bytes received from the peer and passed up, counting only messages that cost credits. */
+  uint64_t arrived;
+  /* The count of processed bytes (applied->bytes) when this layer last read it. The growth since
+   * then has yet to be subtracted from the unapplied_bytes gauge. */
   uint64_t last_applied;
-  uint64_t replenished;          /* Total bytes for which credits were returned. */
-  uint64_t backlog, max_backlog; /* Bytes buffered behind a gap, and their peak; mfc only. */
-  /* Size of the peer's last credit request below max_credits / 2, or 0. Such a request shows that
-   * the peer has a lower max_credits and must be replenished sooner. */
+  /* Total bytes received from the peer for which this member has returned credits. */
+  uint64_t replenished;
+  /* Bytes of the peer's multicasts that nakack is buffering until a lost message arrives, and the
+   * highest value so far. mfc returns credits for these bytes in advance, so that a loss does not
+   * block the sender. Unused by ufc. */
+  uint64_t backlog, max_backlog;
+  /* A request for fewer than max_credits / 2 credits shows that the peer has a lower max_credits
+   * than this member. This is the size of the last such request, or 0. Credits are returned as soon
+   * as half of this amount is owed, so that the peer does not run out. */
   uint64_t small_request;
 };
 
@@ -81,30 +95,41 @@ struct neap_flow {
   uint64_t blocked, credit_responses_sent, credit_responses_received, credit_requests_sent,
     credit_requests_received, malformed;
 
-  uint64_t credits;         /* Copy of max_credits, to compute the difference when it changes. */
-  bool multicast;           /* True for mfc, false for ufc. */
-  struct flow_stream mcast; /* The multicast stream; mfc only. */
-  uint64_t limit;           /* Lowest credit limit of any member; mfc only. */
+  uint64_t credits; /* Copy of max_credits, to compute the difference when it changes. */
+  bool multicast;   /* True for mfc, false for ufc. */
+  /* Credits spent on multicasts, and the timers that request more. Unused by ufc. */
+  struct flow_stream mcast;
+  /* The lowest total of credits that any member has granted. Multicasts block when mcast.spent
+   * reaches it. Unused by ufc. */
+  uint64_t limit;
 };
 
-/* The tables and callbacks of mfc and ufc; see struct neap_class. */
+/* The attribute and operation tables that the mfc and ufc layers share. */
 extern const struct neap_attr neap_flow_attrs[];
 extern const struct neap_op neap_flow_ops[];
 
-/* Initializes the layer. `multicast` must already be set. Always returns 0. */
+/* Initializes the layer and always returns 0. mfc must set neap_flow.multicast before this call;
+ * otherwise the layer is initialized for unicasts. */
 int neap_flow_open(struct neap_layer *layer, struct neap_error *err);
-/* Spends credits for the batch and passes it down. */
+/* Deducts the batch's payload bytes from this sender's credits and passes the batch down. Never
+ * delays a message: a lack of credits blocks the application's next send instead. */
 void neap_flow_down(struct neap_layer *layer, struct neap_batch *batch);
-/* Consumes credit messages; counts the bytes of the other messages and passes them up. */
+/* Processes and frees the credit requests and replenishments in `batch`, and passes the other
+ * messages up. Tracks their bytes, so that credits are returned once the application has processed
+ * them. */
 void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch);
-/* Handles the view, send_blocked, bytes_consumed and backlog events. */
+/* The event callback of mfc and ufc. A view gives new members full credits, and a blocked send
+ * starts the timer that requests credits. Credits that are due go back to a sender when the
+ * application has processed its messages, or when nakack reports them as buffered behind a lost
+ * message. mfc returns NEAP_STOP for that report; all other events return NEAP_PASS. */
 enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up);
 /* Handles a parameter change. Adds the change in max_credits to the credits for sending to each
  * member, and sends any replenishments that are due under the new values. */
 void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr);
-/* Stops the peer's timers and closes its byte counter. */
+/* Stops the credit request timers for `peer` and releases the counter of its processed bytes. The
+ * stack calls this just before it frees `state`, the layer's struct flow_peer. */
 void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
-/* Stops the timers of the multicast stream. */
+/* Stops the timers that request credits for blocked multicasts. Called when the layer closes. */
 void neap_flow_close(struct neap_layer *layer);
 /* Asserts the invariants of the credit accounting. */
 void neap_flow_check(const struct neap_layer *layer);

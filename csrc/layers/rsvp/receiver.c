@@ -29,8 +29,9 @@
 
 #include <stdlib.h>
 
-/* A msg_consumed event reports that the application has processed a request. The low 16 bits of its
- * tag are the request id. This bit is set if the request had Neap's extension header. */
+/* When the application has processed a message, the stack returns a tag that this layer attached to
+ * the message. The low 16 bits of the tag hold the RSVP id. This bit is set if the message had
+ * Neap's extension header, in which case the ack needs one too. */
 enum { TAG_HAS_EXT = 1 << 16 };
 
 /* Returns the ack record for the synchronous send that peer `p` identifies by `id` and `number`.
@@ -142,8 +143,9 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
   neap_pass_down_msg(&r->layer, m);
 }
 
-/* Acks a message because it is in the receive window. During a state transfer the window is ahead
- * of the application's state, so the ack is deferred until the transfer ends. */
+/* Sends an ack that confirms a message's arrival. During a state transfer, postpones the ack until
+ * the transfer ends: the receive window may have skipped messages whose effects the application has
+ * not received yet. */
 static void ack_or_defer(struct rsvp *r, struct neap_peer *peer, const struct request_info *info)
 {
   if (r->awaiting_state && !peer->self)
@@ -165,8 +167,8 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   }
   if (!m || !parse_request(r, m, NEAP_RSVP_REQUEST, &info) || info.ack_on >= NEAP_ACK_ON_DELIVERY)
     return;
-  /* Do not ack an OOB message yet. The message itself reaches this layer right after its `stored`
-   * event, and is acked then. */
+  /* Do not ack an OOB message yet. OOB messages are not buffered below, so the message reaches this
+   * layer right after this notification and is acked then. */
   if (info.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return;
   if (info.ack_on == NEAP_ACK_ON_COMPLETION && !event->in_order) {
     if (neap_oob(m) && event->is_new) add_record(r, m->from, &info, OOB_STORED);
@@ -181,8 +183,9 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   } else if (oob) {
     free_record(r, p, oob);
   } else if (event->is_new || !neap_oob(m)) {
-    /* Remember the ack so that it is not repeated when the message is passed up. This is not needed
-     * on the second `stored` event for an OOB message, which has been passed up already. */
+    /* Remember the ack so that it is not repeated when the message reaches this layer. An OOB
+     * message that arrived earlier needs no record, because it has already passed through this
+     * layer. */
     add_record(r, m->from, &info, ACKED_EARLY);
   }
 }

@@ -45,9 +45,10 @@ static const struct neap_attr rsvp_attrs[] = {
            "applies to subsequent sends."},
   {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
     .live = NEAP_NOW, .choices = "reception completion delivery",
-    .doc = "Default point at which a receiver acks a synchronous send. `reception`: the message "
-           "has arrived. `completion`: all earlier messages from its sender have arrived too. "
-           "`delivery`: the application has processed it."},
+    .doc = "Default point at which a receiver acks a synchronous send. With the value "
+           "`reception`, it acks when the message has arrived. With `completion`, it acks when "
+           "all earlier messages from the sender have arrived too. With `delivery`, it acks when "
+           "the application has processed the message."},
   {NEAP_PARAM, "resend_interval", AT(resend_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(86400),
     .or_zero = true, .live = NEAP_TIMER,
     .doc = "Interval between beacons; 0 disables them. A beacon is an empty message that follows "
@@ -57,10 +58,10 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "resend", AT(resend), "", RESEND_AUTO, .type = NEAP_CHOICE, .live = NEAP_TIMER,
     .choices = "auto beacon payload off",
     .doc = "What the sender transmits every `resend_interval` while a synchronous send is "
-           "unacked. `beacon` sends an empty message, so that receivers detect a loss. `auto` "
-           "also sends beacons, but less often if `nakack` or `unicast` is in ack mode. "
-           "`payload` repeats the original message; it applies only to sends started after it "
-           "was set. `off` sends nothing."},
+           "unacked. The value `beacon` sends an empty message, so that receivers detect a loss. "
+           "The value `auto` does the same, but less often if `nakack` or `unicast` is in ack "
+           "mode. The value `payload` repeats the original message, and affects only sends "
+           "started after it was set. The value `off` sends nothing."},
   {NEAP_PARAM, "release_on_suspect", AT(release_on_suspect), "", false, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Stop waiting for a member's ack as soon as it is suspected, instead of when it "
@@ -136,9 +137,9 @@ static void rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Handles an ack, a beacon (a reminder to ack) or a notice that acks were lost. Returns false if
- * `m` is none of these and must be passed up. Ignores control messages that a state transfer
- * redelivers. */
+/* Passes an ack, a beacon (a reminder to ack) or a notice of lost acks to its handler and returns
+ * true; the caller then frees `m`. Returns false for any other message, which the caller must pass
+ * up. A control message that is delivered a second time after a state transfer has no effect. */
 static bool handle_control(struct rsvp *r, struct neap_msg *m)
 {
   const struct neap_rsvp_hdr *hdr = neap_rsvp_hdr_get(m, &r->layer);
@@ -175,8 +176,8 @@ static void rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, has_rsvp_headers ? &out : batch);
 }
 
-/* Forwards a copy of `event` now, so that upper layers see it before the results of any synchronous
- * sends that it completes. */
+/* Sends a copy of `event` up before this layer acts on it. Acting on an event, such as a view, can
+ * complete synchronous sends, and upper layers must see the cause before those results. */
 static void forward_first(struct neap_layer *layer, const struct neap_event *event)
 {
   struct neap_event copy = neap_event_copy(event);
@@ -197,7 +198,8 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
     neap_rsvp_on_consumed(r, &event->msg_consumed);
     return NEAP_STOP;
   case NEAP_EVENT_GET_XMIT_MODE:
-    /* This layer's own queries come back answered, so an unanswered one is another layer's. */
+    /* This layer asks the layers below whether they use ack or nak mode, and the query returns with
+     * `answered` set. An unanswered query comes from another layer, so pass it on. */
     if (!event->answered) return NEAP_PASS;
     neap_rsvp_on_xmit_mode(r, event);
     return NEAP_STOP;

@@ -11,12 +11,16 @@
 NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_rsvp_ext_hdr, 1);
 
-/* What to send while acks are missing, in the order of the `resend` attribute's choices. */
+/* What the sender transmits to remind receivers of an unacked synchronous send. The order matches
+ * the choices of the `resend` parameter. */
 enum resend { RESEND_AUTO, RESEND_BEACON, RESEND_PAYLOAD, RESEND_OFF };
 
 enum {
-  RSVP_BUCKETS = 256, /* Hash buckets; 16 requests each at the default max_pending. */
-  RSVP_IDS = 1 << 16, /* The id in the JGroups header has 16 bits. */
+  /* Size of the hash table that finds a request by id. With the default max_pending of 4096, a full
+   * table has 16 requests per bucket. */
+  RSVP_BUCKETS = 256,
+  /* Number of distinct request ids. The id field of the JGroups RSVP header has 16 bits. */
+  RSVP_IDS = 1 << 16,
   /* A receiver may ack a message that a lower layer still buffers. It remembers this many such acks
    * per peer, to avoid acking twice, then forgets the oldest. Equals the default max_pending. */
   RSVP_MAX_EARLY_ACKS = 4096,
@@ -24,7 +28,8 @@ enum {
 
 /* ---- Sender state ---- */
 
-/* LEFT: the receiver left the view or was suspected. SPLIT: it is absent from a merge view. */
+/* Whether a receiver's ack is still awaited, and if not, why. LEFT means that the receiver left the
+ * view or was suspected. SPLIT means that a merge produced a view without the receiver. */
 enum target_state { WAITING, ACKED, LEFT, SPLIT };
 
 /* A member that is expected to ack a request. */
@@ -39,8 +44,11 @@ struct request {
   struct neap_link link;       /* In rsvp.requests, oldest first. */
   struct request *bucket_next; /* Next request in the same hash bucket. */
   struct neap_peer *to;        /* Owned reference to the destination; NULL for a multicast. */
-  struct target *targets;      /* Owned array of `count` entries. */
-  struct neap_msg *payload;    /* Owned copy of the message for resend = payload, or NULL. */
+  /* The members that must ack this request. Owned array of `count` entries. */
+  struct target *targets;
+  /* Owned copy of the message, which is sent again while acks are missing. NULL unless the `resend`
+   * parameter was `payload` when the message was sent. */
+  struct neap_msg *payload;
   /* Identifies this synchronous send to Neap receivers. Unlike the 16-bit id in the JGroups header,
    * it is never reused. */
   uint64_t number;
@@ -49,19 +57,26 @@ struct request {
   uint64_t deadline;  /* Time at which the request fails; 0 for no timeout. */
   uint64_t beacon_at; /* Time of the next beacon (reminder to ack); 0 if disabled. */
   uint64_t interval;  /* Current interval between reminders to ack. */
-  /* If gms made this request to learn that all members have received a view: the number of that
-   * view. 0 for a request from the application. */
+  /* The membership layer (gms) can make a request to confirm that all members have received a view.
+   * This is the number of that view, or 0 for a request from the application. */
   uint64_t sync_id;
-  uint32_t request_id;     /* Identifies the request to the channel. */
-  uint32_t count, waiting; /* Number of targets, and of those in state WAITING. */
-  uint16_t id;             /* Id in the JGroups RSVP header; reusable once this struct is freed. */
-  uint8_t ack_on;          /* enum neap_ack_on */
-  bool id_only;            /* A receiver runs JGroups, so only the JGroups header is sent. */
-  bool in_flight;          /* The request has been sent. */
-  /* The result was reported. The request still reserves `id`, so that a late ack cannot be mistaken
-   * for the ack of a new request. */
+  /* Id assigned by the channel. The event that reports the result carries it, so that the channel
+   * can find the waiting caller. */
+  uint32_t request_id;
+  /* Number of members that must ack, and number of members whose ack is still awaited. */
+  uint32_t count, waiting;
+  uint16_t id;    /* Id in the JGroups RSVP header; reusable once this struct is freed. */
+  uint8_t ack_on; /* enum neap_ack_on */
+  /* True if any receiver runs JGroups. Neap's extension header is then omitted, so acks are matched
+   * by the 16-bit `id` alone. */
+  bool id_only;
+  bool in_flight; /* The request has been sent. */
+  /* True once the result has been reported. A finished request is kept only to reserve `id`, so
+   * that a late ack cannot be mistaken for the ack of a new request. */
   bool finished;
-  bool ack_mode; /* nakack or unicast uses acks, and so resends a lost last message itself. */
+  /* True if the reliability layer (nakack or unicast) is in ack mode. That layer then retransmits a
+   * lost last message itself, so rsvp can send fewer reminders. */
+  bool ack_mode;
 };
 
 /* ---- Receiver state ---- */
@@ -69,11 +84,18 @@ struct request {
 /* The progress of a received RSVP message towards being acked and passed up. The values are bits so
  * that a lookup can match several states. */
 enum ack_state {
-  ACKED_EARLY = 1,   /* Acked while buffered in a lower layer; not passed up to rsvp yet. */
-  OOB_DELIVERED = 2, /* OOB and passed up; the ack waits for earlier messages. */
-  PROCESSING = 4,    /* Passed up; the ack waits for the application. */
-  DEFERRED = 8,      /* The ack waits for the end of a state transfer. */
-  /* An OOB message that nakack or unicast has received out of order and is about to pass up. */
+  /* The message has been acked, but is still buffered in a lower layer. It must not be acked again
+   * when it reaches this layer. */
+  ACKED_EARLY = 1,
+  /* The message is OOB and has been passed up out of order. It will be acked when all earlier
+   * messages from its sender have arrived. */
+  OOB_DELIVERED = 2,
+  /* The message has been passed up. It will be acked when the application has processed it. */
+  PROCESSING = 4,
+  /* The message will be acked when the state transfer in progress ends. */
+  DEFERRED = 8,
+  /* The message is OOB and has arrived out of order at nakack or unicast. It has not been acked,
+   * and is about to be passed up to this layer. */
   OOB_STORED = 16,
 };
 
@@ -87,9 +109,13 @@ struct ack_record {
 };
 
 struct peer {
-  struct neap_peer *peer;   /* NULL before first use; kept alive while it has records. */
+  /* NULL before first use. While `records` is not empty, the layer prevents the stack from freeing
+   * the peer, even if the peer leaves the view. */
+  struct neap_peer *peer;
   struct neap_link records; /* Owned list of struct ack_record. */
-  uint32_t early_acks;      /* Number of records in state ACKED_EARLY. */
+  /* Number of the peer's messages that were acked while still buffered in a lower layer (records in
+   * state ACKED_EARLY). */
+  uint32_t early_acks;
 };
 
 struct rsvp {
@@ -106,7 +132,10 @@ struct rsvp {
   uint64_t admitted;
   uint64_t next_number;
   uint16_t next_id;
-  bool awaiting_state; /* A state transfer has set the digest but not yet installed the state. */
+  /* True while a state transfer has moved the receive windows forward but the application has not
+   * installed the state yet. Acks that rely on the windows are postponed, because the transfer may
+   * still be aborted. */
+  bool awaiting_state;
   struct neap_link requests;
   struct request *buckets[RSVP_BUCKETS];
   struct neap_timer timer; /* Fires when the next request times out or needs a reminder. */
@@ -114,11 +143,16 @@ struct rsvp {
 
 /* ---- sender.c ---- */
 
-/* Creates the request for a synchronous send. Its message must follow in neap_rsvp_send. */
+/* Creates the request that tracks the acks of a synchronous send, with the timeout and ack
+ * condition in `event`. Nothing is sent until neap_rsvp_send() is called with the message. */
 void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_event *event);
-/* Determines which members must ack `m` and adds the headers. The caller passes `m` down. */
+/* Starts the synchronous send of `m`: determines which members must ack, adds the RSVP headers and
+ * starts the timers. If no request id is free, fails the request and makes `m` an ordinary message.
+ * In both cases the caller passes `m` down. */
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m);
-/* Starts a request that completes when the destinations have received all earlier messages. */
+/* Asks event->peer, or all other members if it is NULL, to ack once they have received this
+ * member's earlier unicasts or multicasts, respectively. The result is sent up in an rsvp_done
+ * event. */
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
 /* Starts a request that completes when the members of event->view have received all earlier
  * multicasts from this member. The result is sent down to gms in a `synced` event. */
@@ -128,33 +162,42 @@ void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
  * match the send's 64-bit `number`. */
 void neap_rsvp_record_ack(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, bool has_ext, uint64_t number);
-/* Returns the ack_on setting of the local request `id`, or the default if there is none. */
+/* Returns the point at which this member's own synchronous send `id` is to be acked (enum
+ * neap_ack_on). Returns the layer's `ack_on` parameter if no send has that id. */
 uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id);
 /* Stops waiting for acks from members that are not in the layer's current view. */
 void neap_rsvp_on_view(struct rsvp *r);
-/* Stops waiting for `peer` in all requests, recording `state` (enum target_state) as the reason. */
+/* Stops waiting for acks from `peer`, and finishes the requests that waited for no other member.
+ * `state` (enum target_state) is reported as the reason for the missing ack. */
 void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsigned state);
-/* Handles a reset of the connection to `peer`: fails the unicast requests to it, and notifies it
- * that acks from this member may have been lost. */
+/* Called when the unicast connection to `peer` was reset and its unacked messages were discarded.
+ * Fails the synchronous unicasts to the peer. Also tells the peer that acks from this member may
+ * have been lost, so that the peer asks for them again. */
 void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer);
-/* Handles a notice that acks from `peer` may have been lost. For each synchronous send that still
- * waits for `peer`, brings forward the next beacon (a message that asks for the ack again). */
+/* Called when `peer` reports that its acks may have been lost. For each synchronous send that still
+ * waits for `peer`, schedules an immediate reminder to ack, unless reminders are disabled. */
 void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer);
-/* Records the seqno of a request's message, for `list_pending`. */
+/* Records the seqno that nakack or unicast assigned to a synchronously sent message. The seqno is
+ * used only in the output of the `list_pending` operation. */
 void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event);
-/* Handles the reliability layer's answer to whether it uses ack or nak mode, which determines how
- * often the request's receivers are reminded to ack. */
+/* Records whether the reliability layer uses ack or nak mode for a synchronous send; `event` is
+ * that layer's answer to a query. If the mode has changed, reschedules the next reminder to the
+ * receivers, because ack mode needs fewer reminders. */
 void neap_rsvp_on_xmit_mode(struct rsvp *r, const struct neap_event *event);
-/* Handles a change between ack and nak mode for unicasts to `peer`, or for multicasts if NULL. */
+/* Called when the reliability layer switches between ack and nak mode for unicasts to `peer`, or
+ * for multicasts if `peer` is NULL. Queries the new mode for each affected synchronous send. If the
+ * `resend` parameter is `auto`, also reminds the receivers to ack. */
 void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_peer *peer);
-/* Reschedules all reminders to ack after a change of `resend` or `resend_interval`. */
+/* Recomputes when each pending synchronous send next reminds its receivers to ack. Call this after
+ * a change of the `resend` or `resend_interval` parameter. */
 void neap_rsvp_reschedule_beacons(struct rsvp *r);
 /* Tells the stack how many more synchronous sends can start without blocking. Each one counts
  * against max_pending and needs an unused 16-bit id for its RSVP header. */
 void neap_rsvp_update_gate(struct rsvp *r);
 /* Frees all requests without reporting results. */
 void neap_rsvp_free_requests(struct rsvp *r);
-/* Implements the `list_pending` operation. Always returns 0. */
+/* Implements the `list_pending` operation: writes one record to `result` for each synchronous send
+ * that still awaits acks. Ignores `argument` and always returns 0. */
 int neap_rsvp_list_pending(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 /* Fails the requests that have timed out and sends the reminders to ack that are due. */
@@ -162,13 +205,15 @@ neap_timer_fn neap_rsvp_on_timer;
 
 /* ---- receiver.c ---- */
 
-/* Handles a `stored` event: a message has entered the receive window of nakack or unicast. If it is
- * a synchronous send, acks it, unless its ack_on setting requires waiting longer. */
+/* Called when a message has entered the receive window of nakack or unicast. Acks a synchronously
+ * sent message now, unless its sender asked for the ack at a later point, such as after
+ * delivery. */
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event);
 /* If the received message `m` asks for an RSVP ack, sends the ack now or arranges to send it later.
  * Call this before passing `m` up. */
 void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m);
-/* Acks a request with ack_on = delivery once the application has processed its message. */
+/* Called when the application has finished processing a message whose sender asked for an ack on
+ * delivery. Sends that ack and frees the record that tracked it. */
 void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event *event);
 /* Answers a beacon (the sender's reminder to ack) with an ack, unless the original message is still
  * waiting for the application or for a state transfer. */
@@ -176,7 +221,9 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
 /* Frees the records that track acks for RSVP messages from senders outside the view. Keeps the
  * records of messages that the application is still processing. */
 void neap_rsvp_prune_records(struct rsvp *r);
-/* Marks the start or end of a state transfer. At the end, sends the deferred acks. */
+/* Call with true when a state transfer moves the receive windows, and with false when the transfer
+ * ends. In between, acks that confirm a message's arrival are postponed. The call with false sends
+ * them. */
 void neap_rsvp_set_awaiting_state(struct rsvp *r, bool awaiting_state);
 /* Frees all ack records of peer `p` without sending the acks. */
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p);

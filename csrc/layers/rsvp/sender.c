@@ -64,7 +64,7 @@ uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id)
   return req ? req->ack_on : (uint8_t)r->ack_on;
 }
 
-/* ---- Send gate ---- */
+/* ---- Limiting the number of pending sends ---- */
 
 static uint64_t remaining(uint64_t limit, uint64_t used)
 {
@@ -102,7 +102,9 @@ static void request_free(struct rsvp *r, struct request *req)
   free(req);
 }
 
-/* Lists the destinations that did not acknowledge as requested, with the reason for each. */
+/* Returns a new list of the receivers that did not ack, with the reason for each. If any receiver
+ * runs JGroups, the list also includes the remote receivers that did ack, because they used their
+ * own ack_on setting instead of the sender's. */
 static struct neap_member_list *list_exceptions(const struct request *req)
 {
   struct neap_member_list *members = neap_member_list_new(req->count);
@@ -222,7 +224,8 @@ static void put_headers(
       (struct neap_rsvp_ext_hdr){.ack_on = req->ack_on, .number = req->number};
 }
 
-/* Assigns the next free id and adds the request to the hash table. False if no id is free. */
+/* Assigns the next free id to `req`, adds `req` to the hash table and returns true. Returns false
+ * if all ids are in use. */
 static bool allocate_id(struct rsvp *r, struct request *req)
 {
   for (uint32_t tried = 0; tried < r->num_ids; tried++) {
@@ -299,7 +302,9 @@ void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_eve
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
 {
   struct request *req = find_by_request_id(r, m->request_id);
-  NEAP_ASSERT(req && !req->in_flight); /* The rsvp_request event precedes its message. */
+  /* The channel announces each synchronous send with an rsvp_request event before it sends the
+   * message, so the request must exist. */
+  NEAP_ASSERT(req && !req->in_flight);
   set_targets(req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
   if (!allocate_id(r, req)) {
     m->flags &= (uint16_t)~NEAP_RSVP; /* The message is still sent, but asynchronously. */
@@ -311,9 +316,9 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
   start_request(r, req);
 }
 
-/* Starts a request that only confirms the arrival of earlier messages, for a flush or for a view
- * that gms has sent. It sends a beacon: an empty message that asks for an ack. The request is
- * refused if no id is free, or if a destination runs JGroups, which does not ack beacons. */
+/* Asks the receivers of `req` to confirm that all earlier messages have arrived. It does so by
+ * sending a beacon, an empty message that asks for an ack. The request fails with NEAP_REFUSED if
+ * no id is free, or if a receiver runs JGroups, which does not ack beacons. */
 static void start_beacon_request(struct rsvp *r, struct request *req)
 {
   bool has_targets = req->waiting;
@@ -356,7 +361,8 @@ void neap_rsvp_on_view(struct rsvp *r)
     /* If gms made this request to confirm a new view, sync_id is that view's number. Ignore older
      * views: they lack the joiners, which would wrongly count as having left. */
     if (!req->in_flight || view->number < req->sync_id) continue;
-    /* Use a local count, because resolve_target() frees the request after its last target. */
+    /* Count down in a local variable, because resolve_target() frees `req` when no more acks are
+     * awaited. */
     uint32_t unvisited = req->waiting;
     for (uint32_t i = 0; unvisited; i++) {
       if (req->targets[i].state != WAITING) continue;
@@ -392,7 +398,8 @@ static void describe_request(struct rsvp *r, const struct request *req, struct n
   if (req->to) neap_result_peer(result, "to", req->to);
   if (req->seqno) neap_result_uint(result, "seqno", req->seqno);
   neap_result_duration(result, "age", now - req->started_at);
-  /* The deadline may have passed while the member was paused. */
+  /* Omit expires_in if there is no deadline or it has passed. A request can outlive its deadline
+   * while the member is paused, because timers do not fire then. */
   if (req->deadline > now) neap_result_duration(result, "expires_in", req->deadline - now);
   neap_result_string(result, "ack_on", ack_on_names[req->ack_on]);
   neap_result_list(result, "missing");
@@ -430,7 +437,8 @@ static uint64_t initial_interval(const struct rsvp *r, const struct request *req
   if (r->resend == RESEND_OFF || !r->resend_interval) return 0;
   uint64_t interval = r->resend_interval;
   if (uses_backoff(r, req)) return neap_max(interval, MIN_BEACON_BACKOFF);
-  /* If the request would time out before its first reminder, use a third of the timeout. */
+  /* If the request would time out before the first reminder is sent, shorten the interval to a
+   * third of the timeout. */
   uint64_t third = req->deadline ? (req->deadline - req->started_at) / 3 : 0;
   return third && interval >= 3 * third ? third : interval;
 }
@@ -533,7 +541,8 @@ static void start_timers(struct rsvp *r, struct request *req)
   query_xmit_mode(r, req);
 }
 
-/* Returns the request with `number`, or NULL. Searches backwards: it is usually the newest. */
+/* Returns the request with the given `number`, or NULL. The search starts at the newest request,
+ * which is the most likely match. */
 static struct request *find_by_number(struct rsvp *r, uint64_t number)
 {
   for (struct neap_link *at = r->requests.prev; at != &r->requests; at = at->prev)

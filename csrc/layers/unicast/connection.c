@@ -52,8 +52,9 @@ enum {
   /* Maximum number of times to ask a non-member or JGroups member for its connection's first seqno.
    * Such a peer may never respond, so its buffered messages are then dropped. A guess. */
   MAX_SYNC_ATTEMPTS = 5,
-  /* Source addresses are easy to forge, so the messages buffered for unknown connections, over all
-   * peers, are limited to this multiple of max_buffered_early. */
+  /* A message that arrives before its connection is open is buffered, up to max_buffered_early per
+   * peer. Forged source addresses could exhaust memory, so the total over all peers is limited to
+   * this multiple of max_buffered_early. */
   EARLY_TOTAL_FACTOR = 16,
   /* A resynchronization handshake increments the connection id, to invalidate old acks. Ids wrap
    * around and would compare wrongly after too many increments, so a connection gets at most this
@@ -73,8 +74,9 @@ struct neap_msg *neap_unicast_new_control(
   return m;
 }
 
-/* An asymmetric variant of RFC 6298. Samples include the application's processing time and tend to
- * be too long, so the estimate rises slowly (gain 1/8, outliers capped) and falls fast (1/2). */
+/* Smooths the round-trip time as in RFC 6298, but asymmetrically. Samples include the application's
+ * processing time and tend to be too long. The estimate therefore moves 1/8 of the way towards a
+ * higher sample, but half of the way towards a lower one. */
 void neap_unicast_update_rtt(struct peer *p, uint64_t sample)
 {
   if (!sample) sample = 1; /* An RTT of 0 is reserved for "not measured". */
@@ -106,10 +108,10 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
-  /* Send limits are expressed in running totals of what the application has sent to the peer
-   * (core/gate.h), so start the empty send window at the current totals. No message in those totals
-   * can still be on its way down: the application can send to a member only after it has seen the
-   * view that creates this state. */
+  /* The stack keeps running totals of what the application has sent to the peer, and blocks sends
+   * when they reach a limit (core/gate.h). Start the window's own totals at the same values. No
+   * message is counted twice, because the application cannot send to a member before this state
+   * exists. */
   p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
   neap_unicast_update_gate(u, p);
   return p;
@@ -194,8 +196,8 @@ static void free_recv_window(struct unicast *u, struct peer *p)
   neap_timer_stop(&in->ack_timer);
 }
 
-/* Opens a new receive window at `start`. If the same connection was closed here earlier, resumes
- * after the last message processed then, to avoid duplicates. */
+/* Opens a new receive window at `start`. If this member closed the same connection earlier, the
+ * window resumes after the last processed message, so that nothing is delivered twice. */
 static void open_recv(struct unicast *u, struct peer *p, const struct window_start *start)
 {
   struct recv_conn *in = &p->in;
@@ -267,11 +269,13 @@ void neap_unicast_on_window_start(
     neap_event_up(&u->layer, &NEAP_EVENT(connection_opened, .peer = neap_peer_ref(p->peer)));
   }
   neap_unicast_adopt_mode(u, p, start.epoch, start.mode);
-  /* Ack the first message promptly: the sender retransmits until it sees an ack. */
+  /* Acks are normally infrequent in nak mode. Ack the first message of a new connection promptly
+   * anyway, because the sender keeps retransmitting until it receives an ack. */
   if (is_new && in->mode == NEAP_UNI_NAK_MODE) in->ack_at_seqno = in->window.hd + 1;
   neap_unicast_deliver_ready(u, p, in->window.hd, up);
-  /* End resynchronization and process the messages that were buffered during it. The exception is
-   * a handshake (nonce != 0) whose connection id is unchanged: it must still wait for SYNC_OK. */
+  /* The starting seqno is now known, so stop asking for it and process the messages that were
+   * buffered meanwhile. However, a handshake in progress (nonce != 0) continues until the sender
+   * replies with SYNC_OK or announces a new connection id. */
   if (!same_id || (in->syncing && !in->nonce)) drain_early(u, p, up);
 }
 
@@ -279,9 +283,10 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
   if (!in->open) return;
-  /* Defer the close while the application is processing a message. A closed connection remembers
-   * only fully processed messages, so that message could be delivered again. Also wait for buffered
-   * messages, which may already have been acked by rsvp or delivered OOB. */
+  /* Postpone the close while the application is processing a message. A closed connection remembers
+   * only fully processed messages, so that message could be delivered again. Also postpone it while
+   * messages are buffered: discarding them could lose a message that rsvp has acked, or cause an
+   * OOB message to be delivered twice. */
   bool busy = in->receipts->completion.outstanding ||
               (in->window.stored && p->is_member && !in->sender_closed);
   if (busy) {
@@ -348,10 +353,12 @@ void neap_unicast_on_view(struct unicast *u)
   neap_each_peer (&u->layer, p) {
     if (p->peer) set_member(u, p, neap_in_view(view, p->peer));
   }
-  /* Create every member's state, which sets its send limit, before the application sees the
-   * view. */
+  /* Create the state for every member now. This sets the limit on unacked messages before the
+   * application sees the view and starts sending to new members. */
   for (uint32_t i = 0; i < view->count; i++) neap_unicast_peer(u, view->members[i]);
-  neap_unicast_update_mode_pending(u); /* A mode change does not wait for departed members. */
+  /* A pending switch between ack and nak mode no longer needs acks from members that have left, so
+   * it may now be complete. */
+  neap_unicast_update_mode_pending(u);
   evict_departed(u);
 }
 
@@ -362,8 +369,8 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
   if (!p->peer) return;
   free_send_window(u, p);
   neap_unicast_discard_recv(u, p);
-  /* Unicasts to the local member use `receipts` without a receive window. In that case,
-   * neap_unicast_discard_recv() has not closed `receipts`. */
+  /* in.receipts tracks which messages the application has processed, and is normally freed with the
+   * receive window. The local member has no receive window, so free its tracker here. */
   if (p->in.receipts) neap_receipts_close(p->in.receipts);
   neap_timer_stop(&p->expiry_timer);
   if (!peer->self) neap_gate_clear_limit(layer, peer);
@@ -556,8 +563,9 @@ void neap_unicast_sync_now(struct unicast *u, struct peer *p)
   request_sync(u, p);
 }
 
-/* Ends resynchronization. Of the messages buffered meanwhile, moves those of the now open
- * connection to the receive window and drops the rest. */
+/* Called once the incoming connection is open. Stops asking the sender for its first seqno, and
+ * moves the messages that arrived too early into the receive window. Drops those that belong to
+ * another connection. Appends deliverable messages to `up`. */
 static void drain_early(struct unicast *u, struct peer *p, struct neap_batch *up)
 {
   struct neap_batch early = p->in.early;
@@ -610,7 +618,8 @@ void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp)
   neap_unicast_close_recv(u, p);
 }
 
-/* Gives the open connection the next id, which invalidates all acks in flight. */
+/* Increments the id of the open connection, so that acks still in flight under the old id will be
+ * ignored. Does nothing if the id has already changed MAX_ID_CHANGES times. */
 static void advance_conn_id(struct send_conn *out)
 {
   if ((unsigned)(out->conn - out->base) % NEAP_UNI_CONNS >= MAX_ID_CHANGES) return;
@@ -696,8 +705,8 @@ void neap_unicast_on_sync_ok(
   in->completed_nonce = in->nonce;
   neap_unicast_on_window_start(u, p, &start, up);
   drain_early(u, p, up);
-  /* Request at most 2 * window_messages, since no more can be buffered. Later traffic reveals the
-   * remaining gap. */
+  /* Request at most 2 * window_messages of the sender's unacked messages, because no more can be
+   * buffered. The rest are requested when later messages show that they are missing. */
   if (span > 2 * u->window_messages) span = 2 * u->window_messages;
   if (neap_seqno_after(ext->low + span, in->highest_known)) in->highest_known = ext->low + span;
   neap_unicast_nak_now(u, p);

@@ -40,7 +40,8 @@ static void emit_stored(
                  .conn_id = p->in.base, .in_order = in_order, .is_new = is_new));
 }
 
-/* Appends `m` to `up`, with a receipt that notifies this layer when `m` has been processed. */
+/* Appends `m` to `up` for delivery. Attaches a receipt, which notifies this layer when the
+ * application has processed `m`, so that `m` can then be acked. */
 static void deliver(struct unicast *u, struct recv_conn *in, struct neap_msg *m, uint64_t seqno,
   struct neap_batch *up)
 {
@@ -71,9 +72,10 @@ void neap_unicast_deliver_ready(
   }
 }
 
-/* Returns true, and counts a drop, if `m` is too far ahead to be buffered. The limits are twice the
- * window size, and the range of unprocessed seqnos that in->receipts can track. A rejected message
- * still raises highest_known, up to two windows ahead, so that a NAK requests it later. */
+/* Returns true if the caller must drop `m` because it is too far ahead. That is the case if
+ * buffering it would exceed twice the window size, or if too many earlier messages are still
+ * unprocessed. Counts the drop and raises highest_known, so that a NAK requests the message
+ * later. */
 static bool reject_out_of_window(
   struct unicast *u, struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
 {
@@ -87,8 +89,8 @@ static bool reject_out_of_window(
   return true;
 }
 
-/* True if the application's queue can take more than `bytes` on top of the messages that were
- * passed up but have not reached it yet. */
+/* True if more than `bytes` are free in the application's receive queue. Messages that are still on
+ * their way up to the queue count as already queued. */
 static bool has_rx_space(struct unicast *u, uint64_t bytes)
 {
   uint64_t turn = u->layer.stack->turns;
@@ -114,12 +116,13 @@ void neap_unicast_store(
 {
   struct recv_conn *in = &p->in;
   struct neap_msg *entry = m;
-  /* A mode change message is always consumed in order by this layer, whatever flags the sender has
-   * set. */
+  /* A switch between ack and nak mode must take effect in seqno order and is never passed up. Clear
+   * any flags that would cause early delivery or an RSVP ack. */
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
   if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
     u->duplicates++;
-    /* A duplicate of a delivered message suggests that the last ack was lost. */
+    /* The sender has repeated a delivered message, so the last ack was probably lost. Schedule
+     * another ack. */
     if (!neap_seqno_after(seqno, in->window.hd)) arm_timer(&u->layer, &in->ack_timer, u->ack_delay);
     neap_msg_free(m);
     return;
@@ -154,8 +157,8 @@ static bool is_current_conn(const struct recv_conn *in, uint16_t conn)
   return in->open && conn_in_range(in->base, in->conn, conn);
 }
 
-/* Returns the connection id, mode and starting seqno announced by a DATA message that is flagged
- * `first`. */
+/* Returns the connection id, mode and starting seqno with which to open the receive window. `m` is
+ * a DATA message that the sender has flagged as the first one to expect. */
 static struct window_start window_start_of(struct unicast *u, const struct neap_msg *m)
 {
   const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
@@ -208,8 +211,8 @@ static bool is_fast_path_batch(
     const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
     if (!hdr || hdr->type != NEAP_UNI_DATA || hdr->seqno != next++) return false;
     if ((uint16_t)hdr->conn != in->conn || neap_oob(m) || has_rsvp_flag(m)) return false;
-    /* A message with a receipt is already tracked by a lower reliability layer. Leave it to the
-     * slow path, which rejects it. */
+    /* m->receipts is set only if another reliability layer has already accepted the message, which
+     * indicates forged headers. Leave the message to the slow path, which drops it. */
     if (m->receipts) return false;
   }
   return true;
@@ -236,7 +239,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
 /* ---- NAKs ---- */
 
 /* Sends one NAK for the messages missing between `from` and `to` inclusive, if any. Returns the
- * highest seqno covered, which max_xmit_req_size may make lower than `to`. */
+ * highest seqno covered. That is lower than `to` if the range exceeds max_xmit_req_size. */
 static uint64_t send_nak(struct unicast *u, struct peer *p, uint64_t from, uint64_t to)
 {
   struct recv_conn *in = &p->in;

@@ -22,7 +22,7 @@
  * probably be lost again. The receiver requests the remainder. */
 enum { XMIT_BURST_DIVISOR = 8 };
 
-/* ---- Send gate ---- */
+/* ---- Limiting the application's sends ---- */
 
 /* True if the connection is in nak mode and its window is at least half full. */
 static bool above_high_water(const struct unicast *u, const struct send_conn *out)
@@ -79,8 +79,8 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   struct send_conn *out = &p->out;
   if (!out->open) neap_unicast_open_send(u, p);
   uint64_t seqno = out->window.high + 1;
-  /* The window cannot overflow: application sends block before that, and neap_unicast_send() checks
-   * for space for the messages of other layers. */
+  /* The window cannot overflow. The application's sends block before it is full. Sends from other
+   * layers do not block, but neap_unicast_send() resets the connection if they fill the window. */
   NEAP_ASSERT(neap_window_add(&out->window, seqno, m) == NEAP_ADDED);
   out->charged.bytes += m->charge;
   out->charged.messages += m->charge_count;
@@ -158,7 +158,8 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   uint64_t now = neap_now(&u->layer);
   if (!neap_seqno_after(seqno, out->window.low)) return;
   if (out->rtt_seqno && !neap_seqno_after(out->rtt_seqno, seqno)) {
-    uint64_t sample = now - out->rtt_start; /* Includes the peer's ack delay, subtracted below. */
+    /* The measured time includes the peer's delay before acking, which is subtracted below. */
+    uint64_t sample = now - out->rtt_start;
     neap_unicast_update_rtt(p, sample > u->ack_delay ? sample - u->ack_delay : sample);
     out->rtt_seqno = 0;
   }
@@ -201,8 +202,9 @@ void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap
 
 /* ---- Retransmission ---- */
 
-/* Appends message `seqno` to `batch`. Rewrites its connection id, which a handshake may have
- * changed. `first` declares that all lower seqnos have been acked. */
+/* Appends message `seqno` from the send window to `batch` for retransmission. Updates the
+ * connection id in its header, because a resynchronization may have changed the id. If `first` is
+ * true, flags the message as the one at which the receiver should start its window. */
 static void resend(
   struct unicast *u, struct peer *p, uint64_t seqno, bool first, struct neap_batch *batch)
 {
@@ -215,8 +217,9 @@ static void resend(
   hdr.first |= first;
   *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = hdr;
   if (hdr.first) neap_unicast_put_epoch(u, p, m);
-  if (seqno == out->rtt_seqno)
-    out->rtt_seqno = 0; /* Karn's algorithm: the ack would be ambiguous. */
+  /* Do not measure the round-trip time on a retransmitted message, because the ack could be for
+   * either copy (Karn's algorithm). */
+  if (seqno == out->rtt_seqno) out->rtt_seqno = 0;
   neap_batch_push(batch, m);
 }
 
@@ -246,9 +249,9 @@ static bool can_await_stable(const struct unicast *u, const struct send_conn *ou
   return out->confirmed && !out->mode_seqno && !above_high_water(u, out);
 }
 
-/* Returns the initial retransmission timeout: the RTT, a margin for its variation, and the peer's
- * ack delay, which is assumed to equal ours. A slow application can inflate the RTT without bound,
- * hence the cap of xmit_interval. */
+/* Returns the initial retransmission timeout. It is the sum of the RTT, a margin for RTT variation
+ * and the peer's ack delay, which is assumed to equal ours. The sum is capped at xmit_interval,
+ * because a slow application inflates the RTT. In nak mode, stable_interval may be added on top. */
 static uint64_t initial_timeout(const struct unicast *u, const struct peer *p)
 {
   uint64_t rtt = neap_unicast_rtt_estimate(p);
@@ -298,13 +301,16 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, out.tail_timer);
   struct send_conn *out = &p->out;
   uint64_t now = neap_now(layer);
-  /* Stop retransmitting SYNC_OK at the deadline. A receiver that still needs it repeats SYNC. */
+  /* Stop retransmitting the handshake reply (SYNC_OK) at its deadline. A receiver that still needs
+   * the reply repeats its request. */
   if (out->syncing && now >= out->sync_deadline) out->syncing = false;
   if (!needs_tail_timer(u, p)) return;
 
   uint64_t backoff = out->backoff ? out->backoff : initial_timeout(u, p),
            idle = now - out->last_progress;
-  if (idle < backoff) { /* The window has moved since the timer was started. */
+  /* If a message was sent or acked since the timer started, the timeout counts from then. Wait for
+   * the remainder. */
+  if (idle < backoff) {
     neap_timer_start(layer, timer, backoff - idle);
     return;
   }
@@ -337,8 +343,9 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
   }
 }
 
-/* True if a NAK covering this range was served within the last round trip, so that this one is
- * probably a network duplicate. Otherwise records the range. */
+/* Returns true if the NAK for the seqnos in `it` should be ignored as a probable duplicate, because
+ * a NAK covering them was answered within the last round trip. Otherwise remembers their range and
+ * returns false. */
 static bool suppress_duplicate_nak(struct unicast *u, struct peer *p, const struct neap_seqnos *it)
 {
   struct send_conn *out = &p->out;

@@ -62,29 +62,29 @@ static const struct neap_header unicast_headers[] = {
 static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(retransmission), "", NEAP_UNI_ACK_MODE, NEAP_UNI_ACK_MODE,
     NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "ack nak",
-    .doc = "Reliability mode for unicasts sent by this member. `ack`: receivers ack promptly, so "
-           "a lost last message is soon retransmitted. `nak`: they ack only after "
-           "`stable_interval`, or when a quarter of the send window is unacked. A change "
-           "completes when all receivers have acked it. Connections to JGroups members always "
-           "use `ack`."},
+    .doc = "Reliability mode for unicasts sent by this member. With the value `ack`, receivers "
+           "ack promptly, so a lost last message is soon retransmitted. With `nak`, they ack only "
+           "after `stable_interval`, or when a quarter of the send window is unacked. A change "
+           "completes when all receivers have acked it. Connections to JGroups members always use "
+           "`ack`."},
   {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all receivers to ack a change of the `retransmission` "
            "parameter (ack or nak mode). The mode changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "sync", AT(sync), "", NEAP_UNI_TIMESTAMP, NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "timestamp handshake",
-    .doc = "How a receiver that has lost its connection state resynchronizes. `timestamp`: it "
-           "asks the sender for its first seqno, as in UNICAST3. `handshake`: it negotiates a "
-           "new connection id. Senders support both; `timestamp` is always used with JGroups "
-           "members."},
+    .doc = "How a receiver that has lost its connection state resynchronizes. With the value "
+           "`timestamp`, it asks the sender for the first unacked seqno, as in UNICAST3. With "
+           "`handshake`, it also negotiates a new connection id. Senders support both methods; "
+           "`timestamp` is always used with JGroups members."},
   {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, 65536, .live = NEAP_NOW,
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
            "not affect messages in flight."},
   {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0",
-    .doc = "Maximum unacked payload bytes per peer. A receiver acks without delay once an eighth "
-           "of this amount is unacked (a quarter in nak mode). auto (0): 60 % of the socket "
-           "receive buffer, up to 4MB."},
+    .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
+           "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
+           "`auto` (0) selects 60 % of the socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap. If the `retransmission` parameter is "
@@ -103,8 +103,8 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "stable_interval", AT(stable_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Maximum time that a receiver delays an ack when the sender's `retransmission` "
-           "parameter is `nak`. The sender waits longer than this before it retransmits its last "
-           "message, so it determines how quickly the loss of that message is repaired."},
+           "parameter is `nak`. A higher value saves acks, but the sender takes longer to notice "
+           "that its last message was lost."},
   {NEAP_PARAM, "ack_threshold", AT(ack_threshold), "messages", 100, 1, 65536, .live = NEAP_NOW,
     .doc = "Number of processed messages after which a receiver acks without delay. If the "
            "sender's `retransmission` parameter is `nak`, a quarter of `window_messages` is used "
@@ -115,7 +115,9 @@ static const struct neap_attr unicast_attrs[] = {
            "round trip later."},
   {NEAP_PARAM, "sync_min_interval", AT(sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Interval between repeated resynchronization requests to the same peer."},
+    .doc = "Interval between repeated resynchronization requests to the same peer. A receiver "
+           "sends such a request when it does not know at which seqno the peer's connection "
+           "starts."},
   {NEAP_PARAM, "max_buffered_early", AT(max_buffered_early), "messages", 64, 0, 65536,
     .live = NEAP_NOW,
     .doc = "Maximum number of incoming messages buffered per peer before its connection is "
@@ -217,8 +219,8 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Number of incoming connections closed. Their last seqno is remembered for "
            "`conn_close_timeout`."},
   {NEAP_COUNTER, "window_skips", AT(window_skips), "times",
-    .doc = "Number of times a receive window skipped messages that the sender had already "
-           "purged, because this member acked them before it lost its connection state."},
+    .doc = "Number of times this member skipped missing unicasts that the sender no longer had. "
+           "This happens when the member acks messages and then loses its connection state."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
     .doc = "Number of messages with an invalid header or NAK."},
   {NEAP_END},
@@ -316,7 +318,9 @@ static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mo
   if (out->open) {
     out->mode = p->mode;
     out->epoch++;
-    out->rtt_seqno = 0; /* Abandon the RTT sample: the ack delay differs between the modes. */
+    /* Abandon the round-trip measurement in progress. The peer delays its acks differently in the
+     * new mode, which would distort the result. */
+    out->rtt_seqno = 0;
     send_mode_msg(u, p);
     out->backoff = 0;
     neap_unicast_arm_tail_timer(u, p);
@@ -342,7 +346,8 @@ void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *
   const struct send_conn *out = &p->out;
   const struct neap_uni_ext_hdr *existing = neap_uni_ext_hdr_get(m, &u->layer);
   struct neap_uni_ext_hdr ext = {.type = NEAP_UNI_EPOCH, .epoch = out->epoch, .mode = out->mode};
-  /* A retransmitted MODE message must announce its original mode change, not the latest one. */
+  /* If `m` is a retransmitted announcement of a switch between ack and nak mode, keep the mode that
+   * it first announced. The connection may have switched again since then. */
   if (existing && existing->type == NEAP_UNI_MODE) ext = *existing;
   if (!existing && (!p->peer->generation || (!out->epoch && out->base == out->conn))) return;
   ext.conn = (int16_t)out->conn;
@@ -374,7 +379,8 @@ void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m,
 {
   const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
   p->in.ack_at_seqno = seqno;
-  /* Mark the MODE message as processed, which triggers its ack. */
+  /* This message is never passed up, so mark it as processed here. Only processed messages are
+   * acked. */
   neap_receipt_release(p->in.receipts, seqno);
   neap_unicast_adopt_mode(u, p, ext->epoch, ext->mode);
   neap_msg_free(m);
@@ -586,7 +592,7 @@ static const struct neap_op unicast_ops[] = {
     op_expire},
   {"drop_receiver",
     "Discards all receive state for the named peer and emits a warning, for tests. Messages that "
-    "were applied but not acknowledged are delivered again.",
+    "were processed but not acknowledged are delivered again.",
     op_drop_receiver},
   {"drop_sender",
     "Discards the send state for the named peer without notifying it, for tests. Unacknowledged "
@@ -649,7 +655,8 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, &up);
 }
 
-/* Dispatches a control message that has only the extension header. Takes ownership of `m`. */
+/* Calls the handler for a Neap-specific control message, that is, one without a JGroups unicast
+ * header. Appends the messages that become deliverable to `up`, and frees `m`. */
 static void dispatch_ext(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
@@ -682,7 +689,8 @@ static void dispatch_ext(
 static void on_close(struct unicast *u, struct peer *p, uint16_t conn)
 {
   struct recv_conn *in = &p->in;
-  /* CLOSE for a newer id implies that the sender has closed this connection too. */
+  /* Ignore a CLOSE for an older connection. Accept one for a newer connection, because the sender
+   * must have closed the current connection before it opened the newer one. */
   if (!in->open || (conn != in->conn && !conn_is_newer(conn, in->conn))) {
     u->stale++;
     return;
@@ -691,7 +699,8 @@ static void on_close(struct unicast *u, struct peer *p, uint16_t conn)
   neap_unicast_close_recv(u, p);
 }
 
-/* Dispatches a message with a UNICAST3 or UNICAST4 header. Takes ownership of `m`. */
+/* Calls the handler for the type in the UNICAST3 or UNICAST4 header of `m`. Appends the messages
+ * that become deliverable to `up`. Takes ownership of `m`. */
 static void dispatch(struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up)
 {
   const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
@@ -836,7 +845,8 @@ static void check_send_conn(const struct unicast *u, const struct peer *p)
   NEAP_ASSERT(out->charged.messages - out->freed.messages == held.messages);
   NEAP_ASSERT(
     !out->mode_seqno || (neap_seqno_after(out->mode_seqno, out->window.low) && out->open));
-  /* Unacked messages have a retransmission timer; for a non-member, only until xmit_deadline. */
+  /* The retransmission timer must be running while anything is unacked. For a peer outside the
+   * view, this is required only until xmit_deadline. */
   if (needs_timer && !p->peer->self && (p->is_member || neap_now(&u->layer) < out->xmit_deadline))
     NEAP_ASSERT(out->tail_timer.armed);
 }
@@ -847,11 +857,12 @@ static void check_recv_conn(const struct peer *p)
   NEAP_ASSERT((!in->early.first && !in->syncing) || in->sync_timer.armed);
   if (!in->open) return;
   neap_window_check(&in->window);
-  /* The next message in order is never left in the window. */
+  /* The next expected message must not be in the window: it should have been delivered. */
   NEAP_ASSERT(!neap_window_get(&in->window, in->window.hd + 1));
   NEAP_ASSERT(!neap_seqno_after(in->receipts->applied, in->highest_known));
   NEAP_ASSERT(!neap_seqno_after(in->window.high, in->highest_known));
-  /* A NAK is scheduled for every gap, and an ack for every applied message. */
+  /* If a message is missing, a NAK must be scheduled. If a processed message is still unacked, an
+   * ack must be scheduled. */
   if (neap_seqno_after(in->highest_known, in->window.hd) && !in->naks_suspended)
     NEAP_ASSERT(in->nak_timer.armed || in->nak_retry_timer.armed);
   if (in->receipts->completion.queued) return;

@@ -12,8 +12,9 @@
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
-/* Capacity of a window in seqnos. It covers the maximum window_messages plus the 65,536 fragments
- * that one message can have. Slots are allocated on demand. */
+/* Capacity of a send or receive window, in seqnos. It exceeds the largest value of the
+ * window_messages parameter, because the last message sent may be split into 65,536 fragments.
+ * Slots are allocated on demand. */
 enum { NEAP_UNI_SEQNOS = 1 << 18 };
 
 /* Number of connection ids. They are 15 bits wide and wrap around. */
@@ -21,19 +22,29 @@ enum { NEAP_UNI_CONNS = 1 << 15 };
 
 /* Message types of the extension header, which only Neap members receive. */
 enum neap_uni_ext_type {
-  NEAP_UNI_MODE = 1,     /* Switch between ack and nak mode; has a seqno like DATA. */
-  NEAP_UNI_STABLE = 2,   /* Ack in nak mode: processed up to `low`, seen up to `high`. */
-  NEAP_UNI_EMPTY = 3,    /* The send window is empty; the next seqno is `high` + 1. */
-  NEAP_UNI_NONE = 4,     /* Response to a sync request: the sender has no open connection. */
-  NEAP_UNI_SYNC = 5,     /* The receiver asks to resynchronize the connection. */
-  NEAP_UNI_SYNC_OK = 6,  /* Handshake response: new connection id and window bounds. */
+  /* The sender switches the connection between ack mode (prompt acks) and nak mode (infrequent
+   * acks). This message has a seqno, so it is ordered and retransmitted like data. */
+  NEAP_UNI_MODE = 1,
+  /* The ack that a receiver sends in nak mode. The header's `low` field acks all messages up to
+   * that seqno. Its `high` field is the highest seqno that the receiver knows to exist. */
+  NEAP_UNI_STABLE = 2,
+  /* The sender has no unacked messages. The receiver should start its window after the seqno in the
+   * header's `high` field. */
+  NEAP_UNI_EMPTY = 3,
+  /* The sender's reply to a resynchronization request when it has no open connection. */
+  NEAP_UNI_NONE = 4,
+  NEAP_UNI_SYNC = 5, /* The receiver asks to resynchronize the connection. */
+  /* The sender's reply to SYNC. It carries the new connection id and the range of unacked
+   * seqnos. */
+  NEAP_UNI_SYNC_OK = 6,
   NEAP_UNI_SYNC_ACK = 7, /* The receiver confirms SYNC_OK. */
-  /* Accompanies a DATA message flagged `first`. It tells the receiver the id with which the
-   * connection was opened, and whether it is in ack or nak mode. */
+  /* Accompanies the DATA message at which the receiver must start its window. The header carries
+   * the connection's original id and its current mode (ack or nak). */
   NEAP_UNI_EPOCH = 8,
 };
 
-/* Values are sent on the wire and index the choices of the `retransmission` attribute. */
+/* How often the receiver of a connection sends acks. Do not renumber the values: they are sent on
+ * the wire, and they index the choices of the `retransmission` parameter. */
 enum neap_uni_mode {
   NEAP_UNI_ACK_MODE, /* Prompt acks; the sender retransmits when one is overdue. */
   /* Infrequent acks. They save traffic, but the sender takes longer to notice that its last message
@@ -41,10 +52,12 @@ enum neap_uni_mode {
   NEAP_UNI_NAK_MODE,
 };
 
-/* Resynchronization methods, in the order of the `sync` attribute's choices. */
+/* How a receiver that has lost its connection state learns at which seqno to resume. The order
+ * matches the choices of the `sync` parameter. */
 enum neap_uni_sync { NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE };
 
-/* Connection id in a SYNC from a receiver that knows no connection. */
+/* A resynchronization request (SYNC) normally carries the last connection id that the receiver
+ * knows. A receiver that knows none sends this value. */
 enum { NEAP_UNI_NO_CONN = -1 };
 
 /* Maximum number of unacked mode change messages per connection. At this limit, further changes of
@@ -54,35 +67,61 @@ enum { NEAP_UNI_MAX_UNACKED_MODES = 1024 };
 
 /* The outgoing connection to a peer. */
 struct send_conn {
-  struct neap_window window; /* Unacked messages; low: highest acked, high: highest sent. */
-  uint16_t conn;             /* Connection id. Kept after closing, to derive the next id. */
-  uint16_t base;             /* Original connection id; resynchronization changes only `conn`. */
-  uint8_t mode;              /* enum neap_uni_mode */
-  uint32_t epoch;            /* Number of mode changes on this connection. */
-  uint64_t mode_seqno;       /* Seqno of the newest unacked MODE message, or 0. */
-  /* Number of MODE messages (switches between ack and nak mode) sent. Reset to 0 when the newest
-   * one is acked. */
+  /* The messages that await an ack. window.low is the highest seqno acked, and window.high is the
+   * highest seqno sent. */
+  struct neap_window window;
+  uint16_t conn; /* Connection id. Kept after closing, to derive the next id. */
+  /* The id with which the connection was opened. A resynchronization handshake increments `conn`
+   * but not `base`, so the receiver can tell that it is still the same connection. */
+  uint16_t base;
+  uint8_t mode; /* enum neap_uni_mode */
+  /* Number of times this connection has switched between ack and nak mode. It is sent along with
+   * the mode, so that the receiver can ignore an outdated announcement. */
+  uint32_t epoch;
+  /* Seqno of the latest message that announced a switch between ack and nak mode. It is reset to 0
+   * when the peer acks that message. */
+  uint64_t mode_seqno;
+  /* Number of messages sent to announce a switch between ack and nak mode. The count is reset when
+   * the peer acks the newest one. At NEAP_UNI_MAX_UNACKED_MODES, further switches are refused. */
   uint32_t unacked_modes;
   bool open;
-  bool was_opened;        /* A connection has existed, so `conn` is valid. */
-  bool mark_next_first;   /* Flag the next message as `first`, where the receiver must start. */
-  bool confirmed;         /* The peer has responded under the current connection id. */
-  bool has_stamp;         /* A timestamp has been received from the peer. */
-  uint32_t stamp;         /* Newest timestamp in the peer's acks and sync requests. */
+  bool was_opened; /* A connection has existed, so `conn` is valid. */
+  /* True if the next message must carry the `first` flag, which makes the peer start its receive
+   * window there. Set when a JGroups peer asks where to start while the send window is empty. */
+  bool mark_next_first;
+  /* True once the peer has acked something under the current connection id. Until then the peer may
+   * lack the first message, so a retransmission timeout resends that message too. */
+  bool confirmed;
+  /* True once the peer has sent an ack or a resynchronization request, so that `stamp` is valid. */
+  bool has_stamp;
+  /* Newest logical timestamp seen in the peer's acks and resynchronization requests. One that
+   * arrives with an older or equal timestamp is ignored as outdated. */
+  uint32_t stamp;
   uint64_t last_used;     /* Time of the last send, excluding retransmissions. */
   uint64_t xmit_deadline; /* If the peer is outside the view, retransmit only until this time. */
-  uint64_t last_progress; /* Time of the last send, purge or tail retransmission. */
-  uint64_t backoff;       /* Current retransmission timeout, or 0 to derive it from the RTT. */
-  /* The message being timed for an RTT sample (0: none), and when it was sent. */
+  /* Time from which the retransmission timeout is measured. It is updated when a message is sent,
+   * when an ack frees messages, and when the last message is retransmitted. */
+  uint64_t last_progress;
+  uint64_t backoff; /* Current retransmission timeout, or 0 to derive it from the RTT. */
+  /* The round-trip time is measured on one message at a time, from its send to its ack. These are
+   * the seqno of that message (0 if none) and the time at which it was sent. */
   uint64_t rtt_seqno, rtt_start;
   /* Time and seqno range of the last NAK that this sender answered, to detect duplicate NAKs. */
   uint64_t last_nak_at, last_nak_from, last_nak_to;
-  bool syncing;           /* SYNC_OK was sent and is not yet confirmed. */
-  uint32_t nonce;         /* Nonce of the latest handshake, or 0. */
-  uint64_t sync_deadline; /* Time at which SYNC_OK is no longer retransmitted. */
+  /* True while this sender waits for the peer to confirm SYNC_OK, the reply to the peer's
+   * resynchronization request. SYNC_OK is retransmitted meanwhile. */
+  bool syncing;
+  /* Random number that identifies the peer's latest resynchronization handshake, or 0 if there was
+   * none. A request with the same nonce is a repeat and does not change the connection id again. */
+  uint32_t nonce;
+  /* Time at which this sender stops retransmitting SYNC_OK, its reply to a resynchronization
+   * request. A peer that still needs the reply repeats the request. */
+  uint64_t sync_deadline;
   /* Total bytes and messages that have entered (`charged`) and left (`freed`) the send window. */
   struct neap_gate_position charged, freed;
-  struct neap_timer tail_timer; /* Retransmits the last message or SYNC_OK. */
+  /* Fires when an ack is overdue, and retransmits the last message. During a resynchronization
+   * handshake, it retransmits the handshake reply (SYNC_OK) instead. */
+  struct neap_timer tail_timer;
 };
 
 /* What a receiver retains of a closed connection in order to recognize duplicates. */
@@ -95,52 +134,89 @@ struct tombstone {
 
 /* The incoming connection from a peer. */
 struct recv_conn {
-  struct neap_window window;      /* Buffers the messages that arrived out of order. */
-  struct neap_receipts *receipts; /* Owned. Tracks how far the application has processed. */
+  struct neap_window window; /* Buffers the messages that arrived out of order. */
+  /* Tracks which delivered messages the application has finished processing. Acks cover only those
+   * messages. Owned. */
+  struct neap_receipts *receipts;
   /* `conn` is the sender's current connection id, which a resynchronization can change. `base` is
    * the id with which the connection was opened. */
   uint16_t conn, base;
   uint8_t mode; /* enum neap_uni_mode */
-  /* The sender numbers its switches between ack and nak mode. This is the one that set `mode`. */
+  /* The sender numbers its switches between ack and nak mode. This is the number of the latest
+   * switch adopted here. An announcement without a higher number is ignored. */
   uint32_t epoch;
   bool open;
-  bool closing;                  /* Close once no message is buffered or being processed. */
-  bool sender_closed;            /* The sender has closed, so gaps will never be filled. */
-  bool naks_suspended;           /* Send no NAKs: the peer is a silent non-member. */
-  uint64_t highest_known;        /* Highest seqno known to exist, even if it was dropped. */
-  uint64_t highest_requested;    /* Highest seqno covered by a first NAK; retries stop here. */
-  uint64_t highest_acked;        /* Seqno in the last ack sent. */
-  uint64_t ack_at_seqno;         /* Ack once the application has processed this; 0: unset. */
-  uint64_t bytes_since_ack;      /* Payload bytes delivered since the last ack. */
-  uint64_t backoff;              /* NAK retry interval; 0: derive it from the RTT. */
-  uint64_t hd_at_last_nak;       /* window.hd at the last NAK, to detect progress. */
-  uint64_t rtt_seqno, rtt_start; /* Seqno and time of the NAK being timed; seqno 0: none. */
-  /* When the last data message arrived, or when closing was last postponed because messages were
-   * still unprocessed. */
+  /* True if a close was postponed because messages were still buffered or being processed. The
+   * close is retried whenever the application has processed more messages. */
+  bool closing;
+  /* True if the sender has closed its end. Missing messages will never be retransmitted, so closing
+   * this end does not wait for them. */
+  bool sender_closed;
+  /* True if no NAKs are sent because the peer is outside the view and probably gone. NAKs resume
+   * when the peer sends data or rejoins. */
+  bool naks_suspended;
+  /* Highest seqno that the peer is known to have sent. It includes messages that this member had to
+   * drop, so that NAKs request them again. */
+  uint64_t highest_known;
+  /* Missing messages up to this seqno are requested again by nak_retry_timer. Missing messages
+   * above it still await their first NAK, which nak_timer sends. */
+  uint64_t highest_requested;
+  uint64_t highest_acked; /* Seqno in the last ack sent. */
+  /* When the message with this seqno has been processed, an ack is sent without the usual delay.
+   * The value 0 means that no such ack is needed. */
+  uint64_t ack_at_seqno;
+  uint64_t bytes_since_ack; /* Payload bytes delivered since the last ack. */
+  /* Current interval between repeated NAKs. It doubles while delivery makes no progress. The value
+   * 0 selects the initial interval, which is derived from the round-trip time. */
+  uint64_t backoff;
+  /* Highest seqno delivered when the last NAK was sent. If delivery has not advanced by the next
+   * retry, the retry interval doubles. */
+  uint64_t hd_at_last_nak;
+  /* The round-trip time is measured from a NAK to the arrival of the requested message. These are
+   * the seqno of that message (0 if none) and the time at which the NAK was sent. */
+  uint64_t rtt_seqno, rtt_start;
+  /* Time from which the connection's expiry is computed. It is updated when a data message arrives,
+   * and when a close is postponed because messages are still unprocessed. */
   uint64_t last_used;
   struct neap_timer nak_timer, nak_retry_timer, ack_timer;
 
   bool has_tombstone;
   struct tombstone tombstone;
 
-  struct neap_batch early;  /* Owned. Messages that arrived before their connection opened. */
-  bool syncing;             /* Keep asking for the first seqno even if `early` is empty. */
-  uint64_t last_sync_at;    /* Time of the last request for the first seqno, or 0. */
-  uint32_t stamp;           /* Logical timestamp of the last sync request. */
-  uint32_t nonce;           /* Nonce of the handshake in progress, or 0. */
-  uint32_t completed_nonce; /* Nonce of the last completed handshake, or 0. */
+  struct neap_batch early; /* Owned. Messages that arrived before their connection opened. */
+  /* The receiver normally asks the sender for its first seqno only while messages wait in `early`.
+   * If this flag is set, it keeps asking even though no message is buffered. */
+  bool syncing;
+  /* Time at which this member last asked the sender for its first seqno, or 0 if never. Used to
+   * keep such requests sync_min_interval apart. */
+  uint64_t last_sync_at;
+  /* Logical timestamp of the last resynchronization request sent to the peer. The peer echoes it,
+   * so that a reply to an older request can be recognized. */
+  uint32_t stamp;
+  /* Random number that identifies the resynchronization handshake in progress, or 0 if there is
+   * none. The sender's reply must echo it. */
+  uint32_t nonce;
+  /* Nonce of the last completed resynchronization handshake, or 0. If the sender repeats its reply
+   * to that handshake, this member only repeats its confirmation. */
+  uint32_t completed_nonce;
   uint32_t sync_attempts;
   struct neap_timer sync_timer;
 };
 
 struct peer {
   struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
-  uint8_t variant;        /* Header variant the peer last sent (UNICAST3 or 4); used for sending. */
-  uint8_t mode;           /* Configured mode (ack or nak) for sending to this peer. */
-  bool is_member;         /* The peer is in the current view. */
-  bool held;              /* neap_peer_hold keeps this state alive outside the view. */
-  uint64_t left_at;       /* Time the peer left the view, or was first seen. */
-  uint64_t rtt, rtt_var;  /* Smoothed round-trip time and mean deviation; 0: no sample yet. */
+  /* The header format (UNICAST3 or UNICAST4) that the peer last used. Messages to the peer use the
+   * same format. */
+  uint8_t variant;
+  uint8_t mode;   /* Configured mode (ack or nak) for sending to this peer. */
+  bool is_member; /* The peer is in the current view. */
+  /* True if neap_peer_hold() has been called, which prevents the stack from freeing this struct
+   * while the peer is outside the view. */
+  bool held;
+  /* Time at which the peer left the view, or was first seen if it has never left. The expiry of a
+   * non-member's state is computed from it. */
+  uint64_t left_at;
+  uint64_t rtt, rtt_var; /* Smoothed round-trip time and mean deviation; 0: no sample yet. */
   struct send_conn out;
   struct recv_conn in;
   struct neap_timer expiry_timer;
@@ -165,14 +241,20 @@ struct unicast {
   uint64_t duplicates, stale, dropped_backpressure, dropped_out_of_window, dropped_early, resets,
     send_connections_closed, receive_connections_closed, window_skips, malformed;
 
-  uint64_t max_bytes;    /* Effective window_bytes; computed if that is `auto`. */
-  bool reconfig_pending; /* A change of `retransmission` awaits its reconfig_done event. */
+  /* Maximum unacked payload bytes per peer. It equals the window_bytes parameter, or is derived
+   * from the socket buffer size if that parameter is `auto`. */
+  uint64_t max_bytes;
+  /* True while a change of the `retransmission` parameter waits for the peers' acks. A
+   * reconfig_done event reports the result when all have acked or mode_timeout expires. */
+  bool reconfig_pending;
   struct neap_timer mode_timer;
   uint32_t stamp; /* Logical timestamp of the last ack or sync request sent to any peer. */
-  /* Bytes passed up in turn number `delivery_turn` (a turn is one run of the stack). They have not
-   * reached the application's queue, so neap_rx_space does not reflect them yet. */
+  /* Bytes passed up during the current run of the stack (a turn), and the number of that run. These
+   * bytes have not reached the application's queue yet, so they must be subtracted from the queue's
+   * free space. */
   uint64_t bytes_this_turn, delivery_turn;
-  /* Owned. Occupies the window slots of OOB messages that have already been delivered. */
+  /* An empty message, owned by the layer. An OOB message is delivered on arrival, and this
+   * placeholder takes its slot in the receive window so that its seqno counts as received. */
   struct neap_msg *placeholder;
 };
 
@@ -192,15 +274,16 @@ static inline bool conn_in_range(uint16_t base, uint16_t last, uint16_t conn)
   return (unsigned)(conn - base) % NEAP_UNI_CONNS <= (unsigned)(last - base) % NEAP_UNI_CONNS;
 }
 
-/* True if `m` has an RSVP flag. Such messages cause `sent` and `stored` events. */
+/* True if `m` belongs to a synchronous send (RSVP). This layer notifies the rsvp layer when it
+ * sends or receives such a message. */
 static inline bool has_rsvp_flag(const struct neap_msg *m)
 {
   return (m->flags & (NEAP_RSVP | NEAP_RSVP_NB)) != 0;
 }
 
-/* Makes `timer` fire within `delay`. The timer may already be running because of background traffic
- * such as heartbeats, in which case the simulator does not wait for it. If regular traffic now
- * needs the timer, it is restarted so that the simulator does wait. */
+/* Starts or shortens `timer` so that it fires within `delay`. A simulation counts as idle when only
+ * timers started by background traffic, such as heartbeats, remain. If regular traffic now needs
+ * such a timer, the timer is restarted as a regular one, so that the simulation waits for it. */
 static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
 {
   if (timer->armed && timer->background_now && !timer->background &&
@@ -244,12 +327,14 @@ void neap_unicast_update_rtt(struct peer *p, uint64_t sample);
 
 /* Opens the outgoing connection, which must be closed, under the next connection id. */
 void neap_unicast_open_send(struct unicast *u, struct peer *p);
-/* Closes the outgoing connection if it is open. Emits connection_reset if this discards unacked
- * messages. With `notify_peer`, sends CLOSE to a peer that is in the view. */
+/* Closes the outgoing connection if it is open. If this discards unacked messages, sends a
+ * connection_reset event up. If `notify_peer` is true and the peer is in the view, also sends the
+ * peer a CLOSE message. */
 void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer);
-/* Handles the sender's announcement of where its send window starts. Opens the incoming connection
- * at that seqno, or skips ahead to it if the connection is already open. Appends the messages that
- * become deliverable to `up`. The caller must have rejected outdated connection ids. */
+/* Opens the incoming connection at the starting seqno that the sender has `announced`. If that
+ * connection is already open, skips any missing messages before that seqno. Appends the messages
+ * that become deliverable to `up`. The caller must first reject outdated connection ids, or an old
+ * connection would replace the current one. */
 void neap_unicast_on_window_start(
   struct unicast *u, struct peer *p, const struct window_start *announced, struct neap_batch *up);
 /* True if `conn` is older than the id of the open connection or of the last closed one. */
@@ -261,25 +346,30 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p);
 /* Immediately discards all receive state for the peer, including buffered messages and the record
  * of a closed connection. */
 void neap_unicast_discard_recv(struct unicast *u, struct peer *p);
-/* Sets the peer's expiry timer to its earliest deadline. */
+/* Sets the peer's expiry timer to the next time at which an idle connection must be closed or
+ * retained state must be discarded. Stops the timer if nothing can expire. */
 void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p);
 /* Closes the incoming connection, and the outgoing one if it has no unacked messages. */
 void neap_unicast_expire(struct unicast *u, struct peer *p);
-/* Handles a new view: records which peers are members, and creates the state for new members. */
+/* Updates all peers after a view change. Stops retransmissions and NAKs to peers that have left,
+ * resumes them for peers that have returned, and creates the state for new members. */
 void neap_unicast_on_view(struct unicast *u);
-/* The class's peer_gone callback: frees the peer's messages and stops its timers. */
+/* Frees the peer's messages and stops its timers. The stack calls this just before it frees
+ * `state`, the layer's struct peer. */
 void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
 
 /* Buffers a message of an unknown connection, or drops it if the buffer is full, and schedules a
  * request for the sender's first seqno. Takes ownership of `m`. */
 void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* Asks for the sender's first seqno immediately, even if the incoming connection is open. */
+/* Starts a resynchronization: asks the peer at which seqno its send window starts. The request is
+ * sent immediately, even if the incoming connection is open, and is repeated by a timer. */
 void neap_unicast_sync_now(struct unicast *u, struct peer *p);
-/* Handles SEND_FIRST_SEQNO: tells the receiver where the send window starts. Ignores the request
- * unless its timestamp, `stamp`, is newer than the last one received from this peer. */
+/* Answers a SEND_FIRST_SEQNO request by telling the peer at which seqno the send window starts.
+ * Ignores the request unless its timestamp, `stamp`, is newer than the last one from this peer. */
 void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp);
-/* Handles EMPTY (the sender has no unacked messages): starts the receive window after the sender's
- * highest seqno. */
+/* Called for an EMPTY message, which says that the sender has no unacked messages. Starts the
+ * receive window after the sender's highest seqno, and appends the messages that become deliverable
+ * to `up`. Ignores an EMPTY from an outdated connection. */
 void neap_unicast_on_empty(
   struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
 /* Handles NONE, the sender's reply that it has no open connection to this member. Ends the
@@ -294,7 +384,9 @@ void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_u
  * deliverable to `up`. */
 void neap_unicast_on_sync_ok(
   struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
-/* Handles SYNC_ACK: stops the retransmission of SYNC_OK. */
+/* Completes a resynchronization handshake at the sender. The peer has confirmed the sender's
+ * SYNC_OK with a SYNC_ACK, so SYNC_OK is no longer retransmitted. Ignores a SYNC_ACK whose nonce or
+ * connection id does not match. */
 void neap_unicast_on_sync_ack(
   struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
 
@@ -307,85 +399,106 @@ void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m);
  * Appends a copy to `up` for delivery, unless `m` is marked NEAP_NO_LOOPBACK. */
 void neap_unicast_loopback(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
-/* Gives back the send window space reserved for an unreliable message, which is never stored. */
+/* Releases the send window space that was reserved when the application sent `m`. Call this for an
+ * unreliable message: it is never acked, so the space would otherwise stay reserved forever. */
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m);
-/* Lets the application send up to one window beyond the messages that the peer has acked. */
+/* Recomputes the limit at which the application's sends to `p` block. The application may send
+ * window_bytes and window_messages beyond what the peer has acked. Does nothing for a
+ * non-member. */
 void neap_unicast_update_gate(struct unicast *u, struct peer *p);
-/* Frees sent messages up to and including `seqno`. Blocked sends resume only after
- * neap_unicast_update_gate(). */
+/* Frees the messages in the send window up to and including `seqno`. To let blocked sends use the
+ * freed space, the caller must then call neap_unicast_update_gate(). */
 void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno);
 /* Checks the timestamp of an ack or sync request from the peer. If it is newer than all earlier
  * ones, records it and returns true. Otherwise counts the message as stale and returns false. */
 bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp);
-/* Applies a validated ack: purges up to `seqno` and updates the RTT, the send limit and the
- * retransmission timer. */
+/* Frees the sent messages up to `seqno`, which the peer has acked, and lets blocked sends resume.
+ * Also updates the round-trip estimate and resets the retransmission timeout. The caller must have
+ * checked that the ack belongs to the open connection. */
 void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
-/* Handles an ACK of the messages up to `seqno`. Ignores it and returns false if `conn` is not the
- * open connection, `seqno` was never sent, or the timestamp `stamp` is no newer than the last. */
+/* Validates an ack from the peer, frees the sent messages up to `seqno` and returns true. Ignores
+ * the ack and returns false if `conn` is not the open connection, `seqno` was never sent, or the
+ * timestamp `stamp` is no newer than the peer's previous one. */
 bool neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno);
-/* Handles STABLE, the ack of nak mode. Also retransmits the last message if the receiver has not
- * seen it. */
+/* Frees the sent messages that a STABLE message acks. STABLE is the infrequent ack of nak mode, and
+ * also reports the highest seqno that the peer has seen. If the peer lacks the last message more
+ * than a round trip after it was sent, retransmits that message. */
 void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
-/* Handles XMIT_REQ: retransmits the seqnos listed in the body of `m`. */
+/* Retransmits the messages whose seqnos are listed in the NAK `m`, up to about an eighth of
+ * window_bytes. If a requested seqno is not in the send window, also tells the peer where the
+ * window starts. */
 void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m);
 /* Tells the receiver at which seqno to start, by resending the lowest unacked message. Sends an
- * EMPTY message instead if all are acked, or a NONE message if no connection is open. Those two
- * echo `stamp`: the timestamp of the receiver's request for the first seqno, or 0 if none. */
+ * EMPTY message instead if all messages are acked, or a NONE message if no connection is open.
+ * `stamp` is the timestamp of the receiver's request, or 0; EMPTY and NONE echo it. */
 void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t stamp);
-/* Describes the outgoing connection (ids, mode and window bounds) to the receiver in an EMPTY, NONE
- * or SYNC_OK message. `stamp` and `nonce` echo the request, or are 0. */
+/* Sends the peer a control message that describes the outgoing connection: its ids, its mode and
+ * the range of unacked seqnos. `type` is EMPTY, NONE or SYNC_OK. `stamp` and `nonce` are copied
+ * from the resynchronization request being answered, or are 0. */
 void neap_unicast_send_status(
   struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce);
 /* Retransmits the last message. The connection must have unacked messages. */
 void neap_unicast_resend_tail(struct unicast *u, struct peer *p);
-/* Starts the retransmission timer if a message or SYNC_OK is unacked and may still be
- * retransmitted. */
+/* Starts the retransmission timer if a message or a handshake reply (SYNC_OK) awaits the peer's
+ * ack. Does nothing if the peer is outside the view and its retransmission deadline has passed. */
 void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p);
-/* Timer callback that retransmits the last message, or SYNC_OK, when its ack is overdue. */
+/* Timer callback that retransmits the last message when its ack is overdue, and doubles the
+ * timeout. During a resynchronization handshake, it retransmits the reply (SYNC_OK) instead. */
 neap_timer_fn neap_unicast_on_tail_timer;
 
 /* ---- receiver.c ---- */
 
-/* Fast path for a batch of consecutive regular messages. On true, the caller passes the batch up.
- * On false, the batch is untouched and must be processed message by message. */
+/* Tries to accept a whole received batch without buffering it. The batch must contain only the next
+ * expected regular messages, in order. Returns true on success; the caller then passes the batch
+ * up. Otherwise returns false, and the caller must process the messages one by one. */
 bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_batch *batch);
-/* Handles a DATA message, and appends the messages that become deliverable to `up`. A message with
- * the `first` flag opens the incoming connection. Takes ownership of `m`. */
+/* Adds the received DATA message `m` to the receive window, and appends the messages that become
+ * deliverable to `up`. A message with the `first` flag opens the connection. A message is set aside
+ * if its connection is not open yet, and dropped if its connection is outdated. Takes ownership of
+ * `m`. */
 void neap_unicast_on_data(
   struct unicast *u, struct peer *p, struct neap_msg *m, struct neap_batch *up);
 /* Adds `m` to the open receive window, or drops it if it is a duplicate or does not fit. Appends
  * the messages that are now deliverable to `up`. Takes ownership of `m`. */
 void neap_unicast_store(
   struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno, struct neap_batch *up);
-/* Delivers buffered messages up to the next gap. Sends a `stored` event for each RSVP message among
- * them except message `seqno`, which the caller has already reported. */
+/* Moves messages from the receive window to `up`, in order, until one is missing. For each
+ * synchronous (RSVP) message, tells the rsvp layer that all earlier messages have arrived. That
+ * notification is skipped for message `seqno`, because the caller has already sent it. */
 void neap_unicast_deliver_ready(
   struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up);
-/* Starts a NAK timer if messages are missing, and otherwise stops both NAK timers. */
+/* Schedules a NAK if messages from the peer are missing. If none are missing, cancels all scheduled
+ * NAKs and resets their retry interval. */
 void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p);
 /* Sends a NAK for the missing messages immediately, unless the application's queue is full. */
 void neap_unicast_nak_now(struct unicast *u, struct peer *p);
 /* Called when the application has processed more of the peer's messages. Sends or schedules an ack.
  * If closing the connection had to wait for those messages, tries to close it again. */
 void neap_unicast_on_applied(struct unicast *u, struct peer *p);
-/* Callbacks of the NAK and ack timers in recv_conn. */
+/* Timer callbacks of an incoming connection. They send, respectively, the first NAK for a gap, a
+ * repeated NAK and a delayed ack. */
 neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_unicast_on_ack_timer;
 
 /* ---- unicast.c ---- */
 
-/* Returns the mode for sending to `p`: always ack for the local member and JGroups members. */
+/* Returns the mode (ack or nak) for sending to `p`. This is the configured mode, except that ack
+ * mode is always used for the local member and for JGroups members. */
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
-/* Counts the peers that have not yet acked a switch between ack and nak mode, and stores the count
- * in u->mode_pending. Completes the switch if there are none. */
+/* Counts the members that have not yet acked a switch between ack and nak mode, and stores the
+ * count in u->mode_pending. If all have acked, reports to the channel that the pending change of
+ * the `retransmission` parameter is complete. */
 void neap_unicast_update_mode_pending(struct unicast *u);
-/* Adds an extension header with the connection's original id, mode and mode change count (epoch) to
- * a message flagged `first`. Omits it if all three have their default values. */
+/* Adds the header that a Neap receiver needs in order to open the connection at message `m`. The
+ * header carries the connection's original id, its mode (ack or nak) and its number of mode changes
+ * (the epoch). It is omitted if the connection has always had the same id and been in ack mode. */
 void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *m);
-/* True if `m` is an ack/nak mode change, which has a seqno but is never passed up. */
+/* True if `m` announces a switch between ack and nak mode. Such a message has a seqno like data,
+ * but this layer consumes it instead of passing it up. */
 bool neap_unicast_is_mode(const struct unicast *u, const struct neap_msg *m);
-/* Handles a MODE message, with which the sender switches between ack and nak mode. All earlier
- * seqnos must have been delivered. Takes ownership of `m`. */
+/* Switches the incoming connection to the mode (ack or nak) that the MODE message `m` announces,
+ * and arranges a prompt ack for `m`. Call this only after all messages before `seqno` have been
+ * delivered. Takes ownership of `m`. */
 void neap_unicast_on_mode(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno);
 /* Switches the incoming connection to `mode` (ack or nak). `epoch` is the sender's count of mode
  * changes; the call does nothing unless it is newer than the last one adopted. */
