@@ -193,8 +193,9 @@ void neap_free(struct neap *neap)
   free(neap);
 }
 
-/* Calls the function from push_function() in protected mode. Returns 0 with `results` values on the
- * Lua stack, or NEAP_E_INVALID if it raised an error. */
+/* Calls, with lua_pcall, the function that push_function() pushed. Returns 0 and leaves `results`
+ * values on the Lua stack. If the function raises an error, saves the message for neap_last_error()
+ * and returns NEAP_E_INVALID. */
 static int call(lua_State *L, int arguments, int results)
 {
   if (lua_pcall(L, arguments, results, 0) == 0) return 0;
@@ -232,9 +233,9 @@ struct neap_member *neap_join(struct neap *neap, const char *group, const char *
   return NULL;
 }
 
-/* Converts the results of a Lua call, either a number or `nil, error name, detail`, to a C return
- * value and pops them. `code` is the result of call(); if it is negative, there is nothing to
- * pop. */
+/* Pops the results of a Lua function that returns either a number or `nil, error name, detail`.
+ * Returns the number, or the NEAP_E_* code for the error name. A negative `code` means that the Lua
+ * call itself failed; then nothing is popped and `code` is returned. */
 static int pop_request_result(lua_State *L, int code)
 {
   if (code < 0) return code;

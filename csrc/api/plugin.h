@@ -71,7 +71,8 @@ struct neap_plugin {
 
 #ifdef NEAP_LAYER
 
-/* The stubs are weak symbols, so several source files of a plug-in can include this header. */
+/* A plug-in calls Neap through the forwarding functions defined below. They are weak symbols, so
+ * several source files of a plug-in can include this header without duplicate definitions. */
 
 #define NEAP_STUB __attribute__((weak))
 

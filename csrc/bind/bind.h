@@ -30,8 +30,9 @@
 
 #define NEAP_EXPORT __attribute__((visibility("default")))
 
-/* Indexes of two error handlers in the Lua environment table of a world's userdata. They are stored
- * there by lua/neap/runtime/world.lua. */
+/* Each world (event loop or simulation) has a Lua table with two error handlers at these indexes.
+ * The first adds a traceback to an error, and the second reports that a Lua layer has failed.
+ * lua/neap/runtime/world.lua stores them. */
 enum { NEAP_ENV_TRACEBACK = 1, NEAP_ENV_LAYER_FAILED = 2 };
 
 /* Buffer size for error messages that are returned to Lua. */
@@ -50,15 +51,20 @@ struct neap_in_flight {
 struct neap_bind_channel {
   struct neap_bind_channel *next;
   struct neap_channel *channel;
-  struct neap_event *view; /* Owned event that keeps the last delivered view and its peers alive. */
+  /* The last view event delivered to the application. Owned. It is kept so that Lua's pointers to
+   * the view and its members stay valid. */
+  struct neap_event *view;
 };
 
 /* The Lua userdata that represents a world (an event loop or a simulation). neap_world.host points
  * back to it. */
 struct neap_bind {
   struct neap_world *world; /* Owned. NULL after the world is closed. */
-  lua_State *L;     /* The calling Lua thread between neap_bind_enter() and _leave(), else NULL. */
-  int env;          /* Index on the Lua stack of `L` of this userdata's environment table. */
+  /* The Lua thread on which the handlers of Lua layers are called. neap_bind_enter() sets it, and
+   * neap_bind_leave() resets it to NULL. */
+  lua_State *L;
+  /* Index, on the Lua stack of `L`, of the table that holds the Lua functions that C calls. */
+  int env;
   uint32_t last_id; /* Most recently assigned channel id. */
   struct neap_bind_channel *channels;
   struct neap_in_flight *in_flight;
@@ -89,7 +95,8 @@ enum neap_unit { NEAP_UNIT_NONE, NEAP_UNIT_TIME, NEAP_UNIT_SIZE };
 /* Maximum number of timers and attributes of a Lua layer. */
 enum { NEAP_BIND_TIMERS = 8, NEAP_BIND_ATTRS = 32 };
 
-/* Selects the handler that the dispatch function of a Lua layer runs. */
+/* C calls the handlers of a Lua layer with one of these values, which tells the Lua side which
+ * handler to run. */
 enum neap_lua_callback {
   NEAP_CALLBACK_UP = 1,
   NEAP_CALLBACK_DOWN,
@@ -116,14 +123,19 @@ struct neap_bind_layer {
   bool running, failed;
   char error[256]; /* First line of the error that made the layer fail. */
 
-  uint32_t number;      /* Index of the timer, attribute or operation for the current call. */
-  struct neap_batch in; /* Input of the current `up` or `down` call. */
-  struct neap_msg *at;  /* The next message of `in` that the layer's iterator returns. */
+  /* Tells the Lua handler which of the layer's timers, attributes or operations it is called for,
+   * as a 0-based index. */
+  uint32_t number;
+  /* The messages that the Lua layer's `up` or `down` handler is processing. */
+  struct neap_batch in;
+  struct neap_msg *at; /* The next message of `in` that the layer's iterator returns. */
   /* Number of messages at the head of `in` that the Lua layer has asked to pass up or down. For
    * speed, they stay in `in` and are later moved to `out_up` or `out_down` together. */
   uint32_t up_run, down_run;
 
-  struct neap_batch out_up, out_down; /* Output, passed on when the handler returns. */
+  /* Messages that the Lua layer has sent up or down. They are passed to the adjacent layers when
+   * its handler returns. */
+  struct neap_batch out_up, out_down;
   struct neap_batch discarded; /* Input messages that the layer neither passed on nor retained. */
 
   /* Borrowed arguments of the current `event`, `peer_gone` or `validate` call. */
@@ -296,13 +308,16 @@ NEAP_BINDINGS(X)
 NEAP_BIND_LAYER_FUNCTIONS(X)
 #undef X
 
-/* Must be called before C code that may run Lua layers: records `L` as the Lua thread on which they
- * run. Argument 1 must be a world. Inserts its environment table at Lua stack index 2, which shifts
- * the remaining arguments up by one. Raises an error if the world is closed or the call is nested.
- * The caller must not raise an error before neap_bind_leave(), or every later call fails as nested;
- * check all arguments first. */
+/* Prepares a lua_CFunction for running protocol stacks: records `L` as the Lua thread on which Lua
+ * layers run. Lua argument 1 must be a world, and the result is that world's userdata. Raises an
+ * error if the world is closed or layers are already running.
+ *
+ * The world's environment table is inserted at Lua stack index 2, so later arguments move up by
+ * one. Check all arguments beforehand: an error raised before neap_bind_leave() leaves the world
+ * marked as running, and every later call fails. */
 struct neap_bind *neap_bind_enter(lua_State *L);
-/* Ends a call into the engine, during which Lua layers may run. Pairs with neap_bind_enter(). */
+/* Clears the Lua thread that neap_bind_enter() recorded. Lua layers must not run after this call,
+ * and the caller may raise Lua errors again. */
 void neap_bind_leave(struct neap_bind *bind);
 
 /* Returns the world passed as Lua argument 1, or raises an error if it is closed. Use
@@ -319,7 +334,8 @@ int neap_bind_fail(lua_State *L, const char *message);
 /* Number of Lua layer handlers that are currently running on this thread. */
 extern _Thread_local int neap_bind_in_layer;
 
-/* For Lua hooks: returns true if `ar` is user code or a Lua layer, not Neap's library code. */
+/* Called from a Lua debug hook to decide whether the running function `ar` may be interrupted.
+ * Returns true for user code and Lua layers, and false for Neap's library code. */
 bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar);
 
 /* core.cdef() -> declarations: returns the structs, constants and functions for ffi.cdef. */
@@ -345,9 +361,9 @@ extern const luaL_Reg neap_bind_inspect_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];
 extern const luaL_Reg neap_bind_state_functions[];
 
-/* Pushes two Lua values for the outcome of a layer operation: `code`, and either the error message
- * (if `code` is negative) or a list that neap.runtime.result decodes. Clears `result`. Returns
- * 2. */
+/* Returns the outcome of a layer's management operation to Lua. Pushes `code`, followed by the
+ * error message if `code` is negative, or else by the contents of `result` as a flat list for
+ * neap.runtime.result to decode. Clears `result` and returns 2, the number of values pushed. */
 int neap_bind_push_result(lua_State *L, int code, struct neap_result *result);
 
 #endif

@@ -102,9 +102,12 @@ static int stop_hits(lua_State *L)
 }
 
 /* core.halted(world) -> table | nothing
- * Describes where a simulation is halted, as a trace entry with these additional fields: `stop`
- * (breakpoint id, or 0), `index` (of the matching message), `why` (explanation), `held` (true if
- * halted at a message batch) and `inside` (true if halted while a stack is running). */
+ * If the simulation is halted, returns the trace entry for that point, with these extra fields:
+ *   stop      id of the breakpoint that was hit, or 0
+ *   index     position of the matching message in its batch
+ *   reason    explanation for the user, if there is one
+ *   held      true if halted at a message batch, which can then be edited
+ *   mid_turn  true if halted while a stack is processing its queued messages and events */
 static int halted(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);
@@ -148,7 +151,7 @@ static int run(lua_State *L)
   static const char *const results[] = {"work", "time", "idle", "stop"};
   lua_Number until = luaL_optnumber(L, 2, -1), steps = luaL_optnumber(L, 5, -1);
   uint32_t items = (uint32_t)luaL_optnumber(L, 6, 0);
-  /* Inserts a table at Lua stack index 2, so the later arguments move up by one. */
+  /* neap_bind_enter() inserts a table at Lua stack index 2, so later arguments move up by one. */
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_sim_run options = {.until = until < 0 ? UINT64_MAX : (uint64_t)until,
     .settle = lua_toboolean(L, 4),
@@ -188,7 +191,7 @@ static int turns_of(lua_State *L)
   return 0;
 }
 
-/* ---- Held messages ---- */
+/* ---- Inspecting and editing the messages at a breakpoint ---- */
 
 /* core.held(world) -> messages | nothing
  * Returns the messages at which a breakpoint has stopped, in the format of

@@ -15,9 +15,13 @@
 
 #include <string.h>
 
+/* One row of the `layouts` table. Each C struct that Lua accesses has one row for the struct
+ * itself, followed by one row per exposed field. */
 struct layout {
-  const char *name;  /* Name of the struct that begins here, or NULL for a field. */
-  const char *field; /* The field's declaration for FFI. */
+  /* The struct's name if this table row describes a whole struct; NULL if it describes a field. */
+  const char *name;
+  /* The field's C declaration for ffi.cdef, such as "uint32_t len". NULL for a whole struct. */
+  const char *field;
   size_t at, size;
 };
 

@@ -58,7 +58,8 @@ struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int 
   return m;
 }
 
-/* Returns the next deliverable message of a sender without removing it, or NULL. */
+/* Returns the next message that is ready for delivery from one sender, or NULL. The message stays
+ * queued. `slot` is the sender's index in the peer table. */
 const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int slot)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
@@ -74,7 +75,8 @@ struct neap_msg *neap_bind_inbox_take_matching(
   return inbox ? neap_inbox_take_matching(channel, inbox, bytes, (uint32_t)len) : NULL;
 }
 
-/* Returns the newest message in a sender's inbox (borrowed), or NULL if the inbox is empty. */
+/* Returns the newest message from one sender that is queued for the application, or NULL. The
+ * message stays queued. `slot` is the sender's index in the peer table. */
 const struct neap_msg *neap_bind_inbox_newest(struct neap_channel *channel, int slot)
 {
   const struct neap_inbox *inbox = inbox_at(channel, slot);

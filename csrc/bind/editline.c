@@ -41,8 +41,9 @@ static struct {
 
 /* ---- Ctrl-C during editing ---- */
 
-/* The SIGINT handler writes to this pipe to wake up poll(). If Lua does not drain the pipe soon,
- * a callback is presumably stuck in a loop, and stuck_hook() interrupts it. */
+/* The SIGINT handler writes to this pipe to wake up poll(). Lua normally reads the byte soon after.
+ * If the byte stays unread, stuck_hook() assumes that a callback is in an endless loop and aborts
+ * the callback. */
 static int sigint_pipe[2] = {-1, -1};
 static struct sigaction saved_sigint;
 /* True while our SIGINT handler is installed: from core.line_start until core.line_end. */
@@ -161,7 +162,8 @@ static void init_editor(void)
   HistEvent event;
   if (line.el) return;
   setlocale(LC_CTYPE, ""); /* In the C locale, libedit discards non-ASCII input. */
-  /* libedit and terminfo have global allocations that would leak if they were unloaded. */
+  /* Keep libedit loaded until exit. Unloading it would leak its global allocations and
+   * terminfo's. */
   dlopen("libedit.so.2", RTLD_NOLOAD | RTLD_NODELETE | RTLD_LAZY);
   line.el = el_init("neap", stdin, stdout, stderr);
   line.history = history_init();

@@ -130,7 +130,7 @@ static const struct neap_field *field_at(const struct neap_wire_hdr *hdr, int n)
   return &fields[n];
 }
 
-/* Reads the definition and value of field `n` of a header. */
+/* Stores the name, type and value of field `n` (0-based) of the header `hdr` in `value`. */
 void neap_wire_field(const struct neap_wire_hdr *hdr, int n, struct neap_wire_value *value)
 {
   const struct neap_field *field = field_at(hdr, n);

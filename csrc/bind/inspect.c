@@ -68,9 +68,9 @@ static uint64_t remaining(uint64_t limit, uint64_t position)
   return limit > position ? limit - position : 0;
 }
 
-/* Appends an entry to the list on top of the Lua stack. The entry says how much more one layer lets
- * the application send to one destination. `class` holds all layers' limits for that destination,
- * and `owner` is the index of the layer's limit. */
+/* Appends one flow control limit to the list on top of the Lua stack: the name of a layer, and how
+ * many more bytes and messages that layer lets the application send. `class` holds the limits of
+ * all layers for one destination, and `owner` selects the layer. */
 static void push_send_limit(
   lua_State *L, const struct neap_stack *stack, const struct neap_gate_class *class, unsigned owner)
 {

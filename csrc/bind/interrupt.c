@@ -17,8 +17,8 @@
 /* Maximum growth of the Lua heap, in bytes, while one REPL input runs. The value is a guess. */
 #define MAX_HEAP_GROWTH ((ptrdiff_t)256 << 20)
 
-/* Both are counts of Lua instructions: how long code keeps running after SIGINT before it is
- * interrupted, and how often the time limit is checked. */
+/* After SIGINT, Lua code runs for another INTERRUPT_DELAY instructions before it is aborted. The
+ * time limit for REPL input is checked every DEADLINE_CHECK_INTERVAL instructions. */
 enum { INTERRUPT_DELAY = 1000, DEADLINE_CHECK_INTERVAL = 10000 };
 
 /* Number of Lua instructions that layers may still run after Ctrl-C or a timeout. This lets a
@@ -29,10 +29,14 @@ static struct guard {
   lua_State *L; /* The caller of core.guard_call, or NULL outside a guarded call. */
   struct neap_world *world;
   volatile sig_atomic_t stopped;
-  bool timed_out; /* Stopped by the deadline rather than by SIGINT. */
+  /* True if the running Lua code is being aborted because of its time limit, not because of
+   * SIGINT. */
+  bool timed_out;
   uint64_t deadline;
-  uint32_t grace_used; /* Instructions that layers have run since the interrupt. */
-  lua_Alloc alloc;     /* The original allocator of the Lua state. */
+  /* Number of Lua instructions that layers have run since Ctrl-C or the timeout. A layer's handler
+   * is aborted once this reaches LAYER_GRACE. */
+  uint32_t grace_used;
+  lua_Alloc alloc; /* The original allocator of the Lua state. */
   void *alloc_data;
   ptrdiff_t heap_growth;
 } guard;
@@ -89,7 +93,8 @@ static void *limited_alloc(void *alloc_data, void *block, size_t before, size_t 
   if (growth > 0 && guard.heap_growth + growth > MAX_HEAP_GROWTH) return NULL;
   void *result = guard.alloc(guard.alloc_data, block, before, after);
   if (result || !after)
-    guard.heap_growth += growth; /* Can become negative when older memory is freed. */
+    /* The total can become negative if memory allocated before core.guard_call is freed. */
+    guard.heap_growth += growth;
   return result;
 }
 

@@ -56,7 +56,8 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
 }
 
 /* Calls a handler of a Lua layer; `function` is its luaL_ref reference. On success, leaves the
- * result on the Lua stack and returns true. An error marks the layer as failed. */
+ * result on the Lua stack and returns true. If the handler raises an error, pauses the protocol
+ * stack and returns false. From then on, only the layer's `close` handler is called. */
 static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback callback)
 {
   struct neap_bind *bind = l->bind;
@@ -160,7 +161,9 @@ static void process_batch(
   struct neap_layer *layer, struct neap_batch *in, int function, unsigned callback)
 {
   struct neap_bind_layer *l = lua_layer(layer);
-  neap_batch_append(&l->in, in); /* l->in is empty unless the layer has failed. */
+  /* l->in is normally empty. After a Lua error, it keeps the unprocessed messages for
+   * inspection. */
+  neap_batch_append(&l->in, in);
   l->at = l->in.first;
   if (call(l, function, callback)) lua_pop(l->bind->L, 1);
   if (l->failed) return;
@@ -294,16 +297,17 @@ void neap_bind_detach_current(struct neap_bind_layer *l)
   neap_batch_pop(&l->in);
 }
 
-/* Forwards the messages that a Lua layer has sent, and schedules the stack to process them. This is
- * automatic after a handler, which is called from C. A layer operation is called directly from Lua,
- * so its caller must use this function. */
+/* Forwards the messages that a Lua layer has sent, and schedules the stack to process them. Lua
+ * must call this after running one of the layer's management operations, or the messages stay
+ * queued. Handlers such as `up` do not need it, because C forwards their output. */
 void neap_bind_flush(struct neap_bind_layer *l)
 {
   flush(l);
   neap_stack_ready(l->layer.stack);
 }
 
-/* Sends an event, after the messages that the layer has passed so far. */
+/* Sends an event up or down from a Lua layer. The layer's queued output is forwarded first, so that
+ * the event does not overtake earlier messages. */
 void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, bool up)
 {
   neap_bind_move_runs(l);
@@ -311,9 +315,9 @@ void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, b
   (up ? neap_event_up : neap_event_down)(&l->layer, event);
 }
 
-/* Forwards a copy of the event that a Lua layer is handling, so that it precedes whatever the
- * handler sends next. The handler must then consume the original, or it would be forwarded
- * twice. */
+/* Forwards a copy of the event that a Lua layer is handling, without waiting for the handler to
+ * return. The event thus precedes whatever the handler sends next. The handler must consume the
+ * original, or the next layer receives the event twice. */
 void neap_bind_event_pass(struct neap_bind_layer *l)
 {
   struct neap_event copy = neap_event_copy(l->event);

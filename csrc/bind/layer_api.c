@@ -19,7 +19,9 @@ const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int
   struct neap_slab *slab = neap_slab_new(m->stack->world, (uint32_t)len);
   memcpy(slab->at, bytes, (size_t)len);
   slab->used = (uint32_t)len;
-  slab->parent = m->slab; /* The new buffer takes over the message's reference to its old one. */
+  /* The payload may still point into the message's old buffer. Making that buffer the parent of the
+   * new one keeps both alive until the message is freed. */
+  slab->parent = m->slab;
   m->slab = slab;
   return (const char *)slab->at;
 }
@@ -140,7 +142,7 @@ void neap_bind_member_list_add(struct neap_member_list *list, const struct neap_
   neap_member_list_add(list, *entry);
 }
 
-/* ---- Receipts and byte counters ---- */
+/* ---- Tracking which messages, and how many bytes, have been processed ---- */
 
 struct neap_receipts *neap_bind_receipts(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied)
@@ -195,7 +197,7 @@ void neap_bind_byte_counter_close(struct neap_byte_counter *counter)
   neap_byte_counter_close(counter);
 }
 
-/* ---- Send gate ---- */
+/* ---- Flow control limits on sending ---- */
 
 void neap_bind_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)

@@ -208,7 +208,9 @@ static int sim_is_cut(lua_State *L)
   return 1;
 }
 
-/* core.sim_view(world, member, names) -> code, error: forces a view on one member. */
+/* core.sim_view(world, member, names) -> code, error
+ * Makes `member` install a view of the members listed in `names`. Returns 0, or a negative code and
+ * an error message. */
 static int sim_view(lua_State *L)
 {
   char error[NEAP_BIND_ERROR_SIZE] = "";

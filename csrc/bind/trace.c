@@ -245,9 +245,9 @@ bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct 
 /* ---- Taps ---- */
 
 /* core.tap_open(world, terms, max_entries, duration, hidden_prefixes?) -> id | nil, error
- * Opens a tap: a subscription to the trace entries that match `terms` (see neap_bind_filter()). A
- * negative duration means no limit. `hidden_prefixes` lists payload prefixes of messages to
- * omit. */
+ * Subscribes to the trace entries that match the filter `terms`; core.tap_take reads them. At most
+ * `max_entries` are recorded, for `duration` ns (negative: no time limit). Messages are omitted if
+ * their payload starts with one of the strings in `hidden_prefixes`. */
 static int tap_open(lua_State *L)
 {
   struct neap_filter filter;
@@ -274,8 +274,9 @@ static int tap_open(lua_State *L)
 }
 
 /* core.tap_take(world, id) -> entries, expired, suppressed | nothing
- * Removes and returns the trace entries queued for a subscription from core.tap_open. `suppressed`
- * counts the entries discarded because of its limits. Returns nothing if the id is unknown. */
+ * Removes and returns the trace entries queued for a subscription from core.tap_open. `expired` is
+ * true once the subscription's duration has passed. `suppressed` counts the entries discarded
+ * because of max_entries or a full queue. Returns nothing if the id is unknown. */
 static int tap_take(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);

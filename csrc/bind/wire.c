@@ -96,7 +96,8 @@ const char *neap_wire_fault(int fault)
 
 /* ---- Decoding ---- */
 
-/* Starts decoding a packet, whose bytes are borrowed. Returns 0 or an enum neap_fault. */
+/* Decodes the header of a packet; neap_wire_next() then decodes its messages. `bytes` is not copied
+ * and must stay valid meanwhile. Returns 0, or an enum neap_fault for an invalid header. */
 int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int version)
 {
   neap_packet_open(
@@ -180,8 +181,8 @@ int neap_wire_fastpath_roundtrip(
   return read;
 }
 
-/* Fills in `message` from the message that neap_wire_next() last decoded, and from its packet
- * header. The pointers in it refer to the packet's bytes. */
+/* Fills in `message` with the fields of the last decoded message and of its packet header. The
+ * payload and cluster name are not copied; they point into the packet. */
 void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
 {
   const struct neap_packet *p = &wire->packet;
@@ -320,7 +321,8 @@ void neap_wire_stack_out(struct neap_wire *wire)
   neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
 }
 
-/* Points `out` at the output so far. Sets NEAP_FAULT_LENGTH if the buffer overflowed. */
+/* Points `out` at the bytes encoded since neap_wire_begin(). If they did not fit in the output
+ * buffer, sets out->fault to NEAP_FAULT_LENGTH. */
 void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
 {
   if (wire->count_at) neap_packet_end_list(wire->count_at, wire->count);

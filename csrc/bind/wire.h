@@ -117,7 +117,9 @@ struct neap_wire {
   struct neap_msg *msg;
   uint8_t *out;
   struct neap_writer w;
-  uint8_t *count_at; /* Location of the message count of the list being written, or NULL. */
+  /* Points to the message count in the header of the bundle being encoded, so that neap_wire_out()
+   * can fill it in at the end. NULL if no bundle was started. */
+  uint8_t *count_at;
   uint32_t count;
   uint32_t arena_used;
   uint8_t *arena; /* Holds copies of the byte strings passed to neap_wire_set(). */
@@ -128,9 +130,11 @@ struct neap_wire {
 /* Converts an address to the struct that Lua reads. For an address that is neither a UUID nor an IP
  * address, `value` points to its raw bytes without copying them. */
 void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr);
-/* The inverse of neap_wire_export_addr(). Returns false if the address is invalid. */
+/* Converts an address that Lua stored in `value` to `addr`. Returns false if it is invalid. */
 bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr *addr);
-/* Fills in `hdr` from the definition `header`. `memory` is the decoded header struct, or NULL. */
+/* Fills in `hdr`, through which Lua accesses a protocol header. The name, ids and size come from
+ * the definition `header`. `memory` holds the field values; it is NULL if only the definition is
+ * needed. */
 void neap_wire_describe_header(
   struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory);
 

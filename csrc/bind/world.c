@@ -102,9 +102,9 @@ static int channel_release(lua_State *L)
 }
 
 /* core.set(world, channel_id, set, all) -> code | request_id, error
- * Applies the parameter changes in `set`, a cdata struct neap_set. If `all` is true, starts
- * applying them at every member and returns a positive request id. `error` explains a negative
- * code. */
+ * Applies the parameter changes in `set`, a cdata struct neap_set, at this member. If `all` is
+ * true, starts applying them at every member instead and returns a positive request id. On failure,
+ * returns a negative code and a message. */
 static int stack_set(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
@@ -123,8 +123,9 @@ static int stack_set(lua_State *L)
 }
 
 /* core.op(world, channel_id, layer, name, argument?) -> code, result
- * Calls the operation `name` of a layer, and schedules the stack to process any messages that it
- * sent. neap_bind_push_result() describes the results. */
+ * Calls the management operation `name` of a layer, and schedules the stack to process any messages
+ * that the operation sent. `result` is the operation's output, or an error message if `code` is
+ * negative. */
 static int stack_op(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 3), *op_name = luaL_checkstring(L, 4);
@@ -195,7 +196,9 @@ static struct neap_bind *world_push(lua_State *L)
   return bind;
 }
 
-/* core.sim(seed, log_capacity?) -> world, environment: creates a simulated world. */
+/* core.sim(seed, log_capacity?) -> world, environment
+ * Creates a simulation that logs its last `log_capacity` packets (default: none). `environment` is
+ * the table that holds the Lua functions that C calls. */
 static int world_sim(lua_State *L)
 {
   struct neap_sim_options options = {
@@ -345,7 +348,9 @@ static int loop_fd(lua_State *L)
   return 1;
 }
 
-/* core.loop_next(world) -> time: returns when core.step is due even without I/O, or math.huge. */
+/* core.loop_next(world) -> time
+ * Returns the time (ns) at which an external event loop must call core.step even if there is no
+ * I/O. Returns math.huge if no timer is running and no work is queued. */
 static int loop_next(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);

@@ -247,10 +247,10 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack)
   where->mid_turn = false;
 }
 
-/* ---- Held messages ---- */
+/* ---- Dropping, duplicating and delaying messages at a breakpoint ---- */
 
-/* A message (owned) that the user delayed at a breakpoint. When the timer fires, it is appended to
- * the input queue from which it was taken. */
+/* Owns a message that the user delayed at a breakpoint. When the timer fires, the message returns
+ * to the end of `mailbox`, the input queue that it came from. */
 struct neap_delayed_msg {
   struct neap_delayed_msg *next;
   struct neap_timer timer;

@@ -37,9 +37,11 @@ struct neap_breakpoint {
   int condition_ref; /* Lua reference to the user's condition function; 0 if there is none. */
   /* Selects where to halt. Owned. A breakpoint on a counter uses only the member and layer. */
   struct neap_filter filter;
-  char *counter;        /* Owned name of the watched attribute. */
-  double limit;         /* Threshold for NEAP_BREAK_IF_ABOVE and NEAP_BREAK_IF_BELOW. */
-  double previous;      /* Value of the attribute at the previous check. */
+  char *counter; /* Owned name of the watched attribute. */
+  double limit;  /* Threshold for NEAP_BREAK_IF_ABOVE and NEAP_BREAK_IF_BELOW. */
+  /* Value of the watched layer attribute after the previous simulation step. It is compared with
+   * the current value to detect a change or a crossing of `limit`. */
+  double previous;
   uint64_t hits, times; /* The breakpoint is disabled once `hits` reaches `times`. */
 };
 
@@ -52,13 +54,17 @@ typedef bool neap_breakpoint_condition(struct neap_world *world, const struct ne
 /* Describes where and why the simulation is halted. */
 struct neap_halt {
   bool active;
-  /* `stack` is suspended just before it processes the first batch or event in `mailbox`. */
+  /* True if the simulation halted while `stack` was processing its queued input. On resuming, the
+   * stack continues with the first batch or event in the queue `mailbox`. */
   bool mid_turn;
   bool pending; /* A breakpoint was hit; the simulation halts when the current step ends. */
-  /* The breakpoint that was hit; 0 if a requested step count was reached. */
+  /* Id of the breakpoint that halted the simulation. It is 0 if the simulation halted because it
+   * had run a requested number of steps. */
   uint32_t breakpoint_id;
-  uint32_t msg_index;       /* 1-based index of the matching message in its batch, or 0. */
-  struct neap_stack *stack; /* Borrowed. Reset to NULL when the stack closes. */
+  uint32_t msg_index; /* 1-based index of the matching message in its batch, or 0. */
+  /* The protocol stack in which the simulation halted, or NULL. Borrowed; cleared when it
+   * closes. */
+  struct neap_stack *stack;
   struct neap_layer *layer; /* The layer that is about to run; NULL for the application. */
   struct neap_mailbox *mailbox;
   bool up;
@@ -74,10 +80,14 @@ struct neap_breakpoints {
    * it can fire when the simulation resumes. */
   uint64_t resumed_timer;
   uint64_t steps; /* Halt after this many scheduler steps; UINT64_MAX for no limit. */
-  /* If nonzero, the halt set by `steps` moves into the following step: before the batch or event
-   * with this 1-based index or, for NEAP_BEFORE_TIMER, before the timer fires. */
+  /* Allows halting in the middle of a scheduler step. With a value n > 0, the simulation completes
+   * `steps` steps and halts before the nth batch or event of the next step. With the value
+   * NEAP_BEFORE_TIMER, it halts before the next step fires its timer. With 0, it halts between
+   * steps. */
   uint32_t items;
-  uint64_t violations_seen; /* Number of guarantee violations reported as of the previous check. */
+  /* Number of violations (of FIFO order, for example) that checker layers had reported when
+   * breakpoints were last evaluated. An increase triggers a NEAP_BREAK_ON_VIOLATION breakpoint. */
+  uint64_t violations_seen;
   neap_breakpoint_condition *condition;
   struct neap_halt halt;
   struct neap_breakpoint entries[NEAP_BREAKPOINTS_MAX];
@@ -96,7 +106,7 @@ uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *b
 /* Removes and frees a breakpoint. Returns false if the id is unknown. */
 bool neap_breakpoint_clear(struct neap_world *world, uint32_t id);
 
-/* ---- Hooks for the engine and the simulator. The breakpoint state must exist. ---- */
+/* ---- Hooks for the engine and the simulator; world->breakpoints must not be NULL ---- */
 
 /* Returns true if the simulation must halt before `layer` (NULL: the application) receives the
  * first batch or event in `mailbox`. */
@@ -108,8 +118,9 @@ bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_t
  * after the current scheduler step. */
 void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace_point *point,
   const struct neap_trace_entry *entry);
-/* Called after each scheduler step. Returns true if the simulation must halt: a breakpoint was hit
- * during the step, or one on a counter or on guarantee violations triggers now. */
+/* Called after each scheduler step. Evaluates the breakpoints that watch a counter or wait for a
+ * violated delivery guarantee. Returns true, to halt the simulation, if one of them triggers or if
+ * a packet or dropped message hit a breakpoint during the step. */
 bool neap_breakpoints_after_step(struct neap_world *world);
 /* Called between scheduler steps. Returns true if the simulation must halt because it has run the
  * number of steps requested in struct neap_sim_run. */
@@ -139,18 +150,21 @@ struct neap_held_field {
   double number;
 };
 
-/* Removes and frees message `index` of the batch at which the simulation is halted. */
+/* Removes and frees message `index` (1-based) of the batch at which the simulation is halted.
+ * Returns 0, or NEAP_REFUSED with an explanation in `reason` if there is no such message. */
 int neap_held_drop(struct neap_world *world, uint32_t index, char *reason, size_t size);
-/* Duplicates message `index` of the batch at which the simulation is halted. The copy directly
- * follows the original. */
+/* Duplicates message `index` (1-based) of the batch at which the simulation is halted. The copy
+ * directly follows the original. Returns 0, or NEAP_REFUSED with an explanation in `reason` if
+ * there is no such message. */
 int neap_held_duplicate(struct neap_world *world, uint32_t index, char *reason, size_t size);
 /* Removes message `index` (1-based) from the batch at which the simulation is halted, and queues it
  * for the same layer again after `delay` ns. If there is no such message, returns NEAP_REFUSED with
  * an explanation in `reason`. */
 int neap_held_delay(
   struct neap_world *world, uint32_t index, uint64_t delay, char *reason, size_t size);
-/* Replaces the payload of message `index` of the batch at which the simulation is halted with a
- * copy of `bytes`. Returns 0, or NEAP_REFUSED with an error message in `reason`. */
+/* Replaces a message's payload with a copy of `bytes`. `index` (1-based) selects the message in the
+ * batch at which the simulation is halted. Returns 0, or NEAP_REFUSED with an explanation in
+ * `reason` if there is no such message. */
 int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
   char *reason, size_t size);
 /* Sets a numeric or address header field in message `index` of the batch at which the simulation is
@@ -158,7 +172,8 @@ int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, 
 int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
   char *reason, size_t size);
 
-/* Called when a stack closes. Frees the messages whose neap_held_delay() has not yet expired. */
+/* Called when a stack closes. Frees the messages that the user delayed at a breakpoint and that are
+ * still waiting, and stops their timers. */
 void neap_held_free_delayed(struct neap_stack *stack);
 
 #endif

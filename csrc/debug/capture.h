@@ -14,8 +14,8 @@
 struct neap_capture_options {
   const char *path;
   uint64_t bytes; /* Maximum file size. */
-  /* Unix time at which the capture starts; packet timestamps count from it. With 0, they are the
-   * unadjusted monotonic or simulated time. */
+  /* Unix time at which the capture starts, used to give packets wall-clock timestamps. With the
+   * value 0, packets are stamped with the monotonic or simulated time instead. */
   uint64_t seconds;
   /* Record received packets as well as sent ones. In a simulation, where all members share the
    * capture, each packet would then appear twice. */
@@ -36,8 +36,9 @@ bool neap_capture_stop(struct neap_world *world, struct neap_capture_counts *cou
 /* Records an outgoing datagram of `len` bytes, if a capture is running. */
 void neap_capture_sent(struct neap_world *world, const struct neap_addr *from,
   const struct neap_addr *to, const uint8_t *at, uint32_t len);
-/* Records an incoming datagram, if a capture of received packets is running. The recorded
- * destination is the multicast address if the packet has the multicast flag, else the local one. */
+/* Writes an incoming datagram to the capture file, if received packets are being captured. If the
+ * packet has the multicast flag, the group's address is recorded as its destination. Otherwise the
+ * local address of `port` is recorded. */
 void neap_capture_received(
   struct neap_port *port, const struct neap_addr *from, const uint8_t *at, uint32_t len);
 

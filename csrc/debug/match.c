@@ -66,8 +66,8 @@ static const struct neap_field *find_field(const struct neap_header *header, con
   return NULL;
 }
 
-/* Returns the header field that a name=value term refers to, or NULL. The index of the most common
- * one, seqno, is precomputed. */
+/* Returns the header field that a filter term such as seqno=5 names, or NULL if there is none. The
+ * field "seqno" is used most often, so its index is cached to avoid a search by name. */
 static const struct neap_field *field_of(
   const struct neap_slot *slot, const struct neap_header *header, const struct neap_rule_term *term)
 {
@@ -211,9 +211,9 @@ static char *copy_value(const struct neap_rule_term *term)
   return text;
 }
 
-/* Handles the name=value terms that are not header fields (from, to, layer, body, times,
- * probability and by) by setting the corresponding member of `rule`. Returns 1 if `term` is one of
- * them, 0 if it is not, or a negative code if its value is invalid. */
+/* Stores the value of a name=value term in `rule` if the name is reserved: from, to, layer, body,
+ * times, probability or by. Returns 1 if the value was stored, 0 for any other name, or a negative
+ * code with a message in `error` if the value is invalid. */
 static int apply_reserved(
   struct neap_rule *rule, const struct neap_rule_term *term, char *error, size_t size)
 {

@@ -38,17 +38,23 @@ struct neap_rule_term {
 };
 
 struct neap_rule {
-  struct neap_random random; /* Seeded by the caller after neap_rule_init(). */
-  uint64_t times, hits;      /* How often the rule may fire, and how often it has fired. */
-  uint64_t by;               /* Delay in ns. */
+  /* Generator that decides, with `probability`, whether the rule fires for a matching message. The
+   * caller seeds it after neap_rule_init(). */
+  struct neap_random random;
+  uint64_t times, hits; /* How often the rule may fire, and how often it has fired. */
+  /* Time in ns by which a fault rule delays a matching message or its duplicate. */
+  uint64_t by;
   double probability;
-  char *from, *to, *layer, *body; /* Owned. NULL matches anything. */
+  /* The sender, destination, header (by layer name) and payload that a message must have to match.
+   * NULL matches anything. The rule owns the strings. */
+  char *from, *to, *layer, *body;
   size_t body_len;
-  /* Conditions on header fields, such as seqno=5. Owned, including their strings. */
+  /* Conditions on header fields, such as seqno=5. The rule owns the array and its strings. */
   struct neap_rule_term *fields;
   uint32_t field_count;
   bool seqno; /* True if the rule has a condition on the header field "seqno". */
-  /* Seqnos that the rule accepts; used to reject messages quickly. */
+  /* Inclusive range of a condition such as seqno=5..9. Trace filters test this range first, to
+   * reject most messages without evaluating the whole rule. */
   int64_t seqno_first, seqno_last;
 };
 
@@ -75,8 +81,9 @@ int neap_rule_parse(
 /* Frees the memory that a rule owns and zeroes the struct. */
 void neap_rule_free(struct neap_rule *rule);
 
-/* Returns true if the headers and payload of `m` match. The caller must compare `from` and `to`.
- * Pass NULL for an undecodable packet, which matches only rules without header or body terms. */
+/* Returns true if the headers and payload of `m` match the rule. Does not test the sender and
+ * destination; the caller must check rule->from and rule->to. `m` is NULL for an undecodable
+ * packet, and then matches only if the rule has no condition on headers or payload. */
 bool neap_rule_matches(
   const struct neap_rule *rule, const struct neap_rule_context *ctx, const struct neap_msg *m);
 

@@ -13,7 +13,8 @@
  * they usually follow from the first ones. */
 enum { MAX_STORED = 1024 };
 
-/* A view id and a hash of its members, in order. */
+/* A view that some member has installed: its id and a hash of its ordered member list. Used to
+ * detect two views with the same id but different members. */
 struct view_seen {
   struct view_seen *next;
   struct neap_addr creator;

@@ -22,9 +22,11 @@ struct neap_checker {
 
 struct neap_oracle;
 
-/* Registers a checker. Call it from the layer's `open` handler. */
+/* Registers `layer` as a checker (a layer that verifies a guarantee such as FIFO order), so that
+ * the checkers of other members can find it and compare state. Call it from the `open` handler. */
 void neap_checker_open(struct neap_checker *checker, struct neap_layer *layer);
-/* Unregisters a checker. Call it from the layer's `close` handler. */
+/* Removes a checker layer from the list in which the checkers of other members look it up. Call it
+ * from the layer's `close` handler. */
 void neap_checker_close(struct neap_checker *checker);
 
 /* Iterates over all checkers of the same class as `layer`, including its own, in registration
@@ -32,11 +34,14 @@ void neap_checker_close(struct neap_checker *checker);
 struct neap_checker *neap_checker_next(
   const struct neap_layer *layer, struct neap_checker *previous);
 
-/* Returns the checker of the same class as `layer` at the member `addr`, or NULL. */
+/* Lets a checker layer, such as check_fifo, find its counterpart at another member. Returns the
+ * instance of the same class as `layer` in the stack of member `addr`, or NULL. */
 struct neap_checker *neap_checker_find(
   const struct neap_layer *layer, const struct neap_addr *addr);
 
-/* Records a violated guarantee. The member, layer and time are added to the message. */
+/* Records that `layer` has detected a violation of a guarantee, such as FIFO order. The member,
+ * layer and time are added to the printf-style message. neap_oracle_violation() reads the
+ * reports. */
 void neap_checker_violation(const struct neap_layer *layer, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
@@ -44,16 +49,19 @@ void neap_checker_violation(const struct neap_layer *layer, const char *format, 
  * member, with a different member list. */
 bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_view *view);
 
-/* A violated guarantee. Strings are truncated to fit. */
+/* A checker layer's report that a guarantee, such as FIFO order, was violated. Strings are
+ * truncated to fit. */
 struct neap_violation {
   char member[64], layer[64];
   char text[448]; /* The member, layer, message and time, for display. */
 };
 
-/* Returns the guarantee violation with this index (0 is the oldest). Returns NULL if there is none
- * or it exceeded the storage limit. The result is valid until the next violation. */
+/* Returns report number `index` (0 is the oldest) of a violated guarantee, such as FIFO order. Only
+ * the first MAX_STORED reports are kept; returns NULL if this one is unavailable. The result is
+ * valid until the next violation. */
 const struct neap_violation *neap_oracle_violation(const struct neap_world *world, uint64_t index);
-/* Returns the number of guarantee violations reported, including those beyond the storage limit. */
+/* Returns how many violations of guarantees, such as FIFO order, checker layers have reported. The
+ * count includes reports that were not stored because there were too many. */
 uint64_t neap_oracle_violations(const struct neap_world *world);
 
 /* Frees a world's list of checkers and recorded violations. All checkers must be closed. */

@@ -17,7 +17,8 @@ enum { LINE_MAX_LEN = 320 };
 
 struct neap_taps {
   uint32_t count, last_id;
-  /* Tracing was turned on only for these subscriptions, and stops when the last one closes. */
+  /* True if tracing was off until a trace subscription (tap) turned it on. Closing the last
+   * subscription then turns tracing off again. */
   bool owns_ring;
   struct neap_tap taps[NEAP_TAPS_MAX];
 };
@@ -178,8 +179,9 @@ void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len)
   tap->hides[tap->hide_count++].len = (uint32_t)len;
 }
 
-/* Returns true if the trace subscription `tap` should record `point`. Also marks the subscription
- * as ended once it has expired, and counts the matches that exceed its max_entries. */
+/* Returns true if the trace subscription `tap` should record the batch, event, timer or packet in
+ * `point`. That requires a match with its filter. After the subscription's expiry time, sets
+ * tap->ended and returns false. Matches beyond max_entries are only counted in tap->suppressed. */
 static bool accepts(
   struct neap_world *world, struct neap_tap *tap, const struct neap_trace_point *point)
 {

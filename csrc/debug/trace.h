@@ -25,8 +25,11 @@ struct neap_trace_entry {
   /* Seqnos of the first and last message of a batch. For an event, both are its identifying number
    * from neap_event_key(). 0 if there is none. */
   uint64_t first, last;
-  uint64_t view; /* Number of the layer's current view. Valid if `creator` is set. */
-  /* The header shown for the batch's first message (see select_header()); NULL if it has none. */
+  /* Sequence number of the view that the traced layer had installed. It is valid only if `creator`,
+   * the name of that view's coordinator, is not empty. */
+  uint64_t view;
+  /* Definition of the one header of the batch's first message that the trace displays, preferably
+   * that of the traced layer. NULL if the message has no headers. */
   const struct neap_header *header;
   uint32_t count; /* Number of messages in the batch. */
   uint32_t bytes; /* Total payload size of a batch, or size of a packet. */
@@ -65,7 +68,9 @@ struct neap_item;
 void neap_trace_item(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up);
 
-/* Records that `layer` drops `m`, which is borrowed and not in a batch. Tracing must be on. */
+/* Adds a trace entry saying that `layer` drops `m`, and tests the entry against the breakpoints.
+ * The caller still has to free `m`. The message must not be linked into a batch. Call this only
+ * while tracing is on. */
 void neap_trace_dropped(const struct neap_layer *layer, struct neap_msg *m);
 
 /* A packet that was sent, received or lost. All pointers are borrowed. */
@@ -76,12 +81,14 @@ struct neap_trace_packet {
   const char *reason;    /* Why the packet was lost, or NULL. */
   uint32_t bytes;
   const uint8_t *at;
-  /* Tests the packet's messages against a filter's message rule. Only the simulator provides this
-   * function. On a real network it is NULL, and filters with such a rule match no packet. */
+  /* Decodes the packet for trace filters with conditions on message contents, such as seqno=5. Only
+   * the simulator provides this function. On a real network it is NULL, and such filters match no
+   * packet. */
   neap_packet_matcher *matcher;
 };
 
-/* Reports a packet to trace subscriptions and breakpoints. It is not stored in the ring buffer. */
+/* Passes a sent, received or lost packet to the trace subscriptions and breakpoints whose filters
+ * match. Packets are not recorded in the trace ring buffer. */
 void neap_trace_packet(struct neap_world *world, const struct neap_trace_packet *packet);
 
 /* Records a trace entry if tracing is on. */
@@ -104,14 +111,15 @@ const char *neap_trace_label(const struct neap_trace_entry *entry, char *text, s
 /* Formats the latest `max_entries` trace entries, oldest first. The caller frees the result. */
 char *neap_trace_text(const struct neap_world *world, uint32_t max_entries);
 
-/* ---- Taps ---- */
+/* ---- Trace subscriptions (taps) ---- */
 
 enum { NEAP_TAP_MAX_PREFIXES = 4, NEAP_TAP_PREFIX_SIZE = 24 };
 
 struct neap_tap {
   uint32_t id;
   struct neap_filter filter;
-  uint64_t until;       /* Expiry time on the world's clock, or UINT64_MAX. */
+  /* Time (ns) after which the subscription stops recording trace entries; UINT64_MAX for never. */
+  uint64_t until;
   uint32_t max_entries; /* Maximum number of trace entries to queue over the whole subscription. */
   uint32_t seen;        /* Number of trace entries queued since the subscription was opened. */
   bool ended; /* The subscription has expired. Its queued trace entries can still be read. */
@@ -119,7 +127,9 @@ struct neap_tap {
   /* Owned queue of the trace entries that Lua has not yet read. */
   struct neap_trace_entry *entries;
   uint32_t count, capacity;
-  uint64_t suppressed; /* Matches discarded because of `max_entries` or a full queue. */
+  /* Number of trace entries that matched the filter but were discarded, because the subscription
+   * had reached `max_entries` or its queue was full. */
+  uint64_t suppressed;
   struct {
     uint32_t len;
     char at[NEAP_TAP_PREFIX_SIZE];

@@ -98,7 +98,10 @@ bool neap_filter_matches(
 
 struct builder {
   struct neap_filter *filter;
-  uint32_t kinds, directions; /* Masks of the requested trace kinds; 0 if unrestricted. */
+  /* Bit masks of enum neap_trace_kind. Filter terms such as `timer` add to `kinds`, and
+   * direction=up or direction=down adds to `directions`. An entry must be in both masks to match; 0
+   * allows all. */
+  uint32_t kinds, directions;
   struct neap_rule_term terms[NEAP_RULE_TERMS_MAX];
   uint32_t count; /* Number of `terms`: the conditions on message contents, such as seqno=5. */
 };
@@ -150,9 +153,9 @@ static int apply_packet_term(
            : fail(error, size, "filter option 'packet' must be true, 'sent', 'arrived' or 'lost'");
 }
 
-/* Handles a filter term that is not about message contents, such as member=bob or direction=up.
- * Returns 1 if `term` is such a term, 0 if it is not, or a negative code if its value is
- * invalid. */
+/* Adds a term that selects a location or a kind of trace entry, such as member=bob or direction=up,
+ * to the filter being built. Returns 1 if the term was added, or a negative code if its value is
+ * invalid. Returns 0 for any other term; the caller treats it as a condition on messages. */
 static int apply_term(
   struct builder *builder, const struct neap_rule_term *term, char *error, size_t size)
 {
@@ -205,7 +208,8 @@ static int add_terms(struct builder *builder, const struct neap_rule_term *terms
     if (code > 0) continue;
     struct neap_rule_term *term = &builder->terms[builder->count++];
     *term = terms[r];
-    /* What a trace filter calls header=NAME, a message rule (match.h) calls layer=NAME. */
+    /* Translate header=NAME to layer=NAME, which is how neap_rule_init() selects a header. Trace
+     * filters cannot use that spelling, because there layer=NAME selects the layer to trace. */
     if (!strcmp(term->name, "header")) term->name = "layer";
   }
   if (builder->count && !builder->kinds) builder->kinds = MESSAGES;

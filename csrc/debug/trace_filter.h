@@ -39,7 +39,8 @@ enum neap_trace_kind {
 struct neap_filter {
   uint32_t kinds; /* Kinds of trace entry that match: one bit per enum neap_trace_kind. */
   char *member, *layer, *event; /* Owned. NULL matches anything. */
-  bool views;                   /* Among events, only view events match. */
+  /* True if the filter matches view changes but no other events. */
+  bool views;
   bool has_rule; /* The filter has conditions on message contents, which are in `rule`. */
   uint64_t view; /* Required view number, or UINT64_MAX for any. */
   struct neap_rule rule;
@@ -64,7 +65,8 @@ struct neap_trace_point {
   const struct neap_batch *batch; /* Set for batches and dropped messages. */
   const struct neap_event *event; /* Set for events. */
   const char *name;               /* Name of the event. */
-  struct neap_world *world;       /* This and the following fields are set for packets. */
+  /* `world`, `packet` and `matcher` are set only when a packet is tested against the filter. */
+  struct neap_world *world;
   const struct neap_trace_packet *packet;
   /* Decodes the packet for filters on message contents. If NULL, such filters do not match. */
   neap_packet_matcher *matcher;

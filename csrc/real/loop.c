@@ -20,12 +20,13 @@
 #define SHORT_WAIT NEAP_US(50)
 enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
 
-/* To reduce latency, the loop does not poll all sockets each time while it is busy or spinning. It
- * still does so once per this many steps or spins, so that no socket is starved. */
+/* While the event loop has work or is busy-waiting, it skips the poll of all sockets to reduce
+ * latency. It still polls them all on every POLL_INTERVAL-th pass, so that none is starved. */
 enum { POLL_INTERVAL = 8 };
 
-/* In a turn, one protocol stack processes its queued messages and events. This limits the turns of
- * all stacks together per event loop iteration, so that sockets and timers are not starved. */
+/* Maximum number of times per event loop iteration that a protocol stack is run to process its
+ * queued messages and events. All stacks share this limit, which keeps them from starving sockets
+ * and timers. */
 enum { MAX_TURNS_PER_ITERATION = 16 };
 
 uint64_t neap_real_clock(void)
@@ -170,7 +171,7 @@ static bool call_file_watcher(struct real *real)
   return false;
 }
 
-/* ---- steps ---- */
+/* ---- Running the event loop ---- */
 
 uint64_t neap_real_next(struct neap_world *world)
 {
@@ -213,8 +214,8 @@ static bool spin(struct real *real)
 }
 
 /* Waits for a packet, a watched descriptor, the next timer or the time `until`. After recent
- * traffic it busy-polls before blocking. If it then blocks only briefly, the next call may poll for
- * longer. */
+ * traffic, busy-polls before blocking. If a packet ends the blocking wait within SHORT_WAIT, more
+ * polling might have saved the wakeup, so the next call may poll for longer. */
 static void wait_for_work(struct real *real, uint64_t until)
 {
   struct neap_world *world = &real->world;

@@ -36,14 +36,25 @@ struct real {
   uint64_t clock_at; /* Expiry of the timerfd in ns; 0 if it is not armed. */
   struct neap_link ports, watches;
   struct neap_slab *buffers[RECV_BATCH]; /* Owned receive buffers, allocated on demand. */
-  struct neap_slab *copy_slab;           /* Owned. Small packets are copied into this slab. */
-  uint32_t closing;                      /* Handles waiting for their libuv close callback. */
-  struct udp_socket *last_active;        /* Borrowed. The socket that received last, or NULL. */
-  uint32_t steps_since_poll; /* Calls of real_step() since all sockets were last polled. */
-  uint32_t spin_limit;       /* Number of yield-and-poll attempts before blocking. */
-  uint32_t spin_backoff;     /* Number of blocking waits before spin_limit may be raised again. */
-  bool saw_traffic;          /* A packet has arrived since the loop last began busy polling. */
-  bool watcher_called;       /* A watcher callback ran during the current real_step(). */
+  /* Shared buffer into which small received packets are copied, so that their 64 kB receive buffers
+   * can be reused at once. Owned. */
+  struct neap_slab *copy_slab;
+  uint32_t closing; /* Handles waiting for their libuv close callback. */
+  /* The socket that most recently received a packet, or NULL. Borrowed. While busy-polling, the
+   * event loop mostly reads only this socket. */
+  struct udp_socket *last_active;
+  /* Number of consecutive real_step() calls that skipped polling the sockets because a stack had
+   * work. At POLL_INTERVAL, the sockets are polled regardless. */
+  uint32_t steps_since_poll;
+  /* How many times the event loop yields the CPU and polls for packets before it blocks. */
+  uint32_t spin_limit;
+  /* After a long period of busy-polling finds no packet, the event loop polls only briefly for a
+   * while, to save CPU. This counts down the blocking waits until long polling is allowed again. */
+  uint32_t spin_backoff;
+  bool saw_traffic; /* A packet has arrived since the loop last began busy polling. */
+  /* True if the callback for a watched descriptor or signal has run during the current real_step().
+   * The step then returns to the application. */
+  bool watcher_called;
   struct neap_real_counts counts;
 };
 
@@ -62,10 +73,13 @@ struct real_port;
 struct udp_socket {
   uv_poll_t poll;
   int fd;
-  uint32_t overflow;      /* Receive buffer overflows already added to the port's metrics. */
-  uint32_t last_len;      /* Size of the last received packet in bytes. */
-  uint32_t batch_size;    /* Packets to request in the next recvmmsg call. */
-  struct real_port *port; /* Borrowed. NULL until `poll` is initialized. */
+  /* Number of packets that the kernel had dropped for lack of receive buffer space, as of its last
+   * report. The kernel's count is cumulative, so only the increase is added to the metrics. */
+  uint32_t overflow;
+  uint32_t last_len;   /* Size of the last received packet in bytes. */
+  uint32_t batch_size; /* Packets to request in the next recvmmsg call. */
+  /* The port that this socket belongs to. Borrowed. NULL until the libuv handle is initialized. */
+  struct real_port *port;
 };
 
 struct real_port {
@@ -77,7 +91,9 @@ struct real_port {
   socklen_t group_len;
   struct outgoing queue[SEND_QUEUE_SIZE];
   uint32_t queued, queued_bytes;
-  uint32_t filtered;      /* Number of our own multicasts, which the BPF filter drops on receipt. */
+  /* Number of multicasts that this member has sent. A BPF filter discards their looped-back copies,
+   * and the kernel counts those as drops. This number is subtracted to get the real overflows. */
+  uint32_t filtered;
   bool use_gso;           /* Segmentation offload (UDP_SEGMENT) is in use. */
   bool use_gro;           /* Receive offload (UDP_GRO) is in use. */
   bool awaiting_writable; /* The kernel's send buffer is full. */
@@ -109,11 +125,16 @@ int neap_real_interface(
 
 /* ---- socket.c ---- */
 
-/* Implementations of port_open, port_close and port_vacant; see struct neap_world_class. */
+/* Opens a unicast and a multicast UDP socket for the transport `layer`, and stores the pair in
+ * *port. `packet` is called for each received datagram. Returns 0, or a negative code with `err`
+ * set. */
 int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
   struct neap_error *err);
+/* Sends the queued packets if possible without blocking, then closes the sockets. The port is freed
+ * once libuv has closed its handles. */
 void neap_real_port_close(struct neap_port *port);
+/* Returns true if `at` has the same IP address as `port` and no socket is bound to `at`. */
 bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at);
 /* Suspends sending until the socket becomes writable, then flushes the queue. */
 void neap_real_await_writable(struct real_port *p);
@@ -128,11 +149,16 @@ void neap_real_free_buffers(struct real *real);
 
 /* ---- send.c ---- */
 
-/* Implementations of port_send and port_flush; see struct neap_world_class. */
+/* Queues the `len` bytes at `at` for sending to `to`, or to the multicast group if `to` is NULL.
+ * Takes its own reference to `slab`, the buffer that holds the bytes. Drops the packet if the queue
+ * is full and cannot be flushed. `background` is ignored. */
 void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
+/* Sends the queued packets without blocking. If the kernel's buffer fills up, the rest are sent
+ * when the socket becomes writable. */
 void neap_real_port_flush(struct neap_port *port);
-/* Traces a packet sent to or received from `other`, which is NULL for an outgoing multicast. */
+/* Reports a sent or received packet of `len` bytes to the trace subscriptions. `other` is the
+ * remote address, or NULL for an outgoing multicast. */
 void neap_real_trace_packet(
   struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len);
 /* Flushes the send queue, then drops and counts the packets that could not be sent. */

@@ -15,8 +15,9 @@
 #include "base/error.h"
 #include "core/world.h"
 
-/* Creates a world whose random generator starts from `seed`. Free it with neap_world_free.
- * Returns NULL and sets `err` if the event loop or its timer cannot be created. */
+/* Creates an event loop (a "world") that runs protocol stacks with real time and UDP sockets.
+ * `seed` seeds its random generator. Free it with neap_world_free(). Returns NULL and sets `err` on
+ * failure. */
 struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err);
 
 struct neap_watch;
@@ -40,8 +41,9 @@ void neap_real_unwatch(struct neap_watch *watch);
 /* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t neap_real_clock(void);
 
-/* Returns a descriptor for embedding Neap in another event loop. Call the `step` method with until
- * = 0 when the descriptor becomes readable or the time from neap_real_next() is reached. */
+/* Returns a descriptor for embedding Neap in another event loop. When the descriptor is readable,
+ * or the time from neap_real_next() is reached, call world->class->step(world, 0) to do the pending
+ * work without blocking. */
 int neap_real_fd(struct neap_world *world);
 
 /* Returns the time (ns) at which the world's `step` method must be called even if there is no I/O.

@@ -70,8 +70,9 @@ static uint32_t read_control(struct udp_socket *sock, struct msghdr *hdr)
   return segment;
 }
 
-/* Returns an owned reference to a slab with the contents of receive buffer `i`, and points `at` to
- * them. Small packets are copied to an 8-byte boundary of a shared slab. */
+/* Takes the `len` received bytes out of receive buffer `i` and points `*at` to them. Returns the
+ * reference-counted buffer (slab) that now holds them; the caller must release it. A large packet
+ * keeps its receive buffer. A small one is copied, so that the receive buffer can be reused. */
 static struct neap_slab *take_buffer(struct real *real, int i, uint32_t len, const uint8_t **at)
 {
   struct neap_slab *slab = real->buffers[i];

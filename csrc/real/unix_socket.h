@@ -14,7 +14,8 @@ int neap_unix_directory(char *path, size_t size, const char **reason);
 
 /* Listens at `path`, replacing any existing file. Returns a descriptor or -errno. */
 int neap_unix_listen(const char *path);
-/* Accepts a client. Returns a descriptor or -errno; -EPERM unless it is this user or root. */
+/* Accepts a connection on the listening socket `fd`. Returns the new descriptor or -errno. A client
+ * that runs as neither the current user nor root is disconnected, and the result is -EPERM. */
 int neap_unix_accept(int fd);
 /* Connects to the socket at `path`. Returns a descriptor or -errno. */
 int neap_unix_connect(const char *path);

@@ -61,11 +61,16 @@ const struct neap_msg *neap_sim_decode_next(struct sim *sim, struct decoder *dec
 
 /* ---- Packet summaries ---- */
 
-/* Facts about one message, collected while its description is written. */
+/* Structured data that is collected while a message is formatted as text for the packet log.
+ * neap_sim_summarize() returns the data along with the text. */
 struct summary {
-  struct neap_result *types; /* Borrowed. Receives the header types; may be NULL. */
+  /* If not NULL, receives the message type of each header, such as nakack = "msg". Borrowed. */
+  struct neap_result *types;
+  /* Offsets in the message's description: where the headers end, and where the digits of the first
+   * seqno start. `prefix_len` is 0 if there is no seqno. */
   size_t headers_len, prefix_len;
-  uint64_t seqno; /* First seqno in the message's headers. Valid if prefix_len is not 0. */
+  /* Value of the first header field named "seqno". If there is none, `prefix_len` is 0. */
+  uint64_t seqno;
 };
 
 static void add_number(struct neap_text *text, const struct neap_header *header,
@@ -77,8 +82,8 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
     strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
   if (type_name) {
     neap_text_add(text, " %s", type_name);
-    /* Skip Neap's extension headers. Each has the name of the JGroups header that it extends, and
-     * would overwrite that header's element of `types`. */
+    /* `types` maps header names to message types. Leave out Neap's extension headers: each has the
+     * same name as the JGroups header that it extends, and would overwrite that header's entry. */
     if (summary->types && header->protocol < NEAP_EXT_HEADERS)
       neap_result_string(summary->types, header->name, type_name);
     return;

@@ -134,9 +134,10 @@ struct rewrite {
   struct endpoint *to;
   uint64_t at;
   struct decoder decoder;
-  uint32_t examined; /* Messages examined so far. */
-  /* The packet without its dropped and delayed messages. Owned. NULL until a fault rule removes a
-   * message. */
+  /* Number of the packet's messages that have been tested against the fault rules so far. */
+  uint32_t examined;
+  /* Owned buffer in which the packet is rebuilt without the messages that fault rules drop or
+   * delay. NULL until a rule removes the first message. */
   struct neap_slab *slab;
   struct neap_writer w;
   uint32_t kept;  /* Messages written to `slab`. */

@@ -16,8 +16,8 @@
 
 /* Ephemeral port numbers start above this value. */
 enum { FIRST_PORT = 40000 };
-/* Added to the maximum extra delay of a reordered or duplicated packet, in ns, so that such
- * packets are delayed even on a link without latency. */
+/* A reordered or duplicated packet gets a random extra delay of up to 2 * (latency + jitter) plus
+ * this many ns. The constant makes reordering possible even on a link without latency. */
 enum { MIN_REORDER_SPREAD = 1000000 };
 
 /* ---- Hosts and links ---- */
@@ -213,7 +213,9 @@ static void drop_packet(
   if (sim->log) neap_sim_log_add(sim, packet, to, lost, sim->world.now);
 }
 
-/* Applies the bandwidth limit and sets *out to the departure time. False if the queue is full. */
+/* Models the link's bandwidth limit for a packet of `len` bytes. Sets *out to the time at which the
+ * packet has been transmitted, after those queued before it. Returns false if the link's queue is
+ * full; the caller then drops the packet. */
 static bool enqueue(
   struct sim *sim, struct link *link, const struct net_config *spec, uint32_t len, uint64_t *out)
 {

@@ -89,7 +89,8 @@ struct group {
 };
 
 struct port {
-  struct neap_port port; /* The part that the transport sees. */
+  /* The generic socket interface. The transport layer gets a pointer to this field only. */
+  struct neap_port port;
   struct host *host;
   struct endpoint *endpoint;
   struct group *group;
@@ -105,8 +106,8 @@ struct chain {
   struct datagram *datagram; /* Owned list of the datagrams that arrive at time `at`. */
 };
 
-/* A packet in the packet log; see struct neap_sim_packet for the fields. Owns a `slab`
- * reference. */
+/* A packet in the simulator's packet log. The fields are those of struct neap_sim_packet. The entry
+ * owns a reference to the buffer `slab`, which keeps `bytes` valid. */
 struct log_entry {
   uint64_t sent, arrives;
   const struct host *from, *to;
@@ -136,8 +137,8 @@ struct sim {
 
   /* Scheduler state, kept here so that a simulation can stop and resume anywhere (see sim.c). */
   uint8_t phase;
-  /* Number of times that protocol stacks have run since the scheduler entered PHASE_TURNS, the
-   * phase in which stacks process their queued messages and events. */
+  /* Number of times that a protocol stack has been run in the current scheduler iteration. At
+   * MAX_TURNS the scheduler moves on, so that busy stacks cannot starve the application. */
   uint32_t turns;
   uint32_t stalled_iterations; /* Scheduler iterations since virtual time last advanced. */
   /* Highest datagram id and timer id that the current scheduler iteration handles. A datagram sent
@@ -148,10 +149,12 @@ struct sim {
   /* Packets in flight (see packet_queue.c). */
   struct chain *heap; /* Binary min-heap with its root at index 1. */
   uint32_t heap_count, heap_capacity;
-  /* First and last datagram of the newest chain (a list of datagrams with the same arrival time).
-   * NULL once that chain has left `heap`. */
+  /* `heap` stores lists of datagrams that have the same arrival time. These point to the head and
+   * tail of the newest list, so that another datagram with that time can be appended without a heap
+   * operation. Both are NULL once that list has been removed from the heap. */
   struct datagram *last_chain, *last;
-  /* Datagrams that were removed from the heap but are not yet delivered. */
+  /* Datagrams that are due now. They leave the queue of packets in flight together, and wait in
+   * this list to be delivered one per scheduler step. */
   struct datagram *arriving;
   struct datagram *pool;
   struct datagram **blocks;
@@ -235,12 +238,18 @@ struct host *neap_sim_host_find(const struct sim *sim, const char *name);
 /* Returns the directed link between two hosts, creating it if necessary. */
 struct link *neap_sim_link(struct sim *sim, struct host *from, struct host *to);
 
-/* Implementations of port_open, port_send and port_close; see struct neap_world_class. */
+/* Opens a simulated UDP socket for the transport `layer` and stores it in *port. `packet` is called
+ * for each received datagram. Returns 0, or NEAP_ADDRESS with `err` set if the address is in
+ * use. */
 int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
   struct neap_error *err);
+/* Sends the `len` bytes at `at` through the simulated network to `to`, or to the multicast group if
+ * `to` is NULL. Takes its own references to `slab`, the buffer that holds the bytes. A `background`
+ * packet, such as a heartbeat, does not keep the simulation from being idle. */
 void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
+/* Closes and frees a simulated socket, and discards the packets in its receive buffer. */
 void neap_sim_port_close(struct neap_port *port);
 /* Applies the default network settings and registers the built-in headers. */
 void neap_sim_net_init(struct sim *sim);
@@ -255,10 +264,12 @@ void neap_sim_schedule(
 /* Returns the earliest arrival time, or UINT64_MAX if no packet is in flight. */
 uint64_t neap_sim_next_arrival(const struct sim *sim);
 /* Delivers the next datagram whose arrival time has been reached. Returns false if there is none.
- * `last` is a datagram id that excludes datagrams sent later. Datagrams that arrive simultaneously
- * are queued as a list, and only the list's first id is compared with `last`. */
+ * Datagram ids increase in sending order, and a datagram with an id above `last` is left for later.
+ * As an exception, consecutive datagrams with the same arrival time are all eligible if the first
+ * one is. */
 bool neap_sim_deliver_next(struct sim *sim, uint64_t last);
-/* Delivers one buffered packet to a host, even if it is paused. Returns false if there is none. */
+/* Delivers one of the packets that have accumulated in the socket buffers of a paused host, for
+ * single-stepping. Returns false if the buffers are empty. */
 bool neap_sim_read_buffer(struct sim *sim, struct host *host);
 /* Empties the host's socket buffers, where packets wait while it is paused, and schedules those
  * packets for immediate delivery. */
@@ -293,14 +304,16 @@ void neap_sim_rules_free(struct sim *sim);
 
 enum rule_verdict {
   VERDICT_FORWARD, /* The caller must schedule the packet, which may have been modified. */
-  VERDICT_DELAYED, /* Rules delayed all surviving messages; the caller schedules nothing. */
+  /* Fault rules have split the packet, and have already scheduled the messages that they did not
+   * drop for later arrival. The caller must not schedule the original packet. */
+  VERDICT_DELAYED,
   VERDICT_DROPPED, /* Every message was dropped. */
 };
 
 /* Applies the fault rules to a packet that would arrive at time `at`. Delayed and duplicated
- * messages are scheduled as separate packets. If this sets packet->modified, packet->slab is a new
- * slab that the caller must release. The result says whether the caller must still schedule the
- * packet. */
+ * messages are scheduled as separate packets. Returns VERDICT_FORWARD if messages remain in
+ * `packet`; the caller must then schedule it. If only some remain, packet->modified is set and
+ * packet->slab is a new buffer that the caller must release. */
 enum rule_verdict neap_sim_apply_rules(
   struct sim *sim, struct packet *packet, struct endpoint *to, uint64_t at);
 
@@ -313,7 +326,9 @@ bool neap_sim_packet_matches(
 /* Logs a packet and returns the entry's id, which is at least 1. Logging must be enabled. */
 uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const struct host *to,
   enum neap_lost lost, uint64_t arrives);
-/* Marks a logged packet as lost on arrival. Does nothing if its entry has been overwritten. */
+/* Stores the cause `lost` in packet log entry `log_id`. Packets are logged when sent, so this
+ * corrects the entry if the receiver drops the packet. Does nothing if newer packets have
+ * overwritten the entry. */
 void neap_sim_log_lost(struct sim *sim, uint64_t log_id, enum neap_lost lost);
 
 #endif

@@ -104,8 +104,8 @@ enum { PHASE_TURNS, PHASE_ADVANCE, PHASE_PACKETS, PHASE_TIMERS };
 enum { KEEP_RUNNING = -1 };
 
 /* Counts a completed scheduler step. Returns NEAP_STEP_STOP for a breakpoint, single-stepping or
- * Ctrl-C, and otherwise KEEP_RUNNING. Ctrl-C takes effect here, between steps, so that a replay can
- * stop at the same point. */
+ * Ctrl-C, and otherwise KEEP_RUNNING. Ctrl-C takes effect only between steps, so that a rerun of
+ * the simulation can stop at the same point by counting steps. */
 static int finish_step(struct sim *sim, const struct neap_sim_run *options)
 {
   sim->world.steps++;

@@ -76,7 +76,8 @@ struct neap_sim_rule_spec {
   uint32_t count;
 };
 
-/* Adds a fault rule. Returns its id, or 0 with a message in `reason` (`size` bytes). */
+/* Adds a fault rule, which drops, delays or duplicates matching messages in the simulated network.
+ * Returns the rule's id, or 0 with an error message in `reason` (`size` bytes). */
 uint32_t neap_sim_rule(
   struct neap_world *world, const struct neap_sim_rule_spec *spec, char *reason, size_t size);
 
@@ -85,22 +86,27 @@ int64_t neap_sim_rule_hits(const struct neap_world *world, uint32_t id);
 /* Disables a rule. Returns false if the id is unknown or the rule is already cleared. */
 bool neap_sim_rule_clear(struct neap_world *world, uint32_t id);
 
-/* Registers a header table, which is borrowed, so that fault rules and the log can decode it.
- * Headers in schema/protocols.h and those of opened stacks are registered automatically. */
+/* Registers an array of header definitions, so that fault rules and the packet log can decode those
+ * headers. The array is not copied and must outlive the world. The headers in schema/protocols.h
+ * and those of opened stacks are registered automatically. */
 void neap_sim_register_headers(struct neap_world *world, const struct neap_header *headers);
 
 /* ---- Members ----
  *
  * Functions that return int return 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
 
-/* Suspends a member, like SIGSTOP. Timers are deferred and packets fill its socket buffer. */
+/* Suspends a member, like SIGSTOP. Its timers are deferred and packets fill its socket buffer.
+ * Returns 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
 int neap_sim_pause(struct neap_world *world, const char *name);
-/* Resumes a paused member. Its overdue timers and buffered packets become due immediately. */
+/* Resumes a paused member. Its overdue timers and buffered packets become due immediately. Returns
+ * 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
 int neap_sim_resume(struct neap_world *world, const char *name);
-/* Crashes a member, like SIGKILL. Packets that it has already sent stay in flight. */
+/* Crashes a member, like SIGKILL. Packets that it has already sent stay in flight. Returns 0, or
+ * NEAP_NOT_A_MEMBER if no open stack has that name. */
 int neap_sim_kill(struct neap_world *world, const char *name);
-/* Forces member `name` to install a view of `members`, in that order. Each must have an open stack.
- * Returns NEAP_REFUSED with a message in `reason` if no layer has an inject_view operation. */
+/* Forces member `name` to install a view of `members`, in that order. Returns 0 on success, or
+ * NEAP_NOT_A_MEMBER if any of the named members has no open stack. Other failures, such as a stack
+ * without an inject_view operation, return a negative code with a message in `reason`. */
 int neap_sim_inject_view(struct neap_world *world, const char *name, const char *const *members,
   uint32_t count, char *reason, size_t size);
 /* True if the member is paused. */
@@ -108,10 +114,12 @@ bool neap_sim_paused(const struct neap_world *world, const char *name);
 /* True if the member was killed and has not been restarted under the same name. */
 bool neap_sim_killed(const struct neap_world *world, const char *name);
 
-/* ---- Execution control, in addition to the `step` method ---- */
+/* ---- Running and single-stepping ---- */
 
-/* Like the `step` method, but returns NEAP_STEP_IDLE once only background timers and packets
- * remain. Ignores the pending work of paused members. Returns NEAP_STEP_TIME at `deadline`. */
+/* Runs the simulation until only periodic activity, such as heartbeats, remains, and then returns
+ * NEAP_STEP_IDLE. The pending work of paused members is ignored. Returns earlier with
+ * NEAP_STEP_WORK if the application has work, NEAP_STEP_TIME at `deadline`, or NEAP_STEP_STOP at a
+ * breakpoint. */
 int neap_sim_settle(struct neap_world *world, uint64_t deadline);
 
 /* Stop conditions for neap_sim_run. Stopping and continuing does not change the outcome. */
@@ -125,8 +133,12 @@ struct neap_sim_run {
   uint32_t items;
 };
 
-/* Runs the simulation and returns a NEAP_STEP_* code. NEAP_STEP_STOP means that `once`, `steps` or
- * a breakpoint stopped it; neap_breakpoints_of(world)->halt, if active, gives the location. */
+/* Runs the simulation and returns the reason for stopping:
+ *   NEAP_STEP_WORK  the application has messages or events to process
+ *   NEAP_STEP_TIME  virtual time has reached options->until
+ *   NEAP_STEP_IDLE  nothing is left to do (with options->settle: only periodic work)
+ *   NEAP_STEP_STOP  a breakpoint, Ctrl-C, options->once or options->steps ended the run
+ * After a breakpoint, neap_breakpoints_of(world)->halt gives the location. */
 int neap_sim_run(struct neap_world *world, const struct neap_sim_run *options);
 
 /* Single-steps a paused member: runs its queued work, or else handles one buffered packet or
@@ -134,8 +146,9 @@ int neap_sim_run(struct neap_world *world, const struct neap_sim_run *options);
  * NEAP_REFUSED if the member is not paused, or NEAP_NOT_A_MEMBER. */
 int neap_sim_step(struct neap_world *world, const char *name);
 
-/* Records in the simulation's hash that the user modified a queued message at a breakpoint. `edit`
- * is a description of the change, `len` bytes long. */
+/* Called when the user modifies a queued message at a breakpoint. Mixes `edit`, a description of
+ * the change of `len` bytes, into the hash that shows whether two simulation runs were
+ * identical. */
 void neap_sim_hash_mailbox_edit(struct neap_world *world, const void *edit, size_t len);
 
 /* Writes to `text` the timers and packets that keep the simulation from being idle, one per
@@ -148,7 +161,8 @@ void neap_sim_pending(const struct neap_world *world, char *text, size_t size);
  * covers the time and contents of all packet events, timer expiries and injected faults so far, so
  * equal hashes show that a simulation was reproduced. */
 const char *neap_sim_hash(const struct neap_world *world, char *text);
-/* Mixes an application event at member `name`, such as a delivery, into neap_sim_hash(). */
+/* Mixes an application event at member `name`, such as a delivery, into the hash that shows whether
+ * two simulation runs were identical. `bytes` describes the event. */
 void neap_sim_hash_app_event(
   struct neap_world *world, const char *name, const void *bytes, size_t len);
 
@@ -184,10 +198,12 @@ struct neap_sim_packet {
   const char *from, *to;  /* Host names. `to` is "" if the destination is unknown. */
   const uint8_t *at;
   uint32_t len;
-  uint8_t lost;    /* enum neap_lost */
-  bool background; /* Periodic traffic, such as a heartbeat; ignored when testing for idleness. */
-  bool duplicate;  /* An extra copy caused by the `duplicate` setting. */
-  bool modified;   /* A fault rule rebuilt the packet from some of its messages. */
+  uint8_t lost; /* enum neap_lost */
+  /* True for periodic traffic, such as a heartbeat. The simulation can count as idle while such
+   * packets are in flight. */
+  bool background;
+  bool duplicate; /* An extra copy caused by the `duplicate` setting. */
+  bool modified;  /* A fault rule rebuilt the packet from some of its messages. */
   bool multicast;
 };
 
