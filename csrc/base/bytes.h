@@ -166,8 +166,9 @@ static inline uint64_t neap_read_clong(struct neap_reader *r)
   return neap_read_compressed(r, 8);
 }
 
-/* Reads a pair of seqnos; sets NEAP_FAULT_VALUE unless *a <= *b. Check the pair with
- * neap_seqno_range_valid before using it to position a window. */
+/* Reads a pair of seqnos; sets NEAP_FAULT_VALUE unless *a <= *b. The values may still be large
+ * enough to wrap around, so check them with neap_seqno_range_valid before using them as window
+ * bounds. */
 void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b);
 
 /* Reserves `len` bytes for the caller to fill. Returns NULL and sets `full` if they do not fit. */

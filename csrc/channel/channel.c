@@ -113,7 +113,8 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   struct neap_channel *channel = CHANNEL_OF(owner);
   /* Ignore a stack that closes because it failed to open: the channel never used it. */
   if (channel->stack != stack) return;
-  /* Keep the stack allocated while its last messages are freed: the caller still uses it. */
+  /* Freeing the last message of a closed stack would free the stack too. Hold a reference to
+   * prevent that, because the caller still uses the stack. */
   stack->holders++;
   neap_delivery_free_inboxes(channel);
   stack->holders--;

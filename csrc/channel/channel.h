@@ -33,15 +33,17 @@ struct neap_inbox {
   struct neap_peer *peer;        /* Borrowed. The inbox is freed together with the peer. */
   struct neap_msg *first, *last; /* Owned, in arrival order. */
   uint32_t count;                /* Length of the list. */
-  /* Number of messages at the front of the list that the application may take now. The others must
-   * wait until neap_channel_next() reaches them in the channel's delivery queue. */
+  /* Number of messages at the front of the list that the application may take now.
+   * neap_channel_next() raises it as it works through the delivery queue, so that a message cannot
+   * overtake an earlier event such as a view. */
   uint32_t deliverable;
   uint64_t bytes; /* This inbox's share of the channel's rx_bytes. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
 };
 
-/* An entry of the delivery queue. Exactly one of `event` and `inbox` is set. */
+/* An entry of the application's delivery queue. It holds either an `event`, or the `inbox` of a
+ * sender whose messages have arrived. The other pointer is NULL. */
 struct neap_delivery {
   struct neap_delivery *next;
   struct neap_event *event; /* Owned. */
@@ -133,8 +135,10 @@ struct neap_send {
  * synchronous send that is unreliable or that the stack does not support. */
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send);
 
-/* Requests confirmation that all earlier unicasts to `to`, or all multicasts if it is NULL, have
- * arrived. The timeout, result and events are those of a synchronous send. */
+/* Asks for confirmation that all earlier unicasts to `to` (or multicasts, if `to` is NULL) have
+ * arrived. Returns a positive request id or a negative error code. An rsvp_done event with that id
+ * reports the outcome. `timeout` is in ns: 0 for no limit, UINT64_MAX for the rsvp layer's
+ * setting. */
 int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout);
 
 /* ---- Receiving ---- */
@@ -160,8 +164,9 @@ struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox
 struct neap_msg *neap_inbox_take_matching(
   struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len);
 
-/* Handles an event that has passed the top layer: updates the channel, and queues a copy if the
- * event is meant for the application. The stack must be open. Borrows the event. */
+/* Applies an event from the top layer to the channel: for example, a view is installed and a failed
+ * join closes the channel. Queues a copy if the event is meant for the application. The event is
+ * borrowed, and the stack must be open. */
 void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *event);
 
 /* ---- Group settings ---- */
@@ -216,8 +221,9 @@ struct neap_state_args {
 int neap_channel_send_state(
   struct neap_channel *channel, unsigned kind, const struct neap_state_args *args);
 
-/* Answers a drain event, with which the barrier layer waits for the application to finish the
- * messages delivered so far. `code` is 0 if it has, otherwise a negative error code. */
+/* Tells the barrier layer whether the application has finished processing the messages delivered so
+ * far. Call it in reply to a drain event, with that event's `barrier_id`. `code` is 0 on success,
+ * or a negative error code. */
 void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code);
 
 #endif

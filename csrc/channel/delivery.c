@@ -56,7 +56,8 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
 /* An event in the delivery queue or held by the application. */
 struct queued_event {
   struct neap_event event;
-  /* Kept allocated because the event's peers and messages point into it; may be NULL. */
+  /* The stack that the event came from, or NULL. The event holds a reference to the stack, because
+   * the event's peers and messages point into it. */
   struct neap_stack *stack;
 };
 
@@ -112,9 +113,9 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       neap_msg_free(m);
       continue;
     }
-    /* Drop unreliable messages while the application's queue exceeds rx_limit. Reliable messages
-     * have `receipts` set, and their layers enforce the limit. A reassembled message (`fragments`
-     * is set) may be reliable even without `receipts`, so it is kept too. */
+    /* Drop unreliable messages while the application's queue exceeds rx_limit. Reliable messages,
+     * recognizable by m->receipts, must be kept because they would not be retransmitted.
+     * Reassembled messages are kept too, because their fragments may have been reliable. */
     if (!m->receipts && !m->fragments && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);

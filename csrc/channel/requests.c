@@ -209,8 +209,8 @@ static uint64_t highest_taken(const struct neap_channel *channel, const struct n
   return inbox ? inbox->highest_taken : 0;
 }
 
-/* Raises the seqnos of the digest `applied`, in place, to include the messages that the application
- * is still processing. Returns `applied`, which may be NULL. */
+/* `applied` is a digest of the multicasts that the application has finished processing, or NULL.
+ * Raises its seqnos in place to cover the multicasts still being processed, and returns it. */
 static struct neap_digest *include_taken(
   const struct neap_channel *channel, struct neap_digest *applied)
 {

@@ -29,9 +29,12 @@ enum neap_attr_type { NEAP_NUMBER, NEAP_BOOL, NEAP_CHOICE, NEAP_TEXT, NEAP_REAL 
 /* When a run-time change to a parameter takes effect. */
 enum neap_live {
   NEAP_NEVER, /* The parameter can be set only in the stack file. */
-  NEAP_NOW,   /* The next time the layer uses the value. */
-  NEAP_TICK,  /* The next time the layer's periodic timer fires. */
-  NEAP_TIMER, /* Immediately: the layer reschedules its timer. */
+  /* A change takes effect the next time the layer reads the parameter. */
+  NEAP_NOW,
+  /* A change takes effect the next time the layer's periodic timer fires. */
+  NEAP_TICK,
+  /* A change takes effect immediately, because the layer reschedules its timer. */
+  NEAP_TIMER,
 };
 
 struct neap_attr {
@@ -39,7 +42,8 @@ struct neap_attr {
   const char *name;
   uint16_t at;      /* Offset of the value in the instance struct. */
   const char *unit; /* "ns", "bytes", a label such as "messages", or "". */
-  /* The default and the inclusive range, in millionths for NEAP_REAL. A max of 0 is unlimited. */
+  /* `value` is the default, and `min` and `max` are inclusive bounds. A `max` of 0 means no upper
+   * bound. For a NEAP_REAL attribute, all three are in millionths: 500000 means 0.5. */
   uint64_t value, min, max;
   uint8_t type;        /* enum neap_attr_type */
   uint8_t live;        /* enum neap_live */
@@ -47,7 +51,8 @@ struct neap_attr {
   /* NEAP_NUMBER: space-separated names for special values, such as "auto=0". A named value may be
    * below `min` or above `max`. */
   const char *words;
-  const char *text; /* NEAP_TEXT: the default. */
+  /* Default value of a NEAP_TEXT attribute. */
+  const char *text;
   /* Help text: what the attribute controls, what 0 means and when a change applies. */
   const char *doc;
   /* NEAP_TEXT, optional: returns NULL if `text` is valid, otherwise a description of the expected
@@ -73,7 +78,8 @@ const struct neap_attr *neap_attr_find(const struct neap_class *class, const cha
  * a similar spelling. Returns NULL if there is no good candidate. */
 const char *neap_attr_nearest(const struct neap_class *class, const char *name);
 
-/* Writes to `reason` the error for an attempt to set `name`, which is unknown or is a metric. */
+/* Writes an error message to `reason` after an attempt to set `name`. The message says either that
+ * `name` is a read-only metric, or that the layer has no such parameter. */
 void neap_attr_unknown(
   const struct neap_class *class, const char *layer, const char *name, char *reason, size_t size);
 

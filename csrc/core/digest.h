@@ -11,9 +11,9 @@
 struct neap_digest_entry {
   struct neap_peer *peer; /* Owned; the sender. */
   uint64_t delivered, received;
-  /* `mode` is the sender's retransmission mode (0 nak, 1 ack), as known to the member that made the
-   * digest. `epoch` increases with every change of that mode. Both are Neap extensions, which
-   * neap_write_digest() does not encode. */
+  /* `mode` tells whether the sender's retransmissions are driven by NAKs (0) or acks (1). The
+   * sender increments `epoch` whenever it changes its mode. JGroups digests have neither field, so
+   * neap_write_digest() does not encode them. */
   uint32_t epoch;
   uint8_t mode;
 };
@@ -44,7 +44,8 @@ const struct neap_digest_entry *neap_digest_find(
 /* Writes the list of senders followed by their seqno pairs. */
 void neap_write_digest(struct neap_writer *w, const struct neap_digest *digest);
 
-/* Writes only the count and the seqno pairs, for use after a view that lists the same members. */
+/* Writes the number of entries and each entry's delivered and received seqno, but no addresses. Use
+ * it after writing a view that lists the same members in the same order. */
 void neap_write_digest_pairs(struct neap_writer *w, const struct neap_digest *digest);
 
 /* Reads the output of neap_write_digest() and adds unknown senders to the stack's peer table.

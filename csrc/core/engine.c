@@ -22,9 +22,9 @@
  * and sockets. The value is a guess. */
 enum { TURN_BUDGET = 4096 };
 
-/* Maximum number of items taken from one mailbox in each pass (sweep) over the layers. A small
- * number moves a few batches through the whole stack while they are in the CPU cache, instead of
- * moving a long queue through one layer at a time. */
+/* Maximum number of batches and events that a layer takes from its input queue before the next
+ * layer runs. A small number moves a few batches through the whole stack while they are in the CPU
+ * cache. */
 enum { SWEEP_ITEMS = 2 };
 
 enum sweep_phase { PHASE_UP, PHASE_OWNER, PHASE_DOWN };
@@ -93,9 +93,9 @@ static void dispatch_event(struct neap_layer *layer, struct neap_event *event, b
   }
 }
 
-/* Checks whether the next batch or event in the mailbox `box` hits a debugger breakpoint, then
- * traces it. Returns false if the turn must be suspended. A batch can be empty here if the user
- * removed its messages at a breakpoint. */
+/* Tests the next batch or event in the queue `box` against the breakpoints. Returns false if the
+ * stack must stop there. Otherwise traces the item and returns true. A batch that the user emptied
+ * at a breakpoint is not traced. */
 static bool observe_item(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
@@ -204,8 +204,9 @@ static void begin_turn(struct neap_stack *stack)
   stack->in_turn = true;
   stack->resuming = stack->suspended;
   if (stack->suspended) {
-    /* Restore the flags saved at the breakpoint. If foreground work, such as a send, was queued
-     * during the stop, this run of the stack no longer counts as background work. */
+    /* Restore the flags saved at the breakpoint. They tell whether the interrupted work was only
+     * periodic (background) activity. A send or similar request made during the stop cancels that
+     * status. */
     world->background = s->background && !stack->foreground;
     stack->foreground = s->foreground;
   } else {
@@ -217,14 +218,14 @@ static void begin_turn(struct neap_stack *stack)
   }
 }
 
-/* Completes a turn and closes the stack if that was requested during the turn. Returns true if the
- * stack needs another turn. */
+/* Cleans up after the layers have run: frees departed peers, checks invariants, and closes the
+ * stack if that was requested meanwhile. Returns true if the stack must be scheduled again. */
 static bool finish_turn(struct neap_stack *stack, bool work_left)
 {
   struct neap_world *world = stack->world;
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
-  /* A stack yields after TURN_BUDGET batches and events, even with work left. The layers have then
-   * not flushed their output and their invariants may not hold, so skip the check. */
+  /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
+   * have not flushed their output, and their invariants may not hold yet. */
   if (world->checking && !work_left && !stack->closing) neap_stack_check_invariants(stack);
   stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;
@@ -242,8 +243,9 @@ bool neap_stack_turn(struct neap_stack *stack)
   bool mid_sweep = stack->suspended, work_left = true;
   begin_turn(stack);
   stack->suspended = false;
-  /* A pass over the mailboxes that a breakpoint interrupted (mid_sweep) is always completed, even
-   * beyond TURN_BUDGET. */
+  /* Process the layers' queues until they are empty or TURN_BUDGET items have been handled. A pass
+   * that a breakpoint interrupted (mid_sweep) is always finished, so that breakpoints do not change
+   * the order of processing. */
   while (mid_sweep || (work_left && s->processed < TURN_BUDGET && !stack->closing)) {
     if (stack->completions && !mid_sweep) neap_completions_notify(stack);
     if (!stack->pending && !mid_sweep) {

@@ -378,7 +378,8 @@ static void format_value(
   case NEAP_EVT_TEXT:
     if (v->TEXT[0]) neap_text_add(out, "'%s'", v->TEXT);
     break;
-  default: /* Pointers to receipts and byte counters are not printed. */
+  /* The remaining field types are pointers to internal trackers, which are not printed. */
+  default:
     break;
   }
 }

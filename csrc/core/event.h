@@ -26,7 +26,8 @@
 
 /* ---- Member lists ---- */
 
-/* A member and what an event reports about it. Fields that do not apply to the event are zero. */
+/* One entry in the member list of an event, such as a discovery result. Each kind of event uses
+ * only some of the fields and leaves the others zero. */
 struct neap_member_info {
   struct neap_peer *peer; /* Owned by the list. */
 
@@ -35,15 +36,17 @@ struct neap_member_info {
   uint32_t view_size; /* Size of the member's view when it responded; 0 if unknown. */
   bool has_joined, is_coordinator;
 
-  /* This member's outcome in a synchronous send (rsvp_done and synced events). If none of the three
-   * flags is set, its ack is missing. */
+  /* The next three flags explain why a member did not ack a synchronous send as requested. The
+   * rsvp_done and synced events use them. If all are false, the ack simply has not arrived. */
   bool left;  /* The member left the group before it acknowledged. */
   bool split; /* The member is in another partition. */
-  /* The member acked, but its own configuration decided when, not the `ack_on` option of the send.
-   * JGroups members do this. */
+  /* The member acked, but ignored the send's `ack_on` option, which selects when to ack (for
+   * example on reception or on delivery). JGroups members follow their own configuration
+   * instead. */
   bool ignored_ack_on;
 
-  /* For the get_laggards event: how far the member has received the local member's multicasts. */
+  /* The remaining fields tell how far this member is behind in receiving the local member's
+   * multicasts. Only the get_laggards event uses them. */
   bool is_exact;        /* False if the member sends no acks and `seqno` is only a lower bound. */
   uint64_t seqno;       /* Highest seqno that the member is known to have. */
   uint64_t stalled_for; /* Nanoseconds for which `seqno` has not advanced. */
@@ -73,7 +76,8 @@ enum {
   NEAP_EVENT_MAX_REGISTERED = 256, /* Kinds that neap_event_register can add per process. */
 };
 
-/* How events of a kind travel. The direction is documentation; the engine does not enforce it. */
+/* Flags that describe how a kind of event is routed. UP and DOWN only document its direction; the
+ * engine does not enforce them. */
 enum neap_event_flags {
   NEAP_EVF_UP = 1,
   NEAP_EVF_DOWN = 2,
@@ -84,8 +88,9 @@ enum neap_event_flags {
   NEAP_EVF_APP = 16, /* The channel queues the event for the application. */
 };
 
-/* The field types: X(TYPE, name in Lua and in the reference, C type). The first five are owned
- * references; receipts and counters are borrowed. Durations are in nanoseconds. */
+/* The types that an event field can have, as X(TYPE, name shown to users, C type). An event owns a
+ * reference to each PEER, VIEW, DIGEST, MEMBERS and MSG value, and only borrows RECEIPTS and
+ * COUNTER pointers. Durations are in nanoseconds. */
 #define NEAP_EVENT_FIELD_TYPES(X)                                                                  \
   X(PEER, "peer", struct neap_peer *)                                                              \
   X(VIEW, "view", struct neap_view *)                                                              \
@@ -175,8 +180,8 @@ struct neap_event {
   };
 };
 
-/* A built-in event as a compound literal: NEAP_EVENT(release, .hold_id = 7). Omitted fields are
- * zero. The kind and the payload cannot disagree, because both follow from the name. */
+/* Builds a built-in event as a compound literal, for example NEAP_EVENT(suspect, .peer = p). `name`
+ * selects both the kind and the payload struct. Omitted fields are zero. */
 #define NEAP_EVENT(name, ...)                                                                      \
   ((struct neap_event){.kind = neap_kind_of_##name, .name = {__VA_ARGS__}})
 

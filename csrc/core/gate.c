@@ -48,9 +48,9 @@ static uint64_t space_until(uint64_t limit, uint64_t at)
   return limit > at ? limit - at : 0;
 }
 
-/* Returns how many more bytes and messages may be sent in a traffic class (all multicasts, or the
- * unicasts to one peer). Several layers may limit the class, each with a window whose estimated
- * size is max_space. Sets *half_free to whether all these windows are at least half free. */
+/* Returns how many more bytes and messages the application may send under the strictest of the
+ * layers' limits in `class`. Sets *half_free to true if the send window of every limiting layer is
+ * at least half free. */
 static struct neap_gate_position free_space(const struct neap_gate_class *class, bool *half_free)
 {
   struct neap_gate_position space = {UINT64_MAX, UINT64_MAX};

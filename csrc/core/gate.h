@@ -38,17 +38,18 @@ struct neap_gate_position {
 struct neap_gate_class {
   struct neap_gate_position admitted;
   struct neap_gate_position owner_limit[NEAP_GATE_OWNERS];
-  /* Estimated window size of each layer that limits sending. It is the largest number of bytes that
-   * the layer has allowed to be sent at once. */
+  /* For each layer that limits sending, the largest free space, in bytes, seen since that layer
+   * last lowered its limit. It serves as an estimate of the layer's window size. */
   uint64_t max_space[NEAP_GATE_OWNERS];
-  bool owned[NEAP_GATE_OWNERS];    /* Whether each layer currently limits this traffic class. */
+  /* owned[i] is true while layer stack->gate_owners[i] has a send limit set in owner_limit[i]. */
+  bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
 };
 
 /* Sets how many bytes and messages this layer allows the application to send to `peer` (NULL for
- * multicasts). The limits are cumulative: they include everything sent so far. A blocked sender is
- * woken when every limiting layer again allows at least half of its largest recent allowance. */
+ * multicasts). The limits are cumulative: they include everything sent so far. Wakes a blocked
+ * sender if the send window of every layer is now at least half free. */
 void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
@@ -70,8 +71,9 @@ void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);
 
 /* ---- Admission ---- */
 
-/* Returns true if a message of `len` bytes is within all send limits of the traffic class. This is
- * the fast path of neap_gate_admit(), which may admit the message even if the result is false. */
+/* Returns true if one more message of `len` bytes stays within the byte and message limits of
+ * `class`. A false result is not final: neap_gate_admit() lets a large message exceed the byte
+ * limit if the send windows are at least half free. */
 static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t len)
 {
   return class->admitted.bytes + len <= class->limit.bytes &&

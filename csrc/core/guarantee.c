@@ -42,10 +42,13 @@ enum { PROBLEM_TEXT = 768 };
 
 /* ---- Parsing and evaluation ---- */
 
-/* One element of a guarantee list: `name` or `name(attr=value,attr!=value)`. */
+/* One entry of a layer's `requires`, `provides` or similar list. It names a property and may
+ * restrict the entry to certain parameter values, as in "stable(retransmission=nak,force!=on)". */
 struct term {
-  const char *guarantee;  /* Start of the name in the list; not NUL-terminated. */
-  const char *conditions; /* Start of the conditions in the list, or NULL if there are none. */
+  const char *guarantee; /* Start of the name in the list; not NUL-terminated. */
+  /* Points to the parameter tests in parentheses after the name, such as "retransmission=nak". NULL
+   * if the entry has no tests and so always applies. */
+  const char *conditions;
   size_t name_len;
 };
 
@@ -69,8 +72,9 @@ static const char *skip_conditions(const char *at)
   return *at == ')' ? at + 1 : NULL;
 }
 
-/* Parses the next term and advances `*list`. Returns false at the end of the list or at a malformed
- * term; in the latter case `*list` points to that term. */
+/* Parses the next entry of a list such as "view stable(retransmission=nak)" into `t`, and advances
+ * `*list`. Returns false at the end of the list. Also returns false at a malformed entry, and
+ * leaves `*list` pointing to it. */
 static bool next_term(const char **list, struct term *t)
 {
   if (!*list) return false;
@@ -130,7 +134,8 @@ static bool applies(const struct neap_layer_config *layer, const struct term *t)
   return true;
 }
 
-/* Returns the set of guarantees in `list` whose conditions the layer's parameters satisfy. */
+/* Converts a list of guarantee names to a bit mask. An entry such as "stable(retransmission=nak)"
+ * is included only if the layer's parameters pass the tests in parentheses. */
 static uint64_t evaluate_list(const struct neap_layer_config *layer, const char *list)
 {
   uint64_t mask = 0;
@@ -142,7 +147,8 @@ static uint64_t evaluate_list(const struct neap_layer_config *layer, const char 
   return mask;
 }
 
-/* Returns the set of guarantees that hold just above layers[position]. */
+/* Returns a bit mask of the properties (guarantees) that layers[position] and the layers below it
+ * together provide. */
 static uint64_t guarantees_at(
   const struct neap_layer_config *layers, unsigned count, unsigned position)
 {
@@ -163,7 +169,8 @@ static void append_names(struct neap_text *text, uint64_t mask)
     if (mask >> i & 1) neap_text_add(text, " %s", neap_guarantees[i].name);
 }
 
-/* Appends the conditions of a conditional guarantee, for example "a = 1 and b is not 2". */
+/* Appends the parameter tests of the list entry `t` to an error message. For example, the entry
+ * "stable(a=1,b!=2)" gives "a = 1 and b is not 2". */
 static void append_conditions(struct neap_text *text, const struct term *t)
 {
   const char *list = t->conditions, *separator = "";
@@ -195,8 +202,9 @@ static void append_providers(struct neap_text *text, const char *prefix,
   }
 }
 
-/* Appends the reason why a guarantee is missing just above layers[position]: that layer or a lower
- * one breaks it, or it is provided only higher up. Returns false if neither is the case. */
+/* Extends the error message for a required property (guarantee) that is missing. Names the layer at
+ * or below `position` that breaks the property, or else a layer that provides it but is too high in
+ * the stack. Returns false and appends nothing if there is no such layer. */
 static bool append_cause(struct neap_text *text, const struct neap_layer_config *layers,
   unsigned count, unsigned position, int guarantee)
 {
@@ -275,8 +283,8 @@ static void check_requires_above(struct validator *validator, unsigned at)
     if (guarantee < 0 || !applies(layer, &t) || (above >> guarantee & 1)) continue;
     char buffer[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
-    /* Name the guarantee without its conditions, such as mode=nak. The last sentence of the error
-     * message lists them. */
+    /* A requirement can depend on the layer's parameters, as in "stable(retransmission=nak)". Start
+     * the error message with only the name; the parameter values are appended at the end. */
     struct term name_only = {.guarantee = t.guarantee, .name_len = t.name_len};
     begin_problem(&text, layer, "requires a higher layer to provide", &name_only);
     neap_text_add(&text, " (%s)", neap_guarantees[guarantee].doc);

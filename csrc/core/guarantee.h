@@ -19,7 +19,8 @@ struct neap_guarantee {
   const char *name, *doc;
 };
 
-/* All guarantees, terminated by an entry with a NULL name. */
+/* The properties that a layer can provide or require, such as "mcast_fifo". The table ends with an
+ * entry whose name is NULL. */
 extern const struct neap_guarantee neap_guarantees[];
 
 /* A layer and its current or proposed parameter values. Arrays of these start at the top layer. */
@@ -32,17 +33,20 @@ struct neap_layer_config {
   const void *context;
 };
 
-/* Calls `problem` for each unmet requirement and unknown guarantee, and returns their number.
- * `known_classes` is an optional NULL-terminated list from which providers are suggested. */
+/* Checks that every property (guarantee) that a layer requires, such as "mcast_fifo", is provided
+ * in the stack. Calls `problem` for each missing or unknown guarantee, and returns the number of
+ * problems. Error messages suggest layers to add from `known_classes`, an optional NULL-terminated
+ * list. */
 unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
-/* Returns true if `guarantee` holds just above layers[position]. Position 0 is the top layer, so it
- * tests what the application gets. */
+/* Returns true if layers[position] and the layers below it together provide the property
+ * `guarantee`, such as "mcast_fifo". Position 0 is the top layer, so it tests the whole stack. */
 bool neap_guarantee_holds(
   const struct neap_layer_config *layers, unsigned count, unsigned position, const char *guarantee);
 
-/* Returns true if a running stack currently provides `guarantee` to the application. */
+/* Returns true if a running stack, with its current parameters, provides the property `guarantee`
+ * (such as "mcast_fifo") to the application. */
 bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee);
 
 #endif

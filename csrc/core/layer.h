@@ -68,7 +68,8 @@ enum neap_bypass {
 struct neap_class {
   const char *name; /* The name used in stack files. */
   const char *doc;  /* A one-sentence description, shown by `neap help`. */
-  /* Space-separated lists of guarantees; see core/guarantee.h. */
+  /* The properties, such as "mcast_fifo", that the layer needs from below, needs from above, adds
+   * and invalidates. Each string is a space-separated list; see core/guarantee.h. */
   const char *requires, *requires_above, *provides, *breaks;
   uint32_t abi;     /* ABI version, for information only. The loader checks neap_plugin.abi. */
   size_t size;      /* Size of the instance struct, which is zeroed before parameters are set. */
@@ -93,16 +94,17 @@ struct neap_class {
   void (*down)(struct neap_layer *layer, struct neap_batch *batch);
   void (*up)(struct neap_layer *layer, struct neap_batch *batch);
 
-  /* Handles an event, which is borrowed for the call. `up` is its direction of travel. The verdict
-   * tells the engine to forward it, discard it or return it as an answer; see core/event.h. */
+  /* Called for each event that reaches the layer; `up` is true if it came from below. The event is
+   * borrowed. Returns NEAP_PASS to forward the event, NEAP_STOP to discard it, or NEAP_ANSWER to
+   * send an answered query back to its sender. */
   enum neap_verdict (*event)(struct neap_layer *layer, struct neap_event *event, bool up);
 
   /* Called before the operation `op` runs, so that the layer can query other layers for data that
    * the operation needs; see neap_op_run(). */
   void (*prepare_op)(struct neap_layer *layer, const struct neap_op *op);
 
-  /* Flushes buffered output. Called when no layer has messages or events left to process. If
-   * flushing queues more work, it can be called again in the same turn (run of the stack). */
+  /* Called when no layer has messages or events left to process, so that this layer can flush
+   * buffered output. If flushing queues more work, the callback runs again after that work. */
   void (*end_turn)(struct neap_layer *layer);
 
   /* Checks a run-time parameter change against constraints that the attribute table cannot
@@ -132,10 +134,12 @@ struct neap_layer {
   struct neap_view *view; /* Owned; the latest view that reached this layer, or NULL. */
   uint64_t hdr_mask;      /* The bits of neap_msg.present that stand for this layer's headers. */
   uint8_t position;       /* Index in stack->layers; 0 is the top. */
-  /* 1-based index in stack->gate_owners, the layers that limit sends; 0 if it is not among them. */
+  /* This layer's index in stack->gate_owners, plus 1. That array lists the layers that limit
+   * application sends. The value is 0 until this layer first sets a limit. */
   uint8_t gate_owner;
   bool open;
-  /* Set by the layer to receive even the upward batches that class->bypass would let skip it. */
+  /* As an optimization, incoming batches can skip a layer whose class allows it (class->bypass).
+   * The layer sets this flag while it needs to see every incoming batch. */
   bool bypass_disabled;
 
   /* Index of each of the layer's headers in stack->registry.slots. */
@@ -210,8 +214,9 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
   return layer->stack->rx_space;
 }
 
-/* For `validate` callbacks that compare parameters. Returns the value that the change being
- * validated gives to the parameter at offset `at`, or `current` if the change does not set it. */
+/* Returns the proposed new value of the parameter at offset `at` in the layer's struct, or
+ * `current` if that parameter is not being changed. A `validate` callback uses this to compare
+ * parameters that may be changed together. */
 uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current);
 
 /* Returns the size in bytes for a send window or credit limit configured as "auto". It is derived
@@ -255,8 +260,9 @@ void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
 
 /* ---- Headers ---- */
 
-/* Returns false if no message in an upward batch carries the layer's header number `n`; true means
- * that one may. Headers added to a message after it was pushed into the batch are not detected. */
+/* Returns true if a message in an incoming batch may carry the layer's `n`th header, and false if
+ * none does. The test does not scan the batch, so it misses headers that were added after a message
+ * joined the batch. */
 static inline bool neap_batch_has(
   const struct neap_batch *batch, const struct neap_layer *layer, unsigned n)
 {

@@ -153,8 +153,8 @@ static inline bool has_mcast_and_ucast(const struct neap_batch *batch)
   return false;
 }
 
-/* Returns the mailbox of the nearest layer above `layer` that must see the batch; see enum
- * neap_bypass for the layers that are skipped. */
+/* Returns the input queue of the nearest layer above `layer` that must see the batch. A layer is
+ * skipped if it allows that, its queue is empty and the batch has none of its headers. */
 static struct neap_mailbox *route_up(const struct neap_layer *layer, const struct neap_batch *batch)
 {
   struct neap_stack *stack = layer->stack;
@@ -185,8 +185,8 @@ static struct neap_mailbox *route_down(
   return NULL;
 }
 
-/* Drops the NEAP_STRAY messages that must not travel above `layer`. Their next header belongs to a
- * protocol that this stack lacks, so the layers above would misinterpret them. */
+/* Drops the messages whose next header belongs to a protocol that this stack lacks (NEAP_STRAY).
+ * The layers above `layer` would misinterpret those messages. */
 static void drop_strays(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_batch keep = {0};

@@ -140,8 +140,8 @@ static inline void unref_peer(struct neap_stack *stack, struct neap_peer *peer)
   if (!--peer->refs) stack->collect_due = true;
 }
 
-/* Releases everything that `m` references, except the fragments that it was reassembled from
- * (m->origin), and returns the struct to the pool. */
+/* Releases the references that `m` holds and returns the struct to the pool. If `m` was
+ * reassembled, the caller must free its fragments (m->fragments) separately. */
 static inline void free_descriptor(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;

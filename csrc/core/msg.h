@@ -52,7 +52,9 @@ enum neap_mark {
   /* A layer's own message: exempt from send limits, and never delivered to the application. */
   NEAP_INTERNAL = 32,
   NEAP_RETRANSMITTED = 64, /* The message was transmitted before. */
-  NEAP_REPLAYED = 128,     /* Replayed for a state transfer; the state may already include it. */
+  /* The multicast is delivered again as part of a state transfer. The transferred state may already
+   * include its effect. */
+  NEAP_REPLAYED = 128,
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -99,8 +101,8 @@ struct neap_msg {
    * payload in its wire encoding, already validated by the decoder. */
   const uint8_t *body;
   uint32_t len;
-  /* Bytes counted against the send limits (core/gate.h) when the application sent this message.
-   * They become available again when the send window purges it. */
+  /* Number of bytes of send window (core/gate.h) that the application used up by sending this
+   * message. The bytes become available again when the message is purged from the window. */
   uint32_t charge;
   struct neap_slab *slab;   /* Owned; may be NULL if there is no body. */
   struct neap_stack *stack; /* The stack that allocated this descriptor. */
@@ -108,12 +110,14 @@ struct neap_msg {
   /* Optional trackers that tell a layer when the message is freed, which means that the application
    * has finished with it; see core/receipt.h. */
   struct neap_receipts *receipts;
-  uint64_t seqno; /* The seqno to mark as processed in `receipts` when the message is freed. */
+  /* When this message is freed, the tracker `receipts` records this seqno as processed. */
+  uint64_t seqno;
   struct neap_byte_counter *byte_counter;
   struct neap_msg_watch *watches;
 
-  /* Owned; the fragments that this message was reassembled from, linked by `next`, or NULL. They
-   * are freed with the message, so they count as processed only then. */
+  /* If this message was reassembled, the owned list of its fragments; otherwise NULL. The fragments
+   * are freed together with the message, so that lower layers do not consider them processed before
+   * the application has finished. */
   struct neap_msg *fragments;
   uint32_t refs;
   uint32_t request_id; /* Identifies an RSVP send of the local application; otherwise 0. */
@@ -123,8 +127,9 @@ struct neap_msg {
   /* 1 if this message counts against the send limits (core/gate.h), as application sends do;
    * otherwise 0. Of a fragmented message, only the last fragment counts. */
   uint8_t charge_count;
-  /* Used if the message has the header of a protocol that this stack lacks (NEAP_STRAY). It is
-   * dropped above the layer with this index, because higher layers would misinterpret it. */
+  /* Stack position of the highest layer that may see this message if it is marked NEAP_STRAY. Such
+   * a message has the header of a protocol that this stack lacks. Higher layers would misinterpret
+   * the message, so it is dropped before it reaches them. */
   uint8_t stray_below;
   uint64_t hdrs[]; /* Header slots, laid out by core/registry.h. */
 };
@@ -175,13 +180,14 @@ static inline void neap_msg_free(struct neap_msg *m)
   if (!--m->refs) neap_msg_destroy(m);
 }
 
-/* Returns a new message that shares the body of `m` and has a copy of its headers. The clone does
- * not count against send limits, and freeing it notifies no layer (see core/receipt.h). If `m` was
- * reassembled, the clone does not refer to its fragments. */
+/* Returns a new message that shares the body of `m` and has a copy of its headers. Accounting stays
+ * with the original: the clone does not count against send limits, and freeing it does not report
+ * `m` or its fragments as processed. */
 struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
-/* Returns a message that the caller can pass on while it continues to store `m`: a new reference to
- * `m` if the caller holds the only one, otherwise a clone. */
+/* Returns a message that the caller can send while it keeps `m` stored, for example for
+ * retransmission. Normally this is `m` with an added reference. If `m` is already shared, returns a
+ * clone, because a message can be linked into only one batch at a time. */
 struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
 
 /* Replaces the body with a copy of `bytes` and sets the type to NEAP_TYPE_BYTES. */

@@ -17,8 +17,8 @@ struct neap_msg;
 struct neap_stack;
 struct neap_world;
 
-/* All callbacks are required, and all arguments are borrowed. A NULL `layer` stands for the owner
- * of the stack, normally the channel. */
+/* Callbacks through which tracing and breakpoints observe the stacks. All callbacks are required,
+ * and their arguments are borrowed. A NULL `layer` stands for the channel above the top layer. */
 struct neap_observer {
   /* Returns true if a breakpoint must suspend the stack before `layer` handles the next batch or
    * event in its mailbox `box`. Called only while breakpoints are in use. */
@@ -31,7 +31,7 @@ struct neap_observer {
   void (*dropped)(const struct neap_layer *layer, struct neap_msg *m);
   /* Called, if tracing is on, before a timer of `layer` fires. */
   void (*timer)(struct neap_world *world, const struct neap_layer *layer);
-  /* The stack is about to close. The observer must release its references to it. */
+  /* Called just before a stack closes. The observer must release its references to the stack. */
   void (*stack_closing)(struct neap_stack *stack);
   /* All stacks are closed and the world is about to be freed. */
   void (*world_closing)(struct neap_world *world);
@@ -39,8 +39,8 @@ struct neap_observer {
   void (*assertion_failed)(const struct neap_world *world);
 };
 
-/* NEAP_TRACED is true while tracing is on; NEAP_OBSERVED also while breakpoints are in use. The
- * benchmarks define NEAP_UNTRACED to measure the cost of these tests. */
+/* NEAP_TRACED is true while tracing is on. NEAP_OBSERVED is true while tracing or breakpoints are
+ * on. Benchmarks define NEAP_UNTRACED to compile both checks out and so measure their cost. */
 #ifdef NEAP_UNTRACED
 #define NEAP_TRACED(world) false
 #define NEAP_OBSERVED(world) false

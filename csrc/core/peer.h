@@ -62,9 +62,9 @@ void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer);
  * counted: one neap_peer_release() undoes them all. */
 void neap_peer_hold(struct neap_layer *layer, struct neap_peer *peer);
 
-/* Undoes neap_peer_hold(), which keeps the layer's state for a peer alive. If the peer has left the
- * view or timed out, the layer's `peer_gone` callback is called when the current run of the stack
- * ends. */
+/* Lets the core free the layer's state for `peer` again, undoing neap_peer_hold(). If the peer has
+ * already left the view or timed out, the layer's `peer_gone` callback runs once the stack has
+ * processed its queued work. */
 void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Writes the peer's name, or its address if the name is unknown, to `text` and returns `text`. The

@@ -59,8 +59,9 @@ static void tracker_close(struct neap_completion *tracker)
   if (unreferenced(tracker)) tracker_free(tracker->layer->stack, tracker);
 }
 
-/* Called when a tracked message is freed. If that advanced the tracker's seqno or count, queues a
- * notification for the layer that owns the tracker. */
+/* Decrements the tracker's count of outstanding messages after one was freed. If `advanced` is
+ * true, queues a progress notification for the tracker's layer. A closed tracker notifies nobody,
+ * and is freed once nothing refers to it. */
 static inline void tracker_detach(
   struct neap_stack *stack, struct neap_completion *tracker, bool advanced)
 {
@@ -107,8 +108,8 @@ static void bits_grow(struct neap_receipts *receipts, uint64_t ahead)
   if (size == receipts->size) return;
   uint64_t *bits = calloc(size / 64, sizeof *bits);
   NEAP_ASSERT(bits);
-  /* Copy the bits for the seqnos in (applied, highest]. `highest` may already be beyond the old
-   * bitmap, so also stop at the end of that bitmap. */
+  /* Copy the marks of the seqnos processed out of order to the new bitmap. Stop at the highest such
+   * seqno or at the end of the old bitmap, whichever comes first. */
   for (uint64_t s = receipts->applied + 1;
        s - receipts->applied < receipts->size && s != receipts->highest + 1; s++) {
     uint64_t from = s & (receipts->size - 1), to = s & (size - 1);
@@ -119,8 +120,9 @@ static void bits_grow(struct neap_receipts *receipts, uint64_t ahead)
   receipts->size = size;
 }
 
-/* Marks a seqno as processed when messages are finishing out of order. Returns true if
- * receipts->applied, the highest contiguously processed seqno, advanced. */
+/* Records `seqno` as processed when messages finish out of order. A seqno that follows a gap is
+ * remembered in the bitmap. Returns true if the highest contiguously processed seqno
+ * (receipts->applied) advanced. */
 static bool mark_with_gap(struct neap_receipts *receipts, uint64_t seqno)
 {
   NEAP_ASSERT(neap_seqno_after(seqno, receipts->applied));
@@ -142,8 +144,8 @@ static bool mark_with_gap(struct neap_receipts *receipts, uint64_t seqno)
   return true;
 }
 
-/* Marks a seqno as processed, with a fast path for the next one in order. Returns true if
- * receipts->applied advanced. */
+/* Records that the application has processed `seqno`. Returns true if the highest contiguously
+ * processed seqno (receipts->applied) advanced. */
 static inline bool mark(struct neap_receipts *receipts, uint64_t seqno)
 {
   if (seqno != receipts->applied + 1 || receipts->applied != receipts->highest)

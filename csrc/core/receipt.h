@@ -16,9 +16,10 @@
 
 #include "core/msg.h"
 
-/* The common first member of the trackers that tell a layer when messages have been processed:
- * receipts, byte counters and watches. A tracker that has changed is queued in the stack, and
- * its layer later gets one event for any number of changes. */
+/* Base struct of the trackers neap_receipts, neap_byte_counter and neap_msg_watch. A layer attaches
+ * a tracker to messages to learn when the application has finished with them. Freeing such a
+ * message queues the tracker, and the layer later gets one event for all the messages freed
+ * meanwhile. */
 struct neap_completion {
   struct neap_completion *next;
   struct neap_layer *layer; /* The layer that owns the tracker. */
@@ -27,11 +28,16 @@ struct neap_completion {
   struct neap_peer *peer;
   /* Number of messages being tracked that have not been freed yet. */
   uint32_t outstanding;
-  /* Kind of event that notifies the layer. It also tells which struct contains this one. */
+  /* Kind of the event sent to `layer` after tracked messages are freed. Each type of tracker has
+   * its own kind; for example, NEAP_EVENT_APPLIED identifies a struct neap_receipts. */
   uint8_t event;
   bool queued;
-  bool notifying; /* `layer` is handling `event` right now. */
-  bool closed;    /* Closed by the layer; freed as soon as it is no longer referenced. */
+  /* True while the layer's event handler runs for this tracker. It keeps the tracker from being
+   * freed if the handler closes it. */
+  bool notifying;
+  /* The layer has closed this tracker and gets no more events from it. The tracker is freed once
+   * nothing refers to it. */
+  bool closed;
 };
 
 /* ---- Receipts ---- */
@@ -40,23 +46,26 @@ struct neap_completion {
  * NEAP_EVENT_APPLIED when the field `applied` advances. */
 struct neap_receipts {
   struct neap_completion completion;
-  uint64_t start;   /* Initial value of `applied`; seqnos up to it were not tracked. */
+  /* The seqno after which tracking began when this tracker was created or last reset. */
+  uint64_t start;
   uint64_t applied; /* All seqnos up to and including this one are processed. */
   uint64_t highest; /* Highest seqno processed, possibly out of order. */
   uint64_t *bits;   /* Owned; bitmap of seqnos processed out of order, or NULL. */
   uint32_t size;    /* Capacity of `bits` in seqnos; a power of two. */
 };
 
-/* Creates a tracker of the processed seqnos of `peer`. The first to be tracked is `applied` + 1. */
+/* Creates a tracker that records which messages from `peer` the application has finished
+ * processing. Seqnos up to and including `applied` count as already processed. */
 struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied);
 
-/* A tracked seqno must be less than this far ahead of the highest contiguously processed one. */
+/* Limit on how far a seqno may be ahead of the highest contiguously processed seqno. It bounds the
+ * bitmap that records the messages processed out of order. */
 enum { NEAP_RECEIPTS_SPAN = 1 << 20 };
 
-/* Returns true if `seqno` is close enough to receipts->applied to be tracked. Receivers must check
- * this, because a sender that ignores its window can get arbitrarily far ahead of a message that
- * the application is still processing. */
+/* Returns true if `seqno` is less than NEAP_RECEIPTS_SPAN ahead of the highest contiguously
+ * processed seqno. A receiver must check this before it tracks a message. Otherwise a sender that
+ * ignores its window could overflow the tracker's bitmap and fail an assertion. */
 static inline bool neap_receipts_can_track(const struct neap_receipts *receipts, uint64_t seqno)
 {
   return seqno - receipts->applied < NEAP_RECEIPTS_SPAN;
@@ -66,8 +75,8 @@ static inline bool neap_receipts_can_track(const struct neap_receipts *receipts,
  * attached to it are freed. */
 void neap_receipts_close(struct neap_receipts *receipts);
 
-/* Resets the tracker so that exactly the seqnos up to `applied` count as processed. `applied` may
- * be lower than before. All messages given to neap_receipt_attach() must have been freed; otherwise
+/* Resets the tracker so that exactly the seqnos up to `applied` count as processed, even if that
+ * moves it backwards. Asserts that all tracked messages have been freed. If some are still in use,
  * close the tracker and create a new one instead. */
 void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
 
@@ -82,17 +91,18 @@ static inline void neap_receipt_attach(
   receipts->completion.outstanding++;
 }
 
-/* Marks `seqno` as processed. neap_receipt_release() calls this if seqnos are out of order, or if
- * no notification is queued for the tracker's layer yet. */
+/* Slow path of neap_receipt_release(). Records `seqno` as processed. If that advances the highest
+ * contiguously processed seqno, queues NEAP_EVENT_APPLIED for the layer that owns `receipts`. */
 void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
 
-/* Marks `seqno` as processed although no message goes to the application, for example because the
- * layer consumed it. `seqno` must be after `applied` and satisfy neap_receipts_can_track(). */
+/* Records `seqno` as processed at once, so that it leaves no gap in the processed seqnos. Use this
+ * for a message that never reaches the application, such as one that the layer consumed. `seqno`
+ * must be after receipts->applied and satisfy neap_receipts_can_track(). */
 static inline void neap_receipt_release(struct neap_receipts *receipts, uint64_t seqno)
 {
   bool in_order = seqno == receipts->applied + 1 && receipts->applied == receipts->highest;
-  /* Fast path: an event that reports `applied` to the layer is already queued. It will cover this
-   * seqno too, so only the counters need updating. */
+  /* Fast path: the seqno is the next in order, and a progress notification for the layer is already
+   * queued. That notification will cover this seqno too, so just advance the counters. */
   if (in_order && receipts->completion.queued)
     receipts->applied = receipts->highest = seqno;
   else
@@ -108,7 +118,8 @@ struct neap_byte_counter {
   uint64_t bytes; /* Total since the counter was created. */
 };
 
-/* Creates a counter, starting at zero, for messages from `peer`. */
+/* Creates a counter of the bytes from `peer` that the application has finished processing. Attach
+ * it to each message with neap_byte_counter_attach(). */
 struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Closes the counter. Its layer gets no further events, and the counter is freed once all messages
@@ -137,8 +148,8 @@ struct neap_msg_watch {
  * `seqno`, after `m` is freed. A message can have several watches. The core frees them. */
 void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
 
-/* Reports `m` as processed to the receipts, byte counter and message watches attached to it. Called
- * when the message is destroyed. */
+/* Updates the trackers that layers attached to `m`, and queues the events that tell those layers
+ * that `m` has been processed. Called when the message is destroyed. */
 void neap_msg_release_trackers(struct neap_msg *m);
 
 #endif

@@ -15,9 +15,10 @@ struct neap_change {
   struct neap_layer *layer;
   const struct neap_attr *attr;
   struct neap_value value;
-  /* Used only for group-wide settings, which override each member's own (local) value.
-   * - In a request to the group: remove the override, so that members return to their local values.
-   * - In neap_stack_set(): the value being replaced is a local one. */
+  /* A group-wide setting overrides each member's own (local) value of a parameter. For
+   * neap_channel_set_group(), true removes the override, so that members return to their local
+   * values. For neap_stack_set(), true records in the journal that the old value was a local
+   * one. */
   bool is_local;
 };
 
@@ -32,9 +33,9 @@ struct neap_set {
   uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
 };
 
-/* Checks that every parameter in `set` can be changed at run time, that the layers accept the new
- * values and that all required guarantees would still hold. Returns 0, or a negative error code
- * with one line per problem in `reason`. */
+/* Checks the parameter changes in `set` without applying them. Each parameter must be changeable at
+ * run time, its layer must accept the value, and the layers must still meet each other's
+ * requirements. Returns 0, or a negative error code with one line per problem in `reason`. */
 int neap_stack_validate_set(
   struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
 
@@ -42,8 +43,8 @@ int neap_stack_validate_set(
  * neap_stack_validate_set(); nothing changes on failure. */
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
 
-/* Reapplies the member's local parameter changes from the journal to a newly opened stack. Sends a
- * warning to the application if they are refused. */
+/* After a rejoin, applies to the new stack the local parameter changes that were made on the old
+ * one, as recorded in the journal. Warns the application if the new stack refuses them. */
 void neap_stack_restore_settings(struct neap_stack *stack);
 
 /* ---- Journal ---- */
@@ -81,7 +82,8 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
  * overwritten or does not exist yet. */
 struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, uint64_t n);
 
-/* Marks all entries of change set number `set` as reverted. */
+/* Records that a group of parameter changes was reverted, by setting `undone` in every journal
+ * entry whose `set` field equals `set`. */
 void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set);
 
 /* Frees all entries and leaves the journal empty. */

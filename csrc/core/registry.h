@@ -21,16 +21,18 @@ enum {
   /* Maximum number of variants of a header. Variants have the same fields but different wire ids,
    * like the headers of NAKACK2 and NAKACK3. */
   NEAP_VARIANTS_MAX = 8,
-  /* Bytes before each header struct in a message. The first records which of the header's wire ids
-   * is used, and the others keep the struct aligned. */
+  /* Number of bytes reserved before each header struct in a message. Some protocols, such as
+   * NAKACK2 and NAKACK3, share one struct; the first byte tells them apart. The rest is padding. */
   NEAP_SLOT_PREFIX = 8,
   /* Spare bytes in each message struct, for the headers of layers added at run time. */
   NEAP_HDR_RESERVE = 128,
 };
 
 struct neap_slot {
-  uint32_t at;                /* Offset of the header struct from the start of struct neap_msg. */
-  uint8_t count;              /* Number of variants (wire ids) that share this slot. */
+  uint32_t at; /* Offset of the header struct from the start of struct neap_msg. */
+  /* Number of entries in `variants`. These are headers with the same fields but different wire ids,
+   * such as NAKACK2 and NAKACK3. */
+  uint8_t count;
   uint8_t owner;              /* Index in the stack of the header's layer; 0 is the top. */
   uint16_t owner_index;       /* Index among the headers of the owning layer. */
   uint16_t field_count, size; /* Length of `fields`, and size of the header struct in bytes. */
@@ -48,9 +50,11 @@ struct neap_registry {
   /* Indexes into `slots`, in the order in which headers are encoded: upper layers first. */
   uint8_t order[NEAP_SLOTS_MAX];
   uint64_t seqno_mask; /* Bit i is set if the header in slots[i] has a "seqno" field. */
-  /* Number of registered (protocol, class) pairs. They fill at most half of `index`. */
+  /* Number of registered pairs of protocol id and class id. It is limited to half the size of the
+   * hash table `index`. */
   uint32_t variant_count;
-  /* Hash table from (protocol, class) to (slot << 8 | variant) + 1; 0 marks an empty entry. */
+  /* Hash table that finds a header by its protocol id and class id. The value (s << 8 | v) + 1
+   * refers to slots[s].variants[v], and 0 marks an empty bucket. */
   uint16_t index[256];
 };
 

@@ -149,9 +149,9 @@ static const char *spec_value(const void *context, const char *name)
   return neap_attr_text(attr, &value, d->text, sizeof d->text);
 }
 
-/* Converts the layers of `spec` to `layers`, the input of neap_guarantees_check(). The result
- * points into `values` and `locations`, which are filled in too. Each array has one element per
- * layer. */
+/* Fills `layers` with the description of each layer of `spec` that neap_guarantees_check() needs.
+ * `values` and `locations` provide storage that those descriptions point to. All three arrays need
+ * one element per layer. */
 static void build_configs(const struct neap_stack_spec *spec, struct spec_values *values,
   char (*locations)[LOCATION_SIZE], struct neap_layer_config *layers)
 {
@@ -321,7 +321,9 @@ void neap_stack_close(struct neap_stack *stack)
 {
   if (stack->closed) return;
   stack->closing = true;
-  if (stack->in_turn) return; /* The engine calls this function again when the turn ends. */
+  /* Layers cannot be closed while the engine is running them. The engine sees `closing` and calls
+   * this function again afterwards. */
+  if (stack->in_turn) return;
   if (stack->world->observer) stack->world->observer->stack_closing(stack);
   for (uint32_t i = 0; i < stack->count; i++) {
     struct neap_layer *layer = stack->layers[i];

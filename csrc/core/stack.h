@@ -27,7 +27,8 @@
 #include "core/registry.h"
 #include "core/world.h"
 
-/* Maximum number of layers in a stack. Each needs two of the 64 bits in nonempty_mask. */
+/* Maximum number of layers in a stack. Each layer has two input queues, and each queue needs one of
+ * the 64 bits in neap_stack.nonempty_mask. */
 enum { NEAP_LAYERS_MAX = 32 };
 
 /* Layer names are zero-padded to at least this size, so tracing can copy a fixed length. */
@@ -37,7 +38,7 @@ struct neap_class;
 struct neap_layer;
 struct neap_peers;
 
-/* An element of a mailbox. It owns either a batch or an event. */
+/* An element of a layer's input queue (mailbox). It owns either a batch of messages or an event. */
 struct neap_item {
   struct neap_item *next;
   bool is_event;
@@ -78,7 +79,9 @@ struct neap_stack_spec {
   const char *file;                     /* File name to use in error messages. */
   const struct neap_layer_spec *layers; /* Ordered from top to bottom. */
   uint32_t count;
-  bool partial; /* Some layers failed to load, so guarantees cannot be checked. */
+  /* Some layers failed to load and are missing from `layers`. Validation then skips the check that
+   * the layers meet each other's requirements. */
+  bool partial;
 };
 
 /* Makes a deep copy of a specification. The layer classes are shared, not copied. */
@@ -96,13 +99,15 @@ typedef void neap_problem_fn(void *context, const char *text);
 unsigned neap_stack_check(const struct neap_stack_spec *spec,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 
-/* Returns true if a valid specification provides `guarantee` to the application. */
+/* Returns true if a stack built from `spec` would provide the property `guarantee`, such as
+ * "mcast_fifo", to the application. `spec` must have passed neap_stack_check(). */
 bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee);
 
 /* ---- Running stacks ---- */
 
-/* The object above the top layer, normally a channel, which embeds this struct. It must remain
- * valid until its `closed` callback has run. */
+/* The interface through which a stack delivers to the object above its top layer. That object,
+ * normally a channel, embeds this struct. It must remain valid until its `closed` callback has
+ * run. */
 struct neap_stack_owner {
   const struct neap_stack_owner_ops *ops;
   struct neap_journal *journal; /* Borrowed; records attribute changes. */
@@ -128,15 +133,18 @@ struct neap_stack_owner_ops {
   void (*check)(const struct neap_stack_owner *owner);
 };
 
-/* How far the engine has got in its pass over the mailboxes. It is stored in the stack so that
- * processing can stop at a breakpoint and resume later. */
+/* The engine's position in its pass over the layers' input queues (mailboxes). The position is
+ * stored so that processing can stop at a breakpoint and resume later. */
 struct neap_sweep {
   /* One bit for each mailbox not yet visited in the current upward or downward pass. */
   uint64_t unvisited;
   uint32_t remaining; /* Items still to be taken from the current mailbox. */
-  uint32_t processed; /* Number of batches and events processed so far in this turn. */
-  uint8_t box;        /* Index of the current mailbox in stack->boxes. */
-  /* Which mailboxes are being visited: upward, the channel's or downward (enum sweep_phase). */
+  /* Number of batches and events processed since the stack last yielded to the event loop. The
+   * stack yields again when this reaches TURN_BUDGET. */
+  uint32_t processed;
+  uint8_t box; /* Index of the current mailbox in stack->boxes. */
+  /* The part of the pass that is running (enum sweep_phase). The engine first serves the layers'
+   * upward queues, then the channel's queue, then the downward queues. */
   uint8_t phase;
   /* Copies of world->background and stack->foreground, saved when a breakpoint stops the stack.
    * They tell whether the work to resume is only periodic activity, such as heartbeats. */
@@ -185,15 +193,24 @@ struct neap_stack {
   uint32_t end_turn_mask; /* One bit for each layer that has an end_turn callback. */
   uint64_t nonempty_mask; /* One bit for each non-empty mailbox in `boxes`. */
   uint32_t pending;       /* Total number of items in all mailboxes. */
-  /* The queued work is not just periodic activity such as heartbeats; see core/world.h. */
+  /* True if the queued work includes more than periodic activity such as heartbeats. The simulator
+   * uses this distinction to decide when a group is idle; see core/world.h. */
   bool foreground;
-  bool paused;               /* Set by neap_stack_pause(): no turns run and no timers fire. */
+  /* Set by neap_stack_pause(). A paused stack processes no messages or events and fires no
+   * timers. */
+  bool paused;
   struct neap_timer *parked; /* Timers that expired during the pause, newest first. */
   bool in_turn;              /* neap_stack_turn() is executing. */
-  bool closing;              /* neap_stack_close() was called, possibly during the current turn. */
+  /* neap_stack_close() was called. If the stack was running its layers at the time, the close is
+   * deferred until it stops. */
+  bool closing;
   bool closed;
-  bool suspended; /* A breakpoint interrupted the turn at the position stored in `sweep`. */
-  bool resuming;  /* The next item is the one that hit the breakpoint; do not break again. */
+  /* The stack is stopped at a breakpoint. Processing will resume at the position saved in
+   * `sweep`. */
+  bool suspended;
+  /* The stack is resuming from a breakpoint. The next batch or event is the one that caused the
+   * stop, so it is not tested against the breakpoints again. */
+  bool resuming;
   struct neap_sweep sweep;
   struct neap_delayed_msg *delayed; /* Messages that the user delayed at a breakpoint. */
 
@@ -209,8 +226,9 @@ struct neap_stack {
 
   /* Borrowed; the parameter changes being checked while `validate` callbacks run. */
   const struct neap_set *validating;
-  /* Borrowed; a group-wide parameter change that this member has voted for but not yet committed,
-   * or NULL. Other changes are refused if they would violate a guarantee in combination with it. */
+  /* The group-wide parameter change that this member has voted for in a two-phase commit
+   * (borrowed), or NULL. Until the outcome is known, the layers' requirements are checked as if
+   * this change had been applied, so that another change cannot make it invalid. */
   const struct neap_set *prepared;
   uint32_t holders; /* References, other than messages, that keep a closed stack allocated. */
   void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
@@ -224,12 +242,12 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
 
 /* Closes the layers from top to bottom, discards queued batches and events, and calls the owner's
  * `closed` callback. The stack is freed unless messages or other references (`holders`) remain. If
- * the stack is running a turn, all this is deferred until the turn ends. */
+ * called from within neap_stack_turn(), the close is deferred until the end of that function. */
 void neap_stack_close(struct neap_stack *stack);
 
-/* Runs one turn, which passes a bounded number of queued batches and events to the layers, or
- * resumes a turn that a breakpoint suspended. Returns true if work remains. If it returns false,
- * the stack may have been closed and freed. */
+/* Lets the layers process a bounded number of queued batches and events; this is called a turn.
+ * After a breakpoint, continues the interrupted turn. Returns true if work remains. After a false
+ * result, the stack may have been closed and freed. */
 bool neap_stack_turn(struct neap_stack *stack);
 
 /* Freeze and unfreeze a stack, as SIGSTOP and SIGCONT do to a process. Timers that expire in
@@ -260,8 +278,8 @@ void neap_stack_check_invariants(const struct neap_stack *stack);
 
 /* ---- Engine internals; not for use by layers ---- */
 
-/* Tells layers that messages they track have been processed, by calling their `event` handler for
- * each tracker queued in stack->completions. */
+/* Delivers the notifications queued in stack->completions. Each is an event that tells a layer that
+ * the application has finished with messages passed up by that layer. */
 void neap_completions_notify(struct neap_stack *stack);
 
 /* Allocates the stack's peer table. */
@@ -277,8 +295,9 @@ void neap_peers_close(struct neap_stack *stack);
 /* Frees all peers and the peer table. */
 void neap_peers_free(struct neap_stack *stack);
 
-/* Moves a non-empty batch into a mailbox, merging it with the last queued batch if possible. All
- * its messages must satisfy neap_same_run(). */
+/* Moves a non-empty batch into the queue `box`, merging it with the last queued batch if possible.
+ * The messages must have one sender, be all multicasts or all unicasts, and have the same OOB
+ * flag. */
 void neap_mailbox_push_batch(
   struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch);
 

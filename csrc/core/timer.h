@@ -35,16 +35,17 @@ struct neap_timer {
   bool armed;
   /* The timer drives periodic work such as heartbeats, which the simulator does not wait for. */
   bool background;
-  /* The simulator does not wait for the pending expiry: either `background` is set, or the timer
-   * was started by background work such as a heartbeat. */
+  /* True if the simulator may consider the group idle although this timer is running. Each start
+   * sets it if the timer is marked `background`, or is started by periodic work such as a
+   * heartbeat. */
   bool background_now;
 };
 
 /* Initializes a timer, which must be zeroed or stopped. */
 void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
-/* Initializes a timer for background work, such as heartbeats, which the simulator does not wait
- * for when it runs a group until it is idle. */
+/* Initializes a timer for periodic work that never ends, such as heartbeats. The simulator ignores
+ * such timers when it decides whether a group is idle. */
 void neap_timer_init_background(
   struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 

@@ -51,9 +51,9 @@ static void grow(struct neap_window *w, uint64_t distance)
   resize(w, size);
 }
 
-/* Frees the memory of a burst by shrinking the ring. Call it after w->low has advanced by `steps`.
- * To avoid resizing under steady traffic, the ring must first stay at most 1/8 full for as many
- * seqnos as it has slots. */
+/* Shrinks the ring to release the memory of a past burst. `steps` is the number of seqnos just
+ * removed. To avoid repeated resizing, the ring shrinks only after it has stayed at most 1/8 full
+ * while w->size seqnos were removed. */
 static void maybe_shrink(struct neap_window *w, uint64_t steps)
 {
   if (w->high - w->low > w->size / 8) {

@@ -30,8 +30,8 @@ struct neap_window {
   uint32_t stored;  /* Number of messages in the window. */
   uint32_t waiting; /* Number of stored messages that are not yet delivered. */
   uint64_t bytes;   /* Total body length of the stored messages. */
-  /* Number of seqnos by which `low` has advanced while the ring was at most 1/8 used. It determines
-   * when the ring shrinks. */
+  /* Number of seqnos removed since the ring was last more than 1/8 full. When this reaches `size`,
+   * the ring shrinks and the count restarts. */
   uint32_t sparse_steps;
   struct neap_msg **ring;
 };
@@ -59,9 +59,9 @@ static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint
   return w->ring[seqno & (w->size - 1)];
 }
 
-/* Returns the next message to deliver and advances hd (the highest delivered seqno), or returns
- * NULL if that message is missing. With `keep`, the window retains the message for retransmission.
- * Otherwise the caller owns it and `low` advances too, which requires low == hd. */
+/* Returns the next message in seqno order and counts it as delivered, or returns NULL if it is
+ * missing. If `keep` is true, the window retains the message for retransmission. Otherwise the
+ * caller owns the message, and the window must not be retaining any earlier ones. */
 struct neap_msg *neap_window_next(struct neap_window *w, bool keep);
 
 /* Removes and returns the next message to deliver, or NULL. This is a faster form of
@@ -79,7 +79,8 @@ static inline struct neap_msg *neap_window_pop(struct neap_window *w)
   return m;
 }
 
-/* Gives the ring the opportunity to shrink after `count` messages were popped. */
+/* Call this after removing `count` messages with neap_window_pop(). It shrinks the window's ring
+ * buffer if the buffer has stayed mostly empty. */
 void neap_window_end_pop(struct neap_window *w, uint64_t count);
 
 /* Grows the ring to hold the seqnos up to `last`, which must be in (high, low + max]. */
@@ -123,12 +124,14 @@ void neap_window_skip(struct neap_window *w, uint64_t count);
  * With `force`, also frees undelivered messages and raises hd and high to at least `seqno`. */
 void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force);
 
-/* For send windows: frees the messages in (low, seqno], which must all be present and delivered.
- * Adds the amounts that they had counted against the send limits to *bytes and *messages. */
+/* Frees the messages of a send window up to and including `seqno`; all must be present and
+ * delivered. Adds their flow control charges to *bytes and *messages, so that the caller can raise
+ * the application's send limit by those amounts. */
 void neap_window_release(
   struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages);
 
-/* Returns the highest seqno that can be delivered without crossing a gap, or hd if none can. */
+/* Returns the highest seqno up to which every message is either delivered or stored in the
+ * window. */
 uint64_t neap_window_contiguous(const struct neap_window *w);
 
 /* Returns the first seqno in [from, to] that is neither delivered nor stored, or 0 if there is

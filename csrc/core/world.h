@@ -74,7 +74,8 @@ struct neap_port {
 
 /* ---- Worlds ---- */
 
-/* The methods of a world implementation. */
+/* The methods that a world implements. A world supplies time and network I/O to its stacks, and is
+ * either a real event loop or a simulation. */
 struct neap_world_class {
   const char *name; /* "real" or "sim" */
   /* Calls neap_world_deinit() and frees the world. */
@@ -115,7 +116,9 @@ enum neap_step {
 
 struct neap_world {
   const struct neap_world_class *class;
-  uint64_t now;  /* Cached monotonic time in ns; constant during a turn. */
+  /* Cached monotonic time in ns. It does not advance while a stack is processing its queued
+   * work. */
+  uint64_t now;
   uint64_t turn; /* Number of turns so far. In a turn, one stack processes its queued work. */
   uint64_t seed;
   struct neap_random random;
@@ -124,14 +127,15 @@ struct neap_world {
   struct neap_link stacks; /* All open stacks. */
   struct neap_link busy;   /* FIFO queue of the channels that have deliveries pending. */
   bool background;         /* The running code is periodic background work, such as a heartbeat. */
-  bool checking;           /* Assert all invariants after each turn. */
-  /* Batches normally skip the layers that have no work for them, except while tracing. If this is
-   * set, they do so while tracing too. */
+  /* If true, a stack asserts all its invariants each time it finishes its queued work. */
+  bool checking;
+  /* A batch normally skips the layers that have no work for it. Tracing disables this optimization,
+   * unless `direct` is true. */
   bool direct;
   volatile bool halt;      /* Asks `step` to return as soon as possible. */
   struct neap_slab *slabs; /* Free list of slabs of NEAP_SLAB_BYTES. */
   uint32_t slab_count;     /* Number of slabs in the free list. */
-  uint32_t slabs_in_use;   /* Number of slabs in use. */
+  uint32_t slabs_in_use;
 
   /* State of the tools in debug/. The pointers are opaque to the core and NULL when unused. */
   struct neap_trace *trace;
@@ -139,15 +143,16 @@ struct neap_world {
   /* A tap (a subscription to trace events) has entries for the application to read. */
   bool tap_pending;
   struct neap_breakpoints *breakpoints;
-  /* Simulator only: number of steps so far. A step is a turn of a stack, a packet arrival, a timer
-   * expiry or a return to the application. */
+  /* Number of simulation steps so far; unused on a real network. A step is one run of a stack's
+   * queued work, a packet arrival, a timer expiry or a return to the application. */
   uint64_t steps;
   struct neap_oracle *oracle;
   struct neap_capture *capture;
   const struct neap_observer *observer; /* Optional; see core/observer.h. */
 
-  /* Optional NULL-terminated list of layer classes. If a parameter change needs a guarantee that
-   * the stack lacks, the error message suggests one of these that provides it. */
+  /* Optional NULL-terminated list of the available layer classes. If a parameter change is refused
+   * because it needs a layer that the stack lacks, the error message suggests a layer from this
+   * list. */
   const struct neap_class *const *known_classes;
   void *host; /* User data of the language binding. */
 };
@@ -156,7 +161,8 @@ struct neap_world {
 void neap_world_init(struct neap_world *world, const struct neap_world_class *class,
   const struct neap_observer *observer, uint64_t seed);
 
-/* Closes all stacks and frees the pools. Asserts that no slab is still in use. */
+/* Closes all stacks and frees the buffer pool. Asserts that no message or packet buffer has
+ * leaked. */
 void neap_world_deinit(struct neap_world *world);
 
 /* Destroys a world through its `free` method. Accepts NULL. */

@@ -399,13 +399,16 @@ uint32_t neap_field_size(enum neap_field_type type, const void *at)
   case COMPRESSED:
     return 1 + neap_compressed_width(load(at, codec->width));
   case PAIR:
-    /* One byte holds both widths. Allow one more, because a value of 0 has width 0 but is written
-     * as one byte unless the other value is 0 too. */
+    /* A seqno pair is encoded as one byte with two lengths, then `a`, then `b - a`. Add one spare
+     * byte, because neap_compressed_width() returns 0 for a zero that may be written as one
+     * byte. */
     return 2 + neap_compressed_width(pair->a) + neap_compressed_width(pair->b - pair->a);
   case IP:
     return 3u + addr->size + (addr->size == 16 ? 4 : 0);
   case ADDR:
-  case IP_OPT: /* Same size as an address: a one-byte presence flag replaces the kind byte. */
+  /* An optional IP address has the size of a general address. It starts with a one-byte presence
+   * flag instead of the one-byte address kind. */
+  case IP_OPT:
     return addr_size(addr);
   case STR:
     return 1 + codec->width + slice->len;

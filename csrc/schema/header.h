@@ -124,8 +124,9 @@ struct neap_field {
 /* Returns a static array of field definitions and stores its length in `*count`. */
 typedef const struct neap_field *neap_fields(unsigned *count);
 
-/* Definition of a header. Consecutive table entries with the same fields are variants of one
- * header, such as NAKACK2 and NAKACK4. They share a slot, and each message records its variant. */
+/* Definition of a protocol header. Consecutive table entries with the same fields, such as NAKACK2
+ * and NAKACK4, are called variants. They share one struct in a message, and the message records
+ * which variant it carries. */
 struct neap_header {
   const char *name; /* Protocol name shown by `neap decode`, such as "nakack". */
   /* The protocol id and the class id (JGroups magic number) that precede the header on the wire.
@@ -158,7 +159,8 @@ static inline bool neap_header_is_extension(uint16_t protocol, uint16_t class)
 /* Maximum size of a decoded header struct, in bytes. */
 enum { NEAP_HEADER_MAX = 512 };
 
-/* Expansions of FIELD and WHEN, used by NEAP_HEADER. */
+/* Helpers for NEAP_HEADER. They expand each FIELD or WHEN entry of a field list into a struct
+ * member (NEAP_MEMBER) or a struct neap_field initializer (NEAP_FIELD_DEF). */
 #define NEAP_MEMBER(type, name, doc) neap_ctype_##type name;
 #define NEAP_MEMBER_WHEN(type, name, on, when, doc) neap_ctype_##type name;
 #define NEAP_FIELD_DEF(type, name, doc)                                                            \
@@ -205,7 +207,8 @@ void neap_header_read(struct neap_reader *r, const struct neap_header *header, v
 /* Encodes the fields of the struct `hdr`, without header ids or length. */
 void neap_header_write(struct neap_writer *w, const struct neap_header *header, const void *hdr);
 
-/* Returns true if `field` is unconditional or its WHEN condition holds in the struct `hdr`. */
+/* Returns true if `field` is part of the encoding of the header `hdr`. A field declared with WHEN
+ * is present only for certain values of an earlier field; other fields are always present. */
 bool neap_field_present(const struct neap_field *field, const void *hdr);
 
 /* Returns true if `type`, an enum neap_field_type, is an integer type or `flag`. */

@@ -53,10 +53,17 @@ enum neap_protocol {
 
 /* Ids of extension headers, used as both protocol and class id. Never renumber them. */
 enum neap_ext_protocol {
-  NEAP_EXT_NAKACK = 1024,   /* nak/ack mode changes, purge notices and receive window sizes */
-  NEAP_EXT_UNICAST = 1025,  /* nak/ack mode changes, acks in nak mode and resynchronization */
-  NEAP_EXT_RSVP = 1026,     /* when to ack, and a unique request number */
-  NEAP_EXT_GMS = 1027,      /* senders' nak/ack modes, view acks and exclusion notices */
+  /* The nakack extension announces switches between NAK and ack mode, messages that can no longer
+   * be retransmitted, and receive window sizes. */
+  NEAP_EXT_NAKACK = 1024,
+  /* The unicast extension switches a connection between ack and NAK mode, carries acks in NAK mode,
+   * and resynchronizes connections. */
+  NEAP_EXT_UNICAST = 1025,
+  /* The rsvp extension tells receivers when to ack, and gives each request a unique number. */
+  NEAP_EXT_RSVP = 1026,
+  /* The gms extension tells a joiner which senders use NAKs or acks, identifies the view in a view
+   * ack, and tells a member that it was excluded. */
+  NEAP_EXT_GMS = 1027,
   NEAP_EXT_FC = 1028,       /* reserved for flow control */
   NEAP_EXT_STATE = 1029,    /* chunked state transfer */
   NEAP_EXT_STABLE = 1030,   /* on-demand stability rounds */
@@ -64,7 +71,9 @@ enum neap_ext_protocol {
   NEAP_EXT_PING = 1031,     /* view size in discovery responses */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
-  NEAP_EXT_CHECK_FIFO = 1110, /* This and the following ids belong to the checker layers. */
+  /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
+   * sends. */
+  NEAP_EXT_CHECK_FIFO = 1110,
   NEAP_EXT_CHECK_FRAG = 1111,
   NEAP_EXT_CHECK_RSVP = 1112,
 };
@@ -184,7 +193,8 @@ enum neap_state_type {
   NEAP_STATE_CHUNK = 3,   /* The provider sends one chunk of the state. */
   NEAP_STATE_END = 4,     /* The provider has sent all chunks; carries the final digest. */
   NEAP_STATE_REFUSE = 5,  /* The provider refuses or aborts the transfer. */
-  /* The requester has received the multicasts that follow the state, so they may be purged. */
+  /* The requester has received the multicasts that are newer than the transferred state. The
+   * provider no longer needs to keep them from being purged. */
   NEAP_STATE_STORED = 6,
   NEAP_STATE_CHUNK_ACK = 7, /* The requester acks chunks, for flow control. */
   NEAP_STATE_CANCEL = 8,    /* The requester cancels the transfer. */
@@ -246,8 +256,8 @@ enum neap_uni_type {
   NEAP_UNI_CLOSE = 4,
 };
 
-/* Neap's extension of the UNICAST header: switches between ack and nak mode, acks in nak mode, and
- * resynchronization of a connection. */
+/* Neap's extension of the UNICAST header. It switches a connection between ack-based and NAK-based
+ * retransmission, carries acks in NAK mode, and resynchronizes the two ends of a connection. */
 #define NEAP_UNI_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch")     \
   FIELD(i16, conn, "connection id")                                                                \
@@ -345,7 +355,8 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
   WHEN(                                                                                            \
     clong, time, type, NEAP_IN(2) | NEAP_IN(3), "timeout in ns; 0 for the coordinator's default")  \
   WHEN(i16, code, type, NEAP_IN(4) | NEAP_IN(9), "0 on success, or a negative error code")
-/* The message types that carry a settings table. */
+/* The types of settings message whose body lists all group-wide parameter values: STATUS, PREPARE,
+ * COMMIT and TABLE. */
 #define NEAP_SETTINGS_TABLES (NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(8))
 NEAP_HEADER(neap_settings_ext_hdr, NEAP_SETTINGS_EXT_HDR)
 
@@ -388,7 +399,8 @@ NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
 #define NEAP_FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "seqno assigned by the sender")
 NEAP_HEADER(neap_fifo_hdr, NEAP_FIFO_HDR)
 
-/* Headers that checker layers add in order to verify guarantees at the receiver. */
+/* Headers of the test layers check_fifo, check_frag and check_rsvp. They carry the data needed to
+ * verify message order, reassembly and synchronous sends. */
 #define NEAP_CHECK_FIFO_HDR(FIELD, WHEN)                                                           \
   FIELD(clong, position, "position of the message in its stream, starting at 0")                   \
   FIELD(clong, incarnation, "incarnation of the stream; positions restart with each one")
@@ -414,8 +426,10 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class);
 /* Names for the values of a header's `type` field, such as "msg" for nakack type 1. Message filter
  * rules, traces and sequence diagrams use these names. */
 struct neap_type_name_table {
-  uint16_t protocol;        /* Protocol id of the header. */
-  int16_t first;            /* Type value of the first name. */
+  uint16_t protocol; /* Protocol id of the header. */
+  /* The value of the header's `type` field that names[0] stands for. Later names follow in
+   * order. */
+  int16_t first;
   const char *const *names; /* NULL-terminated; "" for an unused value. */
 };
 

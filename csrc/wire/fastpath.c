@@ -67,16 +67,17 @@ static inline void copy_slots(const struct neap_pattern *p, struct neap_msg *m)
   for (; s < end; s++) memcpy((uint8_t *)m + s->at, p->headers + s->first, 8 * NEAP_PATTERN_BLOCK);
 }
 
-/* The parts in which a message differs from the cached encoding (pattern) that it matches: the
- * seqno, in `number`, and the `len` bytes of `body`. */
+/* The variable parts of a received message whose headers match a cached encoding. `number` is the
+ * seqno, `suffix` points to the header bytes after the seqno, and `body` has `len` bytes. */
 struct match {
   uint64_t number;
   const uint8_t *suffix, *body;
   uint32_t len;
 };
 
-/* Matches the rest of a message whose bytes before the seqno, at `prefix`, match the pattern `p`.
- * Reads the seqno, compares the header bytes after it (the suffix) and checks the body length. */
+/* Finishes comparing the message at `prefix` with the cached encoding `p`. The caller has compared
+ * the bytes before the seqno. Returns true, with `match` filled in, if the header bytes after the
+ * seqno match too and the body fits in the packet. */
 static inline __attribute__((always_inline)) bool matches_after_prefix(const struct neap_pattern *p,
   const struct neap_reader *r, const uint8_t *prefix, struct match *match)
 {
@@ -283,18 +284,19 @@ struct learner {
   struct neap_reader r;
 };
 
-/* Adds a byte range of the cached header structs to the pattern's comparison mask. An outgoing
- * message can use the pattern only if its headers have the same bytes there. The range is `len`
- * bytes long and starts `at` bytes into p->headers[word]. */
+/* Requires outgoing messages to equal the cached headers in a range of bytes; a message that
+ * differs there cannot use the cached encoding `p`. The range is `len` bytes long and starts `at`
+ * bytes into p->headers[word]. */
 static void require_match(struct neap_pattern *p, uint32_t word, uint32_t at, uint32_t len)
 {
   uint8_t *mask = (uint8_t *)&p->mask[word] + at;
   memset(mask, 0xff, len);
 }
 
-/* Adds a pointer-and-length field to the header pattern being cached. Returns false if the pointer
- * could dangle when the pattern is reused. NULL is always safe. Otherwise the pointer must equal
- * l->constant when encoding, or point into the message's header bytes when decoding. */
+/* Adds a pointer-and-length field, such as a string, to the headers being cached. Returns false if
+ * the pointer could dangle when the cache is reused. When encoding, only NULL and the cluster name
+ * (l->constant) are safe. When decoding, pointers into the packet are recorded, so that they can be
+ * updated for each new packet. */
 static bool learn_slice(struct learner *l, uint32_t word, uint32_t at, const void *field)
 {
   struct neap_pattern *p = l->p;
@@ -382,8 +384,8 @@ static void sort_slots(struct neap_pattern *p)
   }
 }
 
-/* Completes a new pattern by precomputing the masks and comparisons that match messages against
- * it. */
+/* Precomputes the masks and word comparisons that test whether a later message matches the newly
+ * cached header encoding `p`. */
 static void finish(struct neap_pattern *p, uint64_t implicit)
 {
   uint32_t kept = 0;

@@ -22,8 +22,8 @@
 #include "core/registry.h"
 
 enum {
-  /* Maximum length, in 64-bit words, of the cached bytes before the seqno (prefix) or after it
-   * (suffix). */
+  /* Size limit, in 64-bit words, of each half of a cached header encoding. The halves are the bytes
+   * before the seqno (prefix) and the bytes after it (suffix). */
   NEAP_PATTERN_WORDS = 16,
   /* Maximum number of headers per message. Messages with more use the generic codec. */
   NEAP_PATTERN_SLOTS = 4,
@@ -32,12 +32,14 @@ enum {
   /* Maximum size of one cached header, in 8-byte words. For speed, this many words are always
    * copied into a message, so copying a shorter header also overwrites the memory after it. */
   NEAP_PATTERN_BLOCK = 8,
-  /* Number of cached patterns: typically one for multicasts and one for unicasts. */
+  /* Number of header encodings (patterns) in the cache: typically one for multicasts and one for
+   * unicasts. */
   NEAP_PATTERNS = 2,
 };
 
-/* Location of one cached header struct, including the preceding word that holds its variant (which
- * of the header's wire ids is used). */
+/* Where one decoded header is stored in the cache, and where it is copied to in a message. The
+ * range includes the word before the header struct, which selects the wire id (NAKACK2 or NAKACK3,
+ * say). */
 struct neap_pattern_slot {
   uint32_t at;     /* Byte offset of the header in struct neap_msg; a multiple of 8. */
   uint32_t first;  /* Index in neap_pattern.headers at which the header's cached copy starts. */
@@ -45,13 +47,15 @@ struct neap_pattern_slot {
   uint16_t number; /* The header's slot number in the stack's header registry. */
 };
 
-/* A test on one word of an outgoing message's headers: (word & mask) == expected. */
+/* A test on one word of an outgoing message's headers: (word & mask) == expected. The cached
+ * encoding is used only if the message passes all such tests. */
 struct neap_pattern_check {
   uint64_t mask, expected;
   uint64_t at; /* Byte offset of the word in the message. */
 };
 
-/* A cached header field that points into the packet and must be updated for each new packet. */
+/* Describes a pointer field of a cached header, such as the cluster name. The field points into the
+ * received packet, so the decoder must update it for each new packet. */
 struct neap_pattern_slice {
   uint32_t word; /* Index of the word in neap_pattern.headers that holds the field's pointer. */
   /* Byte offset of the data that the header field points to. It is relative to the encoded bytes
@@ -61,14 +65,17 @@ struct neap_pattern_slice {
 };
 
 struct neap_pattern {
-  bool learned; /* The pattern is valid. */
+  /* True if this cache entry holds a usable header encoding. */
+  bool learned;
   bool rebased; /* The pointers in the cached headers already refer to the current packet. */
   uint8_t slot_count, slice_count, order_count, check_count;
   uint16_t flags;
   uint32_t prefix_len, suffix_len;
-  uint32_t min_input; /* Minimum remaining input, in bytes, for 8-byte loads to stay in bounds. */
-  uint32_t seqno_at;  /* Byte offset of the header's seqno field from the struct neap_msg. */
-  uint64_t present;   /* Bitmap of the header slots that are on the wire. */
+  /* The cached encoding is tried only if at least this many bytes remain in the packet. Comparisons
+   * load 8 bytes at a time and could otherwise read past the end. */
+  uint32_t min_input;
+  uint32_t seqno_at; /* Byte offset of the header's seqno field from the struct neap_msg. */
+  uint64_t present;  /* Bitmap of the header slots that are on the wire. */
   /* Bitmap of the headers to attach to a decoded message. It equals `present` without the
    * transport's headers, which are the same in every message. */
   uint64_t attached;
@@ -79,7 +86,8 @@ struct neap_pattern {
   uint64_t rest[NEAP_PATTERN_WORDS + 2];
   /* Masks that select the valid bytes among the first 16 of `prefix`, `suffix` and `rest`. */
   uint64_t prefix_mask[2], suffix_mask[2], rest_mask[2];
-  /* The decoded header structs, and the bits of them that an outgoing message must match. */
+  /* `headers` holds the cached header structs in decoded form. An outgoing message can use the
+   * cached encoding only if its headers equal these in all the bits that are set in `mask`. */
   uint64_t headers[NEAP_PATTERN_HDR_WORDS + NEAP_PATTERN_BLOCK], mask[NEAP_PATTERN_HDR_WORDS];
   struct neap_pattern_slot slots[NEAP_PATTERN_SLOTS]; /* Sorted by offset in the message. */
   struct neap_pattern_check checks[NEAP_PATTERN_HDR_WORDS];
@@ -90,25 +98,27 @@ struct neap_pattern {
 /* The cached header encodings (patterns) for one direction of a transport. A zeroed struct is an
  * empty cache. */
 struct neap_fastpath {
-  /* Bitmap of the slots of the transport's constant headers. They are encoded even if a message
-   * lacks them, and are not set on decoded messages. */
+  /* Bitmap of the transport's headers, which are identical in every message. The fast path always
+   * encodes them, and does not attach them to decoded messages. */
   uint64_t implicit;
   struct neap_pattern pattern[NEAP_PATTERNS];
-  uint32_t current;        /* Index of the most recently matched pattern. */
-  uint64_t missed_present; /* Header bitmap of the last message that matched no pattern. */
+  uint32_t current; /* Index of the most recently matched pattern. */
+  /* Header bitmap of the last message that missed the cache. If the next miss has the same headers
+   * and flags, its encoding is cached. */
+  uint64_t missed_present;
   uint16_t missed_flags;
 };
 
-/* Must be called before decoding each packet, because fields of the cached headers point into the
- * previous one. */
+/* Marks the pointers in the cached headers as stale, because they point into the previous packet.
+ * Call this before decoding each packet, so that the decoder updates them. */
 static inline void neap_fastpath_begin_packet(struct neap_fastpath *cache)
 {
   for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].rebased = false;
 }
 
-/* Decodes one message of a message list (bundle) into `m`, and stores its header slots in wire
- * order in `order` and their number in `*count`. Returns false and changes nothing if no cached
- * pattern matches. */
+/* Decodes the next message of a bundle into `m`, using a cached header encoding. Stores the
+ * registry indexes of its headers in `order`, as they appear on the wire, and their number in
+ * `*count`. Returns false and changes nothing if no cached encoding matches. */
 bool neap_fastpath_read(struct neap_fastpath *cache, struct neap_reader *r, struct neap_msg *m,
   uint8_t *order, uint8_t *count);
 
@@ -137,11 +147,11 @@ bool neap_fastpath_write(
 
 /* Encodes the list of messages starting at `first` with the most recently used header encoding in
  * `cache`. Stops at a message that does not match that encoding or fit in `w`. Returns the number
- * of messages encoded. Clears `*background` if one of them is not marked NEAP_BACKGROUND. */
+ * of messages encoded. Clears `*background` unless all are periodic traffic such as heartbeats. */
 uint32_t neap_fastpath_write_batch(struct neap_fastpath *cache, struct neap_writer *w,
   const struct neap_msg *first, bool *background);
 
-/* Discards all cached patterns. */
+/* Discards all cached header encodings, so that the next messages go through the generic codec. */
 static inline void neap_fastpath_reset(struct neap_fastpath *cache)
 {
   for (int i = 0; i < NEAP_PATTERNS; i++) cache->pattern[i].learned = false;

@@ -36,8 +36,10 @@ struct neap_packet {
   const struct neap_registry *registry;
   uint16_t version;
   uint8_t bits;
-  uint8_t type;    /* Message type, if `bare` is set. */
-  bool own_source; /* The last decoded message had its own source address. */
+  /* Type of the message, supplied by the caller if the input has no type field (`bare` is set). */
+  uint8_t type;
+  /* The last decoded message carried a source address, instead of inheriting that of its bundle. */
+  bool own_source;
   /* The input is a single message, not preceded by a packet header or a message type field. */
   bool bare;
   int32_t left; /* Number of messages not yet decoded. */
@@ -65,9 +67,13 @@ struct neap_decode_info {
   /* The message's destination and source, taken from the enclosing bundle if the message omits
    * them. Either can be the null address; a null `dest` means a multicast. */
   struct neap_addr dest, src;
-  uint16_t stray_protocol;       /* Id of a known protocol that this stack lacks, or 0. */
-  uint16_t skipped;              /* Number of unknown extension headers that were skipped. */
-  uint8_t order[NEAP_SLOTS_MAX]; /* Header slots in wire order, for exact re-encoding. */
+  /* If the message has a header of a known protocol that is not in this stack, that protocol's id;
+   * otherwise 0. */
+  uint16_t stray_protocol;
+  uint16_t skipped; /* Number of unknown extension headers that were skipped. */
+  /* Registry indexes of the message's headers, in the order in which they were read. With these,
+   * the message can be encoded again byte for byte. */
+  uint8_t order[NEAP_SLOTS_MAX];
   uint8_t order_count;
 };
 
