@@ -51,7 +51,7 @@ probe() {
   format) program clang-format clang-format ;;
   iproute2) program ip iproute2 ;;
   nftables) [ "$(id -u)" != 0 ] || program nft nftables ;;
-  libfuzzer) need "clang with libFuzzer" "clang libclang-rt-dev" has_libfuzzer ;;
+  libfuzzer) need "clang with libFuzzer" "clang libclang-rt-14-dev" has_libfuzzer ;;
   chromium | clang | tshark | valgrind) program "$1" "$1" ;;
   *)
     echo "deps.sh: unknown dependency group '$1'" >&2
