@@ -177,7 +177,8 @@ static int member_step(lua_State *L)
 }
 
 /* core.turns(world, name) -> count | nothing
- * Returns how many times the engine has run the stack of member `name`, if that stack is open. */
+ * Returns the number of turns of member `name`'s stack, if that stack is open. A turn is one pass
+ * of the scheduler, in which the layers process their queued messages and events. */
 static int turns_of(lua_State *L)
 {
   const struct neap_world *world = neap_bind_check_world(L);

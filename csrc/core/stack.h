@@ -219,7 +219,7 @@ struct neap_stack {
   uint64_t strays;
   uint64_t turns;
   uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */
-  uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the owner. */
+  uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the channel. */
   /* Largest body that the application may send. The transport sets it in `open`, and layers above
    * it, such as frag, may then adjust it. */
   uint64_t max_body;

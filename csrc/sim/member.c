@@ -62,7 +62,8 @@ int neap_sim_resume(struct neap_world *world, const char *name)
 static struct neap_timer *first_overdue_timer(const struct neap_stack *stack)
 {
   struct neap_timer *timer = stack->parked;
-  while (timer && timer->parked) timer = timer->parked; /* The list is newest first. */
+  /* Overdue timers are linked through `parked`, newest first, so the oldest is at the end. */
+  while (timer && timer->parked) timer = timer->parked;
   return timer;
 }
 

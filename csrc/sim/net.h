@@ -265,8 +265,8 @@ void neap_sim_schedule(
 uint64_t neap_sim_next_arrival(const struct sim *sim);
 /* Delivers the next datagram whose arrival time has been reached. Returns false if there is none.
  * Datagram ids increase in sending order, and a datagram with an id above `last` is left for later.
- * As an exception, consecutive datagrams with the same arrival time are all eligible if the first
- * one is. */
+ * Datagrams that were sent back to back and arrive at the same time share one queue entry, and only
+ * the first of them is compared with `last`. */
 bool neap_sim_deliver_next(struct sim *sim, uint64_t last);
 /* Delivers one of the packets that have accumulated in the socket buffers of a paused host, for
  * single-stepping. Returns false if the buffers are empty. */

@@ -137,7 +137,7 @@ end
 -- ---- injection ----
 
 -- Packet generators, by kind of fuzzing round. Each returns a packet to inject and the host that
--- sends it, or nil.
+-- sends it. A generator that could not produce a packet returns nil.
 local generators = {}
 
 function generators.non_members(self)

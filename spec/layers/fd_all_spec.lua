@@ -103,7 +103,8 @@ describe("fd_all", function()
     local group = membership.group { latency = "1ms" }
     group:join("ann", { message = function() neap.sleep "1h" end }):run "3s"
     group:join("bob"):wait({ "ann", "bob" }, 1e9)
-    -- ann's callback blocks on this message, so ann keeps its record of bob after excluding him.
+    -- ann's callback blocks on this message. The message references its sender, so ann's peer
+    -- object for bob, with its fd_all state, survives his exclusion.
     group.channels.bob:send "x"
     group:run("10ms").sim:pause "bob"
     group:wait({ "ann" }, 10e9)

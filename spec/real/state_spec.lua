@@ -63,8 +63,8 @@ for _, mode in ipairs { "applied", "barrier" } do
       assert.is_true(ok)
       assert.equal(#CHUNK * CHUNKS + 20, bytes)
       assert.is_true(count.ann > 20)
-      -- bob's count comes from the state and from new messages. Messages that were delivered again
-      -- after the transfer are counted separately, in `replayed`. The sum must equal ann's count.
+      -- Installing the state overwrites bob's count, so the messages that the state does not
+      -- include are delivered to bob again. Those are counted separately, in `replayed`.
       assert.equal(count.ann, count.bob + replayed)
     end)
   end)

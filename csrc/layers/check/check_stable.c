@@ -31,8 +31,8 @@ struct peer {
   struct pending *pending;
 };
 
-/* A hold is a request that senders keep the multicasts after a digest available for retransmission,
- * for a join or state transfer. The requesting layer and hold_id identify it. */
+/* A hold asks senders to retain all multicasts newer than a given digest, because a join or a state
+ * transfer may need them retransmitted. The requesting layer and hold_id identify the hold. */
 struct hold {
   struct hold *next;
   const struct neap_layer *origin;

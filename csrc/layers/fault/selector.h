@@ -87,8 +87,10 @@ struct neap_delay_queue {
   struct neap_timer timer, background_timer;
 };
 
-/* Initializes a queue with capacity 0, for incoming messages if `up` is set. `fire` is the timer
- * callback for ordinary messages, and `fire_background` for periodic traffic such as heartbeats. */
+/* Initializes a queue, for incoming messages if `up` is set and for outgoing ones otherwise. Call
+ * neap_delay_queue_resize before queueing messages. `fire` is called when a message's delay has
+ * passed, and should pass on the messages that are due. `fire_background` does the same for
+ * periodic traffic such as heartbeats. */
 void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
   neap_timer_fn *fire, neap_timer_fn *fire_background);
 

@@ -277,9 +277,9 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   g->stale++;
   /* The sender also created the current view, so its older view is no sign of a conflict. */
   if (created_by(current, m->from)) return;
-  /* If `view` predates this member's join, it is normal that the member is missing from it. If
-   * `view` was created after the join, the absence means an exclusion or a split. That is true even
-   * though `view` is not newer than the current view. */
+  /* `view` is not newer than the current view, but this member's absence from it can still show an
+   * exclusion or a split. Views from before this member joined naturally lack it, so `view` matters
+   * only if it is later than the join or its creator is entitled to exclude this member. */
   bool is_relevant =
     view->number > g->first_view_number || can_exclude(g, &view->creator, view->number);
   if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)) && is_relevant) {

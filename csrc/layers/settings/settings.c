@@ -44,9 +44,9 @@ static const struct neap_header settings_headers[] = {
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Default time to wait for all members in each phase (prepare and commit) of a change "
-           "of group-wide settings. Members also have this long after a view change to report "
-           "their settings to the coordinator. A member that has never done so is then assumed "
-           "to lack the `settings` layer, and changes are refused."},
+           "of group-wide settings. It is also the time that a new member has to report its "
+           "settings to the coordinator. Without that report, the coordinator assumes that the "
+           "member has no `settings` layer and refuses changes."},
   {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT_SIZE - 1,
     .live = NEAP_NOW,
     .doc = "Maximum total size of the group-wide settings, encoded as text; they must also fit "

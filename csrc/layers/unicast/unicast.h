@@ -39,7 +39,7 @@ enum neap_uni_ext_type {
   NEAP_UNI_SYNC_OK = 6,
   NEAP_UNI_SYNC_ACK = 7, /* The receiver confirms SYNC_OK. */
   /* Accompanies the DATA message at which the receiver must start its window. The header carries
-   * the connection's original id and its current mode (ack or nak). */
+   * the connection's mode (ack or nak) and the id that it had before any resynchronization. */
   NEAP_UNI_EPOCH = 8,
 };
 
@@ -325,7 +325,7 @@ struct neap_msg *neap_unicast_new_control(
 /* Adds a round-trip time sample to the peer's estimate. */
 void neap_unicast_update_rtt(struct peer *p, uint64_t sample);
 
-/* Opens the outgoing connection, which must be closed, under the next connection id. */
+/* Opens the outgoing connection with the next connection id. It must not already be open. */
 void neap_unicast_open_send(struct unicast *u, struct peer *p);
 /* Closes the outgoing connection if it is open. If this discards unacked messages, sends a
  * connection_reset event up. If `notify_peer` is true and the peer is in the view, also sends the

@@ -162,6 +162,7 @@ aliases.operations = {
 }
 
 -- Renamed keys of the table that is passed to neap.layer, and of the declarations in it.
+-- Each entry maps the old name to the current name.
 aliases.layer_keys = {
   ask = "prepare_op",
   falling_all = "down_mcast",

@@ -145,12 +145,14 @@ local Sim = {}
 ---@field times? integer stop at most this many times (default: no limit)
 
 --- Sets a breakpoint.
---- When it is hit, sim:run, sim:settle and sim:run_until return `nil, "stopped", where`. A message,
---- event or timer stops the run before the layer handles it. Breakpoints do not change the run.
+--- When it is hit, sim:run, sim:settle and sim:run_until return nil, "stopped" and the location.
+--- The simulation pauses before the layer handles the matching message, event or timer. After
+--- resuming, it has the same outcome as without the breakpoint.
 ---
 ---     sim:stop_when { member = "bob", layer = "nakack", direction = "up", seqno = 5 }
 ---@api sim:stop_when
----@param options neap.BreakpointOptions|neap.TraceFilter|function a function is used as `where`
+---@param options neap.BreakpointOptions|neap.TraceFilter|function a function `f` is short for
+---  `{ where = f }`, which stops when the predicate `f` returns true
 ---@return integer id for sim:stop_clear
 ---@return string? warning if the member has not joined yet
 function Sim:stop_when(options)

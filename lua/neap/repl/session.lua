@@ -73,8 +73,9 @@ local function reject_remote_member(self, name)
   local view = member and member:view()
   for _, other in ipairs(view and view.members or {}) do
     if other == name then
-      errors.raise("%s is in another process; use on(%q, \"why\"), on(%q, \"nakack\") or "
-        .. "diff(%q, %q)", name, name, name, name, member.name)
+      errors.raise("%s is in another process, and this command needs a local member; inspect it "
+        .. "remotely, for example with on(%q, \"why\") or diff(%q, %q)",
+        name, name, name, member.name)
     end
   end
 end

@@ -488,7 +488,7 @@ function stack.load(source, problems, at)
   end
   if type(source) ~= "string" then
     report(problems, at or errors.where(),
-      "a stack must be a name, path, function or description, got %s", type(source))
+      "a stack must be a name, path, function or the result of neap.stack, got %s", type(source))
     return nil
   end
   local path = loader.path(source)

@@ -32,7 +32,8 @@ describe("a REPL with its own group #real", function()
     local bob = start(run .. " bob", "ready")
     local t = start "repl --attach ann"
     for _, line in ipairs { "view(bob)", "why 'bob'", "diff(bob, ann)" } do
-      has(t:eval(line), "bob is in another process; use on(")
+      has(t:eval(line), "bob is in another process, and this command needs a local member; "
+        .. "inspect it remotely, for example with on(")
     end
     for _, line in ipairs { "ann:send 'x'", "ann.stable.interval = '1s'", "ann:leave()" } do
       has(t:eval(line), "this REPL is read-only")

@@ -11,7 +11,8 @@ local golden = require "support.golden"
 local random = require "support.random"
 local wire_format = require "neap.wire.format"
 
--- Loads the reader from the generated source, with FFI integers in place of Wireshark's Int64.
+-- Loads the packet decoder from the generated Wireshark dissector, so that it can be tested without
+-- Wireshark. FFI integers stand in for Wireshark's Int64.
 local function load_reader()
   local text = generate.modules()
     .. "\nreturn require \"neap.wire.wireshark.reader\", require \"neap.wire.wireshark.scalar\"\n"
