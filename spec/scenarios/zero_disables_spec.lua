@@ -133,7 +133,8 @@ describe("setting a parameter to 0 (H43)", function()
       local text = tostring(g.ann.stack[layer]):match("\n  " .. attr .. " (.-)\n  %a")
       return (text:gsub("%s+", " "))
     end
-    assert.matches("0 disables both", doc("nakack", "xmit_interval"))
+    assert.matches("With 0, NAKs and these announcements are sent only",
+      doc("nakack", "xmit_interval"))
     assert.matches("0 disables periodic votes", doc("stable", "interval"))
     assert.matches("0 disables this", doc("stable", "max_bytes"))
     assert.matches("0 means no limit", doc("rsvp", "timeout"))
