@@ -60,7 +60,7 @@ static void tracker_close(struct neap_completion *tracker)
 }
 
 /* Decrements the tracker's count of outstanding messages after one was freed. If `advanced` is
- * true, queues a progress notification for the tracker's layer. A closed tracker notifies nobody,
+ * true, queues a progress notification for the tracker's layer. A closed tracker sends none,
  * and is freed once nothing refers to it. */
 static inline void tracker_detach(
   struct neap_stack *stack, struct neap_completion *tracker, bool advanced)
