@@ -280,6 +280,11 @@ static const struct layout layouts[] = {
   FIELD(neap_op, doc, "const char *doc")
   FIELD(neap_op, run, "void *run")
 
+  BEGIN(neap_constraint)
+  FIELD(neap_constraint, lower, "const char *lower")
+  FIELD(neap_constraint, upper, "const char *upper")
+  FIELD(neap_constraint, reason, "const char *reason")
+
   BEGIN(neap_class)
   FIELD(neap_class, name, "const char *name")
   FIELD(neap_class, doc, "const char *doc")
@@ -293,6 +298,7 @@ static const struct layout layouts[] = {
   FIELD(neap_class, peer_gone, "void *peer_gone")
   FIELD(neap_class, headers, "const struct neap_header *headers")
   FIELD(neap_class, attrs, "const struct neap_attr *attrs")
+  FIELD(neap_class, constraints, "const struct neap_constraint *constraints")
   FIELD(neap_class, ops, "const struct neap_op *ops")
   FIELD(neap_class, readonly, "const char *readonly")
   FIELD(neap_class, open, "void *open")

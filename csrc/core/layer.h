@@ -14,6 +14,7 @@
 
 #include "base/error.h"
 #include "core/attr.h"
+#include "core/constraint.h"
 #include "core/event.h"
 #include "core/gate.h"
 #include "core/receipt.h"
@@ -24,7 +25,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 3 };
+enum { NEAP_ABI = 4 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */
@@ -82,6 +83,7 @@ struct neap_class {
   /* Each of these tables ends with a zeroed entry. */
   const struct neap_header *headers;
   const struct neap_attr *attrs;
+  const struct neap_constraint *constraints;
   const struct neap_op *ops;
   const char *readonly; /* Space-separated names of the operations without side effects. */
 
@@ -107,7 +109,7 @@ struct neap_class {
    * buffered output. If flushing queues more work, the callback runs again after that work. */
   void (*end_turn)(struct neap_layer *layer);
 
-  /* Checks a run-time parameter change against constraints that the attribute table cannot
+  /* Checks a run-time parameter change against rules that the tables above cannot
    * express. Has no side effects. Returns 0, or a negative error code with text in `reason`. */
   int (*validate)(const struct neap_layer *layer, const struct neap_attr *attr,
     const struct neap_value *value, char *reason, size_t size);

@@ -106,9 +106,10 @@ int neap_stack_validate_set(
   struct planned plans[NEAP_LAYERS_MAX];
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   unsigned count = build_configs(stack, set, plans, layers);
-  if (neap_guarantees_check(layers, count, stack->world->known_classes, add_problem, &reason) &&
-      !code)
-    code = NEAP_REFUSED;
+  unsigned problems =
+    neap_guarantees_check(layers, count, stack->world->known_classes, add_problem, &reason);
+  problems += neap_constraints_check(layers, count, add_problem, &reason);
+  if (problems && !code) code = NEAP_REFUSED;
   return code;
 }
 

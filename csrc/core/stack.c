@@ -163,7 +163,7 @@ static void build_configs(const struct neap_stack_spec *spec, struct spec_values
   }
 }
 
-static void check_guarantees(const struct neap_stack_spec *spec,
+static void check_requirements(const struct neap_stack_spec *spec,
   const struct neap_class *const *known_classes, struct report *report)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
@@ -173,6 +173,7 @@ static void check_guarantees(const struct neap_stack_spec *spec,
   build_configs(spec, values, locations, layers);
   report->count +=
     neap_guarantees_check(layers, spec->count, known_classes, report->problem, report->context);
+  report->count += neap_constraints_check(layers, spec->count, report->problem, report->context);
   free(values);
   free(locations);
 }
@@ -202,7 +203,7 @@ unsigned neap_stack_check(const struct neap_stack_spec *spec,
   check_names(spec, &report);
   for (uint32_t i = 0; i < spec->count; i++) check_settings(spec, &spec->layers[i], &report);
   check_headers(spec, &report);
-  if (!spec->partial) check_guarantees(spec, known_classes, &report);
+  if (!spec->partial) check_requirements(spec, known_classes, &report);
   return report.count;
 }
 

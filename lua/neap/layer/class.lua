@@ -32,11 +32,19 @@ local suggest = require "neap.base.suggest"
 ---@field breaks? string Guarantees that no longer hold above this layer.
 ---@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or up to 6.
 ---@field attrs? table[] Up to 32 results of neap.param, neap.gauge and neap.counter.
+---@field constraints? neap.Constraint[] Pairs of parameters that must not contradict each other.
 ---@field ops? table<string,neap.OperationDeclaration> Operations, by name.
 ---@field events? table<string,neap.EventDeclaration> New kinds of event, by name.
 ---@field bypass? string Kinds of batch that may skip the layer, separated by spaces: `up_mcast`,
 ---  `up_ucast`, `down_mcast`, `down_ucast`. An upward batch that carries one of the layer's headers
 ---  never skips it. This is only an optimization; the handlers must still accept all batches.
+
+--- Requires that one integer parameter does not exceed another, at load and on every change. It
+--- does not apply if either value is 0 or a keyword, or belongs to a layer that the stack lacks.
+---@class neap.Constraint
+---@field lower string A parameter of this layer, or "LAYER.NAME" for one of another layer.
+---@field upper string The parameter that `lower` must not exceed, in the same format.
+---@field reason string What would go wrong otherwise; it ends the error message.
 
 --- An operation that scripts and the REPL can call as `channel.LAYER:NAME(...)`.
 ---@class neap.OperationDeclaration
@@ -134,13 +142,13 @@ local REAL_SCALE = 1e6 -- C stores the default, min and max of a fractional para
 local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
   "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event", "prepare_op",
-  "end_turn", "validate", "changed", "close", "check", "bypass",
+  "end_turn", "validate", "changed", "close", "check", "bypass", "constraints",
 }
 local STRING_FIELDS = { doc = true, requires = true, requires_above = true, provides = true,
   breaks = true, bypass = true }
 local BYPASS = { up_mcast = C.NEAP_BYPASS_UP_MCAST, up_ucast = C.NEAP_BYPASS_UP_UCAST,
   down_mcast = C.NEAP_BYPASS_DOWN_MCAST, down_ucast = C.NEAP_BYPASS_DOWN_UCAST }
-local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true }
+local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true, constraints = true }
 
 -- ---- Attributes ----
 
@@ -233,6 +241,21 @@ local function build_attrs(layer, defs, methods)
     if def.kind ~= "param" then metrics[#metrics + 1] = { name = def.name, index = index - 1 } end
   end
   return list, metrics
+end
+
+-- Returns the C table of constraints. Its strings belong to `defs`.
+local function build_constraints(layer, defs)
+  local list = ffi.new("struct neap_constraint[?]", #defs + 1)
+  for index, def in ipairs(defs) do
+    for _, field in ipairs { "lower", "upper", "reason" } do
+      if type(def) ~= "table" or type(def[field]) ~= "string" then
+        errors.raise("%s: constraints[%d] must be a table with the strings 'lower', 'upper' and "
+          .. "'reason'", layer, index)
+      end
+      list[index - 1][field] = def[field]
+    end
+  end
+  return list
 end
 
 -- ---- Class ----
@@ -333,6 +356,8 @@ return function(name, definition, methods)
   c.peer_size = 8
   class.attrs, class.metrics = build_attrs(name, class.attr_defs, methods)
   c.attrs = class.attrs
+  class.constraints = build_constraints(name, definition.constraints or {})
+  c.constraints = class.constraints
   class.header = {}
   if definition.headers then
     class.header, class.headers = header.build(name, definition.headers, definition.doc)
