@@ -290,7 +290,7 @@ static int sim_counts(lua_State *L)
     uint64_t value;
   } entries[] = {{"sent", counts->sent}, {"arrived", counts->arrived},
     {"duplicated", counts->duplicated}, {"reordered", counts->reordered},
-    {"delayed", counts->delayed}};
+    {"delayed", counts->delayed}, {"fragmented", counts->fragmented}};
   lua_newtable(L);
   for (size_t i = 0; i < sizeof entries / sizeof *entries; i++) {
     lua_pushnumber(L, (lua_Number)entries[i].value);

@@ -17,7 +17,8 @@ const struct neap_attr neap_sim_attrs[] = {
     .doc = "Maximum uniformly random delay added to the latency, without reordering packets. 0 "
            "disables it."},
   {NEAP_PARAM, "loss", AT(loss), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
-    .doc = "Probability, from 0 to 1, that a packet is lost."},
+    .doc = "Probability, from 0 to 1, that a packet is lost. A packet larger than `mtu` takes "
+           "this risk once per IP fragment."},
   {NEAP_PARAM, "duplicate", AT(duplicate), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
     .doc = "Probability, from 0 to 1, that a second copy of a packet arrives later."},
   {NEAP_PARAM, "reorder", AT(reorder), "", 0, 0, 1000000, .type = NEAP_REAL, .live = NEAP_NOW,
@@ -28,12 +29,17 @@ const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "queue", AT(queue), "bytes", 262144, 1, 1000000000, .live = NEAP_NOW,
     .doc = "Size of the queue in which packets wait when the `capacity` parameter limits a "
            "link's bandwidth. Packets that do not fit are dropped."},
-  {NEAP_PARAM, "mtu", AT(mtu), "bytes", DATAGRAM_MAX, 64, DATAGRAM_MAX, .live = NEAP_TICK,
-    .doc = "Maximum unfragmented datagram size reported to the transport. A change applies to "
-           "sockets opened later."},
+  {NEAP_PARAM, "mtu", AT(mtu), "bytes", DATAGRAM_MAX, 64, DATAGRAM_MAX, .live = NEAP_NOW,
+    .doc = "Largest datagram that a link carries without IP fragmentation. A socket reports the "
+           "value for all links at the time it was opened, and does not see that of one link."},
   {NEAP_PARAM, "buffer", AT(buffer), "bytes", 4194304, 4096, 1000000000, .live = NEAP_TICK,
     .doc = "Default receive buffer size of a simulated socket. Packets accumulate there while "
            "the member's process is paused. A change applies to sockets opened later."},
+  {NEAP_PARAM, "black_hole", AT(black_hole), "bytes", 0, 0, DATAGRAM_MAX, .live = NEAP_NOW,
+    .doc = "Datagrams and IP fragments larger than this are dropped silently. 0 disables it."},
+  {NEAP_PARAM, "bottleneck", AT(bottleneck), "", 0, 0, BOTTLENECKS_MAX, .live = NEAP_NOW,
+    .doc = "Links with the same number share one queue and its `capacity`. A multicast passes "
+           "through it once. With 0, each link has its own queue."},
   {NEAP_END},
 };
 

@@ -24,6 +24,8 @@ const char *neap_lost_text(unsigned lost)
     return "port unreachable";
   case NEAP_LOST_SIZE:
     return "larger than a datagram";
+  case NEAP_LOST_BLACK_HOLE:
+    return "too large for the path";
   case NEAP_LOST_COUNT:
     break;
   }

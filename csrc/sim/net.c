@@ -1,6 +1,9 @@
 /* Simulated hosts, ports and links. A packet between two hosts passes through these stages:
  *
- *     cut -> bandwidth queue -> loss -> latency and jitter -> reorder, duplicate -> fault rules
+ *     cut -> black hole -> queue -> loss -> latency and jitter -> reorder, duplicate -> fault rules
+ *
+ * A packet larger than the link's MTU is queued and lost in IP fragments, and arrives only if all
+ * of them do. The fragments that survive still use bandwidth.
  *
  * A link is FIFO unless `reorder` selects a packet. Random decisions come from the link's own
  * stream and precede the fault rules, so neither a rule nor another link changes them. */
@@ -8,6 +11,7 @@
 #include "sim/net.h"
 
 #include "base/array.h"
+#include "base/minmax.h"
 #include "debug/capture.h"
 #include "schema/protocols.h"
 
@@ -213,19 +217,39 @@ static void drop_packet(
   if (sim->log) neap_sim_log_add(sim, packet, to, lost, sim->world.now);
 }
 
-/* Models the link's bandwidth limit for a packet of `len` bytes. Sets *out to the time at which the
- * packet has been transmitted, after those queued before it. Returns false if the link's queue is
- * full; the caller then drops the packet. */
-static bool enqueue(
-  struct sim *sim, struct link *link, const struct net_config *spec, uint32_t len, uint64_t *out)
+/* Models the link's bandwidth limit. Sets *out to the time at which the packet has been transmitted,
+ * after those queued before it. Returns false if the queue had no room for one of its fragments;
+ * the caller then drops the packet. */
+static bool enqueue(struct sim *sim, struct link *link, const struct net_config *spec,
+  const struct packet *packet, uint64_t *out)
 {
-  *out = sim->world.now;
+  uint64_t now = *out = sim->world.now;
   if (!spec->capacity) return true;
-  uint64_t backlog_ns = link->free_at > *out ? link->free_at - *out : 0;
-  uint64_t backlog_bytes = (uint64_t)((double)backlog_ns * (double)spec->capacity / 1e9);
-  if (backlog_bytes && backlog_bytes + len > spec->queue) return false;
-  link->free_at = *out += backlog_ns + (uint64_t)len * NEAP_S(1) / spec->capacity;
-  return true;
+  struct queue *queue = spec->bottleneck ? &sim->bottlenecks[spec->bottleneck - 1] : &link->queue;
+  if (queue->packet_id != packet->id) {
+    queue->packet_id = packet->id;
+    queue->overflowed = false;
+    queue->free_at = neap_max(queue->free_at, now);
+    for (uint64_t offset = 0; offset < packet->len; offset += spec->mtu) {
+      uint64_t len = neap_min(packet->len - offset, spec->mtu);
+      uint64_t backlog = (uint64_t)((double)(queue->free_at - now) * (double)spec->capacity / 1e9);
+      if (backlog && backlog + len > spec->queue)
+        queue->overflowed = true;
+      else
+        queue->free_at += len * NEAP_S(1) / spec->capacity;
+    }
+  }
+  *out = queue->free_at;
+  return !queue->overflowed;
+}
+
+/* Decides whether random loss hits any IP fragment of a packet of `len` bytes. */
+static bool draw_loss(struct link *link, const struct net_config *spec, uint32_t len)
+{
+  bool lost = neap_random_bool(&link->random, spec->loss);
+  for (uint64_t offset = spec->mtu; offset < len && !lost; offset += spec->mtu)
+    lost = neap_random_bool(&link->random, spec->loss);
+  return lost;
 }
 
 /* Passes a packet through the link model and the fault rules, and schedules its arrival. */
@@ -235,16 +259,19 @@ static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
   if (to->host != packet.from) {
     struct link *link = neap_sim_link(sim, packet.from, to->host);
     const struct net_config *spec = link->config ? link->config : &sim->defaults;
-    bool lost = neap_random_bool(&link->random, spec->loss);
+    bool lost = draw_loss(link, spec, packet.len);
+    bool too_large = spec->black_hole && neap_min(packet.len, spec->mtu) > spec->black_hole;
     bool duplicate = neap_random_bool(&link->random, spec->duplicate);
     bool reorder = neap_random_bool(&link->random, spec->reorder);
     uint64_t delay = spec->latency + neap_random_below(&link->random, spec->jitter + 1);
     uint64_t spread = 2 * (spec->latency + spec->jitter) + MIN_REORDER_SPREAD;
     uint64_t out;
-    enum neap_lost reason = link->cut                                     ? NEAP_LOST_CUT
-                            : !enqueue(sim, link, spec, packet.len, &out) ? NEAP_LOST_QUEUE
-                            : lost                                        ? NEAP_LOST_RANDOM
-                                                                          : NEAP_ARRIVES;
+    enum neap_lost reason = link->cut                                  ? NEAP_LOST_CUT
+                            : too_large                                ? NEAP_LOST_BLACK_HOLE
+                            : !enqueue(sim, link, spec, &packet, &out) ? NEAP_LOST_QUEUE
+                            : lost                                     ? NEAP_LOST_RANDOM
+                                                                       : NEAP_ARRIVES;
+    sim->counts.fragmented += packet.len > spec->mtu;
     if (reason) {
       drop_packet(sim, &packet, to->host, reason);
       return;
@@ -278,6 +305,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   struct port *p = NEAP_CONTAINER_OF(port, struct port, port);
   if (sim->closing || p->dead) return;
   struct packet packet = {.from = p->host,
+    .id = ++sim->last_packet_id,
     .src = &port->local,
     .slab = slab,
     .bytes = at,
@@ -336,6 +364,7 @@ const struct neap_addr *neap_sim_inject(
   struct neap_slab *slab = neap_slab_new(world, len ? len : 1);
   memcpy(slab->at, at, len);
   struct packet packet = {.from = host,
+    .id = ++sim->last_packet_id,
     .src = &endpoint->addr,
     .slab = slab,
     .bytes = slab->at,

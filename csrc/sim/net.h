@@ -26,19 +26,28 @@ enum {
   DATAGRAM_COST = 1300,    /* Approximate socket buffer overhead per datagram, in bytes. */
   LOOPBACK_DELAY = 1000,   /* Delay within a host in ns; nonzero so that time advances. */
   DATAGRAMS_PER_BLOCK = 256,
+  BOTTLENECKS_MAX = 64,
   RULES_MAX = 256, /* Maximum number of fault rules, including cleared ones; ids are not reused. */
   INJECT_PORT = 1, /* Source port of packets injected from a host with no open port. */
 };
 
 /* Values of the network settings, which neap_sim_attrs describes. */
 struct net_config {
-  uint64_t latency, jitter, capacity, queue, mtu, buffer;
+  uint64_t latency, jitter, capacity, queue, mtu, buffer, black_hole, bottleneck;
   double loss, duplicate, reorder;
+};
+
+/* A drop-tail queue in front of one link, or of all the links that share a bottleneck. */
+struct queue {
+  uint64_t free_at; /* Time at which the queue becomes empty. */
+  /* The latest packet and its outcome, which all copies of a multicast share. */
+  uint64_t packet_id;
+  bool overflowed;
 };
 
 struct link {
   struct neap_random random;
-  uint64_t free_at; /* Time at which the link's queue becomes empty. */
+  struct queue queue; /* Unused while the link is part of a bottleneck. */
   /* Arrival time of the latest packet that was not reordered. Later packets arrive no earlier, so
    * jitter alone keeps the link FIFO. */
   uint64_t last_arrival;
@@ -133,6 +142,8 @@ struct sim {
   struct endpoint *endpoints[ENDPOINT_BUCKETS];
   struct group **groups;
   uint32_t group_count;
+  struct queue bottlenecks[BOTTLENECKS_MAX]; /* Indexed by the `bottleneck` setting - 1. */
+  uint64_t last_packet_id;
   bool closing;
 
   /* Scheduler state, kept here so that a simulation can stop and resume anywhere (see sim.c). */
@@ -185,6 +196,7 @@ static inline struct sim *neap_sim_of(const struct neap_world *world)
 
 /* An outgoing packet. The network creates one struct datagram from it for each destination. */
 struct packet {
+  uint64_t id; /* Serial number, from 1. */
   struct host *from;
   const struct neap_addr *src;
   struct neap_slab *slab;

@@ -28,7 +28,7 @@ struct neap_world *neap_sim_new(const struct neap_sim_options *options);
 
 /* ---- Network ---- */
 
-/* Declarations of the network settings. `mtu` and `buffer` apply to sockets, the rest to links. */
+/* Declarations of the network settings. `buffer` applies to sockets, the rest to links. */
 extern const struct neap_attr neap_sim_attrs[];
 
 struct neap_sim_setting {
@@ -170,13 +170,14 @@ void neap_sim_hash_app_event(
  * the replay of a recorded simulation. */
 enum neap_lost {
   NEAP_ARRIVES,
-  NEAP_LOST_RANDOM,  /* Random loss caused by the `loss` setting. */
-  NEAP_LOST_CUT,     /* The link was cut or crossed a partition. */
-  NEAP_LOST_RULE,    /* Fault rules dropped every message in the packet. */
-  NEAP_LOST_QUEUE,   /* The link's queue was full. */
-  NEAP_LOST_BUFFER,  /* The receiver's socket buffer was full. */
-  NEAP_LOST_NO_PORT, /* No port was open at the destination address. */
-  NEAP_LOST_SIZE,    /* The packet exceeded the maximum UDP payload. */
+  NEAP_LOST_RANDOM,     /* Random loss caused by the `loss` setting. */
+  NEAP_LOST_CUT,        /* The link was cut or crossed a partition. */
+  NEAP_LOST_RULE,       /* Fault rules dropped every message in the packet. */
+  NEAP_LOST_QUEUE,      /* The link's queue was full. */
+  NEAP_LOST_BUFFER,     /* The receiver's socket buffer was full. */
+  NEAP_LOST_NO_PORT,    /* No port was open at the destination address. */
+  NEAP_LOST_SIZE,       /* The packet exceeded the maximum UDP payload. */
+  NEAP_LOST_BLACK_HOLE, /* The packet exceeded the link's `black_hole` setting. */
   NEAP_LOST_COUNT
 };
 
@@ -184,7 +185,7 @@ enum neap_lost {
 const char *neap_lost_text(unsigned lost);
 
 struct neap_sim_counts {
-  uint64_t sent, arrived, duplicated, reordered, delayed;
+  uint64_t sent, arrived, duplicated, reordered, delayed, fragmented;
   uint64_t lost[NEAP_LOST_COUNT];
 };
 

@@ -152,6 +152,70 @@ describe("the simulated network", function()
     assert(sim:counts().lost["link queue full"] > 0)
   end)
 
+  it("shares a bottleneck between senders, and charges a multicast once", function()
+    local function arrivals(bottleneck)
+      local sim, chans, received =
+        new_group({ capacity = "1MB", bottleneck = bottleneck }, "ann", "bob", "cho")
+      local sent = sim:now()
+      send(sim, chans.ann, ("a"):rep(10000))
+      send(sim, chans.bob, ("b"):rep(10000))
+      sim:run "1s"
+      local times = {}
+      for n, entry in ipairs(received.cho) do times[n] = math.floor((entry.at - sent) / MS) end
+      return times
+    end
+    assert.same({ 11, 11 }, arrivals(0))
+    assert.same({ 11, 21 }, arrivals(1))
+  end)
+
+  it("drops a multicast for all receivers behind a full bottleneck, and only for them", function()
+    local sim, chans, received =
+      new_group({ capacity = "1MB", queue = "15kB", bottleneck = 1 }, "ann", "bob", "cho", "dee")
+    sim:set { from = "bob", to = "dee", bottleneck = 2 }
+    send(sim, chans.ann, ("a"):rep(10000))
+    send(sim, chans.bob, ("b"):rep(10000))
+    sim:run "1s"
+    assert.same({ 1, 1, 2 }, { #received.ann, #received.cho, #received.dee })
+    assert.equal(2, sim:counts().lost["link queue full"])
+  end)
+
+  it("applies loss to each IP fragment of a packet that exceeds the link's MTU", function()
+    local sim, chans, received = new_group({ loss = 0.1 }, "ann", "bob", "cho")
+    sim:set { from = "ann", to = "cho", mtu = "1000B" }
+    for _ = 1, 1000 do
+      send(sim, chans.ann, ("x"):rep(9500))
+      sim:run "2ms"
+    end
+    -- Ten fragments all arrive with probability 0.9^10 = 0.349. Allow 4 standard deviations.
+    assert.near(900, #received.bob, 38)
+    assert.near(349, #received.cho, 60)
+    assert.equal(1000, sim:counts().fragmented)
+  end)
+
+  it("spends bandwidth on the fragments of a packet that overflows the queue", function()
+    local sim, chans, received = new_group({ capacity = "1MB", queue = "10kB" }, "ann", "bob")
+    sim:set { from = "ann", to = "bob", mtu = "1000B" }
+    local sent = sim:now()
+    send(sim, chans.ann, ("x"):rep(20000))
+    sim:run "2ms"
+    send(sim, chans.ann, "small")
+    sim:run "1s"
+    assert.equal("small", bodies(received.bob))
+    assert.near(11, (received.bob[1].at - sent) / MS, 0.5)
+  end)
+
+  it("drops large packets in a black hole, unless they are fragmented to fit", function()
+    local sim, chans, received = new_group({ black_hole = "1000B" }, "ann", "bob", "cho")
+    sim:set { from = "ann", to = "cho", mtu = "1000B" }
+    for _, body in ipairs { ("x"):rep(2000), "small" } do
+      send(sim, chans.ann, body)
+      sim:run "10ms"
+    end
+    assert.equal("small", bodies(received.bob))
+    assert.equal(2, #received.cho)
+    assert.equal(1, sim:counts().lost["too large for the path"])
+  end)
+
   it("blocks traffic between partitions until healed", function()
     local sim, chans, received = new_group({ seed = 1 }, "ann", "bob", "cho", "dee")
     sim:partition({ "ann" }, { "bob", "cho" })

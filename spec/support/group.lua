@@ -11,7 +11,8 @@ local group = { stack = "lan" }
 local Group = {}
 Group.__index = Group
 
-local NETWORK = { "latency", "jitter", "loss", "duplicate", "reorder", "capacity" }
+local NETWORK = { "latency", "jitter", "loss", "duplicate", "reorder", "capacity", "queue",
+  "bottleneck", "black_hole" }
 
 -- Returns a copy of the stack overrides `with` in which `retransmission` defaults to `mode`.
 local function in_mode(mode, with)
@@ -29,7 +30,7 @@ end
 local current = { worlds = {} }
 
 --- Joins the members one by one on a reliable network, then enables the requested network faults.
----@param options? table `names` (default: ann, bob, cho), `seed`, `direct`, the keys listed in
+---@param options? table `names` (default: ann, bob, cho), `seed`, `direct`, `mtu`, the keys in
 ---  NETWORK, and the options of Group:join
 ---@return table g has `sim`, `names`, `bodies` (received, by member) and each channel by name
 function group.new(options)
@@ -40,7 +41,9 @@ function group.new(options)
   -- simulator. With odd seeds they visit every layer.
   local direct = options.direct
   if direct == nil then direct = seed % 2 == 0 end
-  g.sim = neap.sim { seed = seed, latency = options.latency or "1ms", direct = direct }
+  g.sim = neap.sim {
+    seed = seed, latency = options.latency or "1ms", direct = direct, mtu = options.mtu,
+  }
   if current.seed then table.insert(current.worlds, g.sim) end
   for _, name in ipairs(g.names) do
     g:join(name, options)

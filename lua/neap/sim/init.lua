@@ -64,12 +64,16 @@ end
 ---@class neap.NetworkOptions
 ---@field latency? string one-way delay (default "1ms")
 ---@field jitter? string maximum random delay added to the latency; does not reorder packets
----@field loss? number probability, from 0 to 1, that a packet is lost
+---@field loss? number probability, from 0 to 1, that a packet or one of its IP fragments is lost
 ---@field duplicate? number probability that a packet arrives twice
 ---@field reorder? number probability that a packet is delayed so that later ones can overtake it
 ---@field capacity? number|string bandwidth of each link in bytes per second (default 0: unlimited)
 ---@field queue? number|string queue size in bytes of a link with limited capacity
----@field mtu? number|string maximum unfragmented datagram size, for members that join later
+---@field bottleneck? integer Links with the same number, from 1 to 64, share one queue and its
+---  capacity. A multicast passes through it once. With 0, the default, each link has its own.
+---@field mtu? number|string Largest datagram that needs no IP fragmentation: "1472B" for Ethernet.
+---  Members see the value for all links when they join, but not the value for one link.
+---@field black_hole? number|string silently drop larger datagrams and IP fragments (default 0: off)
 ---@field buffer? number|string default socket receive buffer size, for members that join later
 ---@field from? string with `to`: apply the settings only to this link, in this direction
 ---@field to? string
@@ -530,9 +534,10 @@ function Sim:violation_records() return core.sim_violations(self.handle) end
 
 --- Returns the packet counters of the network.
 ---@api sim:counts
----@return table counts `sent`, `arrived`, `duplicated`, `reordered`, `delayed`, and `lost`, which
----  maps each cause of loss to a count: "random loss", "link cut", "dropped by a rule",
----  "link queue full", "socket buffer full", "port unreachable" and "larger than a datagram"
+---@return table counts `sent`, `arrived`, `duplicated`, `reordered`, `delayed`, `fragmented`, and
+---  `lost`, which maps each cause of loss to a count: "random loss", "link cut",
+---  "dropped by a rule", "link queue full", "socket buffer full", "port unreachable",
+---  "larger than a datagram" and "too large for the path"
 function Sim:counts()
   local counts = core.sim_counts(self.handle)
   aliases.install(aliases.loss_causes, counts.lost)
