@@ -79,6 +79,10 @@ static const struct layout layouts[] = {
   FIELD(neap_batch, bytes, "uint32_t bytes")
   FIELD(neap_batch, hdr_mask, "uint64_t hdr_mask")
 
+  BEGIN(neap_view_part)
+  FIELD(neap_view_part, members, "struct neap_peer **members")
+  FIELD(neap_view_part, count, "uint32_t count")
+
   BEGIN(neap_view)
   FIELD(neap_view, count, "uint32_t count")
   FIELD(neap_view, number, "uint64_t number")
@@ -89,6 +93,10 @@ static const struct layout layouts[] = {
   FIELD(neap_view, joined_count, "uint32_t joined_count")
   FIELD(neap_view, left_count, "uint32_t left_count")
   FIELD(neap_view, merged, "bool merged")
+  FIELD(neap_view, parts, "struct neap_view_part *parts")
+  FIELD(neap_view, reunited, "struct neap_peer **reunited")
+  FIELD(neap_view, part_count, "uint32_t part_count")
+  FIELD(neap_view, reunited_count, "uint32_t reunited_count")
 
   BEGIN(neap_digest_entry)
   FIELD(neap_digest_entry, peer, "struct neap_peer *peer")

@@ -30,6 +30,7 @@ void neap_member_list_add(struct neap_member_list *list, struct neap_member_info
 {
   NEAP_ASSERT(list->count < list->capacity);
   neap_peer_ref(entry.peer);
+  neap_view_ref(entry.view);
   list->entries[list->count++] = entry;
 }
 
@@ -38,7 +39,10 @@ void neap_member_list_unref(struct neap_member_list *list)
   if (!list) return;
   NEAP_ASSERT(list->refs);
   if (--list->refs) return;
-  for (uint32_t i = 0; i < list->count; i++) neap_peer_unref(list->entries[i].peer);
+  for (uint32_t i = 0; i < list->count; i++) {
+    neap_peer_unref(list->entries[i].peer);
+    neap_view_unref(list->entries[i].view);
+  }
   free(list);
 }
 

@@ -30,6 +30,7 @@
  * only some of the fields and leaves the others zero. */
 struct neap_member_info {
   struct neap_peer *peer; /* Owned by the list. */
+  struct neap_view *view; /* Owned by the list; the view that the member reported (merge). */
 
   /* Discovery results (members_found). */
   struct neap_addr physical_addr;
@@ -61,7 +62,7 @@ struct neap_member_list {
 /* Returns an empty list with one reference. */
 struct neap_member_list *neap_member_list_new(uint32_t capacity);
 
-/* Appends an entry and takes a new reference to its peer. The list must not be full. */
+/* Appends an entry and takes new references to its peer and view. The list must not be full. */
 void neap_member_list_add(struct neap_member_list *list, struct neap_member_info entry);
 
 /* Drops one reference, and frees the list with the last one. Accepts NULL. */

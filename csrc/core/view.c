@@ -51,6 +51,34 @@ struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr
   return view;
 }
 
+void neap_view_set_merged(struct neap_view *view)
+{
+  NEAP_ASSERT(!view->merged);
+  /* A single allocation holds the parts, the reunited members and the members of the parts. */
+  view->parts = calloc(view->count, sizeof view->parts[0] + 2 * sizeof view->members[0]);
+  NEAP_ASSERT(view->parts);
+  view->reunited = (struct neap_peer **)(void *)(view->parts + view->count);
+  view->merged = true;
+}
+
+void neap_view_add_part(struct neap_view *view, struct neap_peer *const *members, uint32_t count)
+{
+  uint32_t used = 0;
+  if (!count) return;
+  for (uint32_t i = 0; i < view->part_count; i++) used += view->parts[i].count;
+  NEAP_ASSERT(view->merged && used + count <= view->count);
+  struct neap_view_part *part = &view->parts[view->part_count++];
+  *part = (struct neap_view_part){view->reunited + view->count + used, count};
+  for (uint32_t i = 0; i < count; i++) part->members[i] = members[i];
+}
+
+bool neap_is_reunited(const struct neap_view *view, const struct neap_peer *peer)
+{
+  for (uint32_t i = 0; view && i < view->reunited_count; i++)
+    if (view->reunited[i] == peer) return true;
+  return false;
+}
+
 struct neap_view *neap_view_ref(struct neap_view *view)
 {
   if (view) view->refs++;
@@ -64,6 +92,7 @@ void neap_view_unref(struct neap_view *view)
   if (--view->refs) return;
   for (uint32_t i = 0; i < view->count; i++) neap_peer_unref(view->members[i]);
   for (uint32_t i = 0; i < view->left_count; i++) neap_peer_unref(view->left[i]);
+  free(view->parts);
   free(view);
 }
 

@@ -9,6 +9,12 @@
 #include "core/peer.h"
 #include "schema/header.h"
 
+/* Members of a merged view that were together before the merge. */
+struct neap_view_part {
+  struct neap_peer **members; /* Borrowed from the view. */
+  uint32_t count;
+};
+
 struct neap_view {
   uint32_t refs;
   uint32_t count;
@@ -20,7 +26,15 @@ struct neap_view {
   uint32_t joined_count, left_count;
   uint32_t slots; /* Length of `ranks`. */
   int32_t *ranks; /* Maps peer->slot to an index in `members`, or to NEAP_NO_RANK. */
-  bool merged;    /* The view is the result of a merge. */
+
+  bool merged; /* The view is the result of a merge. The remaining fields are zero otherwise. */
+  /* The parts are disjoint, cover the view and are the same at all members. The part whose state
+   * should prevail comes first. */
+  struct neap_view_part *parts;
+  /* The members from which the local member was separated, in view order: they were not in its
+   * previous view, or it was not in theirs. Their multicasts from before the merge are skipped. */
+  struct neap_peer **reunited;
+  uint32_t part_count, reunited_count;
 };
 
 /* Creates a view with one reference. `members` must be distinct and number at most
@@ -29,6 +43,17 @@ struct neap_view {
 struct neap_view *neap_view_new(struct neap_stack *stack, const struct neap_addr *creator,
   uint64_t number, struct neap_peer *const *members, uint32_t count,
   const struct neap_view *previous);
+
+/* Marks a new view as merged, with no parts and no reunited members yet. Allocates space for
+ * view->count of each. */
+void neap_view_set_merged(struct neap_view *view);
+
+/* Appends a part to a merged view that is being built. Copies `members`, which must be in the view
+ * and in no other part. Does nothing if `count` is 0. */
+void neap_view_add_part(struct neap_view *view, struct neap_peer *const *members, uint32_t count);
+
+/* Returns true if `peer` is in view->reunited. `view` may be NULL. */
+bool neap_is_reunited(const struct neap_view *view, const struct neap_peer *peer);
 
 /* Adds a reference and returns `view`, which may be NULL. */
 struct neap_view *neap_view_ref(struct neap_view *view);

@@ -13,6 +13,17 @@ local function names(peers, count)
   return list
 end
 
+local function addresses(peers, count)
+  local list = {}
+  for index = 1, count do list[index] = message.address(peers[index - 1]) end
+  return list
+end
+
+--- Members of a merged view that were together before the merge.
+---@class neap.ViewPart
+---@field members string[] Member names, in the order of their previous view.
+---@field addresses string[] Member addresses, in the same order.
+
 --- The membership of a group at one point in time.
 ---@class neap.View
 ---@field id string The view id as text.
@@ -24,6 +35,10 @@ end
 ---@field joined string[] Members that were not in the previous view.
 ---@field left string[] Members of the previous view that are not in this one.
 ---@field merged boolean The view is the result of a merge.
+---@field parts neap.ViewPart[] The subgroups that merged; empty unless `merged`. Each member is in
+---  one part, and all members see the same list. The part whose state should prevail is first.
+---@field reunited string[] Members from which this member was separated until this merge. Their
+---  multicasts from that time are not delivered.
 
 --- Copies a view. The result does not refer to C memory.
 ---@param pointer ffi.cdata* struct neap_view
@@ -36,13 +51,19 @@ return function(pointer)
     joined = names(pointer.joined, pointer.joined_count),
     left = names(pointer.left, pointer.left_count),
     merged = pointer.merged,
-    addresses = {},
+    parts = {},
+    reunited = names(pointer.reunited, pointer.reunited_count),
+    addresses = addresses(pointer.members, pointer.count),
     number = quantity.exact(pointer.number),
   }
   C.neap_bind_addr_text(pointer.creator, text)
   view.creator = ffi.string(text)
-  for index = 1, pointer.count do
-    view.addresses[index] = message.address(pointer.members[index - 1])
+  for index = 1, pointer.part_count do
+    local part = pointer.parts[index - 1]
+    view.parts[index] = {
+      members = names(part.members, part.count),
+      addresses = addresses(part.members, part.count),
+    }
   end
   view.coordinator = view.members[1]
   return view
