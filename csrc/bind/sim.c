@@ -177,13 +177,14 @@ static int sim_resume(lua_State *L)
   return apply_to_member(L, neap_sim_resume);
 }
 
-/* core.sim_kill(world, member) -> code
+/* core.sim_kill(world, member, silent) -> code
  * Crashes a member. Needs neap_bind_enter(), because closing a stack calls its Lua layers. */
 static int sim_kill(lua_State *L)
 {
   const char *name = luaL_checkstring(L, 2);
+  bool silent = lua_toboolean(L, 3);
   struct neap_bind *bind = neap_bind_enter(L);
-  int code = neap_sim_kill(bind->world, name);
+  int code = neap_sim_kill(bind->world, name, silent);
   neap_bind_leave(bind);
   lua_pushinteger(L, code);
   return 1;

@@ -117,13 +117,15 @@ bool neap_sim_killed(const struct neap_world *world, const char *name)
   return host && host->killed;
 }
 
-int neap_sim_kill(struct neap_world *world, const char *name)
+int neap_sim_kill(struct neap_world *world, const char *name, bool silent)
 {
   struct sim *sim = neap_sim_of(world);
   struct neap_stack *stack = first_stack(world, name), *next;
   if (!stack) return NEAP_NOT_A_MEMBER;
   struct host *host = neap_sim_host(sim, name);
-  neap_sim_hash_event(sim, SIM_KILLED, host, 0);
+  neap_sim_hash_event(sim, SIM_KILLED, host, silent);
+  host->killed = true;
+  host->powered_off = silent;
   for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next)
     NEAP_CONTAINER_OF(link, struct port, link)->dead = true;
   for (; stack; stack = next) {
@@ -134,7 +136,6 @@ int neap_sim_kill(struct neap_world *world, const char *name)
       neap_stack_close(stack);
   }
   host->paused = false; /* A restarted member must not inherit the pause. */
-  host->killed = true;
   return 0;
 }
 

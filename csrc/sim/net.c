@@ -163,7 +163,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   NEAP_ASSERT(p);
   layer->stack->host = host;
   host->member = layer->stack->self->addr;
-  host->killed = false;
+  host->killed = host->powered_off = false;
   for (uint32_t i = 0; i < layer->stack->count; i++)
     if (layer->stack->layers[i]->class->headers)
       neap_sim_register_headers(world, layer->stack->layers[i]->class->headers);

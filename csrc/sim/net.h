@@ -62,6 +62,7 @@ struct host {
   uint16_t next_port;
   bool paused;
   bool killed;             /* The member was crashed with neap_sim_kill() and has not restarted. */
+  bool powered_off;        /* The kill was silent: the host sends no resets or ICMP errors. */
   struct neap_link ports;  /* Open ports, oldest first. */
   struct neap_addr member; /* Logical address of the member that last opened a socket here. */
   uint32_t link_count;

@@ -101,9 +101,10 @@ int neap_sim_pause(struct neap_world *world, const char *name);
 /* Resumes a paused member. Its overdue timers and buffered packets become due immediately. Returns
  * 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
 int neap_sim_resume(struct neap_world *world, const char *name);
-/* Crashes a member, like SIGKILL. Packets that it has already sent stay in flight. Returns 0, or
- * NEAP_NOT_A_MEMBER if no open stack has that name. */
-int neap_sim_kill(struct neap_world *world, const char *name);
+/* Crashes a member, like SIGKILL. Packets that it has already sent stay in flight. The host
+ * resets the member's streams and refuses further packets, unless `silent` is set, which models a
+ * power loss. Returns 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
+int neap_sim_kill(struct neap_world *world, const char *name, bool silent);
 /* Forces member `name` to install a view of `members`, in that order. Returns 0 on success, or
  * NEAP_NOT_A_MEMBER if any of the named members has no open stack. Other failures, such as a stack
  * without an inject_view operation, return a negative code with a message in `reason`. */

@@ -220,9 +220,9 @@ end
 
 -- Calls the C function `f` (pause, resume or kill) for a member. If that fails because the name is
 -- unknown, the returned error detail suggests a similar name.
-local function apply_to_member(sim, f, member, method)
+local function apply_to_member(sim, f, member, method, ...)
   local name = member_name(member, method)
-  local ok, code = to_result(f(sim.handle, name))
+  local ok, code = to_result(f(sim.handle, name, ...))
   if ok or sim.has_host[name] then return ok, code end
   return ok, code, ("unknown member '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
 end
@@ -244,12 +244,18 @@ function Sim:pause(member) return apply_to_member(self, core.sim_pause, member, 
 function Sim:resume(member) return apply_to_member(self, core.sim_resume, member, "resume") end
 
 --- Crashes a member: its channel closes at once, without notifying the group.
+--- As after kill -9, its host resets the member's connections and refuses packets for it.
 ---@api sim:kill
 ---@param member string|neap.Channel
+---@param options? table With `silent = true` the host sends nothing, as after a power loss. Only
+---  missing heartbeats then reveal the crash.
 ---@return true|nil ok
 ---@return string? code "not a member"
 ---@return string? detail
-function Sim:kill(member) return apply_to_member(self, core.sim_kill, member, "kill") end
+function Sim:kill(member, options)
+  options = Options.check("kill", options, { silent = "boolean" })
+  return apply_to_member(self, core.sim_kill, member, "kill", options.silent)
+end
 
 --- Installs a view at one member, without the agreement of the others.
 ---@api sim:inject_view

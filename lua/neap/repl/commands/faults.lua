@@ -30,7 +30,8 @@ faults.usage = {
   { "pause", "pause \"bob\"", "suspend a member; its incoming packets are queued",
     simulated = true },
   { "resume", "resume \"bob\"", "resume a paused member", simulated = true },
-  { "kill", "kill \"bob\"", "crash a member without notifying the group", simulated = true },
+  { "kill", "kill \"bob\"",
+    "crash a member; kill(\"bob\", { silent = true }) is a power loss", simulated = true },
   { "join", "join \"dee\"", "add a member to the group", simulated = true },
 }
 
@@ -127,8 +128,8 @@ end
 local function register_members(session, define)
   local sim = session.sim
   for _, name in ipairs { "pause", "resume", "kill" } do
-    define(name, function(member)
-      local ok, code, detail = sim[name](sim, member)
+    define(name, function(...)
+      local ok, code, detail = sim[name](sim, ...)
       if not ok and detail then errors.raise("%s (%s)", detail, code) end
       return ok, code
     end)
