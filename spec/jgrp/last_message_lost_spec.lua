@@ -3,8 +3,8 @@
 -- The network may lose it, or a receiver may drop it because its inbox is full. The receiver sees
 -- no gap and sends no NAK, and the stability round that would reveal the loss may be minutes away.
 -- The sender therefore announces its highest seqno shortly after its last send, after a configured
--- number of bytes, or on request. In NAK mode it announces a limited number of times; in ACK mode
--- it continues until all members have acked.
+-- number of bytes, or on request. It repeats the announcement with exponential backoff until all
+-- members have the message, or a configured number of times.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
@@ -96,9 +96,63 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
       end)
   end
 
-  it("announces twice in NAK mode, and until all have acked in ACK mode", group.seeds(function()
+  -- Returns the nanoseconds until cho has `count` messages.
+  local function time_to_receive(g, count)
+    local start = g.sim:now()
+    assert(g.sim:run_until(function() return #g.bodies.cho == count end, "1min"))
+    return g.sim:now() - start
+  end
+
+  for _, mode in ipairs { "nak", "ack" } do
+    for layer, options in pairs { nakack = {}, unicast = { to = "cho" } } do
+      -- In nak mode, unicast expects an ack only after stable_interval.
+      local slack = (layer == "unicast" and mode == "nak" and 0.52 or 0.02) * SECOND
+      local function new()
+        local g = group.new { with = { [layer] = { retransmission = mode } } }
+        g.ann:send("first", options)
+        g.sim:run "2s"
+        return g
+      end
+
+      it(("delays it in proportion to an outage: %s in %s mode"):format(layer, mode), function()
+        local g = new()
+        for i, ms in ipairs { 50, 600, 3000, 10000 } do
+          g.sim:cut { from = "ann", to = "cho" }
+          g.ann:send("last", options)
+          g.sim:run(ms .. "ms")
+          g.sim:heal()
+          local delay = time_to_receive(g, i + 1)
+          assert(delay <= ms * 1e6 + slack, ("%d ns after %d ms"):format(delay, ms))
+          g.sim:run "2s"
+        end
+      end)
+
+      it(("repairs it as fast at any send interval: %s in %s mode"):format(layer, mode), function()
+        for _, interval in ipairs { "11ms", "100ms", "400ms", "2s" } do
+          local g = new()
+          for _ = 1, 20 do
+            g.ann:send("early", options)
+            g.sim:run(interval)
+          end
+          local lost = g.sim:drop { from = "ann", to = "cho", body = "last", times = 1 }
+          g.ann:send("last", options)
+          local delay = time_to_receive(g, 22)
+          assert(g.sim:hits(lost) == 1 and delay <= slack, ("%d ns at %s"):format(delay, interval))
+          g.sim:close()
+        end
+      end)
+    end
+  end
+
+  it("stops announcing in NAK mode although an application is still busy", function()
+    local g = group_with_slow_receiver(nil, "nak")
+    assert.equal(1, announcements(g, function() g.ann:send "1"; g.sim:run "10s" end))
+    assert.equal("0", g:received "cho")
+  end)
+
+  it("announces once without loss, and until all have acked in ACK mode", group.seeds(function()
     local nak = new_group(nil, "nak")
-    assert.equal(2, announcements(nak, function() burst(nak); nak.sim:run "10s" end))
+    assert.equal(1, announcements(nak, function() burst(nak); nak.sim:run "10s" end))
     local g = new_group(nil, "ack")
     local acks = g.sim:drop { from = "cho", to = "ann", layer = "nakack", type = "ack", times = 6 }
     local count = announcements(g, function() burst(g); g.sim:run "10s" end)
@@ -133,8 +187,8 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     assert.equal("1 2 3 4 5", g:received "cho")
   end))
 
-  it("announces until all have acked if resend_last_seqno_max_times is 0", group.seeds(function()
-    local g = new_group(nil, "nak", { resend_last_seqno_max_times = 0 })
+  it("announces until all members have the message by default", group.seeds(function()
+    local g = new_group(nil, "nak")
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "highest", times = 5 }
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "5", times = 1 }
     burst(g)
@@ -179,11 +233,11 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
     local sent = announcements(g, function()
       for i = 1, 100 do
         g.ann:send(tostring(i))
-        g.sim:run "20ms"
+        g.sim:run "8ms"
       end
     end)
     assert(sent <= 1, sent)
-    assert.equal(2, announcements(g, function() g.sim:run "5s" end))
+    assert.equal(1, announcements(g, function() g.sim:run "5s" end))
   end))
 
   it("announces after resend_last_seqno_bytes and on announce_now()", group.seeds(function()

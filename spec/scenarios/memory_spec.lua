@@ -51,8 +51,9 @@ local CASES = {
   { title = "with unawaited synchronous sends", flows = true,
     options = { rsvp = true, wait = false } },
   { title = "with a callback that does not return", stuck = true },
-  { title = "with stability rounds off and announcements repeated until acked", flows = true,
-    stable = { interval = 0, max_bytes = 0 }, nakack = { resend_last_seqno_max_times = 0 } },
+  { title = "with stability rounds off and only two announcements", flows = true,
+    stable = { interval = 0, max_bytes = 0 },
+    nakack = { force = true, resend_last_seqno_max_times = 2 } },
   -- A sender whose window is half full requests acks regardless of the configuration.
   { title = "with stability rounds forced off", flows = true,
     stable = { interval = 0, max_bytes = 0 }, nakack = { force = true } },

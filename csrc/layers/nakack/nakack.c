@@ -19,8 +19,8 @@
  * The sender's mode, which can change while messages flow, decides how it learns of that:
  *
  *     mode   window is purged by                 announcements are repeated
- *     nak    rounds of the `stable` layer        resend_last_seqno_max_times times
- *     ack    acks from each receiver             until all members have acked
+ *     nak    rounds of the `stable` layer        until all members have the last message
+ *     ack    acks from each receiver             until all members have applied it
  *
  * Invariants: a member acks only messages that it has applied, or that are queued for it during a
  * state transfer. A sender purges only messages that every member of its view has confirmed. A
@@ -68,8 +68,8 @@ static const struct neap_attr nakack_attrs[] = {
            "parameter (nak or ack mode). The mode changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "xmit_interval", AT(config.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .or_zero = true, .live = NEAP_TICK,
-    .doc = "Maximum interval between NAKs for the same gap. It is also the interval at which an "
-           "idle sender announces its highest seqno. With 0, NAKs and these announcements are "
+    .doc = "Maximum interval between NAKs for the same gap. An idle sender's announcements of its "
+           "highest seqno back off to 16 times this interval. With 0, NAKs and announcements are "
            "sent only by the `trigger_xmit` and `announce_now` operations."},
   {NEAP_PARAM, "gap_delay", AT(config.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
@@ -80,18 +80,18 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "announce_delay", AT(config.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
-           "detect a lost last message. The actual delay is at least twice the mean time between "
-           "sends and at most `xmit_interval`."},
+           "detect a lost last message. While sends are at most 10ms apart, the delay is at least "
+           "twice the mean time between them. It never exceeds `xmit_interval`."},
   {NEAP_PARAM, "resend_last_seqno", AT(config.resend_last_seqno), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "
            "message. If off, the sender announces it only when it needs acks, and receivers "
            "otherwise rely on the `stable` layer to detect such a loss."},
   {NEAP_PARAM, "resend_last_seqno_max_times", AT(config.resend_last_seqno_max_times),
-    "announcements", 2, 0, 1000, .live = NEAP_TICK,
-    .doc = "Number of times an idle sender announces its highest sent seqno when the "
-           "`retransmission` parameter is `nak`. 0 repeats the announcement until all members "
-           "have acked."},
+    "announcements", 0, 0, 1000, .live = NEAP_TICK,
+    .doc = "Number of times an idle sender announces its highest sent seqno in nak mode, once "
+           "per `xmit_interval` and without asking for acks. 0 announces it with exponential "
+           "backoff until every member has the last message."},
   {NEAP_PARAM, "force", AT(config.force), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
     .doc = "Allow `retransmission` to be set to `nak` without a `stable` layer. This is normally "
            "rejected, because nak mode relies on that layer to free sent messages. The sender "
@@ -653,9 +653,6 @@ static const char *mode_refusal(const struct nakack *n, struct neap_peer *peer, 
   if (!peer->generation) return "is not a Neap member and does not support mode changes";
   if (mode != NAKACK_NAK || !s || !s->remote.lacks_stable) return NULL;
   if (neap_pending_value(&n->layer, AT(config.force), n->config.force)) return NULL;
-  if (!neap_pending_value(
-        &n->layer, AT(config.resend_last_seqno_max_times), n->config.resend_last_seqno_max_times))
-    return NULL;
   return "takes no part in stability rounds, which nak mode needs (see `force`)";
 }
 
@@ -685,7 +682,9 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
     nakack_update_limits(n);
   } else if (attr->at == AT(config.xmit_interval)) {
     nakack_on_xmit_interval_changed(n);
-  } else if (attr->at == AT(config.resend_last_seqno)) {
+  } else if (attr->at == AT(config.resend_last_seqno) ||
+             (attr->at == AT(config.resend_last_seqno_max_times) &&
+               !n->config.resend_last_seqno_max_times)) {
     nakack_restart_announcements(n);
   } else if (attr->at == AT(config.xmit_from_random_member) && !n->config.xmit_from_random_member) {
     struct stream *s;
@@ -806,7 +805,7 @@ const struct neap_class neap_nakack = {
   .name = "nakack",
   .doc = "Reliable FIFO multicast with NAK-based or ack-based retransmission.",
   .requires = "multicast unicast",
-  .requires_above = "view stable(retransmission=nak,resend_last_seqno_max_times!=0,force=false) "
+  .requires_above = "view stable(retransmission=nak,force=false) "
                     "stable(xmit_from_random_member=true)",
   .provides = "mcast_reliable mcast_fifo digest",
   .size = sizeof(struct nakack),

@@ -217,14 +217,19 @@ static bool near_send_limit(const struct nakack *n)
 /* ---- Announcements ----
  *
  * Receivers cannot detect the loss of the last message, so the sender announces its highest seqno
- * when it becomes idle (JGRP-1904). Announcements stop once all members have acked everything.
+ * when it becomes idle (JGRP-1904). It repeats the announcement with exponential backoff, so the
+ * delay after an outage is at most about as long as the outage.
  *
- * An announcement with a NAKACK2 header is repeated every xmit_interval, a limited number of times.
- * One with a NAKACK4 header solicits an ack and is repeated with exponential backoff. Acks are
- * solicited in ack mode, and in nak mode during a mode change, until a joiner's first ack, near a
- * send limit, or if resend_last_seqno_max_times is 0.
+ * An announcement with a NAKACK4 header solicits an ack. The sender needs acks in ack mode, and in
+ * nak mode during a mode change, until a joiner's first ack and near a send limit. It then
+ * announces until all members have applied everything. Otherwise it stops once the last message has
+ * reached all members, because they request any earlier ones themselves. JGroups' NAKACK2 does not
+ * ack, so in a mixed view the sender learns this from the next stability round.
  *
- * Invariant: the timer is running while a solicited ack is missing, unless xmit_interval is 0. */
+ * With resend_last_seqno_max_times, a sender that needs no acks solicits none, and announces that
+ * many times, once per xmit_interval.
+ *
+ * Invariant: the timer is running while a needed ack is missing, unless xmit_interval is 0. */
 
 /* After a view change, each member delays the announcement of its highest seqno by this time per
  * rank in the view. Simultaneous announcements could overflow the buffers of a network switch. */
@@ -232,6 +237,9 @@ static bool near_send_limit(const struct nakack *n)
 /* Initial interval between highest-seqno announcements when sends are about to block; roughly a LAN
  * round trip. */
 #define URGENT_INTERVAL NEAP_MS(1)
+/* Sends that are further apart than this do not form a burst, and each is announced. This limits
+ * both the repair time within a burst and the rate of announcements outside one. */
+#define MAX_BURST_GAP NEAP_MS(10)
 enum {
   /* Maximum number of times that the announcement interval is doubled; prevents an integer
    * overflow. */
@@ -245,8 +253,19 @@ bool nakack_solicits_acks(const struct nakack *n)
 {
   if (n->sender.mode == NAKACK_ACK) return true;
   if (!n->all_neap) return false; /* JGroups' NAKACK2 does not send acks. */
-  return n->mode_change.seqno || n->sender.unacked_joiners ||
-         !n->config.resend_last_seqno_max_times || near_send_limit(n);
+  return n->mode_change.seqno || n->sender.unacked_joiners || near_send_limit(n);
+}
+
+/* Returns true if announcements continue until the last message has reached all members. */
+static bool announces_until_received(const struct nakack *n)
+{
+  return n->config.resend_last_seqno && !n->config.resend_last_seqno_max_times;
+}
+
+/* Returns true if receivers are asked to answer an announcement with an ack. */
+static bool announcement_is_acked(const struct nakack *n)
+{
+  return nakack_solicits_acks(n) || (n->all_neap && announces_until_received(n));
 }
 
 bool nakack_announcement_needed(const struct nakack *n)
@@ -260,14 +279,13 @@ bool nakack_announcement_needed(const struct nakack *n)
 static bool should_announce(const struct nakack *n)
 {
   if (nakack_solicits_acks(n) || near_send_limit(n)) return true;
-  return n->config.resend_last_seqno &&
-         (n->announce.count < n->config.resend_last_seqno_max_times ||
-           !n->config.resend_last_seqno_max_times);
+  if (announces_until_received(n)) return neap_seqno_after(n->own->win.high, received_by_all(n));
+  return n->config.resend_last_seqno && n->announce.count < n->config.resend_last_seqno_max_times;
 }
 
 /* Returns how long the sender waits after its last multicast before it announces its highest seqno.
  *
- * Normally it waits longer than the usual time between sends, because the next multicast would
+ * In a burst it waits longer than the usual time between sends, because the next multicast would
  * reveal a loss anyway. If sends are close to blocking, it waits only briefly: a lost ack may be
  * the reason why nothing more is sent. */
 static uint64_t first_announce_delay(const struct nakack *n)
@@ -284,15 +302,18 @@ static uint64_t next_announce_delay(const struct nakack *n)
 {
   uint64_t doublings = neap_min(n->announce.count, MAX_DOUBLINGS);
   if (near_send_limit(n)) return neap_min(URGENT_INTERVAL << doublings, n->config.xmit_interval);
-  if (!nakack_solicits_acks(n)) return n->config.xmit_interval;
   uint64_t initial = neap_max(n->config.announce_delay, NEAP_MS(1));
+  if (!announcement_is_acked(n)) {
+    if (!announces_until_received(n)) return n->config.xmit_interval;
+    initial = n->config.xmit_interval / 2; /* No ack will end the series early, so start slowly. */
+  }
   return neap_min(initial << doublings, MAX_INTERVAL_FACTOR * n->config.xmit_interval);
 }
 
 void nakack_announce(struct nakack *n)
 {
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
-  uint8_t variant = nakack_solicits_acks(n) ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
+  uint8_t variant = announcement_is_acked(n) ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
   *neap_nak_hdr_put_variant(m, &n->layer, variant) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.high};
   add_checkpoint(n);
@@ -324,7 +345,7 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
 {
   struct nakack_announce *a = &n->announce;
   uint64_t now = neap_now(&n->layer), gap = now - a->last_send_time;
-  if (!a->last_send_time || gap >= n->config.xmit_interval)
+  if (!a->last_send_time || gap > MAX_BURST_GAP)
     a->mean_send_gap = 0; /* A new burst starts; its send rate is unknown. */
   else
     a->mean_send_gap = a->mean_send_gap ? (7 * a->mean_send_gap + gap) / 8 : gap;

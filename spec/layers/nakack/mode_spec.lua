@@ -49,10 +49,6 @@ describe("a nakack mode change", function()
     assert.equal("ack", nakack(g, "ann").retransmission)
     assert.is_true(g.ann.stack:set { nakack = { retransmission = "nak", force = true } })
     assert.has_error(function() g.ann.stack.nakack.force = false end)
-    assert.is_true(g.bob.stack:set {
-      nakack = { retransmission = "nak", resend_last_seqno_max_times = 0 },
-    })
-    assert.has_error(function() g.bob.stack.nakack.resend_last_seqno_max_times = 2 end)
     g = new()
     _, code = g.ann.stack:set { stable = off }
     assert.equal("refused", code)
@@ -78,9 +74,9 @@ describe("a nakack mode change", function()
     assert.is_true(select(2, set_mode(g, "ann", "nak")))
   end)
 
-  it("to nak needs no stability rounds if announcements solicit acks", function()
+  it("to nak needs no stability rounds if it is forced", function()
     local g = new { with = {
-      nakack = { resend_last_seqno_max_times = 0, window_bytes = "64KB" },
+      nakack = { force = true, window_bytes = "64KB" },
       stable = { interval = 0, max_bytes = 0 },
     } }
     g:call(function()

@@ -58,7 +58,7 @@ describe("neap help", function()
   it("shows the conditions under which a guarantee is required or broken", function()
     local unwrapped = neap("help nakack"):gsub("\n  ", " ")
     has(unwrapped, "Requires above: view, stable (if retransmission = nak and "
-      .. "resend_last_seqno_max_times is not 0 and force = false), ")
+      .. "force = false), ")
     has(neap "help dupl", "Breaks: mcast_fifo ucast_fifo total (if declare_breaks = true)\n")
   end)
 

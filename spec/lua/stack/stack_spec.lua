@@ -104,7 +104,7 @@ return stack "x" { "S.",
       .. "(senders learn which multicasts all members have delivered). "
       .. "It is provided by the layer stable when interval is not 0 or max_bytes is not 0. "
       .. "To run without it, reconfigure nakack, which needs it while retransmission = nak "
-      .. "and resend_last_seqno_max_times is not 0 and force = false",
+      .. "and force = false",
       problem:match "^lan.lua:%d+: (.*)")
   end)
 
