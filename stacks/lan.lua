@@ -13,7 +13,7 @@ return stack "lan" {
   unicast  { retransmission = "ack" },                          -- Reliable unicast
   nakack   { retransmission = "nak", xmit_interval = "500ms" }, -- Reliable multicast
   verify_suspect {},                                            -- Verification of suspicions
-  fd_all   { timeout = "40s", interval = "8s" },                -- Failure detection by heartbeats
+  fd_all   { timeout = "40s" },                                 -- Failure detection by heartbeats
   ping     {},                                                  -- Discovery
   udp      { group = "239.7.7.7:7600" },                        -- Transport
 }

@@ -64,6 +64,12 @@ static void validate_class(const struct neap_class *class, struct neap_text *err
       class->name);
   if (!error->len) validate_attrs_and_ops(class, error);
   if (error->len) return;
+  for (const struct neap_constraint *c = class->constraints; c && c->lower; c++) {
+    if (c->upper && c->reason) continue;
+    neap_text_add(
+      error, "%s: the constraint on %s must have .upper and .reason", class->name, c->lower);
+    return;
+  }
   for (const struct neap_header *def = class->headers; def && def->name; def++, headers++) {
     if (def->protocol >= NEAP_USER_HEADERS && def->class >= NEAP_USER_HEADERS) continue;
     neap_text_add(error,

@@ -34,6 +34,8 @@ enum {
    * heartbeat after any other multicast, so a healthy member can be silent for two intervals. The
    * cap keeps that silence within half of `timeout`, which avoids false suspicions. */
   MIN_TICKS_PER_TIMEOUT = 4,
+  /* Heartbeat intervals per `timeout` if `interval` is auto, as in the defaults of JGroups. */
+  AUTO_TICKS_PER_TIMEOUT = 5,
   /* A warning is raised if a suspect is still in the view after being silent for this multiple of
    * `timeout`. The coordinator may legitimately take 2.5 times `timeout` to suspect a member (see
    * effective_timeout()), so a smaller multiple would cause false warnings. */
@@ -89,10 +91,10 @@ static const struct neap_attr fd_all_attrs[] = {
     .doc = "Time without traffic from a member after which it is suspected. Extended by a factor "
            "of up to 2.5 while most members are silent, since this member may be the isolated "
            "one."},
-  {NEAP_PARAM, "interval", AT(interval), "ns", NEAP_S(8), NEAP_MS(1), NEAP_S(86400),
+  {NEAP_PARAM, "interval", AT(interval), "ns", 0, NEAP_MS(1), NEAP_S(86400), .words = "auto=0",
     .live = NEAP_TIMER,
     .doc = "Interval between heartbeats and between timeout checks, capped at a quarter of the "
-           "`timeout` parameter. A change restarts the timer."},
+           "`timeout` parameter. `auto` means a fifth of `timeout`. A change restarts the timer."},
   {NEAP_GAUGE, "suspects", AT(suspects), "members",
     .doc = "Number of members currently suspected of having failed."},
   {NEAP_COUNTER, "heartbeats_sent", AT(heartbeats_sent), "messages",
@@ -116,8 +118,16 @@ static const struct neap_attr fd_all_attrs[] = {
   {NEAP_END},
 };
 
+static const struct neap_constraint fd_all_constraints[] = {
+  {.lower = "interval",
+    .upper = "timeout",
+    .reason = "a healthy member would be suspected between two heartbeats"},
+  {0},
+};
+
 static uint64_t effective_interval(const struct fd_all *f)
 {
+  if (!f->interval) return f->timeout / AUTO_TICKS_PER_TIMEOUT;
   return neap_min(f->interval, f->timeout / MIN_TICKS_PER_TIMEOUT);
 }
 
@@ -424,6 +434,7 @@ const struct neap_class neap_fd_all = {
   .peer_gone = fd_all_peer_gone,
   .headers = fd_all_headers,
   .attrs = fd_all_attrs,
+  .constraints = fd_all_constraints,
   .ops = fd_all_ops,
   .readonly = "last_heard history",
   .open = fd_all_open,

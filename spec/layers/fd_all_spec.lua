@@ -122,7 +122,7 @@ describe("fd_all", function()
     fd(group, "ann").interval = "100ms"
     group:run "1050ms"
     assert.equal(before + 10, ticks(group, "ann"))
-    fd(group, "ann").interval = "1h"
+    fd(group, "ann").interval = "4s"
     fd(group, "ann").timeout = "8s"
     before = ticks(group, "ann")
     group:run "8100ms"

@@ -47,6 +47,13 @@ const struct neap_attr neap_flow_attrs[] = {
   {NEAP_END},
 };
 
+const struct neap_constraint neap_flow_constraints[] = {
+  {.lower = "min_credits",
+    .upper = "max_credits",
+    .reason = "a sender could never hold the minimum number of credits"},
+  {0},
+};
+
 /* ---- Limiting the application's sends ---- */
 
 static struct flow_stream *stream_of(struct neap_flow *f, struct flow_peer *c)

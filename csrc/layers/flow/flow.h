@@ -106,6 +106,7 @@ struct neap_flow {
 
 /* The attribute and operation tables that the mfc and ufc layers share. */
 extern const struct neap_attr neap_flow_attrs[];
+extern const struct neap_constraint neap_flow_constraints[];
 extern const struct neap_op neap_flow_ops[];
 
 /* Initializes the layer and always returns 0. mfc must set neap_flow.multicast before this call;

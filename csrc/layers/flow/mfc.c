@@ -31,6 +31,7 @@ const struct neap_class neap_mfc = {
   .peer_gone = neap_flow_peer_gone,
   .headers = mfc_headers,
   .attrs = neap_flow_attrs,
+  .constraints = neap_flow_constraints,
   .ops = neap_flow_ops,
   .readonly = "credits",
   .open = mfc_open,

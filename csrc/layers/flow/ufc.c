@@ -20,6 +20,7 @@ const struct neap_class neap_ufc = {
   .peer_gone = neap_flow_peer_gone,
   .headers = ufc_headers,
   .attrs = neap_flow_attrs,
+  .constraints = neap_flow_constraints,
   .ops = neap_flow_ops,
   .readonly = "credits",
   .open = neap_flow_open,

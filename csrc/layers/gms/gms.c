@@ -200,6 +200,13 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_END},
 };
 
+static const struct neap_constraint gms_constraints[] = {
+  {.lower = "hold_timeout",
+    .upper = "stable.hold_timeout",
+    .reason = "multicasts that a joiner still needs could be purged"},
+  {0},
+};
+
 /* ---- Helpers ---- */
 
 struct gms_peer *gms_peer_state(struct gms *g, struct neap_peer *peer)
@@ -682,6 +689,7 @@ const struct neap_class neap_gms = {
   .peer_gone = gms_peer_gone,
   .headers = gms_headers,
   .attrs = gms_attrs,
+  .constraints = gms_constraints,
   .ops = gms_ops,
   .readonly = "decisions status history",
   .open = gms_open,

@@ -122,6 +122,16 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_END},
 };
 
+static const struct neap_constraint state_transfer_constraints[] = {
+  {.lower = "hold_timeout",
+    .upper = "stable.hold_timeout",
+    .reason = "multicasts that the requester of a state still needs could be purged"},
+  {.lower = "chunk_size",
+    .upper = "frag.max_message",
+    .reason = "receivers would discard every full chunk of the state"},
+  {0},
+};
+
 /* ---- Helpers ---- */
 
 void state_notify(struct state_transfer *s, struct neap_event event)
@@ -368,6 +378,7 @@ const struct neap_class neap_state_transfer = {
   .peer_gone = state_transfer_peer_gone,
   .headers = state_transfer_headers,
   .attrs = state_transfer_attrs,
+  .constraints = state_transfer_constraints,
   .open = state_transfer_open,
   .up = state_transfer_up,
   .bypass = NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,

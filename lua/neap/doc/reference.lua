@@ -80,17 +80,41 @@ local function range_of(decl)
   return range
 end
 
+--- Lists the constraints that a layer class declares between parameters.
+---@param class ffi.cdata* struct neap_class
+---@return neap.Constraint[]
+function reference.constraints(class)
+  local result = {}
+  while class.constraints ~= nil and class.constraints[#result].lower ~= nil do
+    local decl = class.constraints[#result]
+    result[#result + 1] = { lower = str(decl.lower), upper = str(decl.upper),
+      reason = str(decl.reason) }
+  end
+  return result
+end
+
+-- Returns a sentence for each constraint on the parameter `name`, to append to its description.
+local function constraints_text(constraints, name)
+  local sentences = ""
+  for _, c in ipairs(constraints) do
+    if c.lower == name then sentences = ("%s Must not exceed `%s`."):format(sentences, c.upper) end
+    if c.upper == name then sentences = ("%s Must be at least `%s`."):format(sentences, c.lower) end
+  end
+  return sentences
+end
+
 --- Describes the attributes of a layer class.
 ---@param class ffi.cdata* struct neap_class
 ---@return table[] attrs as in doc.Layer
 function reference.attributes(class)
-  local result, index = {}, 0
+  local result, index, constraints = {}, 0, reference.constraints(class)
   while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
     local decl = class.attrs[index]
     local attr = { name = str(decl.name), kind = KINDS[decl.kind], type = TYPES[decl.type],
       unit = str(decl.unit) or "", doc = str(decl.doc) or "",
       live = ffi.string(C.neap_bind_live_text(decl.live)) }
     if attr.kind == "param" then attr.default, attr.range = default_of(decl), range_of(decl) end
+    attr.doc = attr.doc .. constraints_text(constraints, attr.name)
     result[#result + 1] = attr
     index = index + 1
   end
