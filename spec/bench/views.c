@@ -76,7 +76,7 @@ static double leave(struct bench_cluster *c, unsigned i)
 /* Kills member `i` and times the view change from when member `coordinator` suspects it. */
 static double crash(struct bench_cluster *c, unsigned i, unsigned coordinator)
 {
-  neap_sim_kill(c->world, c->channels[i]->name);
+  neap_sim_kill(c->world, c->channels[i]->name, true);
   bench_cluster_remove(c, i);
   c->has_suspected[coordinator] = false;
   while (!c->has_suspected[coordinator]) bench_cluster_step(c, RESOLUTION);
