@@ -474,9 +474,10 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
   NEAP_ASSERT(neap_in_view(view, self));
   NEAP_ASSERT(!previous || view->number > previous->number);
   if (digest) {
-    struct neap_event set = view->merged
-                              ? NEAP_EVENT(merge_digest, .digest = neap_digest_ref(digest))
-                              : NEAP_EVENT(set_digest, .digest = neap_digest_ref(digest));
+    struct neap_event set =
+      view->merged
+        ? NEAP_EVENT(merge_digest, .digest = neap_digest_ref(digest), .view = neap_view_ref(view))
+        : NEAP_EVENT(set_digest, .digest = neap_digest_ref(digest));
     neap_event_down(&g->layer, &set);
   }
   gms_cancel_proposal(g);

@@ -284,6 +284,22 @@ void nakack_set_digest(
   nakack_notify_if_caught_up(n);
 }
 
+/* ---- Merges ---- */
+
+struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id)
+{
+  struct neap_digest *digest = neap_digest_new(1);
+  neap_digest_add(digest, (struct neap_digest_entry){
+                            .peer = n->own->peer,
+                            .delivered = n->own->win.high,
+                            .received = n->own->win.high,
+                            .epoch = n->sender.epoch,
+                            .mode = n->sender.mode,
+                          });
+  nakack_hold(n, hold_id, neap_digest_ref(digest));
+  return digest;
+}
+
 /* ---- State transfer ---- */
 
 void nakack_notify_if_caught_up(struct nakack *n)

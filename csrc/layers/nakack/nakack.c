@@ -612,6 +612,9 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_SET_DIGEST:
     nakack_set_digest(n, event->kind, event->set_digest.digest, false);
     return NEAP_STOP;
+  case NEAP_EVENT_PREPARE_MERGE:
+    event->prepare_merge.digest = nakack_prepare_merge(n, event->prepare_merge.hold_id);
+    return NEAP_ANSWER;
   case NEAP_EVENT_MERGE_DIGEST:
     nakack_set_digest(n, event->kind, event->merge_digest.digest, false);
     return NEAP_STOP;

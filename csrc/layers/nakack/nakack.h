@@ -622,6 +622,10 @@ struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member
 void nakack_set_digest(
   struct nakack *n, unsigned kind, const struct neap_digest *digest, bool for_state);
 
+/* Returns a new digest with this member's entry for a merge, and retains the multicasts that follow
+ * it until nakack_release() is called with `hold_id`. The caller owns the digest. */
+struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id);
+
 /* Returns true if this member can serve a state request: it is not fetching a state itself, and its
  * application has processed every message that it has confirmed in an ack or digest. */
 bool nakack_can_provide_state(const struct nakack *n);
