@@ -268,6 +268,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   stack->owner = owner;
   stack->count = spec->count;
   stack->rx_space = stack->max_body = UINT64_MAX;
+  stack->packet_size = stack->packet_body = NEAP_SLAB_BYTES;
   neap_link_init(&stack->ready);
   neap_link_insert_before(&world->stacks, &stack->link);
   neap_random_seed(&stack->random, neap_random_next(&world->random));

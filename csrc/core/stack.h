@@ -223,6 +223,9 @@ struct neap_stack {
   /* Largest body that the application may send. The transport sets it in `open`, and layers above
    * it, such as frag, may then adjust it. */
   uint64_t max_body;
+  /* Current size limit of a packet, and the largest body that fits such a packet together with the
+   * headers of the built-in layers. The transport sets both and changes them with the path MTU. */
+  uint32_t packet_size, packet_body;
 
   /* Borrowed; the parameter changes being checked while `validate` callbacks run. */
   const struct neap_set *validating;

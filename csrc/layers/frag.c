@@ -8,6 +8,9 @@
  * the fragments into one buffer, but frees them only with the reassembled message, so that acks and
  * flow control credits wait until the application has processed it.
  *
+ * Each fragment fits in one packet. With IP fragmentation, one lost frame would instead lose a
+ * whole datagram, whose other frames then occupy the receiver's reassembly memory (RFC 8900).
+ *
  * For a synchronous (RSVP) message, the layers below report each fragment with a `sent` event at
  * the sender and a `stored` (received) event at the receiver. This layer combines them into events
  * for the whole message, which is represented by fragment 0.
@@ -28,6 +31,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
@@ -101,7 +105,6 @@ struct frag {
    * limited to one per second. */
   uint64_t next_warning_time;
   uint64_t next_id;
-  uint64_t lower_max_body;            /* Largest payload that the layers below accept. */
   struct partial *pool;               /* Owned array of max_partials entries. */
   uint64_t pool_used;                 /* Pool entries from this index on have never been used. */
   struct neap_link in_use, free_list; /* Lists of pool entries; in_use has the oldest first. */
@@ -119,8 +122,8 @@ static const struct neap_header frag_headers[] = {
 #define AT(member) offsetof(struct frag, member)
 static const struct neap_attr frag_attrs[] = {
   {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, FRAG_SIZE_MIN, 1 << 20, .live = NEAP_NOW,
-    .doc = "Payloads larger than this are fragmented. Lower layers may impose a smaller size; "
-           "see `effective_frag_size`. A change applies to subsequent sends."},
+    .doc = "Maximum fragment size. Fragments are smaller if the transport's packets are; see "
+           "`effective_frag_size`. A change applies to subsequent sends."},
   {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, 1u << 30, .live = NEAP_NOW,
     .doc = "Maximum payload size. A larger send fails with a 'too big' error."},
   {NEAP_PARAM, "max_partials", AT(max_partials), "messages", 1024, 1, 65536,
@@ -135,9 +138,9 @@ static const struct neap_attr frag_attrs[] = {
     .doc = "Time to keep a partially reassembled unicast after its sender leaves the view, in "
            "case the rest still arrives. 0 discards it at the view change."},
   {NEAP_GAUGE, "effective_frag_size", AT(effective_frag_size), "bytes",
-    .doc = "Fragment size in use. It is `frag_size`, capped at the largest payload that the lower "
-           "layers accept. It is raised if a message of `max_message` bytes would otherwise need "
-           "more than 65,536 fragments."},
+    .doc = "Payloads larger than this are fragmented. It is `frag_size`, capped so that a fragment "
+           "and its headers fit in one packet. A message that would need more than 65,536 "
+           "fragments uses larger ones."},
   {NEAP_GAUGE, "partials", AT(partials), "messages",
     .doc = "Number of messages currently being reassembled."},
   {NEAP_GAUGE, "partial_bytes", AT(partial_bytes), "bytes",
@@ -346,13 +349,20 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Fragmentation ---- */
 
+static void update_frag_size(struct frag *f)
+{
+  f->effective_frag_size = neap_min(f->frag_size, f->layer.stack->packet_body);
+  f->layer.stack->max_body = f->max_message;
+}
+
 /* Splits the `len` bytes at `at`, which lie in `slab`, into fragments. Appends the fragments to
  * `out` and frees `m`. The bytes are the payload of `m` or, if `encoded`, the whole serialized
  * message. m->charge, the size counted against the send window, is divided among the fragments. */
 static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, bool encoded, struct neap_batch *out)
 {
-  uint32_t size = (uint32_t)f->effective_frag_size, charge = m->charge;
+  uint32_t size = (uint32_t)neap_max(f->effective_frag_size, (len - 1) / FRAG_COUNT_MAX + 1);
+  uint32_t charge = m->charge;
   uint32_t count = (len + size - 1) / size;
   struct neap_frag_hdr hdr = {
     .id = ++f->next_id, .count = count, .encoded = encoded, .type = m->type};
@@ -590,6 +600,7 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   struct frag *f = (struct frag *)layer;
   (void)up;
   if (event->kind == NEAP_EVENT_VIEW) on_view(f);
+  if (event->kind == NEAP_EVENT_PACKET_SIZE_CHANGED) update_frag_size(f);
   if (event->kind == NEAP_EVENT_REPLAY_END) on_replay_end(f);
   if (event->kind == NEAP_EVENT_CONNECTION_OPENED)
     on_connection_opened(f, event->connection_opened.peer);
@@ -604,14 +615,6 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
 
 /* ---- Lifecycle ---- */
 
-static void update_frag_size(struct frag *f)
-{
-  f->effective_frag_size = f->frag_size < f->lower_max_body ? f->frag_size : f->lower_max_body;
-  if (f->effective_frag_size * FRAG_COUNT_MAX < f->max_message)
-    f->effective_frag_size = f->max_message / FRAG_COUNT_MAX + 1;
-  f->layer.stack->max_body = f->max_message;
-}
-
 static int frag_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct frag *f = (struct frag *)layer;
@@ -622,7 +625,6 @@ static int frag_open(struct neap_layer *layer, struct neap_error *err)
   if (!f->pool)
     return neap_error(err, NEAP_MEMORY, "cannot allocate %u partial messages (max_partials)",
       (unsigned)f->max_partials);
-  f->lower_max_body = layer->stack->max_body;
   update_frag_size(f);
   return 0;
 }

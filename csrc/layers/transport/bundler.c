@@ -193,6 +193,7 @@ static bool encode(struct neap_transport *t, struct neap_bundle *b, struct neap_
   struct neap_stack *stack = t->layer.stack;
   struct neap_writer w = b->w;
   bool own = m->from == stack->self;
+  if (m->len > (size_t)(w.end - w.at)) return false;
   *neap_tp_hdr_put(m, &t->layer) = (struct neap_tp_hdr){.cluster = t->cluster};
   neap_packet_write_message(&w, &stack->registry, m, own ? NULL : &m->from->addr, NULL, 0);
   if (w.full) return false;
@@ -227,8 +228,10 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
   if (!b->slab) packet_open(t, b, false);
   if (!encode_fast(t, b, m) && !encode(t, b, m)) {
     packet_send(t, b);
-    packet_open(t, b, true);
-    if (!encode(t, b, m)) send_oversize(t, b, m);
+    /* A spare buffer has SPARE_MIN bytes free. Larger packets and messages need a new buffer. */
+    uint32_t size = neap_packet_size(&t->layer.stack->registry, m) + NEAP_PACKET_MIN;
+    packet_open(t, b, t->effective_max_packet > SPARE_MIN || size > SPARE_MIN);
+    if (!encode_fast(t, b, m) && !encode(t, b, m)) send_oversize(t, b, m);
   }
   if (m->flags & NEAP_DONT_BUNDLE) t->urgent = true;
   if (m->flags & NEAP_DONT_BUNDLE || !b->slab) bundle_release(t, b);

@@ -12,6 +12,11 @@
  * from one layer to the next. */
 enum { BATCH = 64 };
 
+/* Bytes of a packet kept free for headers, apart from two copies of the cluster name. The largest
+ * case is the first fragment of a synchronous unicast: 62 bytes for the packet and the message, 37
+ * for unicast, 24 for frag and 23 for rsvp. A retransmitted multicast needs less. */
+enum { HEADER_RESERVE = 160 };
+
 const struct neap_header neap_transport_headers[] = {
   NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "cluster name; present on every message"),
   {0},
@@ -198,7 +203,11 @@ void neap_transport_update_max_packet(struct neap_transport *t)
   if (limit > NEAP_PACKET_AUTO_MAX && !t->max_packet) limit = NEAP_PACKET_AUTO_MAX;
   if (limit > t->max_datagram) limit = t->max_datagram;
   if (limit < NEAP_PACKET_MIN) limit = NEAP_PACKET_MIN;
+  if (t->layer.open && limit != t->effective_max_packet)
+    neap_event_up(&t->layer, &NEAP_EVENT(packet_size_changed, .bytes = (uint32_t)limit));
   t->effective_max_packet = limit;
+  t->layer.stack->packet_size = (uint32_t)limit;
+  t->layer.stack->packet_body = (uint32_t)limit - HEADER_RESERVE - 2 * t->cluster.len;
 }
 
 void neap_transport_open(struct neap_transport *t)
