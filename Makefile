@@ -127,7 +127,7 @@ test: lint
 
 ## test-full: the same, then all seeds, sanitizers, the Lua interpreter and valgrind
 test-full: test built-with-sanitizers
-	@$(DEPS) valgrind nftables
+	@$(DEPS) valgrind
 	@$(WITH_BUILD) SANITIZER_ENV="$(WITH_SANITIZERS)" luajit spec/support/run_specs.lua $(JOBS) \
 	  all-seeds sanitizers interpreter valgrind
 

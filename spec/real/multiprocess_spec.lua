@@ -1,11 +1,11 @@
 -- Suspends, kills and disconnects member processes under load. Afterwards the group must agree on
 -- one view, with FIFO order intact and every acknowledged RSVP message delivered.
 
+local netns = require "support.netns"
 local processes = require "support.processes"
 
 local pid = require("neap.core").pid()
 local PORT = 21000 + pid % 20000
-local function netns_name(name) return ("neapc%d-%s"):format(pid, name) end
 
 -- Creates cluster number `n`, with short timeouts because all members run on this machine.
 local function new_cluster(n, overrides)
@@ -49,31 +49,15 @@ local function with_cleanup(group, f)
   if not ok then error(err, 0) end
 end
 
-local skip_reason = processes.no_namespaces()
-
--- Calls f(group, left, right) with two network namespaces connected by a veth pair. If namespaces
--- are unavailable, `left` and `right` are nil and the members run on loopback.
-local function with_network(make_cluster, f)
-  local sh, left, right = processes.shell, netns_name "left", netns_name "right"
-  if skip_reason then return with_cleanup(make_cluster(), f) end
-  sh("ip netns add " .. left)
-  sh("ip netns add " .. right)
-  sh(("ip link add eth0 netns %s type veth peer name eth0 netns %s"):format(left, right))
-  for n, ns in ipairs { left, right } do
-    sh(("ip -n %s addr add 10.78.0.%d/24 dev eth0"):format(ns, n))
-    sh(("ip -n %s link set eth0 up"):format(ns))
-    sh(("ip -n %s link set lo up"):format(ns))
-  end
-  local ok, err = pcall(with_cleanup, make_cluster { ["udp.interface"] = "eth0" }, function(group)
-    f(group, left, right)
-  end)
-  sh("ip netns del " .. left)
-  sh("ip netns del " .. right)
-  if not ok then error(err, 0) end
-end
-
+-- Calls f(group, left, right, net) with cluster number `n` and the namespaces of two hosts. If
+-- namespaces are unavailable, f gets only the group, and the members run on loopback.
 local function in_network(n, f)
-  with_network(function(overrides) return new_cluster(n, overrides) end, f)
+  if netns.unavailable() then return with_cleanup(new_cluster(n), f) end
+  netns.with({ "left", "right" }, function(net)
+    with_cleanup(new_cluster(n, { ["udp.interface"] = "eth0" }), function(group)
+      f(group, net:path "left", net:path "right", net)
+    end)
+  end)
 end
 
 describe("processes over real sockets #real", function()
@@ -121,11 +105,9 @@ describe("processes over real sockets #real", function()
   end)
 
   it("regroup after an interface outage (H29)", function()
-    if skip_reason then pending(skip_reason) return end
-    in_network(3, function(group, left, right)
-      local function ip(args)
-        assert(processes.shell(("ip -n %s %s"):format(right, args)))
-      end
+    if netns.unavailable() then pending(netns.unavailable()) return end
+    in_network(3, function(group, left, right, net)
+      local function ip(args) net:run("right", "ip " .. args) end
       group:start("ann", left)
       group:start("bob", left)
       group:start("cho", right)
@@ -138,13 +120,13 @@ describe("processes over real sockets #real", function()
       -- Without an IP address, cho still learns of its exclusion but cannot rejoin.
       for round = 1, 2 do
         local before = #group:text "cho"
-        ip "addr del 10.78.0.2/24 dev eth0"
+        ip "addr del 10.77.0.2/24 dev eth0"
         group:agree(5, { "ann", "bob" })
         group:await(5, function()
           return group:text("cho"):find("rejoining: excluded", before, true)
         end, "cho did not report its exclusion")
         if round == 2 then break end -- Also test shutting down while waiting to rejoin.
-        ip "addr add 10.78.0.2/24 dev eth0"
+        ip "addr add 10.77.0.2/24 dev eth0"
         group:agree(8, { "ann", "bob", "cho" })
       end
       assert_delivered(group:stop { "ann", "bob", "cho" })

@@ -4,6 +4,7 @@
 local bit = require "bit"
 local ffi = require "ffi"
 local neap = require "neap"
+local netns = require "support.netns"
 local processes = require "support.processes"
 
 pcall(ffi.cdef, [[
@@ -21,7 +22,6 @@ local pid = require("neap.core").pid()
 local PORT = 20000 + pid % 20000
 
 local function group(n) return ("239.7.7.%d:%d"):format(n, PORT) end
-local function netns_name(name) return ("neap%d-%s"):format(pid, name) end
 
 local function sockaddr(a, b, c, d, port)
   local name = ffi.new "struct neap_spec_in"
@@ -109,40 +109,21 @@ describe("members in separate processes #real", function()
 end)
 
 describe("members in separate network namespaces #real", function()
-  local names, skip_reason = { "ann", "bob", "cho" }, nil
+  local names = { "ann", "bob", "cho" }
+  local net, skip_reason
 
   setup(function()
-    skip_reason = processes.no_namespaces()
-    if skip_reason then return end
-    local sh = processes.shell
-    local bridge = netns_name "bridge"
-    sh("ip netns add " .. bridge)
-    assert(sh(("ip -n %s link add sw0 type bridge mcast_snooping 0"):format(bridge)))
-    assert(sh(("ip -n %s link set sw0 up"):format(bridge)))
-    for n, name in ipairs(names) do
-      local ns = netns_name(name)
-      sh("ip netns add " .. ns)
-      -- Disable duplicate address detection, so that IPv6 addresses are usable immediately.
-      sh(("ip netns exec %s sh -c 'echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad'"):format(ns))
-      assert(sh(("ip link add p%d netns %s type veth peer name eth0 netns %s")
-        :format(n, bridge, ns)))
-      assert(sh(("ip -n %s link set p%d master sw0"):format(bridge, n)))
-      assert(sh(("ip -n %s link set p%d up"):format(bridge, n)))
-      assert(sh(("ip -n %s addr add 10.77.0.%d/24 dev eth0"):format(ns, n)))
-      assert(sh(("ip -n %s link set eth0 up"):format(ns)))
-      assert(sh(("ip -n %s link set lo up"):format(ns)))
-    end
+    skip_reason = netns.unavailable()
+    net = not skip_reason and netns.new(names)
   end)
 
   teardown(function()
-    for _, name in ipairs { "bridge", "ann", "bob", "cho" } do
-      processes.shell("ip netns del " .. netns_name(name))
-    end
+    if net then net:close() end
   end)
 
   local function members(args)
     args["udp.interface"] = "eth0"
-    return group_of(names, args, function(n) return { ns = netns_name(names[n]) } end)
+    return group_of(names, args, function(n) return { ns = net:path(names[n]) } end)
   end
 
   for _, offload in ipairs { "on", "off" } do
@@ -168,27 +149,17 @@ describe("members in separate network namespaces #real", function()
 
   it("recover from sends that a firewall rejects", function()
     if skip_reason then pending(skip_reason) return end
-    if not processes.shell "command -v nft" then pending "nft is not installed" return end
-    if not processes.shell(("ip netns exec %s nft list ruleset"):format(netns_name "ann")) then
-      pending "nft is not permitted"
-      return
-    end
-    local rules = os.tmpname()
-    local file = assert(io.open(rules, "w"))
-    file:write [[
+    net:run("ann", [[nft '
       table inet neap {
         chain out {
           type filter hook output priority 0;
           ip protocol udp numgen inc mod 5 == 0 drop
         }
       }
-    ]]
-    file:close()
-    assert(processes.shell(("ip netns exec %s nft -f %s"):format(netns_name "ann", rules)))
-    os.remove(rules)
+    ']])
     local results = processes.run(members { multicasts = 300, unicasts = 30, size = 500,
       ["udp.offload"] = "off" })
-    processes.shell(("ip netns exec %s nft flush ruleset"):format(netns_name "ann"))
+    net:run("ann", "nft flush ruleset")
     assert_complete(results, names, 300, 30)
     assert(results.ann.attr["udp.send_refused"] > 0) -- The exact count depends on timing.
     assert.equal(0, results.ann.attr["udp.send_errors"])
@@ -197,11 +168,11 @@ describe("members in separate network namespaces #real", function()
   it("report a missing multicast route and an interface that is down", function()
     if skip_reason then pending(skip_reason) return end
     local results =
-      processes.run { { name = "ann", ns = netns_name "ann", ["udp.bind_addr"] = "0.0.0.0" } }
+      processes.run { { name = "ann", ns = net:path "ann", ["udp.bind_addr"] = "0.0.0.0" } }
     assert.matches("group 239.7.7.7:7600: no route %(name an interface", results.ann.failed)
-    processes.shell(("ip -n %s link set eth0 down"):format(netns_name "ann"))
-    results = processes.run { { name = "ann", ns = netns_name "ann", ["udp.interface"] = "eth0" } }
-    processes.shell(("ip -n %s link set eth0 up"):format(netns_name "ann"))
+    net:run("ann", "ip link set eth0 down")
+    results = processes.run { { name = "ann", ns = net:path "ann", ["udp.interface"] = "eth0" } }
+    net:run("ann", "ip link set eth0 up")
     assert.matches("interface eth0: link is down", results.ann.failed)
   end)
 end)

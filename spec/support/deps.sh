@@ -47,12 +47,13 @@ probe() {
     probe format
     # Only root can run the specs that create network namespaces.
     [ "$(id -u)" != 0 ] || probe iproute2
+    probe nftables
     ;;
   format) program clang-format clang-format ;;
   iproute2) program ip iproute2 ;;
   nftables) [ "$(id -u)" != 0 ] || program nft nftables ;;
   libfuzzer) need "clang with libFuzzer" "clang libclang-rt-14-dev" has_libfuzzer ;;
-  chromium | clang | tshark | valgrind) program "$1" "$1" ;;
+  chromium | clang | iperf3 | tshark | valgrind) program "$1" "$1" ;;
   *)
     echo "deps.sh: unknown dependency group '$1'" >&2
     exit 2

@@ -4,7 +4,7 @@ local processes = {}
 
 local LIB = os.getenv "NEAP_LIB" or "./build/lib"
 
--- Returns the shell command that starts a member, optionally in the network namespace `netns`.
+-- Returns the shell command that starts a member, optionally in the namespace with path `netns`.
 local function command(member, netns, file)
   local args = {}
   for key, value in pairs(member) do args[#args + 1] = ("%s=%s"):format(key, value) end
@@ -13,12 +13,12 @@ local function command(member, netns, file)
   local paths = 'package.path="./lua/?.lua;./lua/?/init.lua;"..package.path '
     .. ('package.cpath="%s/?.so;"..package.cpath'):format(LIB)
   return ("%s timeout 60 luajit -e '%s' spec/fixtures/%s.lua %s"):format(
-    netns and "ip netns exec " .. netns or "", paths, file or "real_member",
+    netns and "nsenter --net=" .. netns or "", paths, file or "real_member",
     table.concat(args, " "))
 end
 
 --- Runs one fixtures/real_member.lua process per member, concurrently, and waits for all to exit.
----@param members table[] the arguments of each process; `ns` selects a network namespace
+---@param members table[] the arguments of each process; `ns` is a Net:path of support/netns.lua
 ---@return table results `{ received, attr, failed }` by member name, and all output in `text`
 function processes.run(members)
   local parts = {}
@@ -66,7 +66,7 @@ function processes.cluster(args)
   return cluster
 end
 
---- Starts a member, optionally in the network namespace `netns`.
+--- Starts a member, optionally in the namespace with path `netns`.
 function Cluster:start(name, netns)
   local member = { name = name }
   for key, value in pairs(self.args) do member[key] = value end
@@ -162,18 +162,6 @@ end
 function processes.shell(line)
   local result = os.execute("unset LD_PRELOAD; " .. line .. " >/dev/null 2>&1")
   return result == true or result == 0
-end
-
---- Returns the reason why network namespaces are unavailable, or nil if they work.
-function processes.no_namespaces()
-  if not processes.shell "command -v ip" then return "the ip command is not installed" end
-  local probe = "neap-probe-" .. require("neap.core").pid()
-  local created = processes.shell("ip netns add " .. probe)
-  local works = created and processes.shell("ip -n " .. probe .. " link set lo up")
-  processes.shell("ip netns del " .. probe)
-  if not created then return "ip netns is not permitted" end
-  -- In a chroot, creating a namespace can succeed although entering it fails.
-  if not works then return "network namespaces cannot be entered here" end
 end
 
 return processes
