@@ -206,11 +206,16 @@ $(BUILD)/neap-bench: $(BENCH_OBJ)
 # The build without trace hooks is the baseline for the cost of tracing while it is off.
 ## bench: run the benchmarks; use an otherwise idle machine
 bench: built
-	@$(DEPS) valgrind iproute2
+	@$(DEPS) valgrind network iperf3
 	+@$(SUBMAKE) $(BUILD)/neap-bench
 	+@$(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench
 	@cp $(BUILD)/untraced/neap-bench $(BUILD)/neap-bench-untraced
 	@$(BUILD)/neap run spec/bench/main.lua
+
+## bench-net: run only the network benchmarks (ROWS="tbf 10Mbit" selects some)
+bench-net: built
+	@$(DEPS) network iperf3
+	@$(BUILD)/neap run spec/bench/main.lua network $(ROWS)
 
 # ---- Other ----
 
@@ -227,6 +232,6 @@ help:
 
 -include $(wildcard $(sort $(OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
-.PHONY: all bench built built-for-tests built-with-sanitizers check-libraries clean deps doc \
-  format fuzz fuzz-live fuzz-repl help install lint mutant mutants repl run shrink sim soak test \
-  test-full FORCE
+.PHONY: all bench bench-net built built-for-tests built-with-sanitizers check-libraries clean deps \
+  doc format fuzz fuzz-live fuzz-repl help install lint mutant mutants repl run shrink sim soak \
+  test test-full FORCE

@@ -1,5 +1,8 @@
--- Benchmark driver: `make bench`, or `neap run spec/bench/main.lua [latency] [--json]`.
--- It runs build/neap-bench, the virtual-time measurements of latency.lua, and a Lua layer under
+-- Benchmark driver for `make bench`.
+--
+--     neap run spec/bench/main.lua [latency | network [WORD...]] [--json]
+--
+-- It runs build/neap-bench, the measurements of latency.lua and network.lua, and a Lua layer under
 -- callgrind. For the layer, subtracting a short run from a long one cancels the cost of startup
 -- and JIT compilation.
 
@@ -67,17 +70,29 @@ local function count_instructions(style, rounds)
   return nil, text:match "neap: ([^\n]*)" or "valgrind is missing or counted nothing"
 end
 
--- Prints a result in the format of neap-bench. Each figure is { name, value, optional maximum }.
+-- Prints a result in the format of neap-bench. Each figure is { name, value, optional maximum },
+-- or has a minimum in the field `min`.
 local function print_row(as_json, row, figures)
   local record, text = { row = row }, ("%-34s"):format(row)
   for _, figure in ipairs(figures) do
-    local name, value, goal = unpack(figure)
+    local name, value, max = unpack(figure, 1, 3)
+    local goal = max or figure.min
     record[name], record[name .. "_goal"] = value, goal
     text = text .. ("  %s %.4g"):format(name, value)
-      .. (goal and (" (at most %.4g%s)"):format(goal, value <= goal and "" or ": missed") or "")
+    if goal then
+      local met = max and value <= max or not max and value >= goal
+      text = text
+        .. (" (at %s %.4g%s)"):format(max and "most" or "least", goal, met and "" or ": missed")
+    end
   end
   io.write(as_json and json.encode(record) or text, "\n")
   io.flush()
+end
+
+-- Prints why a row has no result. `outcome` is "skipped" or "failed".
+local function print_reason(as_json, row, outcome, reason)
+  print(as_json and json.encode { row = row, [outcome] = reason }
+    or ("%-34s  %s: %s"):format(row, outcome, reason))
 end
 
 -- Prints instructions per message. Each message passes the layer twice, going down and going up.
@@ -86,11 +101,7 @@ function bench.layers(as_json)
   for index, row in ipairs(STYLES) do
     local short, err = count_instructions(row[1], SHORT)
     local long = short and count_instructions(row[1], LONG)
-    if not long then
-      local reason = err or "the longer run failed"
-      return print(as_json and json.encode { row = ROW, skipped = reason }
-        or ("%-34s  skipped: %s"):format(ROW, reason))
-    end
+    if not long then return print_reason(as_json, ROW, "skipped", err or "the long run failed") end
     figures[index] = { row[1], (long - short) / ((LONG - SHORT) * BATCH * 2), GOAL }
   end
   print_row(as_json, ROW, figures)
@@ -128,7 +139,40 @@ function bench.latency(as_json)
   end
 end
 
+local function has_words(name, words)
+  local padded = " " .. name:gsub(",", "") .. " "
+  for _, word in ipairs(words) do
+    if not padded:find(" " .. word .. " ", 1, true) then return false end
+  end
+  return true
+end
+
+-- Prints the rows of network.lua whose names contain all of `words`. Returns false if there is no
+-- such row or if one could not be measured.
+function bench.network(as_json, words)
+  local found, failed = false, false
+  for _, row in ipairs(require "bench.network") do
+    if has_words(row.name, words) then
+      found = true
+      local reason = row.unavailable and row.unavailable()
+      if reason then
+        print_reason(as_json, row.name, "skipped", reason)
+      else
+        local ok, problem = pcall(function() print_row(as_json, row.name, row.measure()) end)
+        if not ok then print_reason(as_json, row.name, "failed", problem) end
+        failed = failed or not ok
+      end
+    end
+  end
+  if not found then io.stderr:write("bench: no row matches '", table.concat(words, " "), "'\n") end
+  return found and not failed
+end
+
 function bench.main(args)
+  if args[1] == "network" then
+    local as_json = args[#args] == "--json" and table.remove(args)
+    return bench.network(as_json, { unpack(args, 2) }) and 0 or 1
+  end
   if args[1] == "layer" then return bench.layer(args[2], tonumber(args[3])) end
   if args[1] == "latency" then return bench.latency(args[2] == "--json") end
   local path = program()
@@ -144,6 +188,7 @@ function bench.main(args)
   if not args[1] or args[1] == "--json" then
     bench.latency(args[1] ~= nil)
     bench.layers(args[1] ~= nil)
+    if not bench.network(args[1] ~= nil, {}) then return 1 end
   end
   return (code == true or code == 0) and 0 or 1
 end

@@ -43,15 +43,15 @@ probe() {
     program gcc gcc
     program busted lua-busted
     program luacheck lua-check
-    lua_module dkjson lua-dkjson
     probe format
-    # Only root can run the specs that create network namespaces.
-    [ "$(id -u)" != 0 ] || probe iproute2
-    probe nftables
+    probe network
+    ;;
+  network)
+    lua_module dkjson lua-dkjson
+    # Only root can create network namespaces.
+    [ "$(id -u)" != 0 ] || { program ip iproute2 && program nft nftables; }
     ;;
   format) program clang-format clang-format ;;
-  iproute2) program ip iproute2 ;;
-  nftables) [ "$(id -u)" != 0 ] || program nft nftables ;;
   libfuzzer) need "clang with libFuzzer" "clang libclang-rt-14-dev" has_libfuzzer ;;
   chromium | clang | iperf3 | tshark | valgrind) program "$1" "$1" ;;
   *)
