@@ -145,6 +145,25 @@ void neap_view_id_of(struct neap_slice slice, struct neap_addr *creator, uint64_
   *number = neap_read_clong(&r);
 }
 
+struct neap_view *neap_view_decode(struct neap_stack *stack, const struct neap_addr *creator,
+  uint64_t number, struct neap_slice members, const struct neap_view *previous)
+{
+  struct neap_peer *peers[NEAP_MEMBERS_MAX];
+  bool listed[NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX] = {0}; /* Indexed by slot. */
+  uint32_t count = 0;
+  struct neap_addr addr;
+  struct neap_addrs it = neap_addrs_of(members);
+  /* The number must fit a Java long; a larger one could wrap around in the next view. */
+  if (creator->kind != NEAP_ADDR_UUID || number > INT64_MAX) return NULL;
+  while (neap_addrs_next(&it, &addr)) {
+    struct neap_peer *peer = count < NEAP_MEMBERS_MAX ? neap_peer_intern(stack, &addr) : NULL;
+    if (!peer || listed[peer->slot]) return NULL;
+    listed[peer->slot] = true;
+    peers[count++] = peer;
+  }
+  return count ? neap_view_new(stack, creator, number, peers, count, previous) : NULL;
+}
+
 void neap_write_view_id(struct neap_writer *w, const struct neap_addr *creator, uint64_t number)
 {
   neap_write_addr(w, creator);

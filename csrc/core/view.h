@@ -101,6 +101,11 @@ bool neap_addrs_next(struct neap_addrs *it, struct neap_addr *addr);
  * must already have validated it. */
 void neap_view_id_of(struct neap_slice slice, struct neap_addr *creator, uint64_t *number);
 
+/* Like neap_view_new(), for an id and an encoded address list from the network. Returns NULL if the
+ * id is invalid, or if the list is empty, too long or has a duplicate or unusable address. */
+struct neap_view *neap_view_decode(struct neap_stack *stack, const struct neap_addr *creator,
+  uint64_t number, struct neap_slice members, const struct neap_view *previous);
+
 /* Writes a view id: the creator's address followed by the number. */
 void neap_write_view_id(struct neap_writer *w, const struct neap_addr *creator, uint64_t number);
 

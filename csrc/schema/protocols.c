@@ -66,6 +66,8 @@ const struct neap_header neap_known_headers[] = {
     "group-wide configuration changes"),
   NEAP_HEADER_DEF(
     "stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr, "on-demand stability rounds"),
+  NEAP_HEADER_DEF(
+    "merge", NEAP_EXT_MERGE, NEAP_EXT_MERGE, neap_merge_ext_hdr, "link evidence for merges"),
   NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
   NEAP_HEADER_DEF(
     "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "seqno for FIFO order"),
@@ -102,6 +104,7 @@ static const char *const gms[] = {"join_req", "join_rsp", "leave_req", "leave_rs
   "get_digest", "digest_rsp", "install_digest", "get_view", NULL};
 static const char *const gms_ext[] = {"epochs", "installed", "excluded", NULL};
 static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
+static const char *const merge_ext[] = {"ack", "links", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
 static const char *const state_ext[] = {
@@ -137,6 +140,7 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_P_GMS, 1, gms},
   {NEAP_EXT_GMS, 1, gms_ext},
   {NEAP_P_MERGE, 0, merge},
+  {NEAP_EXT_MERGE, 1, merge_ext},
   {NEAP_P_FD_SOCK, 1, fd_sock},
   {NEAP_P_STATE_TRANSFER, 1, state},
   {NEAP_EXT_STATE, 1, state_ext},

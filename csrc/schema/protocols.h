@@ -69,6 +69,7 @@ enum neap_ext_protocol {
   NEAP_EXT_STABLE = 1030,   /* on-demand stability rounds */
   NEAP_EXT_SETTINGS = 1032, /* group-wide configuration changes */
   NEAP_EXT_PING = 1031,     /* view size in discovery responses */
+  NEAP_EXT_MERGE = 1033,    /* link evidence for merges */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -295,6 +296,17 @@ NEAP_HEADER(neap_fd_sock_hdr, NEAP_FD_SOCK_HDR)
   FIELD(str, name, "logical name")                                                                 \
   FIELD(addr, physical_addr, "physical address of the sender")
 NEAP_HEADER(neap_merge_hdr, NEAP_MERGE_HDR)
+
+enum { NEAP_MERGE_INFO = 0, NEAP_MERGE_VIEW_REQ = 1, NEAP_MERGE_VIEW_RSP = 2 };
+
+/* Neap's extension of the MERGE3 header. Type ACK marks a unicast INFO that answers a multicast
+ * one. LINKS accompanies a view response. */
+#define NEAP_MERGE_EXT_HDR(FIELD, WHEN)                                                            \
+  FIELD(u8, type, "1 ack, 2 links")                                                                \
+  WHEN(addrs, acked_by, type, NEAP_IN(2), "members that have recently acked the sender's INFO")
+NEAP_HEADER(neap_merge_ext_hdr, NEAP_MERGE_EXT_HDR)
+
+enum { NEAP_MERGE_ACK = 1, NEAP_MERGE_LINKS = 2 };
 
 /* Fragmentation, as in JGroups FRAG2 and FRAG4. */
 #define NEAP_FRAG_HDR(FIELD, WHEN)                                                                 \

@@ -1,0 +1,537 @@
+/* Finds the subgroups that a partition or an exclusion has left, and starts their merge.
+ *
+ * Every member periodically multicasts INFO with its view id, whatever else it sends. A coordinator
+ * that sees another id runs checks: it asks all members that it knows of for their views, and
+ * decides whether to lead a merge (plan.c). If so, it raises a `merge` event, and the membership
+ * layer does the rest. No message is retransmitted; checks repeat until the views agree.
+ *
+ *   coordinator            member of another subgroup
+ *     |<------------ INFO ------------|  multicast
+ *     |------------- ack ------------>|
+ *     |------------- INFO ----------->|  multicast, early
+ *     |<------------ ack -------------|
+ *     |----------- VIEW_REQ --------->|
+ *     |<---------- VIEW_RSP ----------|  its view, and the members that ack its INFO
+ *
+ * Source: MERGE3 in JGroups, whose messages this layer uses. Neap adds these rules:
+ *
+ *   - While a member sees other view ids, it sends INFO once per min_interval. A coordinator also
+ *     starts at that interval when it has founded a group or lost members.
+ *   - A member acks an INFO with another view id by unicast. If two members have each other's acks,
+ *     multicasts and unicasts pass in both directions. Subgroups merge only if that holds for all
+ *     links between them; otherwise failure detection would split them again.
+ *   - If a member is lost within max_backoff of a merge with it, the next merge with it waits for
+ *     max_interval, and twice as long on each repetition. This damps intermittent links.
+ *
+ * Invariants: the INFO timer is running if and only if this member has a view and is not leaving.
+ * A stored view includes the peer that reported it, and has the id that the peer last announced. */
+
+#include "layers/merge/merge.h"
+
+#include "base/minmax.h"
+#include "schema/protocols.h"
+#include "wire/payload.h"
+
+enum {
+  /* An early INFO is delayed at random by up to min_interval divided by this number, so that the
+   * members of a subgroup do not all send at once. */
+  JITTER_DIVISOR = 10,
+  /* A check starts min_interval divided by this number after another view id is first seen, which
+   * leaves time for two early INFOs and their acks. It waits equally long for responses. Later
+   * responses count in the next check. */
+  CHECK_DIVISOR = 4,
+  /* A view id is remembered for this multiple of max_interval, which allows for one lost INFO. */
+  VIEW_ID_INTERVALS = 2,
+  VIEW_ID_BYTES = 32, /* Enough for an encoded view id. */
+};
+
+static const struct neap_header merge_headers[] = {
+  NEAP_HEADER_DEF("merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr,
+    "view id announcement, view request or view response"),
+  NEAP_HEADER_DEF("merge", NEAP_EXT_MERGE, NEAP_EXT_MERGE, neap_merge_ext_hdr,
+    "evidence that the links between subgroups work"),
+  {0},
+};
+NEAP_HEADER_ACCESSORS(neap_merge_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_merge_ext_hdr, 1);
+
+#define AT(member) offsetof(struct merge, member)
+static const struct neap_attr merge_attrs[] = {
+  {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(86400),
+    .live = NEAP_TIMER,
+    .doc = "Interval between announcements of the view id (INFO), and between attempts to merge, "
+           "while another subgroup is in sight."},
+  {NEAP_PARAM, "max_interval", AT(max_interval), "ns", NEAP_S(10), NEAP_MS(1), NEAP_S(86400),
+    .live = NEAP_TIMER,
+    .doc = "Maximum interval between announcements of the view id, and thus the maximum time to "
+           "notice that a partition has healed. A change restarts the timer."},
+  {NEAP_PARAM, "max_backoff", AT(max_backoff), "ns", NEAP_S(300), 0, NEAP_S(86400),
+    .live = NEAP_NOW,
+    .doc = "If a member is lost again within this time of a merge, the next merge with it is "
+           "delayed. The delay starts at `max_interval` and doubles up to this limit. 0 disables "
+           "the delay. A change also shortens delays that are running."},
+  {NEAP_PARAM, "priority", AT(priority), "", 0, 0, INT32_MAX, .live = NEAP_NOW,
+    .doc = "Rank of this member's state in a merge. The subgroup that has the member with the "
+           "highest priority comes first in `view.parts`."},
+  {NEAP_COUNTER, "infos_sent", AT(infos_sent), "messages",
+    .doc = "Number of view id announcements multicast by this member."},
+  {NEAP_COUNTER, "infos_received", AT(infos_received), "messages",
+    .doc = "Number of view id announcements received."},
+  {NEAP_COUNTER, "checks", AT(checks), "rounds",
+    .doc = "Number of times this member collected views because view ids differed."},
+  {NEAP_COUNTER, "merges_requested", AT(merges_requested), "times",
+    .doc = "Number of times this member asked the membership layer to lead a merge."},
+  {NEAP_COUNTER, "backoffs", AT(backoffs), "members",
+    .doc = "Number of times a member was lost within `max_backoff` of a merge with it."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Number of invalid messages dropped."},
+  {NEAP_END},
+};
+
+static const struct neap_constraint merge_constraints[] = {
+  {.lower = "min_interval",
+    .upper = "max_interval",
+    .reason = "no interval between announcements satisfies both"},
+  {0},
+};
+
+static bool is_active(const struct merge *mg)
+{
+  return mg->layer.view && !mg->leaving;
+}
+
+/* ---- Known peers ---- */
+
+/* Returns the state for `peer`, and keeps it until expire_peers() finds no more use for it. */
+static struct merge_peer *hold_peer(struct merge *mg, struct neap_peer *peer)
+{
+  struct merge_peer *p = neap_peer_state(&mg->layer, peer);
+  p->peer = peer;
+  neap_peer_hold(&mg->layer, peer);
+  return p;
+}
+
+static void forget_report(struct merge_peer *p)
+{
+  neap_view_unref(p->view);
+  neap_view_unref(p->acked_by);
+  p->view = p->acked_by = NULL;
+}
+
+static void expire_peers(struct merge *mg)
+{
+  struct merge_peer *p;
+  uint64_t now = neap_now(&mg->layer);
+  neap_each_peer (&mg->layer, p) {
+    if (now >= p->reported_until) forget_report(p);
+    /* The length of a backoff is needed after its end, because the next one doubles it. */
+    bool needs_backoff = p->backoff && now < p->backoff_until + mg->max_backoff;
+    if (now >= p->known_until && !needs_backoff) neap_peer_release(&mg->layer, p->peer);
+  }
+}
+
+static struct merge_peer *record_view_id(
+  struct merge *mg, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number)
+{
+  struct merge_peer *p = hold_peer(mg, peer);
+  uint64_t now = neap_now(&mg->layer);
+  if (now >= p->known_until || number != p->number || !neap_addr_equal(creator, &p->creator)) {
+    forget_report(p);
+    p->creator = *creator;
+    p->number = number;
+    p->known_since = now;
+  }
+  p->known_until =
+    now + neap_max(VIEW_ID_INTERVALS * mg->max_interval, merge_evidence_lifetime(mg));
+  return p;
+}
+
+/* ---- Announcements ---- */
+
+/* Multicasts INFO, or sends it to `to` as an ack. */
+static void send_info(struct merge *mg, struct neap_peer *to)
+{
+  uint8_t bytes[VIEW_ID_BYTES];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  const struct neap_peer *self = neap_self(&mg->layer);
+  neap_write_view_id(&w, &mg->layer.view->creator, mg->layer.view->number);
+  NEAP_ASSERT(!w.full);
+  struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
+  /* The message has no payload. Its buffer only keeps the encoded view id alive. */
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
+    .type = NEAP_MERGE_INFO,
+    .view = {m->body, m->len},
+    .name = {(const uint8_t *)self->name, (uint32_t)strlen(self->name)},
+    .physical_addr = mg->physical_addr,
+  };
+  m->type = NEAP_TYPE_EMPTY;
+  m->len = 0;
+  if (to)
+    *neap_merge_ext_hdr_put(m, &mg->layer) = (struct neap_merge_ext_hdr){.type = NEAP_MERGE_ACK};
+  neap_pass_down_msg(&mg->layer, m);
+}
+
+static void schedule_info(struct merge *mg)
+{
+  uint64_t delay = mg->info_interval - neap_layer_random(&mg->layer, mg->info_interval / 2);
+  neap_timer_start(&mg->layer, &mg->info_timer, neap_max(delay, mg->min_interval));
+}
+
+static void schedule_early_info(struct merge *mg)
+{
+  uint64_t now = neap_now(&mg->layer), max_jitter = mg->min_interval / JITTER_DIVISOR;
+  uint64_t earliest = neap_max(now, mg->info_allowed_at);
+  if (mg->info_timer.at <= earliest + max_jitter) return;
+  neap_timer_start(
+    &mg->layer, &mg->info_timer, earliest - now + neap_layer_random(&mg->layer, max_jitter));
+}
+
+static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct merge *mg = (struct merge *)layer;
+  (void)timer;
+  send_info(mg, NULL);
+  mg->infos_sent++;
+  mg->info_allowed_at = neap_now(layer) + mg->min_interval;
+  schedule_info(mg);
+  mg->info_interval = neap_min(2 * mg->info_interval, mg->max_interval);
+  expire_peers(mg);
+}
+
+static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merge_hdr *hdr)
+{
+  struct neap_addr creator = {0};
+  uint64_t number = 0;
+  if (hdr->view.at) neap_view_id_of(hdr->view, &creator, &number);
+  if (creator.kind != NEAP_ADDR_UUID) {
+    mg->malformed++;
+    return;
+  }
+  if (hdr->name.len) neap_peer_set_name(m->from, (const char *)hdr->name.at, hdr->name.len);
+  if (hdr->physical_addr.kind == NEAP_ADDR_IP)
+    neap_event_down(&mg->layer,
+      &NEAP_EVENT(add_physical_addr, .peer = neap_peer_ref(m->from), .addr = hdr->physical_addr));
+
+  const struct neap_merge_ext_hdr *ext = neap_merge_ext_hdr_get(m, &mg->layer);
+  bool is_ack = ext && ext->type == NEAP_MERGE_ACK;
+  struct merge_peer *p = record_view_id(mg, m->from, &creator, number);
+  mg->infos_received += !is_ack;
+  if (!merge_has_other_view(mg, m->from, mg->layer.view)) return;
+  if (is_ack)
+    p->acked_until = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
+  else if (m->from->generation)
+    send_info(mg, m->from);
+  schedule_early_info(mg);
+  if (!mg->check_timer.armed)
+    neap_timer_start(&mg->layer, &mg->check_timer, mg->min_interval / CHECK_DIVISOR);
+}
+
+/* ---- Checks ---- */
+
+static struct neap_msg *new_message(struct merge *mg, struct neap_peer *to, int8_t type)
+{
+  struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
+  *neap_merge_hdr_put(m, &mg->layer) =
+    (struct neap_merge_hdr){.type = type, .physical_addr = {.kind = NEAP_ADDR_NONE}};
+  return m;
+}
+
+static void send_view_rsp(struct merge *mg, struct neap_peer *to)
+{
+  uint8_t bytes[NEAP_SLAB_BYTES];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  struct neap_peer *acked_by[NEAP_MEMBERS_MAX];
+  const struct merge_peer *p;
+  uint32_t count = 0;
+  neap_each_peer (&mg->layer, p)
+    if (neap_now(&mg->layer) < p->acked_until && count < NEAP_MEMBERS_MAX)
+      acked_by[count++] = p->peer;
+  neap_write_u8(&w, 1); /* Presence flag. */
+  neap_write_view(&w, mg->layer.view);
+  uint32_t len = (uint32_t)(w.at - bytes);
+  neap_write_peers(&w, acked_by, count);
+  NEAP_ASSERT(!w.full);
+
+  /* The extension header points into the message's buffer, after the payload. */
+  struct neap_msg *m = new_message(mg, to, NEAP_MERGE_VIEW_RSP);
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  if (to->generation)
+    *neap_merge_ext_hdr_put(m, &mg->layer) = (struct neap_merge_ext_hdr){
+      .type = NEAP_MERGE_LINKS, .acked_by = {m->body + len, m->len - len}};
+  m->len = len;
+  neap_pass_down_msg(&mg->layer, m);
+}
+
+/* Returns the view in a VIEW_RSP, owned by the caller, or NULL if it is invalid. Ignores the
+ * subgroups that JGroups appends to a merge view. */
+static struct neap_view *read_view(struct merge *mg, const struct neap_msg *m)
+{
+  struct neap_reader r = neap_reader_of(m->body, m->len);
+  struct neap_slice encoded;
+  struct neap_view_parts parts;
+  if (neap_read_u8(&r) != 1) return NULL;
+  neap_field_read(&r, NEAP_FIELD_view, &encoded);
+  if (r.fault || !neap_view_parts_read(encoded, &parts)) return NULL;
+  return neap_view_decode(mg->layer.stack, &parts.creator, parts.number, parts.members, NULL);
+}
+
+static void on_view_rsp(struct merge *mg, struct neap_msg *m)
+{
+  if (!mg->check_timer.armed) return;
+  struct neap_view *view = read_view(mg, m);
+  if (!neap_in_view(view, m->from)) {
+    neap_view_unref(view);
+    mg->malformed++;
+    return;
+  }
+  const struct neap_merge_ext_hdr *ext = neap_merge_ext_hdr_get(m, &mg->layer);
+  struct merge_peer *p = record_view_id(mg, m->from, &view->creator, view->number);
+  forget_report(p);
+  p->view = view;
+  if (ext) p->acked_by = neap_view_decode(mg->layer.stack, &m->from->addr, 0, ext->acked_by, NULL);
+  p->reported_until = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
+}
+
+/* Sends VIEW_REQ to `peer`, unless `asked`, which is indexed by slot, shows that it has one. */
+static void request_view(struct merge *mg, struct neap_peer *peer, bool *asked)
+{
+  if (peer->self || asked[peer->slot]) return;
+  asked[peer->slot] = true;
+  neap_pass_down_msg(&mg->layer, new_message(mg, peer, NEAP_MERGE_VIEW_REQ));
+}
+
+static void request_views(struct merge *mg)
+{
+  bool asked[NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX] = {0};
+  const struct neap_view *view = mg->layer.view;
+  const struct merge_peer *p;
+  for (uint32_t i = 0; i < view->count; i++) request_view(mg, view->members[i], asked);
+  neap_each_peer (&mg->layer, p) {
+    if (!merge_has_other_view(mg, p->peer, view)) continue;
+    request_view(mg, p->peer, asked);
+    /* JGroups members send no early INFO, so most are known only from a reported view. */
+    for (uint32_t i = 0; p->view && i < p->view->count; i++)
+      request_view(mg, p->view->members[i], asked);
+  }
+  mg->checks++;
+}
+
+static bool sees_other_view(const struct merge *mg)
+{
+  const struct merge_peer *p;
+  neap_each_peer (&mg->layer, p)
+    if (merge_has_other_view(mg, p->peer, mg->layer.view)) return true;
+  return false;
+}
+
+static void end_check(struct merge *mg)
+{
+  struct neap_member_list *plan = merge_plan(mg);
+  if (!plan) return;
+  mg->merges_requested++;
+  neap_event_up(&mg->layer, &NEAP_EVENT(merge, .members = plan));
+}
+
+static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct merge *mg = (struct merge *)layer;
+  uint64_t wait = mg->min_interval / CHECK_DIVISOR;
+  if (mg->collecting) {
+    mg->collecting = false;
+    end_check(mg);
+    neap_timer_start(layer, timer, mg->min_interval - wait);
+  } else if (sees_other_view(mg)) {
+    schedule_early_info(mg);
+    mg->collecting = merge_head_of(mg, layer->view)->self;
+    if (mg->collecting) request_views(mg);
+    neap_timer_start(layer, timer, mg->collecting ? wait : mg->min_interval);
+  }
+}
+
+/* ---- View changes ---- */
+
+/* Discards evidence from before a view change that involved the peer. */
+static void forget_evidence(struct merge_peer *p)
+{
+  forget_report(p);
+  p->known_until = p->acked_until = 0;
+}
+
+static void on_member_lost(struct merge *mg, struct merge_peer *p)
+{
+  uint64_t now = neap_now(&mg->layer);
+  forget_evidence(p);
+  if (now >= p->probation_until) {
+    p->backoff = 0;
+    neap_peer_release(&mg->layer, p->peer);
+    return;
+  }
+  p->backoff = neap_min(p->backoff ? 2 * p->backoff : mg->max_interval, mg->max_backoff);
+  p->backoff_until = now + p->backoff;
+  mg->backoffs++;
+  neap_peer_hold(&mg->layer, p->peer);
+}
+
+static void on_view(struct merge *mg, const struct neap_view *view)
+{
+  struct merge_peer *p;
+  neap_each_peer (&mg->layer, p)
+    if (neap_in_view(view, p->peer)) forget_evidence(p);
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    p = neap_peer_state_find(&mg->layer, view->left[i]);
+    if (p) on_member_lost(mg, p);
+  }
+  for (uint32_t i = 0; i < view->reunited_count; i++)
+    hold_peer(mg, view->reunited[i])->probation_until = neap_now(&mg->layer) + mg->max_backoff;
+  if (mg->leaving) return;
+
+  bool is_first = !mg->info_timer.armed;
+  if (is_first) schedule_info(mg);
+  /* Another group may have been founded at the same time, or the lost members may be alive. */
+  if (view->members[0]->self && (is_first || view->left_count)) {
+    mg->info_interval = mg->min_interval;
+    schedule_early_info(mg);
+  }
+}
+
+/* ---- Handlers ---- */
+
+static const struct neap_op merge_ops[] = {
+  {"subgroups",
+    "Lists the other subgroups in sight: members and, if a merge must wait, the obstacle "
+    "(no_response, bad_link, backoff, view_change, too_large or not_coordinator) with the member "
+    "concerned, the other end of the link, and retry_in.",
+    merge_op_subgroups},
+  {0},
+};
+
+static int merge_open(struct neap_layer *layer, struct neap_error *err)
+{
+  struct merge *mg = (struct merge *)layer;
+  (void)err;
+  mg->physical_addr.kind = NEAP_ADDR_NONE;
+  mg->info_interval = mg->max_interval;
+  neap_timer_init_background(layer, &mg->info_timer, on_info_timer);
+  neap_timer_init_background(layer, &mg->check_timer, on_check_timer);
+  neap_query_down(layer, &NEAP_EVENT(get_physical_addr));
+  return 0;
+}
+
+static void dispatch(struct merge *mg, struct neap_msg *m, const struct neap_merge_hdr *hdr)
+{
+  if (hdr->type == NEAP_MERGE_INFO)
+    on_info(mg, m, hdr);
+  else if (hdr->type == NEAP_MERGE_VIEW_REQ)
+    send_view_rsp(mg, m->from);
+  else if (hdr->type == NEAP_MERGE_VIEW_RSP)
+    on_view_rsp(mg, m);
+  else
+    mg->malformed++;
+}
+
+static void merge_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct merge *mg = (struct merge *)layer;
+  struct neap_batch out = {0};
+  struct neap_msg *m;
+  if (!neap_batch_has(batch, layer, 0)) {
+    neap_pass_up(layer, batch);
+    return;
+  }
+  while ((m = neap_batch_pop(batch))) {
+    const struct neap_merge_hdr *hdr = neap_merge_hdr_get(m, layer);
+    if (!hdr) {
+      neap_batch_push(&out, m);
+      continue;
+    }
+    if (is_active(mg) && !m->from->self) dispatch(mg, m, hdr);
+    neap_msg_free(m);
+  }
+  neap_pass_up(layer, &out);
+}
+
+static void merge_close(struct neap_layer *layer)
+{
+  struct merge *mg = (struct merge *)layer;
+  mg->leaving = true;
+  mg->collecting = false;
+  neap_timer_stop(&mg->info_timer);
+  neap_timer_stop(&mg->check_timer);
+}
+
+static enum neap_verdict merge_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct merge *mg = (struct merge *)layer;
+  if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->answered) {
+    if (!event->unhandled) mg->physical_addr = event->get_physical_addr.addr;
+    return NEAP_STOP;
+  }
+  if (event->kind == NEAP_EVENT_PHYSICAL_ADDR_CHANGED)
+    mg->physical_addr = event->physical_addr_changed.addr;
+  if (up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_GET_MERGE_PRIORITY && event->query) {
+    event->get_merge_priority.priority = mg->priority;
+    return NEAP_ANSWER;
+  }
+  if (event->kind == NEAP_EVENT_VIEW) on_view(mg, event->view.view);
+  if (event->kind == NEAP_EVENT_DISCONNECT) merge_close(layer);
+  return NEAP_PASS;
+}
+
+static void merge_changed(struct neap_layer *layer, const struct neap_attr *attr)
+{
+  struct merge *mg = (struct merge *)layer;
+  struct merge_peer *p;
+  (void)attr;
+  neap_each_peer (layer, p)
+    p->backoff_until = neap_min(p->backoff_until, neap_now(layer) + mg->max_backoff);
+  mg->info_interval = mg->max_interval;
+  mg->info_allowed_at = 0;
+  if (is_active(mg)) schedule_info(mg);
+  if (mg->check_timer.armed) neap_timer_reduce(layer, &mg->check_timer, mg->min_interval);
+}
+
+static void merge_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
+{
+  (void)layer;
+  (void)peer;
+  forget_report(state);
+}
+
+static void merge_check(const struct neap_layer *layer)
+{
+  const struct merge *mg = (const struct merge *)layer;
+  const struct merge_peer *p;
+  NEAP_ASSERT(mg->info_timer.armed == is_active(mg));
+  NEAP_ASSERT(!mg->collecting || mg->check_timer.armed);
+  neap_each_peer (layer, p) {
+    NEAP_ASSERT(!p->peer->self);
+    if (!p->view) continue;
+    NEAP_ASSERT(neap_in_view(p->view, p->peer));
+    NEAP_ASSERT(neap_view_compare(p->view, p->number, &p->creator) == 0);
+  }
+}
+
+const struct neap_class neap_merge = {
+  .name = "merge",
+  .doc = "Finds subgroups after a partition, and starts a merge once all links between them work.",
+  .requires = "multicast unicast",
+  .requires_above = "view",
+  .provides = "merge",
+  .size = sizeof(struct merge),
+  .peer_size = sizeof(struct merge_peer),
+  .peer_gone = merge_peer_gone,
+  .headers = merge_headers,
+  .attrs = merge_attrs,
+  .constraints = merge_constraints,
+  .ops = merge_ops,
+  .readonly = "subgroups",
+  .open = merge_open,
+  .up = merge_up,
+  .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
+  .event = merge_event,
+  .changed = merge_changed,
+  .close = merge_close,
+  .check = merge_check,
+};

@@ -1,0 +1,74 @@
+/* Private interface of the merge layer. merge.c describes the protocol.
+ *
+ *   merge.c  messages, timers, backoff, attributes and invariants
+ *   plan.c   deciding which subgroups to merge, and which member leads */
+
+#ifndef NEAP_LAYERS_MERGE_H
+#define NEAP_LAYERS_MERGE_H
+
+#include "core/layer.h"
+
+/* What this member knows about a peer. Times are 0 until they are first set. */
+struct merge_peer {
+  struct neap_peer *peer; /* Borrowed. */
+
+  /* The peer's view id according to its latest message. It is valid until known_until. */
+  struct neap_addr creator;
+  uint64_t number, known_until;
+  uint64_t known_since; /* When the peer first announced this view id. */
+
+  uint64_t acked_until; /* Expiry of the peer's latest ack of this member's INFO. */
+
+  /* The peer's latest VIEW_RSP. It is valid until reported_until. */
+  struct neap_view *view;     /* Owned, or NULL. */
+  struct neap_view *acked_by; /* Owned, or NULL; the set of members that ack the peer's INFO. */
+  uint64_t reported_until;
+
+  /* If the peer leaves the view before this time, the latest merge with it did not last. */
+  uint64_t probation_until;
+  uint64_t backoff;       /* Length of the latest backoff. */
+  uint64_t backoff_until; /* This member leads no merge with the peer before this time. */
+};
+
+struct merge {
+  struct neap_layer layer;
+
+  /* Parameters and metrics, described in merge_attrs. */
+  uint64_t min_interval, max_interval, max_backoff, priority;
+  uint64_t infos_sent, infos_received, checks, merges_requested, backoffs, malformed;
+
+  struct neap_addr physical_addr; /* This member's IP address and port. */
+  bool leaving;                   /* This member is leaving and takes no part in merges. */
+
+  uint64_t info_interval;   /* Upper limit of the time from one INFO to the next. */
+  uint64_t info_allowed_at; /* Earliest time for the next INFO. */
+  struct neap_timer info_timer;
+
+  bool collecting; /* VIEW_REQs were sent, and check_timer ends the wait for responses. */
+  struct neap_timer check_timer;
+};
+
+/* Returns how long an ack or a VIEW_RSP is trusted. Both are repeated about once per min_interval.
+ * Five attempts let a merge succeed at 30% packet loss; more would make it likelier that a link has
+ * failed in the meantime. */
+static inline uint64_t merge_evidence_lifetime(const struct merge *mg)
+{
+  return 5 * mg->min_interval;
+}
+
+/* Returns true if `peer` is known to have a view with another id than `view`. */
+bool merge_has_other_view(
+  const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view);
+
+/* Returns the head of the subgroup that has `view` (borrowed): the first member that is not known
+ * to have another view. Returns NULL if there is none. */
+struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view);
+
+/* Returns the members and views for a `merge` event, owned by the caller. Returns NULL if this
+ * member's subgroup can merge with no other, or if another member should lead. */
+struct neap_member_list *merge_plan(const struct merge *mg);
+
+/* Implements the `subgroups` operation. */
+int merge_op_subgroups(struct neap_layer *layer, const char *argument, struct neap_result *result);
+
+#endif

@@ -1,0 +1,229 @@
+/* Deciding which subgroups to merge, and which member leads.
+ *
+ * A subgroup consists of the members of a view that are not known to have another view. Subgroups
+ * are therefore disjoint even if views overlap. The first member of a subgroup is its head.
+ *
+ * Two subgroups can merge if all their members have reported, and every link between them works.
+ * A head leads unless its subgroup can merge with one whose head precedes it. It then adds, one by
+ * one, each subgroup that can merge with all those chosen so far.
+ *
+ * JGroups lets the first of all heads lead. That head may be unable to merge with any subgroup, and
+ * would then keep the others apart. Here the first head that can merge at all defers to no other,
+ * so merges continue for as long as any are possible. */
+
+#include "layers/merge/merge.h"
+
+/* The reason why two subgroups cannot merge yet. */
+struct obstacle {
+  const char *kind; /* As listed by the `subgroups` operation; NULL if there is no obstacle. */
+  const struct neap_peer *member, *other;
+  uint64_t until; /* When the obstacle ends, or 0 if that is unknown. */
+};
+
+static const struct merge_peer *state_of(const struct merge *mg, const struct neap_peer *peer)
+{
+  return neap_peer_state_find(&mg->layer, peer);
+}
+
+static bool has_reported(const struct merge *mg, const struct merge_peer *p)
+{
+  return p && p->view && neap_now(&mg->layer) < p->reported_until;
+}
+
+bool merge_has_other_view(
+  const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view)
+{
+  if (peer->self) return neap_view_compare(mg->layer.view, view->number, &view->creator) != 0;
+  const struct merge_peer *p = state_of(mg, peer);
+  return p && neap_now(&mg->layer) < p->known_until &&
+         neap_view_compare(view, p->number, &p->creator) != 0;
+}
+
+struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->count; i++)
+    if (!merge_has_other_view(mg, view->members[i], view)) return view->members[i];
+  return NULL;
+}
+
+/* Returns the subgroup that has `view`, as a view with the same id that the caller owns. */
+static struct neap_view *new_subgroup(const struct merge *mg, const struct neap_view *view)
+{
+  struct neap_peer *members[NEAP_MEMBERS_MAX];
+  uint32_t count = 0;
+  for (uint32_t i = 0; i < view->count; i++)
+    if (!merge_has_other_view(mg, view->members[i], view)) members[count++] = view->members[i];
+  return neap_view_new(mg->layer.stack, &view->creator, view->number, members, count, NULL);
+}
+
+/* ---- Obstacles ---- */
+
+/* Finds a reason to leave `group` out of any merge. */
+static struct obstacle check_members(const struct merge *mg, const struct neap_view *group)
+{
+  uint64_t now = neap_now(&mg->layer);
+  bool is_own = neap_in_view(group, neap_self(&mg->layer));
+  for (uint32_t i = 0; i < group->count; i++) {
+    const struct neap_peer *member = group->members[i];
+    const struct merge_peer *p = state_of(mg, member);
+    if (member->self) continue;
+    if (!has_reported(mg, p)) return (struct obstacle){"no_response", member, NULL, 0};
+    if (is_own) continue;
+    if (now < p->backoff_until) return (struct obstacle){"backoff", member, NULL, p->backoff_until};
+    /* Members of one group have different views for a moment during every view change. */
+    uint64_t settled_at = p->known_since + merge_evidence_lifetime(mg);
+    if (neap_in_view(mg->layer.view, member) && now < settled_at)
+      return (struct obstacle){"view_change", member, NULL, settled_at};
+  }
+  return (struct obstacle){0};
+}
+
+/* True if `receiver` has recently acked an INFO from `sender`. Both have reported. */
+static bool has_acked(
+  const struct merge *mg, const struct neap_peer *receiver, const struct neap_peer *sender)
+{
+  if (sender->self) return neap_now(&mg->layer) < state_of(mg, receiver)->acked_until;
+  return neap_in_view(state_of(mg, sender)->acked_by, receiver);
+}
+
+/* Finds a bad link between two subgroups that have passed check_members(). */
+static struct obstacle check_links(
+  const struct merge *mg, const struct neap_view *a, const struct neap_view *b)
+{
+  for (uint32_t i = 0; i < a->count; i++) {
+    for (uint32_t k = 0; k < b->count; k++) {
+      const struct neap_peer *x = a->members[i], *y = b->members[k];
+      if (!x->generation || !y->generation) continue; /* JGroups members send no acks. */
+      if (!has_acked(mg, x, y) || !has_acked(mg, y, x))
+        return (struct obstacle){"bad_link", x, y, 0};
+    }
+  }
+  return (struct obstacle){0};
+}
+
+static struct obstacle find_obstacle(
+  const struct merge *mg, const struct neap_view *own, const struct neap_view *other)
+{
+  struct obstacle obstacle = check_members(mg, other);
+  if (!obstacle.kind) obstacle = check_members(mg, own);
+  if (!obstacle.kind) obstacle = check_links(mg, own, other);
+  if (!obstacle.kind && own->count + other->count > NEAP_MEMBERS_MAX) obstacle.kind = "too_large";
+  return obstacle;
+}
+
+/* ---- Planning ---- */
+
+/* True if the head `p` precedes this member as leader. As in JGroups, coordinators come first, in
+ * order of address. A JGroups member that is not a coordinator cannot be relied on to lead. */
+static bool precedes_self(const struct merge *mg, const struct merge_peer *p)
+{
+  bool is_coordinator = p->view->members[0] == p->peer;
+  if (is_coordinator != mg->layer.view->members[0]->self) return is_coordinator;
+  if (!is_coordinator && !p->peer->generation) return false;
+  return neap_addr_compare(&p->peer->addr, &neap_self(&mg->layer)->addr) < 0;
+}
+
+static bool is_other_head(const struct merge *mg, const struct merge_peer *p)
+{
+  return has_reported(mg, p) && merge_has_other_view(mg, p->peer, mg->layer.view) &&
+         merge_head_of(mg, p->view) == p->peer;
+}
+
+/* Adds `group` to the plan if it fits and its links to all subgroups in the plan work. */
+static void try_add(const struct merge *mg, struct neap_member_list *plan, struct neap_view *group)
+{
+  if (plan->count + group->count > plan->capacity) return;
+  for (uint32_t i = 0; i < plan->count; i += plan->entries[i].view->count)
+    if (check_links(mg, plan->entries[i].view, group).kind) return;
+  for (uint32_t i = 0; i < group->count; i++)
+    neap_member_list_add(plan, (struct neap_member_info){.peer = group->members[i], .view = group});
+}
+
+struct neap_member_list *merge_plan(const struct merge *mg)
+{
+  const struct merge_peer *p;
+  struct neap_view *own = new_subgroup(mg, mg->layer.view);
+  struct neap_member_list *plan = NULL;
+  bool is_leader = own->members[0]->self;
+  neap_each_peer (&mg->layer, p) {
+    if (!is_leader || !is_other_head(mg, p)) continue;
+    struct neap_view *other = new_subgroup(mg, p->view);
+    if (!find_obstacle(mg, own, other).kind) {
+      is_leader = !precedes_self(mg, p);
+      if (!plan) {
+        plan = neap_member_list_new(NEAP_MEMBERS_MAX);
+        try_add(mg, plan, own);
+      }
+      try_add(mg, plan, other);
+    }
+    neap_view_unref(other);
+  }
+  neap_view_unref(own);
+  if (is_leader) return plan;
+  neap_member_list_unref(plan);
+  return NULL;
+}
+
+/* ---- Diagnostics ---- */
+
+static bool same_view_id(const struct merge_peer *a, const struct merge_peer *b)
+{
+  return a->number == b->number && neap_addr_equal(&a->creator, &b->creator);
+}
+
+/* Returns the peer that stands for all those with the view id of `p`: the first that has reported,
+ * or else the first. */
+static const struct merge_peer *representative_of(
+  const struct merge *mg, const struct merge_peer *p)
+{
+  const struct merge_peer *q, *first = NULL;
+  neap_each_peer (&mg->layer, q) {
+    if (!same_view_id(p, q) || !merge_has_other_view(mg, q->peer, mg->layer.view)) continue;
+    if (has_reported(mg, q)) return q;
+    if (!first) first = q;
+  }
+  return first;
+}
+
+static void describe_subgroup(const struct merge *mg, const struct neap_view *own,
+  const struct merge_peer *p, struct neap_result *result)
+{
+  struct obstacle obstacle = {"no_response", p->peer, NULL, 0};
+  neap_result_record(result, NULL);
+  neap_result_list(result, "members");
+  if (has_reported(mg, p)) {
+    struct neap_view *other = new_subgroup(mg, p->view);
+    for (uint32_t i = 0; i < other->count; i++) neap_result_peer(result, NULL, other->members[i]);
+    obstacle = find_obstacle(mg, own, other);
+    neap_view_unref(other);
+  } else {
+    const struct merge_peer *q;
+    neap_each_peer (&mg->layer, q)
+      if (same_view_id(p, q) && merge_has_other_view(mg, q->peer, own))
+        neap_result_peer(result, NULL, q->peer);
+  }
+  neap_result_end(result);
+  if (!own->members[0]->self)
+    obstacle = (struct obstacle){"not_coordinator", own->members[0], NULL, 0};
+  if (obstacle.kind) neap_result_string(result, "obstacle", obstacle.kind);
+  if (obstacle.member) neap_result_peer(result, "member", obstacle.member);
+  if (obstacle.other) neap_result_peer(result, "other", obstacle.other);
+  if (obstacle.until)
+    neap_result_duration(result, "retry_in", obstacle.until - neap_now(&mg->layer));
+  neap_result_end(result);
+}
+
+int merge_op_subgroups(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct merge *mg = (const struct merge *)layer;
+  const struct merge_peer *p;
+  (void)argument;
+  neap_result_list(result, NULL);
+  if (!layer->view) return 0;
+  struct neap_view *own = new_subgroup(mg, layer->view);
+  neap_each_peer (layer, p)
+    if (merge_has_other_view(mg, p->peer, own) && representative_of(mg, p) == p)
+      describe_subgroup(mg, own, p, result);
+  neap_view_unref(own);
+  return 0;
+}
