@@ -29,6 +29,8 @@ function Churn:chance(percent) return self.rng:below(100) < percent end
 -- Starts a member that writes random keys. self.maps[name] is "joins" until its map is ready.
 function Churn:join(name)
   self.maps[name] = "joins"
+  -- A generator of its own keeps the writer's timing from changing the membership schedule.
+  local rng = random.new(self:between(1, 1000000))
   self.sim:spawn(function()
     local map, code, detail = neap.map("churn", { stack = "state", name = name,
       with = with(self.mode),
@@ -41,13 +43,13 @@ function Churn:join(name)
     self.maps[name] = map
     while map and self.maps[name] == map and map.channel:is_open() do
       while self.writes_paused do neap.sleep "1s" end
-      local key = "k" .. self:between(1, 60)
-      if self:chance(20) then
+      local key = "k" .. rng:below(60)
+      if rng:below(5) == 0 then
         map:remove(key)
       else
-        map:put(key, name .. self:between(1, 1000000), { rsvp = self:chance(5) or nil })
+        map:put(key, name .. rng:below(1000000), { rsvp = rng:below(20) == 0 or nil })
       end
-      neap.sleep(self:between(100, 900) .. "ms")
+      neap.sleep(100 + rng:below(800) .. "ms")
     end
   end)
 end

@@ -1,0 +1,196 @@
+-- The local copy of a replicated map: its entries, their encoding, and a hash tree over them.
+--
+-- Each key is a last-writer-wins register (Shapiro et al. 2011). An entry has these fields:
+--
+--     timestamp, writer   its version: a Lamport timestamp and an address; the larger pair wins
+--     view                number of the view in which it was written
+--     written_at          when it was written, on the local clock; sent to others as an age
+--     value               nil in a tombstone, which keeps an older put from restoring the key
+--
+-- The hash of its key assigns an entry to a leaf of the tree. The hash of a node is the sum of the
+-- hashes of the versions below it. Node 1 is the root, and the children of node n start at
+-- n * FANOUT. The tree is updated only when it is read, so a write computes no hash.
+
+local bit = require "bit"
+local keys = require "neap.base.keys"
+
+local Store = { ROOT = 1 }
+Store.__index = Store
+
+local MIN_TOMBSTONES = 1024 -- This many of the newest removals are remembered, whatever their age.
+local TOMBSTONE_TTL = 600e9 -- Time (ns) to remember a removal; far longer than failure detection.
+local FANOUT = 32
+local LEAVES = FANOUT ^ 3 -- With a million keys, a leaf has about as many entries as a node.
+local HASH_RANGE = 2 ^ 52 -- The sum of two hashes is exact in a Lua number.
+local MS = 1e6
+
+--- Creates an empty store.
+---@param world table provides the time
+---@param on_change function called as `f(key, value, previous, writer)` after each accepted entry
+---@return table store
+function Store.new(world, on_change)
+  return setmetatable({
+    world = world, on_change = on_change,
+    entries = {},
+    size = 0, -- the number of entries that have a value
+    clock = 0, -- the highest Lamport timestamp seen
+    tombstones = {}, -- the entries without a value, by key
+    removals_until_expiry = MIN_TOMBSTONES,
+    forgotten_until = -math.huge, -- the latest written_at of an expired tombstone
+    hashes = {}, -- by node; nil for an empty one
+    leaves = {}, -- by node: the hash of each key's version
+    changed = {}, -- the keys whose entries the tree does not reflect yet
+  }, Store)
+end
+
+-- ---- Hash tree ----------------------------------------------------------------------------------
+
+-- FNV-1a with a final mixing step, without which the sums of similar strings would collide.
+local function hash(text)
+  local h = 0xcbf29ce484222325ULL
+  for at = 1, #text do h = bit.bxor(h, text:byte(at)) * 0x100000001b3ULL end
+  for _ = 1, 2 do h = bit.bxor(h, bit.rshift(h, 32)) * 0x9e3779b97f4a7c15ULL end
+  return tonumber(bit.rshift(h, 12))
+end
+
+local function index_key(self, key)
+  local node, entry = LEAVES + hash(key) % LEAVES, self.entries[key]
+  local leaf = self.leaves[node] or {}
+  local version = entry and hash(("%.0f %s"):format(entry.timestamp, entry.writer))
+  local difference = (version or 0) - (leaf[key] or 0)
+  self.leaves[node], leaf[key] = leaf, version
+  while node >= Store.ROOT do
+    local sum = ((self.hashes[node] or 0) + difference) % HASH_RANGE
+    self.hashes[node] = sum ~= 0 and sum or nil
+    node = math.floor(node / FANOUT)
+  end
+end
+
+--- Brings the tree up to date.
+---@return table hashes by node; nil for a node without entries
+function Store:update_tree()
+  for key in pairs(self.changed) do index_key(self, key) end -- any order: sums commute
+  self.changed = {}
+  return self.hashes
+end
+
+--- Appends a node's non-empty children to `nodes`, or the keys of a leaf to `key_list`.
+function Store:expand(node, nodes, key_list)
+  if node >= LEAVES then
+    for _, key in ipairs(keys.sorted(self.leaves[node])) do table.insert(key_list, key) end
+    return
+  end
+  for child = node * FANOUT, (node + 1) * FANOUT - 1 do
+    if self.hashes[child] then table.insert(nodes, child) end
+  end
+end
+
+-- ---- Entries ------------------------------------------------------------------------------------
+
+local function is_newer(a, b)
+  return not b or a.timestamp > b.timestamp or (a.timestamp == b.timestamp and a.writer > b.writer)
+end
+
+--- Returns a new entry that wins over all that this store has seen. Does not store it.
+function Store:new_entry(writer, view, value)
+  self.clock = self.clock + 1
+  return { timestamp = self.clock, writer = writer, view = view, written_at = self.world:now(),
+    value = value }
+end
+
+--- Tests whether `entry` is newer than the stored entry for `key`.
+function Store:lacks(key, entry) return is_newer(entry, self.entries[key]) end
+
+--- Tests whether `entry` could be a put whose removal this store has forgotten.
+function Store:may_restore(key, entry)
+  return entry.value and not self.entries[key] and entry.written_at <= self.forgotten_until
+end
+
+--- Stores an entry unless it is outdated. Yields if `on_change` does.
+---@return boolean stored
+function Store:apply(key, entry)
+  local before = self.entries[key]
+  if not is_newer(entry, before) then return false end
+  local previous = before and before.value
+  self.clock = math.max(self.clock, entry.timestamp)
+  self.entries[key], self.changed[key] = entry, true
+  self.tombstones[key] = not entry.value and entry or nil
+  self.size = self.size + (entry.value and 1 or 0) - (previous and 1 or 0)
+  self.on_change(key, entry.value, previous, entry.writer)
+  return true
+end
+
+--- Deletes the expired tombstones. The choice does not depend on their order of arrival, so equal
+--- replicas that do this at the same time stay equal.
+function Store:expire_tombstones()
+  local tombstones, oldest = self.tombstones, self.world:now() - TOMBSTONE_TTL
+  local list = keys.sorted(tombstones)
+  local remaining = #list
+  table.sort(list, function(a, b) return is_newer(tombstones[a], tombstones[b]) end)
+  for index = MIN_TOMBSTONES + 1, #list do
+    local key = list[index]
+    if tombstones[key].written_at < oldest then
+      self.forgotten_until = math.max(self.forgotten_until, tombstones[key].written_at)
+      self.entries[key], tombstones[key], self.changed[key] = nil, nil, nil
+      index_key(self, key)
+      remaining = remaining - 1
+    end
+  end
+  self.removals_until_expiry = math.max(remaining, MIN_TOMBSTONES)
+end
+
+--- Counts a new removal, and expires tombstones whenever their number may have doubled.
+function Store:count_removal()
+  self.removals_until_expiry = self.removals_until_expiry - 1
+  if self.removals_until_expiry == 0 then self:expire_tombstones() end
+end
+
+-- ---- Encoding -----------------------------------------------------------------------------------
+
+--- Encodes an entry as "TIMESTAMP WRITER VIEW AGE_MS KEY_SIZE VALUE_SIZE\n", the key and the value.
+--- A tombstone has VALUE_SIZE -1. The age has a fixed width, so that an entry that fitted into a
+--- message once always does.
+---@param version_only? boolean omit the value
+function Store:encode(key, entry, version_only)
+  local value = not version_only and entry.value
+  return ("%.0f %s %.0f %012.0f %d %d\n%s%s"):format(entry.timestamp, entry.writer, entry.view,
+    (self.world:now() - entry.written_at) / MS, #key, value and #value or -1, key, value or "")
+end
+
+--- Iterates over the keys and entries encoded in `text`. Stops at malformed input.
+---@param at? integer position of the first entry
+function Store:decode(text, at)
+  local now = self.world:now()
+  return function()
+    local timestamp, writer, view, age, key_size, value_size, key_at =
+      text:match("^(%d+) (%S+) (%d+) (%d+) (%d+) (-?%d+)\n()", at)
+    if not timestamp or math.max(#timestamp, #view, #age) > 15 then return end
+    local value_at, size = key_at + tonumber(key_size), tonumber(value_size)
+    at = value_at + math.max(size, 0)
+    if at > #text + 1 then return end
+    return text:sub(key_at, value_at - 1), { timestamp = tonumber(timestamp), writer = writer,
+      view = tonumber(view), written_at = now - tonumber(age) * MS,
+      value = size >= 0 and text:sub(value_at, at - 1) or nil }
+  end
+end
+
+--- Encodes the store for a state transfer: a line with the age of the last forgotten removal in
+--- milliseconds ("inf" if there is none), then the entries.
+function Store:snapshot()
+  local encoded = { ("%.0f\n"):format((self.world:now() - self.forgotten_until) / MS) }
+  for _, key in ipairs(keys.sorted(self.entries)) do
+    encoded[#encoded + 1] = self:encode(key, self.entries[key])
+  end
+  return table.concat(encoded)
+end
+
+--- Applies the result of another store's `snapshot`.
+function Store:merge_snapshot(text)
+  local age, at = text:match "^(%d*)%a*\n()"
+  if not age then return end
+  local forgotten_until = self.world:now() - (tonumber(age) or math.huge) * MS
+  self.forgotten_until = math.max(self.forgotten_until, forgotten_until)
+  for key, entry in self:decode(text, at) do self:apply(key, entry) end
+end
+
+return Store

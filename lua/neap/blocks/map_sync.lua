@@ -1,0 +1,274 @@
+-- The protocol of the replicated map: multicast updates, and the reconciliation of replicas.
+--
+-- An update that was written in the current view reaches all members by multicast, or else the
+-- view changes. Any other entry may be missing somewhere, because its writer crashed or was in
+-- another partition. Such entries spread by pushes between neighbours. The coordinator's
+-- neighbours are all other members, and their only neighbour is the coordinator. A member pushes
+-- after every view, and whenever it learns of an entry that was not written in the current view.
+--
+-- A push descends the hash tree of map_store.lua where the replicas differ, so equal replicas
+-- exchange one hash:
+--
+--     request   items                  the "ack" selects
+--     sum       nodes and hashes       the nodes whose hashes differ
+--     ver       entries less values    the entries that the neighbour lacks
+--     add       entries                nothing
+--
+-- Requests are idempotent and are repeated until they are answered, because a connection reset
+-- loses unicasts. The neighbour keeps no state, so any member may fail at any step.
+--
+-- Invariant: for each entry of an earlier view, each neighbour has it or a newer one, or a push to
+-- that neighbour is running or due. Once views stop changing, all replicas therefore become equal.
+--
+-- Source: anti-entropy (Demers et al. 1987) with hash trees, as in Dynamo (DeCandia et al. 2007).
+
+local PRIVATE = require "neap.runtime.private"
+local Store = require "neap.blocks.map_store"
+local keys = require "neap.base.keys"
+
+local Sync = {}
+Sync.__index = Sync
+
+local BATCH_BYTES = 48000 -- Size limit of a request with several items; fits a datagram.
+-- Limits (ns) of the time until a request is repeated. Both are guesses.
+local MIN_RETRY, MAX_RETRY = 250e6, 30e9
+local DRAIN_TIMEOUT = 2e9 -- A leaving member gives up after this time (ns) without a reply.
+
+--- Creates the protocol's state. The caller sets the field `channel` once it has joined.
+---@return table sync
+function Sync.new(world, store)
+  return setmetatable({
+    world = world, store = store,
+    running = false,
+    view_number = 0, members = {}, -- the current view; `members` has the names by address
+    neighbours = {}, -- by address
+    neighbour_list = {},
+    last_request_id = 0,
+    deferred = {}, -- by address: the last request that arrived before Sync:start
+  }, Sync)
+end
+
+-- All messages have a header of the same size, so an entry that fitted a "put" also fits an "add".
+local function message(kind, id, text) return ("%s%06x "):format(kind, id) .. text end
+
+--- Multicasts an update; `value` is nil for a removal. Returns the results of channel:send.
+function Sync:write(key, value, options)
+  local entry = self.store:new_entry(self.channel.address, self.view_number, value)
+  return self.channel:send(message("put", 0, self.store:encode(key, entry)), options)
+end
+
+-- ---- Pushing ------------------------------------------------------------------------------------
+
+local function is_active(self, neighbour)
+  return self.neighbours[neighbour.address] == neighbour and self.channel:is_open()
+end
+
+-- Sends a request and yields until it is answered. Returns the reply, which is empty if the member
+-- has ceased to be a neighbour.
+local function request(self, neighbour, kind, text)
+  local world, start = self.world, self.world:now()
+  self.last_request_id = (self.last_request_id + 1) % 0x1000000
+  neighbour.request_id = self.last_request_id
+  while is_active(self, neighbour) do
+    neighbour.waiter = world:waiter()
+    self.channel:send(message(kind, neighbour.request_id, text), { to = neighbour.address })
+    local reply = world:wait(neighbour.waiter, neighbour.retry)
+    local retry = reply and 4 * (world:now() - start) or 2 * neighbour.retry
+    neighbour.retry = math.min(math.max(retry, MIN_RETRY), MAX_RETRY)
+    if reply then return reply end
+  end
+  return ""
+end
+
+-- Sends `encode(item)` for all items, in as many requests as needed, skipping those for which it
+-- is nil. Calls `on_selected` with the items that each reply selects.
+local function offer(self, neighbour, kind, items, encode, on_selected)
+  local at = 1
+  while at <= #items and is_active(self, neighbour) do
+    local batch, texts, size, selected = {}, {}, 0, {}
+    while at <= #items do
+      local text = encode(items[at])
+      if text then
+        if size > 0 and size + #text > BATCH_BYTES then break end
+        batch[#batch + 1], texts[#texts + 1], size = items[at], text, size + #text
+      end
+      at = at + 1
+    end
+    local reply = size > 0 and request(self, neighbour, kind, table.concat(texts)) or ""
+    for index in reply:gmatch "()1" do selected[#selected + 1] = batch[index] end
+    if on_selected then on_selected(selected) end
+  end
+end
+
+local function push_keys(self, neighbour, key_list)
+  local store = self.store
+  local function encode(key, version_only)
+    return store.entries[key] and store:encode(key, store.entries[key], version_only)
+  end
+  offer(self, neighbour, "ver", key_list, function(key) return encode(key, true) end,
+    function(lacking) offer(self, neighbour, "add", lacking, encode) end)
+end
+
+local function push_nodes(self, neighbour, nodes)
+  local hashes = self.store:update_tree()
+  local function encode(node) return hashes[node] and ("%d %.0f\n"):format(node, hashes[node]) end
+  offer(self, neighbour, "sum", nodes, encode, function(differing)
+    local children, key_list = {}, {}
+    for _, node in ipairs(differing) do self.store:expand(node, children, key_list) end
+    push_nodes(self, neighbour, children)
+    push_keys(self, neighbour, key_list)
+  end)
+end
+
+local function run_pushes(self, neighbour)
+  while neighbour.push_due do
+    neighbour.push_due = false
+    push_nodes(self, neighbour, { Store.ROOT })
+  end
+  neighbour.pushing = false
+  if self.drain_waiter then self.drain_waiter.wake(true) end
+end
+
+--- Schedules a push to each neighbour.
+---@param except? string address of a member that needs none
+function Sync:push_to_neighbours(except)
+  for _, neighbour in ipairs(self.neighbour_list) do
+    if neighbour.address ~= except then
+      if not neighbour.pushing then self.world:spawn(run_pushes, nil, self, neighbour) end
+      neighbour.push_due, neighbour.pushing = true, true
+    end
+  end
+end
+
+-- ---- Receiving ----------------------------------------------------------------------------------
+
+local function apply(self, key, entry, from)
+  if not self.store:apply(key, entry) then return end
+  local is_current = entry.view == self.view_number and self.members[entry.writer]
+  if not is_current then self:push_to_neighbours(from) end
+end
+
+local function warn_restored(self, key, from)
+  if self.warned_in_view == self.view_number then return end
+  self.warned_in_view = self.view_number
+  self.channel[PRIVATE].dispatcher:warn { peer = self.members[from],
+    text = ("map: a partition lasted longer than removals are remembered; removed keys may have "
+      .. "returned, such as %q from %s"):format(key:sub(1, 40), self.members[from] or from) }
+end
+
+-- The handlers of requests. They append "1" to `flags` for a selected item, and "0" for another.
+local answer = {}
+
+function answer.sum(self, text, flags)
+  local hashes = self.store:update_tree()
+  for line in text:gmatch "[^\n]+" do
+    local node, hash = line:match "^(%d+) (%d+)$"
+    table.insert(flags, node and hashes[tonumber(node)] ~= tonumber(hash) and "1" or "0")
+  end
+end
+
+function answer.ver(self, text, flags)
+  for key, entry in self.store:decode(text) do
+    table.insert(flags, self.store:lacks(key, entry) and "1" or "0")
+  end
+end
+
+function answer.add(self, text, _, from)
+  for key, entry in self.store:decode(text) do
+    if self.store:may_restore(key, entry) then warn_restored(self, key, from) end
+    apply(self, key, entry, from)
+  end
+end
+
+local function on_put(self, text, from)
+  for key, entry in self.store:decode(text) do
+    apply(self, key, entry, from)
+    -- Pushed tombstones do not count. Two members could otherwise expire them and push them to
+    -- each other forever.
+    if not entry.value then self.store:count_removal() end
+  end
+end
+
+local function on_reply(self, id, text, from)
+  local neighbour = self.neighbours[from]
+  if not neighbour or neighbour.request_id ~= id then return end
+  neighbour.waiter.wake(text)
+  if self.drain_waiter then self.drain_waiter.wake(true) end
+end
+
+--- Handles a message from the member with the address `from`. Ignores a malformed one.
+function Sync:on_message(body, from)
+  local kind, id, text = body:match "^(%l%l%l)(%x%x%x%x%x%x) (.*)$"
+  if kind == "put" then return on_put(self, text, from) end
+  if kind == "ack" then return on_reply(self, tonumber(id, 16), text, from) end
+  if not answer[kind] then return end
+  if self.running then
+    local flags = {}
+    answer[kind](self, text, flags, from)
+    self.channel:send(message("ack", tonumber(id, 16), table.concat(flags)), { to = from })
+  elseif self.channel and self.channel[PRIVATE].by_address[from] then
+    -- A joiner that answered now would get the whole map twice, by push and by state transfer.
+    self.deferred[from] = body
+  end
+end
+
+-- ---- Views --------------------------------------------------------------------------------------
+
+-- Replaces the set of neighbours. Pushes to those that remain continue, and the others end.
+local function set_neighbours(self, addresses)
+  local previous, previous_list = self.neighbours, self.neighbour_list
+  self.neighbours, self.neighbour_list = {}, {}
+  for index, address in ipairs(addresses) do
+    local neighbour = previous[address] or { address = address, retry = MIN_RETRY }
+    self.neighbours[address], self.neighbour_list[index] = neighbour, neighbour
+  end
+  for _, neighbour in ipairs(previous_list) do
+    if neighbour.waiter and not self.neighbours[neighbour.address] then neighbour.waiter.wake() end
+  end
+end
+
+--- Starts the pushes for the channel's current view.
+function Sync:on_view()
+  local view = self.running and self.channel:view()
+  if not view then return end
+  local addresses = view.addresses
+  self.view_number, self.members = tonumber(view.number), {}
+  for index, address in ipairs(addresses) do self.members[address] = view.members[index] end
+  local is_coordinator = addresses[1] == self.channel.address
+  set_neighbours(self, is_coordinator and { unpack(addresses, 2) } or { addresses[1] })
+  -- Tombstones that only some members have expired would count as differences. A merge, however,
+  -- needs all that are left.
+  if not view.merged then self.store:expire_tombstones() end
+  self:push_to_neighbours()
+end
+
+--- Starts pushing and answering, once the store has its initial contents.
+function Sync:start()
+  local deferred = self.deferred
+  self.running, self.deferred = true, {}
+  self:on_view()
+  for _, from in ipairs(keys.sorted(deferred)) do self:on_message(deferred[from], from) end
+end
+
+local function is_pushing(self)
+  for _, neighbour in ipairs(self.neighbour_list) do
+    if neighbour.pushing then return true end
+  end
+  return false
+end
+
+--- Yields until all pushes have finished or stalled. Returns at once if the caller cannot yield.
+function Sync:drain()
+  while self.world:can_wait() and is_pushing(self) do
+    self.drain_waiter = self.world:waiter()
+    if not self.world:wait(self.drain_waiter, DRAIN_TIMEOUT) then return end
+  end
+end
+
+--- Ends all pushes.
+function Sync:stop()
+  self.running = false
+  set_neighbours(self, {})
+end
+
+return Sync
