@@ -6,7 +6,8 @@
  * application replies when it has processed all earlier messages, or, with suspend_delivery, as
  * soon as its running callbacks have returned. The layer then sends barrier_closed. That event is
  * sent with an error if drain_timeout or max_close_time expires, and the layer that closed the
- * barrier must then open it. Opening delivers the buffered messages in order.
+ * barrier must then open it. Opening delivers the buffered messages in order. renew_barrier
+ * restarts max_close_time, so an operation that makes progress can take any time.
  *
  * Only reliable messages are buffered. They do not count as processed, so their senders' windows
  * fill. Above max_buffered_bytes, the layer sends a HOLD event that stops all of this member's
@@ -78,9 +79,9 @@ struct barrier {
 static const struct neap_attr barrier_attrs[] = {
   {NEAP_PARAM, "max_close_time", AT(max_close_time), "ns", NEAP_S(60), 0, NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time the barrier stays closed, pausing delivery. It is then reopened, and "
-           "the operation that closed it is aborted. 0 means no limit. A change applies the next "
-           "time it closes."},
+    .doc = "Maximum time the barrier stays closed, pausing delivery, while the operation that "
+           "closed it makes no progress. It is then reopened, and the operation is aborted. 0 "
+           "means no limit. A change applies the next time it closes."},
   {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Default time to wait for running message callbacks to return when the barrier "
@@ -192,6 +193,16 @@ static void close_barrier(struct barrier *b, const struct neap_close_barrier_eve
     &NEAP_EVENT(drain, .barrier_id = b->barrier_id, .suspend_delivery = b->delivery_suspended));
 }
 
+static void renew_barrier(struct barrier *b)
+{
+  if (b->max_close_time)
+    neap_timer_start(&b->layer, &b->max_close_timer, b->max_close_time);
+  else
+    neap_timer_stop(&b->max_close_timer);
+  if (b->backpressure)
+    neap_event_down(&b->layer, &NEAP_EVENT(renew_hold, .hold_id = BACKPRESSURE_HOLD));
+}
+
 static void open_barrier(struct barrier *b)
 {
   struct neap_batch new_msgs = b->new_msgs, replayed_msgs = b->replayed_msgs;
@@ -287,6 +298,9 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
     }
     close_barrier(b, &event->close_barrier);
     return NEAP_ANSWER;
+  case NEAP_EVENT_RENEW_BARRIER:
+    if (b->closed && event->renew_barrier.barrier_id == b->barrier_id) renew_barrier(b);
+    return NEAP_STOP;
   case NEAP_EVENT_OPEN_BARRIER:
     if (b->closed && event->open_barrier.barrier_id == b->barrier_id) open_barrier(b);
     return NEAP_STOP;
@@ -365,6 +379,11 @@ static int op_open(struct neap_layer *layer, const char *argument, struct neap_r
 {
   struct barrier *b = (struct barrier *)layer;
   (void)argument;
+  if (b->closed && !(b->barrier_id & MANUAL_CLOSE)) {
+    snprintf(result->error, sizeof result->error,
+      "barrier was closed by a layer, such as state_transfer, and only that layer can open it");
+    return NEAP_REFUSED;
+  }
   neap_result_uint(result, NULL, b->buffered);
   if (b->closed) open_barrier(b);
   return 0;
@@ -372,7 +391,7 @@ static int op_open(struct neap_layer *layer, const char *argument, struct neap_r
 
 static const struct neap_op barrier_ops[] = {
   {"close", "Holds incoming messages until `open` is called or max_close_time expires.", op_close},
-  {"open", "Releases the held messages and returns their number.", op_open},
+  {"open", "Releases the messages held by `close` and returns their number.", op_open},
   {0},
 };
 

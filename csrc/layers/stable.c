@@ -792,6 +792,12 @@ static void on_hold(struct stable *s, const struct neap_event *event)
   resume_voting(s);
 }
 
+static void renew_hold(struct stable *s, const struct neap_layer *origin, uint64_t id)
+{
+  for (struct hold *h = s->hold_list; h; h = h->next)
+    if (h->id == id && h->origin == origin && !h->suspends) set_expiry(s, h, s->hold_timeout);
+}
+
 /* Suspends stability rounds for `time` ns, or for max_suspend_time if `time` is 0. `origin` is the
  * requesting layer, or NULL for the `suspend` operation. Another call with the same `origin` and
  * `id` restarts the suspension. */
@@ -1114,6 +1120,9 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_REQUEST_STABLE:
     request_round(s, REQUEST_SPACE);
     return NEAP_STOP;
+  case NEAP_EVENT_RENEW_HOLD:
+    renew_hold(s, event->origin, event->renew_hold.hold_id);
+    return NEAP_PASS;
   case NEAP_EVENT_HOLD:
     on_hold(s, event);
     return NEAP_PASS;

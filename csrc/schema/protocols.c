@@ -107,8 +107,8 @@ static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const merge_ext[] = {"ack", "links", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
-static const char *const state_ext[] = {
-  "request", "digest", "chunk", "end", "refuse", "stored", "chunk_ack", "cancel", NULL};
+static const char *const state_ext[] = {"request", "digest", "chunk", "end", "refuse", "stored",
+  "chunk_ack", "cancel", "queued", "renew", NULL};
 static const char *const stream[] = {
   "state_req", "state_rsp", "state_part", "state_end", "state_ex", NULL};
 static const char *const settings[] = {

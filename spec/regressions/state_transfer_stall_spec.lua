@@ -52,14 +52,16 @@ describe("a state transfer without a timeout", function()
     end)
   end
 
-  it("warns once, naming the provider, if that has no state_transfer layer", function()
+  it("fails with a warning for each provider if none has a state_transfer layer", function()
     local g, peers = group.new {}, {}
     g:join("dee", { stack = "state" })
     g.sim:run "2s"
     state_group.serve(g, "dee")
     g.dee:on("warning", function(warning) table.insert(peers, warning.peer) end)
-    state_group.get(g, "dee")
-    g.sim:run "3min"
-    assert.same({ "ann" }, peers)
+    local result = state_group.get(g, "dee")
+    g.sim:run "4min"
+    assert.same({ "ann", "bob", "cho" }, peers)
+    assert.equal("timeout", result.code)
+    assert.matches("^cho ignored the state request", result.detail)
   end)
 end)

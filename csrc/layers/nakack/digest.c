@@ -122,6 +122,7 @@ bool nakack_replay_accept(
   if (neap_window_get(&replay->win, seqno)) return false;
   enum neap_add_result added = neap_window_add(&replay->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
+  n->replay_advanced = true;
   n->stats.buffered++;
   if (replay->nak.outstanding && !neap_seqno_after(seqno, replay->nak.highest_requested))
     replay->nak.outstanding--;
@@ -317,6 +318,8 @@ void nakack_on_transfer_progress(struct nakack *n)
   struct stream *s;
   neap_each_peer (&n->layer, s)
     if (s->is_open && s != n->own) nakack_on_progress(n, s);
+  if (n->replay_advanced) neap_event_up(&n->layer, &NEAP_EVENT(replay_progress));
+  n->replay_advanced = false;
   nakack_notify_if_caught_up(n);
 }
 

@@ -372,6 +372,7 @@ struct nakack {
    * This flag is set once the REPLAY_CAUGHT_UP event has reported that all of them were passed up,
    * so that the event is not repeated. */
   bool replay_caught_up;
+  bool replay_advanced; /* A replay_progress event is due at the end of the current batch. */
 
   struct nakack_sender sender;
   struct nakack_pacing pacing;

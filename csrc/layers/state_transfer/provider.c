@@ -11,7 +11,7 @@
  * the seqnos that it confirms in acks and stability votes. In AWAIT_APP the digest is not known
  * yet, so the hold freezes those seqnos. In READING they may advance up to the start digest.
  *
- * If the hold lasts longer than hold_timeout, the requester is told to restart. A requester that
+ * If the hold is not renewed for hold_timeout, the requester is told to restart. A requester that
  * consumes no chunk for stall_timeout is aborted if others are waiting.
  *
  * Invariant: the hold lasts from AWAIT_APP until STORED arrives or the transfer is aborted, and the
@@ -209,6 +209,25 @@ static void remove_requests(struct state_transfer *s, const struct neap_peer *pe
   s->queued = kept;
 }
 
+static void schedule_queue_notice(struct state_transfer *s)
+{
+  if (s->queued)
+    neap_timer_reduce(&s->layer, &s->queue_timer, state_keepalive_interval(s->stall_timeout));
+}
+
+/* The wait in the queue is finite, because one side aborts the current transfer if it stalls. */
+void state_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct state_transfer *s = (struct state_transfer *)layer;
+  (void)timer;
+  for (const struct request *r = s->queue; r < s->queue + s->queued; r++) {
+    struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
+    if (neap_in_view(layer->view, r->peer))
+      neap_pass_down_msg(layer, state_msg_new(s, r->peer, hdr));
+  }
+  schedule_queue_notice(s);
+}
+
 void state_provide_on_request(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
@@ -230,6 +249,7 @@ void state_provide_on_request(
     s->queue[s->queued++] =
       (struct request){neap_peer_ref(peer), hdr->view, hdr->number, hdr->mode == STATE_BARRIER};
     serve_next(s);
+    schedule_queue_notice(s);
   }
 }
 
@@ -371,6 +391,9 @@ void state_provide_on_msg(
     s->stale++;
   } else if (hdr->type == NEAP_STATE_CANCEL) {
     abort_transfer(s);
+  } else if (hdr->type == NEAP_STATE_RENEW && s->hold_id) {
+    neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
+    neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = s->hold_id));
   } else if (hdr->type == NEAP_STATE_STORED && s->provide_step >= PROVIDE_READING) {
     release_hold(s);
     if (s->provide_step == PROVIDE_ENDED) finish_request(s);

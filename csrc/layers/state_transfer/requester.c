@@ -12,8 +12,9 @@
  *
  * Before INSTALLING, the transfer is rolled back and restarted if the provider leaves, if its
  * digest expires or belongs to an older view, or if a member leaves before the replay is complete.
- * A provider that refused is skipped while there is another candidate. The transfer fails when all
- * have refused and the last refusal is permanent. The application can cancel at any step.
+ * A provider that refuses, stalls or sends a malformed digest is skipped while there is another
+ * candidate. The transfer fails when none is left, unless the last one refused only temporarily.
+ * The application can cancel at any step.
  *
  * Invariants: `provider` is set in all steps but IDLE; `rewound` is set exactly in READING and
  * INSTALLING; multicasts are buffered only while `rewound` is set. */
@@ -211,8 +212,8 @@ static void reset_fetch(struct state_transfer *s)
 {
   s->fetch_step = FETCH_IDLE;
   s->begin_sent = s->app_ready = s->rewound = s->caught_up = s->end_received = false;
-  s->bytes_consumed = 0;
-  neap_timer_stop(&s->response_timer);
+  s->bytes_delivered = s->bytes_consumed = 0;
+  neap_timer_stop(&s->progress_timer);
   neap_batch_free(&s->early_chunks);
   neap_digest_unref(s->start_digest);
   neap_digest_unref(s->end_digest);
@@ -311,7 +312,7 @@ static void send_request(struct state_transfer *s)
   s->fetch_step = FETCH_REQUESTED;
   p->last_request_sent = ++s->number;
   s->requests_sent++;
-  neap_timer_start(&s->layer, &s->response_timer, s->stall_timeout);
+  neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
   neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider,
                                   (struct neap_state_ext_hdr){.type = NEAP_STATE_REQUEST,
                                     .number = s->number,
@@ -319,16 +320,55 @@ static void send_request(struct state_transfer *s)
                                     .view = s->layer.view->number}));
 }
 
-/* Warns that the provider has not answered the state request. The transfer does not fail, because
- * the request may just be waiting in the provider's queue. */
-void state_on_response_timeout(struct neap_layer *layer, struct neap_timer *timer)
+/* Restarts the transfer with another provider. If there is none, get_state fails with `code`,
+ * unless that is NEAP_RESET, which marks the cause as temporary. */
+static void fail_over(struct state_transfer *s, int code, const char *reason)
+{
+  struct state_peer *p = neap_peer_state(&s->layer, s->provider);
+  p->declined = true;
+  if (code == NEAP_RESET || (!s->fixed_provider && first_candidate(s)))
+    restart(s, reason, code);
+  else
+    fail(s, code, reason);
+}
+
+/* Restarts every timeout that limits the transfer at this member. */
+static void record_progress(struct state_transfer *s)
+{
+  neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
+  if (s->backpressure)
+    neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = STATE_BACKPRESSURE_HOLD));
+  if (s->fetch_mode == STATE_BARRIER && s->fetch_step > FETCH_CLOSING)
+    neap_event_down(
+      &s->layer, &NEAP_EVENT(renew_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number));
+}
+
+/* True if the local application must act next, so that another provider would not help. */
+static bool awaits_application(const struct state_transfer *s)
+{
+  return s->fetch_step == FETCH_CLOSING || s->bytes_consumed < s->bytes_delivered ||
+         (s->end_received && s->caught_up);
+}
+
+static void on_provider_stalled(struct state_transfer *s)
+{
+  char name[NEAP_ADDR_TEXT], reason[NEAP_EVENT_TEXT];
+  snprintf(reason, sizeof reason,
+    s->fetch_step == FETCH_REQUESTED ? "%.36s ignored the state request; is state_transfer missing?"
+                                     : "the state transfer from %.36s has stalled",
+    neap_peer_text(s->provider, name));
+  neap_warn(&s->layer, s->provider, "%s", reason);
+  fail_over(s, NEAP_TIMEOUT, reason);
+}
+
+void state_on_progress_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)timer;
-  neap_warn(layer, s->provider,
-    "%.32s has not answered the state request: it is serving other members "
-    "or has no state_transfer layer",
-    s->provider->name);
+  if (awaits_application(s))
+    neap_timer_start(layer, timer, s->stall_timeout);
+  else
+    on_provider_stalled(s);
+  s->fetching = state_is_fetching(s);
 }
 
 /* Returns an error message if this member cannot fetch a state now, or NULL if it can. `provider`
@@ -405,10 +445,10 @@ static void prepare_rewind(struct state_transfer *s)
 static void on_start_digest(
   struct state_transfer *s, const struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
-  neap_timer_stop(&s->response_timer);
+  s->renewed_at = neap_now(&s->layer);
   s->start_digest = state_read_digest(s, m);
   if (!s->start_digest) {
-    fail(s, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
+    fail_over(s, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
     return;
   }
   s->fetch_mode = hdr->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
@@ -419,7 +459,10 @@ static void on_start_digest(
 void state_fetch_on_barrier(struct state_transfer *s, int code)
 {
   if (code < 0 && (s->fetch_step == FETCH_REWIND || s->fetch_step == FETCH_READING)) {
-    fail(s, code, "the state requester's barrier was closed for longer than max_close_time");
+    if (awaits_application(s))
+      fail(s, code, "the state requester's barrier was closed for longer than max_close_time");
+    else
+      on_provider_stalled(s);
     return;
   }
   if (s->fetch_step != FETCH_CLOSING) return;
@@ -439,6 +482,7 @@ static void deliver_chunk(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr *hdr = neap_state_ext_hdr_get(m, &s->layer);
   s->bytes_received += m->len;
+  s->bytes_delivered += m->len;
   state_notify(
     s, NEAP_EVENT(state_chunk, .request_id = s->request_id, .total_bytes = hdr->total, .msg = m));
 }
@@ -465,11 +509,23 @@ void state_fetch_on_rewound(struct state_transfer *s)
   }
   s->rewound = s->begin_sent = true;
   s->fetch_step = FETCH_READING;
+  record_progress(s);
   state_notify(
     s, NEAP_EVENT(state_begin, .request_id = s->request_id, .peer = neap_peer_ref(s->provider),
          .digest = neap_digest_ref(s->start_digest)));
   while ((m = neap_batch_pop(&s->early_chunks))) deliver_chunk(s, m);
   install_if_complete(s);
+}
+
+void state_fetch_on_replay_progress(struct state_transfer *s)
+{
+  uint64_t now = neap_now(&s->layer);
+  if (s->fetch_step != FETCH_READING) return;
+  record_progress(s);
+  if (now - s->renewed_at < state_keepalive_interval(s->hold_timeout)) return;
+  s->renewed_at = now;
+  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_RENEW, .number = s->number};
+  neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider, hdr));
 }
 
 void state_fetch_on_caught_up(struct state_transfer *s, int code)
@@ -499,6 +555,7 @@ void state_fetch_on_consumed(
   if (!s->begin_sent || event->request_id != s->request_id || event->bytes <= s->bytes_consumed)
     return;
   s->bytes_consumed = event->bytes;
+  record_progress(s);
   neap_pass_down_msg(
     &s->layer, state_msg_new(s, s->provider,
                  (struct neap_state_ext_hdr){
@@ -526,12 +583,7 @@ static void on_refusal(
   char reason[NEAP_EVENT_TEXT];
   int code = -(int)hdr->code;
   snprintf(reason, sizeof reason, "%.*s", (int)m->len, m->len ? (const char *)m->body : "");
-  struct state_peer *p = neap_peer_state(&s->layer, m->from);
-  p->declined = true;
-  if (code == NEAP_RESET || (!s->fixed_provider && first_candidate(s)))
-    restart(s, reason, code);
-  else
-    fail(s, code < 0 ? code : NEAP_REFUSED, reason);
+  fail_over(s, code < 0 ? code : NEAP_REFUSED, reason);
 }
 
 void state_fetch_on_msg(
@@ -540,6 +592,7 @@ void state_fetch_on_msg(
   bool is_current = state_is_fetching(s) && m->from == s->provider && hdr->number == s->number;
   bool reading = is_current && s->fetch_step > FETCH_REQUESTED &&
                  s->fetch_step < FETCH_INSTALLING && !s->end_received;
+  if (is_current) record_progress(s);
   if (reading && hdr->type == NEAP_STATE_CHUNK) {
     if (s->fetch_step == FETCH_READING)
       deliver_chunk(s, m);
@@ -552,10 +605,13 @@ void state_fetch_on_msg(
   } else if (reading && hdr->type == NEAP_STATE_END) {
     s->end_digest = state_read_digest(s, m);
     s->end_received = s->end_digest != NULL;
-    install_if_complete(s);
+    if (s->end_received)
+      install_if_complete(s);
+    else
+      fail_over(s, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
   } else if (is_current && s->fetch_step < FETCH_INSTALLING && hdr->type == NEAP_STATE_REFUSE) {
     on_refusal(s, m, hdr);
-  } else {
+  } else if (!is_current || hdr->type != NEAP_STATE_QUEUED) {
     s->stale++; /* The message belongs to an earlier transfer. */
   }
   neap_msg_free(m);

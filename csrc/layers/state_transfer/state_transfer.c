@@ -25,6 +25,10 @@
  * the provider closes the `barrier` layer while it takes D, and the requester closes it until the
  * state is installed.
  *
+ * No timeout limits the duration of a transfer, only the time without progress. A requester that is
+ * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the
+ * requesters that wait for their turn.
+ *
  * Chunks are not numbered, so a transfer must complete within one unicast connection. It restarts
  * if the connection is reset or expires.
  *
@@ -54,18 +58,18 @@ static const struct neap_attr state_transfer_attrs[] = {
            "next transfer."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(30), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time that the state provider prevents the purging of multicasts that are "
-           "newer than the state it sent. If the requester has not received them by then, it "
-           "must restart the transfer."},
+    .doc = "The state provider prevents the purging of multicasts that are newer than the state "
+           "it sent, until the requester has them. If the requester receives none of them for "
+           "this long, it must restart the transfer."},
   {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time to wait for the application's running message callbacks to return before the "
            "transfer fails. Used only if the `mode` parameter is `barrier`."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
     .live = NEAP_TICK,
-    .doc = "Time without progress after which a provider aborts a transfer if other requesters "
-           "are waiting. A requester that gets no response for this long raises a warning and "
-           "keeps waiting."},
+    .doc = "Time without progress after which a requester turns to the next provider, or fails "
+           "if none is left. A provider aborts a stalled transfer after this time if other "
+           "requesters are waiting."},
   {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Number of multicast bytes that the requester buffers during a transfer before it "
@@ -105,8 +109,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Number of state requests that this member refused or aborted as the provider."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "transfers",
     .doc = "Number of state transfers that this member aborted as the provider because "
-           "`hold_timeout` expired. The requester has that long to fetch the multicasts that are "
-           "newer than the state."},
+           "`hold_timeout` expired."},
   {NEAP_COUNTER, "skipped", AT(skipped), "messages",
     .doc = "Number of multicasts not delivered because the received state already includes them."},
   {NEAP_COUNTER, "replayed", AT(replayed), "messages",
@@ -196,7 +199,8 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
   (void)err;
   neap_timer_init(layer, &s->hold_timer, state_on_hold_timeout);
   neap_timer_init(layer, &s->stall_timer, state_on_stall_timeout);
-  neap_timer_init_background(layer, &s->response_timer, state_on_response_timeout);
+  neap_timer_init_background(layer, &s->progress_timer, state_on_progress_timeout);
+  neap_timer_init_background(layer, &s->queue_timer, state_on_queue_timer);
   return 0;
 }
 
@@ -213,12 +217,14 @@ static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
   case NEAP_STATE_DIGEST:
   case NEAP_STATE_CHUNK:
   case NEAP_STATE_END:
+  case NEAP_STATE_QUEUED:
   case NEAP_STATE_REFUSE:
     state_fetch_on_msg(s, m, &hdr);
     return;
   case NEAP_STATE_REQUEST:
     state_provide_on_request(s, m, &hdr);
     break;
+  case NEAP_STATE_RENEW:
   case NEAP_STATE_STORED:
   case NEAP_STATE_CHUNK_ACK:
   case NEAP_STATE_CANCEL:
@@ -303,6 +309,9 @@ static enum neap_verdict state_transfer_event(
   case NEAP_EVENT_REPLAY_BEGIN:
     state_fetch_on_rewound(s);
     break;
+  case NEAP_EVENT_REPLAY_PROGRESS:
+    state_fetch_on_replay_progress(s);
+    break;
   case NEAP_EVENT_REPLAY_END:
     s->replaying = s->aborted = false;
     break;
@@ -328,7 +337,8 @@ static void state_transfer_close(struct neap_layer *layer)
   struct state_transfer *s = (struct state_transfer *)layer;
   neap_timer_stop(&s->hold_timer);
   neap_timer_stop(&s->stall_timer);
-  neap_timer_stop(&s->response_timer);
+  neap_timer_stop(&s->progress_timer);
+  neap_timer_stop(&s->queue_timer);
   neap_batch_free(&s->early_chunks);
   neap_batch_free(&s->new_msgs);
   neap_batch_free(&s->replayed_msgs);
@@ -360,6 +370,8 @@ static void state_transfer_check(const struct neap_layer *layer)
   NEAP_ASSERT((s->rewound || !s->buffered) && (s->replaying || !s->aborted));
   NEAP_ASSERT(s->rewound == (s->fetch_step >= FETCH_READING));
   NEAP_ASSERT(!s->provider == !state_is_fetching(s));
+  NEAP_ASSERT(s->progress_timer.armed == state_is_fetching(s));
+  NEAP_ASSERT(!s->queued || s->queue_timer.armed);
   NEAP_ASSERT(!s->start_digest == (s->fetch_step <= FETCH_REQUESTED));
   NEAP_ASSERT(!s->hold_id == !s->hold_timer.armed && !s->current.peer == !s->provide_step);
   NEAP_ASSERT(!s->hold_id || s->provide_step >= PROVIDE_AWAIT_APP);

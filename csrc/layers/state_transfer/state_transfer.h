@@ -9,6 +9,7 @@
 #ifndef NEAP_LAYERS_STATE_TRANSFER_H
 #define NEAP_LAYERS_STATE_TRANSFER_H
 
+#include "base/minmax.h"
 #include "schema/protocols.h"
 #include "core/layer.h"
 
@@ -119,7 +120,8 @@ struct state_transfer {
   uint32_t number;           /* Transfer number, incremented for each request sent. */
   /* Number of the provider's view when it began to read its state and took start_digest. */
   uint64_t provider_view;
-  uint64_t bytes_consumed; /* Bytes of state that the application has processed. */
+  uint64_t bytes_delivered; /* Bytes of state passed to the application. */
+  uint64_t bytes_consumed;  /* Bytes of state that the application has processed. */
   /* The member that the state is being fetched from, or NULL. Owned reference. */
   struct neap_peer *provider;
   /* For each sender, the seqno up to which the fetched state certainly includes its multicasts. The
@@ -131,7 +133,8 @@ struct state_transfer {
   /* Chunks of state that arrived before the application was told to expect them. They are passed to
    * the application when the transfer reaches FETCH_READING. */
   struct neap_batch early_chunks;
-  struct neap_timer response_timer; /* Warns once if the provider does not respond. */
+  struct neap_timer progress_timer; /* Fires after stall_timeout without progress. */
+  uint64_t renewed_at;              /* When the digest arrived or RENEW was last sent. */
 
   /* Requester: multicasts buffered during a transfer */
   /* Multicasts that first arrived during the transfer. They wait here until the transfer ends. */
@@ -173,10 +176,11 @@ struct state_transfer {
    * includes. When the application has finished reading its state, it is replaced by a digest of
    * all multicasts that the state may include. */
   struct neap_digest *provided_digest;
-  /* Aborts the transfer if the requester takes longer than hold_timeout to fetch the multicasts
-   * that the state lacks. This limits how long senders are kept from purging them. */
+  /* Aborts the transfer if the requester receives none of the multicasts that the state lacks
+   * for hold_timeout. This limits how long a stuck transfer keeps senders from purging them. */
   struct neap_timer hold_timer;
   struct neap_timer stall_timer; /* Aborts a stalled transfer if other requesters are waiting. */
+  struct neap_timer queue_timer; /* Sends QUEUED to the waiting requesters. */
 };
 
 /* This layer sends `hold` events to delay purging, and `close_barrier` events to pause delivery. It
@@ -189,6 +193,13 @@ struct state_transfer {
 static inline bool state_is_fetching(const struct state_transfer *s)
 {
   return s->fetch_step != FETCH_IDLE;
+}
+
+/* Returns the interval between the messages that keep a peer's `timeout` from expiring. The upper
+ * limit allows for a peer whose timeout is much shorter than this member's. */
+static inline uint64_t state_keepalive_interval(uint64_t timeout)
+{
+  return neap_min(timeout / 4, NEAP_S(1));
 }
 
 /* ---- state_transfer.c ---- */
@@ -271,8 +282,12 @@ void state_fetch_on_rewound(struct state_transfer *s);
  * multicasts were no longer available; the transfer then restarts instead. */
 void state_fetch_on_caught_up(struct state_transfer *s, int code);
 
-/* Warns that the provider has not responded within stall_timeout. */
-neap_timer_fn state_on_response_timeout;
+/* Called when nakack has refetched some of the multicasts that the provider's state lacks. Asks the
+ * provider to renew its hold. */
+void state_fetch_on_replay_progress(struct state_transfer *s);
+
+/* Gives up on a provider that has kept this member waiting for stall_timeout. */
+neap_timer_fn state_on_progress_timeout;
 
 /* Takes ownership of a non-empty batch of application messages and passes them up. Multicasts are
  * buffered during a transfer, and dropped if the installed state includes them. */
@@ -330,5 +345,8 @@ void state_update_stall_timer(struct state_transfer *s);
 
 /* Timer callbacks that abort the outgoing transfer when hold_timeout or stall_timeout expires. */
 neap_timer_fn state_on_hold_timeout, state_on_stall_timeout;
+
+/* Tells the waiting requesters that their requests are still queued. */
+neap_timer_fn state_on_queue_timer;
 
 #endif

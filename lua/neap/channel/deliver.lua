@@ -57,6 +57,16 @@ function Dispatcher:call(handler, value)
   if not ok then self:report(text) end
 end
 
+--- Passes a warning to the channel's "warning" handler and to the debugging tools.
+---@param warning table `{ text, peer }`
+function Dispatcher:warn(warning)
+  local world, handler = self.world, self.handlers.warning
+  self.private.last_warning = warning
+  if world.collector then world.collector:on_warning(self.channel, warning.text) end
+  if world.repl_server then world.repl_server:warning(self.channel, warning.text) end
+  if handler then world:start(function() self:call(handler, warning) end) end
+end
+
 -- ---- Workers ------------------------------------------------------------------------------------
 
 -- Returns a new id for an invocation of the message callback. send.lua uses it to detect a callback

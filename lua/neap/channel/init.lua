@@ -277,9 +277,9 @@ end
 --- that may be both have `msg.replayed` set, and the application must detect the duplicates, for
 --- example by storing seqnos in the state.
 ---
---- If the provider fails, `abort` is called and the transfer restarts with another member, unless
---- `from` was given. A provider serves one requester at a time. A transfer that stalls for
---- state_transfer.stall_timeout causes a warning.
+--- If the provider fails, or makes no progress for state_transfer.stall_timeout, `abort` is called
+--- and the transfer restarts with another member. It fails if `from` was given or no member is
+--- left to try. A provider serves one requester at a time; waiting for a turn is not a stall.
 ---@api channel:get_state
 ---@param options? neap.StateOptions
 ---@return true|nil ok
@@ -445,14 +445,9 @@ function on_event.settings_done(channel, payload)
 end
 
 function on_event.warning(channel, payload)
-  local private = channel[PRIVATE]
   local warning = { text = ffi.string(payload.text) }
   if payload.peer ~= nil then warning.peer = message.name(payload.peer) end
-  private.last_warning = warning
-  if private.world.collector then private.world.collector:on_warning(channel, warning.text) end
-  if private.world.repl_server then private.world.repl_server:warning(channel, warning.text) end
-  local handler = private.handlers.warning
-  if handler then private.world:start(function() private.dispatcher:call(handler, warning) end) end
+  channel[PRIVATE].dispatcher:warn(warning)
 end
 
 function on_event.decision(channel, payload)

@@ -1,0 +1,98 @@
+-- The timeouts of a state transfer limit the time without progress, not its duration.
+
+local counters = require "support.counters"
+local neap = require "neap"
+local state_group = require "support.state_group"
+
+-- Makes a member write its state in 40 chunks, and sleep for `pause` after each.
+local function serve_slowly(channel, pause)
+  channel:on("state_request", function(out)
+    for at = 1, #state_group.STATE, 1000 do
+      if not out:write(state_group.STATE:sub(at, at + 999)) then return end
+      neap.sleep(pause)
+    end
+  end)
+end
+
+for _, mode in ipairs { "applied", "barrier" } do
+  describe("a state transfer in mode " .. mode, function()
+    local function new()
+      return state_group.new { with = { barrier = { max_buffered_bytes = "1kB" },
+        state_transfer = { mode = mode, max_buffered_bytes = "1kB" } } }
+    end
+
+    it("outlasts all timeouts while it makes progress or waits for its turn", function()
+      local g = new()
+      serve_slowly(g.ann, "10s")
+      local first, second = state_group.get(g, "bob"), state_group.get(g, "cho")
+      g.sim:run "1s"
+      g.ann:send(("x"):rep(5000))
+      g.sim:run "390s"
+      assert.equal(1, g.bob.stable.holds) -- The backpressure has not expired.
+      g.sim:run "410s"
+      state_group.assert_transferred(g, first)
+      state_group.assert_transferred(g, second)
+      assert.equal(0, g.bob.state_transfer.restarts + g.cho.state_transfer.restarts)
+    end)
+
+    it("outlasts hold_timeout while multicasts are being refetched", function()
+      local c = counters.new { names = { "ann", "bob", "cho" }, delivery_delay = { ann = "10ms" },
+        with = { state_transfer = { mode = mode, hold_timeout = "1s" } } }
+      c:start_sender("bob", 1500, "100us")
+      c.sim:run "300ms"
+      c.sim:set { from = "bob", to = "cho", capacity = "30KB", queue = "1MB" }
+      local result = c:get("cho", { from = "ann" })
+      c.sim:run "1500ms"
+      assert.is_nil(result.at)
+      c:quiesce "30s"
+      assert(result.ok, result.code)
+      assert.equal(0, c.members.ann.state_transfer.hold_timeouts)
+      c:check { "ann", "bob", "cho" }
+    end)
+
+    it("turns to the next provider if the first is alive but stuck", function()
+      local g = new()
+      serve_slowly(g.ann, "1h")
+      local result = state_group.get(g, "cho")
+      g.sim:run "55s"
+      assert.is_nil(result.ok)
+      state_group.assert_transferred(g, result)
+      assert.equal("bob", result.code.from)
+    end)
+
+    it("fails and names the chosen provider if that is stuck", function()
+      local g = new()
+      serve_slowly(g.ann, "1h")
+      local result = state_group.get(g, "cho", { from = "ann" })
+      g.sim:run "61s"
+      assert.same({ code = "timeout", detail = "the state transfer from ann has stalled" }, result)
+      assert.is_false(g.cho.state_transfer.fetching or g.cho.barrier.closed)
+    end)
+
+    for _, kind in ipairs { "digest", "end" } do
+      it(("turns to the next provider after a malformed %s message"):format(kind), function()
+        local g = new()
+        g.sim:stop_when { member = "cho", layer = "state_transfer", direction = "up",
+          header = "state_transfer", type = kind, times = 1 }
+        local result = state_group.get(g, "cho")
+        g.sim:run "1s"
+        g.sim:held_edit(kind == "end" and #g.sim:held() or 1, { body = "?" })
+        state_group.assert_transferred(g, result)
+        assert.equal("bob", result.code.from)
+        assert.equal(1, g.cho.state_transfer.malformed)
+      end)
+    end
+  end)
+end
+
+describe("the barrier of a state transfer", function()
+  it("cannot be opened by the application", function()
+    local g = state_group.new { with = { state_transfer = { mode = "barrier" } } }
+    serve_slowly(g.ann, "100ms")
+    local result = state_group.get(g, "bob")
+    g.sim:run "1s"
+    assert.equal("refused", (select(2, g.bob.barrier:open())))
+    assert.is_true(g.bob.barrier.closed)
+    state_group.assert_transferred(g, result)
+  end)
+end)
