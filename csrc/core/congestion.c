@@ -1,0 +1,70 @@
+/* The congestion controller; see congestion.h. */
+
+#include "core/congestion.h"
+
+#include "base/minmax.h"
+#include "core/timer.h"
+
+/* The initial window is that of RFC 9002. The minimum leaves room for two probes in flight. */
+enum { INITIAL_PACKETS = 10, MIN_PACKETS = 4 };
+
+/* Delay up to this much above the minimum RTT is attributed to the hosts instead of a queue. */
+#define HOST_DELAY NEAP_MS(1)
+/* Slow start pauses while the RTT exceeds twice its minimum by this much, so that it does not fill
+ * a deep queue (compare RFC 9406). The value is above a typical scheduler time slice. */
+#define SLOW_START_DELAY NEAP_MS(10)
+/* A minimum RTT that stays unconfirmed for this long may belong to an earlier route. A guess. */
+#define MIN_RTT_LIFETIME NEAP_S(3)
+
+void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size)
+{
+  uint64_t window = INITIAL_PACKETS * packet_size;
+  *c =
+    (struct neap_congestion){.window = window, .previous_window = window, .threshold = UINT64_MAX};
+}
+
+/* Returns value * min(1, part / whole). */
+static uint64_t scale(uint64_t value, uint64_t part, uint64_t whole)
+{
+  return part >= whole ? value : (uint64_t)((double)value * (double)part / (double)whole);
+}
+
+void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
+  const struct neap_congestion_round *round)
+{
+  if (limits->mode == NEAP_CONGESTION_OFF) return;
+  if (!c->min_rtt || round->rtt < c->min_rtt) c->min_rtt = round->rtt;
+  bool is_auto = limits->mode == NEAP_CONGESTION_AUTO;
+  bool has_queue = round->rtt > c->min_rtt + c->min_rtt / 8 + HOST_DELAY;
+  if (!has_queue) c->min_rtt_at = round->now;
+
+  uint64_t used = c->previous_window, window = c->window;
+  /* A round with little data says little about the loss rate. */
+  uint64_t sent = neap_max(round->sent, used / 2);
+  uint64_t delivered = scale(used, sent - round->lost, sent);
+  uint64_t capacity = is_auto ? scale(delivered, c->min_rtt + HOST_DELAY, round->rtt) : 0;
+  uint64_t target = capacity + capacity / 4;
+
+  if (!round->lost) {
+    if (window < c->threshold && round->rtt < 2 * c->min_rtt + SLOW_START_DELAY)
+      window = neap_min(2 * window, c->threshold);
+    else
+      window = neap_max(window, target) + limits->packet_size;
+  } else if (delivered < used / 4) {
+    /* An outage, or a much slower path. Slow start finds out which. */
+    window = neap_min(window, 2 * delivered);
+    c->threshold = used / 2;
+  } else if (is_auto && !has_queue) {
+    c->threshold = window = neap_max(used / 2, target) + limits->packet_size;
+  } else {
+    if (round->now - c->min_rtt_at > MIN_RTT_LIFETIME) {
+      c->min_rtt = round->rtt;
+      c->min_rtt_at = round->now;
+      capacity = 0; /* Halve, so that the new minimum is not measured on a full queue. */
+    }
+    c->threshold = window = neap_min(window, neap_max(used / 2, capacity));
+  }
+  if (!round->may_grow) window = neap_min(window, c->window);
+  c->previous_window = c->window;
+  c->window = neap_min(neap_max(window, MIN_PACKETS * limits->packet_size), limits->max_window);
+}

@@ -1,0 +1,463 @@
+/* Queueing, pacing and probing for the reliable layers; see pacer.h. */
+
+#include "core/pacer.h"
+
+#include "base/minmax.h"
+
+/* A burst lasts this long at the pacing rate, or has BURST_PACKETS if that is more. Shorter bursts
+ * would defeat batching, and timers are not more precise on a busy host. */
+#define BURST_TIME NEAP_MS(1)
+/* Windows sent per round trip (RFC 9002, section 7.7). */
+#define PACING_GAIN 1.25
+/* Probe timeouts. The initial one exceeds a round trip on any LAN. The maximum limits the backoff,
+ * and thus the time to resume after an outage. Receivers stagger their reports. */
+#define INITIAL_TIMEOUT NEAP_MS(10)
+#define MIN_TIMEOUT NEAP_MS(1)
+#define MAX_TIMEOUT NEAP_MS(200)
+#define TIMEOUT_PER_PATH NEAP_US(50)
+/* Data that has prompted neither a probe nor a repair for this long is taken as delivered. */
+#define QUIET_TIME NEAP_MS(100)
+/* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
+#define SILENT_TIME NEAP_MS(250)
+
+enum {
+  SILENT_TIMEOUTS = 4,
+  MAX_BACKOFF = 8,
+  BURST_PACKETS = 4,
+  PROBES_PER_WINDOW = 4,
+  /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
+   * many packets per receiver apart. */
+  PACKETS_PER_REPORT = 2,
+  /* One window of messages may wait, but at least this many bytes, so that short bursts do not
+   * block. A view waits behind them: 50 ms at 10 Mbit/s. */
+  MIN_BACKLOG = 64000,
+  /* Protocol messages up to this size are control traffic. Larger ones carry state or payloads. */
+  MAX_CONTROL_BYTES = 256,
+  /* Assumed if the transport states no packet size: UDP over Ethernet. */
+  DEFAULT_PACKET_SIZE = 1472,
+};
+
+static uint64_t excess(uint64_t a, uint64_t b)
+{
+  return a > b ? a - b : 0;
+}
+
+static uint64_t batch_size(const struct neap_batch *batch)
+{
+  return neap_pacer_size(batch->bytes, batch->count);
+}
+
+static uint64_t packet_size(const struct neap_pacer *p)
+{
+  return p->layer->stack->packet_size ? p->layer->stack->packet_size : DEFAULT_PACKET_SIZE;
+}
+
+/* ---- Paths ---- */
+
+static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
+{
+  if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
+  return neap_min(path->congestion.window, p->max_window);
+}
+
+static uint64_t preferred_probe_step(const struct neap_pacer *p)
+{
+  return PACKETS_PER_REPORT * packet_size(p) * p->path_count;
+}
+
+static bool is_silent(const struct neap_pacer *p, const struct neap_path *path)
+{
+  uint64_t waited = path->awaited_since ? neap_now(p->layer) - path->awaited_since : 0;
+  return waited > SILENT_TIME &&
+         waited > SILENT_TIME + SILENT_TIMEOUTS * neap_rtt_timeout(&path->rtt, MAX_TIMEOUT);
+}
+
+/* Restricts the pacer to what `path` allows. */
+static void follow_path(struct neap_pacer *p, const struct neap_path *path)
+{
+  uint64_t window = window_of(p, path);
+  if (path->cleared + window < p->edge) {
+    p->edge = path->cleared + window;
+    p->slowest = path;
+  }
+  p->window = neap_min(p->window, window);
+  p->rtt = neap_max(p->rtt, path->recent_rtt);
+  p->timeout = neap_max(p->timeout, neap_rtt_timeout(&path->rtt, INITIAL_TIMEOUT));
+  /* An RTT far above the minimum comes from a stall, or from a queue that can absorb bursts. */
+  uint64_t rtt = neap_min(path->recent_rtt, 2 * path->congestion.min_rtt);
+  if (rtt <= BURST_TIME || p->mode == NEAP_CONGESTION_OFF) return;
+  double ns_per_byte = (double)rtt / (PACING_GAIN * (double)window);
+  if (ns_per_byte > p->ns_per_byte) p->ns_per_byte = ns_per_byte;
+}
+
+/* Recomputes the fields that are derived from the paths. */
+static void follow_paths(struct neap_pacer *p)
+{
+  p->slowest = NULL;
+  p->edge = UINT64_MAX;
+  p->cleared = p->sent;
+  p->window = p->max_window;
+  p->rtt = 0;
+  p->timeout = MIN_TIMEOUT;
+  p->ns_per_byte = 0;
+  for (const struct neap_path *path = p->paths; path; path = path->next) {
+    p->cleared = neap_min(p->cleared, path->cleared);
+    if (!is_silent(p, path)) follow_path(p, path);
+  }
+  if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
+    for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
+  p->timeout += TIMEOUT_PER_PATH * p->path_count;
+  p->probe_step = neap_max(p->window / PROBES_PER_WINDOW, preferred_probe_step(p));
+  p->probe_step = neap_min(p->probe_step, neap_min(p->window / 2, p->max_window / 4)) + 1;
+}
+
+void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer)
+{
+  if (path->peer == peer) return;
+  if (peer) {
+    *path = (struct neap_path){.next = p->paths, .peer = peer, .cleared = p->sent};
+    neap_congestion_init(&path->congestion, packet_size(p));
+    if (!p->paths) p->probed = p->sent;
+    p->paths = path;
+    p->path_count++;
+    return;
+  }
+  struct neap_path **link = &p->paths;
+  while (*link != path) link = &(*link)->next;
+  *link = path->next;
+  *path = (struct neap_path){0};
+  p->path_count--;
+}
+
+/* ---- Probes ---- */
+
+bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m)
+{
+  if (m->len < sizeof *probe) return false;
+  struct neap_reader r = {.at = m->body, .end = m->body + m->len};
+  probe->time = neap_read_u64(&r);
+  probe->sent = neap_read_u64(&r);
+  probe->common = neap_read_u64(&r);
+  probe->rtt = neap_read_u64(&r);
+  probe->received = neap_read_u64(&r);
+  return true;
+}
+
+void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
+{
+  uint8_t body[sizeof *probe];
+  struct neap_writer w = {body, body + sizeof body, false};
+  neap_write_u64(&w, probe->time);
+  neap_write_u64(&w, probe->sent);
+  neap_write_u64(&w, probe->common);
+  neap_write_u64(&w, probe->rtt);
+  neap_write_u64(&w, probe->received);
+  neap_msg_set_body(m, body, sizeof body);
+}
+
+static uint64_t probe_timeout(const struct neap_pacer *p)
+{
+  return neap_min(p->timeout << p->backoff, MAX_TIMEOUT);
+}
+
+static void send_probe(struct neap_pacer *p)
+{
+  uint64_t now = neap_now(p->layer);
+  struct neap_msg *m = p->ops->new_probe(p);
+  neap_probe_write(
+    &(struct neap_probe){.time = now, .sent = p->sent, .common = p->common, .rtt = p->rtt}, m);
+  neap_pass_down_msg(p->layer, m);
+  for (struct neap_path *path = p->paths; path; path = path->next) {
+    if (!path->awaited_since) path->awaited_since = now;
+    path->round.window_used |= p->sent - path->cleared >= window_of(p, path) / 2;
+  }
+  p->probed = p->sent;
+  p->quiet_since = now;
+  neap_timer_start(p->layer, &p->probe_timer, probe_timeout(p));
+}
+
+static bool is_probe_due(const struct neap_pacer *p)
+{
+  return p->sent - p->probed >= p->probe_step && p->paths;
+}
+
+static bool needs_report(const struct neap_pacer *p)
+{
+  return p->paths && (neap_pacer_has_backlog(p) || p->sent - p->cleared >= p->probe_step);
+}
+
+static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_pacer *p = NEAP_CONTAINER_OF(timer, struct neap_pacer, probe_timer);
+  (void)layer;
+  if (p->backoff < MAX_BACKOFF) p->backoff++;
+  if (needs_report(p)) send_probe(p);
+}
+
+/* Stops counting the data of a slow sender as in flight, which spares the group its probes. */
+static void expire_quiet_data(struct neap_pacer *p)
+{
+  p->quiet_since = neap_now(p->layer);
+  if (needs_report(p)) return;
+  for (struct neap_path *path = p->paths; path; path = path->next) {
+    path->cleared = p->sent;
+    path->awaited_since = 0;
+  }
+  p->probed = p->sent;
+  follow_paths(p);
+}
+
+/* Gives the controller the measurements of the round that `report` ends, and starts the next. */
+static void end_round(struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report)
+{
+  uint64_t expected = report->common + path->round.direct;
+  struct neap_congestion_limits limits = {p->mode, packet_size(p), p->max_window};
+  struct neap_congestion_round round = {.now = neap_now(p->layer),
+    .sent = excess(expected, path->round.expected),
+    .rtt = path->round.rtt,
+    .may_grow = path->round.window_used || path->congestion.window < 2 * preferred_probe_step(p)};
+  /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
+  if (path->round.start && report->received >= path->round.received) {
+    uint64_t received = report->received - path->round.received + path->surplus;
+    round.lost = excess(round.sent, received);
+    path->surplus = neap_min(excess(received, round.sent), path->congestion.window);
+  }
+  neap_congestion_update(&path->congestion, &limits, &round);
+  path->recent_rtt = round.rtt;
+  path->round.start = round.now;
+  path->round.direct = path->direct;
+  path->round.expected = expected;
+  path->round.received = report->received;
+  path->round.rtt = 0;
+  path->round.window_used = false;
+}
+
+bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m)
+{
+  struct neap_probe report;
+  if (!neap_probe_read(&report, m) || report.sent > p->sent || report.common > p->common)
+    return false;
+  if (!path->peer) return true;
+  path->awaited_since = 0;
+  if (report.sent < path->cleared) return true;
+
+  uint64_t rtt = neap_max(excess(neap_now(p->layer), report.time), 1), cleared = p->cleared;
+  neap_rtt_sample(&path->rtt, rtt);
+  path->recent_rtt = neap_min(path->recent_rtt, rtt);
+  if (!path->round.rtt || rtt < path->round.rtt) path->round.rtt = rtt;
+  if (report.sent > path->cleared && report.time >= path->round.start) end_round(p, path, &report);
+  path->cleared = report.sent;
+  uint64_t edge = p->edge;
+  follow_paths(p);
+  if (p->cleared > cleared || p->edge > edge) p->backoff = 0;
+  neap_pacer_run(p);
+  return true;
+}
+
+/* ---- Sending ---- */
+
+static uint64_t burst_time(const struct neap_pacer *p)
+{
+  return neap_max(
+    BURST_TIME, (uint64_t)(p->ns_per_byte * (double)(BURST_PACKETS * packet_size(p))));
+}
+
+/* Returns the bytes that the window and the rate allow now. The last message may exceed them. */
+static inline uint64_t budget(const struct neap_pacer *p)
+{
+  uint64_t space = excess(p->edge, p->sent);
+  if (!(p->ns_per_byte > 0)) return space;
+  uint64_t time = excess(burst_time(p), excess(p->busy_until, neap_now(p->layer)));
+  return neap_min(space, (uint64_t)((double)time / p->ns_per_byte));
+}
+
+static inline void count_sent(struct neap_pacer *p, uint64_t size)
+{
+  p->sent += size;
+  if (!(p->ns_per_byte > 0)) return;
+  /* The limit keeps a rate that was derived from a stalled receiver from having a lasting effect. */
+  uint64_t time = neap_min((uint64_t)((double)size * p->ns_per_byte), NEAP_S(1));
+  p->busy_until = neap_max(p->busy_until, neap_now(p->layer)) + time;
+}
+
+void neap_pacer_count(struct neap_pacer *p, const struct neap_batch *batch)
+{
+  p->common += batch_size(batch);
+  count_sent(p, batch_size(batch));
+}
+
+static void send_repair(struct neap_pacer *p)
+{
+  struct neap_msg *m = neap_batch_pop(&p->repairs);
+  uint64_t size = neap_pacer_size(m->len, 1);
+  count_sent(p, size);
+  p->quiet_since = neap_now(p->layer);
+  /* Receivers count another member's message towards that member. */
+  if (m->from->self) {
+    struct neap_path *path = p->paths;
+    while (m->to && path && path->peer != m->to) path = path->next;
+    if (!m->to || (path && p->path_count == 1))
+      p->common += size;
+    else if (path)
+      path->direct += size;
+  }
+  neap_pass_down_msg(p->layer, m);
+}
+
+/* Transmits the first waiting message, and further ones until their size reaches `size`. */
+static void send_queued(struct neap_pacer *p, uint64_t size)
+{
+  struct neap_batch batch = {0};
+  struct neap_msg *last = p->queue.first;
+  uint32_t count = 0, bytes = 0;
+  for (;; last = last->next) {
+    count++;
+    bytes += last->len;
+    p->queued_charge -= last->charge;
+    if (!last->next || neap_pacer_size(bytes, count) >= size) break;
+  }
+  neap_batch_move_first(&p->queue, last, count, bytes, &batch);
+  neap_pacer_count(p, &batch);
+  p->ops->transmit(p, &batch);
+}
+
+static bool is_control(const struct neap_msg *m)
+{
+  return m->marks & NEAP_INTERNAL && m->len <= MAX_CONTROL_BYTES;
+}
+
+void neap_pacer_run(struct neap_pacer *p)
+{
+  for (;;) {
+    if (is_probe_due(p)) send_probe(p);
+    uint64_t size = budget(p);
+    if (size && p->repairs.first)
+      send_repair(p);
+    else if (p->queue.first && (size || is_control(p->queue.first)))
+      send_queued(p, neap_min(size, excess(p->probed + p->probe_step, p->sent)));
+    else
+      break;
+  }
+  if (neap_pacer_has_backlog(p) && p->sent < p->edge)
+    neap_timer_start(p->layer, &p->pacing_timer,
+      neap_max(excess(p->busy_until, neap_now(p->layer) + burst_time(p) / 2), BURST_TIME / 2));
+  else
+    neap_timer_stop(&p->pacing_timer);
+  if (needs_report(p))
+    neap_timer_reduce(p->layer, &p->probe_timer, probe_timeout(p));
+  else
+    neap_timer_stop(&p->probe_timer);
+  p->ops->update_gate(p);
+}
+
+static void on_pacing_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  (void)layer;
+  neap_pacer_run(NEAP_CONTAINER_OF(timer, struct neap_pacer, pacing_timer));
+}
+
+void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch)
+{
+  uint64_t size = batch_size(batch);
+  if (!p->paths) {
+    p->ops->transmit(p, batch);
+    return;
+  }
+  if (neap_now(p->layer) - p->quiet_since > QUIET_TIME + p->timeout) expire_quiet_data(p);
+  if (!neap_pacer_has_backlog(p) && size <= p->probe_step && size <= budget(p)) {
+    neap_pacer_count(p, batch);
+    p->ops->transmit(p, batch);
+    if (!is_probe_due(p) && p->sent - p->gated < p->backlog_limit / 8) return;
+  } else {
+    for (const struct neap_msg *m = batch->first; m; m = m->next) p->queued_charge += m->charge;
+    neap_batch_append(&p->queue, batch);
+  }
+  neap_pacer_run(p);
+}
+
+bool neap_pacer_accepts_repair(const struct neap_pacer *p)
+{
+  /* Without paths, all would leave in one burst, and a large burst would be lost again. */
+  if (!p->paths) return batch_size(&p->repairs) <= p->max_window / 8;
+  return batch_size(&p->repairs) < neap_max(2 * p->window, MIN_BACKLOG);
+}
+
+uint64_t neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m)
+{
+  neap_batch_push(&p->repairs, m);
+  return p->sent + batch_size(&p->repairs);
+}
+
+bool neap_pacer_is_pending(
+  const struct neap_pacer *p, const struct neap_path *path, uint64_t position)
+{
+  if (position > p->sent) return p->repairs.first != NULL;
+  /* Only trust `cleared` if a report is about to advance it. */
+  return path && path->peer && position > path->cleared && !is_silent(p, path) &&
+         (neap_pacer_has_backlog(p) || (position <= p->probed && needs_report(p)));
+}
+
+void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,
+  struct neap_gate_position limit)
+{
+  uint64_t backlog = UINT64_MAX;
+  if (p->paths) {
+    backlog = neap_min(neap_max(p->window, MIN_BACKLOG), p->max_window);
+    uint64_t space = neap_min(backlog, excess(p->max_window, p->sent - p->cleared));
+    limit.bytes = neap_min(limit.bytes, transmitted + space);
+  }
+  /* The gate wakes a sender when half of the largest space that it has seen is free. Lowering the
+   * limit makes it forget a space that will not be reached again. */
+  if (backlog < p->backlog_limit) neap_gate_set_limit(p->layer, peer, 0, 0);
+  p->backlog_limit = backlog;
+  p->gated = p->sent;
+  neap_gate_set_limit(p->layer, peer, limit.bytes, limit.messages);
+}
+
+/* ---- Lifecycle and inspection ---- */
+
+void neap_pacer_init(
+  struct neap_pacer *p, struct neap_layer *layer, const struct neap_pacer_ops *ops)
+{
+  p->layer = layer;
+  p->ops = ops;
+  neap_timer_init(layer, &p->probe_timer, on_probe_timer);
+  neap_timer_init(layer, &p->pacing_timer, on_pacing_timer);
+}
+
+void neap_pacer_configure(struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t max_window)
+{
+  p->mode = mode;
+  p->max_window = max_window;
+  follow_paths(p);
+  neap_pacer_run(p);
+}
+
+void neap_pacer_clear(struct neap_pacer *p)
+{
+  neap_batch_free(&p->queue);
+  neap_batch_free(&p->repairs);
+  p->queued_charge = 0;
+  neap_timer_stop(&p->probe_timer);
+  neap_timer_stop(&p->pacing_timer);
+}
+
+void neap_pacer_describe(
+  const struct neap_pacer *p, const struct neap_path *path, struct neap_result *result)
+{
+  if (!path->peer || (!path->round.start && !needs_report(p))) return;
+  neap_result_record(result, "congestion");
+  neap_result_uint(result, "window", window_of(p, path));
+  neap_result_uint(result, "in_flight", p->sent - path->cleared);
+  if (path->rtt.smoothed) neap_result_duration(result, "rtt", path->rtt.smoothed);
+  if (path == p->slowest && neap_pacer_has_backlog(p))
+    neap_result_uint(result, "waiting", p->queue.count + p->repairs.count);
+  neap_result_end(result);
+}
+
+void neap_pacer_check(const struct neap_pacer *p)
+{
+  NEAP_ASSERT(!neap_pacer_has_backlog(p) || p->probe_timer.armed || p->pacing_timer.armed);
+  NEAP_ASSERT(p->queue.first || !p->queued_charge);
+  NEAP_ASSERT(p->cleared <= p->sent && p->probed <= p->sent && p->common <= p->sent);
+}

@@ -1,0 +1,173 @@
+/* A pacer holds back the messages of a reliable layer until the network can take them. nakack has
+ * one for its multicasts, with a path to each receiver. unicast has one per peer, with one path.
+ *
+ *     retransmissions --+
+ *                       +--> window --> rate --> | data | PROBE | data | PROBE | --> receiver
+ *     new messages -----+      ^                                                        |
+ *                              +---------- core/congestion.h <---- REPORT --------------+
+ *
+ * After each quarter of a window, the pacer sends a probe with the time and the number of bytes
+ * sent so far. Each receiver returns it as a report, adding the number of bytes that it has
+ * received. Whatever preceded the probe has then left the network, and the difference between the
+ * counts was lost. Seqnos play no part, so retransmissions count like other data, and neither a gap
+ * nor a slow application holds the window. Probes are not subject to the window, and are repeated
+ * with backoff. A sender that uses little of its window and loses nothing sends none.
+ *
+ * Each path has its own controller, so independent losses at many receivers do not add up. The
+ * pacer follows the slowest path (compare pgmcc, Rizzo 2000). It stops waiting for a receiver that
+ * stays silent while others report, so a dead member cannot hold up a view or a retransmission.
+ * Such a receiver still blocks the application once max_window bytes are unreported.
+ *
+ * Invariant: the probe timer or the pacing timer is running whenever a message waits. */
+
+#ifndef NEAP_CORE_PACER_H
+#define NEAP_CORE_PACER_H
+
+#include "core/congestion.h"
+#include "core/layer.h"
+#include "core/rtt.h"
+
+/* The body of a probe or report: these fields in order, as 64-bit big-endian integers. */
+struct neap_probe {
+  uint64_t time;     /* The sender's clock. A receiver adds the time that it held the probe. */
+  uint64_t sent;     /* Total bytes sent before the probe. */
+  uint64_t common;   /* The part of `sent` that was addressed to all receivers. */
+  uint64_t rtt;      /* The sender's longest RTT, or 0. Receivers time their NAKs with it. */
+  uint64_t received; /* In a report: total bytes received when the probe arrived. */
+};
+
+/* The sender's state for one receiver. */
+struct neap_path {
+  struct neap_path *next;
+  struct neap_peer *peer; /* Borrowed; NULL while the path is not part of a pacer. */
+  struct neap_congestion congestion;
+  struct neap_rtt rtt;
+  uint64_t cleared;       /* The part of pacer->sent that is no longer in flight on this path. */
+  uint64_t direct;        /* Total bytes retransmitted to this receiver alone. */
+  uint64_t awaited_since; /* Time of the first probe since the last report, or 0. */
+  uint64_t recent_rtt;    /* The lowest sample since the start of the previous round, or 0. */
+  /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
+   * around probes does not keep counting as loss. */
+  uint64_t surplus;
+  /* A round ends with the first report on a probe that was sent after its start. */
+  struct {
+    uint64_t start;                      /* 0 before the first report. */
+    uint64_t direct, expected, received; /* The totals at the start. */
+    uint64_t rtt;                        /* The lowest sample. */
+    bool window_used;
+  } round;
+};
+
+struct neap_pacer;
+
+/* Callbacks into the layer that owns the pacer. */
+struct neap_pacer_ops {
+  /* Passes new messages down. Takes ownership of them. */
+  void (*transmit)(struct neap_pacer *pacer, struct neap_batch *batch);
+  /* Returns a new message with the layer's header for a probe. */
+  struct neap_msg *(*new_probe)(struct neap_pacer *pacer);
+  /* Sets the layer's limit at the send gate, with neap_pacer_set_gate(). */
+  void (*update_gate)(struct neap_pacer *pacer);
+};
+
+struct neap_pacer {
+  struct neap_layer *layer;
+  const struct neap_pacer_ops *ops;
+  enum neap_congestion_mode mode;
+  uint64_t max_window;
+  struct neap_path *paths; /* Borrowed. Without paths, nothing is held back. */
+  uint32_t path_count;
+
+  struct neap_batch queue, repairs; /* Waiting new messages and retransmissions; owned. */
+  uint64_t queued_charge;           /* Total gate charge of `queue`. */
+  uint64_t sent, common;            /* See struct neap_probe. */
+  uint64_t probed, gated;           /* `sent` at the last probe, and at the last gate update. */
+  uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
+  uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
+  uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
+  uint32_t backoff;                 /* Number of probe timeouts without progress. */
+
+  /* Derived from the paths. */
+  const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
+  uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
+  uint64_t cleared, window;        /* The lowest of any path. */
+  uint64_t rtt, timeout;           /* The highest of any path. */
+  uint64_t probe_step;             /* Bytes between probes. */
+  double ns_per_byte;              /* The inverse of the pacing rate, or 0 for no pacing. */
+
+  struct neap_timer probe_timer, pacing_timer;
+};
+
+/* Returns the size with which senders and receivers count `count` messages whose bodies total
+ * `bytes`. It includes an estimate for the headers. */
+static inline uint64_t neap_pacer_size(uint64_t bytes, uint64_t count)
+{
+  return bytes + 80 * count;
+}
+
+/* Returns true if new messages or retransmissions are waiting. */
+static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
+{
+  return p->queue.first || p->repairs.first;
+}
+
+/* Initializes a zeroed pacer. Call neap_pacer_configure() next. */
+void neap_pacer_init(
+  struct neap_pacer *p, struct neap_layer *layer, const struct neap_pacer_ops *ops);
+
+/* Frees the waiting messages and stops the timers. The pacer remains usable. */
+void neap_pacer_clear(struct neap_pacer *p);
+
+/* Starts to follow the receiver `peer` with `path`, or stops if `peer` is NULL. Does nothing if
+ * that is the case already. Call neap_pacer_configure() after the last change. */
+void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer);
+
+/* Sets the mode and the largest window, sends what they allow, and updates the gate. */
+void neap_pacer_configure(
+  struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t max_window);
+
+/* Transmits new messages in order, now or later. Takes ownership of them. A small protocol message
+ * waits only for earlier messages, not for the window. */
+void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch);
+
+/* Counts messages that the layer sends to all receivers without waiting. */
+void neap_pacer_count(struct neap_pacer *p, const struct neap_batch *batch);
+
+/* Returns false if so many retransmissions wait that further requests should be ignored. */
+bool neap_pacer_accepts_repair(const struct neap_pacer *p);
+
+/* Queues the retransmission `m` ahead of new messages, taking ownership, and returns its position
+ * for neap_pacer_is_pending(). Call neap_pacer_run() after the last one. */
+uint64_t neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m);
+
+/* Returns true if the retransmission at `position` is known to be waiting or still in flight on
+ * `path`, which may be NULL. */
+bool neap_pacer_is_pending(
+  const struct neap_pacer *p, const struct neap_path *path, uint64_t position);
+
+/* Sends as many waiting messages as the window and the rate allow. */
+void neap_pacer_run(struct neap_pacer *p);
+
+/* Processes the report in the body of `m`, from the receiver of `path`. Returns false if it is
+ * malformed. */
+bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m);
+
+/* Sets the layer's gate limit for `peer` (NULL for multicasts) to `limit`, or lower so that few
+ * messages wait. `transmitted` is the total charge of the messages that no longer wait. */
+void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,
+  struct neap_gate_position limit);
+
+/* Adds the record `congestion` to the result of an operation, if `path` is in use. */
+void neap_pacer_describe(
+  const struct neap_pacer *p, const struct neap_path *path, struct neap_result *result);
+
+/* Asserts the invariants. */
+void neap_pacer_check(const struct neap_pacer *p);
+
+/* Decodes the body of `m`. Returns false if it is not a probe or report. */
+bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m);
+
+/* Makes `probe` the body of `m`. */
+void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m);
+
+#endif
