@@ -9,7 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* How long a peer that never was a member is retained after it was last seen. This must be longer
+/* How long a peer outside the view is retained after it was last seen. This must be longer
  * than a join takes. */
 #define NONMEMBER_TIMEOUT NEAP_S(30)
 
@@ -17,8 +17,8 @@ enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX, INDEX_MIN = 64 };
 
 struct entry {
   struct neap_peer peer;
-  uint64_t last_seen; /* Time at which neap_peer_intern() last looked up this address. */
-  bool was_member;    /* The peer has been in a view, so it expires as soon as it leaves. */
+  uint64_t expires_at; /* Outside the view. Postponed by every neap_peer_intern(). */
+  bool was_member;     /* The peer was in a view at the last collection. */
 };
 
 /* Peers by slot, with a hash index by address (linear probing, at most half full). */
@@ -68,7 +68,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   struct neap_peers *peers = stack->peers;
   uint32_t *bucket = find_bucket(peers, addr);
   if (*bucket) {
-    peers->slots[*bucket - 1]->last_seen = stack->world->now;
+    peers->slots[*bucket - 1]->expires_at = stack->world->now + NONMEMBER_TIMEOUT;
     return &peers->slots[*bucket - 1]->peer;
   }
   if (addr->kind != NEAP_ADDR_UUID) return NULL;
@@ -79,7 +79,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   if (slot == PEERS_MAX) return NULL;
   struct entry *entry = calloc(1, sizeof *entry);
   NEAP_ASSERT(entry);
-  entry->last_seen = stack->world->now;
+  entry->expires_at = stack->world->now + NONMEMBER_TIMEOUT;
   entry->peer.addr = *addr;
   entry->peer.stack = stack;
   entry->peer.slot = slot;
@@ -223,7 +223,10 @@ void neap_peers_collect(struct neap_stack *stack)
       entry->was_member = true;
       continue;
     }
-    if (!entry->was_member && now - entry->last_seen < NONMEMBER_TIMEOUT) continue;
+    /* A member expires as soon as it leaves. If it is heard again, it is like any non-member. */
+    if (entry->was_member) entry->expires_at = now;
+    entry->was_member = false;
+    if (now < entry->expires_at) continue;
     bool keep = false;
     for (uint32_t i = 0; i < stack->count; i++) {
       if (is_held(stack->layers[i], s))

@@ -4,10 +4,13 @@
  * integer, its slot, which does not change with the view. Layers index per-peer state by slot.
  *
  * A peer is created when its address first appears, for example in a message or a view. It expires
- * when it has left the views of all layers or, if it never was a member, after a period of silence.
+ * when it has left the views of all layers or, if it is not a member, after a period of silence.
  * Each layer that has state for the peer then gets a `peer_gone` call. A layer can postpone that
  * call with neap_peer_hold(). The peer is freed and its slot reused once no layer holds it in this
- * way and no reference remains. */
+ * way and no reference remains.
+ *
+ * A merge can bring an address back into the view. A layer's state for it may then be new, or left
+ * over from before; see neap_view.reunited and core/archive.h. */
 
 #ifndef NEAP_CORE_PEER_H
 #define NEAP_CORE_PEER_H

@@ -352,7 +352,8 @@ enum { NEAP_RSVP_REQUEST = 1, NEAP_RSVP_BEACON = 2, NEAP_RSVP_RESPONSE = 3 };
  * lost. The destination should then request those acks again. */
 #define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
   FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery")                                       \
-  FIELD(clong, number, "request number, unique per sender and echoed in the response")
+  FIELD(clong, number, "request number, unique per sender and echoed in the response")             \
+  FIELD(clong, reunited_in, "in a response, the last view that reunited the two members, or 0")
 NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 
 /* Two-phase commit of group-wide settings. The body holds the settings table, the requested change

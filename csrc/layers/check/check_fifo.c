@@ -2,8 +2,11 @@
  *
  * The sender numbers its multicasts and its unicasts to each member, with separate counters for
  * regular and OOB messages. The receiver expects consecutive numbers for regular messages, starting
- * at the first one it sees. OOB messages may arrive in any order, but only once. Unicast numbering
- * restarts, with a new incarnation, if the destination leaves the sender's view and returns.
+ * at the first one it sees. OOB messages may arrive in any order, but only once. 
+ *
+ * The counters survive a partition, so a duplicate is always a violation. A gap is allowed only
+ * between reunited members, and only for messages sent before the sender installed the merge view.
+ * Unicast numbering restarts, with a new incarnation, if the archive has discarded the counters.
  *
  * The loss of a sender's last messages leaves no gap. The check_complete operation detects it by
  * comparing the counters of senders and receivers.
@@ -12,6 +15,7 @@
  * the oracle (debug/oracle.h). */
 
 #include "schema/protocols.h"
+#include "core/archive.h"
 #include "debug/oracle.h"
 
 static const struct neap_header check_fifo_headers[] = {
@@ -46,6 +50,8 @@ struct peer {
    * sent. */
   uint64_t incarnation;
   struct stream_state rx[STREAMS];
+  uint64_t reunited_in; /* Number of the last view that reunited the peer with this member, or 0. */
+  uint64_t sent_before[STREAMS]; /* Regular messages sent before that view. */
 };
 
 struct check_fifo {
@@ -53,6 +59,8 @@ struct check_fifo {
   uint64_t marked, checked; /* counters */
   /* Numbers of regular and of OOB multicasts sent by this member. */
   uint64_t sent, sent_oob;
+  bool has_merged;              /* This member has installed a merge view. */
+  struct neap_archive departed; /* The struct peer of former members. */
   struct neap_checker checker;
 };
 
@@ -72,13 +80,39 @@ static int check_fifo_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
+static struct peer *peer_state(struct neap_layer *layer, struct neap_peer *peer)
+{
+  struct peer *p = neap_peer_state_find(layer, peer);
+  if (p) return p;
+  p = neap_peer_state(layer, peer);
+  neap_archive_take(&((struct check_fifo *)layer)->departed, peer, p);
+  return p;
+}
+
+/* Returns true if a partition explains why the member of `layer` lacks messages that `sender`
+ * numbered below `end`. */
+static bool is_gap_allowed(
+  struct neap_layer *layer, struct neap_peer *sender, enum stream stream, uint64_t end)
+{
+  const struct neap_checker *remote = neap_checker_find(layer, &sender->addr);
+  struct neap_peer *me =
+    remote ? neap_peer_find(remote->layer->stack, &neap_self(layer)->addr) : NULL;
+  if (stream == UCAST && (!neap_in_view(layer->view, sender) ||
+                           (remote && !(me && neap_in_view(remote->layer->view, me)))))
+    return true;
+  if (!me) return ((struct check_fifo *)layer)->has_merged; /* The sender's records are gone. */
+  const struct peer *theirs = peer_state(remote->layer, me);
+  return end <= theirs->sent_before[stream] ||
+         peer_state(layer, sender)->reunited_in > theirs->reunited_in;
+}
+
 static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->flags & NEAP_NO_RELIABILITY || (m->to ? !m->to->generation : !all_neap)) continue;
-    struct peer *p = m->to ? neap_peer_state(layer, m->to) : NULL;
+    struct peer *p = m->to ? peer_state(layer, m->to) : NULL;
     uint64_t *counter = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
     if (p && !p->incarnation) p->incarnation = neap_now(layer) + 1;
     *neap_check_fifo_hdr_put(m, layer) =
@@ -110,7 +144,8 @@ static void check_regular(struct neap_layer *layer, struct stream_state *rx,
     neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu",
       name, kind, (unsigned long long)position, (unsigned long long)rx->next);
   /* Allow gaps in this member's own messages: it does not receive those sent with NO_LOOPBACK. */
-  else if (position > rx->next && !m->from->self)
+  else if (position > rx->next && !m->from->self &&
+           !is_gap_allowed(layer, m->from, m->to ? UCAST : MCAST, position))
     neap_checker_violation(layer, "%s's %s #%llu was delivered after a gap, expected #%llu", name,
       kind, (unsigned long long)position, (unsigned long long)rx->next);
   if (position >= rx->next) rx->next = position + 1;
@@ -152,7 +187,7 @@ static void check_fifo_up(struct neap_layer *layer, struct neap_batch *batch)
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     const struct neap_check_fifo_hdr *hdr = neap_check_fifo_hdr_get(m, layer);
     if (!hdr) continue;
-    struct peer *p = neap_peer_state(layer, m->from);
+    struct peer *p = peer_state(layer, m->from);
     struct stream_state *rx = &p->rx[m->to ? UCAST : MCAST];
     c->checked++;
     if (neap_oob(m))
@@ -171,19 +206,20 @@ static int op_check_complete(
   (void)argument;
   (void)result;
   for (struct neap_checker *j = NULL; (j = neap_checker_next(layer, j));) {
-    const struct neap_peer *sender = neap_peer_find(j->layer->stack, &neap_self(layer)->addr);
+    struct neap_peer *sender = neap_peer_find(j->layer->stack, &neap_self(layer)->addr);
     const struct neap_peer *receiver = neap_peer_find(layer->stack, &neap_self(j->layer)->addr);
     if (!sender || !receiver || receiver->self || !neap_in_view(layer->view, receiver) ||
         !neap_in_view(j->layer->view, sender))
       continue;
     const struct peer *remote = neap_peer_state_find(j->layer, sender);
     const struct peer *local = neap_peer_state_find(layer, receiver);
-    if (remote && remote->rx[MCAST].started && remote->rx[MCAST].next != c->sent)
+    if (remote && remote->rx[MCAST].started && remote->rx[MCAST].next != c->sent &&
+        !is_gap_allowed(j->layer, sender, MCAST, c->sent))
       neap_checker_violation(j->layer, "%s sent %llu multicasts, but #%llu was never delivered",
         neap_self(layer)->name, (unsigned long long)c->sent,
         (unsigned long long)remote->rx[MCAST].next);
     uint64_t received = remote ? remote->rx[UCAST].next : 0;
-    if (local && local->sent != received)
+    if (local && local->sent != received && !is_gap_allowed(j->layer, sender, UCAST, local->sent))
       neap_checker_violation(j->layer, "%s sent %llu unicasts, but #%llu was never delivered",
         neap_self(layer)->name, (unsigned long long)local->sent, (unsigned long long)received);
   }
@@ -198,8 +234,35 @@ static const struct neap_op check_fifo_ops[] = {
   {0},
 };
 
+static enum neap_verdict check_fifo_event(
+  struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct check_fifo *c = (struct check_fifo *)layer;
+  (void)up;
+  if (event->kind != NEAP_EVENT_VIEW) return NEAP_PASS;
+  const struct neap_view *view = event->view.view;
+  c->has_merged |= view->merged;
+  for (uint32_t i = 0; i < view->reunited_count; i++) {
+    struct peer *p = peer_state(layer, view->reunited[i]);
+    p->reunited_in = view->number;
+    p->sent_before[MCAST] = c->sent;
+    p->sent_before[UCAST] = p->sent;
+    /* Unlike a joiner, this member must not accept any number on the first multicast. */
+    p->rx[MCAST].started = true;
+    p->rx[MCAST].incarnation = 1;
+  }
+  return NEAP_PASS;
+}
+
+static void check_fifo_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
+{
+  if (layer->open)
+    neap_archive_put(&((struct check_fifo *)layer)->departed, peer, state, sizeof(struct peer));
+}
+
 static void check_fifo_close(struct neap_layer *layer)
 {
+  neap_archive_clear(&((struct check_fifo *)layer)->departed);
   neap_checker_close(&((struct check_fifo *)layer)->checker);
 }
 
@@ -217,5 +280,7 @@ const struct neap_class neap_check_fifo = {
   .open = check_fifo_open,
   .down = check_fifo_down,
   .up = check_fifo_up,
+  .event = check_fifo_event,
+  .peer_gone = check_fifo_peer_gone,
   .close = check_fifo_close,
 };

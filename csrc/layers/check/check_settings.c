@@ -24,7 +24,7 @@ struct check_settings {
   struct neap_layer layer;
   uint64_t tables_checked, changes_checked; /* counters */
   struct neap_checker checker;
-  uint64_t join_time; /* When this member got its first view; UINT64_MAX until then. */
+  uint64_t join_time; /* Time of the first view or the latest merge; UINT64_MAX before. */
   uint64_t epoch;
   struct neap_addr creator;
   char table[TABLE_BYTES];
@@ -110,7 +110,7 @@ static enum neap_verdict check_settings_event(
   if (event->kind == NEAP_EVENT_SETTINGS_REQUEST && !up)
     c->requests[c->next++ % REQUESTS_MAX] =
       (struct request){event->settings_request.request_id, neap_now(layer)};
-  if (event->kind == NEAP_EVENT_VIEW && up && c->join_time == UINT64_MAX)
+  if (event->kind == NEAP_EVENT_VIEW && up && (c->join_time == UINT64_MAX || layer->view->merged))
     c->join_time = neap_now(layer);
   if (event->kind == NEAP_EVENT_SETTINGS_CHANGED && up) check_table(c, &event->settings_changed);
   if (event->kind == NEAP_EVENT_SETTINGS_DONE && up && !event->settings_done.code &&

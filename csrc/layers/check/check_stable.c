@@ -9,6 +9,9 @@
  * may purge those multicasts or declare them stable, in either ack or nak mode. Purges are observed
  * through nakack's highest_purged gauge.
  *
+ * A sender owes nothing to the members outside its view. What it purged before a merge view, and
+ * what a member was still processing when it skipped ahead in that sender's stream, is exempt.
+ *
  * The layer belongs between stable and nakack. It reports violations to the oracle, a record that
  * all members' checkers share (debug/oracle.h). */
 
@@ -54,6 +57,7 @@ struct check_stable {
   /* Highest seqno purged from this member's send window, as of the last check. A different value in
    * nakack's gauge of the same name reveals a new purge. */
   uint64_t highest_purged;
+  uint64_t purged_before_merge; /* Highest seqno purged when members were last reunited. */
   struct neap_checker checker;
 };
 
@@ -126,7 +130,11 @@ static void check_holds(struct check_stable *c, const struct neap_layer *holder,
   const struct neap_peer *sender, uint64_t highest_purged)
 {
   char name[NEAP_ADDR_TEXT], holder_name[NEAP_ADDR_TEXT];
-  for (const struct hold *p = ((const struct check_stable *)holder)->first; p; p = p->next) {
+  const struct check_stable *h = (const struct check_stable *)holder;
+  const struct neap_checker *origin = h->first ? neap_checker_find(holder, &sender->addr) : NULL;
+  if (origin && highest_purged <= ((struct check_stable *)origin->layer)->purged_before_merge)
+    return;
+  for (const struct hold *p = h->first; p; p = p->next) {
     const struct neap_peer *remote = neap_peer_find(holder->stack, &sender->addr);
     const struct neap_digest_entry *entry =
       p->digest && remote ? neap_digest_find(p->digest, remote) : NULL;
@@ -212,6 +220,11 @@ static void check_entry(
         neap_peer_text(neap_self(remote->layer), member_name), (unsigned long long)b->seqno);
 }
 
+static void exempt_pending(struct peer *p)
+{
+  for (struct pending *b = p->pending; b; b = b->next) b->exempt = true;
+}
+
 /* Called when this member starts to fetch a state. During a state transfer, a member may ack
  * multicasts before its application has processed them. Marks the unprocessed multicasts as exempt,
  * so that the checker does not report them when they become stable. */
@@ -219,8 +232,7 @@ static void on_state_fetch(struct check_stable *c)
 {
   struct peer *p;
   c->awaiting_state = true;
-  neap_each_peer (&c->layer, p)
-    for (struct pending *b = p->pending; b; b = b->next) b->exempt = true;
+  neap_each_peer (&c->layer, p) exempt_pending(p);
 }
 
 static enum neap_verdict check_stable_event(
@@ -235,6 +247,10 @@ static enum neap_verdict check_stable_event(
     on_state_fetch(c);
   if (event->kind == NEAP_EVENT_COMMIT_DIGEST || event->kind == NEAP_EVENT_ABORT_DIGEST)
     c->awaiting_state = false;
+  if (event->kind == NEAP_EVENT_VIEW && layer->view->reunited_count && c->purged_attr)
+    c->purged_before_merge = neap_attr_get(c->purging_layer, c->purged_attr).number;
+  if (event->kind == NEAP_EVENT_SKIPPED)
+    exempt_pending(neap_peer_state(layer, event->skipped.peer));
   if (event->kind == NEAP_EVENT_HOLD) add_hold(c, event);
   if (event->kind == NEAP_EVENT_RELEASE) remove_hold(c, event->origin, event->release.hold_id);
   if (event->kind != NEAP_EVENT_STABLE || up) return NEAP_PASS;

@@ -289,14 +289,21 @@ static struct flow_peer *peer_state(struct neap_flow *f, struct neap_peer *peer)
 }
 
 /* Records whether peer `c` is in the view (`member`). A peer that joins starts with full credits in
- * both directions. A peer that leaves no longer limits this member's sends. */
+ * both directions. A peer that leaves no longer limits this member's sends.
+ *
+ * A reunited peer gets full credits even if it never left this member's view, because it will not
+ * return those for the messages that it skips. Credits owed to it are kept: it may have installed
+ * the merge view first and spent them since. */
 static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
 {
-  if (c->is_member == member) return;
+  bool reunited = neap_is_reunited(f->layer.view, c->peer);
+  if (c->is_member == member && !reunited) return;
   c->is_member = member;
+  c->backlog = 0;
   if (member) {
     c->limit = stream_of(f, c)->spent + f->credits;
-    if (c->applied) c->replenished = c->applied->bytes;
+    if (c->applied && (!reunited || c->replenished > c->applied->bytes))
+      c->replenished = c->applied->bytes;
   } else if (!f->multicast) {
     stop_timers(&c->stream);
     c->stream.gate_limit = UINT64_MAX;

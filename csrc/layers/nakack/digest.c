@@ -6,7 +6,7 @@
  *
  *     GET_DIGEST        returns the local digest
  *     SET_DIGEST        opens the streams that do not exist yet
- *     MERGE_DIGEST      also restarts the remote streams that are behind the digest
+ *     MERGE_DIGEST      also advances the streams of reunited members
  *     OVERWRITE_DIGEST  restarts every listed stream, and redelivers later local messages
  *
  * OVERWRITE_DIGEST with `replay` starts a state transfer and leaves the streams where they are. A
@@ -255,9 +255,8 @@ static void install_entry(
     return;
   }
   if (!s->is_open)
-    nakack_stream_open(n, s, entry->peer, entry->delivered);
-  else if ((overwrite && !for_state) ||
-           (kind == NEAP_EVENT_MERGE_DIGEST && neap_seqno_after(entry->delivered, s->win.hd)))
+    nakack_resume_stream(n, s, entry->peer, entry->delivered);
+  else if (overwrite && !for_state)
     restart_stream(n, s, entry->delivered);
   if ((int32_t)(entry->epoch - s->epoch) > 0) {
     s->epoch = entry->epoch;
@@ -285,7 +284,22 @@ void nakack_set_digest(
   nakack_notify_if_caught_up(n);
 }
 
-/* ---- Merges ---- */
+/* ---- Merges ----
+ *
+ * Each member contributes its highest sent seqno to the merge digest, and holds the later messages
+ * until it has installed the merge view. From then on, the missing acks of the reunited members
+ * retain them. Those that arrive at a member before the view are dropped and requested again.
+ *
+ * The stream of a reunited sender skips to the digest. Any other stream is repaired as usual. Its
+ * sender may nevertheless have purged messages, if it had excluded this member and then installed
+ * a merge view that this member missed. Only the purged messages are skipped then, with a warning.
+ *
+ * Invariant: a stream never moves backwards, even if it was closed in between. While views overlap,
+ * a member can deliver messages beyond the digest and then remove their sender before the merge. */
+
+/* A JGroups sender does not report that it has purged a message. A gap from before a merge is
+ * skipped after this time without progress, which is the default merge timeout of JGroups. */
+#define JGROUPS_REPAIR_TIMEOUT NEAP_S(5)
 
 struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id)
 {
@@ -299,6 +313,96 @@ struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id)
                           });
   nakack_hold(n, hold_id, neap_digest_ref(digest));
   return digest;
+}
+
+void nakack_archive_stream(struct nakack *n, struct stream *s)
+{
+  uint64_t position = highest_passed_up(n, s);
+  neap_archive_put(&n->departed, s->peer, &position, sizeof position);
+  nakack_stream_close(n, s);
+}
+
+void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at)
+{
+  uint64_t position = 0;
+  neap_archive_take(&n->departed, peer, &position);
+  nakack_stream_open(n, s, peer, neap_max(at, position));
+}
+
+static void notify_skipped(struct nakack *n, const struct stream *s)
+{
+  neap_event_up(
+    &n->layer, &NEAP_EVENT(skipped, .peer = neap_peer_ref(s->peer), .seqno = s->win.hd));
+}
+
+/* Gives up the undelivered messages up to `seqno`. Later ones stay in the window. */
+static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
+{
+  struct neap_window *w = &s->win;
+  if (seqno <= w->hd || !neap_seqno_after(seqno, w->hd)) return;
+  nakack_drop_copies(n, s, w->hd);
+  n->stats.buffered -= w->waiting;
+  neap_window_purge(w, seqno, true);
+  n->stats.buffered += w->waiting;
+  /* The messages that were passed up are no longer tracked, including later OOB messages. */
+  neap_receipts_close(s->receipts);
+  s->receipts = neap_receipts_new(&n->layer, s->peer, seqno);
+  for (uint64_t oob = seqno + 1; !neap_seqno_after(oob, w->high); oob++)
+    if (nakack_is_placeholder(n, w, oob)) neap_receipt_release(s->receipts, oob);
+  s->nak.unrecoverable = false;
+  s->nak.highest_known = neap_max(s->nak.highest_known, seqno);
+  notify_skipped(n, s);
+  nakack_deliver_after_skip(n, s);
+  nakack_on_window_advanced(n, s);
+  if (n->config.xmit_interval) nakack_send_naks_now(n, s);
+  nakack_on_progress(n, s);
+}
+
+void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
+{
+  char name[NEAP_ADDR_TEXT];
+  if (low <= s->win.hd || low > s->merge_seqno) return;
+  neap_warn(&n->layer, s->peer,
+    "skipped multicasts %llu..%llu, which %.32s purged before the groups merged",
+    (unsigned long long)(s->win.hd + 1), (unsigned long long)low, neap_peer_text(s->peer, name));
+  skip_to(n, s, low);
+}
+
+/* Starts the timeout for the messages from before a merge, if a JGroups sender still owes any. */
+static void await_jgroups_repair(struct nakack *n, struct stream *s)
+{
+  if (s->peer->generation || s->win.hd >= s->merge_seqno) return;
+  s->merge_progress = s->win.hd;
+  neap_timer_start(&n->layer, &s->merge_timer, JGROUPS_REPAIR_TIMEOUT);
+}
+
+void nakack_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct nakack *n = (struct nakack *)layer;
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, merge_timer);
+  if (s->win.hd == s->merge_progress && !s->backpressured)
+    nakack_skip_purged(n, s, s->merge_seqno);
+  else
+    await_jgroups_repair(n, s);
+}
+
+void nakack_merge_digest(
+  struct nakack *n, const struct neap_digest *digest, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < digest->count; i++) {
+    const struct neap_digest_entry *entry = &digest->entries[i];
+    if (entry->peer->self || !neap_in_view(view, entry->peer)) continue;
+    struct stream *s = neap_peer_state(&n->layer, entry->peer);
+    if (!s->is_open) {
+      nakack_resume_stream(n, s, entry->peer, entry->delivered);
+      notify_skipped(n, s);
+    } else if (neap_is_reunited(view, entry->peer)) {
+      skip_to(n, s, entry->delivered);
+    }
+    s->merge_seqno = entry->delivered;
+    install_entry(n, entry, NEAP_EVENT_SET_DIGEST, false);
+    await_jgroups_repair(n, s);
+  }
 }
 
 /* ---- State transfer ---- */

@@ -271,6 +271,7 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   neap_timer_init(&n->layer, &s->nak.gap_timer, nakack_on_gap_timer);
   neap_timer_init(&n->layer, &s->nak.retry_timer, nakack_on_retry_timer);
   neap_timer_init(&n->layer, &s->ack.timer, nakack_on_ack_timer);
+  neap_timer_init(&n->layer, &s->merge_timer, nakack_on_merge_timer);
 }
 
 void nakack_stream_close(struct nakack *n, struct stream *s)
@@ -282,6 +283,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   neap_timer_stop(&s->nak.gap_timer);
   neap_timer_stop(&s->nak.retry_timer);
   neap_timer_stop(&s->ack.timer);
+  neap_timer_stop(&s->merge_timer);
   neap_window_deinit(&s->win);
   /* `receipts` is NULL in a temporary stream that redelivered messages for a completed state
    * transfer. nakack_end_replay() has passed ownership of it to the sender's regular stream. */
@@ -409,19 +411,20 @@ static void close_departed_streams(struct nakack *n, const struct neap_view *vie
 {
   struct stream *s;
   neap_each_peer (&n->layer, s)
-    if (s->is_open && s != n->own && !neap_in_view(view, s->peer)) nakack_stream_close(n, s);
+    if (s->is_open && s != n->own && !neap_in_view(view, s->peer)) nakack_archive_stream(n, s);
 }
 
-/* Registers a member of the new view. Returns true if it is another member that has just joined.
- * Opens the receive window for its multicasts at first_seqno, unless the window is already open. */
+/* Registers a member of the new view. Returns true if it is another member that has just joined or
+ * is reunited. Opens the receive window for its multicasts, unless a digest has done so. */
 static bool add_member(struct nakack *n, struct neap_peer *peer)
 {
   struct stream *s = neap_peer_state(&n->layer, peer);
   if (s == n->own) return false;
-  if (!s->is_open) nakack_stream_open(n, s, peer, 0);
+  if (!s->is_open) nakack_resume_stream(n, s, peer, 0);
   s->nak.unrecoverable = false;
   nakack_schedule_nak(n, s, false);
-  if (s->remote.in_view) return false;
+  if (s->remote.in_view && !neap_is_reunited(n->layer.view, peer)) return false;
+  s->remote.has_acked = false;
   s->remote.in_view = true;
   s->remote.highest_received =
     n->own->win.high; /* Earlier multicasts do not count as in transit to the joiner. */
@@ -438,6 +441,7 @@ static void on_view(struct nakack *n, const struct neap_view *view)
   nakack_update_mode_change(n);
   send_pending_mode(n);
   if (joined) nakack_announce_to_joiners(n);
+  if (view->merged) nakack_restart_announcements(n); /* They backed off during the partition. */
   nakack_update_announce_timer(n);
   nakack_notify_if_caught_up(n);
   if (n->receiver.early.first) nakack_receive_early(n);
@@ -616,7 +620,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     event->prepare_merge.digest = nakack_prepare_merge(n, event->prepare_merge.hold_id);
     return NEAP_ANSWER;
   case NEAP_EVENT_MERGE_DIGEST:
-    nakack_set_digest(n, event->kind, event->merge_digest.digest, false);
+    nakack_merge_digest(n, event->merge_digest.digest, event->merge_digest.view);
     return NEAP_STOP;
   case NEAP_EVENT_OVERWRITE_DIGEST:
     nakack_set_digest(
@@ -708,6 +712,7 @@ static void nakack_close(struct neap_layer *layer)
   neap_batch_free(&n->receiver.early);
   for (unsigned i = 0; i < n->hold_capacity; i++)
     if (n->holds[i].digest) neap_digest_unref(n->holds[i].digest);
+  neap_archive_clear(&n->departed);
   free(n->holds);
   n->holds = NULL;
   n->hold_capacity = 0;

@@ -14,6 +14,7 @@
 
 #include "base/minmax.h"
 #include "base/seqno.h"
+#include "core/archive.h"
 #include "core/layer.h"
 #include "core/window.h"
 #include "schema/protocols.h"
@@ -210,6 +211,11 @@ struct stream {
   /* Last seqno that must be delivered a second time because a transferred state lacks it. */
   uint64_t replay_last;
 
+  /* The sender's entry in the latest merge digest. Purged messages up to it may be skipped. */
+  uint64_t merge_seqno;
+  struct neap_timer merge_timer; /* Skips those messages if the sender runs JGroups. */
+  uint64_t merge_progress;       /* win.hd when merge_timer was started. */
+
   struct ack_state ack;
   struct remote_receiver remote;
   struct nak_state nak;
@@ -383,6 +389,7 @@ struct nakack {
    * array is owned and grows on demand. */
   struct hold *holds;
   uint32_t hold_capacity;
+  struct neap_archive departed; /* The highest seqno passed up from each former member. */
   struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
 
@@ -524,6 +531,9 @@ void nakack_receive(struct nakack *n, struct neap_batch *batch);
  * or dropped as if it had just arrived. Called when the first view is installed. */
 void nakack_receive_early(struct nakack *n);
 
+/* Passes up the buffered messages that are next in order after a gap was skipped. */
+void nakack_deliver_after_skip(struct nakack *n, struct stream *s);
+
 /* Sends a STORED event, which tells the rsvp layer that the synchronous message `m` has arrived.
  * `in_order` is true if no earlier message is missing. `is_new` is true if this is the first such
  * event for `m`. */
@@ -615,7 +625,6 @@ struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member
 /* Adjusts the receive windows to a digest. `kind` is one of:
  *
  *     NEAP_EVENT_SET_DIGEST        creates the windows that do not exist yet
- *     NEAP_EVENT_MERGE_DIGEST      also advances the windows that are behind the digest
  *     NEAP_EVENT_OVERWRITE_DIGEST  restarts delivery after the seqnos of the digest
  *
  * With `for_state`, the digest describes an application state that is about to arrive. The
@@ -626,6 +635,22 @@ void nakack_set_digest(
 /* Returns a new digest with this member's entry for a merge, and retains the multicasts that follow
  * it until nakack_release() is called with `hold_id`. The caller owns the digest. */
 struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id);
+
+/* Opens or advances the streams of the members that the merge view `view` reunites. */
+void nakack_merge_digest(
+  struct nakack *n, const struct neap_digest *digest, const struct neap_view *view);
+
+/* Closes the stream of a member that has left, and remembers how far it was delivered. */
+void nakack_archive_stream(struct nakack *n, struct stream *s);
+
+/* Like nakack_stream_open(), but never starts before the position of an archived stream. */
+void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
+
+/* Skips the missing messages up to `low`, with a warning, if all were sent before a merge. */
+void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
+
+/* Timer callback that skips the messages that a JGroups sender fails to resend after a merge. */
+neap_timer_fn nakack_on_merge_timer;
 
 /* Returns true if this member can serve a state request: it is not fetching a state itself, and its
  * application has processed every message that it has confirmed in an ack or digest. */

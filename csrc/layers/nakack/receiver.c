@@ -157,8 +157,10 @@ static void trim_copies(struct nakack *n, struct stream *s)
     nakack_drop_copies(n, s, w->low + 1);
 }
 
-/* Moves the stream's buffered messages that are next in order to `out`, up to the first gap. */
-static void deliver_buffered(struct nakack *n, struct stream *s, struct neap_batch *out)
+/* Moves the stream's buffered messages that are next in order to `out`, up to the first gap.
+ * `first_is_new` is true if the first of them has just arrived. */
+static void deliver_buffered(
+  struct nakack *n, struct stream *s, bool first_is_new, struct neap_batch *out)
 {
   struct neap_window *w = &s->win;
   struct neap_msg *m;
@@ -167,7 +169,7 @@ static void deliver_buffered(struct nakack *n, struct stream *s, struct neap_bat
   while ((m = keep ? neap_window_next(w, true) : neap_window_pop(w))) {
     n->stats.buffered--;
     if (keep) m = retain_copy(n, s, m);
-    notify_if_rsvp(n, m, true, w->hd == before + 1);
+    notify_if_rsvp(n, m, true, first_is_new && w->hd == before + 1);
     deliver(n, s, m, out);
   }
   if (keep) trim_copies(n, s);
@@ -214,6 +216,14 @@ static void notify_backlog(struct nakack *n, struct stream *s)
   neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = bytes));
 }
 
+void nakack_deliver_after_skip(struct nakack *n, struct stream *s)
+{
+  struct neap_batch out = {0};
+  deliver_buffered(n, s, false, &out);
+  neap_pass_up(&n->layer, &out);
+  notify_backlog(n, s);
+}
+
 /* Returns true if a message is too far ahead to accept: more than two send windows beyond a gap, or
  * so far ahead of the application that s->receipts cannot track it. */
 static bool is_out_of_window(
@@ -258,7 +268,7 @@ static void on_data(
       if (seqno != w->hd + 1) notify_if_rsvp(n, m, false, true);
     }
     if (seqno == w->hd + 1)
-      deliver_buffered(n, s, out);
+      deliver_buffered(n, s, true, out);
     else
       nakack_learn_seqno(n, s, seqno, false);
     if (s->nak.repair_start) nakack_sample_repair_time(n, s);
@@ -336,6 +346,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
   const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
 
   if (!hdr && has_header(n, m, NAKACK_EXT_HDR)) {
+    neap_pass_up(&n->layer, out); /* The notice can release messages that follow these. */
     on_purge_notice(n, s, m);
   } else if (!hdr) {
     neap_batch_push(out, m); /* Unicasts and unreliable multicasts pass through. */

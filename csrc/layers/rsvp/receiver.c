@@ -18,6 +18,10 @@
  * this member began to receive. The beacon is acked unless the application is still processing the
  * request. A beacon that is stored behind a gap can only cause an earlier ack to be repeated.
  *
+ * A merge skips messages of a reunited sender, which may not have installed the merge view yet.
+ * Acks therefore carry the number of that view, and do not confirm a request from an earlier one.
+ * Without the extension header this is impossible, so such a sender's beacons are not acked.
+ *
  * During a state transfer, the receive windows are ahead of the application's state. Acks that rely
  * on their position are DEFERRED until the transfer commits or aborts. An abort restores the
  * previous positions, so no message is skipped.
@@ -127,18 +131,20 @@ static void add_record(
 
 static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct request_info *info)
 {
+  struct peer *p = neap_peer_state(&r->layer, peer);
+  struct neap_rsvp_ext_hdr ext = {
+    .ack_on = info->ack_on, .number = info->number, .reunited_in = p->reunited_in};
   if (peer->self) { /* A local ack needs no message. */
-    neap_rsvp_record_ack(r, peer, info->id, info->has_ext, info->number);
+    neap_rsvp_record_ack(r, peer, info->id, info->has_ext ? &ext : NULL);
     return;
   }
-  if (!neap_in_view(r->layer.view, peer)) return;
+  p->ack_withheld = !neap_in_view(r->layer.view, peer);
+  if (p->ack_withheld) return;
   struct neap_msg *m =
     neap_msg_new_internal(&r->layer, peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_RSVP);
   *neap_rsvp_hdr_put(m, &r->layer) =
     (struct neap_rsvp_hdr){.type = NEAP_RSVP_RESPONSE, .id = (int16_t)info->id};
-  if (info->has_ext)
-    *neap_rsvp_ext_hdr_put(m, &r->layer) =
-      (struct neap_rsvp_ext_hdr){.ack_on = info->ack_on, .number = info->number};
+  if (info->has_ext) *neap_rsvp_ext_hdr_put(m, &r->layer) = ext;
   r->acks_sent++;
   neap_pass_down_msg(&r->layer, m);
 }
@@ -232,6 +238,7 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m)
   if (m->from->self || !parse_request(r, m, NEAP_RSVP_BEACON, &info)) return;
   struct peer *p = neap_peer_state_find(&r->layer, m->from);
   if (find_record(p, info.id, info.number, PROCESSING | DEFERRED)) return;
+  if (p && p->reunited_in && !info.has_ext) return;
   struct ack_record *record = find_record(p, info.id, info.number, ACKED_EARLY | OOB_DELIVERED);
   if (record) free_record(r, p, record);
   r->beacons_acked++;
@@ -240,9 +247,17 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m)
 
 /* ---- Views and state transfer ---- */
 
-void neap_rsvp_prune_records(struct rsvp *r)
+void neap_rsvp_receiver_on_view(struct rsvp *r)
 {
+  const struct neap_view *view = r->layer.view;
   struct peer *p;
+  for (uint32_t i = 0; i < view->reunited_count; i++) {
+    p = neap_peer_state(&r->layer, view->reunited[i]);
+    p->reunited_in = view->number;
+    free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED, UINT32_MAX);
+    /* The peer may have installed this view first, and sent a request in it. */
+    if (p->ack_withheld) neap_rsvp_report_ack_loss(r, view->reunited[i]);
+  }
   neap_each_peer (&r->layer, p)
     if (p->peer && !neap_in_view(r->layer.view, p->peer))
       free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED | DEFERRED, UINT32_MAX);

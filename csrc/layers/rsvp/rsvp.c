@@ -151,7 +151,7 @@ static bool handle_control(struct rsvp *r, struct neap_msg *m)
     neap_rsvp_on_beacon(r, m);
   } else if (hdr && hdr->type == NEAP_RSVP_RESPONSE) {
     r->acks_received++;
-    neap_rsvp_record_ack(r, m->from, (uint16_t)hdr->id, ext != NULL, ext ? ext->number : 0);
+    neap_rsvp_record_ack(r, m->from, (uint16_t)hdr->id, ext);
   } else {
     return false;
   }
@@ -215,7 +215,7 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
   case NEAP_EVENT_VIEW:
     forward_first(&r->layer, event);
     neap_rsvp_on_view(r);
-    neap_rsvp_prune_records(r);
+    neap_rsvp_receiver_on_view(r);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
     if (r->release_on_suspect) neap_rsvp_release_target(r, event->suspect.peer, LEFT);

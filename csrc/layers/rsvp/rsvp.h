@@ -29,7 +29,8 @@ enum {
 /* ---- Sender state ---- */
 
 /* Whether a receiver's ack is still awaited, and if not, why. LEFT means that the receiver left the
- * view or was suspected. SPLIT means that a merge produced a view without the receiver. */
+ * view or was suspected. SPLIT means that a merge view omits the receiver or reunites it with this
+ * member, in which case the receiver may have skipped the message. */
 enum target_state { WAITING, ACKED, LEFT, SPLIT };
 
 /* A member that is expected to ack a request. */
@@ -52,7 +53,8 @@ struct request {
   /* Identifies this synchronous send to Neap receivers. Unlike the 16-bit id in the JGroups header,
    * it is never reused. */
   uint64_t number;
-  uint64_t seqno; /* Assigned to the message by the reliability layer; 0 if unknown. */
+  uint64_t seqno;       /* Assigned to the message by the reliability layer; 0 if unknown. */
+  uint64_t view_number; /* The view from which the targets were taken. */
   uint64_t started_at;
   uint64_t deadline;  /* Time at which the request fails; 0 for no timeout. */
   uint64_t beacon_at; /* Time of the next beacon (reminder to ack); 0 if disabled. */
@@ -116,6 +118,8 @@ struct peer {
   /* Number of the peer's messages that were acked while still buffered in a lower layer (records in
    * state ACKED_EARLY). */
   uint32_t early_acks;
+  uint64_t reunited_in; /* Number of the last view that reunited the peer with this member, or 0. */
+  bool ack_withheld;    /* An ack was not sent because the peer was outside the view. */
 };
 
 struct rsvp {
@@ -158,14 +162,14 @@ void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
  * multicasts from this member. The result is sent down to gms in a `synced` event. */
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
 /* Records an ack from `peer` for the synchronous send `id`, or counts it as stale if no send waits
- * for it. The 16-bit ids are reused, so an ack with Neap's extension header (`has_ext`) must also
+ * for it. The 16-bit ids are reused, so an ack with Neap's extension header (`ext`, or NULL) must also
  * match the send's 64-bit `number`. */
 void neap_rsvp_record_ack(
-  struct rsvp *r, struct neap_peer *peer, uint16_t id, bool has_ext, uint64_t number);
+  struct rsvp *r, struct neap_peer *peer, uint16_t id, const struct neap_rsvp_ext_hdr *ext);
 /* Returns the point at which this member's own synchronous send `id` is to be acked (enum
  * neap_ack_on). Returns the layer's `ack_on` parameter if no send has that id. */
 uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id);
-/* Stops waiting for acks from members that are not in the layer's current view. */
+/* Stops waiting for acks from members that the layer's current view omits or reunites. */
 void neap_rsvp_on_view(struct rsvp *r);
 /* Stops waiting for acks from `peer`, and finishes the requests that waited for no other member.
  * `state` (enum target_state) is reported as the reason for the missing ack. */
@@ -174,6 +178,8 @@ void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsi
  * Fails the synchronous unicasts to the peer. Also tells the peer that acks from this member may
  * have been lost, so that the peer asks for them again. */
 void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer);
+/* Asks `peer`, if it is a Neap member, to request the acks that it is missing again. */
+void neap_rsvp_report_ack_loss(struct rsvp *r, struct neap_peer *peer);
 /* Called when `peer` reports that its acks may have been lost. For each synchronous send that still
  * waits for `peer`, schedules an immediate reminder to ack, unless reminders are disabled. */
 void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer);
@@ -218,9 +224,9 @@ void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event 
 /* Answers a beacon (the sender's reminder to ack) with an ack, unless the original message is still
  * waiting for the application or for a state transfer. */
 void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
-/* Frees the records that track acks for RSVP messages from senders outside the view. Keeps the
- * records of messages that the application is still processing. */
-void neap_rsvp_prune_records(struct rsvp *r);
+/* Frees the records that track acks for RSVP messages from senders that a new view omits or
+ * reunites. Keeps the records of messages that the application is still processing. */
+void neap_rsvp_receiver_on_view(struct rsvp *r);
 /* Call with true when a state transfer moves the receive windows, and with false when the transfer
  * ends. In between, acks that confirm a message's arrival are postponed. The call with false sends
  * them. */

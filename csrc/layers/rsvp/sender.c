@@ -171,13 +171,13 @@ static struct target *find_waiting_target(const struct request *req, const struc
 }
 
 void neap_rsvp_record_ack(
-  struct rsvp *r, struct neap_peer *peer, uint16_t id, bool has_ext, uint64_t number)
+  struct rsvp *r, struct neap_peer *peer, uint16_t id, const struct neap_rsvp_ext_hdr *ext)
 {
   struct request *req = find_by_id(r, id);
   struct target *t = req && req->in_flight ? find_waiting_target(req, peer) : NULL;
-  bool matches = t && (has_ext ? number == req->number : req->id_only);
+  bool matches = t && (ext ? ext->number == req->number : req->id_only);
   if (matches)
-    resolve_target(r, req, t, ACKED);
+    resolve_target(r, req, t, ext && ext->reunited_in > req->view_number ? SPLIT : ACKED);
   else
     r->stale++; /* A duplicate ack, or an ack for a finished request. */
 }
@@ -205,7 +205,11 @@ void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
       expedite_beacon(r, req);
     }
   }
-  /* The reset may also have discarded our acks; ask the peer to request them again. */
+  neap_rsvp_report_ack_loss(r, peer); /* The reset may also have discarded our acks. */
+}
+
+void neap_rsvp_report_ack_loss(struct rsvp *r, struct neap_peer *peer)
+{
   if (peer->self || !peer->generation || !neap_in_view(r->layer.view, peer)) return;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_OOB);
   *neap_rsvp_ext_hdr_put(m, &r->layer) = (struct neap_rsvp_ext_hdr){.number = 0};
@@ -266,6 +270,7 @@ static void set_targets(
   struct request *req, const struct neap_view *view, struct neap_peer *to, bool without_self)
 {
   req->to = neap_peer_ref(to);
+  req->view_number = view ? view->number : 0;
   req->targets = calloc(to || !view ? 1 : view->count, sizeof *req->targets);
   NEAP_ASSERT(req->targets);
   if (to && !(to->self && without_self)) add_target(req, to);
@@ -367,7 +372,9 @@ void neap_rsvp_on_view(struct rsvp *r)
     for (uint32_t i = 0; unvisited; i++) {
       if (req->targets[i].state != WAITING) continue;
       unvisited--;
-      if (!neap_in_view(view, req->targets[i].peer))
+      const struct neap_peer *peer = req->targets[i].peer;
+      if (!neap_in_view(view, peer) ||
+          (view->number > req->view_number && neap_is_reunited(view, peer)))
         resolve_target(r, req, &req->targets[i], view->merged ? SPLIT : LEFT);
     }
   }

@@ -3,7 +3,7 @@
  *     outgoing   closed --send--> open (next id) --expiry or close operation--> closed
  *
  *     incoming   none --first seqno known--> open --CLOSE, expiry or close operation--> closing
- *                closing --all messages processed--> tombstone --expiry--> none
+ *                closing --all messages processed--> tombstone
  *
  * A tombstone records the id, applied seqno and mode of a closed incoming connection. If the sender
  * continues that connection, the receiver resumes there and delivers no duplicates. Messages with
@@ -13,12 +13,16 @@
  *
  *     connection of a member      idle for conn_expiry_timeout + conn_close_timeout
  *     connection of a non-member  idle and outside the view for conn_close_timeout
- *     tombstone                   conn_close_timeout after the close
- *     peer state and id counter   idle and outside the view for 2 * conn_close_timeout
+ *     rejection of older ids      conn_close_timeout after the close
+ *     peer state                  idle and outside the view for 2 * conn_close_timeout
  *
- * Invariant: the id counter outlives the peer's tombstone, so an id is not reused while the peer
- * remembers it. As an exception, state is kept for at most DEPARTED_MAX non-members. If a peer
- * returns after a tombstone has expired, applied but unacked messages may be delivered again.
+ * The two ends expire independently: a sender that is paused or cut off can resume a connection
+ * after any length of time. The tombstone is therefore archived with no time limit when the peer's
+ * state is freed. It is lost only after NEAP_ARCHIVE_MAX other peers have been freed.
+ *
+ * Invariant: each connection to a peer has a newer id than the previous one, even if the peer's
+ * state was freed in between. Otherwise the peer would drop new messages, such as those that merge
+ * a partition, as duplicates.
  *
  * Resynchronization. A receiver buffers messages of an unknown connection ("early" messages) and
  * requests the start of the send window every sync_min_interval until the sender responds. Neap
@@ -102,6 +106,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   p->mode = (uint8_t)u->retransmission;
   p->is_member = neap_in_view(layer->view, peer);
   p->left_at = neap_now(layer);
+  p->in.has_tombstone = neap_archive_take(&u->tombstones, peer, &p->in.tombstone);
   neap_timer_init(layer, &p->out.tail_timer, neap_unicast_on_tail_timer);
   neap_timer_init(layer, &p->in.nak_timer, neap_unicast_on_nak_timer);
   neap_timer_init(layer, &p->in.nak_retry_timer, neap_unicast_on_nak_retry_timer);
@@ -127,10 +132,15 @@ static void hold_peer(struct unicast *u, struct peer *p)
 
 /* ---- Outgoing connections ---- */
 
+static uint16_t next_conn_id(const struct unicast *u, const struct send_conn *out)
+{
+  return (out->was_opened ? out->conn + 1u : u->first_conn_id + u->conn_offset) % NEAP_UNI_CONNS;
+}
+
 void neap_unicast_open_send(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
-  out->conn = (uint16_t)(out->was_opened ? (out->conn + 1u) % NEAP_UNI_CONNS : u->first_conn_id);
+  out->conn = next_conn_id(u, out);
   out->base = out->conn;
   out->was_opened = out->open = true;
   out->confirmed = out->mark_next_first = out->syncing = false;
@@ -244,7 +254,7 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
 bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn)
 {
   if (in->open) return conn != in->conn && !conn_is_newer(conn, in->conn);
-  return in->has_tombstone && conn != in->tombstone.conn &&
+  return in->has_tombstone && in->tombstone.expires_at && conn != in->tombstone.conn &&
          !conn_is_newer(conn, in->tombstone.conn);
 }
 
@@ -279,6 +289,20 @@ void neap_unicast_on_window_start(
   if (!same_id || (in->syncing && !in->nonce)) drain_early(u, p, up);
 }
 
+/* Records the position of the open connection. If a former member's OOB message was delivered ahead
+ * of a gap, the gap is given up: resuming before it would deliver that message twice. */
+static void set_tombstone(struct recv_conn *in)
+{
+  uint64_t last = in->window.high;
+  for (; neap_seqno_after(last, in->window.hd); last--) {
+    const struct neap_msg *m = neap_window_get(&in->window, last);
+    if (m && neap_oob(m)) break;
+  }
+  in->has_tombstone = true;
+  in->tombstone =
+    (struct tombstone){.conn = in->conn, .mode = in->mode, .epoch = in->epoch, .applied = last};
+}
+
 void neap_unicast_close_recv(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
@@ -295,11 +319,7 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p)
     neap_unicast_schedule_expiry(u, p);
     return;
   }
-  in->has_tombstone = true;
-  in->tombstone.conn = in->conn;
-  in->tombstone.mode = in->mode;
-  in->tombstone.epoch = in->epoch;
-  in->tombstone.applied = in->receipts->applied;
+  set_tombstone(in);
   in->tombstone.expires_at =
     u->conn_close_timeout ? neap_now(&u->layer) + u->conn_close_timeout : UINT64_MAX;
   u->receive_connections_closed++;
@@ -362,11 +382,23 @@ void neap_unicast_on_view(struct unicast *u)
   evict_departed(u);
 }
 
+/* Saves what is needed if the peer returns after its state has been freed. */
+static void archive_peer(struct unicast *u, struct peer *p)
+{
+  uint16_t offset = (next_conn_id(u, &p->out) - u->first_conn_id) % NEAP_UNI_CONNS;
+  if (conn_is_newer(offset, u->conn_offset)) u->conn_offset = offset;
+  if (p->in.open) set_tombstone(&p->in);
+  p->in.tombstone.expires_at = 0;
+  if (p->in.has_tombstone)
+    neap_archive_put(&u->tombstones, p->peer, &p->in.tombstone, sizeof p->in.tombstone);
+}
+
 void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p = state;
   if (!p->peer) return;
+  if (layer->open) archive_peer(u, p);
   free_send_window(u, p);
   neap_unicast_discard_recv(u, p);
   /* in.receipts tracks which messages the application has processed, and is normally freed with the
@@ -405,20 +437,20 @@ static uint64_t recv_expiry(const struct unicast *u, const struct peer *p)
   return idle_expiry(u, p, in->last_used);
 }
 
-/* Returns the time at which a non-member's remaining state, including the last connection id,
- * expires. */
+static uint64_t tombstone_expiry(const struct peer *p)
+{
+  const struct recv_conn *in = &p->in;
+  return in->has_tombstone && in->tombstone.expires_at ? in->tombstone.expires_at : UINT64_MAX;
+}
+
+/* Returns the time at which a non-member's remaining state expires. */
 static uint64_t peer_expiry(const struct unicast *u, const struct peer *p)
 {
-  if (p->is_member || !p->held || p->out.open || p->in.open || p->in.has_tombstone)
+  if (p->is_member || !p->held || p->out.open || p->in.open || tombstone_expiry(p) != UINT64_MAX)
     return UINT64_MAX;
   if (!u->conn_close_timeout) return UINT64_MAX;
   uint64_t last = neap_max(p->left_at, neap_max(p->out.last_used, p->in.last_used));
   return last + 2 * u->conn_close_timeout;
-}
-
-static uint64_t tombstone_expiry(const struct peer *p)
-{
-  return p->in.has_tombstone ? p->in.tombstone.expires_at : UINT64_MAX;
 }
 
 void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p)
@@ -468,7 +500,7 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
   uint64_t now = neap_now(layer);
   if (send_expiry(u, p) <= now) neap_unicast_close_send(u, p, true);
   if (recv_expiry(u, p) <= now) neap_unicast_close_recv(u, p);
-  if (tombstone_expiry(p) <= now) p->in.has_tombstone = false;
+  if (tombstone_expiry(p) <= now) p->in.tombstone.expires_at = 0;
   if (peer_expiry(u, p) <= now) release_peer(u, p);
   neap_unicast_schedule_expiry(u, p);
 }

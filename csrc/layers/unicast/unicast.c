@@ -17,8 +17,8 @@
  *
  * Out-of-band (OOB) messages have seqnos too, but are delivered on arrival. Messages to the local
  * member bypass the network and occupy a send window until they are applied. connection.c explains
- * how connections open, expire and resynchronize. Delivery is exactly once as long as the receiver
- * retains its connection state; otherwise, applied but unacked messages may be delivered again.
+ * how connections open, expire and resynchronize. Delivery is exactly once between members that
+ * stay in each other's view, and at most once across a partition.
  *
  * A connection is in ack mode or nak mode. Both repair gaps with NAKs. In ack mode the receiver
  * acks within ack_delay, so a tail loss is repaired within a few round trips. In nak mode it acks
@@ -137,9 +137,9 @@ static const struct neap_attr unicast_attrs[] = {
            "`conn_close_timeout` later. 0 disables expiry."},
   {NEAP_PARAM, "conn_close_timeout", AT(conn_close_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
     .live = NEAP_TIMER,
-    .doc = "Time to keep the state of closed connections and of peers that left the view. At "
-           "most the 512 most recently departed peers are kept. If a peer returns after its "
-           "state was discarded, a message may be delivered twice. 0 means no time limit."},
+    .doc = "Time to keep the connections of the 512 peers that most recently left the view. If "
+           "a peer returns later, the messages that it had not acked may be lost, but none is "
+           "delivered twice. 0 means no time limit."},
   {NEAP_PARAM, "max_retransmit_time", AT(max_retransmit_time), "ns", NEAP_S(60), 0, NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time for which messages to a non-member are retransmitted. 0 sends them only once."},
@@ -825,6 +825,7 @@ static void unicast_close(struct neap_layer *layer)
 {
   struct unicast *u = (struct unicast *)layer;
   neap_timer_stop(&u->mode_timer);
+  neap_archive_clear(&u->tombstones);
   neap_msg_free(u->placeholder); /* Receive windows hold their own references. */
 }
 

@@ -7,6 +7,7 @@
 #define NEAP_LAYERS_UNICAST_H
 
 #include "base/seqno.h"
+#include "core/archive.h"
 #include "core/layer.h"
 #include "core/window.h"
 #include "schema/protocols.h"
@@ -129,7 +130,10 @@ struct tombstone {
   uint16_t conn;
   uint8_t mode;
   uint32_t epoch;
-  uint64_t applied, expires_at;
+  uint64_t applied;
+  /* Until this time, connections with older ids are rejected. It is 0 afterwards, because ids wrap
+   * around and a new one could otherwise look old for ever. */
+  uint64_t expires_at;
 };
 
 /* The incoming connection from a peer. */
@@ -248,6 +252,9 @@ struct unicast {
    * reconfig_done event reports the result when all have acked or mode_timeout expires. */
   bool reconfig_pending;
   struct neap_timer mode_timer;
+  struct neap_archive tombstones; /* Of the peers whose state was freed. */
+  /* Added to first_conn_id, so that a first id is newer than those used for any freed peer. */
+  uint16_t conn_offset;
   uint32_t stamp; /* Logical timestamp of the last ack or sync request sent to any peer. */
   /* Bytes passed up during the current run of the stack (a turn), and the number of that run. These
    * bytes have not reached the application's queue yet, so they must be subtracted from the queue's

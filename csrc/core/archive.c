@@ -1,0 +1,54 @@
+/* Records that outlive their peers; see archive.h. */
+
+#include "core/archive.h"
+
+#include "base/assert.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+struct neap_archive_record {
+  struct neap_archive_record *older;
+  struct neap_addr addr;
+  size_t size;
+  uint8_t data[];
+};
+
+static void remove_record(struct neap_archive_record **link)
+{
+  struct neap_archive_record *record = *link;
+  *link = record->older;
+  free(record);
+}
+
+void neap_archive_put(
+  struct neap_archive *archive, const struct neap_peer *peer, const void *data, size_t size)
+{
+  struct neap_archive_record **link = &archive->newest;
+  for (unsigned count = 1; *link; link = &(*link)->older, count++) {
+    if (count < NEAP_ARCHIVE_MAX && !neap_addr_equal(&(*link)->addr, &peer->addr)) continue;
+    remove_record(link);
+    break;
+  }
+  struct neap_archive_record *record = malloc(sizeof *record + size);
+  NEAP_ASSERT(record);
+  *record = (struct neap_archive_record){archive->newest, peer->addr, size};
+  memcpy(record->data, data, size);
+  archive->newest = record;
+}
+
+bool neap_archive_take(struct neap_archive *archive, const struct neap_peer *peer, void *data)
+{
+  for (struct neap_archive_record **link = &archive->newest; *link; link = &(*link)->older) {
+    if (!neap_addr_equal(&(*link)->addr, &peer->addr)) continue;
+    memcpy(data, (*link)->data, (*link)->size);
+    remove_record(link);
+    return true;
+  }
+  return false;
+}
+
+void neap_archive_clear(struct neap_archive *archive)
+{
+  while (archive->newest) remove_record(&archive->newest);
+}
