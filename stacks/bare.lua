@@ -3,5 +3,5 @@
 return stack "bare" {
   "Plain UDP: messages may be lost, duplicated or reordered.",
 
-  udp { group = "239.7.7.7:7600" },
+  udp { group = "239.7.7.7:7600", interface = env("NEAP_INTERFACE", "") },
 }

@@ -1,4 +1,4 @@
--- The default stack for a LAN. It binds to loopback unless udp.interface or udp.bind_addr is set.
+-- The default stack for a LAN. It binds to loopback unless NEAP_INTERFACE names an interface.
 
 return stack "lan" {
   "Reliable FIFO messaging over UDP multicast, with views and synchronous sends.",
@@ -16,5 +16,5 @@ return stack "lan" {
   fd_all   { timeout = "40s" },                                 -- Failure detection by heartbeats
   merge    {},                                                  -- Merging after a partition
   ping     {},                                                  -- Discovery
-  udp      { group = "239.7.7.7:7600" },                        -- Transport
+  udp      { group = "239.7.7.7:7600", interface = env("NEAP_INTERFACE", "") }, -- Transport
 }

@@ -6,5 +6,5 @@ return stack "teaching" {
 
   fifo    { window = 64, gap_timeout = "20ms" },
   discard {},
-  udp     { group = "239.7.7.7:7777" },
+  udp     { group = "239.7.7.7:7777", interface = env("NEAP_INTERFACE", "") },
 }

@@ -12,6 +12,7 @@
 #define NEAP_CORE_WORLD_H
 
 #include "base/addr.h"
+#include "base/error.h"
 #include "base/list.h"
 #include "base/random.h"
 #include "core/msg.h"
@@ -20,7 +21,6 @@
 
 struct neap_capture;
 struct neap_class;
-struct neap_error;
 struct neap_layer;
 struct neap_oracle;
 struct neap_port;
@@ -31,6 +31,9 @@ struct neap_trace;
 struct neap_world;
 
 /* ---- Datagram ports ---- */
+
+/* Combined size of the IP and UDP headers, in bytes. */
+enum { NEAP_UDP4_HEADERS = 28, NEAP_UDP6_HEADERS = 48 };
 
 struct neap_port_spec {
   struct neap_addr bind;  /* Local address; size 0 means any address, port 0 any port. */
@@ -59,7 +62,9 @@ struct neap_port_counts {
   uint64_t receive_overflow; /* Packets the kernel dropped because the receive buffer was full. */
 };
 
-/* An open UDP endpoint, real or simulated. */
+/* An open UDP endpoint, real or simulated. It stays open when its network interface goes down or is
+ * deleted, and works again when the interface returns. If the interface then has another address
+ * and no specific one was requested, the port moves there and keeps its port number. */
 struct neap_port {
   struct neap_world *world;
   struct neap_layer *layer;
@@ -70,7 +75,21 @@ struct neap_port {
   uint32_t max_datagram;                  /* Largest datagram that can be sent, in bytes. */
   uint32_t mtu;                           /* Largest datagram that avoids IP fragmentation. */
   struct neap_port_counts counts;
+  int send_errno;                  /* The reason for the latest failed send, or 0. */
+  struct neap_addr send_failed_to; /* The destination of that send. */
+  struct neap_error outage;        /* Why the interface is unusable; empty text while it works. */
+  /* Optional, set by the layer. Called when `local`, `mtu` or `outage` may have changed. The stack
+   * can be paused at that time. */
+  void (*changed)(struct neap_layer *layer);
 };
+
+/* Records that a send to `to` (NULL for a multicast) has failed with the errno value `error`. */
+static inline void neap_port_send_failed(
+  struct neap_port *port, const struct neap_addr *to, int error)
+{
+  port->send_errno = error;
+  port->send_failed_to = to ? *to : port->spec.group;
+}
 
 /* ---- Worlds ---- */
 

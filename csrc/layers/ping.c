@@ -11,6 +11,8 @@
  * A resolve_peer event starts a lookup: a request that lists specific members, and that only they
  * answer. The response raises peer_resolved. This layer does not retry lookups.
  *
+ * A member whose physical address changes announces it in a lookup that lists no members.
+ *
  * Source: PING in JGroups, which sends one request by default. At 20% packet loss, one exchange in
  * three then fails and the joiner founds a separate group; eight requests reduce this to about one
  * in 3500. Responses to Neap members also carry the size of the responder's view.
@@ -216,6 +218,20 @@ static void notify_resolved(struct ping *p, struct ping_peer *entry)
   neap_event_up(&p->layer, &event);
 }
 
+static bool has_moved(const struct ping_peer *entry, const struct neap_addr *addr)
+{
+  return entry->physical_addr.kind && !neap_addr_equal(&entry->physical_addr, addr);
+}
+
+/* Replaces a cached address with the newer one that an upper layer gives to the transport. */
+static void on_add_physical_addr(struct ping *p, const struct neap_add_physical_addr_event *event)
+{
+  struct ping_peer *entry = neap_peer_state_find(&p->layer, event->peer);
+  if (!entry || !has_moved(entry, &event->addr)) return;
+  entry->physical_addr = event->addr;
+  notify_resolved(p, entry);
+}
+
 /* Caches a member's name and physical address from a discovery message. `first_hand` means that the
  * member sent the message itself; only then are known values replaced. Returns the member's cache
  * entry. Returns NULL if `record` describes the local member or no peer can be created. */
@@ -228,12 +244,13 @@ static struct ping_peer *cache_record(
   bool set_name = record->name.len && (first_hand || !peer->name[0]);
   bool set_addr =
     record->physical_addr.kind == NEAP_ADDR_IP && (first_hand || !entry->physical_addr.kind);
+  bool moved = set_addr && has_moved(entry, &record->physical_addr);
   if (set_name) neap_peer_set_name(peer, (const char *)record->name.at, record->name.len);
   if (set_addr) {
     entry->physical_addr = record->physical_addr;
     notify_transport(p, entry);
   }
-  if (entry->lookup_sent && (set_name || set_addr)) notify_resolved(p, entry);
+  if (moved || (entry->lookup_sent && (set_name || set_addr))) notify_resolved(p, entry);
   return entry;
 }
 
@@ -373,13 +390,13 @@ static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* Finds the name and physical address of `peer`. If both are cached, sends a peer_resolved event up
- * at once. Otherwise schedules a discovery request that asks the peer for them. */
-static void on_resolve_peer(struct ping *p, struct neap_peer *peer)
+ * at once. Otherwise, or with `refresh`, schedules a request that asks the peer for them. */
+static void on_resolve_peer(struct ping *p, struct neap_peer *peer, bool refresh)
 {
   if (peer->self) return;
   struct ping_peer *entry = peer_state(p, peer);
   if (entry->physical_addr.kind) notify_transport(p, entry);
-  if (entry->physical_addr.kind && peer->name[0]) {
+  if (entry->physical_addr.kind && peer->name[0] && !refresh) {
     notify_resolved(p, entry);
     return;
   }
@@ -535,10 +552,17 @@ static enum neap_verdict ping_event(struct neap_layer *layer, struct neap_event 
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_RESOLVE_PEER) {
-    on_resolve_peer(p, event->resolve_peer.peer);
+    on_resolve_peer(p, event->resolve_peer.peer, event->resolve_peer.refresh);
     return NEAP_STOP;
   }
+  if (event->kind == NEAP_EVENT_PHYSICAL_ADDR_CHANGED) {
+    static const uint8_t no_members[sizeof(uint16_t)];
+    p->physical_addr = event->physical_addr_changed.addr;
+    send_request(p, (struct neap_slice){no_members, sizeof no_members});
+  }
   if (up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR)
+    on_add_physical_addr(p, &event->add_physical_addr);
   if (event->kind == NEAP_EVENT_FIND_MEMBERS) {
     on_find_members(p, &event->find_members);
     return NEAP_STOP;

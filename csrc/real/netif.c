@@ -132,34 +132,62 @@ static int bind_by_route(struct neap_port_spec *spec, struct neap_error *err)
   return 0;
 }
 
-int neap_real_interface(
-  struct neap_port_spec *spec, struct interface *interface, struct neap_error *err)
+static bool is_link_local(const struct neap_addr *addr)
 {
-  struct ifaddrs *list, *entry;
-  char text[NEAP_ADDR_TEXT];
-  *interface = (struct interface){.mtu = 1500};
-  if (*spec->interface && !if_nametoindex(spec->interface))
-    return neap_real_error(err, ENODEV, "interface %s", spec->interface);
-  if (!*spec->interface && is_wildcard(&spec->bind) && bind_by_route(spec, err)) return NEAP_SYSTEM;
+  if (addr->size == 4) return addr->bytes[0] == 169 && addr->bytes[1] == 254;
+  return addr->bytes[0] == 0xfe && (addr->bytes[1] & 0xc0) == 0x80;
+}
+
+/* Returns the entry of `list` to use, or NULL. See neap_real_interface() for the preferences. */
+static const struct ifaddrs *best_match(
+  const struct ifaddrs *list, const struct neap_port_spec *spec, const struct neap_addr *current)
+{
+  enum { IS_CURRENT = 1, IS_ROUTABLE = 2 };
+  const struct ifaddrs *best = NULL;
+  int min_score = current->size && !is_link_local(current) ? IS_ROUTABLE : 0;
+  for (const struct ifaddrs *entry = list; entry; entry = entry->ifa_next) {
+    if (!matches(entry, spec)) continue;
+    struct neap_addr addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
+    addr.port = current->port;
+    int score = is_link_local(&addr) ? 0 : IS_ROUTABLE;
+    if (neap_addr_equal(&addr, current)) score += IS_CURRENT;
+    if (score < min_score) continue;
+    best = entry;
+    min_score = score + 1;
+  }
+  return best;
+}
+
+int neap_real_interface(const struct neap_port_spec *requested, const struct neap_addr *current,
+  struct interface *interface, struct neap_error *err)
+{
+  struct neap_port_spec spec = *requested;
+  struct ifaddrs *list;
+  char text[NEAP_ADDR_TEXT], group[NEAP_ADDR_TEXT];
+  if (!is_wildcard(&spec.bind) && spec.bind.size != spec.group.size)
+    return neap_error(err, NEAP_SYSTEM, "bind %s: not the same IP version as the group %s",
+      neap_addr_text(&spec.bind, text), neap_addr_text(&spec.group, group));
+  if (*spec.interface && !if_nametoindex(spec.interface))
+    return neap_real_error(err, ENODEV, "interface %s", spec.interface);
+  if (!*spec.interface && is_wildcard(&spec.bind) && bind_by_route(&spec, err)) return NEAP_SYSTEM;
   if (getifaddrs(&list)) return neap_real_error(err, errno, "cannot list network interfaces");
-  for (entry = list; entry && !matches(entry, spec); entry = entry->ifa_next) continue;
+  const struct ifaddrs *entry = best_match(list, &spec, current);
   bool found = entry, up = entry && entry->ifa_flags & IFF_UP;
   if (found) {
     snprintf(interface->name, sizeof interface->name, "%s", entry->ifa_name);
     interface->index = if_nametoindex(entry->ifa_name);
     interface->mtu = mtu_of(entry->ifa_name);
-    struct neap_addr addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
-    addr.port = spec->bind.port;
-    if (is_wildcard(&spec->bind)) spec->bind = addr;
+    interface->is_loopback = entry->ifa_flags & IFF_LOOPBACK;
+    interface->addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
+    interface->addr.port = spec.bind.port;
+    if (!is_wildcard(&spec.bind)) memcpy(interface->addr.bytes, spec.bind.bytes, spec.bind.size);
   }
   freeifaddrs(list);
   if (found && up) return 0;
-  if (found) {
-    neap_error(err, NEAP_SYSTEM, "link is down");
-    return neap_error(err, NEAP_SYSTEM, "interface %s", interface->name);
-  }
-  if (!is_wildcard(&spec->bind))
-    return neap_real_error(err, EADDRNOTAVAIL, "bind %s", neap_addr_text(&spec->bind, text));
-  neap_error(err, NEAP_SYSTEM, "no address of the same IP version as the multicast group");
-  return neap_error(err, NEAP_SYSTEM, "interface %s", spec->interface);
+  if (found) return neap_error(err, NEAP_SYSTEM, "interface %s: link is down", interface->name);
+  if (!is_wildcard(&spec.bind))
+    return neap_real_error(err, EADDRNOTAVAIL, "bind %s", neap_addr_text(&spec.bind, text));
+  return neap_error(err, NEAP_SYSTEM, "interface %s: %s", spec.interface,
+    current->size ? "its address was removed"
+                  : "no address of the same IP version as the multicast group");
 }

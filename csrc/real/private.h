@@ -69,7 +69,7 @@ struct outgoing {
 
 struct real_port;
 
-/* The unicast or the multicast socket of a port. */
+/* One of the sockets of a port. */
 struct udp_socket {
   uv_poll_t poll;
   int fd;
@@ -86,7 +86,11 @@ struct real_port {
   struct neap_port port;
   struct real *real;
   struct neap_link link;
-  struct udp_socket unicast, group;
+  struct udp_socket unicast, group, netlink;
+  struct neap_timer interface_timer; /* Examines the interface after a netlink notification. */
+  unsigned interface_index;          /* The interface that the sockets were set up for. */
+  bool polls_interface;              /* Netlink notifications are not available. */
+  bool filtering; /* The BPF filter for the member's own multicasts is attached. */
   struct sockaddr_storage group_name;
   socklen_t group_len;
   struct outgoing queue[SEND_QUEUE_SIZE];
@@ -115,13 +119,16 @@ struct interface {
   char name[32];
   unsigned index;
   uint32_t mtu;
+  bool is_loopback;
+  struct neap_addr addr; /* The address to bind, with the requested port. */
 };
 
 /* Selects a network interface by name, by bind address or, if neither is given, by the route to
- * the group. Replaces a wildcard spec->bind with the interface's address. Returns 0, or a negative
- * code with `err` set. */
-int neap_real_interface(
-  struct neap_port_spec *spec, struct interface *interface, struct neap_error *err);
+ * the group. For a wildcard spec->bind, also selects an address: a routable one if possible, and
+ * among equals `current`, the address in use, which may be the null address. A routable address is
+ * never replaced by a link-local one. Returns 0, or a negative code with `err` set. */
+int neap_real_interface(const struct neap_port_spec *spec, const struct neap_addr *current,
+  struct interface *interface, struct neap_error *err);
 
 /* ---- socket.c ---- */
 
@@ -136,6 +143,8 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
 void neap_real_port_close(struct neap_port *port);
 /* Returns true if `at` has the same IP address as `port` and no socket is bound to `at`. */
 bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at);
+/* Makes the kernel drop the member's own looped-back multicasts. */
+void neap_real_filter_own_multicasts(struct real_port *p);
 /* Suspends sending until the socket becomes writable, then flushes the queue. */
 void neap_real_await_writable(struct real_port *p);
 

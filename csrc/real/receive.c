@@ -103,6 +103,9 @@ static void deliver(struct udp_socket *sock, struct neap_slab *slab, const uint8
     port->counts.receive_overflow++;
     return;
   }
+  /* The first of the member's own multicasts is let through as proof that the host accepts them. */
+  if (!sock->port->filtering && neap_addr_equal(from, &port->local))
+    neap_real_filter_own_multicasts(sock->port);
   do {
     uint32_t packet_len = segment && segment < len ? segment : len;
     port->counts.packets_received++;

@@ -87,7 +87,7 @@ static unsigned build_batch(struct real_port *p, uint32_t first, struct send_bat
 static void count_sent(struct real_port *p, uint32_t first, uint32_t count)
 {
   p->port.counts.packets_sent += count;
-  if (p->queue[first].group) p->filtered += p->use_gro ? 1 : count;
+  if (p->queue[first].group && p->filtering) p->filtered += p->use_gro ? 1 : count;
   for (uint32_t i = 0; i < count; i++) p->port.counts.bytes_sent += p->queue[first + i].len;
 }
 
@@ -150,7 +150,12 @@ void neap_real_port_flush(struct neap_port *port)
       count_sent(p, done, s.runs[i]);
       done += s.runs[i];
     }
-    if (sent < 0) done += on_send_error(p, s.runs[0], errno);
+    if (sent >= 0) continue;
+    int error = errno;
+    uint32_t dropped = on_send_error(p, s.runs[0], error);
+    if (dropped)
+      neap_port_send_failed(port, p->queue[done].group ? NULL : &p->queue[done].to, error);
+    done += dropped;
   }
   if (done) dequeue(p, done);
 }
@@ -175,6 +180,7 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
   if (p->queued == SEND_QUEUE_SIZE) neap_real_port_flush(port);
   if (p->queued == SEND_QUEUE_SIZE) {
     port->counts.send_dropped++;
+    neap_port_send_failed(port, to, ENOBUFS);
     return;
   }
   struct outgoing *out = &p->queue[p->queued++];

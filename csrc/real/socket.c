@@ -3,19 +3,31 @@
  *   unicast  Bound to the member's physical address. It sends all packets, including multicasts,
  *            so that their source address identifies the member.
  *   group    Bound to the multicast address and port, which other members on the host share.
- *            It only receives, and joins the group on a single interface. */
+ *            It only receives, and joins the group on a single interface.
+ *
+ * Group membership and the choice of the outgoing interface are lost when an interface is deleted.
+ * A port that is not on the loopback interface therefore listens for link and address changes on a
+ * netlink socket (rtnetlink(7)), and sets its sockets up again when necessary. */
 
 #include "real/private.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <linux/filter.h>
+#include <linux/rtnetlink.h>
 #include <netinet/udp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
-/* Combined IP and UDP header sizes, and the maximum UDP payload over IPv4, in bytes. */
-enum { HEADERS_4 = 28, HEADERS_6 = 48, MAX_DATAGRAM = 65507 };
+enum { MAX_DATAGRAM = 65507 }; /* The maximum UDP payload over IPv4, in bytes. */
+
+/* Interface changes come in bursts, so the interface is examined this long after the first. */
+#define SETTLE_TIME NEAP_MS(100)
+/* Interval between attempts during an outage. Not every cause ends with a notification. */
+#define RETRY_INTERVAL NEAP_S(1)
+
+static void on_socket_ready(uv_poll_t *poll, int status, int events);
 
 static int set_option(int fd, int level, int name, int value)
 {
@@ -86,7 +98,7 @@ static int set_multicast_options(
     set_option(fd, IPPROTO_IPV6, IPV6_MULTICAST_LOOP, spec->loop);
   } else {
     struct ip_mreqn from = {.imr_ifindex = (int)interface->index};
-    memcpy(&from.imr_address, spec->bind.bytes, 4);
+    memcpy(&from.imr_address, interface->addr.bytes, 4);
     failed = setsockopt(fd, IPPROTO_IP, IP_MULTICAST_IF, &from, sizeof from);
     set_option(fd, IPPROTO_IP, IP_MULTICAST_TTL, spec->ttl);
     set_option(fd, IPPROTO_IP, IP_MULTICAST_LOOP, spec->loop);
@@ -99,7 +111,7 @@ static int set_multicast_options(
 /* Attaches a BPF filter that drops the member's own looped-back multicasts in the kernel, saving a
  * wakeup and a copy. It compares the source port and then each word of the source address, and
  * jumps to the final accept instruction on the first mismatch. */
-static void filter_own_multicasts(struct real_port *p)
+void neap_real_filter_own_multicasts(struct real_port *p)
 {
   const struct neap_addr *local = &p->port.local;
   struct sock_filter code[12];
@@ -120,6 +132,7 @@ static void filter_own_multicasts(struct real_port *p)
   code[n++] = (struct sock_filter)BPF_STMT(BPF_RET | BPF_K, 0);
   code[n++] = (struct sock_filter)BPF_STMT(BPF_RET | BPF_K, UINT32_MAX);
   struct sock_fprog program = {(uint16_t)n, code};
+  p->filtering = true;
   /* Failure is harmless, because the transport also discards its own multicasts. */
   setsockopt(p->group.fd, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof program);
 }
@@ -132,7 +145,7 @@ static void enable_offload(struct real_port *p)
                !set_option(p->group.fd, SOL_UDP, UDP_GRO, 1);
 }
 
-static void configure_sizes(struct real_port *p, const struct interface *interface)
+static void configure_buffers(struct real_port *p)
 {
   struct neap_port *port = &p->port;
   uint32_t receive_bytes = port->spec.receive_buffer, send_bytes = port->spec.send_buffer;
@@ -142,32 +155,109 @@ static void configure_sizes(struct real_port *p, const struct interface *interfa
   port->send_granted = set_buffer_size(p->unicast.fd, SO_SNDBUFFORCE, SO_SNDBUF, send_bytes);
   set_option(p->unicast.fd, SOL_SOCKET, SO_RXQ_OVFL, 1);
   set_option(p->group.fd, SOL_SOCKET, SO_RXQ_OVFL, 1);
-  uint32_t headers = port->local.size == 16 ? HEADERS_6 : HEADERS_4;
-  port->mtu = interface->mtu - headers;
-  port->max_datagram = MAX_DATAGRAM;
-  if (port->mtu > MAX_DATAGRAM) port->mtu = MAX_DATAGRAM;
 }
 
-static int open_sockets(struct real_port *p, struct neap_error *err)
+/* Binds `sock` to `addr`. If it is already open, a new socket takes over its descriptor, so that
+ * the libuv handle stays valid. A failure leaves `sock` unchanged. */
+static int bind_socket(
+  struct udp_socket *sock, const struct neap_addr *addr, bool shared, struct neap_error *err)
 {
-  struct neap_port_spec *spec = &p->port.spec;
-  struct interface interface;
+  int fd, code = open_socket(addr, shared, &fd, err);
+  if (!code && sock->fd < 0) {
+    sock->fd = fd;
+    return 0;
+  }
+  if (!code) {
+    uv_poll_stop(&sock->poll);
+    if (dup3(fd, sock->fd, O_CLOEXEC) < 0) code = neap_real_error(err, errno, "replace socket");
+    uv_poll_start(&sock->poll, UV_READABLE | (shared ? 0 : UV_WRITABLE), on_socket_ready);
+    sock->overflow = 0;
+  }
+  if (fd >= 0) close(fd);
+  return code;
+}
+
+static int bind_unicast(struct real_port *p, const struct neap_addr *addr, struct neap_error *err)
+{
   struct sockaddr_storage name;
   socklen_t len = sizeof name;
-  int code = neap_real_interface(spec, &interface, err);
-  if (!code) code = open_socket(&spec->bind, false, &p->unicast.fd, err);
-  if (spec->group.size == 16 && !spec->group.scope) spec->group.scope = interface.index;
-  if (!code) code = open_socket(&spec->group, true, &p->group.fd, err);
-  if (!code) code = join_group(p, &interface, err);
-  if (!code) code = set_multicast_options(p, &interface, err);
+  int code = bind_socket(&p->unicast, addr, false, err);
   if (code) return code;
   if (getsockname(p->unicast.fd, (struct sockaddr *)&name, &len))
     return neap_real_error(err, errno, "cannot get the local socket address");
   p->port.local = neap_real_addr(&name);
-  p->group_len = neap_real_sockaddr(&spec->group, &p->group_name);
-  filter_own_multicasts(p);
-  configure_sizes(p, &interface);
+  p->port.spec.bind.port = p->port.local.port; /* Keep the port number if the address changes. */
+  return 0;
+}
+
+/* Sets the UDP sockets up for `interface`, unless they already are. */
+static int attach(struct real_port *p, const struct interface *interface, struct neap_error *err)
+{
+  struct neap_port *port = &p->port;
+  struct neap_addr group = port->spec.group;
+  port->mtu = interface->mtu - (group.size == 16 ? NEAP_UDP6_HEADERS : NEAP_UDP4_HEADERS);
+  if (port->mtu > MAX_DATAGRAM) port->mtu = MAX_DATAGRAM;
+  bool is_bound =
+    neap_addr_equal(&port->local, &interface->addr) && port->local.scope == interface->addr.scope;
+  if (is_bound && p->interface_index == interface->index) return 0;
+
+  if (group.size == 16 && !group.scope) group.scope = interface->index;
+  int code = is_bound ? 0 : bind_unicast(p, &interface->addr, err);
+  if (!code) code = bind_socket(&p->group, &group, true, err);
+  if (!code) code = join_group(p, interface, err);
+  if (!code) code = set_multicast_options(p, interface, err);
+  if (code) return code;
+  p->group_len = neap_real_sockaddr(&group, &p->group_name);
+  p->interface_index = interface->index;
+  p->filtering = false;
+  p->filtered = 0;
+  configure_buffers(p);
   enable_offload(p);
+  return 0;
+}
+
+/* ---- Interface changes ---- */
+
+static void on_interface_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct real_port *p = NEAP_CONTAINER_OF(timer, struct real_port, interface_timer);
+  struct neap_port *port = &p->port;
+  struct interface interface;
+  port->outage = (struct neap_error){""};
+  if (neap_real_interface(&port->spec, &port->local, &interface, &port->outage) ||
+      attach(p, &interface, &port->outage))
+    p->interface_index = 0;
+  if (!p->interface_index || p->polls_interface) neap_timer_start(layer, timer, RETRY_INTERVAL);
+  if (port->changed) port->changed(layer);
+}
+
+/* Reads one notification. A deleted interface can return with the same index, so its deletion has
+ * to be seen here. If notifications were lost, it is assumed. */
+static void read_netlink(struct real_port *p)
+{
+  struct {
+    struct nlmsghdr hdr;
+    struct ifinfomsg link;
+  } note = {0};
+  bool lost = recv(p->netlink.fd, &note, sizeof note, 0) < 0 && errno == ENOBUFS;
+  if (lost ||
+      (note.hdr.nlmsg_type == RTM_DELLINK && note.link.ifi_index == (int)p->interface_index))
+    p->interface_index = 0;
+  /* libuv stops polling a socket that has reported an error. */
+  if (lost) uv_poll_start(&p->netlink.poll, UV_READABLE, on_socket_ready);
+  neap_timer_reduce(p->port.layer, &p->interface_timer, SETTLE_TIME);
+}
+
+static int open_netlink(struct real_port *p, struct neap_error *err)
+{
+  struct sockaddr_nl name = {
+    .nl_family = AF_NETLINK, .nl_groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR};
+  p->netlink.fd = socket(AF_NETLINK, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_ROUTE);
+  if (p->netlink.fd < 0) return neap_real_error(err, errno, "netlink socket");
+  /* Some sandboxes refuse the subscription. Without notifications, poll the interface. */
+  p->polls_interface = bind(p->netlink.fd, (struct sockaddr *)&name, sizeof name) != 0;
+  /* The interface may have changed since it was selected. */
+  neap_timer_start(p->port.layer, &p->interface_timer, SETTLE_TIME);
   return 0;
 }
 
@@ -177,6 +267,10 @@ static void on_socket_ready(uv_poll_t *poll, int status, int events)
 {
   struct udp_socket *sock = poll->data;
   struct real_port *p = sock->port;
+  if (sock == &p->netlink) {
+    read_netlink(p);
+    return;
+  }
   if (events & UV_WRITABLE) {
     p->awaiting_writable = false;
     uv_poll_start(&p->unicast.poll, UV_READABLE, on_socket_ready);
@@ -211,11 +305,12 @@ static int start_polling(struct real_port *p, struct udp_socket *sock, struct ne
   return 0;
 }
 
-/* Closes both sockets. The port is freed once libuv has closed all of its handles. */
+/* Closes the sockets. The port is freed once libuv has closed all of its handles. */
 static void destroy_port(struct real_port *p)
 {
-  struct udp_socket *socks[] = {&p->unicast, &p->group};
-  for (int i = 0; i < 2; i++) {
+  struct udp_socket *socks[] = {&p->unicast, &p->group, &p->netlink};
+  neap_timer_stop(&p->interface_timer);
+  for (size_t i = 0; i < sizeof socks / sizeof *socks; i++) {
     if (socks[i]->port) {
       p->real->closing++;
       uv_close((uv_handle_t *)&socks[i]->poll, on_socket_closed);
@@ -236,15 +331,24 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   if (!p) return neap_real_error(err, ENOMEM, "cannot allocate port");
   p->real = (struct real *)world;
   p->port = (struct neap_port){.world = world, .layer = layer, .packet = packet, .spec = *spec};
-  p->unicast.fd = p->group.fd = -1;
+  p->unicast.fd = p->group.fd = p->netlink.fd = -1;
+  p->port.max_datagram = MAX_DATAGRAM;
   neap_link_init(&p->link);
-  int code = open_sockets(p, err);
+  neap_timer_init_background(layer, &p->interface_timer, on_interface_timer);
+  struct interface interface;
+  int code = neap_real_interface(spec, &p->port.local, &interface, err);
+  if (!code) code = attach(p, &interface, err);
+  if (!code && !interface.is_loopback) code = open_netlink(p, err);
+  if (!code && !interface.is_loopback) code = start_polling(p, &p->netlink, err);
   if (!code) code = start_polling(p, &p->unicast, err);
   if (!code) code = start_polling(p, &p->group, err);
   if (code) {
     destroy_port(p);
     return code;
   }
+  /* An interface that was selected by its route stays selected when the routes change. */
+  if (!spec->bind.words[0] && !spec->bind.words[1])
+    snprintf(p->port.spec.interface, sizeof spec->interface, "%s", interface.name);
   neap_link_insert_before(&p->real->ports, &p->link);
   *port = &p->port;
   return 0;

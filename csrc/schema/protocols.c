@@ -68,6 +68,7 @@ const struct neap_header neap_known_headers[] = {
     "stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr, "on-demand stability rounds"),
   NEAP_HEADER_DEF(
     "merge", NEAP_EXT_MERGE, NEAP_EXT_MERGE, neap_merge_ext_hdr, "link evidence for merges"),
+  NEAP_HEADER_DEF("path", NEAP_EXT_TP, NEAP_EXT_TP, neap_tp_ext_hdr, "path checks and segments"),
   NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
   NEAP_HEADER_DEF(
     "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "seqno for FIFO order"),
@@ -93,6 +94,7 @@ static const char *const nak_ext[] = {"mode", "purged", "window", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
 static const char *const uni_ext[] = {
   "mode", "stable", "empty", "none", "sync", "sync_ok", "sync_ack", "epoch", NULL};
+static const char *const tp_ext[] = {"query", "report", "padding", "segment", NULL};
 static const char *const ping[] = {"request", "response", NULL};
 static const char *const rsvp[] = {"request", "beacon", "response", NULL};
 static const char *const fc[] = {"replenish", "request", NULL};
@@ -123,6 +125,7 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_P_UNICAST3, 0, uni},
   {NEAP_P_UNICAST4, 0, uni},
   {NEAP_EXT_UNICAST, 1, uni_ext},
+  {NEAP_EXT_TP, 1, tp_ext},
   {NEAP_P_PING, 1, ping},
   {NEAP_P_MPING, 1, ping},
   {NEAP_P_FILE_PING, 1, ping},

@@ -70,6 +70,7 @@ enum neap_ext_protocol {
   NEAP_EXT_SETTINGS = 1032, /* group-wide configuration changes */
   NEAP_EXT_PING = 1031,     /* view size in discovery responses */
   NEAP_EXT_MERGE = 1033,    /* link evidence for merges */
+  NEAP_EXT_TP = 1035,       /* path checks and packet segments */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -90,6 +91,19 @@ enum { NEAP_PING_CLASS = 53, NEAP_GMS_CLASS = 55, NEAP_MERGE_CLASS = 75 };
   FIELD(i8, flag, "0 normal message, 1 RTT probe request, 2 RTT probe response")                   \
   WHEN(i32, index, flag, NEAP_BITS(0x7f), "index of the RTT probe")
 NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
+
+/* A message from one Neap transport to another, always alone in its packet. */
+#define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
+  FIELD(u8, type, "1 path query, 2 path report, 3 padding, 4 segment of a packet")                 \
+  WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
+  WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4), "largest packet received, or whole packet size")  \
+  WHEN(u32, id, type, NEAP_TP_NUMBERED, "id of the check or of the packet")                        \
+  WHEN(u8, count, type, NEAP_IN(4), "total number of segments")                                    \
+  WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2), "a multicast is requested, or was sent")
+#define NEAP_TP_NUMBERED (NEAP_IN(1) | NEAP_IN(2) | NEAP_IN(4))
+NEAP_HEADER(neap_tp_ext_hdr, NEAP_TP_EXT_HDR)
+
+enum { NEAP_TP_QUERY = 1, NEAP_TP_REPORT = 2, NEAP_TP_PADDING = 3, NEAP_TP_SEGMENT = 4 };
 
 /* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */
 #define NEAP_PING_HDR(FIELD, WHEN)                                                                 \

@@ -2,12 +2,13 @@
  *
  * Addresses come only from the discovery layer's add_physical_addr events. The source address of a
  * packet is not used, because the packet may retransmit another member's message. A unicast to an
- * unknown address is dropped and starts a lookup; a reliable layer retransmits it later.
+ * unknown address is dropped and starts a lookup; a reliable layer retransmits it later. A
+ * multicast from an unexpected source starts a lookup too, because its sender may have moved.
  *
  * An address is needed before its member joins and after it leaves, so each entry keeps its struct
- * neap_peer alive. Once a minute, the expired entries of non-members are evicted. If more than
- * logical_addr_cache_max_size remain, the least recently used are evicted too. Entries beyond
- * NEAP_NONMEMBERS_MAX are evicted immediately, to leave space in the peer table for joiners.
+ * neap_peer alive. Once a minute, the expired entries of non-members are evicted. Beyond
+ * logical_addr_cache_max_size, the least recently used are evicted immediately, to leave space in
+ * the peer table for joiners.
  *
  * Invariant: cached_addresses is the number of entries with `known` set. */
 
@@ -36,8 +37,22 @@ static void evict(struct neap_transport *t, struct neap_addr_entry *p)
 {
   NEAP_ASSERT(p->known);
   p->known = false;
+  p->path = (struct neap_path){0};
   t->cached_addresses--;
   neap_peer_release(&t->layer, p->peer);
+}
+
+static bool is_lookup_due(const struct neap_transport *t, const struct neap_addr_entry *p)
+{
+  return !p->last_lookup || neap_now(&t->layer) - p->last_lookup >= t->lookup_interval;
+}
+
+static void look_up(struct neap_transport *t, struct neap_addr_entry *p, struct neap_peer *peer)
+{
+  p->last_lookup = neap_now(&t->layer);
+  t->address_lookups++;
+  neap_event_up(
+    &t->layer, &NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(peer), .refresh = p->known));
 }
 
 struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to)
@@ -48,13 +63,13 @@ struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct 
     p->last_used = now;
     return p;
   }
-  if (!p->last_lookup || now - p->last_lookup >= t->lookup_interval) {
-    struct neap_event event = NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(to));
-    p->last_lookup = now;
-    t->address_lookups++;
-    neap_event_up(&t->layer, &event);
-  }
+  if (is_lookup_due(t, p)) look_up(t, p, to);
   return NULL;
+}
+
+void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  if (is_lookup_due(t, p)) look_up(t, p, p->peer);
 }
 
 static bool is_non_member(const struct neap_transport *t, const struct neap_addr_entry *p)
@@ -76,6 +91,7 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_addr_entry *p;
   uint64_t now = neap_now(layer), non_members = 0;
   neap_each_peer (layer, p) {
+    neap_transport_discard_segments(t, &p->segments);
     if (!is_non_member(t, p)) continue;
     if (now - p->last_used >= t->cache_expiration)
       evict(t, p);
@@ -96,10 +112,11 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   if (up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_VIEW) neap_transport_path_view(t, event->view.view);
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
     if (!event->add_physical_addr.peer->self)
       add_address(t, event->add_physical_addr.peer, &event->add_physical_addr.addr);
-    while (t->cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
+    while (t->cached_addresses > t->cache_max_size + (layer->view ? layer->view->count : 0))
       evict_oldest(t);
     return NEAP_STOP;
   }
@@ -116,6 +133,7 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
   struct neap_addr_entry *p = state;
   (void)peer;
   neap_transport_flush_peer(t, p);
+  neap_transport_discard_segments(t, &p->segments);
   if (p->known) t->cached_addresses--;
 }
 
@@ -133,6 +151,8 @@ int neap_transport_list_addresses(
     neap_result_peer(result, "member", p->peer);
     neap_result_string(result, "physical_address", neap_addr_text(&p->physical_addr, address));
     neap_result_bool(result, "non_member", is_non_member(t, p));
+    if (p->path.limit) neap_result_uint(result, "max_packet", p->path.limit);
+    if (p->path.multicast_blocked) neap_result_bool(result, "multicast_blocked", true);
     neap_result_end(result);
   }
   return 0;

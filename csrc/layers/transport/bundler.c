@@ -34,8 +34,20 @@ enum {
 /* Bits of an encoded message's leading byte, which tell which addresses are present. */
 enum { DESTINATION = 1, SOURCE = 2 };
 
-static void recycle_slab(struct neap_transport *t, struct neap_slab *slab)
+/* Returns a buffer that is empty if `fresh`, and otherwise has at least SPARE_MIN bytes free. */
+static struct neap_slab *take_slab(struct neap_transport *t, bool fresh)
 {
+  struct neap_slab *slab = t->spare_slab;
+  if (!slab || fresh) return neap_slab_new(neap_world_of(&t->layer), NEAP_SLAB_BYTES);
+  t->spare_slab = NULL;
+  return slab;
+}
+
+/* Releases a buffer from take_slab() that has been filled up to `end`. */
+static void recycle_slab(struct neap_transport *t, struct neap_slab *slab, const uint8_t *end)
+{
+  slab->used = (uint32_t)(end - slab->at + 7) & ~7u;
+  if (slab->used > slab->size) slab->used = slab->size;
   if (!t->spare_slab && slab->size - slab->used >= SPARE_MIN)
     t->spare_slab = slab;
   else
@@ -46,9 +58,7 @@ static void recycle_slab(struct neap_transport *t, struct neap_slab *slab)
  * assigned to its destination. */
 static void packet_close(struct neap_transport *t, struct neap_bundle *b)
 {
-  b->slab->used = (uint32_t)(b->w.at - b->slab->at + 7) & ~7u;
-  if (b->slab->used > b->slab->size) b->slab->used = b->slab->size;
-  recycle_slab(t, b->slab);
+  recycle_slab(t, b->slab, b->w.at);
   b->slab = NULL;
   t->open &= ~((uint32_t)1 << (b - t->bundles));
 }
@@ -69,13 +79,7 @@ static void open_list(struct neap_transport *t, struct neap_bundle *b)
 
 static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fresh)
 {
-  struct neap_stack *stack = t->layer.stack;
-  if (t->spare_slab && !fresh) {
-    b->slab = t->spare_slab;
-    t->spare_slab = NULL;
-  } else {
-    b->slab = neap_slab_new(stack->world, NEAP_SLAB_BYTES);
-  }
+  b->slab = take_slab(t, fresh);
   uint32_t capacity = b->slab->size - b->slab->used;
   if (capacity > t->effective_max_packet) capacity = (uint32_t)t->effective_max_packet;
   b->begin = b->slab->at + b->slab->used;
@@ -83,6 +87,7 @@ static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fr
   open_list(t, b);
   b->first = b->w.at;
   b->count = 0;
+  b->marks = 0;
   b->background = true;
   t->open |= (uint32_t)1 << (b - t->bundles);
 }
@@ -114,16 +119,63 @@ static uint8_t *make_single(struct neap_transport *t, struct neap_bundle *b)
   return begin;
 }
 
-static void packet_send(struct neap_transport *t, struct neap_bundle *b)
+void neap_transport_send_control(struct neap_transport *t, const struct neap_addr_entry *to,
+  const struct neap_tp_ext_hdr *hdr, struct neap_slice body, bool background)
 {
+  struct neap_stack *stack = t->layer.stack;
+  struct neap_slab *slab = take_slab(t, body.len + NEAP_PACKET_MIN > SPARE_MIN);
+  struct neap_msg *m = neap_msg_new_internal(&t->layer, NULL, NEAP_OOB);
+  uint8_t *begin = slab->at + slab->used;
+  struct neap_writer w = {begin, slab->at + slab->size, false};
+  neap_msg_set_slice(m, slab, begin, 0);
+  *neap_tp_hdr_put(m, &t->layer) = (struct neap_tp_hdr){.cluster = t->cluster};
+  *neap_tp_ext_hdr_put(m, &t->layer) = *hdr;
+  neap_packet_write_single(
+    &w, t->version, &stack->registry, m, to ? &to->peer->addr : NULL, &stack->self->addr);
+  neap_msg_free(m);
+
+  /* Replace the empty body, now that the size of the headers is known. */
+  uint32_t headers = (uint32_t)(w.at - begin);
+  if (!body.at) body.len = body.len > headers ? body.len - headers : 0;
+  w.at -= sizeof(uint32_t);
+  neap_write_u32(&w, body.len);
+  uint8_t *at = neap_writer_reserve(&w, body.len);
+  NEAP_ASSERT(at && headers <= NEAP_CONTROL_OVERHEAD + t->cluster.len);
+  if (body.at)
+    memcpy(at, body.at, body.len);
+  else
+    memset(at, 0, body.len);
+  t->send_packet(t, to ? &to->physical_addr : NULL, slab, begin, headers + body.len, background);
+  recycle_slab(t, slab, w.at);
+}
+
+/* Returns true if a packet of `len` bytes needs segments and all its receivers support them. */
+static bool should_segment(const struct neap_transport *t, const struct neap_peer *to, uint32_t len)
+{
+  if (!t->path_limit || len <= t->effective_max_packet) return false;
+  return to ? to->generation : t->layer.view && neap_view_all_neap(t->layer.view);
+}
+
+/* Completes and transmits the packet in `b`, which has at least one message. */
+static void transmit(struct neap_transport *t, struct neap_bundle *b)
+{
+  struct neap_addr_entry *to = b->to ? neap_peer_state_find(&t->layer, b->to) : NULL;
   uint8_t *begin = b->begin;
   if (b->count == 1)
     begin = make_single(t, b);
-  else if (b->count)
+  else
     neap_packet_end_list(b->count_at, b->count);
-  if (b->count)
-    t->send_packet(t, b->to ? &b->physical_addr : NULL, b->slab, begin, (uint32_t)(b->w.at - begin),
-      b->background);
+  uint32_t len = (uint32_t)(b->w.at - begin);
+  if (len > NEAP_PACKET_MIN) neap_transport_path_sent(t, to, len, b->marks & NEAP_RETRANSMITTED);
+  if (should_segment(t, b->to, len))
+    neap_transport_send_segments(t, to, (struct neap_slice){begin, len}, b->background);
+  else
+    t->send_packet(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len, b->background);
+}
+
+static void packet_send(struct neap_transport *t, struct neap_bundle *b)
+{
+  if (b->count) transmit(t, b);
   packet_close(t, b);
 }
 
@@ -171,6 +223,7 @@ static inline void count_message(
   struct neap_transport *t, struct neap_bundle *b, const struct neap_msg *m)
 {
   b->count++;
+  b->marks |= m->marks;
   b->background &= (m->marks & NEAP_BACKGROUND) != 0;
   t->messages_sent++;
 }
@@ -296,7 +349,7 @@ void neap_transport_bundler_open(struct neap_transport *t)
   /* The transport header (the cluster name) is the same on all messages, so avoid attaching it to
    * each one. The fast path encoder writes an `implicit` header even if the message lacks it, and
    * the fast path decoder skips it. */
-  t->tx_fastpath.implicit = t->rx_fastpath.implicit = t->layer.hdr_mask;
+  t->tx_fastpath.implicit = t->rx_fastpath.implicit = (uint64_t)1 << t->layer.slots[0];
 }
 
 void neap_transport_bundler_close(struct neap_transport *t)

@@ -17,8 +17,13 @@ enum { BATCH = 64 };
  * for unicast, 24 for frag and 23 for rsvp. A retransmitted multicast needs less. */
 enum { HEADER_RESERVE = 160 };
 
+/* A sender with another wire version is remembered for this long after its last packet. The value
+ * is a guess; it allows NEAP_MISMATCHES warnings per period. */
+#define MISMATCH_TIMEOUT NEAP_S(600)
+
 const struct neap_header neap_transport_headers[] = {
   NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "cluster name; present on every message"),
+  NEAP_HEADER_DEF("path", NEAP_EXT_TP, NEAP_EXT_TP, neap_tp_ext_hdr, "path checks and segments"),
   {0},
 };
 
@@ -77,6 +82,21 @@ static inline void accept_msg(
   neap_batch_push(batch, m);
 }
 
+/* Handles and frees a message from the transport of another member. */
+static void on_control(struct neap_transport *t, struct neap_msg *m)
+{
+  const struct neap_tp_ext_hdr *hdr = neap_tp_ext_hdr_get(m, &t->layer);
+  struct neap_addr_entry *p = m->from->generation ? neap_transport_resolve(t, m->from) : NULL;
+  if (p && hdr->type == NEAP_TP_QUERY) neap_transport_on_query(t, p, hdr);
+  if (p && hdr->type == NEAP_TP_REPORT) neap_transport_on_report(t, p, hdr);
+  /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
+  if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
+    t->reassembled =
+      neap_transport_add_segment(t, &p->segments, hdr, (struct neap_slice){m->body, m->len});
+  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_SEGMENT) t->bad[NEAP_FAULT_VALUE]++;
+  neap_msg_free(m);
+}
+
 /* Decodes the packet's next message into `m`, then adds `m` to `batch` or frees it. Returns false
  * if the message is invalid, in which case the caller must drop the rest of the packet. */
 static bool read_next(
@@ -101,8 +121,12 @@ static bool read_next(
     drop(m, &t->dropped_own);
   } else {
     neap_msg_set_from(m, from);
+    if (!(p->bits & NEAP_PACKET_LIST)) p->src = arrival.src;
     neap_msg_set_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);
-    accept_msg(t, batch, m);
+    if (neap_tp_ext_hdr_get(m, &t->layer))
+      on_control(t, m);
+    else
+      accept_msg(t, batch, m);
   }
   return true;
 }
@@ -123,6 +147,8 @@ static void read_all(struct neap_transport *t, struct neap_packet *p, struct nea
 {
   struct neap_peer *self = t->layer.stack->self, *from = NULL;
   struct neap_batch batch = {0};
+  p->fastpath = &t->rx_fastpath;
+  neap_fastpath_begin_packet(&t->rx_fastpath);
   if (p->bits & NEAP_PACKET_LIST && !neap_addr_none(&p->src)) from = sender_of(t, &p->src);
   if (from && from->self) from = NULL;
   struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
@@ -156,6 +182,43 @@ static bool open_packet(
   return !fault;
 }
 
+/* Warns about a packet with another wire version, once per sender. The layout of that version is
+ * unknown, so a packet counts as meant for this cluster if it contains the name anywhere. */
+static void warn_version(struct neap_transport *t, uint16_t version, struct neap_slice packet,
+  const struct neap_addr *from)
+{
+  char text[NEAP_ADDR_TEXT];
+  uint64_t now = neap_now(&t->layer);
+  struct neap_mismatch *unused = NULL;
+  for (struct neap_mismatch *m = t->mismatches; m < t->mismatches + NEAP_MISMATCHES; m++) {
+    if (neap_addr_equal(&m->from, from)) {
+      m->expires_at = now + MISMATCH_TIMEOUT;
+      return;
+    }
+    if (now >= m->expires_at) unused = m;
+  }
+  if (!unused || !memmem(packet.at, packet.len, t->cluster.at, t->cluster.len)) return;
+  *unused = (struct neap_mismatch){*from, now + MISMATCH_TIMEOUT};
+  neap_warn(&t->layer, NULL,
+    "dropping packets from %s: its wire version is %d.%d, this member's is %d.%d; set the same "
+    "%s.version at all members",
+    neap_addr_text(from, text), version >> 11, version >> 6 & 31, t->version >> 11,
+    t->version >> 6 & 31, t->layer.name);
+  neap_stack_ready(t->layer.stack);
+}
+
+/* Records what the decoded packet `p` shows about the path from its sender. */
+static void observe_packet(
+  struct neap_transport *t, const struct neap_packet *p, uint32_t len, const struct neap_addr *from)
+{
+  if (!t->sender || !neap_addr_equal(&t->sender->addr, &p->src)) return;
+  struct neap_addr_entry *entry = neap_peer_state_find(&t->layer, t->sender);
+  if (!entry || !entry->known) return;
+  bool multicast = p->bits & NEAP_PACKET_MULTICAST;
+  neap_transport_path_received(t, entry, len, multicast);
+  if (multicast && !neap_addr_equal(from, &entry->physical_addr)) neap_transport_refresh(t, entry);
+}
+
 void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
@@ -166,10 +229,20 @@ void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
     t->dropped_own++;
     return;
   }
-  if (!open_packet(t, &p, at, len)) return;
-  p.fastpath = &t->rx_fastpath;
-  neap_fastpath_begin_packet(&t->rx_fastpath);
+  if (!open_packet(t, &p, at, len)) {
+    if (p.r.fault == NEAP_FAULT_VERSION)
+      warn_version(t, p.version, (struct neap_slice){at, len}, from);
+    return;
+  }
   read_all(t, &p, slab);
+  observe_packet(t, &p, len, from);
+  struct neap_slab *whole = t->reassembled;
+  if (whole) {
+    whole->background = slab->background;
+    if (open_packet(t, &p, whole->at, whole->used)) read_all(t, &p, whole);
+    neap_slab_free(stack->world, whole);
+    t->reassembled = NULL;
+  }
   if (!slab->background) stack->foreground = true;
   neap_stack_ready(stack);
 }
@@ -203,6 +276,8 @@ void neap_transport_update_max_packet(struct neap_transport *t)
   if (limit > NEAP_PACKET_AUTO_MAX && !t->max_packet) limit = NEAP_PACKET_AUTO_MAX;
   if (limit > t->max_datagram) limit = t->max_datagram;
   if (limit < NEAP_PACKET_MIN) limit = NEAP_PACKET_MIN;
+  t->local_limit = (uint32_t)limit;
+  if (t->path_limit && limit > t->path_limit) limit = t->path_limit;
   if (t->layer.open && limit != t->effective_max_packet)
     neap_event_up(&t->layer, &NEAP_EVENT(packet_size_changed, .bytes = (uint32_t)limit));
   t->effective_max_packet = limit;
@@ -222,12 +297,15 @@ void neap_transport_open(struct neap_transport *t)
   neap_transport_bundler_open(t);
   neap_transport_update_max_packet(t);
   neap_transport_cache_open(t);
+  neap_transport_path_open(t);
 }
 
 void neap_transport_close(struct neap_transport *t)
 {
   neap_timer_stop(&t->reaper);
   neap_transport_bundler_close(t);
+  neap_timer_stop(&t->check_timer);
+  neap_timer_stop(&t->round_timer);
   neap_peer_unref(t->sender);
   t->sender = NULL;
 }
@@ -238,8 +316,11 @@ void neap_transport_check(const struct neap_transport *t)
   uint64_t cached = 0;
   neap_each_peer (&t->layer, p) {
     cached += p->known;
+    NEAP_ASSERT(!p->path.check.running || t->round_timer.armed);
+    NEAP_ASSERT(!p->known || !p->path.limit || t->effective_max_packet <= p->path.limit);
     NEAP_ASSERT(!p->bundle || t->bundles[p->bundle].to);
   }
   NEAP_ASSERT(cached == t->cached_addresses);
+  NEAP_ASSERT(!t->path_limit || t->check_timer.armed);
   neap_transport_bundler_check(t);
 }

@@ -2,6 +2,8 @@
  *
  *   bundler.c      encodes outgoing messages into one open packet per destination
  *   addr_cache.c   maps members to their physical addresses
+ *   path.c         detects paths that drop large packets or multicasts
+ *   segment.c      splits and reassembles packets that are too large for such a path
  *   receive.c      validates and decodes incoming packets; opens and closes the shared state
  *
  * A transport layer has a struct neap_transport as its first member and supplies send_packet. */
@@ -28,7 +30,12 @@ enum {
   /* Number of outgoing packets that can be filled at once, each for one destination. If more are
    * needed, the oldest unicast packet is sent early. The number must not exceed the width of the
    * bit mask neap_transport.open. */
-  NEAP_BUNDLES = 32
+  NEAP_BUNDLES = 32,
+  /* Upper bound on the headers of a packet from neap_transport_send_control(), in bytes, apart from
+   * the cluster name. */
+  NEAP_CONTROL_OVERHEAD = 72,
+  /* Number of senders with another wire version that are remembered, to warn once about each. */
+  NEAP_MISMATCHES = 8,
 };
 
 /* An outgoing packet under construction. It collects the messages for one destination. */
@@ -43,7 +50,45 @@ struct neap_bundle {
   uint8_t *begin;
   uint8_t *count_at, *first; /* Positions of the message count and of the first message. */
   uint32_t count;            /* Messages in the packet. */
-  bool background;           /* The packet has only periodic traffic, such as heartbeats. */
+  uint8_t marks;   /* Union of the marks of the messages, except those encoded as a batch. */
+  bool background; /* The packet has only periodic traffic, such as heartbeats. */
+};
+
+/* A check of the path to one peer; see path.c. */
+struct neap_path_check {
+  bool running;
+  bool awaiting_multicast; /* The check needs a multicast from the peer to succeed. */
+  uint8_t round;
+  uint8_t ticks; /* Age of the current round. */
+  uint32_t id;
+  uint32_t size;     /* The packet size to confirm, or 0. */
+  uint32_t reported; /* The largest size that has arrived during the check. */
+};
+
+/* What is known about the network path to and from one peer. Sizes are in bytes. */
+struct neap_path {
+  uint32_t largest_sent;     /* Largest unicast packet since the last check. */
+  uint32_t largest_received; /* Largest packet since the peer began its check last_query_id. */
+  uint32_t last_query_id;
+  uint32_t limit;         /* Largest packet known to arrive if larger ones do not; otherwise 0. */
+  uint64_t raise_at;      /* Time at which to test whether `limit` still applies. */
+  uint64_t multicast_due; /* Time by which the peer's next multicast is expected, or 0. */
+  bool multicast_blocked; /* The peer's multicasts do not arrive, although its unicasts do. */
+  struct neap_path_check check;
+};
+
+/* A packet that is being reassembled from segments. */
+struct neap_segments {
+  struct neap_slab *slab; /* Owned, or NULL. `used` is the size of the whole packet. */
+  uint32_t id;
+  uint8_t count, received;
+  uint64_t present[4]; /* Bitmap of the segments received. */
+};
+
+/* A sender whose packets have another wire version. */
+struct neap_mismatch {
+  struct neap_addr from;
+  uint64_t expires_at; /* Time from which the entry can be reused. */
 };
 
 /* Per-member state: an entry of the address cache. */
@@ -60,6 +105,8 @@ struct neap_addr_entry {
   /* Time at which the discovery layer was last asked for this address, or 0. Used to limit the rate
    * of lookups. */
   uint64_t last_lookup;
+  struct neap_path path;
+  struct neap_segments segments;
 };
 
 struct neap_transport {
@@ -75,7 +122,7 @@ struct neap_transport {
   uint64_t effective_max_packet, cached_addresses;
   uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
     dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
-    probes_ignored;
+    probes_ignored, path_checks, segmented;
   uint64_t bad[NEAP_FAULTS];
 
   struct neap_addr physical_addr; /* This member's own address. */
@@ -83,8 +130,14 @@ struct neap_transport {
   /* True if the transport delivers this member's own multicasts locally. It does so only if the
    * stack has no reliable multicast layer to do that. */
   bool loopback;
-  uint32_t auto_packet;  /* Largest packet that fits the MTU, in bytes. */
-  uint32_t max_datagram; /* Largest packet that the socket accepts, in bytes. */
+  uint32_t auto_packet;       /* Largest packet that fits the MTU, in bytes. */
+  uint32_t max_datagram;      /* Largest packet that the socket accepts, in bytes. */
+  uint32_t local_limit;       /* Packet size limit given by max_packet and the interface. */
+  uint32_t path_limit;        /* Lowest limit of any path, or 0 if none has one. */
+  uint32_t largest_multicast; /* Size of the largest multicast packet since the last path checks. */
+  struct neap_timer check_timer, round_timer; /* Start path checks and run their rounds. */
+  struct neap_slab *reassembled; /* Owned, or NULL. A packet whose last segment just arrived. */
+  struct neap_mismatch mismatches[NEAP_MISMATCHES];
   struct neap_slice cluster;
   /* Outgoing packets being filled, one per destination. Entry 0 is reserved for multicasts. */
   struct neap_bundle bundles[NEAP_BUNDLES];
@@ -109,6 +162,7 @@ struct neap_transport {
 };
 
 NEAP_HEADER_ACCESSORS(neap_tp_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
 
 extern const struct neap_header neap_transport_headers[];
 
@@ -126,10 +180,9 @@ extern const struct neap_header neap_transport_headers[];
            "message is sent alone and may be fragmented by IP. auto (0): the largest size "        \
            "that fits the interface MTU, up to 61440. A change applies to the next packet."},      \
     {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(cache_max_size), "members",      \
-      2000, 1, 4096, .live = NEAP_TICK,                                                            \
+      NEAP_NONMEMBERS_MAX, 1, NEAP_NONMEMBERS_MAX, .live = NEAP_TICK,                              \
       .doc = "Maximum number of cached physical addresses of non-members. Excess addresses are "   \
-             "evicted once a minute, least recently used first, or immediately if more than "      \
-             "1024 are cached."},                                                                  \
+             "evicted least recently used first. A change applies within a minute."},              \
     {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(cache_expiration), "ns",       \
       NEAP_S(360), NEAP_S(1), NEAP_S(86400), .live = NEAP_TICK,                                    \
       .doc = "Time after which the unused physical address of a non-member is evicted from the "   \
@@ -139,7 +192,11 @@ extern const struct neap_header neap_transport_headers[];
       .doc = "Minimum interval between lookups of the same unknown physical address."},            \
     {NEAP_GAUGE, "effective_max_packet", NEAP_TRANSPORT_AT(effective_max_packet), "bytes",         \
       .doc = "Current packet size limit: the `max_packet` parameter, or the computed value if "    \
-             "that is `auto`."},                                                                   \
+             "that is `auto`. It is lower while the path to a member drops large packets."},       \
+    {NEAP_COUNTER, "path_checks", NEAP_TRANSPORT_AT(path_checks), "checks",                        \
+      .doc = "Number of checks whether the path to a member drops large packets or multicasts."},  \
+    {NEAP_COUNTER, "segmented", NEAP_TRANSPORT_AT(segmented), "packets",                           \
+      .doc = "Number of packets sent in segments because a path drops packets of their size."},    \
     {NEAP_GAUGE, "cached_addresses", NEAP_TRANSPORT_AT(cached_addresses), "addresses",             \
       .doc = "Number of physical addresses in the address cache."},                                \
     {NEAP_COUNTER, "messages_sent", NEAP_TRANSPORT_AT(messages_sent), "messages",                  \
@@ -193,7 +250,7 @@ void neap_transport_close(struct neap_transport *t);
 /* Asserts the invariants of the address cache and the bundler. */
 void neap_transport_check(const struct neap_transport *t);
 
-/* Recomputes effective_max_packet after a change of max_packet. */
+/* Recomputes effective_max_packet after a change of max_packet, auto_packet or path_limit. */
 void neap_transport_update_max_packet(struct neap_transport *t);
 
 /* Converts a JGroups version such as "5.5.6" to its wire form. Returns false if it is invalid. */
@@ -209,6 +266,11 @@ void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
 /* Encodes the messages of `batch` into outgoing packets and frees them. Messages addressed to this
  * member are passed back up the stack instead of being sent. */
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch);
+
+/* Sends `hdr` and `body` in a packet of their own to the transport of `to`, or of all members if
+ * `to` is NULL. If body.at is NULL, the whole packet is padded with zeros to body.len bytes. */
+void neap_transport_send_control(struct neap_transport *t, const struct neap_addr_entry *to,
+  const struct neap_tp_ext_hdr *hdr, struct neap_slice body, bool background);
 
 /* Sends all partly filled packets. */
 void neap_transport_flush(struct neap_transport *t);
@@ -227,6 +289,42 @@ void neap_transport_bundler_close(struct neap_transport *t);
  * entries of their destinations. */
 void neap_transport_bundler_check(const struct neap_transport *t);
 
+/* ---- path.c ---- */
+
+/* Initializes the timers for path checks. */
+void neap_transport_path_open(struct neap_transport *t);
+
+/* Removes the packet size limits of the members that have left. */
+void neap_transport_path_view(struct neap_transport *t, const struct neap_view *view);
+
+/* Schedules a check after a packet above NEAP_PACKET_MIN was sent. `to` is NULL for a multicast. */
+void neap_transport_path_sent(
+  struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission);
+
+/* Records the arrival of a packet of `len` bytes from a peer whose address is known. */
+void neap_transport_path_received(
+  struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast);
+
+/* Handle a path query or report from a peer whose address is known. */
+void neap_transport_on_query(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr);
+void neap_transport_on_report(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr);
+
+/* ---- segment.c ---- */
+
+/* Sends a copy of `packet` in segments that fit the packet size. `to` is NULL for a multicast. */
+void neap_transport_send_segments(
+  struct neap_transport *t, struct neap_addr_entry *to, struct neap_slice packet, bool background);
+
+/* Validates and stores a segment. If it completes a packet, returns that as a slab which the caller
+ * must free. Otherwise returns NULL. */
+struct neap_slab *neap_transport_add_segment(struct neap_transport *t, struct neap_segments *s,
+  const struct neap_tp_ext_hdr *hdr, struct neap_slice body);
+
+/* Frees the incomplete packet in `s`, if any. */
+void neap_transport_discard_segments(struct neap_transport *t, struct neap_segments *s);
+
 /* ---- addr_cache.c ---- */
 
 /* Starts the periodic eviction of unused addresses. */
@@ -244,6 +342,9 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
 /* Returns the cache entry of `to` (borrowed). If the address is unknown, returns NULL and asks the
  * discovery layer for it, at most once per who_has_cache_timeout. */
 struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to);
+
+/* Asks the discovery layer to confirm a cached address, at most once per who_has_cache_timeout. */
+void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p);
 
 /* Implements the `list_addresses` operation: adds each peer with a known physical address, and that
  * address, to `result`. Ignores `argument` and always returns 0. */

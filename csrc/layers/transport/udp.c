@@ -8,6 +8,10 @@
  * validated and decoded (receive.c). Packets may be lost, duplicated or reordered; reliability is
  * left to the layers above.
  *
+ * The port follows changes of its network interface. This layer reports them, and passes a new
+ * address or MTU on to the layers above. It also warns if the host drops incoming multicasts, which
+ * shows when not even the member's own come back.
+ *
  * Invariant: partly filled packets are sent before the stack becomes idle.
  *
  * Source: UDP in JGroups, with the same wire format. */
@@ -18,6 +22,11 @@
 #include <stdio.h>
 
 enum { INTERFACE_NAME = sizeof((struct neap_port_spec *)0)->interface };
+
+/* Multicast counts as blocked if LOOPBACK_PACKETS were sent and, LOOPBACK_TIMEOUT later, none at all
+ * has been received. Their local copies never cross the network, so packet loss plays no part. */
+enum { LOOPBACK_PACKETS = 4 };
+#define LOOPBACK_TIMEOUT NEAP_S(1)
 
 struct udp {
   struct neap_transport t;
@@ -31,7 +40,11 @@ struct udp {
   struct neap_port_counts warned;
   /* The unicast and multicast sockets, real or simulated. Owned. */
   struct neap_port *port;
-  struct neap_timer warning_timer;
+  struct neap_timer warning_timer, port_timer, loopback_timer;
+  bool in_outage; /* The interface was reported as unusable. */
+  bool multicast_received, multicast_blocked;
+  uint64_t multicasts_sent; /* Counted until multicast_received is set. */
+  uint64_t loopback_due;    /* Time at which loopback_timer should fire. */
 };
 
 /* Parses an IP address without a port, such as "127.0.0.1" or "::1". Returns false if invalid. */
@@ -85,8 +98,9 @@ static const struct neap_attr udp_attrs[] = {
            "JGroups)."},
   {NEAP_PARAM, "bind_addr", AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",
     .validate_text = validate_bind_addr,
-    .doc = "Local IP address of the unicast socket. `auto` selects the address of the network "
-           "interface named by the `interface` parameter, or 127.0.0.1 if that is not set."},
+    .doc = "Local IP address of the unicast socket. `auto` selects an address of the network "
+           "interface named by the `interface` parameter, preferably a routable one, and follows "
+           "it when it changes. Without an interface, it selects 127.0.0.1."},
   {NEAP_PARAM, "interface", AT(interface), "", .type = NEAP_TEXT, .text = "",
     .validate_text = validate_interface,
     .doc = "Network interface for multicast, for example eth0. Empty selects the interface whose "
@@ -154,15 +168,62 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct udp *u = (struct udp *)layer;
   struct neap_port_counts before = u->warned;
+  char text[NEAP_ADDR_TEXT];
   (void)timer;
   u->warned = u->counts = u->port->counts;
+  unsigned long long overflow = u->warned.receive_overflow - before.receive_overflow;
+  unsigned long long unsent = local_losses(&u->warned) - local_losses(&before) - overflow;
+  if (unsent && !u->in_outage)
+    neap_warn(layer, NULL, "packets lost on this host: %llu not sent, the last to %s: %s", unsent,
+      neap_addr_text(&u->port->send_failed_to, text), strerror(u->port->send_errno));
+  if (overflow)
+    neap_warn(layer, NULL, "packets lost on this host: %llu receive buffer full", overflow);
+}
+
+static void start_loopback_timer(struct udp *u)
+{
+  u->loopback_due = neap_now(&u->t.layer) + LOOPBACK_TIMEOUT;
+  neap_timer_start(&u->t.layer, &u->loopback_timer, LOOPBACK_TIMEOUT);
+}
+
+static void on_loopback_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct udp *u = (struct udp *)layer;
+  (void)timer;
+  if (local_losses(&u->port->counts)) return; /* warn_losses() gives a more precise reason. */
+  if (neap_now(layer) > u->loopback_due + LOOPBACK_TIMEOUT / 10) {
+    start_loopback_timer(u); /* The process was paused, so packets may still be unread. */
+    return;
+  }
+  u->multicast_blocked = true;
   neap_warn(layer, NULL,
-    "packets lost on this host: %llu send queue full, %llu refused by the kernel, "
-    "%llu send errors, %llu receive buffer full",
-    (unsigned long long)(u->warned.send_dropped - before.send_dropped),
-    (unsigned long long)(u->warned.send_refused - before.send_refused),
-    (unsigned long long)(u->warned.send_errors - before.send_errors),
-    (unsigned long long)(u->warned.receive_overflow - before.receive_overflow));
+    "no multicasts to %s arrive, not even this member's own; check this host's firewall", u->group);
+}
+
+/* Reports and adopts the changes that the world has made to the port. */
+static void on_port_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct udp *u = (struct udp *)layer;
+  const struct neap_port *port = u->port;
+  char before[NEAP_ADDR_TEXT], after[NEAP_ADDR_TEXT];
+  (void)timer;
+  if (u->in_outage)
+    u->warned = port->counts; /* The outage explains these losses. */
+  else if (*port->outage.text)
+    neap_warn(layer, NULL, "%s; waiting for the network to return", port->outage.text);
+  u->in_outage = *port->outage.text;
+  u->t.auto_packet = port->mtu;
+  neap_transport_update_max_packet(&u->t);
+  if (neap_addr_equal(&port->local, &u->t.physical_addr)) return;
+  neap_warn(layer, NULL, "the local address has changed from %s to %s",
+    neap_addr_text(&u->t.physical_addr, before), neap_addr_text(&port->local, after));
+  u->t.physical_addr = port->local;
+  neap_event_up(layer, &NEAP_EVENT(physical_addr_changed, .addr = port->local));
+}
+
+static void on_port_changed(struct neap_layer *layer)
+{
+  neap_timer_start(layer, &((struct udp *)layer)->port_timer, 0);
 }
 
 /* Copies the socket counters and schedules a warning if they show new losses. */
@@ -177,7 +238,10 @@ static void send_packet(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, bool background)
 {
   struct neap_world *world = neap_world_of(&t->layer);
-  struct neap_port *port = ((struct udp *)t)->port;
+  struct udp *u = (struct udp *)t;
+  struct neap_port *port = u->port;
+  if (!u->multicast_received && !to && ++u->multicasts_sent == LOOPBACK_PACKETS)
+    start_loopback_timer(u);
   if (world->capture) neap_capture_sent(world, &port->local, to ? to : &port->spec.group, at, len);
   world->class->port_send(port, to, slab, at, len, background);
 }
@@ -187,6 +251,12 @@ static void on_packet(struct neap_layer *layer, struct neap_slab *slab, const ui
 {
   struct udp *u = (struct udp *)layer;
   if (neap_world_of(layer)->capture) neap_capture_received(u->port, from, at, len);
+  /* The packet flags follow the two bytes of the version. */
+  if (!u->multicast_received && len > 2 && at[2] & NEAP_PACKET_MULTICAST) {
+    u->multicast_received = true;
+    u->multicast_blocked = false;
+    neap_timer_stop(&u->loopback_timer);
+  }
   neap_transport_receive(&u->t, slab, at, len, from);
   update_counters(u);
 }
@@ -242,6 +312,9 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   u->t.auto_packet = u->port->mtu;
   u->t.max_datagram = u->port->max_datagram;
   neap_timer_init_background(layer, &u->warning_timer, warn_losses);
+  neap_timer_init_background(layer, &u->loopback_timer, on_loopback_timer);
+  neap_timer_init(layer, &u->port_timer, on_port_timer);
+  u->port->changed = on_port_changed;
   neap_transport_open(&u->t);
   return 0;
 }
@@ -290,6 +363,8 @@ static void udp_close(struct neap_layer *layer)
   neap_transport_close(&u->t);
   flush_port(u);
   neap_timer_stop(&u->warning_timer);
+  neap_timer_stop(&u->loopback_timer);
+  neap_timer_stop(&u->port_timer);
   neap_world_of(layer)->class->port_close(u->port);
   u->port = NULL;
 }
@@ -301,9 +376,26 @@ static void udp_check(const struct neap_layer *layer)
   NEAP_ASSERT(!u->port || layer->stack->pending || !u->t.open);
 }
 
+static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct udp *u = (const struct udp *)layer;
+  char text[NEAP_ADDR_TEXT];
+  (void)argument;
+  neap_result_record(result, NULL);
+  neap_result_string(result, "physical_address", neap_addr_text(&u->t.physical_addr, text));
+  neap_result_bool(result, "multicast_blocked", u->multicast_blocked);
+  if (*u->port->outage.text) neap_result_string(result, "outage", u->port->outage.text);
+  return 0;
+}
+
 static const struct neap_op udp_ops[] = {
+  {"status",
+    "Returns physical_address, multicast_blocked (no multicast has ever arrived) and, while the "
+    "network interface is unusable, the reason as outage.",
+    op_status},
   {"list_addresses",
-    "Lists the address cache: member, physical_address and non_member (not in the view).",
+    "Lists the address cache: member, physical_address and non_member (not in the view). A "
+    "faulty path also has max_packet or multicast_blocked.",
     neap_transport_list_addresses},
   {0},
 };
@@ -318,7 +410,7 @@ const struct neap_class neap_udp = {
   .headers = neap_transport_headers,
   .attrs = udp_attrs,
   .ops = udp_ops,
-  .readonly = "list_addresses",
+  .readonly = "list_addresses status",
   .open = udp_open,
   .down = udp_down,
   .event = udp_event,

@@ -31,6 +31,35 @@ local function add(findings, try, format, ...)
   findings[#findings + 1] = { text = format:format(...), try = try, is_fault = try ~= nil }
 end
 
+local function check_interface(findings, snapshot, channel)
+  local status = snapshot:inspect(channel, "udp", "status")
+  if status.outage then
+    add(findings, "restore the network interface; the member then recovers by itself",
+      "%s has no network: %s", channel.name, status.outage)
+  elseif status.multicast_blocked then
+    local group = snapshot:read(channel, "udp", "group")
+    add(findings, ("allow incoming UDP to %s in the host's firewall"):format(group),
+      "%s receives no multicasts, not even its own", channel.name)
+  end
+end
+
+-- Reports the faults that the channel's transport has found on the path to the named member, or on
+-- all paths if that is the channel itself.
+local function check_paths(findings, snapshot, channel, name)
+  for _, path in ipairs(snapshot:inspect(channel, "udp", "list_addresses")) do
+    local is_relevant = name == channel.name or name == path.member
+    if is_relevant and path.max_packet then
+      add(findings, "correct the MTU of the hosts or the path, or set udp.max_packet",
+        "large packets from %s do not reach %s (MTU mismatch), so it sends at most %d bytes",
+        channel.name, path.member, path.max_packet)
+    end
+    if is_relevant and path.multicast_blocked then
+      add(findings, "check firewalls, IGMP snooping and udp.ip_ttl",
+        "%s receives unicasts from %s, but no multicasts", channel.name, path.member)
+    end
+  end
+end
+
 --- Describes when the observer's failure detector last heard from a member (name or address).
 ---@return string|nil text nil if the observer does not monitor that member
 function member.last_heard(snapshot, observer, name)
@@ -221,6 +250,7 @@ function member.local_findings(snapshot, channel, findings)
       channel.name), "%s has stopped: %s", channel.name, private.layer_error:match "^[^\n]*")
     return findings
   end
+  check_interface(findings, snapshot, channel)
   check_callbacks(findings, snapshot, channel)
   check_handler(findings, snapshot, channel)
   check_layers(findings, snapshot, channel)
@@ -243,6 +273,10 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
     return findings
   end
   check_process(findings, snapshot, observer, name)
+  check_paths(findings, snapshot, observer, name)
+  if channel and channel ~= observer then
+    check_paths(findings, snapshot, channel, observer.name)
+  end
   if name ~= observer.name then
     for _, cut in ipairs(member.cuts(snapshot, observer.name, name)) do
       findings[#findings + 1] = cut

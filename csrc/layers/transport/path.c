@@ -1,0 +1,235 @@
+/* Detects network paths that carry small unicasts but drop large packets or multicasts. Failure
+ * detectors do not notice such a path, and retransmission does not get past it.
+ *
+ * Each member records the largest packet, and whether any multicast, has arrived from each peer.
+ * A path check reads that record in rounds:
+ *
+ *     round 0        QUERY ->                     <- REPORT(largest since the previous check)
+ *     later rounds   PADDING, PADDING, QUERY ->   <- REPORT(largest since round 0)
+ *
+ * A check starts some time after large packets were sent, and sooner if they were retransmissions.
+ * It succeeds as soon as a packet of the largest size sent has arrived, so a working path needs no
+ * padding. Otherwise each round sends one padding of that size, and one for the next common MTU
+ * above the reported size. After MAX_ROUNDS answered rounds, the reported size becomes the path's
+ * limit. Unanswered rounds do not count, so an outage lowers no limit. The transport uses the
+ * lowest limit for all destinations, and segment.c splits the messages that no longer fit. Every
+ * RAISE_INTERVAL, a check tries the full size again.
+ *
+ * A check also starts if only unicasts have arrived from a member for MULTICAST_SILENCE. Its
+ * queries ask for a multicast. If none arrives in MAX_ROUNDS answered rounds, a warning is raised.
+ *
+ * Paths to JGroups members are not checked.
+ *
+ * Invariant: the round timer is running while any check is.
+ *
+ * Source: RFC 8899 (packetization layer path MTU discovery). Neap starts at the interface MTU
+ * instead of a base size, because that is nearly always right on a LAN. */
+
+#include "layers/transport/transport.h"
+
+#include "base/minmax.h"
+
+enum {
+  MAX_ROUNDS = 24,    /* At 50 % random loss, one check in 16 million fails by mistake. */
+  QUERY_TICKS = 4,    /* An unanswered query is repeated after this many ticks. */
+  TIMEOUT_TICKS = 80, /* A check is abandoned after this many ticks without a report. */
+};
+#define TICK NEAP_MS(25)
+/* Time from a large packet to its check. These also limit the rate of checks. Both are guesses. */
+#define CHECK_DELAY NEAP_S(30)
+#define CHECK_DELAY_AFTER_XMIT NEAP_MS(500)
+#define RAISE_INTERVAL NEAP_S(600) /* PMTU_RAISE_TIMER in RFC 8899. */
+/* Longer than a healthy member goes without a multicast at the default heartbeat interval. */
+#define MULTICAST_SILENCE NEAP_S(20)
+
+/* The minimum MTUs of IPv4 and IPv6, typical tunnels, Ethernet and jumbo frames. */
+static const uint16_t common_mtus[] = {576, 1000, 1280, 1400, 1450, 1500, 4000, 9000};
+
+/* Returns the smallest packet size above `size` that fills a common MTU, or UINT32_MAX. */
+static uint32_t next_common_size(const struct neap_transport *t, uint32_t size)
+{
+  uint32_t headers = t->physical_addr.size == 16 ? NEAP_UDP6_HEADERS : NEAP_UDP4_HEADERS;
+  for (size_t i = 0; i < sizeof common_mtus / sizeof *common_mtus; i++)
+    if (common_mtus[i] - headers > size) return common_mtus[i] - headers;
+  return UINT32_MAX;
+}
+
+/* Applies the lowest limit of all paths to the packet size. */
+static void update_limit(struct neap_transport *t)
+{
+  const struct neap_addr_entry *p;
+  t->path_limit = 0;
+  neap_each_peer (&t->layer, p)
+    if (p->known && p->path.limit && (!t->path_limit || p->path.limit < t->path_limit))
+      t->path_limit = p->path.limit;
+  neap_transport_update_max_packet(t);
+  if (t->path_limit) neap_timer_reduce(&t->layer, &t->check_timer, CHECK_DELAY);
+}
+
+/* ---- Running a check ---- */
+
+/* Sends a packet of exactly `size` bytes. */
+static void send_padding(struct neap_transport *t, struct neap_addr_entry *p, uint32_t size)
+{
+  struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_PADDING};
+  neap_transport_send_control(t, p, &hdr, (struct neap_slice){NULL, size}, true);
+}
+
+static void send_query(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  const struct neap_path_check *c = &p->path.check;
+  struct neap_tp_ext_hdr hdr = {
+    .type = NEAP_TP_QUERY, .id = c->id, .index = c->round, .multicast = c->awaiting_multicast};
+  neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);
+}
+
+static void start_check(
+  struct neap_transport *t, struct neap_addr_entry *p, uint32_t size, bool multicast)
+{
+  p->path.check = (struct neap_path_check){.running = true,
+    .id = (uint32_t)++t->path_checks,
+    .size = size,
+    .awaiting_multicast = multicast};
+  neap_timer_reduce(&t->layer, &t->round_timer, TICK);
+}
+
+static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_transport *t = (struct neap_transport *)layer;
+  struct neap_addr_entry *p;
+  neap_each_peer (layer, p) {
+    struct neap_path_check *c = &p->path.check;
+    if (!p->known || c->ticks == TIMEOUT_TICKS) c->running = false;
+    if (!c->running) continue;
+    if (c->round && !c->ticks && c->reported < c->size) {
+      uint32_t next = next_common_size(t, c->reported);
+      send_padding(t, p, c->size);
+      if (next < c->size) send_padding(t, p, next);
+    }
+    if (c->ticks++ % QUERY_TICKS == 0) send_query(t, p);
+    neap_timer_reduce(layer, timer, TICK);
+  }
+}
+
+/* Starts a check of each path that has carried large packets, or whose limit may be out of date. */
+static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_transport *t = (struct neap_transport *)layer;
+  struct neap_addr_entry *p;
+  (void)timer;
+  neap_each_peer (layer, p) {
+    if (!p->known || !p->peer->generation || p->path.check.running) continue;
+    uint64_t size = p->path.largest_sent;
+    if (neap_in_view(layer->view, p->peer)) size = neap_max(size, t->largest_multicast);
+    size = neap_min(size, t->effective_max_packet);
+    if (p->path.limit && neap_now(layer) >= p->path.raise_at) size = t->local_limit;
+    if (size > NEAP_PACKET_MIN) start_check(t, p, (uint32_t)size, false);
+    p->path.largest_sent = 0;
+  }
+  t->largest_multicast = 0;
+  update_limit(t);
+}
+
+static void on_size_check_failed(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  char name[NEAP_ADDR_TEXT];
+  uint32_t limit = (uint32_t)neap_max(p->path.check.reported, NEAP_PACKET_MIN);
+  if (!t->path_limit || limit < t->path_limit)
+    neap_warn(&t->layer, p->peer,
+      "packets of %u bytes do not reach %s, but smaller ones do; now sending at most %u bytes; "
+      "check the MTU of both hosts and the path",
+      p->path.check.size, neap_peer_text(p->peer, name), limit);
+  p->path.limit = limit;
+  p->path.raise_at = neap_now(&t->layer) + RAISE_INTERVAL;
+  update_limit(t);
+}
+
+static void on_multicast_check_failed(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  char name[NEAP_ADDR_TEXT];
+  p->path.multicast_blocked = true;
+  neap_warn(&t->layer, p->peer,
+    "unicasts from %s arrive, but its multicasts do not; check firewalls, IGMP snooping and ip_ttl",
+    neap_peer_text(p->peer, name));
+}
+
+void neap_transport_on_report(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr)
+{
+  struct neap_path_check *c = &p->path.check;
+  if (!c->running || hdr->id != c->id || hdr->index != c->round) return;
+  /* Round 0 may report a packet that arrived before the path changed. */
+  c->reported = c->round ? hdr->size : 0;
+  c->awaiting_multicast &= hdr->multicast;
+  c->ticks = 0;
+  bool passed = hdr->size >= c->size && !c->awaiting_multicast;
+  if (!passed && c->round++ < MAX_ROUNDS) return;
+  c->running = false;
+  if (c->awaiting_multicast) {
+    on_multicast_check_failed(t, p);
+  } else if (!passed) {
+    on_size_check_failed(t, p);
+  } else if (p->path.limit && c->size >= t->local_limit) {
+    p->path.limit = 0;
+    update_limit(t);
+  }
+}
+
+void neap_transport_on_query(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr)
+{
+  const struct neap_view *view = t->layer.view;
+  struct neap_tp_ext_hdr report = *hdr, padding = {.type = NEAP_TP_PADDING};
+  report.type = NEAP_TP_REPORT;
+  report.size = (uint16_t)p->path.largest_received;
+  report.multicast = hdr->multicast && neap_in_view(view, p->peer) && neap_view_all_neap(view);
+  if (hdr->id != p->path.last_query_id) p->path.largest_received = 0;
+  p->path.last_query_id = hdr->id;
+  if (report.multicast)
+    neap_transport_send_control(t, NULL, &padding, (struct neap_slice){0}, true);
+  neap_transport_send_control(t, p, &report, (struct neap_slice){0}, true);
+}
+
+/* ---- Observing traffic ---- */
+
+void neap_transport_path_sent(
+  struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission)
+{
+  uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
+  if (len > *largest) *largest = len;
+  if (retransmission || !t->check_timer.armed)
+    neap_timer_reduce(
+      &t->layer, &t->check_timer, retransmission ? CHECK_DELAY_AFTER_XMIT : CHECK_DELAY);
+}
+
+void neap_transport_path_received(
+  struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast)
+{
+  struct neap_path *path = &p->path;
+  uint64_t now = neap_now(&t->layer);
+  if (len > path->largest_received) path->largest_received = len;
+  if (multicast) {
+    path->multicast_blocked = path->check.awaiting_multicast = false;
+  } else if (path->multicast_due) {
+    if (now < path->multicast_due || path->check.running || path->multicast_blocked) return;
+    if (p->peer->generation && neap_in_view(t->layer.view, p->peer)) start_check(t, p, 0, true);
+  }
+  path->multicast_due = now + MULTICAST_SILENCE;
+}
+
+/* ---- Lifecycle ---- */
+
+void neap_transport_path_view(struct neap_transport *t, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->left[i]);
+    if (p) p->path.limit = 0;
+  }
+  if (t->path_limit) update_limit(t);
+}
+
+void neap_transport_path_open(struct neap_transport *t)
+{
+  neap_timer_init_background(&t->layer, &t->check_timer, on_check_timer);
+  neap_timer_init_background(&t->layer, &t->round_timer, on_round_timer);
+}
