@@ -78,7 +78,7 @@ struct partial {
    * whole message when this layer reports the message's arrival with a `stored` event. */
   struct neap_msg *event_msg;
   /* Seqno that nakack or unicast reported for fragment 0. It serves as the seqno of the whole
-   * message. */
+   * message. Until fragment 0 is reported, it is the seqno of another fragment. */
   uint64_t seqno;
   /* Id of the unicast connection on which fragment 0 arrived, as reported by the layer below. */
   int conn_id;
@@ -320,6 +320,19 @@ static void on_connection_opened(struct frag *f, struct neap_peer *peer)
   }
 }
 
+/* Discards the partial multicasts that a merge has cut off. Later ones are kept: if the views
+ * overlapped, their sender may have sent them after it installed the merge view. */
+static void on_skipped(struct frag *f, const struct neap_skipped_event *event)
+{
+  struct peer *p = neap_peer_state_find(&f->layer, event->peer);
+  for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
+    next = t->next;
+    uint64_t seqno = t->frags ? t->frags->seqno : t->seqno;
+    if ((t->kind & ~KIND_OOB) == KIND_MCAST && !neap_seqno_after(seqno, event->seqno))
+      abandon(f, t);
+  }
+}
+
 /* Called when nakack stops redelivering old multicasts for a state transfer. Discards the
  * redelivered fragments that do not form a complete message. No message is lost, because the
  * original copies of those fragments are reassembled separately. */
@@ -502,14 +515,19 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   return whole;
 }
 
-/* Returns true if this member will never receive fragment 0 of the multicast that `m` is part of.
+/* Returns true if this member will never receive fragment 0 of the message that `m` is part of.
  *
  * A member receives a sender's multicasts only from the seqno given by a digest. That seqno can lie
  * in the middle of a message, because fragments are acked one by one during a state transfer.
- * Fragments have consecutive seqnos, so fragment 0 has the seqno m->seqno - hdr->index. */
+ * Fragments have consecutive seqnos, so fragment 0 has the seqno m->seqno - hdr->index.
+ *
+ * A unicast connection can resume after partial_timeout has discarded the first fragments. The rest
+ * must be dropped too, or they would never be acked. */
 static bool missed_first_fragment(const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
-  return !m->to && m->receipts && !neap_seqno_after(m->seqno - hdr->index, m->receipts->start);
+  if (!m->receipts) return false;
+  uint64_t gone = m->to ? m->receipts->applied : m->receipts->start;
+  return !neap_seqno_after(m->seqno - hdr->index, gone);
 }
 
 /* Takes ownership of a fragment. Returns the reassembled message if it is now complete, or NULL. */
@@ -578,9 +596,9 @@ static void on_stored(struct frag *f, const struct neap_stored_event *event)
   /* Ignore an invalid header here. It is counted as malformed when the fragment itself arrives. */
   if (!t) return;
   t->tagged = true;
+  if (!t->event_msg) t->seqno = event->seqno;
   if (!hdr->index && !t->event_msg) {
     t->event_msg = neap_msg_clone(event->msg);
-    t->seqno = event->seqno;
     t->conn_id = event->conn_id;
   }
   /* A fragment that arrives out of order is reported twice: on arrival, and when the gap before it
@@ -601,6 +619,7 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   (void)up;
   if (event->kind == NEAP_EVENT_VIEW) on_view(f);
   if (event->kind == NEAP_EVENT_PACKET_SIZE_CHANGED) update_frag_size(f);
+  if (event->kind == NEAP_EVENT_SKIPPED) on_skipped(f, &event->skipped);
   if (event->kind == NEAP_EVENT_REPLAY_END) on_replay_end(f);
   if (event->kind == NEAP_EVENT_CONNECTION_OPENED)
     on_connection_opened(f, event->connection_opened.peer);

@@ -374,7 +374,7 @@ NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
  * or the reason for a refusal, as text. */
 #define NEAP_SETTINGS_EXT_HDR(FIELD, WHEN)                                                         \
   FIELD(u8, type, "message type (enum neap_settings_type)")                                        \
-  FIELD(u8, bits, "1 undo, 2 sender awaits the result of a change, 4 all statuses received")       \
+  FIELD(u8, bits, "1 undo, 2 sender awaits a result, 4 all statuses received, 8 status wanted")    \
   FIELD(clong, view, "number of the sender's view")                                                \
   FIELD(clong, epoch, "version of the group settings; 0 if there are none or it is omitted")       \
   FIELD(clong, round, "round number assigned by the coordinator; 0 outside a round")               \
@@ -401,7 +401,12 @@ enum neap_settings_type {
   NEAP_SETTINGS_TABLE = 8,
   NEAP_SETTINGS_RESULT = 9, /* The coordinator reports the outcome to the requester. */
 };
-enum { NEAP_SETTINGS_UNDO = 1, NEAP_SETTINGS_HAS_ORPHANS = 2, NEAP_SETTINGS_ALL_STATUSES = 4 };
+enum {
+  NEAP_SETTINGS_UNDO = 1,
+  NEAP_SETTINGS_HAS_ORPHANS = 2,
+  NEAP_SETTINGS_ALL_STATUSES = 4,
+  NEAP_SETTINGS_STATUS_WANTED = 8,
+};
 
 /* JGroups SEQUENCER (total order). This layout has not been verified against a capture. */
 #define NEAP_SEQUENCER_HDR(FIELD, WHEN)                                                            \

@@ -27,6 +27,9 @@ struct peer {
    * list. */
   struct pending *pending;
   uint64_t highest_applied;
+  /* A merge has skipped the stream to this seqno. Digests say nothing about earlier multicasts. */
+  uint64_t skipped_to;
+  bool returned; /* That merge followed the installation of the last state. */
   /* Highest seqno from this sender that the application had processed when the stack last ran out
    * of queued work. State digests are taken at such moments, so they are checked against this
    * value. */
@@ -76,6 +79,10 @@ static void check_delivery(struct check_state *c, const struct neap_msg *m)
   const struct neap_digest_entry *end = neap_digest_find(c->end_digest, m->from);
   bool replayed = m->marks & NEAP_REPLAYED;
   bool maybe_included = end && m->seqno <= end->delivered;
+  const struct peer *p = neap_peer_state(&c->layer, m->from);
+  /* INT64_MAX marks a sender that had left. What it sends after its return is new. */
+  if (maybe_included && end->delivered == INT64_MAX && p->returned)
+    maybe_included = m->seqno <= p->skipped_to;
   const char *violation = NULL;
   if (c->fetching)
     violation = "was delivered during a state transfer";
@@ -95,6 +102,10 @@ static void on_layer_event(struct check_state *c, const struct neap_event *event
   if (event->kind == NEAP_EVENT_STATE_BEGIN) {
     c->fetching = true;
     replace(&c->next_start, event->state_begin.digest);
+  } else if (event->kind == NEAP_EVENT_SKIPPED) {
+    struct peer *p = neap_peer_state(&c->layer, event->skipped.peer);
+    p->skipped_to = event->skipped.seqno;
+    p->returned = true;
   } else if (event->kind == NEAP_EVENT_STATE_END) {
     replace(&c->next_end, event->state_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_ABORTED || event->kind == NEAP_EVENT_STATE_FAILED) {
@@ -117,7 +128,7 @@ static void check_digest(struct check_state *c, const struct neap_digest *digest
         neap_peer_text(entry->peer, name), (unsigned long long)p->applied_last_turn,
         (unsigned long long)entry->delivered);
     for (const struct pending *b = p && is_start ? p->pending : NULL; b; b = b->next)
-      if (b->seqno <= entry->delivered)
+      if (b->seqno <= entry->delivered && b->seqno > p->skipped_to)
         neap_checker_violation(&c->layer,
           "state digest covers %s's multicast #%llu, but #%llu is not applied yet",
           neap_peer_text(entry->peer, name), (unsigned long long)entry->delivered,
@@ -134,6 +145,8 @@ static void on_app_event(struct check_state *c, const struct neap_event *event)
   if (event->kind != NEAP_EVENT_STATE_INSTALLED || !c->fetching) return;
   c->fetching = false;
   c->states_received++;
+  struct peer *p;
+  neap_each_peer (&c->layer, p) p->returned = false;
   replace(&c->start_digest, c->next_start);
   replace(&c->end_digest, c->next_end);
 }

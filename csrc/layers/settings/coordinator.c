@@ -88,7 +88,8 @@ void settings_on_request(struct settings *s, struct neap_peer *requester,
 {
   struct request *r = enqueue_request(s, requester, hdr, text);
   s->requests_received++;
-  if (!s->is_coordinator)
+  /* A request can be delayed by a partition until long after its requester has given up. */
+  if (!s->is_coordinator || (!requester->self && hdr->view < s->merge_view))
     fail_request(s, r, NEAP_RESET, SETTINGS_VIEW_CHANGED);
   else if (s->queued > s->max_queued)
     fail_request(
@@ -405,7 +406,7 @@ static void update_round_for_view(struct settings *s)
   char text[SETTINGS_REASON_SIZE];
   struct neap_text missing = neap_text_of(text, sizeof text);
   list_members(s, is_response_missing, &missing);
-  if (!s->missing_responses || !s->is_coordinator) finish_round(s, text);
+  if (!s->missing_responses || !s->is_coordinator || s->layer.view->merged) finish_round(s, text);
 }
 
 void settings_coordinator_on_view(struct settings *s)
@@ -416,7 +417,7 @@ void settings_coordinator_on_view(struct settings *s)
   for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
     struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
     next = at->next;
-    if (!s->is_coordinator)
+    if (!s->is_coordinator || neap_is_reunited(view, r->requester))
       fail_request(s, r, NEAP_RESET, SETTINGS_VIEW_CHANGED);
     else if (!neap_in_view(view, r->requester) && !(s->round.active && r == first_request(s)))
       free_request(s, r);
@@ -425,6 +426,11 @@ void settings_coordinator_on_view(struct settings *s)
   s->missing_statuses = s->is_coordinator ? view->count : 0;
   for (uint32_t i = 0; i < view->count; i++)
     member_at(s, i)->has_status = member_at(s, i)->has_orphans = false;
+  if (!s->is_coordinator || !view->merged) return;
+  /* Members can install a merge view before its coordinator, which then drops their statuses. */
+  struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_TABLE, &s->current);
+  hdr.bits |= NEAP_SETTINGS_STATUS_WANTED;
+  settings_send_all(s, &hdr, settings_table_body(&s->current));
 }
 
 static void expire_request(struct settings *s, struct request *r)

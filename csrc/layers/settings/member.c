@@ -3,8 +3,9 @@
  * A request for a change normally ends with RESULT from the coordinator. If the coordinator is
  * replaced first, the request is "orphaned". The new coordinator collects each member's version of
  * the settings (its status), and sends the newest to the requester before it starts another change.
- * Each version names the request that produced it, so the requester can tell whether its own change
- * was the last one committed. */
+ * Each version names the request that produced it, so the requester knows when it adopts its own
+ * change. If it has voted for the change but has not seen it committed, the outcome is unknown: the
+ * old coordinator may have committed it beyond a partition, and a merge can still bring it here. */
 
 #include "layers/settings/settings.h"
 
@@ -15,6 +16,9 @@
  * coordinator's timeout report, which names the unresponsive members, then normally arrives first.
  * The value is a guess. */
 #define GRACE_PERIOD NEAP_S(1)
+
+#define OUTCOME_UNKNOWN                                                                            \
+  "the coordinator was lost during the change; it may have been committed in another partition"
 
 static struct neap_slice slice_of(const char *text)
 {
@@ -101,23 +105,26 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   neap_event_up(&s->layer, &event);
 }
 
-/* Returns true if this member's request `request_id` produced the current group settings. */
-static bool is_committed(const struct settings *s, uint32_t request_id)
+struct local_request *settings_find_request(struct settings *s, const struct table *table)
 {
-  return request_id == s->current.request_id &&
-         neap_addr_equal(&s->current.requester, &neap_self(&s->layer)->addr);
+  if (!table->request_id || !neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr))
+    return NULL;
+  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)
+    if (s->requests[i].request_id == table->request_id) return &s->requests[i];
+  return NULL;
 }
 
 void settings_resolve_orphans(struct settings *s)
 {
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {
-    uint32_t request_id = s->requests[i].request_id;
-    if (!request_id || !s->requests[i].orphaned) continue;
-    bool committed = is_committed(s, request_id);
-    settings_complete(s, &(struct outcome){.request_id = request_id,
-                           .code = committed ? 0 : NEAP_RESET,
-                           .epoch = committed ? s->epoch : 0,
-                           .text = slice_of(committed ? "" : SETTINGS_VIEW_CHANGED)});
+    const struct local_request *request = &s->requests[i];
+    if (!request->request_id || !request->orphaned) continue;
+    struct outcome outcome = {.request_id = request->request_id, .epoch = request->epoch};
+    if (!request->epoch) {
+      outcome.code = NEAP_RESET;
+      outcome.text = slice_of(request->voted ? OUTCOME_UNKNOWN : SETTINGS_VIEW_CHANGED);
+    }
+    settings_complete(s, &outcome);
   }
 }
 
@@ -143,7 +150,7 @@ void settings_expire_local_requests(struct settings *s, uint64_t now)
     const char *coordinator = s->layer.view ? neap_peer_text(s->layer.view->members[0], name) : "";
     settings_complete(s, &(struct outcome){.request_id = request_id,
                            .code = NEAP_TIMEOUT,
-                           .epoch = is_committed(s, request_id) ? s->epoch : 0,
+                           .epoch = s->requests[i].epoch,
                            .text = slice_of(coordinator)});
   }
 }
@@ -161,6 +168,7 @@ int settings_prepare(struct settings *s, const struct table *table, struct neap_
   char text[SETTINGS_REASON_SIZE] = "";
   settings_clear_prepared(s);
   s->validated++;
+  s->merging = false;
   settings_make_plan(s, table->text, &s->prepared.plan);
   if (s->prepared.plan.problems.len) {
     neap_text_add(reason, "%s", s->prepared.plan.problems_text);
@@ -181,6 +189,8 @@ void settings_on_prepare(struct settings *s, struct neap_peer *from,
   struct neap_text reason = neap_text_of(text, sizeof text);
   int code = settings_prepare(s, table, &reason);
   if (!code) s->prepared.deadline = neap_now(&s->layer) + hdr->time + GRACE_PERIOD;
+  struct local_request *request = settings_find_request(s, table);
+  if (request && !code) request->voted = true;
   struct neap_settings_ext_hdr vote = {
     .type = NEAP_SETTINGS_VOTE, .round = hdr->round, .code = (int16_t)code};
   settings_send(s, from, &vote, slice_of(code ? text : ""));
@@ -209,10 +219,15 @@ void settings_member_on_view(struct settings *s)
   const struct neap_addr *coordinator = &s->layer.view->members[0]->addr;
   settings_clear_prepared(s);
   s->finished_round = 0;
+  if (s->layer.view->merged) {
+    s->merge_view = s->layer.view->number;
+    s->merging = true;
+  }
+  bool reunited = neap_is_reunited(s->layer.view, s->layer.view->members[0]);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {
     struct local_request *request = &s->requests[i];
     if (request->request_id)
-      request->orphaned |= !neap_addr_equal(&request->coordinator, coordinator);
+      request->orphaned |= reunited || !neap_addr_equal(&request->coordinator, coordinator);
   }
   settings_send_status(s);
 }

@@ -19,6 +19,9 @@
  * reached only some members before its coordinator crashed. Without packet loss, all members have
  * the same settings one round trip after the view.
  *
+ * The same exchange follows a merge. The winning table replaces the others as a whole, and a member
+ * whose values change names them in a warning.
+ *
  * A member can still override a group setting locally. The override lasts until the next group
  * change.
  *
@@ -232,6 +235,7 @@ static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
   } else if (hdr->type == NEAP_SETTINGS_TABLE) {
     if (newer) settings_adopt(s, table);
     if (same_view && hdr->bits & NEAP_SETTINGS_ALL_STATUSES) settings_resolve_orphans(s);
+    if (same_view && hdr->bits & NEAP_SETTINGS_STATUS_WANTED) settings_send_status(s);
   } else {
     s->stale++;
   }

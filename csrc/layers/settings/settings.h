@@ -75,6 +75,8 @@ struct local_request {
   /* The coordinator was replaced before it answered this request. The settings that the new
    * coordinator sends will show whether the change was committed. */
   bool orphaned;
+  bool voted; /* This member has voted for the change. Without that vote it cannot be committed. */
+  uint64_t epoch; /* The version that the change produced, once adopted here; otherwise 0. */
   uint64_t deadline;
 };
 
@@ -121,6 +123,9 @@ struct settings {
   /* Number of the last two-phase commit for which COMMIT or ABORT arrived in this view. A delayed
    * PREPARE with this number or a lower one is ignored. */
   uint64_t finished_round;
+  uint64_t merge_view; /* Number of the last merge view, or 0. */
+  /* No change has been proposed since that view, so newer settings come from another part. */
+  bool merging;
 
   /* The settings change that this member has voted for in a two-phase commit. Until the commit
    * ends, stack->prepared points to `set`. The stack then rejects local parameter changes that
@@ -224,10 +229,13 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
 void settings_complete(struct settings *s, const struct outcome *outcome);
 
 /* Completes the change requests that this member sent to a coordinator that has since been
- * replaced. A request succeeds if it produced the current group settings, and fails with NEAP_RESET
+ * replaced. A request succeeds if this member has adopted its change, and fails with NEAP_RESET
  * otherwise. Call this only when this member has the newest settings, or a committed change could
  * be reported as failed. */
 void settings_resolve_orphans(struct settings *s);
+
+/* Returns this member's pending request that produced or proposes `table`, or NULL. */
+struct local_request *settings_find_request(struct settings *s, const struct table *table);
 
 /* Cancels this member's requests to change group settings if their deadline has passed. They fail
  * with NEAP_TIMEOUT. */

@@ -275,12 +275,28 @@ static void apply_plan(struct settings *s, const struct plan *plan, const struct
   }
 }
 
+/* Warns about each parameter that gets a different value from another part's settings. */
+static void warn_replaced(struct settings *s, const struct plan *plan)
+{
+  char old[VALUE_SIZE], new[VALUE_SIZE];
+  for (const struct neap_change *c = plan->changes; c < plan->changes + plan->count; c++) {
+    const char *from = format_current_value(c, old);
+    const char *to = neap_attr_text(c->attr, &c->value, new, sizeof new);
+    if (strcmp(from, to))
+      neap_warn(&s->layer, NULL, "a merge changed the group setting %s.%s from %s to %s",
+        c->layer->name, c->attr->name, from, to);
+  }
+}
+
 void settings_adopt(struct settings *s, const struct table *table)
 {
   struct plan plan;
   settings_make_plan(s, table->text, &plan);
   if (plan.problems.len) warn_not_applied(s, plan.problems_text);
   settings_clear_prepared(s);
+  struct local_request *request = settings_find_request(s, table);
+  if (request) request->epoch = table->epoch;
+  if (s->merging) warn_replaced(s, &plan);
   save_local_values(s, table->text);
   if (plan.count) apply_plan(s, &plan, table);
   s->current = *table;

@@ -186,12 +186,14 @@ static void serve_next(struct state_transfer *s)
   start_request(s);
 }
 
-/* Returns true if `peer` may request the state. Members of the local view always may. A non-member
+/* Returns true if `peer` may request the state. Members of the local view may. A non-member
  * may if `view`, the view number in its request, is higher than the local one: the peer may have
- * joined in a view that has not arrived here yet. */
+ * joined in a view that has not arrived here yet. A request from before a merge is void, because
+ * its sender restarts the transfer in the merge view. */
 static bool is_valid_requester(
   const struct state_transfer *s, const struct neap_peer *peer, uint64_t view)
 {
+  if (view < s->merge_view) return false;
   return neap_in_view(s->layer.view, peer) || view > s->layer.view->number;
 }
 
@@ -255,8 +257,10 @@ void state_provide_on_request(
 
 void state_provide_on_view(struct state_transfer *s)
 {
+  if (s->layer.view->merged) s->merge_view = s->layer.view->number;
   remove_requests(s, NULL);
-  if (s->provide_step && !neap_in_view(s->layer.view, s->current.peer))
+  if (s->provide_step &&
+      (!neap_in_view(s->layer.view, s->current.peer) || s->current.view < s->merge_view))
     abort_transfer(s);
   else if (s->provide_step == PROVIDE_AWAIT_VIEW)
     start_request(s);

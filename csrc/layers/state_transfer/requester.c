@@ -94,6 +94,12 @@ void state_advance_digest(const struct state_transfer *s, struct neap_digest *di
   }
 }
 
+void state_fetch_on_skipped(struct state_transfer *s, const struct neap_skipped_event *event)
+{
+  struct state_peer *p = neap_peer_state_find(&s->layer, event->peer);
+  if (p && p->end_seqno == INT64_MAX) p->end_seqno = event->seqno;
+}
+
 /* Passes a batch up after dropping two kinds of multicast: those that the fetched state already
  * includes, and those that nakack redelivered for a state transfer that has since been aborted. */
 static void filter_and_pass_up(struct state_transfer *s, struct neap_batch *batch)

@@ -306,6 +306,9 @@ static enum neap_verdict state_transfer_event(
     state_fetch_on_connection(s, event->connection_opened.peer);
     verdict = NEAP_PASS;
     break;
+  case NEAP_EVENT_SKIPPED:
+    state_fetch_on_skipped(s, &event->skipped);
+    return NEAP_PASS;
   case NEAP_EVENT_REPLAY_BEGIN:
     state_fetch_on_rewound(s);
     break;

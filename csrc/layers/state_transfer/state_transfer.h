@@ -158,6 +158,7 @@ struct state_transfer {
   /* Provider */
   uint8_t provide_step; /* enum provide_step */
   struct request current, queue[STATE_QUEUE_MAX];
+  uint64_t merge_view; /* Number of the last merge view, or 0. */
   /* Id of the state request being served. Events from the application and from the barrier layer
    * are ignored unless they carry this id. */
   uint32_t provide_id;
@@ -257,6 +258,9 @@ void state_fetch_on_msg(
  * view. Restarts the transfer if it cannot complete, for example after a merge or because the
  * provider left. */
 void state_fetch_on_view(struct state_transfer *s);
+/* A sender that left while the installed state was read has no upper bound in the end digest. Sets
+ * one when it returns in a merge, so that its new multicasts are not flagged as replayed. */
+void state_fetch_on_skipped(struct state_transfer *s, const struct neap_skipped_event *event);
 
 /* Called at the state requester with the result of closing the barrier, which pauses delivery. If
  * `code` is 0, asks nakack to redeliver the multicasts that the provider's state lacks. If `code`

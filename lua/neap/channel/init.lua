@@ -397,7 +397,7 @@ function on_event.view(channel, payload, event)
   end
   wake_all(private.joiners, true)
   private.sender:view_changed()
-  private.rpc:view_changed()
+  private.rpc:view_changed(payload.view)
   if private.world.collector then private.world.collector:on_view(channel, private.view) end
   if private.world.repl_server then private.world.repl_server:view(channel, private.view) end
   deliver_view(channel, private.view)

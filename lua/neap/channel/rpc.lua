@@ -370,8 +370,14 @@ function Rpc:on_reset(address)
   end)
 end
 
---- Fails the calls to members that are no longer in the view.
-function Rpc:view_changed()
+--- Fails the calls to members that are no longer in the view, and to reunited members, which may
+--- have skipped the request.
+---@param view ffi.cdata* struct neap_view, borrowed
+function Rpc:view_changed(view)
+  local reunited = {}
+  for index = 0, view.reunited_count - 1 do
+    reunited[message.address(view.reunited[index])] = true
+  end
   for _, address in ipairs(keys.sorted(self.replied)) do
     if not self.private.by_address[address] then self.replied[address] = nil end
   end
@@ -380,6 +386,8 @@ function Rpc:view_changed()
     for _, address in ipairs(keys.sorted(call.by_address)) do
       if not self.private.by_address[address] then
         resolve(self, call, call.by_address[address], { code = "left" })
+      elseif reunited[address] then
+        resolve(self, call, call.by_address[address], { code = "split" })
       end
     end
   end
