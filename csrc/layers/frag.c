@@ -22,6 +22,10 @@
  * Reassembly does not depend on the order of arrival. FIFO order is required only to detect that a
  * message from a Neap member will never be completed, because its next message has started.
  *
+ * A discarded fragment is not retransmitted. max_partials and max_partial_bytes therefore do not
+ * apply to the reliable messages of members, which their senders' windows limit instead. Otherwise
+ * many concurrent senders, or one with a larger max_message, would leave gaps in reliable streams.
+ *
  * Invariants: the fragments of a partial message are sorted by descending index; a complete message
  * is passed up at once; the layer keeps a peer's state alive (neap_peer_hold) exactly while it has
  * partial messages from that peer.
@@ -41,6 +45,13 @@
  * they allow a 16 MB message, whose fragments still fit in a send window. */
 enum { FRAG_SIZE_MIN = 256, FRAG_COUNT_MAX = 1 << 16 };
 
+enum { MESSAGE_MAX = 1 << 30 }; /* Upper bound of max_message. */
+
+/* Limits on the partial messages of one member, as a defence against forged fragments. They allow
+ * a multicast and a unicast of the largest size, or more messages than both default windows. */
+#define MEMBER_BYTES_MAX (2 * (uint64_t)MESSAGE_MAX)
+enum { MEMBER_PARTIALS_MAX = 32768 };
+
 /* Flags that classify a message being reassembled (partial.kind). Two messages from one sender can
  * be assumed to arrive in order only if their flags are equal. KIND_REPLAYED marks a multicast that
  * nakack delivers again for a state transfer. */
@@ -48,7 +59,7 @@ enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
 
 /* A message that is being reassembled. */
 struct partial {
-  struct neap_link link; /* In frag.in_use or frag.free_list. */
+  struct neap_link link; /* In frag.in_use. */
   struct partial *next;  /* Next partial message from the same sender. */
   /* This layer's state for the sender of the message. Borrowed. */
   struct peer *peer;
@@ -86,7 +97,8 @@ struct partial {
 
 /* Per-sender state. */
 struct peer {
-  struct partial *first; /* List of the sender's partial messages. */
+  struct partial *first;   /* List of the sender's partial messages. */
+  uint64_t entries, bytes; /* Length of that list, and the size of its fragments. */
   /* The sending member. neap_peer_hold keeps it from being freed while any of its messages is being
    * reassembled. */
   struct neap_peer *sender;
@@ -105,9 +117,8 @@ struct frag {
    * limited to one per second. */
   uint64_t next_warning_time;
   uint64_t next_id;
-  struct partial *pool;               /* Owned array of max_partials entries. */
-  uint64_t pool_used;                 /* Pool entries from this index on have never been used. */
-  struct neap_link in_use, free_list; /* Lists of pool entries; in_use has the oldest first. */
+  struct neap_link in_use; /* Owned list of all partial messages, oldest first. */
+  uint64_t entries;        /* Length of in_use. */
   /* Discards a sender's incomplete messages once it has been outside the view for
    * partial_timeout. */
   struct neap_timer expiry_timer;
@@ -124,15 +135,15 @@ static const struct neap_attr frag_attrs[] = {
   {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, FRAG_SIZE_MIN, 1 << 20, .live = NEAP_NOW,
     .doc = "Maximum fragment size. Fragments are smaller if the transport's packets are; see "
            "`effective_frag_size`. A change applies to subsequent sends."},
-  {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, 1u << 30, .live = NEAP_NOW,
+  {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, MESSAGE_MAX, .live = NEAP_NOW,
     .doc = "Maximum payload size. A larger send fails with a 'too big' error."},
   {NEAP_PARAM, "max_partials", AT(max_partials), "messages", 1024, 1, 65536,
-    .doc = "Maximum number of partially reassembled messages. Beyond it, the oldest is "
-           "discarded."},
+    .doc = "Maximum number of partially reassembled messages. Beyond it, the oldest "
+           "that is unreliable or from a non-member is discarded."},
   {NEAP_PARAM, "max_partial_bytes", AT(max_partial_bytes), "bytes", 256u << 20, 1, UINT32_MAX,
     .live = NEAP_NOW,
     .doc = "Maximum total size of partially reassembled messages. Beyond it, the oldest message "
-           "is discarded."},
+           "that is unreliable or from a non-member is discarded."},
   {NEAP_PARAM, "partial_timeout", AT(partial_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time to keep a partially reassembled unicast after its sender leaves the view, in "
@@ -166,12 +177,20 @@ static const struct neap_attr frag_attrs[] = {
   {NEAP_END},
 };
 
+static const struct neap_constraint frag_constraints[] = {
+  {.lower = "max_message",
+    .upper = "max_partial_bytes",
+    .reason = "receivers would discard large unreliable messages that send accepts"},
+  {0},
+};
+
 /* ---- Partial messages ---- */
 
 static void free_fragments(struct frag *f, struct partial *t)
 {
   struct neap_msg *m;
   f->partial_bytes -= t->bytes;
+  t->peer->bytes -= t->bytes;
   t->bytes = 0;
   while ((m = t->frags)) {
     t->frags = m->next;
@@ -190,8 +209,9 @@ static void partial_free(struct frag *f, struct partial *t)
   free_fragments(f, t);
   if (t->event_msg) neap_msg_free(t->event_msg);
   neap_link_remove(&t->link);
-  *t = (struct partial){0};
-  neap_link_insert_before(&f->free_list, &t->link);
+  free(t);
+  f->entries--;
+  p->entries--;
   if (p->first) return;
   p->nonmember_since = 0;
   neap_peer_release(&f->layer, p->sender);
@@ -203,12 +223,10 @@ static void abandon(struct frag *f, struct partial *t)
   partial_free(f, t);
 }
 
-/* Discards the oldest incomplete message to stay within a limit. `bound` is the name of the
- * parameter that sets the limit. Warns if the message was reliable, because its fragments will not
- * be retransmitted and the message is lost. */
-static void evict_oldest(struct frag *f, const char *bound)
+/* Discards an incomplete message to stay within a limit. `bound` is the name of the parameter that
+ * sets the limit. Warns if the message was reliable, because the message is then lost. */
+static void evict(struct frag *f, struct partial *t, const char *bound)
 {
-  struct partial *t = NEAP_CONTAINER_OF(f->in_use.next, struct partial, link);
   uint64_t now = neap_now(&f->layer);
   if (!t->delivered && !(t->kind & KIND_UNRELIABLE) && now >= f->next_warning_time) {
     f->next_warning_time = now + NEAP_S(1);
@@ -216,6 +234,25 @@ static void evict_oldest(struct frag *f, const char *bound)
       "discarded a partially reassembled reliable message; increase %s", bound);
   }
   abandon(f, t);
+}
+
+static bool is_exempt(const struct frag *f, const struct partial *t)
+{
+  const struct peer *p = t->peer;
+  return !(t->kind & KIND_UNRELIABLE) && neap_in_view(f->layer.view, p->sender) &&
+         p->bytes <= MEMBER_BYTES_MAX && p->entries <= MEMBER_PARTIALS_MAX;
+}
+
+/* Discards the oldest messages that are not exempt, while a limit is exceeded. */
+static void enforce_limits(struct frag *f)
+{
+  for (struct neap_link *l = f->in_use.next, *next; l != &f->in_use; l = next) {
+    struct partial *t = NEAP_CONTAINER_OF(l, struct partial, link);
+    bool too_many = f->entries > f->max_partials;
+    if (!too_many && f->partial_bytes <= f->max_partial_bytes) return;
+    next = l->next;
+    if (!is_exempt(f, t)) evict(f, t, too_many ? "max_partials" : "max_partial_bytes");
+  }
 }
 
 static uint8_t kind_of(const struct neap_msg *m)
@@ -245,19 +282,6 @@ static void schedule_expiry(struct frag *f, struct peer *p)
   neap_timer_reduce(&f->layer, &f->expiry_timer, f->partial_timeout);
 }
 
-/* Allocates the record for a message being reassembled. If all max_partials records are in use,
- * discards the oldest incomplete message. Freed records are reused first, so that the rest of the
- * pool needs no physical memory. */
-static struct partial *partial_new(struct frag *f)
-{
-  if (neap_list_empty(&f->free_list) && f->pool_used < f->max_partials)
-    return &f->pool[f->pool_used++];
-  if (neap_list_empty(&f->free_list)) evict_oldest(f, "max_partials");
-  struct partial *t = NEAP_CONTAINER_OF(f->free_list.next, struct partial, link);
-  neap_link_remove(&t->link);
-  return t;
-}
-
 /* Returns the reassembly record for the message that fragment `m` belongs to, creating the record
  * if needed. Returns NULL if the fragment's index or count is invalid. */
 static struct partial *get_partial(
@@ -268,7 +292,10 @@ static struct partial *get_partial(
   for (struct partial *t = p->first; t; t = t->next)
     if (t->id == hdr->id && t->kind == kind_of(m)) return t->count == hdr->count ? t : NULL;
 
-  struct partial *t = partial_new(f);
+  struct partial *t = calloc(1, sizeof *t);
+  NEAP_ASSERT(t);
+  f->entries++;
+  p->entries++;
   neap_link_insert_before(&f->in_use, &t->link);
   t->peer = p;
   t->id = hdr->id;
@@ -451,6 +478,7 @@ static bool insert_fragment(struct frag *f, struct partial *t, struct neap_msg *
   if (!index) t->first_frag = m;
   t->received++;
   t->bytes += m->len;
+  t->peer->bytes += m->len;
   f->partial_bytes += m->len;
   return true;
 }
@@ -509,8 +537,6 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   } else {
     f->malformed++;
   }
-  f->partial_bytes -= t->bytes;
-  t->bytes = 0;
   free_fragments(f, t);
   return whole;
 }
@@ -554,7 +580,6 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
     t->delivered = true;
     if (!t->tagged || t->stored_in_order == t->count) partial_free(f, t);
   }
-  while (f->partial_bytes > f->max_partial_bytes) evict_oldest(f, "max_partial_bytes");
   return whole;
 }
 
@@ -571,6 +596,7 @@ static void frag_up(struct neap_layer *layer, struct neap_batch *batch)
     if (neap_frag_hdr_get(m, layer)) m = on_fragment(f, m);
     if (m) neap_batch_push(&out, m);
   }
+  enforce_limits(f);
   neap_pass_up(layer, &out);
 }
 
@@ -629,6 +655,7 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   if (!hdr) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_SENT) return hdr->index ? NEAP_STOP : NEAP_PASS;
   on_stored(f, &event->stored);
+  enforce_limits(f);
   return NEAP_STOP;
 }
 
@@ -637,13 +664,9 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
 static int frag_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct frag *f = (struct frag *)layer;
+  (void)err;
   neap_link_init(&f->in_use);
-  neap_link_init(&f->free_list);
   neap_timer_init_background(layer, &f->expiry_timer, on_expiry_timer);
-  f->pool = calloc(f->max_partials, sizeof *f->pool);
-  if (!f->pool)
-    return neap_error(err, NEAP_MEMORY, "cannot allocate %u partial messages (max_partials)",
-      (unsigned)f->max_partials);
   update_frag_size(f);
   return 0;
 }
@@ -660,7 +683,6 @@ static void frag_close(struct neap_layer *layer)
   neap_timer_stop(&f->expiry_timer);
   while (!neap_list_empty(&f->in_use))
     partial_free(f, NEAP_CONTAINER_OF(f->in_use.next, struct partial, link));
-  free(f->pool);
 }
 
 static int op_clear(struct neap_layer *layer, const char *argument, struct neap_result *result)
@@ -682,7 +704,6 @@ static void frag_check(const struct neap_layer *layer)
 {
   const struct frag *f = (const struct frag *)layer;
   uint64_t partials = 0, bytes = 0, entries = 0;
-  for (const struct neap_link *l = f->free_list.next; l != &f->free_list; l = l->next) entries++;
   for (const struct neap_link *l = f->in_use.next; l != &f->in_use; l = l->next) {
     const struct partial *t = NEAP_CONTAINER_OF(l, const struct partial, link);
     uint64_t frag_bytes = 0, index = t->count;
@@ -692,15 +713,14 @@ static void frag_check(const struct neap_layer *layer)
       index = neap_frag_hdr_get(m, layer)->index;
       frag_bytes += m->len;
     }
-    NEAP_ASSERT(frag_bytes == t->bytes && t->peer);
+    NEAP_ASSERT(frag_bytes == t->bytes && t->bytes <= t->peer->bytes && t->peer->entries);
     NEAP_ASSERT(
       t->delivered ? !received && t->tagged : received == t->received && received < t->count);
     partials += !t->delivered;
     bytes += frag_bytes;
     entries++;
   }
-  NEAP_ASSERT(partials == f->partials && bytes == f->partial_bytes && entries == f->pool_used);
-  NEAP_ASSERT(f->pool_used <= f->max_partials);
+  NEAP_ASSERT(partials == f->partials && bytes == f->partial_bytes && entries == f->entries);
 }
 
 const struct neap_class neap_frag = {
@@ -712,6 +732,7 @@ const struct neap_class neap_frag = {
   .peer_size = sizeof(struct peer),
   .headers = frag_headers,
   .attrs = frag_attrs,
+  .constraints = frag_constraints,
   .ops = frag_ops,
   .open = frag_open,
   .down = frag_down,

@@ -211,25 +211,77 @@ describe("frag", function()
 
   it("enforces max_partials and max_partial_bytes", function()
     local g = group.new { with = { frag = { frag_size = "1KB", max_partials = 3 } } }
+    local options = { to = "bob", oob = true, reliable = false }
     g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 1 }
-    for i = 1, 5 do g.ann:send(body_of(3000, i), { to = "bob", oob = true }) end
+    for i = 1, 5 do g.ann:send(body_of(3000, i), options) end
     g.sim:run "100ms"
     assert.equal(3, g.bob.stack.frag.partials)
     assert.equal(2, g.bob.stack.frag.abandoned)
+    g.bob.stack.frag.max_message = "4KB"
     g.bob.stack.frag.max_partial_bytes = "4KB"
-    g.ann:send(body_of(3000, 6), { to = "bob", oob = true })
+    g.ann:send(body_of(3000, 6), options)
     g.sim:run "10ms"
     assert.is_true(g.bob.stack.frag.partial_bytes.bytes <= 4000)
     g.bob.stack.frag:clear()
     assert.equal(0, g.bob.stack.frag.partials)
   end)
 
-  it("warns when a limit forces it to discard a reliable message", function()
-    local g = group.new { with = { frag = { frag_size = "1KB", max_partial_bytes = "2KB" } } }
+  it("refuses a max_partial_bytes below max_message", function()
+    assert.error_matches(function()
+      group.new { with = { frag = { max_partial_bytes = "1MB" } } }
+    end, "frag.max_message .* must not exceed frag.max_partial_bytes %(1MB%)")
+  end)
+
+  it("loses no reliable message at a member with lower limits", group.seeds(function()
+    local g = group.new { names = { "ann", "bob" }, mtu = "1472B" }
+    local limits = { max_message = "2KB", max_partial_bytes = "2KB", max_partials = 1 }
+    g:join("cho", { with = { frag = limits } })
+    g.sim:run "2s"
+    g.sim:set { loss = 0.1 }
+    local expected = {}
+    for i = 1, 12 do
+      expected[i] = body_of(9000, i)
+      g[g.names[i % 2 + 1]]:send(expected[i], { to = i > 6 and "cho" or nil, oob = i % 3 > 0 })
+    end
+    g:quiesce()
+    table.sort(expected)
+    table.sort(g.bodies.cho)
+    assert.same(expected, g.bodies.cho)
+  end))
+
+  it("fits fragments and their retransmissions to the MTU", group.modes(function()
+    local g = group.new { mtu = "1472B", loss = 0.1, stack = "state" }
+    local size = g.ann.frag.effective_frag_size.bytes
+    assert.is_true(size > 1250)
+    for _, len in ipairs { size, size + 1, 30000 } do
+      assert(g:call(function() return g.ann:send(body_of(len, 1), { rsvp = true }) end))
+      assert(g:call(function() return g.ann:send(body_of(len, 2), { rsvp = true, to = "bob" }) end))
+    end
+    assert.equal(6, #g.bodies.bob)
+    assert.equal(0, g.sim:counts().fragmented)
+  end))
+
+  it("carries a message of max_message bytes in Ethernet-sized fragments", function()
+    local g = group.new { names = { "ann", "bob" }, mtu = "1472B", loss = 0.01 }
+    local body = body_of(g.ann.frag.max_message.bytes, 1)
+    assert(g:call(function() return g.ann:send(body, { rsvp = true }) end))
+    assert(g:call(function() return g.ann:send(body, { rsvp = true, to = "bob" }) end))
+    assert.is_true(g.bodies.bob[1] == body and g.bodies.bob[2] == body)
+    assert.equal(0, g.sim:counts().fragmented)
+  end)
+
+  it("warns when a limit forces it to discard a former member's reliable message", function()
+    local g = group.new { with = { frag = { frag_size = "1KB", max_message = "9KB",
+      max_partial_bytes = "9KB" } } }
+    g.sim:drop { to = "bob", layer = "frag", index = 8 }
+    g.ann:send(body_of(9000, 1), { to = "bob" })
+    g.sim:run "100ms"
+    g.sim:kill "ann"
+    g.sim:run "1min"
     local warnings = {}
     g.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)
-    g.ann:send(body_of(9000, 1), { to = "bob" })
-    g.sim:settle()
+    g.cho:send(body_of(9000, 2), { to = "bob" })
+    g.sim:run "100ms"
     assert.same({ "frag: discarded a partially reassembled reliable message; "
       .. "increase max_partial_bytes" }, warnings)
   end)

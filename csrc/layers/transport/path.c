@@ -68,11 +68,13 @@ static void update_limit(struct neap_transport *t)
 
 /* ---- Running a check ---- */
 
-/* Sends a packet of exactly `size` bytes. */
+/* Sends a packet of exactly `size` bytes. It is flushed alone, because virtual interfaces forward
+ * a batch from segmentation offload regardless of their MTU. */
 static void send_padding(struct neap_transport *t, struct neap_addr_entry *p, uint32_t size)
 {
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_PADDING};
   neap_transport_send_control(t, p, &hdr, (struct neap_slice){NULL, size}, true);
+  t->flush(t);
 }
 
 static void send_query(struct neap_transport *t, struct neap_addr_entry *p)

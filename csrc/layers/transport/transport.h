@@ -115,6 +115,8 @@ struct neap_transport {
    * `background` is true if the packet has only periodic traffic, such as heartbeats. */
   void (*send_packet)(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
+  /* Hands the packets that send_packet has queued to the network. */
+  void (*flush)(struct neap_transport *t);
 
   /* params */
   uint64_t max_packet, cache_max_size, cache_expiration, lookup_interval;
@@ -240,7 +242,7 @@ extern const struct neap_header neap_transport_headers[];
 /* ---- receive.c ---- */
 
 /* Initializes the bundler and the address cache of `t`. The caller must first open its socket and
- * set the fields send_packet, physical_addr, version, auto_packet and max_datagram. */
+ * set the fields send_packet, flush, physical_addr, version, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t);
 
 /* Sends the partly filled packets, frees the transport's buffers and stops its timer. Call this

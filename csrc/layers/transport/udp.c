@@ -246,6 +246,12 @@ static void send_packet(struct neap_transport *t, const struct neap_addr *to,
   world->class->port_send(port, to, slab, at, len, background);
 }
 
+static void flush_port(struct neap_transport *t)
+{
+  neap_world_of(&t->layer)->class->port_flush(((struct udp *)t)->port);
+  t->urgent = false;
+}
+
 static void on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
@@ -308,6 +314,7 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   u->effective_receive_buffer = layer->stack->rx_buffer = u->port->receive_granted;
   u->effective_send_buffer = u->port->send_granted;
   u->t.send_packet = send_packet;
+  u->t.flush = flush_port;
   u->t.physical_addr = u->port->local;
   u->t.auto_packet = u->port->mtu;
   u->t.max_datagram = u->port->max_datagram;
@@ -319,17 +326,11 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-static void flush_port(struct udp *u)
-{
-  neap_world_of(&u->t.layer)->class->port_flush(u->port);
-  u->t.urgent = false;
-}
-
 static void udp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_down(layer, batch);
-  if (u->t.urgent) flush_port(u);
+  if (u->t.urgent) flush_port(&u->t);
 }
 
 static enum neap_verdict udp_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -347,7 +348,7 @@ static void udp_end_turn(struct neap_layer *layer)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_flush(&u->t);
-  flush_port(u);
+  flush_port(&u->t);
   update_counters(u);
 }
 
@@ -361,7 +362,7 @@ static void udp_close(struct neap_layer *layer)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_close(&u->t);
-  flush_port(u);
+  flush_port(&u->t);
   neap_timer_stop(&u->warning_timer);
   neap_timer_stop(&u->loopback_timer);
   neap_timer_stop(&u->port_timer);

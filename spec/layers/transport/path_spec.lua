@@ -1,0 +1,111 @@
+-- Paths that drop large packets: detection, the lower packet size, and segments.
+
+local dissect = require "neap.wire.dissect"
+local group = require "support.group"
+local why = require "neap.why"
+
+-- Returns a group, and a list that collects the transport warnings of its members.
+local function new_group(options)
+  local g, warnings = group.new(options), {}
+  for _, name in ipairs(g.names) do
+    g[name]:on("warning", function(warning)
+      if warning.text:find "^udp" then table.insert(warnings, name .. ": " .. warning.text) end
+    end)
+  end
+  return g, warnings
+end
+
+local BODY = group.sequence(5000)
+
+local function packet_size(channel) return channel.udp.effective_max_packet.bytes end
+
+local function send_sync(g, to)
+  assert(g:call(function() return g.ann:send(BODY, { to = to, rsvp = true, timeout = "20s" }) end))
+end
+
+describe("a path that starts to drop large packets", function()
+  for _, case in ipairs { { 8972, 1472 }, { 1472, 1252 }, { 1472, 548 }, { 8972, 1372, "bob" } } do
+    local mtu, limit, to = unpack(case)
+    it(("delivers messages cut for %d bytes through %d"):format(mtu, limit), group.modes(function()
+      local g, warnings = new_group { mtu = mtu .. "B", loss = 0.05, reorder = 0.1,
+        duplicate = 0.1 }
+      send_sync(g, to)
+      g.sim:set { from = "ann", to = "bob", black_hole = limit .. "B" }
+      send_sync(g, to)
+      assert.equal(limit, packet_size(g.ann))
+      assert.equal(1, #warnings)
+      assert.matches("^ann: .*do not reach bob.* " .. limit .. " bytes; check the MTU", warnings[1])
+      assert.matches("from ann do not reach bob %(MTU", tostring(why(g.ann)))
+
+      g.sim:settle()
+      local segmented = g.ann.udp.segmented
+      send_sync(g, to)
+      assert.equal(segmented, g.ann.udp.segmented) -- New messages are cut to the new size.
+      assert.same({ BODY, BODY, BODY }, g.bodies.bob)
+    end))
+  end
+
+  it("is detected without retransmissions", function()
+    local g = new_group { mtu = "8972B", black_hole = "1472B" }
+    g.ann:send(BODY, { reliable = false })
+    g.sim:run "35s"
+    g.ann:send(BODY, { reliable = false })
+    g.sim:settle()
+    assert.same({ BODY }, g.bodies.bob)
+  end)
+
+  it("keeps its limit until it carries large packets again", function()
+    local g, warnings = new_group { mtu = "8972B", black_hole = "1472B" }
+    send_sync(g)
+    g.sim:run "15min"
+    assert.equal(1472, packet_size(g.ann))
+    g.sim:set { black_hole = 0 }
+    g.sim:run "11min"
+    assert.equal(8972, packet_size(g.ann))
+    assert.equal(1, #warnings)
+  end)
+
+  it("no longer limits the sender once its member has left", function()
+    local g = new_group { mtu = "8972B" }
+    g.sim:set { from = "ann", to = "bob", black_hole = "1472B" }
+    send_sync(g)
+    assert(g:call(function() return g.bob:leave() end))
+    assert.equal(8972, packet_size(g.ann))
+  end)
+end)
+
+describe("a path check", function()
+  for name, options in pairs {
+    ["random loss"] = { mtu = "1472B", loss = 0.4 },
+    ["a full queue"] = { mtu = "1472B", capacity = "100KB", queue = "4KB" },
+  } do
+    it("is not misled by " .. name .. " or by outages", group.seeds(function()
+      local g, warnings = new_group(options)
+      g.sim:spawn(function() for _ = 1, 20 do g.ann:send(BODY) end end)
+      for _ = 1, 10 do
+        g.sim:run "700ms"
+        g.sim:cut { from = "ann", to = "bob" }
+        g.sim:run "1500ms"
+        g.sim:heal()
+      end
+      assert.is_true(g.ann.udp.path_checks > 0)
+      assert.same({}, warnings)
+      assert.equal(1472, packet_size(g.ann))
+    end))
+  end
+end)
+
+describe("a segment", function()
+  it("is dropped and counted if its position and length do not agree", function()
+    local g = group.new {}
+    local cases = { { 0, 0, 10 }, { 0, 2, 0 }, { 2, 2, 10 }, { 1, 2, 9 }, { 255, 255, 65535 } }
+    for _, case in ipairs(cases) do
+      local fields = { type = 4, id = 1, index = case[1], count = case[2], size = case[3] }
+      g.sim:inject { from = "ann", to = "bob", bytes = dissect.encode { version = 0x2946,
+        messages = { { type = "bytes", flags = 0, src = g.ann.address, body = "12345",
+          headers = { { protocol = 1035, class = 1035, fields = fields } } } } } }
+    end
+    g.sim:settle()
+    assert.equal(#cases, g.bob.udp.bad_length)
+  end)
+end)
