@@ -7,6 +7,9 @@
 
 /* The initial window is that of RFC 9002. The minimum leaves room for two probes in flight. */
 enum { INITIAL_PACKETS = 10, MIN_PACKETS = 4 };
+/* After an overflow that loses over 3 %, fast growth pauses for this many rounds. It would overflow
+ * a short queue again before the delay shows. Both values were tuned in the simulator. */
+enum { LARGE_LOSS_DIVISOR = 32, CAUTIOUS_ROUNDS = 12 };
 
 /* Delay up to this much above the minimum RTT is attributed to the hosts instead of a queue. */
 #define HOST_DELAY NEAP_MS(1)
@@ -35,8 +38,9 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   if (limits->mode == NEAP_CONGESTION_OFF) return;
   if (!c->min_rtt || round->rtt < c->min_rtt) c->min_rtt = round->rtt;
   bool is_auto = limits->mode == NEAP_CONGESTION_AUTO;
-  bool has_queue = round->rtt > c->min_rtt + c->min_rtt / 8 + HOST_DELAY;
-  if (!has_queue) c->min_rtt_at = round->now;
+  uint64_t normal_rtt = c->min_rtt + c->min_rtt / 16 + HOST_DELAY;
+  bool has_queue = round->mean_rtt > normal_rtt;
+  if (round->rtt <= normal_rtt) c->min_rtt_at = round->now;
 
   uint64_t used = c->previous_window, window = c->window;
   /* A round with little data says little about the loss rate. */
@@ -44,6 +48,8 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   uint64_t delivered = scale(used, sent - round->lost, sent);
   uint64_t capacity = is_auto ? scale(delivered, c->min_rtt + HOST_DELAY, round->rtt) : 0;
   uint64_t target = capacity + capacity / 4;
+  if (c->cautious_rounds || has_queue) target = neap_min(target, window);
+  if (c->cautious_rounds) c->cautious_rounds--;
 
   if (!round->lost) {
     if (window < c->threshold && round->rtt < 2 * c->min_rtt + SLOW_START_DELAY)
@@ -57,6 +63,7 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   } else if (is_auto && !has_queue) {
     c->threshold = window = neap_max(used / 2, target) + limits->packet_size;
   } else {
+    if (round->lost > sent / LARGE_LOSS_DIVISOR) c->cautious_rounds = CAUTIOUS_ROUNDS;
     if (round->now - c->min_rtt_at > MIN_RTT_LIFETIME) {
       c->min_rtt = round->rtt;
       c->min_rtt_at = round->now;

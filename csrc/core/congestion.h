@@ -13,6 +13,7 @@
  *                        becomes 1.25 * capacity, so it shrinks only above 20 % loss.
  *     no loss            The window rises to at least 1.25 * capacity.
  *
+ * The factor 1.25 is omitted for some rounds after a large overflow.
  * Delay alone never shrinks the window, because a busy host looks the same as a queue.
  *
  * Invariant: after each round the window is within the limits. */
@@ -35,6 +36,7 @@ struct neap_congestion {
   uint64_t previous_window;
   uint64_t threshold;           /* Below this size the window doubles (slow start). */
   uint64_t min_rtt, min_rtt_at; /* The lowest RTT, or 0, and when it was last confirmed. */
+  uint32_t cautious_rounds; /* Rounds for which the window grows by only one packet. */
 };
 
 struct neap_congestion_limits {
@@ -46,7 +48,7 @@ struct neap_congestion_limits {
 struct neap_congestion_round {
   uint64_t now;
   uint64_t sent, lost; /* lost <= sent */
-  uint64_t rtt;        /* The lowest sample of the round; not 0. */
+  uint64_t rtt, mean_rtt; /* The lowest sample of the round, and the mean; not 0. */
   bool may_grow;       /* The sender has use for a larger window. */
 };
 

@@ -7,8 +7,8 @@
 /* A burst lasts this long at the pacing rate, or has BURST_PACKETS if that is more. Shorter bursts
  * would defeat batching, and timers are not more precise on a busy host. */
 #define BURST_TIME NEAP_MS(1)
-/* Windows sent per round trip (RFC 9002, section 7.7). */
-#define PACING_GAIN 1.25
+/* Windows sent per round trip (RFC 9002, section 7.7). Its 1.25 overflows short queues. */
+#define PACING_GAIN 1.1
 /* Probe timeouts. The initial one exceeds a round trip on any LAN. The maximum limits the backoff,
  * and thus the time to resume after an outage. Receivers stagger their reports. */
 #define INITIAL_TIMEOUT NEAP_MS(10)
@@ -24,7 +24,9 @@ enum {
   SILENT_TIMEOUTS = 4,
   MAX_BACKOFF = 8,
   BURST_PACKETS = 4,
+  /* A paced flow stays smooth only if its window opens in small steps. */
   PROBES_PER_WINDOW = 4,
+  PACED_PROBES_PER_WINDOW = 8,
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
   PACKETS_PER_REPORT = 2,
@@ -107,7 +109,8 @@ static void follow_paths(struct neap_pacer *p)
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
-  p->probe_step = neap_max(p->window / PROBES_PER_WINDOW, preferred_probe_step(p));
+  uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
+  p->probe_step = neap_max(p->window / probes, preferred_probe_step(p));
   p->probe_step = neap_min(p->probe_step, neap_min(p->window / 2, p->max_window / 4)) + 1;
 }
 
@@ -215,6 +218,7 @@ static void end_round(struct neap_pacer *p, struct neap_path *path, const struct
   struct neap_congestion_round round = {.now = neap_now(p->layer),
     .sent = excess(expected, path->round.expected),
     .rtt = path->round.rtt,
+    .mean_rtt = path->round.rtt_sum / path->round.samples,
     .may_grow = path->round.window_used || path->congestion.window < 2 * preferred_probe_step(p)};
   /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
   if (path->round.start && report->received >= path->round.received) {
@@ -228,7 +232,7 @@ static void end_round(struct neap_pacer *p, struct neap_path *path, const struct
   path->round.direct = path->direct;
   path->round.expected = expected;
   path->round.received = report->received;
-  path->round.rtt = 0;
+  path->round.rtt = path->round.rtt_sum = path->round.samples = 0;
   path->round.window_used = false;
 }
 
@@ -245,6 +249,8 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   neap_rtt_sample(&path->rtt, rtt);
   path->recent_rtt = neap_min(path->recent_rtt, rtt);
   if (!path->round.rtt || rtt < path->round.rtt) path->round.rtt = rtt;
+  path->round.rtt_sum += rtt;
+  path->round.samples++;
   if (report.sent > path->cleared && report.time >= path->round.start) end_round(p, path, &report);
   path->cleared = report.sent;
   uint64_t edge = p->edge;
@@ -280,10 +286,16 @@ static inline void count_sent(struct neap_pacer *p, uint64_t size)
   p->busy_until = neap_max(p->busy_until, neap_now(p->layer)) + time;
 }
 
+static inline void count_common(struct neap_pacer *p, uint64_t size)
+{
+  p->common += size;
+  count_sent(p, size);
+}
+
 void neap_pacer_count(struct neap_pacer *p, const struct neap_batch *batch)
 {
-  p->common += batch_size(batch);
-  count_sent(p, batch_size(batch));
+  count_common(p, batch_size(batch));
+  if (needs_report(p)) neap_timer_reduce(p->layer, &p->probe_timer, probe_timeout(p));
 }
 
 static void send_repair(struct neap_pacer *p)
@@ -317,7 +329,7 @@ static void send_queued(struct neap_pacer *p, uint64_t size)
     if (!last->next || neap_pacer_size(bytes, count) >= size) break;
   }
   neap_batch_move_first(&p->queue, last, count, bytes, &batch);
-  neap_pacer_count(p, &batch);
+  count_common(p, batch_size(&batch));
   p->ops->transmit(p, &batch);
 }
 
@@ -365,9 +377,9 @@ void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch)
   }
   if (neap_now(p->layer) - p->quiet_since > QUIET_TIME + p->timeout) expire_quiet_data(p);
   if (!neap_pacer_has_backlog(p) && size <= p->probe_step && size <= budget(p)) {
-    neap_pacer_count(p, batch);
+    count_common(p, size);
     p->ops->transmit(p, batch);
-    if (!is_probe_due(p) && p->sent - p->gated < p->backlog_limit / 8) return;
+    if (!is_probe_due(p)) return;
   } else {
     for (const struct neap_msg *m = batch->first; m; m = m->next) p->queued_charge += m->charge;
     neap_batch_append(&p->queue, batch);
@@ -410,7 +422,7 @@ void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t 
    * limit makes it forget a space that will not be reached again. */
   if (backlog < p->backlog_limit) neap_gate_set_limit(p->layer, peer, 0, 0);
   p->backlog_limit = backlog;
-  p->gated = p->sent;
+  p->gated = transmitted;
   neap_gate_set_limit(p->layer, peer, limit.bytes, limit.messages);
 }
 

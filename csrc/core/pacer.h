@@ -6,7 +6,7 @@
  *     new messages -----+      ^                                                        |
  *                              +---------- core/congestion.h <---- REPORT --------------+
  *
- * After each quarter of a window, the pacer sends a probe with the time and the number of bytes
+ * Several times per window, the pacer sends a probe with the time and the number of bytes
  * sent so far. Each receiver returns it as a report, adding the number of bytes that it has
  * received. Whatever preceded the probe has then left the network, and the difference between the
  * counts was lost. Seqnos play no part, so retransmissions count like other data, and neither a gap
@@ -54,6 +54,7 @@ struct neap_path {
     uint64_t start;                      /* 0 before the first report. */
     uint64_t direct, expected, received; /* The totals at the start. */
     uint64_t rtt;                        /* The lowest sample. */
+    uint64_t rtt_sum, samples;
     bool window_used;
   } round;
 };
@@ -81,7 +82,8 @@ struct neap_pacer {
   struct neap_batch queue, repairs; /* Waiting new messages and retransmissions; owned. */
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
   uint64_t sent, common;            /* See struct neap_probe. */
-  uint64_t probed, gated;           /* `sent` at the last probe, and at the last gate update. */
+  uint64_t probed; /* `sent` at the last probe. */
+  uint64_t gated; /* The transmitted charge at the last gate update. */
   uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
   uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
@@ -156,6 +158,13 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
  * messages wait. `transmitted` is the total charge of the messages that no longer wait. */
 void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,
   struct neap_gate_position limit);
+
+/* Returns true if so much was transmitted since neap_pacer_set_gate() that it must be called again.
+ * The layer checks this after neap_pacer_send(). */
+static inline bool neap_pacer_is_gate_stale(const struct neap_pacer *p, uint64_t transmitted)
+{
+  return transmitted - p->gated > p->backlog_limit / 8;
+}
 
 /* Adds the record `congestion` to the result of an operation, if `path` is in use. */
 void neap_pacer_describe(

@@ -276,7 +276,8 @@ enum neap_uni_type {
 /* Neap's extension of the UNICAST header. It switches a connection between ack-based and NAK-based
  * retransmission, carries acks in NAK mode, and resynchronizes the two ends of a connection. */
 #define NEAP_UNI_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type, "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch")     \
+  FIELD(u8, type, "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch, " \
+ "9 probe, 10 report")     \
   FIELD(i16, conn, "connection id")                                                                \
   FIELD(i16, base, "connection id with which the send window was opened")                          \
   FIELD(u32, epoch, "mode epoch, incremented by every mode change")                                \

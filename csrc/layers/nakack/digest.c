@@ -219,6 +219,7 @@ static void restart_stream(struct nakack *n, struct stream *s, uint64_t at)
   s->highest_published = neap_max(s->highest_published, old.highest_published);
   s->epoch = old.epoch;
   s->mode = old.mode;
+  nakack_update_limits(n);
 }
 
 /* Redelivers the local member's multicasts after seqno `at` that are still in the send window. */

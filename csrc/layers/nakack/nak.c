@@ -150,7 +150,7 @@ static uint64_t nak_jitter(struct nakack *n, const struct stream *s)
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;
   uint64_t max = neap_min(n->config.gap_delay / 8 * members, MAX_JITTER);
   if (!use_multicast_naks(n)) return neap_layer_random(&n->layer, max);
-  max = neap_max(max, neap_min(JITTER_RTTS * s->nak.rtt, n->config.xmit_interval));
+  max = neap_max(max, neap_min(JITTER_RTTS * s->nak.rtt.smoothed, n->config.xmit_interval));
   while (members >> slots) slots++;
   uint64_t sample = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
   while (sample >> (slot + 1)) slot++;
@@ -161,13 +161,13 @@ static uint64_t first_nak_delay(struct nakack *n, const struct stream *s, bool u
 {
   uint64_t delay = neap_min(n->config.gap_delay << s->nak.gap_backoff,
     neap_max(n->config.gap_delay, n->config.xmit_interval));
-  return (urgent ? 0 : delay) + nak_jitter(n, s);
+  return neap_max(urgent ? 0 : delay, s->nak.reorder_delay) + nak_jitter(n, s);
 }
 
 static uint64_t retry_interval(const struct nakack *n, const struct stream *s)
 {
   uint64_t delay =
-    s->nak.rtt ? neap_max(2 * s->nak.rtt, MIN_RETRY_INTERVAL) : DEFAULT_RETRY_INTERVAL;
+    neap_max(neap_rtt_timeout(&s->nak.rtt, DEFAULT_RETRY_INTERVAL), MIN_RETRY_INTERVAL);
   return neap_min(delay << s->nak.retry_backoff, n->config.xmit_interval);
 }
 
@@ -188,7 +188,7 @@ static void add_round(struct nakack *n, struct stream *s, struct nak_round r)
 
 /* Adjusts how many retransmissions may be requested at a time (max_outstanding), so that they do
  * not overload a slow link. Halves the limit if less than half of the requested messages arrived,
- * and doubles it if all did. */
+ * and doubles it if all did. This is needed only for a sender without congestion control. */
 static void adapt_max_outstanding(struct stream *s, uint32_t requested, uint32_t arrived)
 {
   if (arrived < requested / 2)
@@ -277,6 +277,9 @@ void nakack_sample_repair_time(struct nakack *n, struct stream *s)
   uint64_t elapsed = neap_now(&n->layer) - s->nak.repair_start;
   n->stats.repair_time = n->stats.repair_time ? (7 * n->stats.repair_time + elapsed) / 8 : elapsed;
   s->nak.repair_start = 0;
+  if (s->nak.repaired[s->nak.repair_seqno % NAKACK_RECENT_REPAIRS] == s->nak.repair_seqno) return;
+  s->nak.late_seqno = s->nak.repair_seqno;
+  s->nak.lateness = elapsed;
 }
 
 void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent)
@@ -380,9 +383,11 @@ static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
   r.from = neap_max(r.from, s->win.hd + 1);
   uint32_t missing = count_missing(s, r.from, &end, NAKACK_MAX_OUTSTANDING);
   uint32_t arrived = r.count > missing ? r.count - missing : 0;
-  if (r.count) adapt_max_outstanding(s, r.count, arrived);
+  /* A sender that is probing queues its retransmissions, and ignores repeated NAKs for them. */
+  bool is_paced = s->ack.probed_at && neap_now(&n->layer) - s->ack.probed_at < r.interval;
+  if (r.count) adapt_max_outstanding(s, r.count, is_paced ? r.count : arrived);
   r.interval =
-    r.count && !arrived ? neap_min(2 * r.interval, n->config.xmit_interval) : retry_interval(n, s);
+    r.count && !arrived && !is_paced ? neap_min(2 * r.interval, n->config.xmit_interval) : retry_interval(n, s);
   s->nak.outstanding -= s->nak.outstanding < missing ? s->nak.outstanding : missing;
   /* Cancel a round-trip measurement for this range. A retransmission could answer either the first
    * NAK or the repeated one, so its timing would be ambiguous (Karn's algorithm). */
@@ -457,6 +462,7 @@ void nakack_on_xmit_interval_changed(struct nakack *n)
 void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   n->stats.repaired++;
+  s->nak.reorder_delay /= 2;
   s->nak.repaired[seqno % NAKACK_RECENT_REPAIRS] = seqno;
   if (s->nak.gap_backoff && ++s->nak.gap_successes >= BACKOFF_DECAY_REPAIRS) {
     s->nak.gap_backoff--;
@@ -476,11 +482,8 @@ void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool 
   if (!s->nak.probe_start || s->nak.probe_seqno != seqno || !(is_xmit || use_multicast_naks(n)))
     return;
   uint64_t elapsed = (neap_now(&n->layer) - s->nak.probe_start) * (s->nak.probe_overheard ? 2 : 1);
-  bool first = !s->nak.rtt;
-  if (first)
-    s->nak.rtt = neap_max(elapsed, 1);
-  else /* The estimate rises fast and falls slowly: too low an RTT causes spurious retries. */
-    s->nak.rtt = elapsed > s->nak.rtt ? (s->nak.rtt + elapsed) / 2 : (7 * s->nak.rtt + elapsed) / 8;
+  bool first = !s->nak.rtt.smoothed;
+  neap_rtt_sample(&s->nak.rtt, elapsed);
   s->nak.probe_start = 0;
   if (first) expedite_retries(n, s);
 }
@@ -499,6 +502,8 @@ void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, boo
    * in that case, wait longer before the first NAK for future gaps. */
   if (is_xmit == was_repaired) return;
   n->stats.spurious_xmits++;
+  if (is_xmit && seqno == s->nak.late_seqno)
+    s->nak.reorder_delay = neap_min(s->nak.lateness + s->nak.lateness / 4, n->config.xmit_interval);
   s->nak.gap_successes = 0;
   if (s->nak.gap_backoff < MAX_BACKOFF) s->nak.gap_backoff++;
 }

@@ -32,7 +32,7 @@
  * - The mode can be changed at run time.
  * - Gaps are requested within milliseconds instead of by a periodic task.
  * - A NAK for purged messages is answered with a PURGED notice.
- * - The data in flight is limited by the receive windows that members advertise.
+ * - The data in flight is limited by congestion control and by the members' receive windows.
  * - A receiver whose application is far behind drops messages and requests them again later. */
 
 #include <stdio.h>
@@ -116,6 +116,12 @@ static const struct neap_attr nakack_attrs[] = {
            "block at this limit. A message that arrived out of order counts as received. The "
            "value `auto` (0) means 60 % of the smallest socket receive buffer in the group, up to "
            "2MB."},
+  {NEAP_PARAM, "congestion", AT(config.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
+    NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
+    .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
+           "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
+           "`max_in_flight_bytes` applies. Multicasts follow the slowest receiver. There is no "
+"congestion control while the view has a JGroups member."},
   {NEAP_PARAM, "window_messages", AT(config.window_messages), "messages", 16384, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
@@ -156,10 +162,15 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_GAUGE, "effective_window_bytes", AT(sender.max_bytes), "bytes",
     .doc = "Current size limit of the send window: the `window_bytes` parameter, or the computed "
            "value if that is `auto`."},
-  {NEAP_GAUGE, "in_flight_limit", AT(pacing.limit), "bytes",
+  {NEAP_GAUGE, "in_flight_limit", AT(sender.in_flight_limit), "bytes",
     .doc = "Current limit on multicast bytes sent but not yet received by every member: the "
            "`max_in_flight_bytes` parameter, or the computed value if that is `auto`. It never "
            "exceeds the size of the send window."},
+  {NEAP_GAUGE, "congestion_window", AT(pacer.window), "bytes",
+    .doc = "Smallest congestion window of any receiver: the bytes that may currently be in flight."},
+  {NEAP_GAUGE, "rtt", AT(pacer.rtt), "ns",
+    .doc = "Longest recent round-trip time to any receiver. It is 0 until this member has sent "
+           "enough for congestion control to measure it."},
   {NEAP_GAUGE, "retained_bytes", AT(sender.retained_bytes), "bytes",
     .doc = "Size of this member's multicasts retained for retransmission."},
   {NEAP_GAUGE, "retained", AT(sender.retained), "messages",
@@ -278,6 +289,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
 {
   if (!s->is_open) return;
   nakack_end_replay(n, s, true);
+  neap_pacer_set_path(&n->pacer, &s->path, NULL);
   n->stats.buffered -= s->win.waiting;
   if (s != n->own) nakack_drop_copies(n, s, s->win.hd);
   neap_timer_stop(&s->nak.gap_timer);
@@ -490,6 +502,7 @@ static void describe_stream(
   neap_result_uint(result, "acked", own ? nakack_ackable(n, s) : s->remote.highest_acked);
   neap_result_bool(result, "unrecoverable", s->nak.unrecoverable);
   neap_result_bool(result, "full", s->backpressured);
+  neap_pacer_describe(&n->pacer, &s->path, result);
   if (own && n->mode_change.seqno)
     neap_result_uint(result, "mode_change_seqno", n->mode_change.seqno);
   if (!own && s->remote.in_view && neap_seqno_after(n->own->win.high, s->remote.highest_acked)) {
@@ -525,7 +538,8 @@ static const struct neap_op nakack_ops[] = {
     "Lists the window of every sender, or of the named one: member, low (highest purged seqno), "
     "applied, received, missing, bytes, mode and epoch. The fields acked, unacked and stalled_for "
     "show how far that member has acknowledged this member's multicasts. mode_change_seqno marks a "
-    "local mode change that is not fully acknowledged.",
+    "local mode change that is not fully acknowledged. congestion has the window, in_flight and rtt "
+"towards that member, and the number of messages waiting if it is the slowest.",
     list_windows},
   {0},
 };
@@ -578,6 +592,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
     n->mode_change.unsent = true;
   }
   n->sender.released = neap_gate_admitted(layer, NULL);
+  neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops);
   neap_timer_init(layer, &n->announce.timer, nakack_on_announce_timer);
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
   neap_timer_init(layer, &n->mode_change.timer, on_mode_timeout);
@@ -685,7 +700,7 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
   if (attr->at == AT(config.retransmission)) {
     change_mode(n);
   } else if (attr->at == AT(config.window_bytes) || attr->at == AT(config.max_in_flight_bytes) ||
-             attr->at == AT(config.window_messages)) {
+             attr->at == AT(config.window_messages) || attr->at == AT(config.congestion)) {
     nakack_update_limits(n);
   } else if (attr->at == AT(config.xmit_interval)) {
     nakack_on_xmit_interval_changed(n);
@@ -708,6 +723,7 @@ static void nakack_close(struct neap_layer *layer)
   neap_timer_stop(&n->receiver.stability_timer);
   neap_timer_stop(&n->mode_change.timer);
   neap_timer_stop(&n->receiver.backpressure_timer);
+  neap_pacer_clear(&n->pacer);
   neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->receiver.early);
   for (unsigned i = 0; i < n->hold_capacity; i++)
@@ -804,6 +820,7 @@ static void nakack_check(const struct neap_layer *layer)
     copies += s->win.hd - s->win.low;
   }
   check_own(n);
+  neap_pacer_check(&n->pacer);
   NEAP_ASSERT(waiting == n->stats.buffered && copies == n->stats.third_party_copies);
   NEAP_ASSERT(n->stats.buffered_early == n->receiver.early.count &&
               (!layer->view || !n->receiver.early.count));

@@ -16,6 +16,7 @@
 #include "base/seqno.h"
 #include "core/archive.h"
 #include "core/layer.h"
+#include "core/pacer.h"
 #include "core/window.h"
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
@@ -57,7 +58,6 @@ enum {
   /* Maximum seqnos per sender that NAKs have requested and that have not arrived. Further gaps are
    * requested later. */
   NAKACK_MAX_OUTSTANDING = 2048,
-  NAKACK_MAX_CHECKPOINTS = 16,
   /* Maximum seqno ranges (struct nak_round) per sender that await retransmission. A further range
    * is merged into the last one. */
   NAKACK_MAX_ROUNDS = 32,
@@ -94,6 +94,7 @@ struct nak_state {
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
    * It reveals lost messages that no later message follows. */
   uint64_t stability_high;
+  uint64_t stability_seen; /* win.high when the stability timer last started. */
   /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
    * are sent until the next view or digest. */
   bool unrecoverable;
@@ -107,7 +108,7 @@ struct nak_state {
    * most retransmissions are lost, to relieve a congested link. */
   uint32_t max_outstanding;
 
-  uint64_t rtt; /* Smoothed time from NAK to retransmission; 0 if unknown. */
+  struct neap_rtt rtt; /* Time from a NAK to the retransmission. */
   /* The round-trip time is sampled on one missing message at a time, from its NAK to its
    * retransmission. This is the seqno of that message. */
   uint64_t probe_seqno;
@@ -122,6 +123,11 @@ struct nak_state {
   uint64_t repair_seqno;
   /* Time at which message repair_seqno was found missing; 0 if no recovery is being timed. */
   uint64_t repair_start;
+  /* The last timed message that arrived without being retransmitted, and how late it was. */
+  uint64_t late_seqno, lateness;
+  /* Minimum delay before a first NAK. It is learned from late messages that were requested in vain,
+   * and halved by each real repair. */
+  uint64_t reorder_delay;
   /* The sender's highest known seqno when the last NAK was sent. While it keeps advancing, the
    * sender is known to be alive. Only then does xmit_from_random_member send NAKs to other
    * members. */
@@ -155,6 +161,11 @@ struct ack_state {
   uint64_t unacked_bytes; /* Body bytes passed up since the last ack. */
   /* The sender has asked for an ack. One is sent even if it only repeats the last acked seqno. */
   bool solicited;
+  uint64_t received_size; /* Total neap_pacer_size() of the arrived data, including duplicates. */
+  /* The answer to the sender's last probe, which the next ack carries, and when the probe came. */
+  bool has_report;
+  struct neap_probe report;
+  uint64_t probed_at;
   struct neap_timer timer;
 };
 
@@ -218,6 +229,7 @@ struct stream {
 
   struct ack_state ack;
   struct remote_receiver remote;
+  struct neap_path path; /* Congestion state of this member's multicasts to the peer. */
   struct nak_state nak;
 };
 
@@ -226,7 +238,7 @@ struct stream {
 /* Parameters, described in the attribute table in nakack.c. */
 struct nakack_config {
   uint64_t retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay, ack_delay;
-  uint64_t window_bytes, window_messages, max_in_flight_bytes;
+  uint64_t window_bytes, window_messages, max_in_flight_bytes, congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
   uint64_t max_xmit_req_size, use_mcast_xmit_req, become_server_queue_size, first_seqno;
   bool use_mcast_xmit, xmit_from_random_member, resend_last_seqno, force;
@@ -258,39 +270,13 @@ struct nakack_sender {
   /* Size limit of the send window: the window_bytes parameter, or a computed size if that is
    * `auto`. */
   uint64_t max_bytes;
+  uint64_t in_flight_limit; /* The smaller of max_bytes and the largest congestion window. */
   struct neap_gate_position released; /* Total bytes and messages sent and no longer retained. */
   /* All other members have confirmed this member's multicasts up to this seqno. UINT64_MAX if there
    * is no other member. */
   uint64_t min_acked;
   bool overflowed;          /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
-};
-
-/* Maps a seqno to the total bytes and messages sent up to it. Receivers report only seqnos, so the
- * sender needs this to work out how many bytes are still in transit. */
-struct checkpoint {
-  uint64_t seqno, bytes, messages;
-};
-
-/* Limits the data in flight, which is sent but not yet received by every member. */
-struct nakack_pacing {
-  /* Maximum bytes in transit, including headers: the max_in_flight_bytes parameter, or a computed
-   * size if that is `auto`. */
-  uint64_t max_bytes;
-  /* The smaller of the limit on bytes in transit (max_bytes) and the size of the send window. */
-  uint64_t limit;
-  struct neap_gate_position budget; /* Body bytes and messages allowed in flight. */
-  /* Mean message body length when `budget` was last computed; 0 if unknown. It determines what
-   * share of the bytes in transit is set aside for headers. */
-  uint64_t mean_len;
-  /* Total bytes and number of this member's multicasts that are known to have reached every
-   * member. */
-  uint64_t received_bytes, received_messages;
-  /* This sender records a checkpoint whenever it announces its highest seqno. The checkpoint stays
-   * in this ring until every member reports that it has received that seqno. */
-  struct checkpoint checkpoints[NAKACK_MAX_CHECKPOINTS];
-  /* Index of the oldest entry in the `checkpoints` ring, and the number of entries in use. */
-  uint32_t first, count;
 };
 
 /* Timing of the announcements of the highest sent seqno. */
@@ -351,6 +337,7 @@ struct nakack_receiver {
  * transit. A member is stored as its index in the peer table plus 1; 0 means no member. */
 struct recent_xmit {
   uint64_t seqno, time;
+  uint64_t position; /* From neap_pacer_add_repair(). */
   uint32_t stream;        /* The original sender. */
   uint32_t first, second; /* Up to two members to which the message was resent by unicast. */
   bool multicast;         /* The message was retransmitted to all members. */
@@ -381,7 +368,7 @@ struct nakack {
   bool replay_advanced; /* A replay_progress event is due at the end of the current batch. */
 
   struct nakack_sender sender;
-  struct nakack_pacing pacing;
+  struct neap_pacer pacer;
   struct nakack_announce announce;
   struct nakack_mode_change mode_change;
   struct nakack_receiver receiver;
@@ -462,6 +449,9 @@ void nakack_update_mode_change(struct nakack *n);
 void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
 
 /* ---- sender.c ---- */
+
+/* The callbacks of nakack.pacer. */
+extern const struct neap_pacer_ops nakack_pacer_ops;
 
 /* Assigns seqnos to a batch of multicasts, retains them and passes them down. Takes ownership. */
 void nakack_send(struct nakack *n, struct neap_batch *batch);

@@ -319,6 +319,20 @@ static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, 
   neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
 }
 
+/* Schedules an ack that answers the congestion probe in the body of the announcement `m`. */
+static void on_probe(struct nakack *n, struct stream *s, const struct neap_msg *m)
+{
+  if (!neap_probe_read(&s->ack.report, m)) {
+    n->stats.malformed++;
+    return;
+  }
+  if (s->ack.report.rtt) neap_rtt_sample(&s->nak.rtt, s->ack.report.rtt);
+  s->ack.report.received = s->ack.received_size;
+  s->ack.probed_at = neap_now(&n->layer);
+  s->ack.has_report = s->ack.solicited = true;
+  neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
+}
+
 /* Passes the control message `m` (a NAK, an ack or a highest-seqno announcement) to its handler,
  * then frees it. `s` is NULL for an unknown sender. */
 static void on_control(
@@ -329,6 +343,7 @@ static void on_control(
   if (hdr->type == NEAP_NAK_XMIT_REQ) {
     nakack_on_nak(n, m, hdr);
   } else if (hdr->type == NEAP_NAK_HIGHEST) {
+    if (is_remote && m->len && s->peer->generation) on_probe(n, s, m);
     if (is_remote) on_announcement(n, s, hdr->seqno, variant != NEAP_NAK_VARIANT_2);
   } else if (hdr->type == NEAP_NAK_ACK) {
     nakack_on_ack(n, s, m, hdr->seqno);
@@ -364,6 +379,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
       nakack_set_type(n, m, NEAP_NAK_MSG);
       n->stats.xmit_rsps_received++;
     }
+    s->ack.received_size += neap_pacer_size(m->len, 1);
     on_data(n, s, m, is_xmit, out);
   }
 }
@@ -415,6 +431,7 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   neap_window_skip(&s->win, count);
   s->ack.unacked_bytes += bytes;
   n->receiver.turn_bytes += bytes;
+  s->ack.received_size += neap_pacer_size(bytes, count);
   n->stats.received += count;
   if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
   if (s->nak.repair_start) nakack_sample_repair_time(n, s);
@@ -427,11 +444,12 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
 static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter filter,
   struct neap_batch *batch, uint64_t first)
 {
-  uint64_t seqno = first;
+  uint64_t seqno = first, bytes = batch->bytes;
   neap_window_extend(&s->win, first + batch->count - 1);
   while (batch->first && continues_run(n, filter, batch->first, seqno))
     neap_window_put(&s->win, seqno++, neap_batch_pop(batch));
   if (seqno == first) return false;
+  s->ack.received_size += neap_pacer_size(bytes - batch->bytes, seqno - first);
   n->stats.buffered += seqno - first;
   n->stats.received += seqno - first;
   nakack_learn_seqno(n, s, seqno - 1, false);
@@ -532,6 +550,11 @@ static void send_ack(struct nakack *n, struct stream *s)
   *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
   add_window_header(n, s, m);
+  if (s->ack.has_report) {
+    s->ack.has_report = false;
+    s->ack.report.time += neap_now(&n->layer) - s->ack.probed_at;
+    neap_probe_write(&s->ack.report, m);
+  }
   s->ack.last_seqno = ackable;
   s->highest_published = neap_max(s->highest_published, ackable);
   s->ack.unacked_bytes = 0;
@@ -565,7 +588,7 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
     s->replay_receipts = NULL;
   }
   uint64_t ackable = nakack_ackable(n, s);
-  bool sender_may_block = s->ack.unacked_bytes >= n->pacing.limit / 4;
+  bool sender_may_block = s->ack.unacked_bytes >= n->sender.in_flight_limit / 4;
   end_backpressure(n);
   if (s == n->own) {
     s->remote.acked_at = neap_now(&n->layer);
@@ -585,15 +608,20 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
 
 /* Fires about one xmit_interval after a stability round revealed missing messages, and schedules
  * NAKs for those that have still not arrived. An immediate NAK could request messages that are
- * merely waiting in this member's socket buffer. */
+ * merely waiting in this member's socket buffer. While new messages keep arriving, the rest may
+ * still wait in the sender's pacer, so the NAKs are postponed again. */
 void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
-  (void)timer;
-  neap_each_peer (layer, s)
-    if (s->is_open && neap_seqno_after(s->nak.stability_high, s->win.hd))
+  neap_each_peer (layer, s) {
+    if (!s->is_open || !neap_seqno_after(s->nak.stability_high, s->win.hd)) continue;
+    if (s->nak.stability_seen == s->win.high)
       nakack_learn_seqno(n, s, s->nak.stability_high, false);
+    else
+      neap_timer_start(layer, timer, n->config.xmit_interval + NEAP_MS(1));
+    s->nak.stability_seen = s->win.high;
+  }
 }
 
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
@@ -607,6 +635,7 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
       continue;
     }
     nakack_drop_copies(n, s, entry->delivered);
+    if (!neap_seqno_after(s->nak.stability_high, s->win.hd)) s->nak.stability_seen = s->win.high;
     if (neap_seqno_after(entry->received, s->nak.stability_high))
       s->nak.stability_high = entry->received;
     if (neap_seqno_after(s->nak.stability_high, s->win.hd) && !n->receiver.stability_timer.armed)

@@ -29,25 +29,17 @@ enum {
 
 /* ---- Pacing ----
  *
- * Pacing keeps the data in flight below the smallest socket receive buffer in the group, however
- * large the send window is. Each announcement records a checkpoint. Acks carry the highest seqno
- * received; once every member has reached a checkpoint, the data before it is no longer in flight.
+ * Multicasts and retransmissions pass through a pacer (core/pacer.h). Its window never exceeds the
+ * smallest socket receive buffer in the group, however large the send window is.
  *
- *     --- received by all ---|=========== in flight ===========|
- *                        checkpoint       checkpoint        win.high
+ *     win.low                          highest_transmitted()      win.high
+ *        |--- arrived or lost ---|=== in flight ===|--- waiting ---|
  *
- * Pacing uses received, not processed, seqnos. Messages buffered behind a gap have already left
- * the socket buffer, and waiting for their delivery would stall the sender on every loss.
+ * A waiting message has a seqno and was delivered locally, but is neither announced nor
+ * retransmitted. A probe is the body of an announcement, and a report is the body of an ack.
  *
- * JGroups members do not report received seqnos. With one in the view, pacing is off and the
- * automatic send window shrinks to the receive window instead.
- *
- * Invariant: checkpoints are in increasing seqno order and never beyond win.high. */
-
-enum {
-  HEADER_OVERHEAD = 80,       /* Estimated size of a message's headers on the wire, in bytes. */
-  ASSUMED_MESSAGE_SIZE = 256, /* Wire bytes assumed for a message whose size is unknown. */
-};
+ * JGroups members do not answer probes. With one in the view, the pacer has no paths and the
+ * automatic send window shrinks to the receive window instead. */
 
 /* Returns the total bytes of the multicasts sent so far, whether purged or still retained. */
 static uint64_t total_bytes_sent(const struct nakack *n)
@@ -55,93 +47,24 @@ static uint64_t total_bytes_sent(const struct nakack *n)
   return n->sender.released.bytes + n->sender.retained_bytes;
 }
 
-static bool pacing_enabled(const struct nakack *n)
+static uint64_t highest_transmitted(const struct nakack *n)
 {
-  return n->all_neap && n->sender.min_acked != UINT64_MAX;
+  return n->own->win.high - n->pacer.queue.count;
 }
 
-static uint64_t bytes_in_flight(const struct nakack *n)
+static uint64_t transmitted_charge(const struct nakack *n)
 {
-  if (!pacing_enabled(n)) return 0;
-  return neap_min(total_bytes_sent(n) - n->pacing.received_bytes, n->sender.retained_bytes);
-}
-
-static uint64_t messages_in_flight(const struct nakack *n)
-{
-  if (!pacing_enabled(n)) return 0;
-  return neap_min(n->sender.sent - n->pacing.received_messages, n->sender.retained);
-}
-
-/* Returns the mean body length of the messages in the send window.
- *
- * Returns 0 (unknown) once all members have received everything, because the next messages may be
- * much larger. A send limit computed from small messages could block a large one forever. */
-static uint64_t mean_len(const struct nakack *n)
-{
-  if (!bytes_in_flight(n) && !messages_in_flight(n)) return 0;
-  return n->sender.retained ? n->sender.retained_bytes / n->sender.retained : n->pacing.mean_len;
-}
-
-/* Returns the totals of sent bytes and messages at which sends must block because too much data is
- * in transit. Also stores the amount allowed in transit in pacing.budget. Only body bytes are
- * counted, so the limit is reduced by the share that headers take at the mean body length. While
- * that length is unknown, the number of messages is limited instead. */
-static struct neap_gate_position compute_pacing_limit(struct nakack *n)
-{
-  struct neap_gate_position limit = {UINT64_MAX, UINT64_MAX};
-  uint64_t mean = mean_len(n), max_bytes = n->pacing.max_bytes;
-  n->pacing.budget = limit;
-  n->pacing.mean_len = mean;
-  if (!pacing_enabled(n)) return limit;
-  struct neap_gate_position *budget = &n->pacing.budget;
-  if (mean) {
-    budget->bytes = neap_max(max_bytes / (mean + HEADER_OVERHEAD) * mean, mean);
-  } else {
-    budget->bytes = max_bytes;
-    budget->messages = neap_max(max_bytes / ASSUMED_MESSAGE_SIZE, 1);
-    uint64_t total_messages = n->sender.released.messages + n->sender.retained;
-    limit.messages = total_messages - messages_in_flight(n) + budget->messages;
-  }
-  limit.bytes = total_bytes_sent(n) - bytes_in_flight(n) + budget->bytes;
-  return limit;
-}
-
-/* Returns true if the mean body length has changed by more than 25 % since pacing.budget, the limit
- * on data in flight, was computed from it. */
-static bool mean_len_changed(const struct nakack *n)
-{
-  uint64_t mean = mean_len(n), previous = n->pacing.mean_len;
-  return mean > previous + previous / 4 || mean + previous / 4 < previous;
-}
-
-/* Returns true if the data not yet received by all members exceeds a quarter of its limit. */
-static bool in_flight_above_high_water(const struct nakack *n)
-{
-  return bytes_in_flight(n) > neap_min(n->pacing.limit, n->pacing.budget.bytes) / 4 ||
-         messages_in_flight(n) > n->pacing.budget.messages / 4;
+  return total_bytes_sent(n) - n->pacer.queued_charge;
 }
 
 /* Tells the send gate (core/gate.h) when to block application multicasts: when the send window is
- * full or too much data is in transit, whichever comes first. */
-static void update_gate(struct nakack *n)
+ * full or the pacer has enough to send, whichever comes first. */
+static void update_gate(struct neap_pacer *pacer)
 {
-  struct neap_gate_position pace = compute_pacing_limit(n);
-  neap_gate_set_limit(&n->layer, NULL,
-    neap_min(n->sender.released.bytes + n->sender.max_bytes, pace.bytes),
-    neap_min(n->sender.released.messages + n->config.window_messages, pace.messages));
-}
-
-/* Adds a checkpoint: the highest sent seqno, with the total bytes and messages sent so far. An ack
- * for that seqno then shows how many bytes have arrived. If the ring of checkpoints is full,
- * replaces the newest one. */
-static void add_checkpoint(struct nakack *n)
-{
-  struct nakack_pacing *p = &n->pacing;
-  uint64_t high = n->own->win.high;
-  struct checkpoint *last = &p->checkpoints[(p->first + p->count - 1) % NAKACK_MAX_CHECKPOINTS];
-  if (p->count && (last->seqno == high || p->count == NAKACK_MAX_CHECKPOINTS)) p->count--;
-  p->checkpoints[(p->first + p->count++) % NAKACK_MAX_CHECKPOINTS] =
-    (struct checkpoint){high, total_bytes_sent(n), n->sender.sent};
+  const struct nakack *n = (struct nakack *)pacer->layer;
+  struct neap_gate_position limit = {n->sender.released.bytes + n->sender.max_bytes,
+    n->sender.released.messages + n->config.window_messages};
+  neap_pacer_set_gate(pacer, NULL, transmitted_charge(n), limit);
 }
 
 /* Returns the highest seqno that has reached all other members, ignoring gaps below it. */
@@ -157,25 +80,6 @@ static uint64_t received_by_all(const struct nakack *n)
   return received;
 }
 
-/* Updates how many of the sent bytes and messages have reached all members. That data is no longer
- * in flight, so the application may send more. */
-static void advance_checkpoints(struct nakack *n)
-{
-  struct nakack_pacing *p = &n->pacing;
-  uint64_t received = received_by_all(n), before = p->received_messages;
-  while (p->count && !neap_seqno_after(p->checkpoints[p->first].seqno, received)) {
-    p->received_bytes = p->checkpoints[p->first].bytes;
-    p->received_messages = p->checkpoints[p->first].messages;
-    p->first = (p->first + 1) % NAKACK_MAX_CHECKPOINTS;
-    p->count--;
-  }
-  if (!neap_seqno_after(n->own->win.high, received)) {
-    p->received_bytes = total_bytes_sent(n);
-    p->received_messages = n->sender.sent;
-  }
-  if (p->received_messages != before) update_gate(n);
-}
-
 /* Recomputes the effective window_bytes and max_in_flight_bytes. Their `auto` values can depend on
  * the smallest receive window among the other members. A member that has not advertised its receive
  * window is assumed to have the same as this member. */
@@ -185,8 +89,9 @@ void nakack_update_limits(struct nakack *n)
   uint64_t min_capacity = UINT64_MAX;
   n->receiver.capacity = neap_window_auto(&n->layer);
   for (uint32_t i = 0; view && i < view->count; i++) {
-    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
+    struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (!s || s == n->own) continue;
+    neap_pacer_set_path(&n->pacer, &s->path, n->all_neap ? s->peer : NULL);
     min_capacity = neap_min(min_capacity,
       s->remote.capacity ? neap_max(s->remote.capacity, MIN_RECEIVE_WINDOW) : n->receiver.capacity);
   }
@@ -194,24 +99,17 @@ void nakack_update_limits(struct nakack *n)
   uint64_t auto_window = n->all_neap ? AUTO_WINDOW_BYTES : min_capacity;
   n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : auto_window;
   min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
-  n->pacing.max_bytes =
+  uint64_t max_in_flight =
     n->config.max_in_flight_bytes ? n->config.max_in_flight_bytes : min_capacity;
-  n->pacing.limit = neap_min(n->sender.max_bytes, n->pacing.max_bytes);
-  update_gate(n);
+  n->sender.in_flight_limit = neap_min(n->sender.max_bytes, max_in_flight);
+  neap_pacer_configure(&n->pacer, (enum neap_congestion_mode)n->config.congestion, max_in_flight);
 }
 
 /* Returns true if the send window is more than half full, in bytes or in messages. */
-static bool window_above_high_water(const struct nakack *n)
+static bool near_send_limit(const struct nakack *n)
 {
   return n->sender.retained_bytes > n->sender.max_bytes / 2 ||
          n->sender.retained > n->config.window_messages / 2;
-}
-
-/* Returns true if sends may soon block unless acks arrive: the send window is more than half full,
- * or the data in transit exceeds a quarter of its limit. */
-static bool near_send_limit(const struct nakack *n)
-{
-  return window_above_high_water(n) || in_flight_above_high_water(n);
 }
 
 /* ---- Announcements ----
@@ -310,16 +208,20 @@ static uint64_t next_announce_delay(const struct nakack *n)
   return neap_min(initial << doublings, MAX_INTERVAL_FACTOR * n->config.xmit_interval);
 }
 
-void nakack_announce(struct nakack *n)
+static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
 {
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
-  uint8_t variant = announcement_is_acked(n) ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
+  uint8_t variant = solicits_ack ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
   *neap_nak_hdr_put_variant(m, &n->layer, variant) =
-    (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.high};
-  add_checkpoint(n);
+    (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = highest_transmitted(n)};
   n->stats.announcements_sent++;
-  neap_pass_down_msg(&n->layer, m);
-  if (n->sender.mode == NAKACK_ACK || !window_above_high_water(n)) return;
+  return m;
+}
+
+void nakack_announce(struct nakack *n)
+{
+  neap_pass_down_msg(&n->layer, new_announcement(n, announcement_is_acked(n)));
+  if (n->sender.mode == NAKACK_ACK || !near_send_limit(n)) return;
   n->stats.stability_requests++;
   neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
 }
@@ -335,9 +237,11 @@ void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer
     return;
   }
   if (!should_announce(n)) return;
-  nakack_announce(n);
+  /* While messages wait, the pacer's probes serve as announcements. */
+  if (!n->pacer.queue.first) nakack_announce(n);
   n->announce.count++;
-  if (should_announce(n)) neap_timer_start(layer, timer, next_announce_delay(n));
+  uint64_t rtt = neap_min(n->pacer.rtt, n->config.xmit_interval);
+  if (should_announce(n)) neap_timer_start(layer, timer, neap_max(next_announce_delay(n), rtt));
 }
 
 /* Schedules the announcement of the highest seqno after sending multicasts of `bytes` in total. */
@@ -448,6 +352,13 @@ static inline __attribute__((always_inline)) void sequence_message(
   loop_back(n, m, seqno, loopback);
 }
 
+static void send_sequenced(struct nakack *n, struct neap_batch *batch)
+{
+  neap_pacer_send(&n->pacer, batch);
+  if (n->pacer.queue.first) nakack_update_announce_timer(n);
+  if (neap_pacer_is_gate_stale(&n->pacer, transmitted_charge(n))) update_gate(&n->pacer);
+}
+
 void nakack_send_internal(struct nakack *n, struct neap_msg *m)
 {
   if (!reserve_window(n, 1)) {
@@ -456,8 +367,9 @@ void nakack_send_internal(struct nakack *n, struct neap_msg *m)
   }
   sequence_message(n, m, NULL);
   n->stats.current_seqno = n->own->win.high;
-  neap_pass_down_msg(&n->layer, m);
-  announce_after_send(n, 0);
+  struct neap_batch batch = {0};
+  neap_batch_push(&batch, m);
+  send_sequenced(n, &batch);
 }
 
 /* Gives back the send window space reserved for the unreliable multicast `m`, which is not kept for
@@ -474,14 +386,13 @@ static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap
  * each time another quarter of the data allowed in transit has been sent. */
 static void poll_for_acks(struct nakack *n)
 {
-  uint64_t high = n->own->win.high;
+  uint64_t high = highest_transmitted(n);
   if (!near_send_limit(n)) {
     n->announce.poll_seqno = 0;
     return;
   }
-  uint64_t bytes = total_bytes_sent(n);
-  uint64_t message_step = neap_min(n->config.window_messages / 2, n->pacing.budget.messages) / 4;
-  uint64_t byte_step = neap_min(n->pacing.limit, n->pacing.budget.bytes) / 4;
+  uint64_t bytes = transmitted_charge(n);
+  uint64_t message_step = n->config.window_messages / 8, byte_step = n->sender.in_flight_limit / 4;
   if (n->announce.poll_seqno && high - n->announce.poll_seqno < message_step &&
       bytes - n->announce.poll_bytes < byte_step)
     return;
@@ -490,11 +401,37 @@ static void poll_for_acks(struct nakack *n)
   if (nakack_announcement_needed(n)) nakack_announce(n);
 }
 
+static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
+{
+  struct nakack *n = (struct nakack *)pacer->layer;
+  uint64_t bytes = batch->bytes;
+  neap_pass_down(&n->layer, batch);
+  announce_after_send(n, bytes);
+  poll_for_acks(n);
+}
+
+static struct neap_msg *new_probe(struct neap_pacer *pacer)
+{
+  return new_announcement((struct nakack *)pacer->layer, false);
+}
+
+const struct neap_pacer_ops nakack_pacer_ops = {transmit, new_probe, update_gate};
+
+/* Removes the unreliable multicasts from `batch` and passes them down. They are not paced. */
+static void send_unreliable(struct nakack *n, struct neap_batch *batch)
+{
+  struct neap_batch reliable = {0}, unreliable = {0};
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(batch)))
+    neap_batch_push(m->flags & NEAP_NO_RELIABILITY ? &unreliable : &reliable, m);
+  neap_pass_down(&n->layer, &unreliable);
+  *batch = reliable;
+}
+
 void nakack_send(struct nakack *n, struct neap_batch *batch)
 {
   struct neap_batch loopback = {0};
-  uint64_t bytes = 0;
-  bool any_unreliable = false, any_reliable = false;
+  bool any_unreliable = false;
 
   if (!reserve_window(n, batch->count)) {
     neap_batch_free(batch);
@@ -506,17 +443,13 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
       any_unreliable = true;
     } else {
       sequence_message(n, m, &loopback);
-      bytes += m->len;
-      any_reliable = true;
     }
   }
-  neap_pass_down(&n->layer, batch);
-  neap_pass_up(&n->layer, &loopback);
   n->stats.current_seqno = n->own->win.high;
-  if (any_unreliable || mean_len_changed(n)) update_gate(n);
-  if (!any_reliable) return;
-  announce_after_send(n, bytes);
-  poll_for_acks(n);
+  if (any_unreliable) send_unreliable(n, batch);
+  if (batch->first) send_sequenced(n, batch);
+  if (any_unreliable) update_gate(&n->pacer);
+  neap_pass_up(&n->layer, &loopback);
 }
 
 /* ---- Acks and purging ----
@@ -545,7 +478,7 @@ void nakack_purge(struct nakack *n)
   /* If sends are still close to blocking, more acks are needed. The purge shows that the receivers
    * are responding, so reset the backoff of the announcements that ask them for acks. */
   if (near_send_limit(n)) n->announce.count = 0;
-  if (messages) update_gate(n);
+  if (messages) update_gate(&n->pacer);
 }
 
 /* Recomputes sender.min_acked and sender.unacked_joiners from the members of the view. */
@@ -564,11 +497,9 @@ static void update_min_acked(struct nakack *n)
 
 void nakack_sender_on_view(struct nakack *n)
 {
-  nakack_update_limits(n);
   update_min_acked(n);
+  nakack_update_limits(n);
   nakack_purge(n);
-  advance_checkpoints(n);
-  update_gate(n);
 }
 
 /* Called when a member's acked seqno has changed. Frees the multicasts that all members have acked,
@@ -578,7 +509,6 @@ static void on_acks_changed(struct nakack *n)
 {
   update_min_acked(n);
   nakack_purge(n);
-  advance_checkpoints(n);
   if (n->mode_change.seqno) nakack_update_mode_change(n);
   nakack_update_announce_timer(n);
 }
@@ -641,7 +571,7 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
     record_received(n, s, ext->received);
   }
   record_ack(n, s, seqno);
-  advance_checkpoints(n);
+  if (m->len && !neap_pacer_on_report(&n->pacer, &s->path, m)) n->stats.malformed++;
 }
 
 void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
@@ -683,21 +613,28 @@ struct requester {
   bool by_multicast;
 };
 
+static struct recent_xmit *recent_xmit_of(
+  struct nakack *n, const struct stream *stream, uint64_t seqno)
+{
+  uint64_t hash = seqno + (uint64_t)STREAM_STRIDE * (stream->peer->slot + 1);
+  return &n->recent_xmits[hash % NAKACK_RECENT_XMITS];
+}
+
 /* Decides whether to retransmit `seqno` by unicast, by multicast or not at all. Remembers the
  * decision in order to suppress repeats within one round trip. */
 static enum xmit_method choose_xmit_method(
   struct nakack *n, const struct stream *stream, uint64_t seqno, struct requester requester)
 {
   uint32_t sender = stream->peer->slot + 1;
-  struct recent_xmit *recent =
-    &n->recent_xmits[(seqno + (uint64_t)STREAM_STRIDE * sender) % NAKACK_RECENT_XMITS];
+  struct recent_xmit *recent = recent_xmit_of(n, stream, seqno);
   const struct stream *s = neap_peer_state_find(&n->layer, requester.peer);
   uint64_t now = neap_now(&n->layer);
-  uint64_t hold_off = neap_max(s ? s->nak.rtt : 0, MIN_HOLD_OFF);
+  uint64_t hold_off = neap_max(s ? neap_max(s->nak.rtt.smoothed, s->path.recent_rtt) : 0, MIN_HOLD_OFF);
+  bool is_pending = now - recent->time < hold_off || neap_pacer_is_pending(&n->pacer, s ? &s->path : NULL, recent->position);
   uint32_t slot = requester.peer->slot + 1;
   bool multicast = requester.by_multicast && n->config.use_mcast_xmit;
 
-  if (recent->seqno != seqno || recent->stream != sender || now - recent->time >= hold_off) {
+  if (recent->seqno != seqno || recent->stream != sender || !is_pending) {
     *recent = (struct recent_xmit){
       .seqno = seqno, .time = now, .stream = sender, .first = slot, .multicast = multicast};
     return multicast ? XMIT_MULTICAST : XMIT_UNICAST;
@@ -711,17 +648,17 @@ static enum xmit_method choose_xmit_method(
   return XMIT_MULTICAST;
 }
 
-static void xmit_unicast(struct nakack *n, struct neap_msg *m, struct neap_peer *requester)
+static uint64_t xmit_unicast(struct nakack *n, struct neap_msg *m, struct neap_peer *requester)
 {
   struct neap_msg *copy = neap_msg_clone(m);
   nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
   neap_msg_set_to(copy, requester);
   copy->marks |= NEAP_RETRANSMITTED;
   n->stats.xmit_rsps_sent++;
-  neap_pass_down_msg(&n->layer, copy);
+  return neap_pacer_add_repair(&n->pacer, copy);
 }
 
-static void xmit_multicast(struct nakack *n, struct neap_msg *m)
+static uint64_t xmit_multicast(struct nakack *n, struct neap_msg *m)
 {
   bool own = m->from->self;
   struct neap_msg *copy = own ? neap_msg_ref_or_clone(m) : neap_msg_clone(m);
@@ -730,7 +667,7 @@ static void xmit_multicast(struct nakack *n, struct neap_msg *m)
   copy->marks |= NEAP_RETRANSMITTED;
   n->stats.xmit_rsps_sent++;
   n->stats.xmit_rsps_multicast++;
-  neap_pass_down_msg(&n->layer, copy);
+  return neap_pacer_add_repair(&n->pacer, copy);
 }
 
 /* Tells `requester`, which sent a NAK, up to which seqno the send window has been purged. Does
@@ -745,26 +682,24 @@ static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
   neap_pass_down_msg(&n->layer, m);
 }
 
-/* Retransmits one stored message. Returns its body length plus 1, so that empty messages also count
- * towards the caller's burst limit. Sends nothing and returns 0 if a recent retransmission is
- * probably still on its way to the requester. */
-static uint64_t retransmit(
+/* Queues one stored message for retransmission, unless an earlier retransmission is probably still
+ * on its way to the requester. */
+static void retransmit(
   struct nakack *n, struct stream *stream, uint64_t seqno, struct requester requester)
 {
   struct neap_msg *m = neap_window_get(&stream->win, seqno);
   switch (choose_xmit_method(n, stream, seqno, requester)) {
   case XMIT_SUPPRESS:
     n->stats.xmit_suppressed++;
-    return 0;
+    return;
   case XMIT_UNICAST:
-    xmit_unicast(n, m, requester.peer);
+    recent_xmit_of(n, stream, seqno)->position = xmit_unicast(n, m, requester.peer);
     break;
   case XMIT_MULTICAST:
-    xmit_multicast(n, m);
+    recent_xmit_of(n, stream, seqno)->position = xmit_multicast(n, m);
     break;
   }
   if (stream != n->own) n->stats.xmit_rsps_third_party++;
-  return m->len + 1u;
 }
 
 /* Returns true if the message is in the window and intact. A message that arrived with an unknown
@@ -775,22 +710,24 @@ static bool can_retransmit(const struct stream *stream, uint64_t seqno)
   return m && !(m->marks & NEAP_STRAY);
 }
 
-/* Retransmits the seqnos that a NAK requests. A large burst could cause new loss, so this stops
- * after an eighth of the bytes allowed in transit (pacing.limit). The requester asks for the rest
- * when it retries. */
+/* Retransmits the seqnos that a NAK requests. If the pacer does not take them all, the requester
+ * asks for the rest when it retries. */
 static void answer_nak(
   struct nakack *n, struct stream *stream, struct neap_seqnos *seqnos, struct requester requester)
 {
-  uint64_t budget = n->pacing.limit / 8, spent = 0, seqno;
+  uint64_t seqno;
   bool own = stream == n->own, any_purged = false, any_unknown = false;
-  while (spent <= budget && neap_seqnos_next(seqnos, &seqno)) {
+  while (neap_pacer_accepts_repair(&n->pacer) && neap_seqnos_next(seqnos, &seqno)) {
+    /* A digest can reveal messages that still wait for their first transmission. */
+    if (own && n->pacer.queue.first && neap_seqno_after(seqno, highest_transmitted(n))) break;
     if (can_retransmit(stream, seqno))
-      spent += retransmit(n, stream, seqno, requester);
+      retransmit(n, stream, seqno, requester);
     else if (own && !neap_seqno_after(seqno, stream->win.low))
       any_purged = true;
     else
       any_unknown = true;
   }
+  neap_pacer_run(&n->pacer);
   if (any_purged) send_purge_notice(n, requester.peer);
   n->stats.xmit_not_found += any_unknown;
 }

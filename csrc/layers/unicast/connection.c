@@ -78,23 +78,6 @@ struct neap_msg *neap_unicast_new_control(
   return m;
 }
 
-/* Smooths the round-trip time as in RFC 6298, but asymmetrically. Samples include the application's
- * processing time and tend to be too long. The estimate therefore moves 1/8 of the way towards a
- * higher sample, but half of the way towards a lower one. */
-void neap_unicast_update_rtt(struct peer *p, uint64_t sample)
-{
-  if (!sample) sample = 1; /* An RTT of 0 is reserved for "not measured". */
-  if (!p->rtt) {
-    p->rtt = sample;
-    p->rtt_var = sample / 2;
-    return;
-  }
-  if (sample > 4 * p->rtt) sample = 4 * p->rtt;
-  uint64_t deviation = sample > p->rtt ? sample - p->rtt : p->rtt - sample;
-  p->rtt_var = (3 * p->rtt_var + deviation) / 4;
-  p->rtt = sample > p->rtt ? p->rtt + deviation / 8 : p->rtt - deviation / 2;
-}
-
 /* ---- Peers ---- */
 
 struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
@@ -118,7 +101,8 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
    * message is counted twice, because the application cannot send to a member before this state
    * exists. */
   p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
-  neap_unicast_update_gate(u, p);
+  neap_pacer_init(&p->pacer, layer, &neap_unicast_pacer_ops);
+  neap_unicast_update_limits(u, p);
   return p;
 }
 
@@ -148,7 +132,7 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   /* The epoch counts the connection's switches between ack and nak mode. Receivers assume ack mode
    * at epoch 0, so starting in nak mode counts as one switch. */
   out->epoch = out->mode == NEAP_UNI_NAK_MODE;
-  out->backoff = out->rtt_seqno = out->last_nak_at = out->mode_seqno = 0;
+  out->backoff = out->rtt_seqno = out->mode_seqno = 0;
   out->nonce = out->unacked_modes = 0;
   out->last_used = neap_now(&u->layer);
   neap_window_init(&out->window, u->first_seqno - 1, NEAP_UNI_SEQNOS);
@@ -174,6 +158,7 @@ static bool free_send_window(struct unicast *u, struct peer *p)
 void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer)
 {
   struct send_conn *out = &p->out;
+  neap_unicast_absorb_waiting(u, p);
   if (!out->open) return;
   bool lost = free_send_window(u, p);
   u->send_connections_closed++;
@@ -185,7 +170,7 @@ void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer
     u->resets++;
     neap_event_up(&u->layer, &NEAP_EVENT(connection_reset, .peer = neap_peer_ref(p->peer)));
   }
-  neap_unicast_update_gate(u, p);
+  neap_pacer_run(&p->pacer); /* Updates the gate and resumes probing. */
   neap_unicast_update_mode_pending(u);
 }
 
@@ -350,8 +335,9 @@ static void set_member(struct unicast *u, struct peer *p, bool is_member)
 {
   if (p->is_member == is_member) return;
   p->is_member = is_member;
+  neap_unicast_absorb_waiting(u, p);
+  neap_unicast_update_limits(u, p);
   if (is_member) {
-    neap_unicast_update_gate(u, p);
     neap_unicast_arm_tail_timer(u, p);
     if (p->in.open) neap_unicast_update_nak_timers(u, p);
   } else { /* Stop all retransmission, but keep the windows in case the peer returns. */
@@ -399,6 +385,7 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
   struct peer *p = state;
   if (!p->peer) return;
   if (layer->open) archive_peer(u, p);
+  neap_pacer_clear(&p->pacer);
   free_send_window(u, p);
   neap_unicast_discard_recv(u, p);
   /* in.receipts tracks which messages the application has processed, and is normally freed with the
@@ -423,7 +410,7 @@ static uint64_t idle_expiry(const struct unicast *u, const struct peer *p, uint6
 static uint64_t send_expiry(const struct unicast *u, const struct peer *p)
 {
   const struct send_conn *out = &p->out;
-  if (!out->open || (p->is_member && neap_unicast_has_unacked(out))) return UINT64_MAX;
+  if (!out->open || p->pacer.queue.first || (p->is_member && neap_unicast_has_unacked(out))) return UINT64_MAX;
   return idle_expiry(u, p, out->last_used);
 }
 
@@ -467,7 +454,7 @@ void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p)
 
 void neap_unicast_expire(struct unicast *u, struct peer *p)
 {
-  if (!neap_unicast_has_unacked(&p->out)) neap_unicast_close_send(u, p, true);
+  if (!neap_unicast_has_unacked(&p->out) && !p->pacer.queue.first) neap_unicast_close_send(u, p, true);
   neap_unicast_close_recv(u, p);
 }
 
@@ -657,7 +644,7 @@ static void advance_conn_id(struct send_conn *out)
   if ((unsigned)(out->conn - out->base) % NEAP_UNI_CONNS >= MAX_ID_CHANGES) return;
   out->conn = (uint16_t)((out->conn + 1u) % NEAP_UNI_CONNS);
   out->confirmed = false;
-  out->backoff = out->rtt_seqno = out->last_nak_at = 0;
+  out->backoff = out->rtt_seqno = 0;
 }
 
 void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext)

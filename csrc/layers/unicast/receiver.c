@@ -143,7 +143,7 @@ void neap_unicast_store(
   u->buffered++;
   if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
   if (seqno == in->rtt_seqno) {
-    neap_unicast_update_rtt(p, neap_now(&u->layer) - in->rtt_start);
+    neap_rtt_sample(&p->rtt, neap_now(&u->layer) - in->rtt_start);
     in->rtt_seqno = 0;
   }
   if (has_rsvp_flag(m)) emit_stored(u, p, m, seqno, seqno == in->window.hd + 1, true);
@@ -180,6 +180,7 @@ void neap_unicast_on_data(
   uint16_t conn = (uint16_t)hdr->conn;
   uint64_t seqno = hdr->seqno;
   bool first = hdr->first;
+  p->received_size += neap_pacer_size(m->len, 1);
   in->last_used = neap_now(&u->layer);
   in->naks_suspended = false;
   if (!is_current_conn(in, conn) && neap_unicast_is_stale_conn(in, conn)) {
@@ -232,6 +233,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   in->naks_suspended = false;
   in->bytes_since_ack += batch->bytes;
   u->bytes_this_turn += batch->bytes;
+  p->received_size += neap_pacer_size(batch->bytes, batch->count);
   u->received += batch->count;
   return true;
 }
@@ -260,8 +262,7 @@ static uint64_t send_nak(struct unicast *u, struct peer *p, uint64_t from, uint6
 /* Returns the NAK retry interval before backoff: two round trips, or more if the RTT varies. */
 static uint64_t nak_retry_interval(const struct unicast *u, const struct peer *p)
 {
-  uint64_t rtt = neap_unicast_rtt_estimate(p);
-  uint64_t interval = rtt + neap_max(rtt, 4 * p->rtt_var);
+  uint64_t interval = neap_unicast_reply_timeout(p);
   return neap_min(neap_max(interval, MIN_NAK_RETRY), u->xmit_interval);
 }
 

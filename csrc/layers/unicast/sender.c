@@ -6,6 +6,9 @@
  * Messages stay in the window until they are acked. A full window blocks the application's sends.
  * An ack counts only if it has the current connection id and a newer timestamp than any before.
  *
+ * Messages and retransmissions to Neap members pass through a pacer (core/pacer.h). A message gets
+ * its seqno when it leaves the pacer, so OOB protocol messages can overtake without leaving a gap.
+ *
  * The receiver requests the messages in a gap, but cannot notice the loss of the last messages
  * (the tail). When neither end of the window has moved for a timeout, the sender therefore
  * retransmits the last message, with exponential backoff. During a sync handshake, the same timer
@@ -18,9 +21,10 @@
 
 #include "base/minmax.h"
 
-/* The response to one NAK is limited to about 1/8 of the window, because a larger burst would
- * probably be lost again. The receiver requests the remainder. */
-enum { XMIT_BURST_DIVISOR = 8 };
+/* Repeated NAKs for a message are ignored for one round trip, but at least for this long. */
+#define MIN_HOLD_OFF NEAP_MS(1)
+/* A prime that spreads equal seqnos of different peers over the recent_xmits table. */
+enum { PEER_STRIDE = 97 };
 
 /* ---- Limiting the application's sends ---- */
 
@@ -35,8 +39,17 @@ static bool above_high_water(const struct unicast *u, const struct send_conn *ou
 void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
   if (!p->is_member) return; /* The channel rejects sends to non-members. */
-  neap_gate_set_limit(&u->layer, p->peer, p->out.freed.bytes + u->max_bytes,
-    p->out.freed.messages + u->window_messages);
+  struct neap_gate_position limit = {p->out.freed.bytes + u->max_bytes, p->out.freed.messages + u->window_messages};
+  neap_pacer_set_gate(&p->pacer, p->peer, p->out.charged.bytes, limit);
+}
+
+void neap_unicast_update_limits(struct unicast *u, struct peer *p)
+{
+  bool is_paced = p->is_member && p->peer->generation && !p->peer->self && u->congestion != NEAP_CONGESTION_OFF;
+  /* The send window protects the receiver's buffer, so the pacer needs no tighter maximum. */
+  uint64_t max_window = is_paced ? 2 * neap_pacer_size(u->max_bytes, u->window_messages) : u->max_bytes;
+  neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
+  neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->congestion, max_window);
 }
 
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m)
@@ -80,7 +93,7 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   if (!out->open) neap_unicast_open_send(u, p);
   uint64_t seqno = out->window.high + 1;
   /* The window cannot overflow. The application's sends block before it is full. Sends from other
-   * layers do not block, but neap_unicast_send() resets the connection if they fill the window. */
+   * layers do not block, but reserve_window() resets the connection if they fill the window. */
   NEAP_ASSERT(neap_window_add(&out->window, seqno, m) == NEAP_ADDED);
   out->charged.bytes += m->charge;
   out->charged.messages += m->charge_count;
@@ -91,12 +104,10 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   return seqno;
 }
 
-void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m)
+/* Adds a DATA header with the next seqno and stores a new reference to `m` in the send window. */
+static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
   struct send_conn *out = &p->out;
-  /* Replies from other layers never block, so a peer that sends requests and never acks can fill
-   * the window. Reset the connection in that case. */
-  if (out->window.stored == NEAP_UNI_SEQNOS) neap_unicast_close_send(u, p, true);
   bool is_new = !out->open;
   uint64_t seqno = add_to_window(u, p, m);
   *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = (struct neap_uni_hdr){.type = NEAP_UNI_DATA,
@@ -116,6 +127,44 @@ void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m)
   m->refs++; /* One reference for the window and one for the layer below. */
   if (!out->tail_timer.armed || out->tail_timer.background_now || above_high_water(u, out))
     neap_unicast_arm_tail_timer(u, p);
+}
+
+static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
+{
+  struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
+  for (struct neap_msg *m = batch->first; m; m = m->next)
+    sequence_message((struct unicast *)pacer->layer, p, m);
+  neap_pass_down(pacer->layer, batch);
+}
+
+/* Makes room for `count` more messages. Replies from other layers never block, so a peer that sends
+ * requests and never acks can fill the window. The connection is reset in that case. */
+static void reserve_window(struct unicast *u, struct peer *p, uint32_t count)
+{
+  if (p->out.window.stored + p->pacer.queue.count + count > NEAP_UNI_SEQNOS)
+    neap_unicast_close_send(u, p, true);
+}
+
+void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_batch *batch)
+{
+  reserve_window(u, p, batch->count);
+  neap_pacer_send(&p->pacer, batch);
+  if (neap_pacer_is_gate_stale(&p->pacer, p->out.charged.bytes)) neap_unicast_update_gate(u, p);
+}
+
+void neap_unicast_send_now(struct peer *p, struct neap_msg *m)
+{
+  struct neap_batch batch = {0};
+  reserve_window((struct unicast *)p->pacer.layer, p, 1);
+  neap_batch_push(&batch, m);
+  neap_pacer_count(&p->pacer, &batch);
+  transmit(&p->pacer, &batch);
+}
+
+void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p)
+{
+  for (struct neap_msg *m = p->pacer.queue.first; m; m = m->next) sequence_message(u, p, m);
+  neap_pacer_clear(&p->pacer);
 }
 
 void neap_unicast_loopback(
@@ -139,6 +188,52 @@ void neap_unicast_loopback(
   neap_batch_push(up, copy);
 }
 
+/* ---- Congestion probes ---- */
+
+static struct neap_msg *new_ext(struct peer *p, enum neap_uni_ext_type type)
+{
+  struct neap_msg *m = neap_msg_new_internal(p->pacer.layer, p->peer, NEAP_OOB | NEAP_NO_FC);
+  *neap_uni_ext_hdr_put(m, p->pacer.layer) = (struct neap_uni_ext_hdr){.type = (uint8_t)type};
+  return m;
+}
+
+static struct neap_msg *new_probe(struct neap_pacer *pacer)
+{
+  return new_ext(NEAP_CONTAINER_OF(pacer, struct peer, pacer), NEAP_UNI_PROBE);
+}
+
+static void update_gate(struct neap_pacer *pacer)
+{
+  neap_unicast_update_gate((struct unicast *)pacer->layer, NEAP_CONTAINER_OF(pacer, struct peer, pacer));
+}
+
+const struct neap_pacer_ops neap_unicast_pacer_ops = {transmit, new_probe, update_gate};
+
+void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m)
+{
+  struct neap_probe probe;
+  if (!p->peer->generation || !neap_probe_read(&probe, m)) {
+    u->malformed++;
+    return;
+  }
+  if (probe.rtt) neap_rtt_sample(&p->rtt, probe.rtt);
+  probe.received = p->received_size;
+  struct neap_msg *report = new_ext(p, NEAP_UNI_REPORT);
+  neap_probe_write(&probe, report);
+  neap_pass_down_msg(&u->layer, report);
+}
+
+void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m)
+{
+  if (!neap_pacer_on_report(&p->pacer, &p->path, m)) {
+    u->malformed++;
+  } else if (p->pacer.rtt) {
+    neap_rtt_sample(&p->rtt, p->pacer.rtt);
+    u->congestion_window = p->pacer.window;
+    u->rtt = p->pacer.rtt;
+  }
+}
+
 /* ---- Acks ---- */
 
 bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp)
@@ -160,7 +255,7 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   if (out->rtt_seqno && !neap_seqno_after(out->rtt_seqno, seqno)) {
     /* The measured time includes the peer's delay before acking, which is subtracted below. */
     uint64_t sample = now - out->rtt_start;
-    neap_unicast_update_rtt(p, sample > u->ack_delay ? sample - u->ack_delay : sample);
+    neap_rtt_sample(&p->rtt, sample > u->ack_delay ? sample - u->ack_delay : sample);
     out->rtt_seqno = 0;
   }
   neap_unicast_purge(u, p, seqno);
@@ -254,8 +349,7 @@ static bool can_await_stable(const struct unicast *u, const struct send_conn *ou
  * because a slow application inflates the RTT. In nak mode, stable_interval may be added on top. */
 static uint64_t initial_timeout(const struct unicast *u, const struct peer *p)
 {
-  uint64_t rtt = neap_unicast_rtt_estimate(p);
-  uint64_t timeout = u->ack_delay + rtt + neap_max(4 * p->rtt_var, rtt);
+  uint64_t timeout = u->ack_delay + neap_unicast_reply_timeout(p);
   timeout = neap_min(neap_max(timeout, u->tail_delay), u->xmit_interval);
   return can_await_stable(u, &p->out) ? timeout + u->stable_interval : timeout;
 }
@@ -292,6 +386,7 @@ void neap_unicast_resend_tail(struct unicast *u, struct peer *p)
   resend(
     u, p, out->window.high, !out->confirmed && out->window.low + 1 == out->window.high, &batch);
   u->tail_xmits += batch.count;
+  neap_pacer_count(&p->pacer, &batch);
   neap_pass_down(&u->layer, &batch);
 }
 
@@ -333,7 +428,8 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
   if (neap_unicast_has_unacked(out)) {
     resend(u, p, out->window.low + 1, true, &batch);
     u->xmit_rsps_sent++;
-    neap_pass_down(&u->layer, &batch);
+    neap_pacer_count(&p->pacer, &batch);
+  neap_pass_down(&u->layer, &batch);
   } else if (p->peer->generation) {
     neap_unicast_send_status(u, p, out->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
   } else {
@@ -343,21 +439,22 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
   }
 }
 
-/* Returns true if the NAK for the seqnos in `it` should be ignored as a probable duplicate, because
- * a NAK covering them was answered within the last round trip. Otherwise remembers their range and
- * returns false. */
-static bool suppress_duplicate_nak(struct unicast *u, struct peer *p, const struct neap_seqnos *it)
+/* Queues message `seqno` for retransmission, unless an earlier retransmission is probably still on
+ * its way. */
+static void retransmit(struct unicast *u, struct peer *p, uint64_t seqno)
 {
-  struct send_conn *out = &p->out;
-  uint64_t now = neap_now(&u->layer), last = it->first + it->bits - 1;
-  uint64_t holdoff = neap_max(p->rtt, NEAP_MS(1));
-  if (out->last_nak_at && now - out->last_nak_at < holdoff &&
-      !neap_seqno_after(out->last_nak_from, it->first) && !neap_seqno_after(last, out->last_nak_to))
-    return true;
-  out->last_nak_at = now;
-  out->last_nak_from = it->first;
-  out->last_nak_to = last;
-  return false;
+  uint32_t slot = p->peer->slot;
+  uint64_t now = neap_now(&u->layer);
+  struct recent_xmit *recent = &u->recent_xmits[(seqno + (uint64_t)PEER_STRIDE * slot) % NEAP_UNI_RECENT_XMITS];
+  if (recent->seqno == seqno && recent->slot == slot && recent->conn == p->out.conn &&
+      (now - recent->time < neap_max(p->rtt.smoothed, MIN_HOLD_OFF) ||
+        neap_pacer_is_pending(&p->pacer, &p->path, recent->position)))
+    return;
+  struct neap_batch batch = {0};
+  resend(u, p, seqno, false, &batch);
+  uint64_t position = neap_pacer_add_repair(&p->pacer, neap_batch_pop(&batch));
+  *recent = (struct recent_xmit){seqno, now, position, slot, p->out.conn};
+  u->xmit_rsps_sent++;
 }
 
 void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m)
@@ -375,18 +472,14 @@ void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_ms
     neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_NO_FC));
     return;
   }
-  if (suppress_duplicate_nak(u, p, &it)) return;
-
-  struct neap_batch batch = {0};
   bool outside_window = false;
   uint64_t seqno;
   while (neap_seqnos_next(&it, &seqno)) {
     if (!neap_window_get(&out->window, seqno))
       outside_window = true;
-    else if (batch.bytes < u->max_bytes / XMIT_BURST_DIVISOR)
-      resend(u, p, seqno, false, &batch);
+    else if (neap_pacer_accepts_repair(&p->pacer))
+      retransmit(u, p, seqno);
   }
-  u->xmit_rsps_sent += batch.count;
-  neap_pass_down(&u->layer, &batch);
+  neap_pacer_run(&p->pacer);
   if (outside_window) neap_unicast_send_window_start(u, p, 0);
 }

@@ -85,6 +85,11 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
            "`auto` (0) selects 60 % of the socket receive buffer, up to 4MB."},
+  {NEAP_PARAM, "congestion", AT(congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
+    NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
+    .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
+           "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
+           "the send window applies. There is no congestion control towards JGroups members."},
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap. If the `retransmission` parameter is "
@@ -148,6 +153,11 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Number of messages sent and not yet acked, over all connections."},
   {NEAP_GAUGE, "unacked_bytes", AT(unacked_bytes), "bytes",
     .doc = "Number of payload bytes sent and not yet acked, over all connections."},
+  {NEAP_GAUGE, "congestion_window", AT(congestion_window), "bytes",
+    .doc = "Congestion window of the peer that last answered a congestion probe, or 0. The "
+           "`windows` operation shows all peers."},
+  {NEAP_GAUGE, "rtt", AT(rtt), "ns",
+    .doc = "Recent round-trip time to the peer that last answered a congestion probe, or 0."},
   {NEAP_GAUGE, "buffered", AT(buffered), "messages",
     .doc = "Number of out-of-order messages waiting for an earlier, missing message."},
   {NEAP_GAUGE, "buffered_early", AT(buffered_early), "messages",
@@ -300,10 +310,9 @@ static void send_mode_msg(struct unicast *u, struct peer *p)
     .base = (int16_t)out->base,
     .epoch = out->epoch,
     .mode = out->mode};
-  neap_unicast_send(u, p, m);
+  neap_unicast_send_now(p, m);
   out->mode_seqno = out->window.high;
   out->unacked_modes++;
-  neap_pass_down_msg(&u->layer, m);
 }
 
 /* Changes the mode (ack or nak) for sending to `p`, and informs the peer if a connection is
@@ -469,7 +478,8 @@ static int op_windows(struct neap_layer *layer, const char *argument, struct nea
       neap_result_uint(result, "previous_conn_id", in->tombstone.conn);
       neap_result_uint(result, "previous_applied", in->tombstone.applied);
     }
-    if (p->rtt) neap_result_duration(result, "rtt", p->rtt);
+    if (p->rtt.smoothed) neap_result_duration(result, "rtt", p->rtt.smoothed);
+    neap_pacer_describe(&p->pacer, &p->path, result);
     if (!p->is_member && !p->peer->self)
       neap_result_duration(result, "non_member_for", neap_now(layer) - p->left_at);
     neap_result_end(result);
@@ -577,7 +587,7 @@ static const struct neap_op unicast_ops[] = {
   {"windows",
     "Lists the connections per peer: member, rtt, send (conn_id, mode, epoch, low, high, bytes) "
     "and receive (conn_id, mode, epoch, applied, received, missing, acked). A closed direction is "
-    "absent.",
+    "absent. congestion has the window, in_flight, rtt and the number of messages waiting.",
     op_windows},
   {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack},
   {"nak", "Sends to the named peer in nak mode until `retransmission` is next set.", op_nak},
@@ -617,41 +627,56 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-static bool is_reliable_remote(const struct neap_msg *m)
+/* True if `m` is subject to congestion control. Credits, acks and membership requests are not. */
+static bool is_paced(const struct neap_msg *m)
 {
-  return !m->to->self && !(m->flags & NEAP_NO_RELIABILITY);
+  return !(m->flags & NEAP_NO_RELIABILITY) && !(neap_oob(m) && m->marks & NEAP_INTERNAL) && !m->to->self;
+}
+
+/* Sends the paced messages at the front of `batch` that have the same destination. */
+static void send_run(struct unicast *u, struct neap_batch *batch)
+{
+  struct neap_batch run = {0};
+  struct neap_msg *last = batch->first;
+  uint32_t count = 1, bytes = last->len;
+  while (last->next && last->next->to == last->to && is_paced(last->next) && count < NEAP_UNI_SEQNOS) {
+    last = last->next;
+    count++;
+    bytes += last->len;
+  }
+  neap_batch_move_first(batch, last, count, bytes, &run);
+  neap_unicast_send(u, neap_unicast_peer(u, last->to), &run);
 }
 
 static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct neap_batch out = {0}, up = {0};
+  struct neap_batch up = {0};
   struct neap_msg *m = batch->first;
   if (!m->to) { /* A batch never mixes multicasts and unicasts. */
     neap_pass_down(layer, batch);
     return;
   }
-  while (m && is_reliable_remote(m)) m = m->next;
-  if (!m) { /* Fast path: all messages are reliable and remote, so the batch stays intact. */
-    for (m = batch->first; m; m = m->next) neap_unicast_send(u, neap_unicast_peer(u, m->to), m);
-    neap_pass_down(layer, batch);
-    return;
-  }
-  while ((m = neap_batch_pop(batch))) {
+  while ((m = batch->first)) {
+    if (is_paced(m)) {
+      send_run(u, batch);
+      continue;
+    }
+    neap_batch_pop(batch);
     if (m->flags & NEAP_NO_RELIABILITY) {
       neap_unicast_refund_charge(u, m);
       if (m->to->self && m->marks & NEAP_NO_LOOPBACK)
         neap_msg_free(m);
-      else
-        neap_batch_push(m->to->self ? &up : &out, m);
+      else if (m->to->self)
+ neap_batch_push(&up, m);
+ else
+ neap_pass_down_msg(layer, m);
     } else if (m->to->self) {
       neap_unicast_loopback(u, neap_unicast_peer(u, m->to), m, &up);
     } else {
-      neap_unicast_send(u, neap_unicast_peer(u, m->to), m);
-      neap_batch_push(&out, m);
+      neap_unicast_send_now(neap_unicast_peer(u, m->to), m);
     }
   }
-  neap_pass_down(layer, &out);
   neap_pass_up(layer, &up);
 }
 
@@ -664,6 +689,12 @@ static void dispatch_ext(
   switch (ext->type) {
   case NEAP_UNI_STABLE:
     neap_unicast_on_stable(u, p, ext);
+    break;
+  case NEAP_UNI_PROBE:
+    neap_unicast_on_probe(u, p, m);
+    break;
+  case NEAP_UNI_REPORT:
+    neap_unicast_on_report(u, p, m);
     break;
   case NEAP_UNI_EMPTY:
     neap_unicast_on_empty(u, p, ext, up);
@@ -815,8 +846,8 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
   if (attr->at == AT(window_bytes)) resolve_window_bytes(u);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
-    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes))
-      neap_unicast_update_gate(u, p);
+    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes) || attr->at == AT(congestion))
+      neap_unicast_update_limits(u, p);
     if (attr->live == NEAP_TIMER) neap_unicast_schedule_expiry(u, p);
   }
 }
@@ -880,6 +911,7 @@ static void unicast_check(const struct neap_layer *layer)
     if (!p->peer) continue;
     check_send_conn(u, p);
     check_recv_conn(p);
+    neap_pacer_check(&p->pacer);
     unacked += p->out.open ? p->out.window.stored : 0;
     buffered += p->in.open ? p->in.window.waiting : 0;
     early += p->in.early.count;

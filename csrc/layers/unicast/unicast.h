@@ -9,6 +9,7 @@
 #include "base/seqno.h"
 #include "core/archive.h"
 #include "core/layer.h"
+#include "core/pacer.h"
 #include "core/window.h"
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
@@ -42,6 +43,9 @@ enum neap_uni_ext_type {
   /* Accompanies the DATA message at which the receiver must start its window. The header carries
    * the connection's mode (ack or nak) and the id that it had before any resynchronization. */
   NEAP_UNI_EPOCH = 8,
+  /* A congestion probe and its answer. They belong to no connection; the body is a neap_probe. */
+  NEAP_UNI_PROBE = 9,
+  NEAP_UNI_REPORT = 10,
 };
 
 /* How often the receiver of a connection sends acks. Do not renumber the values: they are sent on
@@ -107,8 +111,6 @@ struct send_conn {
   /* The round-trip time is measured on one message at a time, from its send to its ack. These are
    * the seqno of that message (0 if none) and the time at which it was sent. */
   uint64_t rtt_seqno, rtt_start;
-  /* Time and seqno range of the last NAK that this sender answered, to detect duplicate NAKs. */
-  uint64_t last_nak_at, last_nak_from, last_nak_to;
   /* True while this sender waits for the peer to confirm SYNC_OK, the reply to the peer's
    * resynchronization request. SYNC_OK is retransmitted meanwhile. */
   bool syncing;
@@ -220,21 +222,35 @@ struct peer {
   /* Time at which the peer left the view, or was first seen if it has never left. The expiry of a
    * non-member's state is computed from it. */
   uint64_t left_at;
-  uint64_t rtt, rtt_var; /* Smoothed round-trip time and mean deviation; 0: no sample yet. */
+  struct neap_rtt rtt; /* Sampled from acks, NAKs and congestion probes. */
+  struct neap_pacer pacer;
+  struct neap_path path;
+  uint64_t received_size; /* Total neap_pacer_size() of the arrived data, including duplicates. */
   struct send_conn out;
   struct recv_conn in;
   struct neap_timer expiry_timer;
 };
 
+/* Records a retransmission, so that further NAKs for the message can be ignored while it waits or
+ * is in transit. The number of records is a guess. */
+enum { NEAP_UNI_RECENT_XMITS = 1024 };
+struct recent_xmit {
+  uint64_t seqno, time;
+  uint64_t position; /* From neap_pacer_add_repair(). */
+  uint32_t slot; /* The peer's index in the peer table. */
+  uint16_t conn;
+};
+
 struct unicast {
   struct neap_layer layer;
   /* Parameters; unicast_attrs documents these and the metrics. */
-  uint64_t retransmission, mode_timeout, sync;
+  uint64_t retransmission, mode_timeout, sync, congestion;
   uint64_t window_messages, window_bytes, xmit_interval, gap_delay, tail_delay, ack_delay;
   uint64_t stable_interval, ack_threshold, max_xmit_req_size, sync_min_interval, max_buffered_early;
   uint64_t first_seqno, first_conn_id, first_timestamp;
   uint64_t conn_expiry_timeout, conn_close_timeout, max_retransmit_time;
   /* Gauges. */
+  uint64_t congestion_window, rtt;
   uint64_t unacked, unacked_bytes, buffered, buffered_early, send_connections, receive_connections,
     mode_pending;
   /* Counters. */
@@ -263,6 +279,7 @@ struct unicast {
   /* An empty message, owned by the layer. An OOB message is delivered on arrival, and this
    * placeholder takes its slot in the receive window so that its seqno counts as received. */
   struct neap_msg *placeholder;
+  struct recent_xmit recent_xmits[NEAP_UNI_RECENT_XMITS];
 };
 
 NEAP_HEADER_ACCESSORS(neap_uni_hdr, 0);
@@ -304,7 +321,13 @@ static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer,
 /* Returns the peer's smoothed RTT, or 3 ms (a generous guess for a LAN) before the first sample. */
 static inline uint64_t neap_unicast_rtt_estimate(const struct peer *p)
 {
-  return p->rtt ? p->rtt : NEAP_MS(3);
+  return p->rtt.smoothed ? p->rtt.smoothed : NEAP_MS(3);
+}
+
+/* Returns the time after which a reply from the peer is overdue. */
+static inline uint64_t neap_unicast_reply_timeout(const struct peer *p)
+{
+  return neap_rtt_timeout(&p->rtt, 2 * neap_unicast_rtt_estimate(p));
 }
 
 /* True if the connection is open and has unacked messages. */
@@ -329,8 +352,6 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer);
 /* Returns a new control message to `p` with the given header and flags. The caller owns it. */
 struct neap_msg *neap_unicast_new_control(
   struct unicast *u, struct peer *p, struct neap_uni_hdr hdr, unsigned flags);
-/* Adds a round-trip time sample to the peer's estimate. */
-void neap_unicast_update_rtt(struct peer *p, uint64_t sample);
 
 /* Opens the outgoing connection with the next connection id. It must not already be open. */
 void neap_unicast_open_send(struct unicast *u, struct peer *p);
@@ -399,9 +420,20 @@ void neap_unicast_on_sync_ack(
 
 /* ---- sender.c ---- */
 
-/* Adds a DATA header with the next seqno and stores a new reference to `m` in the send window.
- * The caller keeps its reference and passes the message down. */
-void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_msg *m);
+/* The callbacks of peer.pacer. */
+extern const struct neap_pacer_ops neap_unicast_pacer_ops;
+/* Sends reliable messages to `p` when congestion control allows. Takes ownership of them. */
+void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_batch *batch);
+/* Sends a reliable control message ahead of the messages that wait. Takes ownership of `m`. */
+void neap_unicast_send_now(struct peer *p, struct neap_msg *m);
+/* Moves the messages that wait in the pacer to the send window, as if they were sent and lost. */
+void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p);
+/* Applies the parameters and the peer's membership to its pacer and to the send gate. */
+void neap_unicast_update_limits(struct unicast *u, struct peer *p);
+/* Answers the congestion probe `m`. */
+void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m);
+/* Processes `m`, the answer to a congestion probe. */
+void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m);
 /* Handles a unicast from this member to itself. Stores `m` in the send window, taking ownership.
  * Appends a copy to `up` for delivery, unless `m` is marked NEAP_NO_LOOPBACK. */
 void neap_unicast_loopback(
@@ -432,8 +464,8 @@ bool neap_unicast_on_ack(
  * also reports the highest seqno that the peer has seen. If the peer lacks the last message more
  * than a round trip after it was sent, retransmits that message. */
 void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
-/* Retransmits the messages whose seqnos are listed in the NAK `m`, up to about an eighth of
- * window_bytes. If a requested seqno is not in the send window, also tells the peer where the
+/* Retransmits the messages whose seqnos are listed in the NAK `m`, as far as the pacer
+ * takes them. If a requested seqno is not in the send window, also tells the peer where the
  * window starts. */
 void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m);
 /* Tells the receiver at which seqno to start, by resending the lowest unacked message. Sends an
