@@ -52,7 +52,7 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   if (c->cautious_rounds) c->cautious_rounds--;
 
   if (!round->lost) {
-    if (window < c->threshold && round->rtt < 2 * c->min_rtt + SLOW_START_DELAY)
+    if (window < c->threshold && round->mean_rtt < 2 * c->min_rtt + SLOW_START_DELAY)
       window = neap_min(2 * window, c->threshold);
     else
       window = neap_max(window, target) + limits->packet_size;

@@ -48,22 +48,19 @@ static uint64_t space_until(uint64_t limit, uint64_t at)
   return limit > at ? limit - at : 0;
 }
 
-/* Returns how many more bytes and messages the application may send under the strictest of the
- * layers' limits in `class`. Sets *half_free to true if the send window of every limiting layer is
- * at least half free. */
-static struct neap_gate_position free_space(const struct neap_gate_class *class, bool *half_free)
+/* Returns a bit for each layer that refuses a message of `len` bytes. A layer whose window is at
+ * least half free accepts any length. Otherwise a message larger than it could never be sent. */
+static __attribute__((noinline)) unsigned find_blockers(const struct neap_gate_class *class, uint64_t len)
 {
-  struct neap_gate_position space = {UINT64_MAX, UINT64_MAX};
-  *half_free = true;
+  unsigned blockers = 0;
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
     if (!class->owned[i]) continue;
     uint64_t bytes = space_until(class->owner_limit[i].bytes, class->admitted.bytes);
-    uint64_t messages = space_until(class->owner_limit[i].messages, class->admitted.messages);
-    if (bytes < space.bytes) space.bytes = bytes;
-    if (messages < space.messages) space.messages = messages;
-    if (bytes < class->max_space[i] / 2 || !bytes) *half_free = false;
+    bool half_free = bytes && bytes >= class->max_space[i] / 2;
+    if ((len > bytes && !half_free) || class->admitted.messages >= class->owner_limit[i].messages)
+      blockers |= 1u << i;
   }
-  return space;
+  return blockers;
 }
 
 static void update_limit(struct neap_gate_class *class)
@@ -81,10 +78,8 @@ static void update_limit(struct neap_gate_class *class)
 static void wake_sender(
   struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
 {
-  bool half_free;
-  struct neap_gate_position space = free_space(class, &half_free);
   /* Wait until half the window is free. Otherwise the sender would be woken for every message. */
-  if (!class->has_waiter || !half_free || !space.messages) return;
+  if (!class->has_waiter || find_blockers(class, UINT64_MAX) & class->blockers) return;
   class->has_waiter = false;
   if (stack->owner) stack->owner->ops->writable(stack->owner, peer);
 }
@@ -134,21 +129,12 @@ static void mark_blocked(
   neap_stack_event_down(stack, &NEAP_EVENT(send_blocked, .peer = neap_peer_ref(peer)));
 }
 
-/* Decides whether to admit a message that exceeds the byte limit. It is admitted if the send window
- * of every layer is at least half free. Without this exception, a message larger than a window
- * could never be sent. */
-static __attribute__((noinline)) bool allow_overdraft(
-  const struct neap_gate_class *class, uint32_t len)
-{
-  bool half_free;
-  struct neap_gate_position space = free_space(class, &half_free);
-  return space.messages && (len <= space.bytes || half_free);
-}
-
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len)
 {
   struct neap_gate_class *class = class_of(stack, to);
-  if (!neap_gate_fits(class, len) && !allow_overdraft(class, len)) {
+  unsigned blockers = neap_gate_fits(class, len) ? 0 : find_blockers(class, len);
+  if (blockers) {
+    class->blockers = blockers;
     mark_blocked(stack, class, to);
     return false;
   }
@@ -182,6 +168,8 @@ void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)
 
 struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer)
 {
-  bool half_free;
-  return free_space(class_of(stack, peer), &half_free);
+  const struct neap_gate_class *class = class_of(stack, peer);
+  if (class->limit.bytes == UINT64_MAX && class->limit.messages == UINT64_MAX) return class->limit;
+  return (struct neap_gate_position){space_until(class->limit.bytes, class->admitted.bytes),
+    space_until(class->limit.messages, class->admitted.messages)};
 }

@@ -44,12 +44,13 @@ struct neap_gate_class {
   /* owned[i] is true while layer stack->gate_owners[i] has a send limit set in owner_limit[i]. */
   bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
+  unsigned blockers; /* While has_waiter: bit i is set if owner i refused a send. */
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
 };
 
 /* Sets how many bytes and messages this layer allows the application to send to `peer` (NULL for
  * multicasts). The limits are cumulative: they include everything sent so far. Wakes a blocked
- * sender if the send window of every layer is now at least half free. */
+ * sender if the windows that blocked it are now at least half free. */
 void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
@@ -84,8 +85,8 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
  * would block. On success the caller must set the message's `charge` to `len` and its
  * `charge_count` to 1.
  *
- * A message that exceeds the free space is admitted when every layer has at least half of its
- * window free. Otherwise a message larger than the window would block forever. */
+ * A message that exceeds the free space is admitted when every window that it exceeds is at
+ * least half free. Otherwise a message larger than the window would block forever. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
 /* Returns true if one more RSVP send is allowed. If not, the stack's owner (the channel) gets a

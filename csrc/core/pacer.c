@@ -17,6 +17,9 @@
 #define TIMEOUT_PER_PATH NEAP_US(50)
 /* Data that has prompted neither a probe nor a repair for this long is taken as delivered. */
 #define QUIET_TIME NEAP_MS(100)
+/* The application may run this far ahead of the network. A view waits behind that backlog, but a
+ * much shorter one would refuse the bursts of senders that cannot block. */
+#define BACKLOG_TIME NEAP_MS(100)
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
 
@@ -30,8 +33,7 @@ enum {
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
   PACKETS_PER_REPORT = 2,
-  /* One window of messages may wait, but at least this many bytes, so that short bursts do not
-   * block. A view waits behind them: 50 ms at 10 Mbit/s. */
+  /* Bytes that may wait even on the slowest path, so that short bursts do not block. */
   MIN_BACKLOG = 64000,
   /* Protocol messages up to this size are control traffic. Larger ones carry state or payloads. */
   MAX_CONTROL_BYTES = 256,
@@ -406,7 +408,7 @@ bool neap_pacer_is_pending(
   if (position > p->sent) return p->repairs.first != NULL;
   /* Only trust `cleared` if a report is about to advance it. */
   return path && path->peer && position > path->cleared && !is_silent(p, path) &&
-         (neap_pacer_has_backlog(p) || (position <= p->probed && needs_report(p)));
+         p->probe_timer.armed && (p->queue.first || position <= p->probed);
 }
 
 void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,
@@ -414,7 +416,8 @@ void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t 
 {
   uint64_t backlog = UINT64_MAX;
   if (p->paths) {
-    backlog = neap_min(neap_max(p->window, MIN_BACKLOG), p->max_window);
+    if (p->rtt) backlog = p->window * neap_max(BACKLOG_TIME / p->rtt, 1);
+    backlog = neap_min(neap_max(backlog, MIN_BACKLOG), p->max_window);
     uint64_t space = neap_min(backlog, excess(p->max_window, p->sent - p->cleared));
     limit.bytes = neap_min(limit.bytes, transmitted + space);
   }

@@ -15,7 +15,7 @@ void neap_rtt_sample(struct neap_rtt *rtt, uint64_t sample)
   uint64_t old = rtt->smoothed;
   sample = neap_min(neap_max(sample, 1), MAX_SAMPLE);
   if (!old) {
-    *rtt = (struct neap_rtt){.smoothed = sample, .deviation = sample / 4};
+    *rtt = (struct neap_rtt){.smoothed = sample, .deviation = sample / 2};
     return;
   }
   sample = neap_min(sample, MAX_OUTLIER * old);

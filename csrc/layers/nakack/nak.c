@@ -150,7 +150,7 @@ static uint64_t nak_jitter(struct nakack *n, const struct stream *s)
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;
   uint64_t max = neap_min(n->config.gap_delay / 8 * members, MAX_JITTER);
   if (!use_multicast_naks(n)) return neap_layer_random(&n->layer, max);
-  max = neap_max(max, neap_min(JITTER_RTTS * s->nak.rtt.smoothed, n->config.xmit_interval));
+  max = neap_max(max, neap_min(JITTER_RTTS * (s->nak.rtt.smoothed + s->nak.rtt.deviation), n->config.xmit_interval));
   while (members >> slots) slots++;
   uint64_t sample = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
   while (sample >> (slot + 1)) slot++;

@@ -313,8 +313,8 @@ static void resend(
   *neap_uni_hdr_put_variant(m, &u->layer, p->variant) = hdr;
   if (hdr.first) neap_unicast_put_epoch(u, p, m);
   /* Do not measure the round-trip time on a retransmitted message, because the ack could be for
-   * either copy (Karn's algorithm). */
-  if (seqno == out->rtt_seqno) out->rtt_seqno = 0;
+   * either copy (Karn's algorithm), nor on a later one, whose ack waits for the repair. */
+  if (!neap_seqno_after(seqno, out->rtt_seqno)) out->rtt_seqno = 0;
   neap_batch_push(batch, m);
 }
 
@@ -447,7 +447,7 @@ static void retransmit(struct unicast *u, struct peer *p, uint64_t seqno)
   uint64_t now = neap_now(&u->layer);
   struct recent_xmit *recent = &u->recent_xmits[(seqno + (uint64_t)PEER_STRIDE * slot) % NEAP_UNI_RECENT_XMITS];
   if (recent->seqno == seqno && recent->slot == slot && recent->conn == p->out.conn &&
-      (now - recent->time < neap_max(p->rtt.smoothed, MIN_HOLD_OFF) ||
+      (now - recent->time < neap_max(p->pacer.rtt ? p->pacer.rtt : p->rtt.smoothed, MIN_HOLD_OFF) ||
         neap_pacer_is_pending(&p->pacer, &p->path, recent->position)))
     return;
   struct neap_batch batch = {0};

@@ -232,7 +232,8 @@ describe("nakack gap repair", function()
 
   it("requests fewer messages when a slow link drops the retransmissions", function()
     for _, mode in ipairs { "nak", "ack" } do
-      local g = new { names = { "ann", "bob" }, with = { nakack = { retransmission = mode } } }
+      local g = new { names = { "ann", "bob" }, with = {
+        nakack = { retransmission = mode, congestion = "off" } } }
       g.sim:set { capacity = "1MB" } -- The link drops most of a burst.
       for i = 1, 150 do assert(g.ann:send(i .. ("x"):rep(10000))) end
       g.sim:run "100ms"
@@ -241,7 +242,7 @@ describe("nakack gap repair", function()
       g.sim:run "30s"
       assert.equal(150, #g.bodies.bob)
       local xmits = nakack(g, "ann").xmit_rsps_sent
-      -- Without congestion control, there are about 25 retransmissions per missing message.
+      -- Without that limit, there are about 25 retransmissions per missing message.
       assert(xmits < 8 * missing, xmits)
       g.sim:close()
     end
