@@ -14,6 +14,7 @@ return stack "lan" {
   nakack   { retransmission = "nak", xmit_interval = "500ms" }, -- Reliable multicast
   verify_suspect {},                                            -- Verification of suspicions
   fd_all   { timeout = "40s" },                                 -- Failure detection by heartbeats
+  fd_sock  {},                                                  -- Fast detection of crashes
   merge    {},                                                  -- Merging after a partition
   ping     {},                                                  -- Discovery
   udp      { group = "239.7.7.7:7600", interface = env("NEAP_INTERFACE", "") }, -- Transport

@@ -137,6 +137,14 @@ static int sim_cut(lua_State *L)
   return 0;
 }
 
+/* core.sim_reset(world, from, to) -> count: resets the connections that `from` opened to `to`. */
+static int sim_reset(lua_State *L)
+{
+  struct neap_world *world = neap_bind_check_world(L);
+  lua_pushinteger(L, neap_sim_reset(world, luaL_checkstring(L, 2), luaL_checkstring(L, 3)));
+  return 1;
+}
+
 /* core.sim_inject(world, from, to?, bytes) -> address | nil, error
  * Sends a raw packet to one host or to all others, and returns its physical source address. */
 static int sim_inject(lua_State *L)
@@ -385,6 +393,7 @@ const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_clear", sim_clear},
   {"sim_partition", sim_partition},
   {"sim_cut", sim_cut},
+  {"sim_reset", sim_reset},
   {"sim_heal", sim_heal},
   {"sim_inject", sim_inject},
   {"sim_pause", sim_pause},

@@ -15,6 +15,7 @@ const struct neap_guarantee neap_guarantees[] = {
   {"multicast", "best-effort delivery to all members"},
   {"discovery", "members can be discovered before a view is installed"},
   {"suspicion", "a crashed member is eventually suspected"},
+  {"verification", "a suspected member that still responds is not excluded"},
   {"mcast_reliable", "multicasts reach all members that stay in the group with the sender"},
   {"mcast_fifo", "each sender's multicasts are delivered in order, without duplicates"},
   {"ucast_reliable", "a unicast is delivered if both members stay in the group"},

@@ -1,8 +1,9 @@
 /* The world: the source of time, random numbers and network I/O for a set of stacks.
  *
  * There are two implementations: real/ uses libuv and sim/ simulates a network in virtual time.
- * Most layers use the world only through core/layer.h and core/timer.h; a transport also opens a
- * port. The application drives the world by calling its `step` method, from a single thread.
+ * Most layers use the world only through core/layer.h and core/timer.h; some also open datagram
+ * ports or streams. The application drives the world by calling its `step` method, from a single
+ * thread.
  *
  * Periodic activity that never ends, such as heartbeats, is called background work. Everything else
  * is foreground work. Timers and messages inherit the classification of the work that created them,
@@ -25,6 +26,7 @@ struct neap_layer;
 struct neap_oracle;
 struct neap_port;
 struct neap_stack;
+struct neap_stream;
 struct neap_breakpoints;
 struct neap_taps;
 struct neap_trace;
@@ -55,7 +57,7 @@ typedef void neap_port_packet(struct neap_layer *layer, struct neap_slab *slab, 
 struct neap_port_counts {
   uint64_t packets_sent, packets_received, bytes_sent, bytes_received;
   uint64_t send_blocked; /* Times that sending had to wait for the socket (EAGAIN). */
-  uint64_t send_dropped; /* Packets dropped because of ENOBUFS or a full send queue. */
+  uint64_t send_dropped; /* Packets dropped because of ENOMEM or a full send queue. */
   uint64_t send_refused; /* Packets rejected by the system, for example with EPERM. */
   uint64_t send_errors;  /* Sends that failed for any other reason. */
   uint64_t receive_errors;
@@ -81,6 +83,9 @@ struct neap_port {
   /* Optional, set by the layer. Called when `local`, `mtu` or `outage` may have changed. The stack
    * can be paused at that time. */
   void (*changed)(struct neap_layer *layer);
+  /* Optional. Called when a host answers a unicast to `to` with ICMP port unreachable. Hosts limit
+   * the rate of these errors. It may be called from port_send or port_flush, and must not send. */
+  void (*refused)(struct neap_layer *layer, const struct neap_addr *to);
 };
 
 /* Records that a send to `to` (NULL for a multicast) has failed with the errno value `error`. */
@@ -90,6 +95,34 @@ static inline void neap_port_send_failed(
   port->send_errno = error;
   port->send_failed_to = to ? *to : port->spec.group;
 }
+
+/* ---- Streams ---- */
+
+enum neap_stream_event {
+  /* A listener has accepted a connection. The stream is new, has the listener's callback and
+   * belongs to the listener's layer. */
+  NEAP_STREAM_ACCEPTED,
+  NEAP_STREAM_CONNECTED, /* An outgoing connection is established. */
+  NEAP_STREAM_DATA,      /* Bytes have arrived, in order but split at arbitrary offsets. */
+  NEAP_STREAM_WRITABLE,  /* There is buffer space again after a short write. */
+  NEAP_STREAM_ENDED,     /* The last event; see end_code. The layer must still close the stream. */
+};
+
+/* Called from the event loop, never from a stream method. `data` is borrowed, and is empty unless
+ * the event is NEAP_STREAM_DATA. The callback may write to or close any stream. */
+typedef void neap_stream_fn(
+  struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data);
+
+/* A TCP listener or connection, real or simulated. A layer must close all its streams when it is
+ * closed. Streams do not raise SIGPIPE, and programs that the process starts do not inherit them. */
+struct neap_stream {
+  struct neap_layer *layer;
+  neap_stream_fn *callback;
+  void *context; /* For the layer's use; initially NULL. */
+  /* Valid from NEAP_STREAM_ENDED on: NEAP_CLOSED (by the other side), NEAP_RESET, NEAP_TIMEOUT, or
+   * NEAP_REFUSED if the connection could not be established. */
+  int end_code;
+};
 
 /* ---- Worlds ---- */
 
@@ -114,8 +147,22 @@ struct neap_world_class {
   void (*port_flush)(struct neap_port *port);
   /* Closes the port, which must not be used afterwards. */
   void (*port_close)(struct neap_port *port);
-  /* Optional. Returns true if `at` is an address of the local host with no socket bound to it. */
-  bool (*port_vacant)(struct neap_port *port, const struct neap_addr *at);
+  /* Listens at `local`: the IP address of an open port, and a nonzero port number. Stores the
+   * listener in *stream and returns 0, or returns a negative error code and sets `err`. */
+  int (*stream_listen)(struct neap_layer *layer, const struct neap_addr *local,
+    neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
+  /* Starts connecting from the IP address of `local` to `to`. Returns like stream_listen. The
+   * outcome is reported as NEAP_STREAM_CONNECTED or NEAP_STREAM_ENDED. */
+  int (*stream_connect)(struct neap_layer *layer, const struct neap_addr *local,
+    const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
+    struct neap_error *err);
+  /* Copies as many bytes as fit into the stream's bounded send buffer, and returns their number.
+   * NEAP_STREAM_WRITABLE or NEAP_STREAM_ENDED follows a short write. Returns 0 if the connection is
+   * not established. */
+  uint32_t (*stream_write)(struct neap_stream *stream, const uint8_t *bytes, uint32_t len);
+  /* Closes and frees a stream. No callback follows. Written bytes are still sent, unless unread
+   * input causes a reset. */
+  void (*stream_close)(struct neap_stream *stream);
   /* Runs timers, I/O and the stacks' queued work until the application has something to process or
    * the clock reaches `until` (ns). Returns an enum neap_step. */
   int (*step)(struct neap_world *world, uint64_t until);

@@ -1,26 +1,33 @@
 /* Verifies suspicions before they reach the membership layer.
  *
- * A suspect event from a failure detector below is held back, and the suspect is sent num_msgs
- * unreliable ARE_YOU_DEAD requests. There are three outcomes:
+ * A suspect event from a failure detector below is held back, and the suspect is sent unreliable
+ * ARE_YOU_DEAD requests, num_msgs per timeout. There are three outcomes:
  *
  *   the suspect responds                 an unsuspect event goes up and down the stack
  *   no response within the timeout       the suspect event goes up
- *   its port on this host is closed      the suspect event goes up immediately
+ *   its host refuses a request           the suspect event goes up immediately
+ *
+ * Hosts limit the rate of refusals (ICMP port unreachable), and other traffic may have exhausted
+ * the limit. A refusal shortly before the suspicion therefore counts too, if the first request goes
+ * unanswered.
  *
  * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
  * members that crash together tend to be removed in one view change (JGRP-2556).
  *
- * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the check for a closed port. It also repeats the
- * requests after this process was paused, and when another suspect responds, which suggests that
- * the local network has just recovered.
+ * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the use of refusals, spreads the requests over the
+ * timeout, and restarts the timeout after this process was paused.
  *
- * Invariant: the timer is running if and only if a verification is pending. */
+ * Invariant: a suspect's request timer runs while it is being verified, and the shared timer runs
+ * while any suspect is. */
 
 #include "schema/protocols.h"
 #include "core/layer.h"
 
 #include <stdio.h>
+
+/* How long a refusal remains evidence. Linux sends each host at least one per second. */
+#define REFUSAL_LIFETIME NEAP_S(1)
 
 /* The JGroups class id (magic number) of the header. */
 enum { VERIFY_HEADER_CLASS = 94 };
@@ -41,10 +48,8 @@ struct verification {
   struct neap_peer *peer;
   uint64_t started_at; /* Start of the period in which the suspect must respond. */
   bool pending;        /* The suspicion has been neither confirmed nor withdrawn. */
-  /* True once ARE_YOU_DEAD has been repeated to this suspect because a different suspect responded.
-   * Such a response suggests that the local network has just recovered. The flag prevents further
-   * repeats. */
-  bool repeated;
+  uint64_t refused_until; /* Expiry time of the last refusal, or 0. */
+  struct neap_timer request_timer;
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
 };
 
@@ -68,8 +73,10 @@ static const struct neap_attr verify_suspect_attrs[] = {
     .doc = "Minimum time that a suspected member has to respond. Suspects share one timer, so "
            "a suspicion can take twice this long to be confirmed. Changing this parameter does "
            "not restart a running timer."},
-  {NEAP_PARAM, "num_msgs", AT(num_msgs), "messages", 1, 1, 10, .live = NEAP_NOW,
-    .doc = "Number of ARE_YOU_DEAD requests sent to each suspect. Increase it on lossy networks."},
+  /* At 30% packet loss, 20 requests all go unanswered about once in a million verifications. */
+  {NEAP_PARAM, "num_msgs", AT(num_msgs), "messages", 20, 1, 100, .live = NEAP_NOW,
+    .doc = "Number of ARE_YOU_DEAD requests per `timeout`. They are sent at equal intervals until "
+           "the suspect responds."},
   {NEAP_GAUGE, "pending_verifications", AT(pending_verifications), "members",
     .doc = "Number of suspected members currently being verified."},
   {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages",
@@ -81,7 +88,7 @@ static const struct neap_attr verify_suspect_attrs[] = {
   {NEAP_COUNTER, "unsuspected", AT(unsuspected), "members",
     .doc = "Number of suspicions withdrawn because the member responded or sent other traffic."},
   {NEAP_COUNTER, "confirmed_port_closed", AT(confirmed_port_closed), "members",
-    .doc = "Number of suspicions confirmed immediately because the member's port on this host "
+    .doc = "Number of suspicions confirmed early because the member's host reported that its port "
            "was closed."},
   {NEAP_COUNTER, "local_pauses", AT(local_pauses), "pauses",
     .doc = "Number of times verification was restarted because this process had been paused."},
@@ -96,16 +103,17 @@ static void send_message(struct verify_suspect *v, struct neap_peer *to, int16_t
   neap_pass_down_msg(&v->layer, m);
 }
 
-static void send_requests(struct verify_suspect *v, const struct verification *entry)
+static void send_request(struct verify_suspect *v, struct verification *entry)
 {
-  for (uint64_t i = 0; i < v->num_msgs; i++) send_message(v, entry->peer, ARE_YOU_DEAD);
-  v->requests_sent += v->num_msgs;
+  send_message(v, entry->peer, ARE_YOU_DEAD);
+  v->requests_sent++;
+  neap_timer_start(&v->layer, &entry->request_timer, (v->timeout + v->num_msgs - 1) / v->num_msgs);
 }
 
 static void start_verification(struct verify_suspect *v, struct verification *entry)
 {
   entry->started_at = neap_now(&v->layer);
-  send_requests(v, entry);
+  send_request(v, entry);
 }
 
 static void start_timer(struct verify_suspect *v)
@@ -120,6 +128,8 @@ static bool end_verification(struct verify_suspect *v, struct verification *entr
 {
   if (!entry || !entry->pending) return false;
   entry->pending = false;
+  entry->refused_until = 0;
+  neap_timer_stop(&entry->request_timer);
   v->pending_verifications--;
   neap_peer_release(&v->layer, entry->peer);
   if (!v->pending_verifications) neap_timer_stop(&v->timer);
@@ -129,16 +139,8 @@ static bool end_verification(struct verify_suspect *v, struct verification *entr
 /* Withdraws the suspicion of a member that is alive. Returns false if none was pending. */
 static bool clear_suspicion(struct verify_suspect *v, const struct neap_peer *peer)
 {
-  struct verification *entry;
   if (!end_verification(v, neap_peer_state_find(&v->layer, peer))) return false;
   v->unsuspected++;
-  /* Ask the other suspects once more: the local network may just have recovered, in which case the
-   * ARE_YOU_DEAD requests to them were lost. */
-  neap_each_peer (&v->layer, entry) {
-    if (!entry->pending || entry->repeated) continue;
-    entry->repeated = true;
-    send_requests(v, entry);
-  }
   return true;
 }
 
@@ -151,6 +153,22 @@ static void confirm_suspicion(
   v->confirmed++;
   end_verification(v, entry);
   neap_event_up(&v->layer, &event);
+}
+
+static void confirm_port_closed(struct verify_suspect *v, struct verification *entry)
+{
+  v->confirmed_port_closed++;
+  confirm_suspicion(v, entry, ", and its port is closed");
+}
+
+static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct verify_suspect *v = (struct verify_suspect *)layer;
+  struct verification *entry = NEAP_CONTAINER_OF(timer, struct verification, request_timer);
+  if (entry->started_at < entry->refused_until)
+    confirm_port_closed(v, entry);
+  else
+    send_request(v, entry);
 }
 
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -230,31 +248,30 @@ static void on_suspect(struct verify_suspect *v, struct neap_suspect_event *even
   struct verification *entry = neap_peer_state(&v->layer, peer);
   if (entry->pending) return;
   entry->pending = true;
-  entry->repeated = false;
+  neap_timer_init(&v->layer, &entry->request_timer, on_request_timer);
   entry->peer = peer;
   neap_peer_hold(&v->layer, peer);
   snprintf(entry->reason, sizeof entry->reason, "%s", event->reason);
   v->pending_verifications++;
-  start_verification(v, entry);
   if (!v->timer.armed) start_timer(v);
-  neap_query_down(&v->layer, &NEAP_EVENT(probe_port, .peer = neap_peer_ref(peer)));
+  start_verification(v, entry);
 }
 
-/* Confirms a suspicion immediately if the suspect ran on this host and its port is closed. */
-static void on_port_probed(struct verify_suspect *v, const struct neap_event *event)
+static void on_port_refused(struct verify_suspect *v, struct neap_peer *peer)
 {
-  struct verification *entry = neap_peer_state_find(&v->layer, event->probe_port.peer);
-  if (!entry || !entry->pending || !event->probe_port.is_closed || event->unhandled) return;
-  v->confirmed_port_closed++;
-  confirm_suspicion(v, entry, ", and its port is closed");
+  struct verification *entry = neap_peer_state(&v->layer, peer);
+  if (entry->pending)
+    confirm_port_closed(v, entry);
+  else
+    entry->refused_until = neap_now(&v->layer) + REFUSAL_LIFETIME;
 }
 
 static enum neap_verdict verify_suspect_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
-  if (event->kind == NEAP_EVENT_PROBE_PORT && event->answered) {
-    on_port_probed(v, event);
+  if (event->kind == NEAP_EVENT_PORT_REFUSED) {
+    on_port_refused(v, event->port_refused.peer);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SUSPECT && up) {
@@ -274,6 +291,8 @@ static enum neap_verdict verify_suspect_event(
 static void verify_suspect_close(struct neap_layer *layer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
+  struct verification *entry;
+  neap_each_peer (layer, entry) neap_timer_stop(&entry->request_timer);
   neap_timer_stop(&v->timer);
 }
 
@@ -283,6 +302,7 @@ static void verify_suspect_check(const struct neap_layer *layer)
   const struct verification *entry;
   uint64_t pending = 0;
   neap_each_peer (layer, entry) {
+    NEAP_ASSERT(entry->request_timer.armed == entry->pending);
     if (!entry->pending) continue;
     pending++;
     NEAP_ASSERT(neap_in_view(layer->view, entry->peer) && entry->started_at <= neap_now(layer));
@@ -296,7 +316,7 @@ const struct neap_class neap_verify_suspect = {
   .doc = "Probes a suspected member and passes the suspicion on only if it does not respond.",
   .requires = "suspicion unicast",
   .requires_above = "view",
-  .provides = "suspicion",
+  .provides = "suspicion verification",
   .size = sizeof(struct verify_suspect),
   .peer_size = sizeof(struct verification),
   .headers = verify_suspect_headers,

@@ -141,8 +141,6 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
 /* Sends the queued packets if possible without blocking, then closes the sockets. The port is freed
  * once libuv has closed its handles. */
 void neap_real_port_close(struct neap_port *port);
-/* Returns true if `at` has the same IP address as `port` and no socket is bound to `at`. */
-bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at);
 /* Makes the kernel drop the member's own looped-back multicasts. */
 void neap_real_filter_own_multicasts(struct real_port *p);
 /* Suspends sending until the socket becomes writable, then flushes the queue. */
@@ -153,6 +151,9 @@ void neap_real_await_writable(struct real_port *p);
 /* Reads datagrams and passes them to the transport, up to about READ_PACKETS packets or READ_BYTES
  * bytes. Never blocks. */
 void neap_real_read(struct udp_socket *sock);
+/* Reads the error queue of the unicast socket and reports refused datagrams to the transport.
+ * Returns true if the queue held an ICMP error. */
+bool neap_real_read_errors(struct real_port *p);
 /* Releases the world's receive buffers. */
 void neap_real_free_buffers(struct real *real);
 
@@ -172,5 +173,16 @@ void neap_real_trace_packet(
   struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len);
 /* Flushes the send queue, then drops and counts the packets that could not be sent. */
 void neap_real_queue_drop(struct real_port *p);
+
+/* ---- stream.c ---- */
+
+/* The stream methods of struct neap_world_class. */
+int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
+int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
+  struct neap_error *err);
+uint32_t neap_real_stream_write(struct neap_stream *stream, const uint8_t *bytes, uint32_t len);
+void neap_real_stream_close(struct neap_stream *stream);
 
 #endif

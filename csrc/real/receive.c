@@ -11,6 +11,7 @@
 #include "core/layer.h"
 
 #include <errno.h>
+#include <linux/errqueue.h>
 #include <netinet/udp.h>
 
 /* Space for two control messages: the UDP_GRO segment size and the SO_RXQ_OVFL drop count. */
@@ -138,7 +139,7 @@ void neap_real_read(struct udp_socket *sock)
     prepare(real, &r, requested);
     received = recvmmsg(sock->fd, r.hdrs, requested, MSG_DONTWAIT, NULL);
     if (received < 0) {
-      if (errno != EAGAIN && errno != EINTR) counts->receive_errors++;
+      if (errno != EAGAIN && errno != EINTR && !neap_real_read_errors(sock->port)) counts->receive_errors++;
       break;
     }
     real->saw_traffic = true;
@@ -160,6 +161,30 @@ void neap_real_read(struct udp_socket *sock)
      * that more packets are waiting. */
   } while (
     received == (int)requested && requested > 1 && packets < READ_PACKETS && bytes < READ_BYTES);
+}
+
+bool neap_real_read_errors(struct real_port *p)
+{
+  bool saw_icmp = false;
+  for (unsigned i = 0; i < READ_PACKETS; i++) {
+    struct sock_extended_err error;
+    struct sockaddr_storage name;
+    _Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof error + sizeof name)];
+    struct msghdr hdr = {.msg_name = &name,
+      .msg_namelen = sizeof name,
+      .msg_control = control,
+      .msg_controllen = sizeof control};
+    if (recvmsg(p->unicast.fd, &hdr, MSG_ERRQUEUE | MSG_DONTWAIT) < 0) break;
+    const struct cmsghdr *c = CMSG_FIRSTHDR(&hdr);
+    if (!c) continue;
+    memcpy(&error, CMSG_DATA(c), sizeof error);
+    if (error.ee_origin != SO_EE_ORIGIN_ICMP && error.ee_origin != SO_EE_ORIGIN_ICMP6) continue;
+    saw_icmp = true;
+    if (error.ee_errno != ECONNREFUSED || !p->port.refused) continue;
+    struct neap_addr to = neap_real_addr(&name);
+    if (!p->port.layer->stack->paused) p->port.refused(p->port.layer, &to);
+  }
+  return saw_icmp;
 }
 
 void neap_real_free_buffers(struct real *real)

@@ -91,12 +91,14 @@ static void count_sent(struct real_port *p, uint32_t first, uint32_t count)
   for (uint32_t i = 0; i < count; i++) p->port.counts.bytes_sent += p->queue[first + i].len;
 }
 
-/* Decides what to do with the `run` packets of a send that failed with errno value `error`. Returns
+/* Decides what to do with the `run` packets from index `first`, whose send failed with errno value `error`. Returns
  * the number of packets to drop, after adding them to an error counter. Returns 0 if the packets
  * should be retried: after EINTR, once the socket is writable, or without segmentation offload. */
-static uint32_t on_send_error(struct real_port *p, uint32_t run, int error)
+static uint32_t on_send_error(struct real_port *p, uint32_t first, uint32_t run, int error)
 {
   struct neap_port_counts *counts = &p->port.counts;
+  /* An ICMP error for an earlier packet makes the next send fail, whatever its destination. */
+  if (error != EAGAIN && neap_real_read_errors(p)) return 0;
   switch (error) {
   case EINTR:
     return 0;
@@ -113,7 +115,9 @@ static uint32_t on_send_error(struct real_port *p, uint32_t run, int error)
     }
     counts->send_errors++;
     return 1;
-  case ENOBUFS:
+  case ENOBUFS: /* The interface's queue is full. Like any other congestion, this is not a fault. */
+    count_sent(p, first, run);
+    return run;
   case ENOMEM:
     counts->send_dropped += run;
     return run;
@@ -152,7 +156,7 @@ void neap_real_port_flush(struct neap_port *port)
     }
     if (sent >= 0) continue;
     int error = errno;
-    uint32_t dropped = on_send_error(p, s.runs[0], error);
+    uint32_t dropped = on_send_error(p, done, s.runs[0], error);
     if (dropped)
       neap_port_send_failed(port, p->queue[done].group ? NULL : &p->queue[done].to, error);
     done += dropped;

@@ -187,6 +187,10 @@ static int bind_unicast(struct real_port *p, const struct neap_addr *addr, struc
     return neap_real_error(err, errno, "cannot get the local socket address");
   p->port.local = neap_real_addr(&name);
   p->port.spec.bind.port = p->port.local.port; /* Keep the port number if the address changes. */
+  if (p->port.local.size == 16)
+    set_option(p->unicast.fd, IPPROTO_IPV6, IPV6_RECVERR, 1);
+  else
+    set_option(p->unicast.fd, IPPROTO_IP, IP_RECVERR, 1);
   return 0;
 }
 
@@ -270,6 +274,10 @@ static void on_socket_ready(uv_poll_t *poll, int status, int events)
   if (sock == &p->netlink) {
     read_netlink(p);
     return;
+  }
+  if (status < 0 && sock == &p->unicast) { /* libuv stops polling a socket that has an error. */
+    neap_real_read_errors(p);
+    events = UV_WRITABLE;
   }
   if (events & UV_WRITABLE) {
     p->awaiting_writable = false;
@@ -361,16 +369,4 @@ void neap_real_port_close(struct neap_port *port)
   if (p->real->last_active && p->real->last_active->port == p) p->real->last_active = NULL;
   neap_real_queue_drop(p);
   destroy_port(p);
-}
-
-/* Tests whether the local address `at` is unused by trying to bind it. Members bind their unicast
- * sockets exclusively, so the bind fails if one of them has the address. */
-bool neap_real_port_vacant(struct neap_port *port, const struct neap_addr *at)
-{
-  struct neap_error ignored = {""};
-  int fd;
-  if (at->size != port->local.size || memcmp(at->bytes, port->local.bytes, at->size)) return false;
-  int code = open_socket(at, false, &fd, &ignored);
-  if (fd >= 0) close(fd);
-  return code == 0;
 }

@@ -223,7 +223,7 @@ void neap_sim_pending(const struct neap_world *world, char *out, size_t size)
     for (const struct datagram *p = sim->heap[d].datagram; p && printed < PENDING_LINES;
          p = p->next) {
       char summary[160];
-      if (p->background) continue;
+      if (p->background || p->refused) continue;
       neap_sim_describe(&sim->world, p->bytes, p->len, summary, sizeof summary);
       neap_text_add(
         &text, "a packet from %s to %s: %s\n", p->sender->name, p->to->host->name, summary);

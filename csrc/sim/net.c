@@ -24,6 +24,10 @@ enum { FIRST_PORT = 40000 };
  * this many ns. The constant makes reordering possible even on a link without latency. */
 enum { MIN_REORDER_SPREAD = 1000000 };
 
+/* Linux sends each host a burst of ICMP errors, and then one per interval; see icmp(7). */
+enum { ICMP_BURST = 6 };
+#define ICMP_INTERVAL NEAP_S(1)
+
 /* ---- Hosts and links ---- */
 
 struct host *neap_sim_host_find(const struct sim *sim, const char *name)
@@ -46,6 +50,16 @@ struct host *neap_sim_host(struct sim *sim, const char *name)
   neap_link_init(&host->ports);
   sim->hosts[sim->host_count++] = host;
   return host;
+}
+
+struct host *neap_sim_host_at(const struct sim *sim, const struct neap_addr *addr)
+{
+  for (uint32_t h = 0; h < sim->host_count; h++) {
+    struct neap_addr own = sim->hosts[h]->addr;
+    own.port = addr->port;
+    if (neap_addr_equal(&own, addr)) return sim->hosts[h];
+  }
+  return NULL;
 }
 
 struct link *neap_sim_link(struct sim *sim, struct host *from, struct host *to)
@@ -163,6 +177,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   NEAP_ASSERT(p);
   layer->stack->host = host;
   host->member = layer->stack->self->addr;
+  host->addr = addr;
   host->killed = host->powered_off = false;
   for (uint32_t i = 0; i < layer->stack->count; i++)
     if (layer->stack->layers[i]->class->headers)
@@ -385,6 +400,33 @@ const struct neap_addr *neap_sim_inject(
   return &endpoint->addr;
 }
 
+/* ---- Packets of the kernel ---- */
+
+bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct host *to)
+{
+  if (from->powered_off || to->powered_off) return false;
+  if (from == to) return true;
+  const struct link *link = neap_sim_link(sim, from, to);
+  const struct net_config *spec = link->config ? link->config : &sim->defaults;
+  return !link->cut && !neap_random_bool(&sim->kernel_random, spec->loss);
+}
+
+struct endpoint *neap_sim_route_refusal(
+  struct sim *sim, const struct datagram *datagram, uint64_t *at)
+{
+  struct host *host = datagram->to->host;
+  struct link *link = neap_sim_link(sim, host, datagram->sender);
+  const struct net_config *spec = link->config ? link->config : &sim->defaults;
+  uint64_t refilled_at = neap_max(link->icmp_refilled_at, sim->world.now) + ICMP_INTERVAL;
+  if (datagram->multicast || datagram->to->addr.port == INJECT_PORT) return NULL;
+  if (refilled_at > sim->world.now + ICMP_BURST * ICMP_INTERVAL) return NULL;
+  link->icmp_refilled_at = refilled_at;
+  if (spec->firewall == FIREWALL_DROP_ICMP) return NULL;
+  if (!neap_sim_kernel_packet_arrives(sim, host, datagram->sender)) return NULL;
+  *at = sim->world.now + spec->latency;
+  return endpoint_find(sim, &datagram->from);
+}
+
 /* ---- Lifecycle ---- */
 
 void neap_sim_net_init(struct sim *sim)
@@ -396,12 +438,15 @@ void neap_sim_net_init(struct sim *sim)
     else
       *(uint64_t *)at = attr->value;
   }
+  neap_link_init(&sim->connections);
+  neap_random_seed(&sim->kernel_random, ~sim->world.seed);
   neap_registry_init(&sim->registry);
   neap_sim_register_headers(&sim->world, neap_known_headers);
 }
 
 void neap_sim_net_free(struct sim *sim)
 {
+  NEAP_ASSERT(neap_list_empty(&sim->connections)); /* Layers close their streams. */
   for (uint32_t h = 0; h < sim->host_count; h++) {
     struct host *host = sim->hosts[h];
     for (uint32_t i = 0; i < host->link_count; i++) {

@@ -31,9 +31,12 @@ enum {
   INJECT_PORT = 1, /* Source port of packets injected from a host with no open port. */
 };
 
+enum firewall { FIREWALL_NONE, FIREWALL_DROP_TCP, FIREWALL_REJECT_TCP, FIREWALL_DROP_ICMP };
+
 /* Values of the network settings, which neap_sim_attrs describes. */
 struct net_config {
   uint64_t latency, jitter, capacity, queue, mtu, buffer, black_hole, bottleneck;
+  uint64_t firewall; /* enum firewall */
   double loss, duplicate, reorder;
 };
 
@@ -54,6 +57,7 @@ struct link {
   struct net_config *config; /* Owned. NULL if the link uses the default settings. */
   uint32_t overrides;        /* Bit i is set if the link overrides neap_sim_attrs[i]. */
   bool cut;
+  uint64_t icmp_refilled_at; /* When the sender may again send a full burst of ICMP errors. */
 };
 
 struct host {
@@ -65,6 +69,7 @@ struct host {
   bool powered_off;        /* The kill was silent: the host sends no resets or ICMP errors. */
   struct neap_link ports;  /* Open ports, oldest first. */
   struct neap_addr member; /* Logical address of the member that last opened a socket here. */
+  struct neap_addr addr; /* Physical address of that socket. */
   uint32_t link_count;
   struct link **links; /* Owned. Indexed by destination host; created on first use. */
 };
@@ -89,7 +94,8 @@ struct datagram {
   struct neap_slab *slab; /* Owned reference that keeps `bytes` valid. */
   const uint8_t *bytes;
   uint32_t len;
-  bool background;
+  bool background, multicast;
+  bool refused; /* The datagram is returning to its sender as an ICMP port-unreachable error. */
 };
 
 struct group {
@@ -146,6 +152,9 @@ struct sim {
   struct queue bottlenecks[BOTTLENECKS_MAX]; /* Indexed by the `bottleneck` setting - 1. */
   uint64_t last_packet_id;
   bool closing;
+  struct neap_link connections; /* Streams and listeners, oldest first (see stream.c). */
+  /* Decides the fate of TCP segments and ICMP errors, so that they do not affect datagrams. */
+  struct neap_random kernel_random;
 
   /* Scheduler state, kept here so that a simulation can stop and resume anywhere (see sim.c). */
   uint8_t phase;
@@ -227,6 +236,7 @@ enum sim_event {
   SIM_APP_EVENT,
   SIM_STEPPED,      /* A paused member was single-stepped. */
   SIM_MAILBOX_EDIT, /* The user modified a queued message at a breakpoint. */
+  SIM_STREAM,
 };
 
 /* Mixes an event and the current time into the hash that is used to check that a simulation is
@@ -248,6 +258,14 @@ static inline bool neap_sim_tracing_packets(const struct sim *sim)
 struct host *neap_sim_host(struct sim *sim, const char *name);
 /* Returns the host called `name`, or NULL. */
 struct host *neap_sim_host_find(const struct sim *sim, const char *name);
+/* Returns the first host that has the IP address of `addr`, or NULL. */
+struct host *neap_sim_host_at(const struct sim *sim, const struct neap_addr *addr);
+/* Decides whether a TCP segment or an ICMP error gets from one host to another. */
+bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct host *to);
+/* Decides whether the sender of a datagram that found no open port gets an ICMP error. If so,
+ * returns the sender's endpoint and sets *at to the arrival time. Otherwise returns NULL. */
+struct endpoint *neap_sim_route_refusal(
+  struct sim *sim, const struct datagram *datagram, uint64_t *at);
 /* Returns the directed link between two hosts, creating it if necessary. */
 struct link *neap_sim_link(struct sim *sim, struct host *from, struct host *to);
 
@@ -343,5 +361,16 @@ uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const st
  * corrects the entry if the receiver drops the packet. Does nothing if newer packets have
  * overwritten the entry. */
 void neap_sim_log_lost(struct sim *sim, uint64_t log_id, enum neap_lost lost);
+
+/* ---- stream.c ---- */
+
+/* The stream methods of struct neap_world_class. */
+int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
+int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
+  struct neap_error *err);
+uint32_t neap_sim_stream_write(struct neap_stream *stream, const uint8_t *bytes, uint32_t len);
+void neap_sim_stream_close(struct neap_stream *stream);
 
 #endif

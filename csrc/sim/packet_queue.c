@@ -106,7 +106,8 @@ void neap_sim_schedule(
     .slab = neap_slab_ref(packet->slab),
     .bytes = packet->bytes,
     .len = packet->len,
-    .background = packet->background};
+    .background = packet->background,
+    .multicast = packet->multicast};
   if (sim->log) datagram->log_id = neap_sim_log_add(sim, packet, to->host, NEAP_ARRIVES, at);
   enqueue(sim, datagram, at);
 }
@@ -149,10 +150,39 @@ static void buffer_datagram(struct sim *sim, struct port *port, struct datagram 
   port->last = datagram;
 }
 
+/* Answers a datagram for a closed port with an ICMP error, if the network lets one through. */
+static void refuse(struct sim *sim, const struct datagram *datagram)
+{
+  uint64_t at;
+  struct endpoint *sender = neap_sim_route_refusal(sim, datagram, &at);
+  if (!sender) return;
+  struct datagram *error = datagram_new(sim);
+  *error = (struct datagram){.to = sender,
+    .from = datagram->to->addr,
+    .sender = datagram->to->host,
+    .slab = neap_slab_ref(datagram->slab),
+    .bytes = datagram->bytes,
+    .background = datagram->background,
+    .refused = true};
+  enqueue(sim, error, at);
+}
+
+/* Reports an ICMP error to the transport and frees it. A paused member misses it. */
+static void deliver_refusal(struct sim *sim, struct datagram *error)
+{
+  struct port *port = error->to->port;
+  if (port && !port->host->paused && port->port.refused) {
+    port->port.layer->stack->foreground |= !error->background;
+    port->port.refused(port->port.layer, &error->from);
+  }
+  neap_sim_datagram_free(sim, error);
+}
+
 static void deliver(struct sim *sim, struct datagram *datagram)
 {
   struct port *port = datagram->to->port;
   if (!port) {
+    refuse(sim, datagram);
     drop_datagram(sim, datagram, NEAP_LOST_NO_PORT);
     return;
   }
@@ -183,7 +213,10 @@ bool neap_sim_deliver_next(struct sim *sim, uint64_t last)
   struct datagram *datagram = sim->arriving;
   sim->arriving = datagram->next;
   if (!datagram->background) sim->foreground--;
-  deliver(sim, datagram);
+  if (datagram->refused)
+    deliver_refusal(sim, datagram);
+  else
+    deliver(sim, datagram);
   return true;
 }
 

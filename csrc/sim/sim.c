@@ -270,6 +270,10 @@ static const struct neap_world_class sim_class = {
   .port_send = neap_sim_port_send,
   .port_flush = sim_flush,
   .port_close = neap_sim_port_close,
+  .stream_listen = neap_sim_stream_listen,
+  .stream_connect = neap_sim_stream_connect,
+  .stream_write = neap_sim_stream_write,
+  .stream_close = neap_sim_stream_close,
   .step = sim_step,
   .wake = sim_wake,
 };

@@ -58,6 +58,10 @@ bool neap_sim_is_cut(const struct neap_world *world, const char *from, const cha
 /* Restores all links that neap_sim_partition() or neap_sim_cut() has blocked. */
 void neap_sim_heal(struct neap_world *world);
 
+/* Resets, at both ends, the established streams that `from` has opened to `to`. Bytes in flight are
+ * lost. Returns the number of connections. */
+uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *to);
+
 /* Sends a copy of a raw packet from host `from` to every port of host `to`, or of all other hosts
  * if `to` is NULL. If `from` has no open port, replies to it are logged as lost. Returns the source
  * address, which the world owns. */

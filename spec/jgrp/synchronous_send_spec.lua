@@ -178,7 +178,7 @@ describe("a synchronous send (JGRP-1389)", function()
 
   it("returns when the member that has not acked is excluded", function()
     local g = new_group(1, "nak", "delivery")
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     local ok, result
     g:call(function() ok, result = g.ann:send("x", { rsvp = true, timeout = "60s" }) end)
     assert.is_true(ok)

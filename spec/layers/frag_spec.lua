@@ -168,7 +168,7 @@ describe("frag", function()
     g.ann:send(body_of(6000, 1), { to = "bob" })
     g.sim:run "20ms"
     assert.equal(1, g.bob.stack.frag.partials)
-    g.sim:kill "ann"
+    g.sim:kill("ann", { silent = true })
     g.sim:run "20s"
     assert.equal(2, #g.bob:view().members)
     assert.equal(0, g.bob.stack.frag.abandoned) -- The rest of the message may still arrive.
@@ -276,7 +276,7 @@ describe("frag", function()
     g.sim:drop { to = "bob", layer = "frag", index = 8 }
     g.ann:send(body_of(9000, 1), { to = "bob" })
     g.sim:run "100ms"
-    g.sim:kill "ann"
+    g.sim:kill("ann", { silent = true })
     g.sim:run "1min"
     local warnings = {}
     g.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)

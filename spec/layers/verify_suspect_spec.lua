@@ -114,10 +114,10 @@ describe("verify_suspect", function()
     -- The suspicion of bob starts the verification timer. cho and dee are suspected during the
     -- timer's first period, and confirmed dead together at the end of its second.
     group:kill("bob"):run("300ms"):kill("cho"):run("400ms"):kill "dee"
-    local sent, since = verify(group, "ann").requests_sent, nil
+    local since
     repeat
       group:run "1ms"
-      if verify(group, "ann").requests_sent == sent + 2 then since = since or group.sim:now() end
+      if verify(group, "ann").pending_verifications == 3 then since = since or group.sim:now() end
     until group:gms("ann").exclusions == 3
     assert.is_true(group.sim:now() - since >= 1e9)
     assert.equal(8, group:gms("ann").views)
@@ -141,7 +141,7 @@ describe("verify_suspect", function()
     group.sim:cut { from = "bob", to = "ann" }
     for _ = 1, 3 do group.channels.ann.stack.accuser:accuse "bob" end
     group.channels.ann.stack.accuser:accuse "ann"
-    group:run "100ms"
+    group:run "40ms"
     assert.equal(1, verify(group, "ann").pending_verifications)
     assert.equal(1, verify(group, "ann").requests_sent)
     group:wait({ "ann" }, 3e9)
@@ -160,9 +160,7 @@ describe("verify_suspect", function()
 
   it("prevents false exclusions at 20% packet loss", function()
     membership.each_seed(20, function(seed)
-      local group = membership.group {
-        seed = seed, latency = "1ms", loss = 0.2, with = { verify_suspect = { num_msgs = 3 } },
-      }
+      local group = membership.group { seed = seed, latency = "1ms", loss = 0.2 }
       group:form { "ann", "bob", "cho" }
       group:run "60s"
       for _, name in ipairs { "ann", "bob", "cho" } do
@@ -172,7 +170,7 @@ describe("verify_suspect", function()
     end)
   end)
 
-  it("repeats its requests to the other suspects when one suspect is cleared", function()
+  it("clears the suspects if the network recovers just before the timeout", function()
     membership.each_seed(20, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }

@@ -1088,12 +1088,10 @@ return {
       doc = "Time during which the local process was paused counts towards the timeout.",
       from = "bool paused = neap_now(layer) - v->timer_due > v->timeout / 2;",
       to = "bool paused = neap_now(layer) - v->timer_due > v->timeout / 2 && false;" },
-    { id = 525, specs = { "real/multiprocess_spec" },
-      doc = "A port-unreachable error does not confirm a suspicion.",
-      from = [[if (!entry || !entry->pending || !event->probe_port.is_closed ||
-        event->unhandled) return;]],
-      to = [[if (!entry || !entry->pending || !event->probe_port.is_closed || event->unhandled
-        || true) return;]] },
+    { id = 525, specs = { "layers/fd_sock_spec" },
+      doc = "A port-unreachable error just before a suspicion is forgotten.",
+      from = "if (entry->started_at < entry->refused_until)",
+      to = "if (false)" },
     { id = 951, specs = { "layers/verify_suspect_spec" }, asserts = true,
       from = [[if (entry->pending && !neap_in_view(event->view.view, entry->peer))
         end_verification(v, entry);]],

@@ -60,11 +60,11 @@ describe("neap.map keeps its replicas equal", function()
       sim:cut { from = "dee", to = "cho" }
       maps.dee:put("half", "heard")
       sim:run "20ms"
-      sim:kill "dee"
+      sim:kill("dee", { silent = true })
       assert(sim:run_until(function() return maps.ann.channel.gms.members == 3 end, "10s"))
       sim:cut { from = "ann", to = "cho" }
       sim:run "20ms"
-      sim:kill "ann"
+      sim:kill("ann", { silent = true })
       sim:run "20s"
       assert.equal("heard", maps.bob:get "half")
       assert.equal("heard", maps.cho:get "half")

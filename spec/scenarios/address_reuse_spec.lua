@@ -17,7 +17,7 @@ describe("a new member at the physical address of a crashed one (H03)", function
             unicast = { retransmission = mode } } }
         g.sim:settle()
         core.sim_log_start(g.sim.handle, 1000)
-        g.sim:kill "bob"
+        g.sim:kill("bob", { silent = true })
         for i = 1, 50 do
           assert(g.ann:send("old " .. i, { to = "bob" }))
           if i % 10 == 0 then g.sim:run "1us" end

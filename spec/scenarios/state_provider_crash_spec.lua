@@ -30,7 +30,7 @@ local function run_scenario(seed, fraction, restart, from)
     c.sim:run "5ms"
   end
   assert(dee.state_transfer.fetching)
-  c.sim:kill "ann"
+  c.sim:kill("ann", { silent = true })
   if restart then
     c.sim:run "300ms"
     c:join "ann"

@@ -40,7 +40,7 @@ local function run_scenario(seed, mode, write_delay)
   local low = tonumber(c.members.bob.nakack.highest_purged)
   c:join "eve"
   c.sim:run "300ms"
-  c.sim:kill "cho"
+  c.sim:kill("cho", { silent = true })
   while not result.at and c.sim:now() < 120e9 do
     c.sim:run "100ms"
     if c.members.dee.state_transfer.fetching then

@@ -143,7 +143,7 @@ function credits.cases(layer)
     end)
     g.sim:run "1s"
     assert.is_nil(at)
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     local view
     g.ann:on("view", function() view = g.sim:now() end)
     g.sim:run "20s"

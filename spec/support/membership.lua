@@ -109,9 +109,9 @@ function Group:leave(name)
   return self
 end
 
---- Crashes a member.
+--- Crashes a member silently, so that only the missing heartbeats reveal it.
 function Group:kill(name)
-  assert(self.sim:kill(name))
+  assert(self.sim:kill(name, { silent = true }))
   return self
 end
 

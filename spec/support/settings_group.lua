@@ -29,7 +29,7 @@ end
 
 --- Crashes a member and excludes it from later assertions.
 function settings_group.kill(g, name)
-  g.sim:kill(name)
+  g.sim:kill(name, { silent = true })
   g.gone[name] = true
 end
 

@@ -121,10 +121,23 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->query) {
-    event->get_physical_addr.addr = t->physical_addr;
+    struct neap_get_physical_addr_event *query = &event->get_physical_addr;
+    const struct neap_addr_entry *p = query->peer ? neap_peer_state_find(layer, query->peer) : NULL;
+    if (!query->peer || query->peer->self) query->addr = t->physical_addr;
+    if (p && p->known) query->addr = p->physical_addr;
+    query->version = t->version;
     return NEAP_ANSWER;
   }
   return NEAP_PASS;
+}
+
+void neap_transport_on_refused(struct neap_layer *layer, const struct neap_addr *to)
+{
+  const struct neap_addr_entry *p;
+  neap_each_peer (layer, p) {
+    if (p->known && neap_in_view(layer->view, p->peer) && neap_addr_equal(&p->physical_addr, to))
+      neap_event_up(layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer)));
+  }
 }
 
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

@@ -333,9 +333,12 @@ void neap_transport_discard_segments(struct neap_transport *t, struct neap_segme
 void neap_transport_cache_open(struct neap_transport *t);
 
 /* Event handler for transports. For add_physical_addr, caches the peer's address and returns
- * NEAP_STOP. For get_physical_addr, stores this member's address in the event and returns
+ * NEAP_STOP. For get_physical_addr, stores the requested address in the event and returns
  * NEAP_ANSWER. Returns NEAP_PASS for all other events. */
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up);
+
+/* Raises port_refused for the members of the view that have the physical address `to`. */
+void neap_transport_on_refused(struct neap_layer *layer, const struct neap_addr *to);
 
 /* Called when the stack discards its state for `peer`. Sends the partly filled packet for that
  * peer, if any, and removes the peer from the count of cached addresses. */

@@ -151,7 +151,7 @@ static const struct neap_attr udp_attrs[] = {
     .doc = "Number of packets that could not be sent for a reason other than full buffers or a "
            "firewall rule."},
   {NEAP_COUNTER, "receive_errors", AT(counts.receive_errors), "errors",
-    .doc = "Number of socket read errors, usually caused by an ICMP port-unreachable message."},
+    .doc = "Number of socket read errors."},
   {NEAP_COUNTER, "receive_overflow", AT(counts.receive_overflow), "packets",
     .doc = "Number of packets dropped by the kernel because the receive buffer was full. Packets "
            "coalesced by receive offload count as one."},
@@ -322,6 +322,7 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &u->loopback_timer, on_loopback_timer);
   neap_timer_init(layer, &u->port_timer, on_port_timer);
   u->port->changed = on_port_changed;
+  u->port->refused = neap_transport_on_refused;
   neap_transport_open(&u->t);
   return 0;
 }
@@ -331,17 +332,6 @@ static void udp_down(struct neap_layer *layer, struct neap_batch *batch)
   struct udp *u = (struct udp *)layer;
   neap_transport_down(layer, batch);
   if (u->t.urgent) flush_port(&u->t);
-}
-
-static enum neap_verdict udp_event(struct neap_layer *layer, struct neap_event *event, bool up)
-{
-  struct udp *u = (struct udp *)layer;
-  const struct neap_world_class *world = neap_world_of(layer)->class;
-  if (up || event->kind != NEAP_EVENT_PROBE_PORT) return neap_transport_event(layer, event, up);
-  const struct neap_addr_entry *p = neap_peer_state_find(layer, event->probe_port.peer);
-  event->probe_port.is_closed =
-    world->port_vacant && p && p->known && world->port_vacant(u->port, &p->physical_addr);
-  return NEAP_ANSWER;
 }
 
 static void udp_end_turn(struct neap_layer *layer)
@@ -414,7 +404,7 @@ const struct neap_class neap_udp = {
   .readonly = "list_addresses status",
   .open = udp_open,
   .down = udp_down,
-  .event = udp_event,
+  .event = neap_transport_event,
   .end_turn = udp_end_turn,
   .changed = udp_changed,
   .close = udp_close,

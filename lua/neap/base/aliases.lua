@@ -244,7 +244,6 @@ aliases.layer_events = {
   tallied = "bytes_consumed",
   thaw = "resume_delivery",
   trouble = "warning",
-  vacant = "probe_port",
   view_wanted = "fetch_view",
   wanted = "send_blocked",
 }
@@ -273,7 +272,6 @@ aliases.event_fields = {
   open_barrier = { number = "barrier_id" },
   order_view = { number = "proposal_id" },
   overwrite_digest = { flag = "replay" },
-  probe_port = { flag = "is_closed" },
   reconfig_done = { found = "missing", text = "layer" },
   rejoin = { text = "reason" },
   release = { number = "hold_id" },

@@ -75,6 +75,7 @@ end
 ---  Members see the value for all links when they join, but not the value for one link.
 ---@field black_hole? number|string silently drop larger datagrams and IP fragments (default 0: off)
 ---@field buffer? number|string default socket receive buffer size, for members that join later
+---@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
 ---@field from? string with `to`: apply the settings only to this link, in this direction
 ---@field to? string
 
@@ -426,6 +427,19 @@ function Sim:cut(options)
   return true, warn_unknown(self, { from, to })
 end
 
+--- Resets the TCP connections that one member has opened to another, as a firewall or NAT might.
+--- Both members notice at once, and may connect again.
+---@api sim:reset
+---@param options table `from` and `to`, each a member name or channel
+---@return integer count number of connections that were reset
+function Sim:reset(options)
+  if type(options) ~= "table" or options.from == nil or options.to == nil then
+    errors.raise("reset: options 'from' and 'to' are required")
+  end
+  return core.sim_reset(self.handle, member_name(options.from, "reset"),
+    member_name(options.to, "reset"))
+end
+
 --- Removes all cuts and partitions. Fault rules and network settings stay in effect.
 ---@api sim:heal
 ---@return true ok
@@ -642,7 +656,7 @@ require("neap.debug.breakpoint").add(Sim)
 --- shown in HTML reports.
 Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "drop", "delay", "duplicate",
   "clear", "partition", "cut", "heal", "inject", "step_paused", "held_drop", "held_duplicate",
-  "held_delay", "held_edit" }
+  "held_delay", "held_edit", "reset" }
 
 for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = Sim[name]

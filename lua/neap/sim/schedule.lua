@@ -25,8 +25,8 @@ local schedule = {}
 ---   channel or stack method. The step is skipped if the channel is closed.
 --- - op: a member name, a layer, an operation and its argument.
 --- - join: the name of a new member.
---- - kill, pause, resume, inject_view, cut, heal, partition, drop, delay, duplicate, clear, inject:
----   the arguments of the simulation method.
+--- - kill, pause, resume, inject_view, cut, heal, partition, drop, delay, duplicate, clear, inject,
+---   reset: the arguments of the simulation method.
 --- - net: the settings for sim:set.
 ---@api scenario.at
 ---@param time string|neap.Duration offset from the start of the schedule
@@ -60,7 +60,7 @@ end
 -- Schedule actions that inject a fault by calling a method of the simulation.
 local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view" }
 local NETWORK_FAULTS = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
-  "inject" }
+  "inject", "reset" }
 
 local ACTIONS = { "join" }
 for _, list in ipairs { keys.sorted(channel_actions), MEMBER_FAULTS, NETWORK_FAULTS } do

@@ -44,7 +44,7 @@ describe("gms lost join response", function()
   it("makes the joiner rejoin under a new address if the coordinator crashes", function()
     group.each_seed(20, function(seed)
       local g = lose_join_response(seed)
-      g.sim:kill "ann"
+      g.sim:kill("ann", { silent = true })
       g.sim:run "40s"
       assert.equal(2, #g.bob:view().members)
       assert.same({ "bob", "cho" }, g.cho:view().members)

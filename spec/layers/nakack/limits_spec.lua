@@ -21,7 +21,7 @@ describe("nakack", function()
     end)
     local address, warnings = g.ann.address, {}
     g.ann:on("warning", function(warning) warnings[#warnings + 1] = warning.text end)
-    g.sim:kill "bob"
+    g.sim:kill("bob", { silent = true })
     for _ = 1, SPAN / BURST + 1 do
       g.ann.flood:run()
       g.sim:run "10us"

@@ -155,7 +155,7 @@ describe("a nakack mode change", function()
 
   it("completes when an unresponsive member is removed from the view", function()
     local g = new { with = { nakack = { mode_timeout = "60s" }, fd_all = { timeout = "3s" } } }
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     local elapsed, ok = set_mode(g, "ann", "ack")
     assert.is_true(ok)
     assert(elapsed > 1000 and elapsed < 15000, elapsed)

@@ -61,10 +61,10 @@ describe("the nakack send window", function()
           local g = new { names = { "ann", "bob", "cho", "dee" }, seed = seed, with = {
             nakack = { retransmission = mode, window_bytes = "10KB" }, fd_all = { timeout = "3s" },
           } }
-          g.sim:kill "cho"
+          g.sim:kill("cho", { silent = true })
           start_sender(g, 100, 500)
           g.sim:run(("%dms"):format(seed * 80))
-          g.sim:kill "dee"
+          g.sim:kill("dee", { silent = true })
           g.sim:run "1s"
           assert(g.admitted < 30, g.admitted)
           g.sim:run "30s"
@@ -79,7 +79,7 @@ describe("the nakack send window", function()
       local g = new { with = {
         nakack = { retransmission = mode, window_bytes = "10KB" }, fd_all = { timeout = "3s" },
       } }
-      g.sim:kill "cho"
+      g.sim:kill("cho", { silent = true })
       start_sender(g, 100, 500)
       g.sim:run "1s"
       assert(g.admitted < 30, g.admitted)

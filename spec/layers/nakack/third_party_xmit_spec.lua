@@ -89,7 +89,7 @@ describe("nakack with xmit_from_random_member", function()
       g.sim:drop { from = "eve", to = "ann", layer = "nakack", body = "1" }
       send(g, "eve", 1, 2)
       g.sim:run "1200us"
-      g.sim:kill "eve"
+      g.sim:kill("eve", { silent = true })
       -- ann drops every retransmission, so she keeps sending NAKs.
       g.ann.stack:set { discard = { from = "eve", up = 1 } }
       g.sim:run "1min"

@@ -224,7 +224,7 @@ describe("an rsvp receiver", function()
   it("acks normally after a state transfer is aborted", function()
     group.each_seed(20, function(seed)
       check_deferred_acks(seed, ({ "completion", "delivery" })[seed % 2 + 1], function(g)
-        g.sim:kill "ann"
+        g.sim:kill("ann", { silent = true })
         g.sim:run "20s"
         assert.is_nil(g.result[1])
         assert.is_nil(g.state)
@@ -245,7 +245,7 @@ describe("an rsvp receiver", function()
       end
       g.sim:run "20ms"
       assert(tonumber(g.cho.stack.rsvp.pending_acks) > 0)
-      g.sim:kill "ann"
+      g.sim:kill("ann", { silent = true })
       g.sim:run "20s"
       assert.equal(2, #g.cho:view().members)
       assert.equal(0, g.cho.stack.rsvp.pending_acks)

@@ -151,7 +151,7 @@ describe("rsvp", function()
   it("stops waiting for members that leave and lists them", group.modes(function()
     local g = group.new { with = { rsvp = { timeout = "60s" },
       fd_all = { timeout = "2s", interval = "500ms" } } }
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     local elapsed, ok, detail = timed_send(g, "x", { rsvp = true })
     assert.is_true(ok)
     assert.same({ "cho" }, detail.left)
@@ -161,7 +161,7 @@ describe("rsvp", function()
   it("fails a unicast whose destination leaves", function()
     local g = group.new { with = { rsvp = { timeout = "60s" },
       fd_all = { timeout = "2s", interval = "500ms" } } }
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     local _, ok, code = timed_send(g, "x", { rsvp = true, to = "cho" })
     assert.is_nil(ok)
     assert(code == "left" or code == "reset", code)

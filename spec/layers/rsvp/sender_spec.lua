@@ -240,7 +240,7 @@ describe("rsvp requests", function()
     local g = group.new { with = { rsvp = { num_ids = 2, timeout = "1s" },
       fd_all = { timeout = "4s", interval = "500ms" } } }
     treat_as_jgroups(g, "ann", "cho")
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     for _ = 1, 2 do g:call(function() return g.ann:send("y", { rsvp = true }) end) end
     assert.equal(2, g.ann.stack.rsvp.lingering)
     assert.equal("would block", (select(2, g.ann:send("z", { rsvp = true, wait = false }))))

@@ -56,7 +56,7 @@ describe("stable", function()
       { fd_all = { timeout = "3s", interval = "500ms" } }) }
     g:join("dee", { with = { fd_all = { timeout = "3s", interval = "500ms" } } })
     g.sim:run "1500us"
-    g.sim:kill "dee"
+    g.sim:kill("dee", { silent = true })
     for i = 1, 10 do g.ann:send(tostring(i)) end
     g.sim:run "20s"
     for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.stable.holds) end

@@ -107,7 +107,7 @@ describe("stable", function()
     local g = group.new { with = quiet({ interval = "1s" },
       { fd_all = { timeout = "2s", interval = "500ms" } }) }
     local coord = g.ann:view().coordinator
-    g.sim:kill(coord)
+    g.sim:kill(coord, { silent = true })
     local names = {}
     for _, name in ipairs(g.names) do if name ~= coord then names[#names + 1] = name end end
     g.names = names

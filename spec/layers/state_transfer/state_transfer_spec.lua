@@ -438,7 +438,7 @@ describe("state request", function()
       local rule = c.sim:drop { from = "bob", to = "cho", layer = "nakack", type = "xmit_rsp" }
       local result = c:get("cho", { timeout = "1min" })
       c.sim:run "100ms"
-      c.sim:kill "ann"
+      c.sim:kill("ann", { silent = true })
       c.sim:run "2s"
       c.sim:clear(rule)
       c:quiesce "10s"

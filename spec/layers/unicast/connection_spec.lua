@@ -261,7 +261,7 @@ describe("a unicast connection", function()
     local g = pair { names = { "ann", "bob", "cho" },
       with = { unicast = { conn_close_timeout = "20s" }, fd_all = { timeout = "4s",
         interval = "1s" } } }
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     send(g, "ann", "cho", 1, 5)
     g.sim:run "10s"
     assert.equal(2, #g.ann:view().members)

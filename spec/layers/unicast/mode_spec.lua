@@ -121,7 +121,7 @@ describe("a unicast mode change", function()
   it("does not wait for departed members or closed connections", function()
     local g = new_group("ack", { names = { "ann", "bob", "cho" },
       with = { fd_all = { timeout = "2s", interval = "500ms" } } })
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     local elapsed, ok = set_mode(g, "ann", "nak")
     assert.is_true(ok)
     assert.is_true(elapsed > 1000 and elapsed < 6000, elapsed)

@@ -200,7 +200,7 @@ describe("unicast", function()
       end)
       g.sim:run "100ms"
       assert.equal(5, #codes)
-      if action == "kill" then g.sim:kill "cho" else g.ann:close() end
+      if action == "kill" then g.sim:kill("cho", { silent = true }) else g.ann:close() end
       g.sim:run "10s"
       assert.equal(10, #codes)
       for i = 6, 10 do assert(codes[i] ~= "ok", codes[i]) end

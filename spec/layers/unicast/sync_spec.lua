@@ -304,7 +304,7 @@ describe("a unicast timestamp", function()
       send(g, "ann", "bob", i, i)
       g.sim:run "20ms"
     end
-    g.sim:kill "bob"
+    g.sim:kill("bob", { silent = true })
     g.sim:run "10s"
     g:join "bob"
     g.sim:run "5s"

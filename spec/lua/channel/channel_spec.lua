@@ -114,7 +114,7 @@ describe("callbacks", function()
     m.ann:on("view", function(view) log[#log + 1] = #view.members end)
     m.bob:send "slow"
     sim:run "10ms"
-    sim:kill "cho"
+    sim:kill("cho", { silent = true })
     sim:run "30s"
     assert.same({ "slow", 2 }, log)
   end)
@@ -200,7 +200,7 @@ describe("a view", function()
     assert.is_false(view.merged)
     assert.is_true(#last.joined >= 1)
     local victim = view.members[3]
-    sim:kill(victim)
+    sim:kill(victim, { silent = true })
     sim:run "40s"
     local survivor = view.members[1]
     assert.same({ victim }, m[survivor]:view().left)

@@ -166,7 +166,7 @@ describe("send", function()
     local events = {}
     m.ann:on("writable", function(to) events[#events + 1] = to end)
     fill "bob"
-    sim:kill "bob"
+    sim:kill("bob", { silent = true })
     sim:run "60s"
     assert.same({ "bob" }, events)
     assert.same({ nil, "not a member" }, { (m.ann:send("x", { to = "bob" })),

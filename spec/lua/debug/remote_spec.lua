@@ -109,7 +109,7 @@ describe("the commands on and all", function()
   it("show an error row for a crashed member after two seconds", function()
     local g = group.new {}
     local env = session_of(g, { "ann" })
-    g.sim:kill "bob"
+    g.sim:kill("bob", { silent = true })
     local start = g.sim:now()
     local rows = env.all "view.id"
     assert.same({
@@ -143,7 +143,7 @@ describe("diff", function()
   it("omits closed members", function()
     local g = group.new {}
     local direct = session_of(g, { "ann", "bob", "cho" })
-    g.sim:kill "cho"
+    g.sim:kill("cho", { silent = true })
     g.sim:run "60s"
     assert.equal("no differences", direct.diff())
     local _, problem = direct.diff(g.ann, g.cho)

@@ -54,7 +54,7 @@ describe("why(send)", function()
 
   it("reports a killed member and a time within which it is excluded", function()
     local g = group.new {}
-    g.sim:kill "bob"
+    g.sim:kill("bob", { silent = true })
     local handle = start_sync_send(g, "2s")
     local answer = why(handle)
     has(answer, "bob was killed but is still in the view of ann")
@@ -189,7 +189,7 @@ describe("why.not_purged", function()
     local answer = why.not_purged(g.m1)
     assert.same({ "m7" }, answer.responsible)
     assert(#answer.evidence < 6, tostring(answer))
-    g.sim:kill "m8"
+    g.sim:kill("m8", { silent = true })
     g.sim:partition({ "m1" }, { unpack(names, 2) })
     g.m1:send("now", { rsvp = true, wait = false, timeout = "60s" })
     g.sim:run "1s"
@@ -416,7 +416,7 @@ end)
 describe("why, when a restarted member is in the view twice,", function()
   local function restart_bob()
     local g = group.new {}
-    g.sim:kill "bob"
+    g.sim:kill("bob", { silent = true })
     g.sim:run "3s"
     local new = g.sim:join("chat", { stack = "lan", name = "bob" })
     new:on("message", function() end)

@@ -27,6 +27,8 @@ faults.usage = {
   { "cut", "cut { from = \"ann\", to = \"bob\" }", "block traffic in one direction",
     simulated = true },
   { "heal", "heal()", "remove all partitions and cuts", simulated = true },
+  { "reset", "reset { from = \"ann\", to = \"bob\" }", "reset the TCP connections from ann to bob",
+    simulated = true },
   { "pause", "pause \"bob\"", "suspend a member; its incoming packets are queued",
     simulated = true },
   { "resume", "resume \"bob\"", "resume a paused member", simulated = true },
@@ -112,6 +114,7 @@ local function register_network(sim, define)
   end)
   define("partition", function(...) return sim:partition(...) end)
   define("cut", function(link) return sim:cut(link) end)
+  define("reset", function(link) return sim:reset(link) end)
   define("heal", function() return sim:heal() end)
 end
 

@@ -1,0 +1,313 @@
+/* The listener and the connections of fd_sock.
+ *
+ *     greeting   "bela", u16 version, u16 size, listening address; sent by the connecting side
+ *     frame      i32 length, a bare message (see wire/packet.h) with CONNECT or CONNECT_RSP
+ *     close      i32 -5
+ *
+ * CONNECT_RSP identifies the listener, since a candidate port may belong to another member.
+ *
+ * Two Neap members that monitor each other use two connections, so simultaneous connects need no
+ * tie-break. JGroups keeps only one connection per listening address, so Neap shares that one.
+ *
+ * Anyone can connect. The number of connections, the size of a frame and the lifetime of a
+ * connection from a non-member are therefore limited. */
+
+#include "layers/fd_sock/fd_sock.h"
+
+#include "wire/packet.h"
+
+#define COOKIE 0x62656c61u
+#define CLOSE_FRAME ((uint32_t)-5)
+
+enum { FIRST_UNPRIVILEGED_PORT = 1024 };
+
+static const struct neap_world_class *world_of(const struct fd_sock *f)
+{
+  return neap_world_of(&f->layer)->class;
+}
+
+struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr addr, uint32_t index)
+{
+  addr.port = (uint16_t)(addr.port + f->offset + index);
+  if (addr.port < FIRST_UNPRIVILEGED_PORT) addr.port += FIRST_UNPRIVILEGED_PORT;
+  return addr;
+}
+
+/* ---- Output ---- */
+
+/* Writes the bytes from `bytes` to the position of `w`. Only a peer that never reads can fill the
+ * stream's buffer, so the bytes that do not fit are dropped. */
+static void write_bytes(struct fd_sock *f, struct fd_sock_connection *c, const uint8_t *bytes,
+  const struct neap_writer *w)
+{
+  NEAP_ASSERT(!w->full);
+  world_of(f)->stream_write(c->stream, bytes, (uint32_t)(w->at - bytes));
+}
+
+static void send_greeting(struct fd_sock *f, struct fd_sock_connection *c)
+{
+  uint8_t bytes[FD_SOCK_MAX_FRAME];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  struct neap_addr addr = f->local;
+  /* JGroups needs a unique address even from a member without a listener. */
+  if (f->listener) addr.port = (uint16_t)f->local_port;
+  neap_write_u32(&w, COOKIE);
+  neap_write_u16(&w, f->version);
+  struct neap_writer size = w;
+  const uint8_t *start = neap_writer_reserve(&w, 2) + 2;
+  neap_write_ip(&w, &addr);
+  neap_write_u16(&size, (uint16_t)(w.at - start));
+  write_bytes(f, c, bytes, &w);
+}
+
+static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t type)
+{
+  struct neap_stack *stack = f->layer.stack;
+  uint8_t bytes[FD_SOCK_MAX_FRAME];
+  struct neap_writer length = {bytes, bytes + 4, false};
+  struct neap_writer w = {length.end, bytes + sizeof bytes, false};
+  struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
+  struct neap_fd_sock_hdr *hdr = fd_sock_put_header(f, m, type);
+  hdr->server = type == FD_SOCK_CONNECT ? f->neighbor->addr : stack->self->addr;
+  if (type == FD_SOCK_CONNECT_RSP)
+    hdr->cluster = (struct neap_slice){(uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
+  neap_packet_write_bare(&w, &stack->registry, m, NULL, &stack->self->addr);
+  neap_msg_free(m);
+  neap_write_u32(&length, (uint32_t)(w.at - length.end));
+  write_bytes(f, c, bytes, &w);
+}
+
+/* ---- The connection table ---- */
+
+static void close_connection(struct fd_sock *f, struct fd_sock_connection *c, bool announce)
+{
+  uint8_t bytes[4];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_u32(&w, CLOSE_FRAME);
+  if (announce) write_bytes(f, c, bytes, &w);
+  world_of(f)->stream_close(c->stream);
+  neap_timer_stop(&c->idle_timer);
+  c->stream = NULL;
+  f->open_connections--;
+  if (c == f->watch) f->watch = NULL;
+}
+
+static bool is_used(struct fd_sock *f, const struct fd_sock_connection *c)
+{
+  if (c == f->watch) return true;
+  const struct neap_peer *watcher = neap_peer_find(f->layer.stack, &c->watcher);
+  return watcher && neap_in_view(f->layer.view, watcher);
+}
+
+static void on_idle_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct fd_sock *f = (struct fd_sock *)layer;
+  struct fd_sock_connection *c = NEAP_CONTAINER_OF(timer, struct fd_sock_connection, idle_timer);
+  if (!is_used(f, c)) close_connection(f, c, true);
+}
+
+/* Returns a free entry. If necessary, closes the oldest connection, preferably an unused one. */
+static struct fd_sock_connection *free_entry(struct fd_sock *f)
+{
+  struct fd_sock_connection *oldest = NULL, *oldest_unused = NULL;
+  for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
+    struct fd_sock_connection *c = &f->connections[i];
+    if (!c->stream) return c;
+    struct fd_sock_connection **best = is_used(f, c) ? &oldest : &oldest_unused;
+    if (c != f->watch && (!*best || c->opened_at < (*best)->opened_at)) *best = c;
+  }
+  if (oldest_unused) oldest = oldest_unused;
+  close_connection(f, oldest, true);
+  return oldest;
+}
+
+static struct fd_sock_connection *add_connection(struct fd_sock *f, struct neap_stream *stream)
+{
+  struct fd_sock_connection *c = stream->context = free_entry(f);
+  *c = (struct fd_sock_connection){.stream = stream, .opened_at = neap_now(&f->layer)};
+  neap_timer_init_background(&f->layer, &c->idle_timer, on_idle_timer);
+  f->open_connections++;
+  return c;
+}
+
+void fd_sock_expire_connections(struct fd_sock *f)
+{
+  for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
+    struct fd_sock_connection *c = &f->connections[i];
+    if (c->stream && !is_used(f, c))
+      neap_timer_reduce(&f->layer, &c->idle_timer, f->connect_timeout);
+  }
+}
+
+/* ---- Input ---- */
+
+enum input_result {
+  INPUT_OK,
+  INPUT_INCOMPLETE,
+  INPUT_MALFORMED,
+  INPUT_CLOSE,        /* A close frame. */
+  INPUT_WRONG_MEMBER, /* The listener is not the neighbor. */
+};
+
+static enum input_result read_greeting(struct fd_sock_connection *c, struct neap_reader *r)
+{
+  if (neap_read_u32(r) != COOKIE && !r->fault) return INPUT_MALFORMED;
+  neap_read_u16(r); /* The version. The transport already keeps other versions out of the view. */
+  uint16_t size = neap_read_u16(r);
+  struct neap_slice bytes = neap_read_slice(r, size);
+  if (r->fault) return INPUT_INCOMPLETE;
+  struct neap_reader addr = neap_reader_of(bytes.at, bytes.len);
+  neap_read_ip(&addr, &c->remote);
+  return addr.fault ? INPUT_MALFORMED : INPUT_OK;
+}
+
+static enum input_result on_frame(struct fd_sock *f, struct fd_sock_connection *c,
+  const struct neap_fd_sock_hdr *hdr, const struct neap_addr *from)
+{
+  if (!hdr || from->kind != NEAP_ADDR_UUID) return INPUT_MALFORMED;
+  if (hdr->type == FD_SOCK_CONNECT) {
+    if (neap_addr_none(&c->watcher) && neap_addr_equal(&hdr->server, &neap_self(&f->layer)->addr))
+      c->watcher = *from;
+    send_frame(f, c, FD_SOCK_CONNECT_RSP);
+    return INPUT_OK;
+  }
+  if (hdr->type != FD_SOCK_CONNECT_RSP) return INPUT_MALFORMED;
+  if (c != f->watch || f->connected) return INPUT_OK;
+  if (!neap_addr_equal(&hdr->server, &f->neighbor->addr)) return INPUT_WRONG_MEMBER;
+  fd_sock_on_connected(f);
+  return INPUT_OK;
+}
+
+static enum input_result read_frame(
+  struct fd_sock *f, struct fd_sock_connection *c, struct neap_reader *r)
+{
+  struct neap_packet packet;
+  struct neap_decode_info info;
+  uint32_t len = neap_read_u32(r);
+  if (len == CLOSE_FRAME) return INPUT_CLOSE;
+  if (len > FD_SOCK_MAX_FRAME) return INPUT_MALFORMED;
+  struct neap_slice bytes = neap_read_slice(r, len);
+  if (r->fault) return INPUT_INCOMPLETE;
+  struct neap_msg *m = neap_msg_new(f->layer.stack);
+  enum input_result result = INPUT_MALFORMED;
+  neap_packet_open_bare(&packet, &f->layer.stack->registry, bytes.at, bytes.len, NEAP_TYPE_EMPTY);
+  if (neap_packet_next(&packet, m, &info))
+    result = on_frame(f, c, neap_fd_sock_hdr_get(m, &f->layer), &info.src);
+  neap_msg_free(m);
+  return result;
+}
+
+static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, bool announced)
+{
+  bool was_watch = c == f->watch;
+  close_connection(f, c, false);
+  if (was_watch) fd_sock_on_disconnected(f, announced);
+}
+
+static void on_data(struct fd_sock *f, struct fd_sock_connection *c, struct neap_slice data)
+{
+  enum input_result result;
+  bool is_wrong_member = false;
+  do {
+    uint32_t count = (uint32_t)neap_min(data.len, sizeof c->input - c->len);
+    memcpy(c->input + c->len, data.at, count);
+    c->len += count;
+    data = (struct neap_slice){data.at + count, data.len - count};
+    struct neap_reader r = neap_reader_of(c->input, c->len);
+    result = neap_addr_none(&c->remote) ? read_greeting(c, &r) : read_frame(f, c, &r);
+    if (result == INPUT_INCOMPLETE) break;
+    is_wrong_member |= result == INPUT_WRONG_MEMBER;
+    c->len = (uint32_t)neap_reader_remaining(&r);
+    memmove(c->input, r.at, c->len);
+  } while (result == INPUT_OK || result == INPUT_WRONG_MEMBER);
+
+  if (result != INPUT_INCOMPLETE || c->len == sizeof c->input) {
+    f->malformed += result != INPUT_CLOSE;
+    on_ended(f, c, result == INPUT_CLOSE);
+  } else if (is_wrong_member) {
+    fd_sock_disconnect(f);
+    fd_sock_on_disconnected(f, true);
+  }
+}
+
+static void on_stream(
+  struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data)
+{
+  struct fd_sock *f = (struct fd_sock *)stream->layer;
+  struct fd_sock_connection *c = stream->context;
+  switch (event) {
+  case NEAP_STREAM_ACCEPTED:
+    c = add_connection(f, stream);
+    neap_timer_start(&f->layer, &c->idle_timer, f->connect_timeout);
+    break;
+  case NEAP_STREAM_CONNECTED:
+    send_greeting(f, c);
+    send_frame(f, c, FD_SOCK_CONNECT);
+    break;
+  case NEAP_STREAM_DATA:
+    on_data(f, c, data);
+    break;
+  case NEAP_STREAM_ENDED:
+    on_ended(f, c, false);
+    break;
+  case NEAP_STREAM_WRITABLE:
+    break;
+  }
+}
+
+/* ---- Opening and closing ---- */
+
+void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct fd_sock *f = (struct fd_sock *)layer;
+  struct neap_error err;
+  for (uint32_t i = 0; i <= f->port_range; i++) {
+    struct neap_addr addr = fd_sock_candidate(f, f->local, i);
+    err.text[0] = '\0';
+    if (world_of(f)->stream_listen(layer, &addr, on_stream, &f->listener, &err)) continue;
+    f->local_port = addr.port;
+    f->listen_failures = 0;
+    return;
+  }
+  if (!f->listen_failures++)
+    neap_warn(layer, NULL, "%s; a crash of this member will be detected late", err.text);
+  neap_timer_start(layer, timer, fd_sock_backoff(f->listen_failures));
+}
+
+bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
+{
+  struct neap_stream *stream;
+  struct neap_error ignored = {""};
+  for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
+    struct fd_sock_connection *c = &f->connections[i];
+    if (!c->stream || !is_used(f, c) || neap_addr_generation(&c->watcher)) continue;
+    if (!neap_addr_equal(&c->remote, to)) continue;
+    f->watch = c;
+    send_frame(f, c, FD_SOCK_CONNECT);
+    return true;
+  }
+  if (world_of(f)->stream_connect(&f->layer, &f->local, to, on_stream, &stream, &ignored))
+    return false;
+  f->watch = add_connection(f, stream);
+  f->watch->remote = *to;
+  return true;
+}
+
+void fd_sock_disconnect(struct fd_sock *f)
+{
+  struct fd_sock_connection *c = f->watch;
+  f->watch = NULL;
+  if (c && !is_used(f, c)) close_connection(f, c, true);
+}
+
+void fd_sock_close_all(struct fd_sock *f, bool announce)
+{
+  if (f->listener) world_of(f)->stream_close(f->listener);
+  f->listener = NULL;
+  f->local_port = 0;
+  neap_timer_stop(&f->listen_timer);
+  for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
+    struct fd_sock_connection *c = &f->connections[i];
+    if (c->stream) close_connection(f, c, announce);
+  }
+}

@@ -1,0 +1,131 @@
+/* Fast detection of crashed processes through a ring of TCP connections.
+ *
+ *   fd_sock.c      the ring, suspicions and the layer's handlers
+ *   connection.c   the listener, and the frames on a connection
+ *
+ * Each member listens near its transport port and connects to its neighbor: the next member of the
+ * view that is not suspected. When a process dies, its kernel closes the connection. Cuts, pauses
+ * and power losses close nothing, so a stack needs fd_all as well. The connecting member reacts as
+ * follows:
+ *
+ *   the connection ends unannounced     It suspects the neighbor and connects to the next one.
+ *   it ends with a close frame          It reconnects later. If the neighbor has left, the next
+ *                                       view normally arrives first.
+ *   no port leads to the neighbor       It sends a datagram to the neighbor's transport port, and
+ *                                       suspects the neighbor only if that is refused too.
+ *                                       Otherwise it retries with backoff, and warns once.
+ *
+ * A suspicion is multicast as SUSPECT, repeatedly, until a view or UNSUSPECT ends it. The first
+ * unsuspected member of the view passes it up to verify_suspect at once. The other members wait for
+ * the first repetition, because the suspect's host sends only a few ICMP errors per second. A
+ * member that finds the suspect alive multicasts UNSUSPECT.
+ *
+ * Source: FD_SOCK2 in JGroups, with the same wire format. JGroups also suspects a neighbor that it
+ * cannot connect to, which behind a firewall becomes an endless loop of suspicions.
+ *
+ * Invariants:
+ *   - The neighbor is connected, or ring_timer is running.
+ *   - suspect_timer is running if and only if a member is suspected. */
+
+#ifndef NEAP_LAYERS_FD_SOCK_H
+#define NEAP_LAYERS_FD_SOCK_H
+
+#include "base/minmax.h"
+#include "core/layer.h"
+#include "schema/protocols.h"
+
+/* Values of the header's type field. */
+enum { FD_SOCK_SUSPECT = 1, FD_SOCK_UNSUSPECT, FD_SOCK_CONNECT, FD_SOCK_CONNECT_RSP };
+
+enum {
+  FD_SOCK_MAX_CONNECTIONS = 16, /* A member needs two, and a few more while the ring changes. */
+  FD_SOCK_MAX_FRAME = 256,      /* In bytes. A frame has two addresses and a cluster name. */
+};
+
+NEAP_HEADER_ACCESSORS(neap_fd_sock_hdr, 0);
+
+struct fd_sock_connection {
+  struct neap_stream *stream; /* Owned. NULL if this entry is free. */
+  struct neap_addr remote;    /* The other side's listening address; null until it has greeted. */
+  struct neap_addr watcher;   /* The member that monitors this one through it, or null. */
+  uint64_t opened_at;
+  struct neap_timer idle_timer; /* Closes the connection unless a member uses it by then. */
+  uint32_t len;                 /* Bytes in `input`. */
+  uint8_t input[FD_SOCK_MAX_FRAME];
+};
+
+struct fd_sock {
+  struct neap_layer layer;
+
+  /* Parameters and metrics, described in fd_sock_attrs. */
+  uint64_t offset, port_range, connect_timeout, suspect_msg_interval;
+  uint64_t local_port, open_connections, connected, suspects;
+  uint64_t connects, connect_failures, suspected, unsuspected, malformed;
+
+  struct neap_addr local; /* The transport's physical address. */
+  uint16_t version;       /* The transport's JGroups version. */
+  bool leaving;
+
+  struct neap_stream *listener; /* Owned, or NULL. */
+  uint32_t listen_failures;
+  struct neap_timer listen_timer;
+  struct fd_sock_connection connections[FD_SOCK_MAX_CONNECTIONS];
+
+  struct neap_peer *neighbor;       /* Owned reference, or NULL. */
+  struct neap_addr neighbor_addr;   /* Its physical address; null if unknown. */
+  struct fd_sock_connection *watch; /* The connection to it, or the current attempt, or NULL. */
+  uint32_t next_port;               /* Index of the next candidate port to try. */
+  struct neap_timer ring_timer;     /* Ends the current attempt, or starts the next round. */
+
+  uint64_t suspect_delay; /* Current interval of suspect_timer. */
+  struct neap_timer suspect_timer;
+};
+
+/* Returns the delay after `failures` consecutive failures: 50 ms, 200 ms and so on, up to 51 s. The
+ * first is short because a dying process closes its sockets one by one. */
+static inline uint64_t fd_sock_backoff(uint32_t failures)
+{
+  return NEAP_US(12500) << 2 * neap_min(failures, 6);
+}
+
+/* Adds a header of `type` to `m` and returns it. The other fields are empty. */
+static inline struct neap_fd_sock_hdr *fd_sock_put_header(
+  const struct fd_sock *f, struct neap_msg *m, int8_t type)
+{
+  static const uint8_t no_members[4]; /* JGroups expects a count of 0 here, not a null list. */
+  struct neap_fd_sock_hdr *hdr = neap_fd_sock_hdr_put(m, &f->layer);
+  *hdr = (struct neap_fd_sock_hdr){.type = type, .members = {no_members, sizeof no_members}};
+  return hdr;
+}
+
+/* ---- fd_sock.c ---- */
+
+/* Called when the neighbor has identified itself on f->watch. */
+void fd_sock_on_connected(struct fd_sock *f);
+
+/* Called when f->watch has ended or leads to the wrong member, after it was set to NULL.
+ * `announced` is false if the connection ended without a close frame. */
+void fd_sock_on_disconnected(struct fd_sock *f, bool announced);
+
+/* ---- connection.c ---- */
+
+/* Returns the address of candidate port `index` for a member with the physical address `addr`. */
+struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr addr, uint32_t index);
+
+/* Listens on the first free candidate port. If there is none, warns and retries with backoff. */
+void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Starts asking the listener at `to` whether it is the neighbor, and sets f->watch. Returns false
+ * if the attempt fails immediately. */
+bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to);
+
+/* Clears f->watch, if set, and closes that connection unless the other side uses it too. */
+void fd_sock_disconnect(struct fd_sock *f);
+
+/* Closes, after connect_timeout, the connections that no member of the view uses. */
+void fd_sock_expire_connections(struct fd_sock *f);
+
+/* Closes the listener and all connections, with a close frame if `announce` is set. */
+void fd_sock_close_all(struct fd_sock *f, bool announce);
+
+#endif

@@ -1,0 +1,224 @@
+/* Streams on non-blocking TCP sockets; see core/world.h for the interface.
+ *
+ * libuv only polls the sockets. Its own streams queue without limit and can raise SIGPIPE, which a
+ * library must not disable for its process. Here the kernel's buffers are the only ones. */
+
+#include "real/private.h"
+
+#include <errno.h>
+#include <netinet/tcp.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+/* How long polling is suspended when a ready socket cannot be served. The value is a guess. */
+#define SUSPEND_TIME NEAP_MS(100)
+
+enum stream_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
+
+struct real_stream {
+  struct neap_stream stream;
+  struct real *real;
+  uv_poll_t poll;
+  int fd;
+  enum stream_state state;
+  bool awaiting_writable;
+  bool write_failed; /* send() consumed the socket's error, so recv() reports only end of file. */
+  struct neap_timer resume_timer;
+};
+
+static void on_ready(uv_poll_t *poll, int status, int events);
+
+static void start_polling(struct real_stream *s)
+{
+  bool writable = s->state == CONNECTING || s->awaiting_writable;
+  uv_poll_start(&s->poll, UV_READABLE | (writable ? UV_WRITABLE : 0), on_ready);
+}
+
+static void resume_polling(struct neap_layer *layer, struct neap_timer *timer)
+{
+  (void)layer;
+  start_polling(NEAP_CONTAINER_OF(timer, struct real_stream, resume_timer));
+}
+
+static void suspend_polling(struct real_stream *s)
+{
+  uv_poll_stop(&s->poll);
+  neap_timer_start(s->stream.layer, &s->resume_timer, SUSPEND_TIME);
+}
+
+/* Takes ownership of `fd` and starts polling it. Returns NULL if that fails. */
+static struct neap_stream *stream_new(
+  struct neap_layer *layer, neap_stream_fn *callback, int fd, enum stream_state state)
+{
+  struct real *real = (struct real *)neap_world_of(layer);
+  struct real_stream *s = calloc(1, sizeof *s);
+  if (!s || uv_poll_init(&real->loop, &s->poll, fd)) {
+    free(s);
+    close(fd);
+    return NULL;
+  }
+  setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
+  s->stream = (struct neap_stream){.layer = layer, .callback = callback};
+  s->real = real;
+  s->poll.data = s;
+  s->fd = fd;
+  s->state = state;
+  neap_timer_init_background(layer, &s->resume_timer, resume_polling);
+  start_polling(s);
+  return &s->stream;
+}
+
+static void notify(struct neap_stream *stream, enum neap_stream_event event)
+{
+  stream->callback(stream, event, (struct neap_slice){0});
+}
+
+/* Reports the end of a connection. `error` is an errno value, or 0 for end of file. */
+static void end_stream(struct real_stream *s, int error)
+{
+  if (error == ETIMEDOUT)
+    s->stream.end_code = NEAP_TIMEOUT;
+  else if (s->state == CONNECTING)
+    s->stream.end_code = NEAP_REFUSED;
+  else
+    s->stream.end_code = error || s->write_failed ? NEAP_RESET : NEAP_CLOSED;
+  s->state = ENDED;
+  uv_poll_stop(&s->poll);
+  neap_timer_stop(&s->resume_timer);
+  notify(&s->stream, NEAP_STREAM_ENDED);
+}
+
+static void accept_stream(struct real_stream *s)
+{
+  int fd = accept4(s->fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+  if (fd < 0) {
+    /* Without a free descriptor, the connection stays queued and the socket stays readable. */
+    if (errno != EAGAIN && errno != ECONNABORTED) suspend_polling(s);
+    return;
+  }
+  struct neap_stream *accepted = stream_new(s->stream.layer, s->stream.callback, fd, ESTABLISHED);
+  if (accepted) notify(accepted, NEAP_STREAM_ACCEPTED);
+}
+
+static void finish_connect(struct real_stream *s)
+{
+  int error = 0;
+  getsockopt(s->fd, SOL_SOCKET, SO_ERROR, &error, &(socklen_t){sizeof error});
+  if (error) {
+    end_stream(s, error);
+    return;
+  }
+  s->state = ESTABLISHED;
+  start_polling(s);
+  notify(&s->stream, NEAP_STREAM_CONNECTED);
+}
+
+static void read_stream(struct real_stream *s)
+{
+  uint8_t bytes[READ_BYTES];
+  ssize_t len = recv(s->fd, bytes, sizeof bytes, 0);
+  if (len > 0)
+    s->stream.callback(&s->stream, NEAP_STREAM_DATA, (struct neap_slice){bytes, (uint32_t)len});
+  else if (!len || (errno != EAGAIN && errno != EINTR))
+    end_stream(s, len ? errno : 0);
+}
+
+static void on_ready(uv_poll_t *poll, int status, int events)
+{
+  struct real_stream *s = poll->data;
+  s->real->world.now = neap_real_clock(); /* The loop may have slept, and callbacks start timers. */
+  if (status < 0) start_polling(s);       /* libuv stops polling a socket that has an error. */
+  if (s->stream.layer->stack->paused) {
+    suspend_polling(s);
+  } else if (s->state == LISTENING) {
+    accept_stream(s);
+  } else if (s->state == CONNECTING) {
+    finish_connect(s);
+  } else {
+    if (events & UV_READABLE || status < 0) read_stream(s);
+    if (s->state != ESTABLISHED || !(events & UV_WRITABLE)) return;
+    s->awaiting_writable = false;
+    start_polling(s);
+    notify(&s->stream, NEAP_STREAM_WRITABLE);
+  }
+}
+
+/* Binds `fd` to `local`, then connects it to `to`, or listens if `to` is NULL. Returns false and
+ * sets errno on failure. */
+static bool start_socket(int fd, const struct neap_addr *local, const struct neap_addr *to)
+{
+  struct sockaddr_storage name;
+  /* Connections in TIME_WAIT, including outgoing ones, must not keep a listener from its port. */
+  setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
+  if (to) setsockopt(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &(int){1}, sizeof(int));
+  if (bind(fd, (struct sockaddr *)&name, neap_real_sockaddr(local, &name))) return false;
+  if (!to) return !listen(fd, SOMAXCONN);
+  struct neap_addr remote = *to;
+  remote.scope = local->scope; /* A peer's IPv6 scope id is valid only on its host. */
+  return !connect(fd, (struct sockaddr *)&name, neap_real_sockaddr(&remote, &name)) ||
+         errno == EINPROGRESS;
+}
+
+static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
+  struct neap_error *err)
+{
+  char text[NEAP_ADDR_TEXT];
+  int family = local->size == 16 ? AF_INET6 : AF_INET;
+  int fd = socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+  if (fd < 0) return neap_real_error(err, errno, "socket");
+  if (!start_socket(fd, local, to)) {
+    int error = errno;
+    close(fd);
+    return neap_real_error(
+      err, error, "%s %s", to ? "connect to" : "listen on", neap_addr_text(to ? to : local, text));
+  }
+  *stream = stream_new(layer, callback, fd, to ? CONNECTING : LISTENING);
+  return *stream ? 0 : neap_real_error(err, ENOMEM, "cannot poll socket");
+}
+
+int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
+{
+  return open_stream(layer, local, NULL, callback, stream, err);
+}
+
+int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
+  struct neap_error *err)
+{
+  struct neap_addr any_port = *local;
+  any_port.port = 0;
+  return open_stream(layer, &any_port, to, callback, stream, err);
+}
+
+uint32_t neap_real_stream_write(struct neap_stream *stream, const uint8_t *bytes, uint32_t len)
+{
+  struct real_stream *s = (struct real_stream *)stream;
+  if (s->state != ESTABLISHED) return 0;
+  ssize_t written = send(s->fd, bytes, len, MSG_NOSIGNAL);
+  if (written < 0 && (errno == EPIPE || errno == ECONNRESET || errno == ETIMEDOUT)) {
+    s->write_failed = true;
+  } else if (written < (ssize_t)len) {
+    s->awaiting_writable = true;
+    start_polling(s);
+  }
+  return written < 0 ? 0 : (uint32_t)written;
+}
+
+static void on_closed(uv_handle_t *handle)
+{
+  struct real_stream *s = handle->data;
+  s->real->closing--;
+  free(s);
+}
+
+void neap_real_stream_close(struct neap_stream *stream)
+{
+  struct real_stream *s = (struct real_stream *)stream;
+  s->state = ENDED;
+  s->real->closing++;
+  neap_timer_stop(&s->resume_timer);
+  uv_close((uv_handle_t *)&s->poll, on_closed);
+  close(s->fd);
+}

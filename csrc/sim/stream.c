@@ -1,0 +1,349 @@
+/* Simulated TCP streams; see core/world.h for the interface.
+ *
+ * A connection has two ends. Each end produces a SYN, then bytes, then a FIN or RST. Three
+ * positions in that output record how much has been written, has been sent and has arrived. All
+ * that was written since the last arrival travels as one segment:
+ *
+ *   - It takes the link's latency and jitter, and its size divided by the link's capacity.
+ *   - If it is lost or the link is cut, it is retransmitted with the timeouts of Linux.
+ *   - Its bytes occupy the writer's buffer until the reader has them, so a paused reader blocks
+ *     the writer. The reader gets them in pieces of random size.
+ *
+ * The segment timer stands for the kernel: it runs while the member is paused and after it is
+ * killed. The callback timer belongs to the layer, and so waits for a paused member.
+ *
+ * Acks, congestion control and link queues are not modelled. Fault rules, the packet log and
+ * captures apply only to datagrams. */
+
+#include "sim/net.h"
+
+#include "base/array.h"
+#include "base/minmax.h"
+
+#include <stdlib.h>
+
+enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction. */
+
+/* The retransmission timeouts and limits of Linux; see tcp(7). */
+#define SYN_RTO NEAP_S(1)
+#define MIN_RTO NEAP_MS(200)
+#define MAX_RTO NEAP_S(120)
+enum { SYN_RETRIES = 6, DATA_RETRIES = 15 };
+
+/* A position in the output of one end. */
+struct position {
+  bool syn;
+  uint32_t bytes; /* Offset in the end's buffer. */
+  int end_code;   /* Once the output has ended: the code that the other end will report. */
+};
+
+enum end_state {
+  UNUSED,      /* Not accepted, or closed by its layer. */
+  LISTENING,   /* A listener is the first end of a connection that has no second one. */
+  CONNECTING,  /* The layer has not yet seen NEAP_STREAM_CONNECTED. */
+  QUEUED,      /* The layer has not yet seen NEAP_STREAM_ACCEPTED. */
+  ESTABLISHED, /* The layer can read and write. */
+  ENDED,       /* The layer has seen NEAP_STREAM_ENDED. */
+};
+
+struct end {
+  struct neap_stream stream;
+  struct connection *connection;
+  struct end *other;
+  struct host *host; /* NULL if no host has the address. */
+  enum end_state state;
+  uint8_t *buffer; /* Owned. Written bytes that the other end has not read. */
+  uint32_t capacity;
+  struct position written, sent, arrived;
+  unsigned retries;
+  bool awaiting_writable;
+  struct neap_timer segment_timer, callback_timer;
+};
+
+struct connection {
+  struct sim *sim;
+  struct neap_link link; /* Node in sim->connections. */
+  struct neap_addr addr; /* The listening address. */
+  struct end client, server;
+};
+
+#define CONNECTION_OF(node) NEAP_CONTAINER_OF(node, struct connection, link)
+
+static struct end *find_listener(struct sim *sim, const struct neap_addr *addr)
+{
+  for (struct neap_link *l = sim->connections.next; l != &sim->connections; l = l->next) {
+    struct connection *c = CONNECTION_OF(l);
+    if (c->client.state == LISTENING && neap_addr_equal(&c->addr, addr)) return &c->client;
+  }
+  return NULL;
+}
+
+/* ---- Callbacks ---- */
+
+/* Returns how the input of `e` has ended, or 0 if it has not. */
+static int end_code(const struct end *e)
+{
+  return e->stream.end_code ? e->stream.end_code : e->other->arrived.end_code;
+}
+
+static void schedule_callback(struct end *e)
+{
+  if (e->state != UNUSED && e->state != ENDED)
+    neap_timer_reduce(e->stream.layer, &e->callback_timer, 0);
+}
+
+static void notify(struct end *e, enum neap_stream_event event, struct neap_slice data)
+{
+  uint64_t checksum = neap_sim_checksum(data.at, data.len);
+  neap_sim_hash_event(e->connection->sim, SIM_STREAM, e->host, checksum + event);
+  /* Look for the next event in a later step, because the callback may free `e`. */
+  if (e->other->arrived.bytes || end_code(e) || e->awaiting_writable) schedule_callback(e);
+  e->stream.callback(&e->stream, event, data);
+}
+
+static void read_bytes(struct end *e)
+{
+  struct end *writer = e->other;
+  struct neap_random *random = &e->connection->sim->kernel_random;
+  uint8_t bytes[BUFFER_BYTES];
+  uint32_t len = writer->arrived.bytes;
+  if (neap_random_bool(random, 0.5)) len = 1 + (uint32_t)neap_random_below(random, len);
+  memcpy(bytes, writer->buffer, len);
+  writer->written.bytes -= len;
+  writer->sent.bytes -= len;
+  writer->arrived.bytes -= len;
+  memmove(writer->buffer, writer->buffer + len, writer->written.bytes);
+  if (writer->awaiting_writable) schedule_callback(writer);
+  notify(e, NEAP_STREAM_DATA, (struct neap_slice){bytes, len});
+}
+
+static void on_callback_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct end *e = NEAP_CONTAINER_OF(timer, struct end, callback_timer);
+  const struct position *input = &e->other->arrived;
+  const struct neap_slice none = {0};
+  (void)layer;
+  if (e->state != ESTABLISHED && input->syn) {
+    bool is_accepted = e->state == QUEUED;
+    e->state = ESTABLISHED;
+    notify(e, is_accepted ? NEAP_STREAM_ACCEPTED : NEAP_STREAM_CONNECTED, none);
+  } else if (input->bytes) {
+    read_bytes(e);
+  } else if (end_code(e)) {
+    e->state = ENDED;
+    e->stream.end_code = end_code(e);
+    notify(e, NEAP_STREAM_ENDED, none);
+  } else if (e->awaiting_writable && e->written.bytes < BUFFER_BYTES) {
+    e->awaiting_writable = false;
+    notify(e, NEAP_STREAM_WRITABLE, none);
+  }
+}
+
+static void open_end(
+  struct end *e, struct neap_layer *layer, neap_stream_fn *callback, enum end_state state)
+{
+  e->stream = (struct neap_stream){.layer = layer, .callback = callback};
+  e->host = neap_sim_host(e->connection->sim, neap_self(layer)->name);
+  e->state = state;
+  neap_timer_init(layer, &e->callback_timer, on_callback_timer);
+}
+
+/* ---- Segments ---- */
+
+/* Returns the settings of the link that carries the output of `e`. */
+static const struct net_config *config_of(const struct end *e)
+{
+  struct sim *sim = e->connection->sim;
+  const struct link *link = e->other->host ? neap_sim_link(sim, e->host, e->other->host) : NULL;
+  return link && link->config ? link->config : &sim->defaults;
+}
+
+/* Sends the output that has not arrived, after `delay`, unless a segment is already in flight. */
+static void send_segment(struct end *e, uint64_t delay)
+{
+  struct sim *sim = e->connection->sim;
+  uint32_t len = e->written.bytes - e->arrived.bytes;
+  if (e->segment_timer.armed || e->arrived.end_code) return;
+  if (!len && !e->written.end_code && e->written.syn == e->arrived.syn) return;
+  const struct net_config *config = config_of(e);
+  delay += config->latency + neap_random_below(&sim->kernel_random, config->jitter + 1);
+  if (config->capacity) delay += len * NEAP_S(1) / config->capacity;
+  e->sent = e->written;
+  /* A stalled connection must not keep the simulation from settling. */
+  e->segment_timer.background_now = sim->world.background || e->retries;
+  neap_timers_start(
+    &sim->world.timers, &e->segment_timer, sim->world.now + neap_max(delay, LOOPBACK_DELAY));
+}
+
+static void end_output(struct end *e, int code)
+{
+  if (!e->written.end_code) e->written.end_code = code;
+  send_segment(e, 0);
+}
+
+static void discard_output(struct end *e)
+{
+  neap_timer_stop(&e->segment_timer);
+  e->written = e->sent = e->arrived;
+}
+
+/* Ends the connection at `e` without telling the other end. */
+static void abort_end(struct end *e, int code)
+{
+  discard_output(e);
+  e->stream.end_code = code;
+  schedule_callback(e);
+}
+
+static void on_syn(struct connection *c)
+{
+  const struct end *listener = find_listener(c->sim, &c->addr);
+  if (!listener || config_of(&c->client)->firewall == FIREWALL_REJECT_TCP) {
+    end_output(&c->server, NEAP_REFUSED);
+    return;
+  }
+  open_end(&c->server, listener->stream.layer, listener->stream.callback, QUEUED);
+  c->server.written.syn = true;
+  send_segment(&c->server, 0);
+}
+
+static void on_segment_lost(struct end *e)
+{
+  if (e->retries == (e->arrived.syn ? DATA_RETRIES : SYN_RETRIES)) {
+    abort_end(e, NEAP_TIMEOUT);
+    /* The client's own retransmissions, which are not modelled, have gone unanswered too. */
+    if (e->other->state == CONNECTING) abort_end(e->other, NEAP_TIMEOUT);
+    return;
+  }
+  uint64_t rto = (e->arrived.syn ? MIN_RTO : SYN_RTO) << e->retries++;
+  send_segment(e, neap_min(rto, MAX_RTO));
+}
+
+static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct end *e = NEAP_CONTAINER_OF(timer, struct end, segment_timer), *to = e->other;
+  struct connection *c = e->connection;
+  (void)layer;
+  if (!to->host || config_of(e)->firewall == FIREWALL_DROP_TCP ||
+      !neap_sim_kernel_packet_arrives(c->sim, e->host, to->host)) {
+    on_segment_lost(e);
+    return;
+  }
+  bool is_syn = e == &c->client && !e->arrived.syn;
+  e->arrived = e->sent;
+  e->retries = 0;
+  if (is_syn)
+    on_syn(c);
+  else if (to->state == UNUSED || to->stream.end_code)
+    end_output(to, NEAP_RESET);
+  schedule_callback(to);
+  send_segment(e, 0);
+}
+
+/* ---- The world's methods ---- */
+
+static struct connection *connection_new(struct sim *sim, const struct neap_addr *addr)
+{
+  struct connection *c = calloc(1, sizeof *c);
+  NEAP_ASSERT(c);
+  struct neap_timer timer = {.world = &sim->world, .fire = on_segment_timer};
+  c->sim = sim;
+  c->addr = *addr;
+  c->client = (struct end){.connection = c, .other = &c->server, .segment_timer = timer};
+  c->server = (struct end){.connection = c, .other = &c->client, .segment_timer = timer};
+  neap_link_insert_before(&sim->connections, &c->link);
+  return c;
+}
+
+int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
+{
+  struct sim *sim = neap_sim_of(neap_world_of(layer));
+  char text[NEAP_ADDR_TEXT];
+  if (find_listener(sim, local))
+    return neap_error(
+      err, NEAP_ADDRESS, "listen on %s: address in use", neap_addr_text(local, text));
+  struct connection *c = connection_new(sim, local);
+  open_end(&c->client, layer, callback, LISTENING);
+  *stream = &c->client.stream;
+  return 0;
+}
+
+int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
+  struct neap_error *err)
+{
+  struct sim *sim = neap_sim_of(neap_world_of(layer));
+  const struct end *listener = find_listener(sim, to);
+  struct connection *c = connection_new(sim, to);
+  (void)local, (void)err;
+  open_end(&c->client, layer, callback, CONNECTING);
+  c->server.host = listener ? listener->host : neap_sim_host_at(sim, to);
+  c->client.written.syn = true;
+  send_segment(&c->client, 0);
+  *stream = &c->client.stream;
+  return 0;
+}
+
+uint32_t neap_sim_stream_write(struct neap_stream *stream, const uint8_t *bytes, uint32_t len)
+{
+  struct end *e = (struct end *)stream;
+  if (e->state != ESTABLISHED || stream->end_code || e->host->killed) return 0;
+  uint32_t count = (uint32_t)neap_min(len, BUFFER_BYTES - e->written.bytes);
+  e->awaiting_writable |= count < len;
+  if (!count) return 0;
+  NEAP_ARRAY_RESERVE(e->buffer, e->capacity, e->written.bytes + count);
+  memcpy(e->buffer + e->written.bytes, bytes, count);
+  e->written.bytes += count;
+  send_segment(e, 0);
+  return count;
+}
+
+/* Closes the connections to `addr` that the listening layer has not seen yet. */
+static void close_queued(struct sim *sim, const struct neap_addr *addr)
+{
+  for (struct neap_link *l = sim->connections.next, *next; l != &sim->connections; l = next) {
+    struct connection *c = CONNECTION_OF(l);
+    next = l->next;
+    if (c->server.state == QUEUED && neap_addr_equal(&c->addr, addr))
+      neap_sim_stream_close(&c->server.stream);
+  }
+}
+
+void neap_sim_stream_close(struct neap_stream *stream)
+{
+  struct end *e = (struct end *)stream;
+  struct connection *c = e->connection;
+  if (e->state == LISTENING) close_queued(c->sim, &c->addr);
+  e->state = UNUSED;
+  neap_timer_stop(&e->callback_timer);
+  if (e->other->state == UNUSED) {
+    neap_timer_stop(&c->client.segment_timer);
+    neap_timer_stop(&c->server.segment_timer);
+    neap_link_remove(&c->link);
+    free(c->client.buffer);
+    free(c->server.buffer);
+    free(c);
+  } else if (e->host->powered_off) {
+    discard_output(e);
+  } else if (stream->end_code != NEAP_TIMEOUT) {
+    end_output(e, e->host->killed || e->other->arrived.bytes ? NEAP_RESET : NEAP_CLOSED);
+  }
+}
+
+uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *to)
+{
+  struct sim *sim = neap_sim_of(world);
+  const struct host *client = neap_sim_host_find(sim, from), *server = neap_sim_host_find(sim, to);
+  uint32_t count = 0;
+  for (struct neap_link *l = sim->connections.next; l != &sim->connections; l = l->next) {
+    struct connection *c = CONNECTION_OF(l);
+    if (c->client.host != client || c->server.host != server) continue;
+    if (c->client.state != ESTABLISHED || c->client.stream.end_code) continue;
+    abort_end(&c->client, NEAP_RESET);
+    abort_end(&c->server, NEAP_RESET);
+    count++;
+  }
+  neap_sim_hash_event(sim, SIM_STREAM, client, count);
+  return count;
+}

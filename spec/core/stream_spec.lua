@@ -1,0 +1,192 @@
+-- Streams behave alike in the real and the simulated world. The simulator also applies its faults.
+
+local build = require "support.build"
+local neap = require "neap"
+local seeds = require "support.seeds"
+local streams = require "support.streams"
+
+local PORT = 21000 + require("neap.core").pid() % 10000
+
+-- The numbers of the streams after Pair:connect. Stream 1 at bob is the listener.
+local CLIENT, SERVER = "1", "2"
+
+-- The `streams` layers of two members, `ann` and `bob`, and an `address` for bob to listen at.
+local Pair = {}
+Pair.__index = Pair
+
+function Pair:await(layer, id, field, value)
+  for _ = 1, 5000 do
+    if layer:status(id)[field] == value then return end
+    self.step()
+  end
+  assert.equal(value, layer:status(id)[field])
+end
+
+function Pair:connect()
+  assert(self.bob:listen(self.address))
+  assert(self.ann:connect(self.address))
+  self:await(self.ann, CLIENT, "state", "open")
+  self:await(self.bob, SERVER, "state", "open")
+end
+
+local function simulated(f)
+  seeds.each(5, function(seed)
+    local sim = neap.sim { seed = seed, jitter = "1ms" }
+    local pair = { sim = sim, address = "10.0.0.2:7000", step = function() sim:run "100ms" end }
+    for _, name in ipairs { "ann", "bob" } do
+      pair[name] = sim:join("raw", { name = name, stack = streams.stack() }).stack.streams
+    end
+    sim:settle()
+    f(setmetatable(pair, Pair))
+    sim:close()
+  end)
+end
+
+local function real(ip, udp)
+  return function(f)
+    local unavailable
+    neap.run(function()
+      local pair = { address = ip .. ":" .. PORT, step = function() neap.sleep "2ms" end }
+      local options = { stack = streams.stack(), with = { udp = udp } }
+      local ann, _, detail = neap.join("raw", options)
+      if udp and not ann then unavailable = detail return end
+      local bob = assert(neap.join("raw", options))
+      pair.ann, pair.bob = ann.stack.streams, bob.stack.streams
+      pair.step()
+      local ok, problem = pcall(f, setmetatable(pair, Pair))
+      ann:close()
+      bob:close()
+      if not ok then error(problem, 0) end
+    end)
+    if unavailable then pending("no IPv6: " .. unavailable) end
+  end
+end
+
+local ipv4 = real "127.0.0.1"
+local ipv6 = real("[::1]", { bind_addr = "::1", group = "[ff15::7]:7600" })
+
+for _, world in ipairs { { "the simulator", simulated }, { "IPv4 #real", ipv4 },
+  { "IPv6 #real", ipv6 } } do
+  describe("a stream on " .. world[1], function()
+    local function case(name, f) it(name, function() world[2](f) end) end
+
+    case("delivers bytes both ways, and those written just before a close", function(p)
+      p:connect()
+      p.bob:write(SERVER .. " 0a0b")
+      p:await(p.ann, CLIENT, "hex", "0a0b")
+      p.ann:write(CLIENT .. " 010203")
+      p.ann:shut(CLIENT)
+      p:await(p.bob, SERVER, "state", "closed")
+      assert.equal("010203", p.bob:status(SERVER).hex)
+    end)
+
+    case("buffers a bounded amount and reports when it can take more", function(p)
+      local size = p.sim and 3e5 or 2e7
+      p:connect()
+      p.ann:flood(CLIENT .. " " .. size)
+      assert.is_true(p.ann:status(CLIENT).sent < size)
+      p:await(p.bob, SERVER, "received", size)
+      assert.equal(0, p.bob:status(SERVER).mismatches)
+    end)
+
+    case("is refused without a listener", function(p)
+      assert(p.ann:connect(p.address))
+      p:await(p.ann, CLIENT, "state", "refused")
+      assert.equal(0, p.ann:write(CLIENT .. " 00"))
+    end)
+
+    case("can listen on a port only after the previous listener has closed", function(p)
+      p:connect()
+      assert.equal("address", (select(2, p.bob:listen(p.address))))
+      p.bob:shut "1"
+      assert(p.bob:listen(p.address))
+    end)
+  end)
+end
+
+describe("a real stream #real", function()
+  it("reports a reset instead of raising SIGPIPE", function()
+    ipv4(function(p)
+      p:connect()
+      p.bob:shut(SERVER)
+      for _ = 1, 100 do p.ann:write(CLIENT .. " 00") end
+      p:await(p.ann, CLIENT, "state", "reset")
+    end)
+  end)
+
+  it("is not inherited by child processes", function()
+    ipv4(function(p)
+      local function inherited() return (build.run "ls -l /proc/self/fd | grep -c socket") end
+      local before = inherited()
+      p:connect()
+      assert.equal(before, inherited())
+    end)
+  end)
+end)
+
+describe("a simulated stream", function()
+  local function case(name, f)
+    it(name, function() simulated(function(p) p:connect() f(p, p.sim) end) end)
+  end
+
+  case("splits reads, and turns loss into delay", function(p, sim)
+    local since = sim:now()
+    sim:set { loss = 0.3 }
+    for n = 1, 50 do
+      p.ann:flood(CLIENT .. " 100")
+      p:await(p.bob, SERVER, "received", 100 * n)
+    end
+    assert.is_true(sim:now() - since > 6e9)
+    assert.is_true(p.bob:status(SERVER).reads > 50)
+    assert.equal(0, p.bob:status(SERVER).mismatches)
+  end)
+
+  case("stalls during a cut, and times out if the cut lasts", function(p, sim)
+    sim:cut { from = "ann", to = "bob" }
+    p.ann:flood(CLIENT .. " 10")
+    sim:run "1min"
+    assert.equal(0, p.bob:status(SERVER).received)
+    sim:heal()
+    p:await(p.bob, SERVER, "received", 10)
+    sim:cut { from = "ann", to = "bob" }
+    p.ann:flood(CLIENT .. " 10")
+    sim:run "20min"
+    assert.same({ "timeout", "open" }, { p.ann:status(CLIENT).state, p.bob:status(SERVER).state })
+  end)
+
+  case("fills its buffer while the reader is paused", function(p, sim)
+    sim:pause "bob"
+    p.ann:flood(CLIENT .. " 100000")
+    sim:run "1min"
+    assert.equal(65536, p.ann:status(CLIENT).sent)
+    sim:resume "bob"
+    p:await(p.bob, SERVER, "received", 100000)
+  end)
+
+  case("is reset by a kill only once the peer is reachable", function(p, sim)
+    sim:cut { from = "bob", to = "ann" }
+    sim:kill "bob"
+    sim:run "10s"
+    assert.equal("open", p.ann:status(CLIENT).state)
+    sim:heal()
+    p:await(p.ann, CLIENT, "state", "reset")
+  end)
+
+  case("stays open after a silent kill, until it writes to the restarted host", function(p, sim)
+    sim:kill("bob", { silent = true })
+    sim:join("raw", { name = "bob", stack = streams.stack() })
+    sim:run "1min"
+    assert.equal("open", p.ann:status(CLIENT).state)
+    p.ann:write(CLIENT .. " 00")
+    p:await(p.ann, CLIENT, "state", "reset")
+  end)
+
+  case("loses the bytes in flight to sim:reset", function(p, sim)
+    p.ann:flood(CLIENT .. " 10")
+    assert.equal(0, sim:reset { from = "bob", to = "ann" })
+    assert.equal(1, sim:reset { from = "ann", to = "bob" })
+    sim:settle()
+    assert.same({ "reset", "reset" }, { p.ann:status(CLIENT).state, p.bob:status(SERVER).state })
+    assert.equal(0, p.bob:status(SERVER).received)
+  end)
+end)
