@@ -179,6 +179,19 @@ static int sim_pause(lua_State *L)
   return apply_to_member(L, neap_sim_pause);
 }
 
+/* core.sim_interface(world, member, down, filters_multicast, address) -> code
+ * `address` is nil or a physical address, whose port is ignored. */
+static int sim_interface(lua_State *L)
+{
+  struct neap_world *world = neap_bind_check_world(L);
+  const char *name = luaL_checkstring(L, 2), *address = luaL_optstring(L, 5, NULL);
+  struct neap_sim_interface interface = {
+    .down = lua_toboolean(L, 3), .filters_multicast = lua_toboolean(L, 4)};
+  bool valid = !address || neap_addr_parse(address, &interface.addr);
+  lua_pushinteger(L, valid ? neap_sim_set_interface(world, name, &interface) : NEAP_ADDRESS);
+  return 1;
+}
+
 /* core.sim_resume(world, member) -> code: resumes a paused member. */
 static int sim_resume(lua_State *L)
 {
@@ -397,6 +410,7 @@ const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_heal", sim_heal},
   {"sim_inject", sim_inject},
   {"sim_pause", sim_pause},
+  {"sim_interface", sim_interface},
   {"sim_resume", sim_resume},
   {"sim_kill", sim_kill},
   {"sim_member_state", sim_member_state},

@@ -26,6 +26,8 @@ const char *neap_lost_text(unsigned lost)
     return "larger than a datagram";
   case NEAP_LOST_BLACK_HOLE:
     return "too large for the path";
+  case NEAP_LOST_INTERFACE:
+    return "dropped at the interface";
   case NEAP_LOST_COUNT:
     break;
   }

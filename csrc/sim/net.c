@@ -15,6 +15,7 @@
 #include "debug/capture.h"
 #include "schema/protocols.h"
 
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -27,6 +28,8 @@ enum { MIN_REORDER_SPREAD = 1000000 };
 /* Linux sends each host a burst of ICMP errors, and then one per interval; see icmp(7). */
 enum { ICMP_BURST = 6 };
 #define ICMP_INTERVAL NEAP_S(1)
+
+static const char LINK_DOWN[] = "interface: link is down";
 
 /* ---- Hosts and links ---- */
 
@@ -147,6 +150,9 @@ static bool is_wildcard_or_loopback(const struct neap_addr *bind)
 static struct neap_addr bind_address(const struct host *host, const struct neap_port_spec *spec)
 {
   if (!is_wildcard_or_loopback(&spec->bind)) return spec->bind;
+  struct neap_addr assigned = host->interface.addr;
+  assigned.port = spec->bind.port;
+  if (assigned.size) return assigned;
   uint32_t number = host->index + 1;
   bool is_ipv6 = spec->bind.size == 16 || spec->group.size == 16;
   struct neap_addr addr = {.kind = NEAP_ADDR_IP, .size = is_ipv6 ? 16 : 4, .port = spec->bind.port};
@@ -156,6 +162,14 @@ static struct neap_addr bind_address(const struct host *host, const struct neap_
   return addr;
 }
 
+static void bind_endpoint(struct port *p, struct endpoint *endpoint)
+{
+  p->endpoint = endpoint;
+  endpoint->host = p->host;
+  endpoint->port = p;
+  endpoint->removed = false;
+}
+
 int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
   struct neap_error *err)
@@ -163,6 +177,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   struct sim *sim = neap_sim_of(world);
   struct host *host = neap_sim_host(sim, layer->stack->self->name);
   struct neap_addr addr = bind_address(host, spec);
+  if (host->interface.down) return neap_error(err, NEAP_SYSTEM, "%s", LINK_DOWN);
   if (!addr.port) {
     do addr.port = ++host->next_port; /* Port numbers are reused only after wraparound. */
     while (!addr.port || (endpoint_find(sim, &addr) && endpoint_find(sim, &addr)->port));
@@ -182,9 +197,8 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   for (uint32_t i = 0; i < layer->stack->count; i++)
     if (layer->stack->layers[i]->class->headers)
       neap_sim_register_headers(world, layer->stack->layers[i]->class->headers);
-  p->host = endpoint->host = host;
-  p->endpoint = endpoint;
-  endpoint->port = p;
+  p->host = host;
+  bind_endpoint(p, endpoint);
   neap_link_insert_before(&host->ports, &p->link);
   p->buffer = spec->receive_buffer ? spec->receive_buffer : sim->defaults.buffer;
   if (!neap_addr_none(&spec->group)) {
@@ -216,6 +230,43 @@ void neap_sim_port_close(struct neap_port *port)
   p->endpoint->port = NULL;
   neap_link_remove(&p->link);
   free(p);
+}
+
+/* Returns the address that `p` should have in the current state of its host's interface. */
+static struct neap_addr current_address(const struct port *p)
+{
+  struct neap_addr addr = bind_address(p->host, &p->port.spec);
+  addr.port = p->port.local.port;
+  return addr;
+}
+
+int neap_sim_set_interface(
+  struct neap_world *world, const char *name, const struct neap_sim_interface *interface)
+{
+  struct sim *sim = neap_sim_of(world);
+  struct host *host = neap_sim_host(sim, name);
+  struct neap_sim_interface previous = host->interface;
+  host->interface = *interface;
+  for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next) {
+    const struct port *p = NEAP_CONTAINER_OF(link, struct port, link);
+    struct neap_addr addr = current_address(p);
+    const struct endpoint *endpoint = endpoint_find(sim, &addr);
+    if (addr.size != p->port.local.size || (endpoint && endpoint->port && endpoint->port != p)) {
+      host->interface = previous;
+      return NEAP_ADDRESS;
+    }
+  }
+  for (struct neap_link *link = host->ports.next; link != &host->ports; link = link->next) {
+    struct port *p = NEAP_CONTAINER_OF(link, struct port, link);
+    host->addr = p->port.local = current_address(p);
+    p->endpoint->port = NULL;
+    p->endpoint->removed = true;
+    bind_endpoint(p, endpoint_get(sim, &p->port.local));
+    strcpy(p->port.outage.text, interface->down ? LINK_DOWN : "");
+    if (p->port.changed) p->port.changed(p->port.layer);
+  }
+  neap_sim_hash_event(sim, SIM_SET, host, interface->down + 2u * interface->filters_multicast);
+  return 0;
 }
 
 /* ---- Packet transmission ---- */
@@ -271,6 +322,11 @@ static bool draw_loss(struct link *link, const struct net_config *spec, uint32_t
 static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
 {
   uint64_t at = sim->world.now + LOOPBACK_DELAY, copy_at = 0;
+  const struct neap_sim_interface *interface = &to->host->interface;
+  if (to->removed || interface->down || (packet.multicast && interface->filters_multicast)) {
+    drop_packet(sim, &packet, to->host, NEAP_LOST_INTERFACE);
+    return;
+  }
   if (to->host != packet.from) {
     struct link *link = neap_sim_link(sim, packet.from, to->host);
     const struct net_config *spec = link->config ? link->config : &sim->defaults;
@@ -319,6 +375,11 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   struct sim *sim = neap_sim_of(port->world);
   struct port *p = NEAP_CONTAINER_OF(port, struct port, port);
   if (sim->closing || p->dead) return;
+  if (p->host->interface.down) {
+    port->counts.send_errors++;
+    neap_port_send_failed(port, to, ENETUNREACH);
+    return;
+  }
   struct packet packet = {.from = p->host,
     .id = ++sim->last_packet_id,
     .src = &port->local,
@@ -338,6 +399,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   }
   if (len > DATAGRAM_MAX) {
     port->counts.send_errors++;
+    neap_port_send_failed(port, to, EMSGSIZE);
     drop_packet(sim, &packet, NULL, NEAP_LOST_SIZE);
     return;
   }
@@ -406,6 +468,7 @@ bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct h
 {
   if (from->powered_off || to->powered_off) return false;
   if (from == to) return true;
+  if (from->interface.down || to->interface.down) return false;
   const struct link *link = neap_sim_link(sim, from, to);
   const struct net_config *spec = link->config ? link->config : &sim->defaults;
   return !link->cut && !neap_random_bool(&sim->kernel_random, spec->loss);
@@ -419,6 +482,7 @@ struct endpoint *neap_sim_route_refusal(
   const struct net_config *spec = link->config ? link->config : &sim->defaults;
   uint64_t refilled_at = neap_max(link->icmp_refilled_at, sim->world.now) + ICMP_INTERVAL;
   if (datagram->multicast || datagram->to->addr.port == INJECT_PORT) return NULL;
+  if (datagram->to->removed) return NULL;
   if (refilled_at > sim->world.now + ICMP_BURST * ICMP_INTERVAL) return NULL;
   link->icmp_refilled_at = refilled_at;
   if (spec->firewall == FIREWALL_DROP_ICMP) return NULL;

@@ -63,6 +63,7 @@ struct link {
 struct host {
   char name[NEAP_NAME_MAX];
   uint32_t index;
+  struct neap_sim_interface interface;
   uint16_t next_port;
   bool paused;
   bool killed;             /* The member was crashed with neap_sim_kill() and has not restarted. */
@@ -77,6 +78,7 @@ struct host {
 struct endpoint {
   struct endpoint *next; /* Next endpoint in the hash bucket. */
   struct neap_addr addr;
+  bool removed;      /* The host has moved to another address. */
   struct host *host; /* The host that last bound this address. */
   struct port *port; /* NULL if no port is bound to this address. */
 };

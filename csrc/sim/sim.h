@@ -105,6 +105,19 @@ int neap_sim_pause(struct neap_world *world, const char *name);
 /* Resumes a paused member. Its overdue timers and buffered packets become due immediately. Returns
  * 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
 int neap_sim_resume(struct neap_world *world, const char *name);
+
+/* The state of a host's network interface. A zeroed struct is a working interface. */
+struct neap_sim_interface {
+  bool down;
+  bool filters_multicast; /* Incoming multicasts are dropped, including the host's own. */
+  struct neap_addr addr;  /* The IP address, or the null address for the host's default. */
+};
+
+/* Sets the interface state of a host, which need not have a member yet. Ports that did not request
+ * a specific address follow the interface. Returns 0, or NEAP_ADDRESS and changes nothing if one of
+ * them would get an address that is in use or has another IP version. */
+int neap_sim_set_interface(
+  struct neap_world *world, const char *name, const struct neap_sim_interface *interface);
 /* Crashes a member, like SIGKILL. Packets that it has already sent stay in flight. The host
  * resets the member's streams and refuses further packets, unless `silent` is set, which models a
  * power loss. Returns 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
@@ -183,6 +196,7 @@ enum neap_lost {
   NEAP_LOST_NO_PORT,    /* No port was open at the destination address. */
   NEAP_LOST_SIZE,       /* The packet exceeded the maximum UDP payload. */
   NEAP_LOST_BLACK_HOLE, /* The packet exceeded the link's `black_hole` setting. */
+  NEAP_LOST_INTERFACE,  /* The receiver's interface was down, had moved or filters multicasts. */
   NEAP_LOST_COUNT
 };
 

@@ -244,6 +244,27 @@ function Sim:pause(member) return apply_to_member(self, core.sim_pause, member, 
 ---@return string? detail
 function Sim:resume(member) return apply_to_member(self, core.sim_resume, member, "resume") end
 
+--- Sets the state of a host's network interface. Options that are omitted return to their defaults.
+--- Raises an error if the address is invalid, is in use, or has another IP version.
+---@api sim:interface
+---@param member string|neap.Channel need not have joined yet
+---@param options? table `up = false` takes the interface down. `address` gives it another IP
+---  address. `multicast = false` drops incoming multicasts, as a host firewall would.
+---@return true ok
+function Sim:interface(member, options)
+  local schema = { up = "boolean", address = "string", multicast = "boolean" }
+  options = Options.check("interface", options, schema)
+  local name, ip = member_name(member, "interface"), options.address
+  local code = core.sim_interface(self.handle, name, options.up == false,
+    options.multicast == false, ip and (ip:find ":" and "[%s]:0" or "%s:0"):format(ip))
+  if code < 0 then
+    errors.raise("interface: %s needs an unused IP address of its current version, got %s", name,
+      ip or "its default")
+  end
+  add_host(self, name)
+  return true
+end
+
 --- Crashes a member: its channel closes at once, without notifying the group.
 --- As after kill -9, its host resets the member's connections and refuses packets for it.
 ---@api sim:kill
@@ -654,9 +675,9 @@ require("neap.debug.breakpoint").add(Sim)
 
 --- The methods that affect the outcome of a simulation. Calls to them are recorded for replay and
 --- shown in HTML reports.
-Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "drop", "delay", "duplicate",
-  "clear", "partition", "cut", "heal", "inject", "step_paused", "held_drop", "held_duplicate",
-  "held_delay", "held_edit", "reset" }
+Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interface",
+  "drop", "delay", "duplicate", "clear", "partition", "cut", "heal", "inject", "step_paused",
+  "held_drop", "held_duplicate", "held_delay", "held_edit", "reset" }
 
 for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = Sim[name]

@@ -58,7 +58,7 @@ function channel_actions.op(channel, layer, name, ...)
 end
 
 -- Schedule actions that inject a fault by calling a method of the simulation.
-local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view" }
+local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view", "interface" }
 local NETWORK_FAULTS = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
   "inject", "reset" }
 
