@@ -31,8 +31,8 @@ struct neap_view {
   /* The parts are disjoint, cover the view and are the same at all members. The part whose state
    * should prevail comes first. */
   struct neap_view_part *parts;
-  /* The members from which the local member was separated, in view order: they were not in its
-   * previous view, or it was not in theirs. Their multicasts from before the merge are skipped. */
+  /* The members from which the local member was separated, in view order: those of the other
+   * parts. Their multicasts from before the merge are skipped. */
   struct neap_peer **reunited;
   uint32_t part_count, reunited_count;
 };

@@ -93,8 +93,6 @@ struct ping {
      * must first report the local physical address, which goes into each request. */
     bool requested;
     bool running;
-    /* Run discovery for its full timeout, even after a coordinator has responded. */
-    bool wait_for_all;
     bool found_coordinator;
     struct neap_timer timer;
   } round;
@@ -342,19 +340,18 @@ static void on_find_members(struct ping *p, const struct neap_find_members_event
 {
   p->round.timeout = event->timeout;
   p->round.requested = true;
-  p->round.wait_for_all = event->wait_for_all;
   query_physical_addr(p);
 }
 
 /* Shortens the discovery round after a coordinator has responded, so that it ends within `linger`.
- * The round keeps its full timeout if break_on_coord is false or round.wait_for_all is true. */
+ * The round keeps its full timeout if break_on_coord is false. */
 static void on_coordinator_found(struct ping *p)
 {
   uint64_t now = neap_now(&p->layer), linger = LINGER_FACTOR * (now - p->round.started_at);
   if (linger < MIN_LINGER) linger = MIN_LINGER;
   if (linger > p->linger) linger = p->linger;
   p->round.found_coordinator = true;
-  if (p->round.wait_for_all || !p->break_on_coord || p->round.deadline <= now + linger) return;
+  if (!p->break_on_coord || p->round.deadline <= now + linger) return;
   p->ended_early++;
   p->round.deadline = now + linger;
   start_round_timer(p, linger);

@@ -58,7 +58,7 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF(
     "rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack condition and request number"),
   NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
-    "stream epochs, view acks and exclusion notices"),
+    "stream epochs, view acks, exclusion notices and merge data"),
   NEAP_HEADER_DEF("ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "responder's view size"),
   NEAP_HEADER_DEF(
     "state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr, "chunked state transfer"),
@@ -92,8 +92,8 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class)
 static const char *const nak[] = {"msg", "xmit_req", "xmit_rsp", "highest", "ack", NULL};
 static const char *const nak_ext[] = {"mode", "purged", "window", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
-static const char *const uni_ext[] = {
-  "mode", "stable", "empty", "none", "sync", "sync_ok", "sync_ack", "epoch", "probe", "report", NULL};
+static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
+  "sync_ack", "epoch", "probe", "report", NULL};
 static const char *const tp_ext[] = {"query", "report", "padding", "segment", NULL};
 static const char *const ping[] = {"request", "response", NULL};
 static const char *const rsvp[] = {"request", "beacon", "response", NULL};
@@ -104,7 +104,8 @@ static const char *const verify[] = {"are_you_dead", "not_dead", NULL};
 static const char *const gms[] = {"join_req", "join_rsp", "leave_req", "leave_rsp", "view",
   "merge_req", "merge_rsp", "install_merge", "cancel_merge", "view_ack", "join_state", "",
   "get_digest", "digest_rsp", "install_digest", "get_view", NULL};
-static const char *const gms_ext[] = {"epochs", "installed", "excluded", NULL};
+static const char *const gms_ext[] = {
+  "epochs", "installed", "excluded", "merge", "lineage", "lineage_req", NULL};
 static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const merge_ext[] = {"ack", "links", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};

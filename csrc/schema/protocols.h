@@ -154,18 +154,35 @@ enum neap_gms_type {
   NEAP_GMS_GET_VIEW = 16,
 };
 
+/* Flags in the `bits` field of the GMS header. */
+enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
+
 /* Neap's extension of the GMS header. Type EPOCHS accompanies a join response and gives each
  * sender's retransmission mode. INSTALLED accompanies a view ack. EXCLUDED is sent on its own, to a
- * member that was removed from the view. */
+ * member that was removed from the view. MERGE accompanies a merge response or merge view. LINEAGE
+ * accompanies a full view, or on its own confirms a merge view; LINEAGE_REQ also wants a reply. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type, "1 epochs, 2 installed, 3 excluded")                                             \
-  WHEN(bytes, epochs, type, NEAP_IN(1), "u32 epoch and u8 mode for each digest entry")             \
+  FIELD(u8, type, "1 epochs, 2 installed, 3 excluded, 4 merge, 5 lineage, 6 lineage request")      \
+  WHEN(bytes, epochs, type, NEAP_IN(1) | NEAP_IN(4), "u32 epoch and u8 mode per digest entry")     \
   WHEN(bytes, names, type, NEAP_IN(1), "u8 length (0 if omitted) and name of each member")         \
   WHEN(clong, number, type, NEAP_IN(2) | NEAP_IN(3), "number of the installed or excluding view")  \
-  WHEN(addr, creator, type, NEAP_IN(3), "creator of the excluding view")
+  WHEN(addr, creator, type, NEAP_IN(3), "creator of the excluding view")                           \
+  WHEN(addrs, members, type, NEAP_IN(3), "members of the excluding view")                          \
+  WHEN(clong, lineage, type, NEAP_IN(1) | NEAP_IN(4) | NEAP_IN(5) | NEAP_IN(6),                    \
+    "identifies the last merge view in the ancestry of the sender's view")                         \
+  WHEN(clong, founder, type, NEAP_IN(1) | NEAP_IN(4), "identifies the founder of the group")       \
+  WHEN(clong, age, type, NEAP_IN(1) | NEAP_IN(4), "nanoseconds since the group was founded")       \
+  WHEN(clong, priority, type, NEAP_IN(4), "merge.priority of the sender")
 NEAP_HEADER(neap_gms_ext_hdr, NEAP_GMS_EXT_HDR)
 
-enum { NEAP_GMS_EPOCHS = 1, NEAP_GMS_INSTALLED = 2, NEAP_GMS_EXCLUDED = 3 };
+enum {
+  NEAP_GMS_EPOCHS = 1,
+  NEAP_GMS_INSTALLED = 2,
+  NEAP_GMS_EXCLUDED = 3,
+  NEAP_GMS_MERGE = 4,
+  NEAP_GMS_LINEAGE = 5,
+  NEAP_GMS_LINEAGE_REQ = 6,
+};
 
 /* Stability protocol. The payload is a digest. */
 #define NEAP_STABLE_HDR(FIELD, WHEN)                                                               \
@@ -276,8 +293,9 @@ enum neap_uni_type {
 /* Neap's extension of the UNICAST header. It switches a connection between ack-based and NAK-based
  * retransmission, carries acks in NAK mode, and resynchronizes the two ends of a connection. */
 #define NEAP_UNI_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type, "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch, " \
- "9 probe, 10 report")     \
+  FIELD(u8, type,                                                                                  \
+    "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch, "                  \
+    "9 probe, 10 report")                                                                          \
   FIELD(i16, conn, "connection id")                                                                \
   FIELD(i16, base, "connection id with which the send window was opened")                          \
   FIELD(u32, epoch, "mode epoch, incremented by every mode change")                                \

@@ -22,6 +22,7 @@ membership.stack = neap.stack(function(s)
     s.nakack {},
     s.verify_suspect {},
     s.fd_all { timeout = "4s", interval = "1s" },
+    s.merge {},
     s.ping {},
     s.udp {},
   }
@@ -58,7 +59,7 @@ membership.each_seed = seeds.each
 
 local function on_view(group, name, view)
   local list, number = table.concat(view.addresses, " "), tonumber(view.id:match "|(%d+)$")
-  local id = view.addresses[1] .. "|" .. number
+  local id = view.creator .. "|" .. number
   local address = group.channels[name] and group.channels[name].address or "?"
   local before = group.last[address]
   local at = ("%s at %d ms"):format(name, group.sim:now() / 1e6)

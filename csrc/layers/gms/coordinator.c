@@ -11,12 +11,13 @@
  * Holds. A joiner needs every multicast above its join digest, but a sender that has not installed
  * the new view does not know that and could purge them. The coordinator prevents this by holding
  * its own acks and stability votes at the digest until every member has acked that view or a later
- * one. If this takes longer than hold_timeout, the joiners are excluded and must rejoin.
+ * one. If this takes longer than hold_timeout, the joiners are excluded.
  *
  * Member order. By default the remaining members keep their order and joiners are appended, so the
  * oldest member is the coordinator. A membership policy receives that order in an order_view event
  * and can change it. The default applies if the policy fails or exceeds policy_timeout. If the
- * membership changes in the meantime, the policy is consulted again while time remains. */
+ * membership changes in the meantime, the policy is consulted again while time remains. A merge
+ * does not wait for the policy; the new coordinator consults it afterwards. */
 
 #include <stdio.h>
 
@@ -143,6 +144,15 @@ void gms_check_acks(struct gms *g)
   gms_schedule_view_change(g);
 }
 
+void gms_await_acks(struct gms *g)
+{
+  g->awaiting_acks = true;
+  g->view_sent_at = neap_now(&g->layer);
+  neap_timer_start(&g->layer, &g->ack_timer, g->ack_timeout);
+  /* If no ack is outstanding, as when this member is alone, this completes the view change. */
+  gms_check_acks(g);
+}
+
 /* Asks the rsvp layer to confirm that all members have received this member's multicasts, including
  * the new view. The result arrives in gms_on_synced(). */
 static void start_sync(struct gms *g)
@@ -245,7 +255,7 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
   } else if (m->from->generation && !p->joining && gms_notify_former_member(g, m->from)) {
     /* The joiner is a former member. It has just been told to rejoin under a new address. */
     return;
-  } else if (gms_view(g)->count + g->pending_joins >= g->max_members) {
+  } else if (!p->joining && gms_view(g)->count + g->pending_joins >= g->max_members) {
     gms_log_decision(g, m->from, "refused", "the group is full");
     reject_join(g, m->from, "the group is full");
     return;
@@ -417,9 +427,7 @@ static struct neap_digest *digest_for_view(
   return ordered;
 }
 
-/* Writes two values for each sender in `digest`: how often it has switched retransmission mode (its
- * epoch), and its current mode (ack or nak). The JGroups digest format has no place for them. */
-static void write_epochs(struct neap_writer *w, const struct neap_digest *digest)
+void gms_write_epochs(struct neap_writer *w, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
     neap_write_u32(w, digest->entries[i].epoch);
@@ -450,7 +458,7 @@ static void send_join_rsp(
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_join_accepted(&w, gms_view(g), digest);
   uint32_t len = (uint32_t)(w.at - bytes);
-  if (to->generation) write_epochs(&w, digest);
+  if (to->generation) gms_write_epochs(&w, digest);
   uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
   if (to->generation) write_names(&w, digest);
   NEAP_ASSERT(!w.full);
@@ -465,6 +473,9 @@ static void send_join_rsp(
       .type = NEAP_GMS_EPOCHS,
       .epochs = {m->body + len, epochs_len},
       .names = {m->body + len + epochs_len, names_len},
+      .lineage = g->lineage,
+      .founder = g->founding.id,
+      .age = gms_group_age(g),
     };
   gms_send(g, m);
 }
@@ -493,6 +504,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   struct neap_msg *m = gms_msg_new(g, NULL, NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_VIEW, NULL);
   m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  if (!previous) gms_put_lineage(g, m);
   g->views_sent++;
   gms_send(g, m);
 }
@@ -556,6 +568,7 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   uint32_t count = next_members(g, digest != NULL, members);
   struct neap_view *previous = gms_view(g);
   struct gms_hold *hold = digest ? find_hold(g, g->last_hold_id) : NULL;
+  g->policy.is_due = false;
   bool unchanged = count == previous->count && !g->must_renumber;
   for (uint32_t i = 0; unchanged && i < count; i++) unchanged = members[i] == previous->members[i];
   /* The next view would equal the current one, for example because a suspicion was withdrawn in the
@@ -569,11 +582,12 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   bool created_previous = neap_addr_equal(&previous->creator, &gms_self(g)->addr);
   bool delta = g->use_delta_views && g->can_send_delta && created_previous;
   if (previous->members[0] != gms_self(g)) log_takeover(g, previous->members[0]);
-  gms_notify_departing(g, number);
+  struct neap_view *view =
+    neap_view_new(g->layer.stack, &gms_self(g)->addr, number, members, count, previous);
+  gms_notify_departing(g, view);
   g->must_renumber = false;
   neap_view_ref(previous);
-  gms_install_view(
-    g, neap_view_new(g->layer.stack, &gms_self(g)->addr, number, members, count, previous), NULL);
+  gms_install_view(g, view, NULL);
   multicast_view(g, delta && gms_is_delta(previous, gms_view(g)) ? previous : NULL);
   neap_view_unref(previous);
   g->can_send_delta = true;
@@ -586,13 +600,23 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
     hold->deadline = neap_now(&g->layer) + g->hold_timeout;
     hold->digest = neap_digest_ref(digest);
   }
-  g->awaiting_acks = true;
   g->sync_id = 0;
-  g->view_sent_at = neap_now(&g->layer);
-  neap_timer_start(&g->layer, &g->ack_timer, g->ack_timeout);
   if (g->view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);
-  /* If this member is alone, no ack will arrive, and this call completes the view change. */
-  gms_check_acks(g);
+  gms_await_acks(g);
+}
+
+void gms_take_over_merged(struct gms *g)
+{
+  /* Every member has either installed a view with the earlier joiners, or is reunited with them. */
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
+    if (g->holds[i].digest) release_hold(g, &g->holds[i]);
+  update_hold_timer(g);
+  /* Drop the queued joiners that no longer fit. They are refused when they ask again. */
+  while (g->pending_joins && gms_view(g)->count + g->pending_joins > g->max_members)
+    remove_joiner(g, NEAP_CONTAINER_OF(g->joiners.prev, struct gms_peer, join_link));
+  for (uint32_t i = 0; i < gms_view(g)->count; i++)
+    remove_joiner(g, gms_peer_state(g, gms_view(g)->members[i]));
+  g->policy.is_due = g->policy.enabled && g->is_coordinator;
 }
 
 static bool any_departing(struct gms *g)
@@ -612,8 +636,10 @@ void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
   /* Wait until the application's membership policy callback has ordered the proposed view. */
   if (g->policy.proposal && !g->policy.decided) return;
   resend_join_rsps(g);
+  /* A new view cancels a merge in progress, so only departures justify one. */
+  if (g->merge.role && !any_departing(g)) return;
   struct gms_hold *hold = neap_list_empty(&g->joiners) ? NULL : find_hold(g, 0);
-  if (!hold && !any_departing(g) && !g->must_renumber) return;
+  if (!hold && !any_departing(g) && !g->must_renumber && !g->policy.is_due) return;
   if (consult_policy(g, hold != NULL)) return;
   if (!hold) {
     /* Create the view without admitting anyone. Either no joiner is waiting, or multicasts are

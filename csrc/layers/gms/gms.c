@@ -23,15 +23,15 @@
  *
  *   - Multicasts above a join digest are retained until all members have acked the view.
  *   - A coordinator whose view conflicts with a member's is sent that member's view.
- *   - An excluded member that is still alive is notified, and rejoins under a new address.
- *   - There is no merge protocol. A member that is alone rejoins a group that it discovers, but
- *     separate groups of two or more members remain separate.
+ *   - An excluded member that is still alive is notified, and removes the others from its view.
+ *   - A merge view has disjoint, ranked parts, and its installation is confirmed (see merge.c).
  *
  * Invariants:
  *
  *   - The installed view includes this member, and its number only increases.
  *   - The last view passed up is the installed view, unless that is waiting for member names.
- *   - A timer is running whenever a join, leave, view change or hold waits for another member. */
+ *   - A timer is running whenever a join, leave, view change, merge or hold waits for another
+ *     member. */
 
 #include <stdio.h>
 
@@ -41,7 +41,7 @@
 static const struct neap_header gms_headers[] = {
   NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "join, leave and view messages"),
   NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
-    "Neap additions: stream epochs and names for joiners, numbered view acks, exclusion notices"),
+    "Neap additions: data for joins and merges, numbered view acks, exclusion notices"),
   {0},
 };
 
@@ -81,7 +81,7 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Maximum time that the coordinator keeps multicasts available for retransmission to a "
            "joiner while it waits for all members to ack the new view. On timeout, the joiner is "
-           "excluded and rejoins. Set this higher than the failure detection time, or one "
+           "excluded. Set this higher than the failure detection time, or one "
            "crashed member can make a join fail."},
   {NEAP_PARAM, "policy_timeout", AT(policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
@@ -92,13 +92,15 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Maximum time that a new view is withheld from the application while the names and "
            "physical addresses of its new members are looked up. 0 delivers the view "
            "immediately."},
-  {NEAP_PARAM, "max_rediscovery_interval", AT(max_rediscovery_interval), "ns", NEAP_S(10),
-    NEAP_MS(10), NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "Maximum interval at which a member that is alone in its view repeats discovery. The "
-           "interval starts at `join_timeout` and doubles."},
+  {NEAP_PARAM, "merge_timeout", AT(merge_timeout), "ns", NEAP_S(5), NEAP_MS(10), NEAP_S(600),
+    .live = NEAP_NOW,
+    .doc = "Time that the leader of a merge waits for the members' responses. Members that have "
+           "not answered are left out. The others wait twice as long for the merge view, and "
+           "admit no joiners meanwhile. A change also applies to a merge in progress."},
   {NEAP_PARAM, "max_members", AT(max_members), "members", NEAP_MEMBERS_MAX, 1, NEAP_MEMBERS_MAX,
     .live = NEAP_NOW,
-    .doc = "Maximum group size. The coordinator rejects join requests beyond it."},
+    .doc = "Maximum group size. The coordinator rejects join requests beyond it, and the "
+           "leader of a merge leaves out subgroups that do not fit."},
   {NEAP_PARAM, "use_delta_views", AT(use_delta_views), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
     .doc = "Send only membership changes instead of full views. A coordinator's first view and "
            "views that reorder members are always sent in full."},
@@ -153,8 +155,15 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Number of join requests received as coordinator."},
   {NEAP_COUNTER, "join_retries", AT(join_retries), "attempts",
     .doc = "Number of join attempts made after the first."},
-  {NEAP_COUNTER, "rediscoveries", AT(rediscoveries), "rounds",
-    .doc = "Number of discovery rounds started because this member was alone in its view."},
+  {NEAP_COUNTER, "merge_attempts", AT(merge_attempts), "merges",
+    .doc = "Number of merges in which this member has taken part, including unfinished ones."},
+  {NEAP_COUNTER, "merges", AT(merges), "views", .doc = "Number of merge views installed."},
+  {NEAP_COUNTER, "merges_cancelled", AT(merges_cancelled), "merges",
+    .doc = "Number of merges that ended without a merge view. The `decisions` operation lists "
+           "the reasons."},
+  {NEAP_COUNTER, "views_refused", AT(views_refused), "views",
+    .doc = "Number of received views that were not installed because they stem from a merge that "
+           "this member was not, or no longer, part of, or would bring back a removed member."},
   {NEAP_COUNTER, "views_sent", AT(views_sent), "messages",
     .doc = "Number of views multicast by this member."},
   {NEAP_COUNTER, "delta_views_sent", AT(delta_views_sent), "messages",
@@ -196,7 +205,7 @@ static const struct neap_attr gms_attrs[] = {
            "transfer, and therefore ignored."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
     .doc = "Number of membership messages dropped because they were invalid or of an unsupported "
-           "type, such as merge requests."},
+           "type."},
   {NEAP_END},
 };
 
@@ -247,10 +256,10 @@ void gms_send(struct gms *g, struct neap_msg *m)
 
 void gms_stop(struct gms *g)
 {
-  struct neap_timer *timers[] = {&g->join.timer, &g->rediscovery.timer, &g->change_timer,
-    &g->ack_timer, &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer};
+  struct neap_timer *timers[] = {&g->join.timer, &g->merged.timer, &g->change_timer, &g->ack_timer,
+    &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
-  g->rediscovery.running = g->awaiting_digest = g->awaiting_acks = false;
+  g->awaiting_digest = g->awaiting_acks = false;
   g->sync_id = 0;
   gms_cancel_proposal(g);
 }
@@ -267,6 +276,14 @@ void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action,
   neap_event_up(&g->layer, &event);
 }
 
+void gms_on_departure(struct gms *g)
+{
+  gms_check_acks(g);
+  gms_schedule_view_change(g);
+  gms_update_view_poll(g);
+  gms_continue_leave(g);
+}
+
 /* ---- Suspicion ---- */
 
 /* Marks `peer` as suspected, so that the next view excludes it. The coordinator stops waiting for
@@ -277,10 +294,7 @@ static void suspect(struct gms *g, struct neap_peer *peer, const char *reason)
   struct gms_peer *p = gms_peer_state(g, peer);
   if (!p->suspected) gms_log_decision(g, peer, "suspected", reason);
   p->suspected = true;
-  gms_check_acks(g);
-  gms_schedule_view_change(g);
-  gms_update_view_poll(g);
-  gms_continue_leave(g);
+  gms_on_departure(g);
 }
 
 static void unsuspect(struct gms *g, struct neap_peer *peer, const char *reason)
@@ -291,7 +305,7 @@ static void unsuspect(struct gms *g, struct neap_peer *peer, const char *reason)
     if (p->suspected) gms_log_decision(g, peer, "unsuspected", reason);
     p->suspected = false;
     gms_update_view_poll(g);
-  } else if (g->state == GMS_MEMBER && g->is_coordinator) {
+  } else if (g->state == GMS_MEMBER) {
     /* The peer is not in the view but is still sending. It may not know that it was excluded, so
      * tell it again. */
     gms_notify_former_member(g, peer);
@@ -395,6 +409,26 @@ static uint64_t time_until(const struct gms *g, const struct neap_timer *timer)
   return timer->armed && timer->at > now ? timer->at - now : 0;
 }
 
+static void add_merge_status(const struct gms *g, struct neap_result *result)
+{
+  if (g->merge.failure[0]) neap_result_string(result, "merge_failure", g->merge.failure);
+  if (g->merge.role) {
+    neap_result_list(result, "merge_awaits");
+    if (g->merge.responded) neap_result_peer(result, NULL, g->merge.requester);
+    for (uint32_t i = 0; i < g->merge.count && !g->merge.responded; i++)
+      if (gms_merge_awaits(g, &g->merge.candidates[i]))
+        neap_result_peer(result, NULL, g->merge.candidates[i].peer);
+    neap_result_end(result);
+  }
+  if (g->merged.timer.armed) {
+    neap_result_list(result, "merge_unconfirmed");
+    for (uint32_t i = 0; i < gms_view(g)->count; i++)
+      if (gms_is_unconfirmed(g, gms_view(g)->members[i]))
+        neap_result_peer(result, NULL, gms_view(g)->members[i]);
+    neap_result_end(result);
+  }
+}
+
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   static const char *const states[] = {
@@ -422,9 +456,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   neap_result_bool(result, "awaiting_names", g->deferred.view);
   neap_result_bool(result, "awaiting_digest", g->awaiting_digest);
   neap_result_bool(result, "awaiting_view_acks", g->awaiting_acks);
-  neap_result_bool(result, "discovering", g->rediscovery.running);
-  if (g->rediscovery.timer.armed)
-    neap_result_duration(result, "retry_in", time_until(g, &g->rediscovery.timer));
+  add_merge_status(g, result);
   return 0;
 }
 
@@ -439,7 +471,7 @@ static const struct neap_op gms_ops[] = {
     op_decisions},
   {"status",
     "Returns the membership state (idle, discovering, backoff, joining, member, leaving or left), "
-    "with the progress of the current join or view change.",
+    "with the progress of the current join, view change or merge.",
     op_status},
   {"history",
     "Lists recent views, oldest first: view (its id), size and names (of the first members).",
@@ -458,7 +490,8 @@ static int gms_open(struct neap_layer *layer, struct neap_error *err)
   g->view_text = g->view_buffer;
   g->coordinator_text = g->coordinator_buffer;
   neap_timer_init(layer, &g->join.timer, gms_on_join_timer);
-  neap_timer_init_background(layer, &g->rediscovery.timer, gms_on_rediscovery_timer);
+  neap_timer_init(layer, &g->merge.timer, gms_on_merge_timer);
+  neap_timer_init(layer, &g->merged.timer, gms_on_confirm_timer);
   neap_timer_init(layer, &g->change_timer, gms_on_change_timer);
   neap_timer_init(layer, &g->ack_timer, gms_on_ack_timer);
   neap_timer_init_background(layer, &g->hold_timer, gms_on_hold_timer);
@@ -494,7 +527,15 @@ static void dispatch(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
   case NEAP_GMS_GET_VIEW:
     gms_on_get_view(g, m);
     break;
-  default: /* Merge messages, which are not supported, and unknown types. */
+  case NEAP_GMS_MERGE_REQ:
+  case NEAP_GMS_MERGE_RSP:
+  case NEAP_GMS_INSTALL_MERGE:
+  case NEAP_GMS_CANCEL_MERGE:
+  case NEAP_GMS_GET_DIGEST:
+  case NEAP_GMS_DIGEST_RSP:
+    gms_on_merge_message(g, m, hdr);
+    break;
+  default:
     g->malformed++;
   }
 }
@@ -539,6 +580,8 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
       dispatch(g, m, hdr);
     else if (ext->type == NEAP_GMS_EXCLUDED)
       gms_on_excluded(g, m, ext);
+    else if (ext->type == NEAP_GMS_LINEAGE || ext->type == NEAP_GMS_LINEAGE_REQ)
+      gms_on_lineage(g, m, ext);
     neap_msg_free(m);
   }
   gms_deliver_messages(g, &out);
@@ -561,6 +604,14 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
     gms_on_digest(g, event->unhandled ? NULL : event->get_digest.digest);
     return NEAP_STOP;
   }
+  if (event->kind == NEAP_EVENT_GET_MERGE_PRIORITY && event->answered) {
+    gms_on_merge_priority(g, event->get_merge_priority.priority);
+    return NEAP_STOP;
+  }
+  if (event->kind == NEAP_EVENT_PREPARE_MERGE && event->answered) {
+    gms_on_merge_prepared(g, &event->prepare_merge);
+    return NEAP_STOP;
+  }
   if (!up) {
     if (event->kind == NEAP_EVENT_CONNECT) gms_connect(g);
     if (event->kind == NEAP_EVENT_DISCONNECT) gms_leave(g);
@@ -576,6 +627,9 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   switch (event->kind) {
   case NEAP_EVENT_MEMBERS_FOUND:
     gms_on_members_found(g, event->members_found.members);
+    return NEAP_STOP;
+  case NEAP_EVENT_MERGE:
+    gms_lead_merge(g, event->merge.members);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
     suspect(g, event->suspect.peer, event->suspect.reason);
@@ -609,6 +663,7 @@ static void gms_close(struct neap_layer *layer)
   struct gms *g = (struct gms *)layer;
   gms_stop(g);
   gms_free_holds(g);
+  gms_free_merge(g);
   neap_batch_free(&g->deferred.messages);
   gms_free_deferred_events(g);
   neap_view_unref(g->deferred.view);
@@ -638,6 +693,7 @@ static void check_member(const struct gms *g)
   uint64_t joiners = 0;
   NEAP_ASSERT(view && neap_in_view(view, gms_self(g)) && view->number <= g->max_view_number);
   NEAP_ASSERT(view->count == g->members);
+  NEAP_ASSERT(!g->lineage || neap_view_all_neap(view));
   NEAP_ASSERT(g->is_coordinator == (view->members[0] == gms_self(g)));
   neap_each_peer (&g->layer, p) {
     if (!p->peer) continue;
@@ -662,6 +718,11 @@ static void gms_check(const struct neap_layer *layer)
     if (g->holds[i].deadline < first) first = g->holds[i].deadline;
   }
   NEAP_ASSERT(holds == g->active_holds);
+  NEAP_ASSERT(!g->merge.role == !g->merge.timer.armed && !g->merge.role == !g->merge.count);
+  if (g->merge.role) {
+    NEAP_ASSERT(g->state == GMS_MEMBER && g->merge.candidates[0].view == gms_view(g));
+    NEAP_ASSERT(!g->merge.responded || g->merge.hold_id);
+  }
   NEAP_ASSERT(!g->deferred.view == !g->deferred.timer.armed);
   NEAP_ASSERT((g->policy.proposal && !g->policy.decided) == g->policy.timer.armed);
   NEAP_ASSERT(!g->deferred.messages.count || g->deferred.view || !g->has_delivered_view);

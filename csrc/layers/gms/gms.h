@@ -1,11 +1,13 @@
 /* Private interface of the group membership layer. gms.c describes the protocol and its terms.
  *
  *   gms.c          attributes, operations, message and event dispatch, invariants
- *   join.c         discovery, joining, and rediscovery by a member that is alone
+ *   join.c         discovery and joining
  *   coordinator.c  creating views: join requests, retaining multicasts for joiners, view acks,
  *                  the membership policy
  *   leave.c        graceful leave
  *   view.c         receiving and installing views; conflicts and exclusion
+ *   merge.c        taking part in a merge, and installing and confirming the merge view
+ *   merge_leader.c leading a merge: dividing the members into parts and ranking these
  *   names.c        delaying a view until its new members' names and physical addresses are known
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
@@ -32,6 +34,9 @@ enum {
   /* Number of recent membership decisions, such as exclusions, that are kept for diagnostics. */
   GMS_MAX_DECISIONS = 32,
   GMS_TEXT_SIZE = 192, /* Size of a text field in the view history and the decision log. */
+  /* Bytes per digest entry in the extension header: four for the number of changes of the sender's
+   * retransmission mode (the epoch), and one for the mode (ack or nak). */
+  GMS_EPOCH_ENTRY_SIZE = 5,
 };
 
 enum gms_state {
@@ -49,6 +54,36 @@ enum gms_state {
  * With GMS_ACK_RSVP, it also follows each view with a synchronous (RSVP) multicast. */
 enum gms_view_ack { GMS_ACK_MESSAGE, GMS_ACK_RSVP };
 
+enum gms_merge_role {
+  GMS_MERGE_NONE,
+  GMS_MERGE_LEADER,
+  GMS_MERGE_DELEGATE,    /* Answers MERGE_REQ, for itself and the members that the request lists. */
+  GMS_MERGE_PARTICIPANT, /* Answers the GET_DIGEST of a delegate. */
+};
+
+struct gms_merge_id {
+  struct neap_addr leader;
+  uint32_t number;
+};
+
+/* The origin of a group. Joiners inherit it, and a merge keeps that of the best part. */
+struct gms_founding {
+  uint64_t id; /* Taken from the founder's address; 0 after joining through a JGroups member. */
+  int64_t at;  /* On the local clock; negative if the group is older than that clock. */
+};
+
+/* A member whose seqno is being collected for a merge. */
+struct gms_candidate {
+  struct neap_peer *peer;     /* Owned. */
+  struct neap_peer *delegate; /* Borrowed; the candidate that answers for it, usually itself. */
+  struct neap_view *view;     /* Owned; the member's view, presumed until it has answered. */
+  bool asked, answered;
+  struct neap_digest_entry entry; /* Borrows its peer. */
+  uint64_t lineage, priority;
+  struct gms_founding founding;
+  uint32_t part; /* Index of the first candidate of the same part. */
+};
+
 /* Per-peer state for a member or a joiner. */
 struct gms_peer {
   struct neap_peer *peer; /* Borrowed. */
@@ -57,6 +92,7 @@ struct gms_peer {
   uint64_t acked; /* Highest view number that the peer has acked. */
   /* Number of a view that the peer has acked but this member has not installed yet, or 0. */
   uint64_t early_ack;
+  uint64_t lineage;   /* The lineage that the peer last confirmed (see merge.c). */
   uint64_t joined_in; /* Number of the first view known to include the peer, or 0. */
   /* The peer's position in the next view, counted from 1, as chosen by the application's membership
    * policy callback. It is 0 if the callback has not chosen one. */
@@ -72,8 +108,7 @@ struct gms_peer {
   bool suspected; /* Failure detection suspects the peer. */
   bool diverged;  /* The peer belongs to a competing view that excludes this member. */
   /* The coordinator admitted this peer, but stopped retaining multicasts for it before the join was
-   * complete. The peer might never receive those multicasts, so the next view excludes it and it
-   * must join again. */
+   * complete. The peer might never receive those multicasts, so the next view excludes it. */
   bool join_cancelled;
 };
 
@@ -91,12 +126,6 @@ struct gms_hold {
   /* The digest that was sent to the joiners in JOIN_RSP (owned). Multicasts with higher seqnos are
    * retained. It is NULL until the view that admits the joiners has been created. */
   struct neap_digest *digest;
-};
-
-/* A former member, and the id (creator and number) of the view that removed it. */
-struct gms_former {
-  struct neap_addr addr, creator;
-  uint64_t number;
 };
 
 /* A previously installed view, as listed by the `history` operation. */
@@ -120,7 +149,7 @@ struct gms {
 
   /* Parameters, described in gms_attrs. */
   uint64_t join_timeout, max_join_attempts, retry_timeout, leave_timeout, ack_timeout;
-  uint64_t hold_timeout, name_timeout, policy_timeout, max_rediscovery_interval;
+  uint64_t hold_timeout, name_timeout, policy_timeout, merge_timeout;
   uint64_t max_members, num_prev_mbrs, num_prev_views, view_ack;
   bool use_delta_views;
 
@@ -132,14 +161,17 @@ struct gms {
 
   /* Counters. */
   uint64_t views, views_sent, delta_views_sent, views_acked, acks_received, acks_missing;
-  uint64_t joins, join_requests, join_retries, rediscoveries, hold_timeouts, name_timeouts;
+  uint64_t joins, join_requests, join_retries, hold_timeouts, name_timeouts;
   uint64_t leaves, exclusions, exclusion_notices_sent, takeovers, conflicts, delta_view_misses;
   uint64_t stale, malformed, replayed, dropped_non_member, dropped_sender_left, dropped_early;
   uint64_t policy_successes, policy_failures, decisions_logged;
+  uint64_t merges, merge_attempts, merges_cancelled, views_refused;
 
   uint8_t state;              /* enum gms_state */
   uint64_t max_view_number;   /* Highest view number seen, including views that were rejected. */
-  uint64_t first_view_number; /* Number of the first view that this member installed. */
+  uint64_t first_view_number; /* Number of the view in which this member joined or last merged. */
+  uint64_t lineage;           /* Identifies the last merge in the view's ancestry (see merge.c). */
+  struct gms_founding founding;
   /* Ring buffer of recent membership decisions. The next one is stored at index decisions_logged %
    * GMS_MAX_DECISIONS. */
   struct gms_decision decisions[GMS_MAX_DECISIONS];
@@ -151,12 +183,32 @@ struct gms {
     struct neap_timer timer;  /* Ends the retry delay or the wait for JOIN_RSP. */
   } join;
 
-  /* A member that is alone in its view periodically repeats discovery to find a group to join. */
+  /* The merge in progress. `id` stays set after it has ended. */
   struct {
-    uint64_t interval;
-    bool running; /* A discovery round is in progress. */
+    uint8_t role; /* enum gms_merge_role */
+    struct gms_merge_id id;
+    struct neap_peer *requester;      /* Owned; the member to respond to, or the leader itself. */
+    struct gms_candidate *candidates; /* The first is this member. */
+    uint32_t count, capacity;
+    uint32_t last_number; /* Number of the last merge that this member led. */
+    uint64_t started_at, priority;
+    uint64_t hold_id, holds_taken; /* The hold on this member's own multicasts, or 0. */
+    bool responded;
+    bool warned_full;            /* The application knows that max_members prevents a merge. */
+    char failure[GMS_TEXT_SIZE]; /* Why the last merge was cancelled; empty if it succeeded. */
+    struct neap_timer timer;     /* Repeats messages and checks the time limits. */
+  } merge;
+
+  /* The last merge view that this member installed, kept for members that have missed it. */
+  struct {
+    struct gms_merge_id id;
+    uint64_t number;  /* View number; 0 before the first merge. */
+    uint8_t *payload; /* Owned; the encoded view and digest. */
+    uint32_t len, capacity;
+    struct neap_digest *digest; /* Owned. */
+    unsigned requests;          /* Rounds of requests for missing confirmations so far. */
     struct neap_timer timer;
-  } rediscovery;
+  } merged;
 
   /* View changes made by this member as coordinator. */
   struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */
@@ -181,6 +233,7 @@ struct gms {
   /* The membership policy is an application callback that orders the members of the next view. */
   struct {
     bool enabled;
+    bool is_due; /* The current view comes from a merge, and the policy has yet to order it. */
     /* The membership policy callback has answered or timed out, so the view change can go on. */
     bool decided;
     /* The proposed next view (owned), or NULL. The application's membership policy callback has
@@ -200,18 +253,15 @@ struct gms {
     struct neap_timer timer;
   } leave;
 
-  /* Ring buffer of recently removed members. If one of them keeps sending, the coordinator tells it
+  /* Ring buffer of recently removed members. If one of them keeps sending, this member tells it
    * again that it was excluded. former_count is the number of entries ever added. */
-  struct gms_former former_members[GMS_MAX_FORMER_MEMBERS];
+  struct neap_addr former_members[GMS_MAX_FORMER_MEMBERS];
   uint64_t former_count;
   /* Ring buffer of recent views. The next one is stored at index views % GMS_MAX_PAST_VIEWS. */
   struct gms_past_view history[GMS_MAX_PAST_VIEWS];
 
-  /* Id of the last installed view that another member created. */
-  struct {
-    struct neap_addr creator;
-    uint64_t number;
-  } last_remote_view;
+  /* Creator of the last installed view that another member created. */
+  struct neap_addr last_remote_creator;
 
   /* When the coordinator fails or leaves, its successor must send a new view. Until that view
    * arrives, this member periodically asks the successor for it. */
@@ -281,9 +331,12 @@ struct neap_msg *gms_msg_new(
 /* Passes `m` down the stack. Takes ownership of it. */
 void gms_send(struct gms *g, struct neap_msg *m);
 
-/* Stops all gms timers and abandons any view change in progress. If this member is alone in its
- * view, it also stops searching for a group to join. */
+/* Stops all gms timers and abandons any view change in progress. */
 void gms_stop(struct gms *g);
+
+/* Call this after marking members as departing. Stops waiting for them, and takes over or waits for
+ * the successor if the coordinator is among them. */
+void gms_on_departure(struct gms *g);
 
 /* Logs a membership decision about `peer` and reports it to the application. `action` must be a
  * string literal, such as "admitted" or "excluded". `reason` is copied. */
@@ -296,8 +349,7 @@ void gms_log_decision(
 void gms_connect(struct gms *g);
 
 /* Acts on the members that discovery found. A joiner sends JOIN_REQ to a coordinator; if there is
- * none, it retries or forms its own group. A member that is alone in its view rejoins if it found a
- * larger group, or a single member with a lower address. */
+ * none, it retries or forms its own group. */
 void gms_on_members_found(struct gms *g, const struct neap_member_list *found);
 
 /* Completes this member's join: installs the view and digest from the JOIN_RSP `m`, and acks the
@@ -308,18 +360,33 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m);
  * coordinator has not answered JOIN_REQ within join_timeout. */
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Starts rediscovery, a periodic search for a group to join, if this member is alone in its view.
- * Stops it otherwise. */
-void gms_update_rediscovery(struct gms *g);
+/* Copies each sender's epoch and mode from `ext` to `digest`. Returns false, and changes nothing,
+ * if the number of entries differs. */
+bool gms_read_epochs(const struct neap_gms_ext_hdr *ext, struct neap_digest *digest);
 
-/* Starts a discovery round in which this member, alone in its view, looks for a group to join. */
-void gms_on_rediscovery_timer(struct neap_layer *layer, struct neap_timer *timer);
+/* Returns the time since this member's group was founded. */
+uint64_t gms_group_age(const struct gms *g);
+
+/* Converts the founder and age in `ext`, which has just arrived, to the local clock. */
+struct gms_founding gms_founding_of(const struct gms *g, const struct neap_gms_ext_hdr *ext);
 
 /* ---- coordinator.c ---- */
 
 /* Queues the sender of the JOIN_REQ `m` for admission in the next view, or rejects it if the group
  * is full. Ignores the request unless this member is acting as coordinator. */
 void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
+
+/* Writes two values for each sender in `digest`: how often it has switched retransmission mode (its
+ * epoch), and its current mode (ack or nak). The JGroups digest format has no place for them. */
+void gms_write_epochs(struct neap_writer *w, const struct neap_digest *digest);
+
+/* Delays the next view change until all members have acked the current view, or until
+ * view_ack_collection_timeout. */
+void gms_await_acks(struct gms *g);
+
+/* Call this after installing a merge view. Ends the joins in progress, and at the new coordinator
+ * arranges for the membership policy to order the members. */
+void gms_take_over_merged(struct gms *g);
 
 /* Discards all queued join requests. The joiners time out and repeat discovery. */
 void gms_clear_joiners(struct gms *g);
@@ -387,6 +454,9 @@ void gms_leave(struct gms *g);
  * completes the leave at once. Does nothing unless the state is GMS_LEAVING. */
 void gms_continue_leave(struct gms *g);
 
+/* Sends the requests of all known leavers to the acting coordinator, if that is another member. */
+void gms_forward_leave_reqs(struct gms *g);
+
 /* Completes this member's leave: enters GMS_LEFT, stops all timers and sends the `disconnected`
  * event up the stack. Does nothing if the member has already left. */
 void gms_finish_leave(struct gms *g);
@@ -407,10 +477,9 @@ void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
  * requested". */
 const char *gms_departure_reason(const struct gms_peer *p);
 
-/* Notifies the members that the next view removes. A member that asked to leave gets LEAVE_RSP, and
- * the others get an exclusion notice. `number` is the number of the next view. Call this before
- * installing that view, while the members are still listed in the current one. */
-void gms_notify_departing(struct gms *g, uint64_t number);
+/* Notifies the members that the view `next` removes. A member that asked to leave gets LEAVE_RSP,
+ * and the others get an exclusion notice. Call this before installing that view. */
+void gms_notify_departing(struct gms *g, const struct neap_view *next);
 
 /* ---- view.c ---- */
 
@@ -418,6 +487,13 @@ void gms_notify_departing(struct gms *g, uint64_t number);
  * is invalid, or if the list is empty, too long or has a duplicate or unusable address. */
 struct neap_view *gms_decode_view(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members);
+
+/* Returns the digest attached to a view (owned by the caller), or NULL if absent or malformed. */
+struct neap_digest *gms_read_digest(
+  struct gms *g, const struct neap_view_digest *payload, const struct neap_view *view);
+
+/* Adds this member's lineage, if it has one, to the VIEW message `m`. */
+void gms_put_lineage(struct gms *g, struct neap_msg *m);
 
 /* Returns true if `view` can be sent as a delta, which lists only the members that joined or left
  * since `previous`. That requires the remaining members to come first and to keep their order. */
@@ -432,7 +508,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
 void gms_update_view_gauges(struct gms *g);
 
 /* Installs and acks the view in the VIEW message `m` if it is newer than the current view. A view
- * that omits this member can make it rejoin instead. A view from a competing coordinator can
+ * that omits this member splits the group instead. A view from a competing coordinator can
  * trigger a new view with a higher number. The top of view.c lists all cases. */
 void gms_on_view(struct gms *g, struct neap_msg *m);
 
@@ -452,24 +528,21 @@ void gms_on_get_view(struct gms *g, struct neap_msg *m);
 /* Resends a view or view ack that may have been lost when the connection to `to` was reset. */
 void gms_on_connection_reset(struct gms *g, struct neap_peer *to);
 
-/* Tells `peer` that it was excluded by the view with id (`creator`, `number`), so that it can
- * rejoin. Sends nothing to a JGroups member, which would not understand the message. */
-void gms_send_excluded(
-  struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number);
+/* Tells `peer` that the members of `view` have gone on without it. Sends nothing to a JGroups
+ * member, which would not understand the message. */
+void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_view *view);
 
 /* Tells a former member that it has been excluded (see gms_send_excluded()). Returns false, and
  * sends nothing, if `peer` is not among the last num_prev_mbrs members that were removed. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
 
-/* Acts on a notice that a view has excluded this member. If that view was created by this member's
- * coordinator (see can_exclude() in view.c), this member rejoins under a new address. Otherwise the
- * group may have split, and this member requests the sender's view to learn which side is
- * larger. */
+/* Acts on a notice that a view has excluded this member. See gms_on_view_without_self(). A member
+ * whose join has not completed starts again under a new address. */
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
 
-/* Stops the layer and asks the channel to rejoin under a new address, giving a printf-style reason.
- * A member that is already leaving completes its leave instead. */
-void gms_rejoin(struct gms *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Called when the member `from` has sent a view that omits this member. Unless that view is
+ * outdated, marks its members for removal from the local view. A leaver completes its leave. */
+void gms_on_view_without_self(struct gms *g, struct neap_peer *from, const struct neap_view *view);
 
 /* Starts the view_poll timer if the coordinator is leaving or being excluded and another member
  * must succeed it. Stops the timer otherwise. The timer periodically asks the successor for its
@@ -479,6 +552,80 @@ void gms_update_view_poll(struct gms *g);
 /* Fires while this member waits for a view from the successor of a departing coordinator. Asks the
  * successor for its view, and restarts the timer with exponential backoff. */
 void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* ---- merge.c ---- */
+
+/* Returns a new message for `to`, owned by the caller, whose GMS header has `type` and `id`. */
+struct neap_msg *gms_merge_msg_new(
+  struct gms *g, struct neap_peer *to, int type, struct gms_merge_id id);
+
+/* Sends the last installed merge view and its digest, as a VIEW or INSTALL_MERGE message. */
+void gms_send_merge_view(struct gms *g, struct neap_peer *to, int type);
+
+/* Enters a merge, and starts to obtain this member's priority and seqno from the lower layers. */
+void gms_begin_merge(
+  struct gms *g, enum gms_merge_role role, struct gms_merge_id id, struct neap_peer *requester);
+
+/* Withdraws from the current merge, if any, for a printf-style reason. Notifies the leader and the
+ * members that this one has asked. */
+void gms_cancel_merge(struct gms *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* Frees all merge state without notifying anybody. Call this only when the stack closes. */
+void gms_free_merge(struct gms *g);
+
+/* Returns the candidate for `peer`, or NULL. The result is valid until a candidate is added. */
+struct gms_candidate *gms_find_candidate(const struct gms *g, const struct neap_peer *peer);
+
+/* Adds a candidate and returns it. Returns NULL if it exists or there are too many. */
+struct gms_candidate *gms_add_candidate(
+  struct gms *g, struct neap_peer *peer, struct neap_view *view);
+
+/* Returns true if a response from `c` is still expected. */
+bool gms_merge_awaits(const struct gms *g, const struct gms_candidate *c);
+
+/* Returns true if `peer` has yet to confirm that it installed the last merge view. */
+bool gms_is_unconfirmed(const struct gms *g, const struct neap_peer *peer);
+
+/* Installs and announces the view of the current merge, which ends. `body` is the valid encoding of
+ * `view` and `digest`. */
+void gms_install_merge_view(
+  struct gms *g, struct neap_view *view, struct neap_digest *digest, struct neap_slice body);
+
+/* Installs the merge view in `m` if this member is waiting for it. Returns false if `m` does not
+ * contain a valid merge view. */
+bool gms_on_merge_view(struct gms *g, struct neap_msg *m);
+
+/* Handles MERGE_REQ, MERGE_RSP, INSTALL_MERGE, CANCEL_MERGE, GET_DIGEST and DIGEST_RSP. */
+void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
+
+/* Records which merge view the sender of `m` has installed, and replies if it asks for that. */
+void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext);
+
+/* These take the answers to the get_merge_priority and prepare_merge queries. */
+void gms_on_merge_priority(struct gms *g, uint64_t priority);
+void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event *event);
+
+/* Repeats unanswered merge messages, and ends waits that have exceeded their time limit. */
+void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Asks for missing confirmations of a merge view. After twice merge_timeout, marks the members that
+ * have not confirmed it for removal. */
+void gms_on_confirm_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* ---- merge_leader.c ---- */
+
+/* Starts to merge the reported views. Does nothing during a join, a leave or another merge. */
+void gms_lead_merge(struct gms *g, const struct neap_member_list *reports);
+
+/* Sends MERGE_REQ to new candidates and, with `repeat`, to Neap members that have not answered. */
+void gms_send_merge_reqs(struct gms *g, bool repeat);
+
+/* Records a response to the merge that this member leads. A refusal cancels the merge. */
+void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
+
+/* Creates and installs the merge view of the candidates that have answered. Cancels the merge if
+ * there is nobody to merge with. */
+void gms_complete_merge(struct gms *g);
 
 /* ---- names.c ---- */
 

@@ -9,9 +9,7 @@
  * but avoids the coordinator that did not answer its previous request. After max_join_attempts it
  * founds its own group.
  *
- * A member that is alone in its view repeats discovery with exponential backoff. It rejoins under
- * a new address if it finds a larger group, or another single member with a lower address. The
- * address comparison ensures that only one of two single members moves. */
+ * Members that miss each other found separate groups, which the merge layer unites later. */
 
 #include "layers/gms/gms.h"
 
@@ -19,21 +17,11 @@
 
 #include "base/minmax.h"
 
-/* A join response describes each sender's multicast retransmission mode in this many bytes: four
- * for the number of mode changes so far (the epoch), and one for the mode (ack or nak). */
-enum { EPOCH_ENTRY_SIZE = 5 };
-
-static void discover(struct gms *g, bool wait_for_all)
-{
-  neap_event_down(
-    &g->layer, &NEAP_EVENT(find_members, .timeout = g->join_timeout, .wait_for_all = wait_for_all));
-}
-
 static void start_attempt(struct gms *g)
 {
   g->state = GMS_DISCOVERING;
   neap_timer_stop(&g->join.timer);
-  discover(g, false);
+  neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = g->join_timeout));
 }
 
 void gms_connect(struct gms *g)
@@ -52,6 +40,7 @@ static void found_group(struct gms *g, const char *reason)
   neap_digest_add(digest, (struct neap_digest_entry){.peer = self});
   g->state = GMS_MEMBER;
   neap_timer_stop(&g->join.timer);
+  g->founding = (struct gms_founding){self->addr.words[1], (int64_t)neap_now(&g->layer)};
   gms_log_decision(g, self, "founded", reason);
   gms_install_view(g, neap_view_new(g->layer.stack, &self->addr, 0, &self, 1, NULL), digest);
   neap_digest_unref(digest);
@@ -123,8 +112,9 @@ static void send_join_req(struct gms *g, struct neap_peer *coordinator)
   neap_timer_start(&g->layer, &g->join.timer, g->join_timeout);
 }
 
-static void on_join_discovery(struct gms *g, const struct neap_member_list *found)
+void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
 {
+  if (g->state != GMS_DISCOVERING) return;
   const struct neap_member_info *coordinator = choose_coordinator(found, g->join.target);
   bool group_exists = false, is_lowest = true;
   if (coordinator) {
@@ -148,85 +138,42 @@ static void on_join_discovery(struct gms *g, const struct neap_member_list *foun
   retry_join(g, g->retry_timeout);
 }
 
-/* ---- Rediscovery ---- */
-
-void gms_update_rediscovery(struct gms *g)
-{
-  if (g->state != GMS_MEMBER || gms_view(g)->count > 1) {
-    neap_timer_stop(&g->rediscovery.timer);
-    g->rediscovery.running = false;
-    return;
-  }
-  if (g->rediscovery.timer.armed || g->rediscovery.running) return;
-  g->rediscovery.interval = g->join_timeout;
-  neap_timer_start(&g->layer, &g->rediscovery.timer, g->rediscovery.interval);
-}
-
-void gms_on_rediscovery_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct gms *g = (struct gms *)layer;
-  (void)timer;
-  g->rediscoveries++;
-  g->rediscovery.running = true;
-  /* Run discovery for its full timeout, so that the largest of several groups can be chosen. */
-  discover(g, true);
-}
-
-/* Returns the size of a coordinator's view. JGroups members do not report it, so it is estimated:
- * if only one coordinator responded, all other responding members are assumed to be in its view. */
-static uint32_t estimate_view_size(
-  const struct neap_member_list *found, const struct neap_member_info *entry)
-{
-  uint32_t coordinators = 0, others = 0;
-  if (entry->view_size) return entry->view_size;
-  for (uint32_t i = 0; i < found->count; i++) {
-    coordinators += found->entries[i].is_coordinator;
-    others += found->entries[i].has_joined && !found->entries[i].is_coordinator;
-  }
-  return coordinators == 1 && others ? others + 1 : 1;
-}
-
-static void on_rediscovery(struct gms *g, const struct neap_member_list *found)
-{
-  const struct neap_member_info *entry = choose_coordinator(found, NULL);
-  char name[NEAP_ADDR_TEXT];
-  g->rediscovery.running = false;
-  bool has_joiners = g->awaiting_digest || !neap_list_empty(&g->joiners);
-  if (entry && !has_joiners &&
-      (estimate_view_size(found, entry) > 1 ||
-        neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0)) {
-    gms_rejoin(
-      g, "alone in the view, discovered coordinator %s", neap_peer_text(entry->peer, name));
-    return;
-  }
-  g->rediscovery.interval = neap_min(g->rediscovery.interval * 2, g->max_rediscovery_interval);
-  neap_timer_start(&g->layer, &g->rediscovery.timer, g->rediscovery.interval);
-}
-
-void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
-{
-  if (g->state == GMS_DISCOVERING)
-    on_join_discovery(g, found);
-  else if (g->rediscovery.running)
-    on_rediscovery(g, found);
-}
-
 /* ---- Join responses ---- */
 
+bool gms_read_epochs(const struct neap_gms_ext_hdr *ext, struct neap_digest *digest)
+{
+  if (ext->epochs.len != digest->count * GMS_EPOCH_ENTRY_SIZE) return false;
+  struct neap_reader r = neap_reader_of(ext->epochs.at, ext->epochs.len);
+  for (uint32_t i = 0; i < digest->count; i++) {
+    digest->entries[i].epoch = neap_read_u32(&r);
+    digest->entries[i].mode = neap_read_u8(&r);
+  }
+  return true;
+}
+
+uint64_t gms_group_age(const struct gms *g)
+{
+  return neap_now(&g->layer) - (uint64_t)g->founding.at;
+}
+
+struct gms_founding gms_founding_of(const struct gms *g, const struct neap_gms_ext_hdr *ext)
+{
+  return (struct gms_founding){ext->founder, (int64_t)(neap_now(&g->layer) - ext->age)};
+}
+
 /* Reads the extra header that a Neap coordinator adds to the join response `m`, if present. Copies
- * each sender's retransmission mode (ack or nak) and its count of mode changes into `digest`. Also
- * stores the member names that are not known yet. */
+ * each sender's epoch and mode into `digest`, adopts the group's origin and lineage, and stores the
+ * member names that are not known yet. */
 static void read_join_extension(struct gms *g, struct neap_msg *m, struct neap_digest *digest)
 {
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
-  if (!ext || ext->type != NEAP_GMS_EPOCHS) return;
-  if (ext->epochs.len != digest->count * EPOCH_ENTRY_SIZE) return;
-  struct neap_reader r = neap_reader_of(ext->epochs.at, ext->epochs.len);
+  g->founding = (struct gms_founding){.at = (int64_t)neap_now(&g->layer)};
+  if (!ext || ext->type != NEAP_GMS_EPOCHS || !gms_read_epochs(ext, digest)) return;
+  g->founding = gms_founding_of(g, ext);
+  g->lineage = ext->lineage;
   struct neap_reader names = neap_reader_of(ext->names.at, ext->names.len);
   for (uint32_t i = 0; i < digest->count; i++) {
     struct neap_digest_entry *entry = &digest->entries[i];
-    entry->epoch = neap_read_u32(&r);
-    entry->mode = neap_read_u8(&r);
     struct neap_slice name = neap_read_slice(&names, neap_read_u8(&names));
     if (name.len && !entry->peer->name[0])
       neap_peer_set_name(entry->peer, (const char *)name.at, name.len);
@@ -303,7 +250,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
   }
   if (!neap_in_view(gms_view(g), m->from)) {
     decline_join(g, m);
-  } else if (view->number > gms_view(g)->number) {
+  } else if (view->number > gms_view(g)->number && !g->merged.number) {
     complete_join(g, m, view, &rsp);
     return;
   }

@@ -49,6 +49,17 @@ static void dissolve_group(struct gms *g)
   gms_finish_leave(g);
 }
 
+void gms_forward_leave_reqs(struct gms *g)
+{
+  struct neap_peer *target = gms_acting_coordinator(g);
+  if (!target || target->self) return;
+  for (uint32_t i = 0; i < gms_view(g)->count; i++) {
+    const struct neap_peer *peer = gms_view(g)->members[i];
+    const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
+    if (p && p->leaving) send_leave_req(g, target, peer); /* Includes this member's own request. */
+  }
+}
+
 void gms_continue_leave(struct gms *g)
 {
   if (g->state != GMS_LEAVING) return;
@@ -63,11 +74,7 @@ void gms_continue_leave(struct gms *g)
   neap_peer_ref(target);
   if (g->leave.target) neap_peer_unref(g->leave.target);
   g->leave.target = target;
-  for (uint32_t i = 0; i < gms_view(g)->count; i++) {
-    const struct neap_peer *peer = gms_view(g)->members[i];
-    const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-    if (p && p->leaving) send_leave_req(g, target, peer); /* Includes this member's own request. */
-  }
+  gms_forward_leave_reqs(g);
 }
 
 /* Sends this member's LEAVE_REQ to the next in line after the coordinator, which has not answered.
@@ -114,7 +121,7 @@ void gms_leave(struct gms *g)
   gms_peer_state(g, gms_self(g))->leaving = true;
   g->leave.deadline = neap_now(&g->layer) + g->leave_timeout;
   neap_timer_start(&g->layer, &g->leave.timer, g->leave_timeout / 2);
-  gms_update_rediscovery(g);
+  gms_cancel_merge(g, "this member is leaving");
   gms_continue_leave(g);
 }
 
@@ -162,7 +169,7 @@ const char *gms_departure_reason(const struct gms_peer *p)
   return p->diverged ? "member of a competing view" : "its join digest is no longer held";
 }
 
-void gms_notify_departing(struct gms *g, uint64_t number)
+void gms_notify_departing(struct gms *g, const struct neap_view *next)
 {
   const struct neap_view *view = gms_view(g);
   for (uint32_t i = 0; i < view->count; i++) {
@@ -176,7 +183,7 @@ void gms_notify_departing(struct gms *g, uint64_t number)
     } else {
       g->exclusions++;
       gms_log_decision(g, peer, "excluded", gms_departure_reason(p));
-      gms_send_excluded(g, peer, &gms_self(g)->addr, number);
+      gms_send_excluded(g, peer, next);
     }
   }
 }

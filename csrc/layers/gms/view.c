@@ -8,24 +8,25 @@
  *     (JGRP-2421).
  *   - If another coordinator multicasts a view whose number is too low, it is sent the current
  *     view, so that it can create one that supersedes both.
- *   - If the view omits this member and its creator has the authority to exclude it (see
- *     can_exclude), this member rejoins under a new address.
- *   - If the view omits this member and its creator lacks that authority, the group has split. This
- *     member rejoins unless its side is larger, in which case the other side is removed.
+ *   - If the view omits this member, the group has split. The members of that view are removed from
+ *     the local view. Everybody keeps their address, and the two sides can merge later.
  *   - A view from a non-member is dropped. If it lists this member, the creator gets a LEAVE_REQ.
+ *
+ * Only a merge view (see merge.c) can reunite members, because only its digest tells them where to
+ * resume each other's multicasts. A regular view is therefore refused if it brings back a former
+ * member, or if it descends from a different merge than the current view.
  *
  * Views that arrive before the join response are ignored. The join digest predates them, so the
  * reliable multicast layer delivers them after the join.
  *
  * An excluded member may miss the view that removes it. The coordinator therefore also sends it an
- * exclusion notice, and repeats the notice if failure detection reports further traffic from it. */
+ * exclusion notice. Any member repeats it if failure detection reports further traffic. */
 
 #include "layers/gms/gms.h"
 
 #include "base/minmax.h"
 #include "base/text.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 
 /* Upper limit of the exponential backoff when polling for a view. The value is a guess. */
@@ -46,20 +47,7 @@ static bool is_valid_view_id(const struct neap_addr *creator, uint64_t number)
 struct neap_view *gms_decode_view(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members)
 {
-  struct neap_peer *peers[NEAP_MEMBERS_MAX];
-  uint32_t count = 0;
-  struct neap_addr addr;
-  struct neap_addrs it = neap_addrs_of(members);
-  while (neap_addrs_next(&it, &addr)) {
-    struct neap_peer *peer =
-      count < NEAP_MEMBERS_MAX ? neap_peer_intern(g->layer.stack, &addr) : NULL;
-    if (!peer) return NULL;
-    for (uint32_t i = 0; i < count; i++)
-      if (peers[i] == peer) return NULL;
-    peers[count++] = peer;
-  }
-  if (!count || !is_valid_view_id(creator, number)) return NULL;
-  return neap_view_new(g->layer.stack, creator, number, peers, count, gms_view(g));
+  return neap_view_decode(g->layer.stack, creator, number, members, gms_view(g));
 }
 
 /* ---- Sending views and acks ---- */
@@ -74,13 +62,25 @@ void gms_send_ack(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
+void gms_put_lineage(struct gms *g, struct neap_msg *m)
+{
+  if (g->lineage && (!m->to || m->to->generation))
+    *neap_gms_ext_hdr_put(m, &g->layer) =
+      (struct neap_gms_ext_hdr){.type = NEAP_GMS_LINEAGE, .lineage = g->lineage};
+}
+
 void gms_send_view(struct gms *g, struct neap_peer *to)
 {
+  if (gms_view(g)->merged) {
+    gms_send_merge_view(g, to, NEAP_GMS_VIEW);
+    return;
+  }
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_view_digest(&w, gms_view(g), NULL);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW, NULL);
+  gms_put_lineage(g, m);
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
@@ -92,7 +92,7 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
   const struct neap_view *view = gms_view(g);
   if (g->state != GMS_MEMBER || !neap_in_view(view, to)) return;
   bool is_creator = created_by(view, gms_self(g));
-  bool needs_ack = !is_creator || neap_addr_equal(&to->addr, &g->last_remote_view.creator);
+  bool needs_ack = !is_creator || neap_addr_equal(&to->addr, &g->last_remote_creator);
   /* Repeat the view ack only to a Neap member (nonzero generation). A JGroups coordinator could
    * mistake it for the ack of a later view. */
   if (needs_ack && to->generation) gms_send_ack(g, to);
@@ -128,126 +128,127 @@ void gms_on_get_view(struct gms *g, struct neap_msg *m)
 
 /* ---- Exclusion ---- */
 
-void gms_rejoin(struct gms *g, const char *format, ...)
+void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_view *view)
+{
+  uint8_t bytes[NEAP_SLAB_BYTES / 2];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  if (!peer->generation) return;
+  neap_write_peers(&w, view->members, view->count);
+  NEAP_ASSERT(!w.full);
+  struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  /* The header borrows the member list from the message's buffer; the payload is empty. */
+  *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED,
+    .number = view->number,
+    .creator = view->creator,
+    .members = {m->body, m->len}};
+  m->len = 0;
+  g->exclusion_notices_sent++;
+  gms_send(g, m);
+}
+
+/* Returns true if `peer` is among the last `count` members that were removed. */
+static bool is_former_member(const struct gms *g, const struct neap_peer *peer, uint64_t count)
+{
+  for (uint64_t i = g->former_count - neap_min(count, g->former_count); i < g->former_count; i++)
+    if (neap_addr_equal(&g->former_members[i % GMS_MAX_FORMER_MEMBERS], &peer->addr)) return true;
+  return false;
+}
+
+bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
+{
+  if (neap_in_view(gms_view(g), peer) || !is_former_member(g, peer, g->num_prev_mbrs)) return false;
+  gms_send_excluded(g, peer, gms_view(g));
+  return true;
+}
+
+/* Asks the channel to join again under a new address. The group has seen this address come and go,
+ * and a member without a view cannot merge. */
+static void restart_join(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(rejoin);
-  va_list list;
-  if (g->state == GMS_LEAVING) {
-    gms_finish_leave(g);
-    return;
-  }
-  va_start(list, format);
-  vsnprintf(event.rejoin.reason, sizeof event.rejoin.reason, format, list);
-  va_end(list);
+  char name[NEAP_ADDR_TEXT];
+  snprintf(event.rejoin.reason, sizeof event.rejoin.reason,
+    "excluded by %s before the join completed", neap_peer_text(g->join.target, name));
   gms_log_decision(g, gms_self(g), "rejoining", event.rejoin.reason);
-  gms_flush_deferred(g);
   g->state = GMS_LEFT;
   gms_stop(g);
   neap_event_up(&g->layer, &event);
 }
 
-void gms_send_excluded(
-  struct gms *g, struct neap_peer *peer, const struct neap_addr *creator, uint64_t number)
-{
-  /* A JGroups member (generation 0) would not understand the EXCLUDED message. JGroups recovers
-   * from an exclusion by merging views instead. */
-  if (!peer->generation) return;
-  struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
-  *neap_gms_ext_hdr_put(m, &g->layer) =
-    (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED, .number = number, .creator = *creator};
-  g->exclusion_notices_sent++;
-  gms_send(g, m);
-}
-
-bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
-{
-  for (uint64_t i = 0; i < g->num_prev_mbrs && i < g->former_count; i++) {
-    const struct gms_former *former =
-      &g->former_members[(g->former_count - 1 - i) % GMS_MAX_FORMER_MEMBERS];
-    if (!neap_addr_equal(&former->addr, &peer->addr)) continue;
-    gms_send_excluded(g, peer, &former->creator, former->number);
-    return true;
-  }
-  return false;
-}
-
-/* Returns true if this member must accept its exclusion by the view (`creator`, `number`). That is
- * the case for:
- *
- * - a newer view from the creator of the current view;
- * - a view from the member that is taking over from a departing coordinator;
- * - a newer view from the previous coordinator, if this member has taken over from it. */
-static bool can_exclude(const struct gms *g, const struct neap_addr *creator, uint64_t number)
-{
-  const struct neap_view *view = gms_view(g);
-  const struct neap_peer *acting = gms_acting_coordinator(g);
-  if (neap_addr_equal(creator, &view->creator))
-    return !created_by(view, gms_self(g)) && number > view->number;
-  if (acting && acting != gms_self(g) && neap_addr_equal(creator, &acting->addr)) return true;
-  return created_by(view, gms_self(g)) && neap_addr_equal(creator, &g->last_remote_view.creator) &&
-         number > g->last_remote_view.number;
-}
-
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr)
 {
-  char name[NEAP_ADDR_TEXT];
-  /* The coordinator admitted this member and then excluded it before the join response arrived. An
-   * excluded address cannot be reused, so rejoin under a new one. */
-  if (g->state == GMS_JOINING && m->from == g->join.target) {
-    gms_rejoin(g, "excluded by %s before the join completed", neap_peer_text(m->from, name));
-    return;
-  }
+  if (g->state == GMS_JOINING && m->from == g->join.target) restart_join(g);
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
   if (!neap_in_view(gms_view(g), m->from)) {
     g->dropped_non_member++;
     return;
   }
-  if (!can_exclude(g, &hdr->creator, hdr->number)) {
-    /* The view that excludes this member does not come from this member's coordinator, so the group
-     * may have split. Fetch the sender's view to find out which side is larger. */
-    gms_request_view(g, m->from);
-    return;
-  }
-  gms_rejoin(g, "excluded according to %s", neap_peer_text(m->from, name));
+  struct neap_view *view = gms_decode_view(g, &hdr->creator, hdr->number, hdr->members);
+  if (view && !neap_in_view(view, gms_self(g)))
+    gms_on_view_without_self(g, m->from, view);
+  else
+    g->malformed++;
+  neap_view_unref(view);
 }
 
-/* Decides whether to rejoin after receiving a view that omits this member. If can_exclude() accepts
- * the view's creator as coordinator, this member rejoins. Otherwise the group has split in two.
- * This member then rejoins unless its own side is larger, in which case the members of the other
- * side are removed from the next view. */
-static void on_view_without_self(
-  struct gms *g, const struct neap_peer *from, const struct neap_view *view)
+void gms_on_view_without_self(struct gms *g, struct neap_peer *from, const struct neap_view *view)
 {
-  char name[NEAP_ADDR_TEXT];
-  if (can_exclude(g, &view->creator, view->number)) {
-    gms_rejoin(g, "excluded by %s", neap_peer_text(from, name));
+  /* Views from before this member joined or merged naturally lack it. A view with such a low number
+   * counts only if it comes from a successor of the coordinator, which has missed the join. */
+  bool missed_join = !g->merged.number && created_by(view, from) &&
+                     from == gms_acting_coordinator(g) && from != gms_view(g)->members[0];
+  if (view->number <= g->first_view_number && !missed_join) return;
+  if (g->state == GMS_LEAVING) {
+    gms_finish_leave(g);
     return;
   }
-  uint32_t their_size = 0, our_size = 0;
-  for (uint32_t i = 0; i < gms_view(g)->count; i++) {
-    struct neap_peer *member = gms_view(g)->members[i];
-    bool diverged = neap_in_view(view, member);
-    if (diverged) gms_peer_state(g, member)->diverged = true;
-    their_size += diverged;
-    our_size += !gms_peer_is_departing(g, member);
+  if (!gms_peer_state(g, from)->diverged) {
+    g->conflicts++;
+    gms_log_decision(g, from, "diverged", "it has installed a view without this member");
   }
-  g->conflicts++;
-  if (their_size >= our_size) {
-    gms_rejoin(g, "%s installed a competing view without this member", neap_peer_text(from, name));
-    return;
-  }
-  gms_schedule_view_change(g);
-  gms_update_view_poll(g);
+  for (uint32_t i = 0; i < view->count; i++)
+    if (neap_in_view(gms_view(g), view->members[i]))
+      gms_peer_state(g, view->members[i])->diverged = true;
+  gms_on_departure(g);
 }
 
 /* ---- Receiving views ---- */
+
+/* Returns true if the full view in `m` descends from the same merge as the current view. */
+static bool has_own_lineage(struct gms *g, struct neap_msg *m, const struct neap_view *view)
+{
+  const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
+  uint64_t lineage = ext && ext->type == NEAP_GMS_LINEAGE ? ext->lineage : 0;
+  return lineage == g->lineage || !neap_view_all_neap(view);
+}
+
+/* Asks the sender of `view` to remove the members that this member has already removed, which
+ * happens if the sender missed a view before it took over. Returns true if there are any. */
+static bool object_to_former_members(
+  struct gms *g, struct neap_peer *from, const struct neap_view *view)
+{
+  bool found = false;
+  for (uint32_t i = 0; i < view->joined_count; i++) {
+    const struct neap_peer *peer = view->joined[i];
+    /* A JGroups member repeats a failed join under the same address. */
+    if (!peer->generation || !is_former_member(g, peer, GMS_MAX_FORMER_MEMBERS)) continue;
+    /* A retransmission of this request could arrive after a merge has made it obsolete. */
+    gms_send(
+      g, gms_msg_new(g, from, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_REQ, &peer->addr));
+    found = true;
+  }
+  return found;
+}
 
 static void on_newer_view(
   struct gms *g, struct neap_msg *m, struct neap_view *view, struct neap_digest *digest)
 {
   struct neap_peer *creator = neap_peer_find(g->layer.stack, &view->creator);
   if (!neap_in_view(view, gms_self(g))) {
-    on_view_without_self(g, m->from, view);
+    gms_on_view_without_self(g, m->from, view);
+  } else if (object_to_former_members(g, m->from, view)) {
+    g->views_refused++;
   } else if (creator && neap_in_view(gms_view(g), creator)) {
     struct neap_peer *old_creator = neap_peer_find(g->layer.stack, &gms_view(g)->creator);
     gms_install_view(g, neap_view_ref(view), digest);
@@ -268,7 +269,7 @@ static void on_newer_view(
 }
 
 /* Checks a received view for conflicts when its number is too low for it to be installed. If the
- * view omits this member, this member may have to rejoin. If it reveals a competing coordinator,
+ * view omits this member, the group may have split. If it reveals a competing coordinator,
  * this member replies with the current view or creates one with a higher number. */
 static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *view)
 {
@@ -277,14 +278,10 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   g->stale++;
   /* The sender also created the current view, so its older view is no sign of a conflict. */
   if (created_by(current, m->from)) return;
-  /* `view` is not newer than the current view, but this member's absence from it can still show an
-   * exclusion or a split. Views from before this member joined naturally lack it, so `view` matters
-   * only if it is later than the join or its creator is entitled to exclude this member. */
-  bool is_relevant =
-    view->number > g->first_view_number || can_exclude(g, &view->creator, view->number);
-  if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)) && is_relevant) {
-    on_view_without_self(g, m->from, view);
-  } else if (!m->to && created_by(view, m->from)) {
+  if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)))
+    gms_on_view_without_self(g, m->from, view);
+  if (g->state == GMS_LEFT || gms_peer_state(g, m->from)->diverged) return;
+  if (!m->to && created_by(view, m->from)) {
     /* The sender is acting as coordinator but has missed the current view. Send it that view, so
      * that it can create one with a higher number. */
     g->conflicts++;
@@ -342,7 +339,6 @@ static struct neap_view *read_view(
   struct gms *g, struct neap_msg *m, struct neap_view_digest *payload)
 {
   struct neap_view_parts parts;
-  struct neap_merge_view_parts merged;
   struct neap_delta_view_parts delta;
   struct neap_view *view = NULL;
   /* A decoding error zeroes `payload`, so the result need not be checked. */
@@ -359,9 +355,6 @@ static struct neap_view *read_view(
       return NULL;
     }
     view = apply_delta(g, &delta);
-  } else if (payload->merge_view.at && neap_merge_view_parts_read(payload->merge_view, &merged)) {
-    view = gms_decode_view(g, &merged.creator, merged.number, merged.members);
-    if (view) view->merged = true;
   } else if (payload->view.at && neap_view_parts_read(payload->view, &parts)) {
     view = gms_decode_view(g, &parts.creator, parts.number, parts.members);
   }
@@ -369,8 +362,7 @@ static struct neap_view *read_view(
   return view;
 }
 
-/* Returns the digest attached to a view (owned by the caller), or NULL if absent or malformed. */
-static struct neap_digest *read_digest(
+struct neap_digest *gms_read_digest(
   struct gms *g, const struct neap_view_digest *payload, const struct neap_view *view)
 {
   if (payload->digest.at) {
@@ -406,16 +398,21 @@ void gms_on_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_view_digest payload;
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
+  if (gms_on_merge_view(g, m)) return;
   if (!neap_in_view(gms_view(g), m->from) || m->from->self) {
     g->dropped_non_member++;
-    if (!m->from->self) leave_foreign_view(g, m);
+    /* During a merge, the view may be a successor of the merge view that has overtaken it. */
+    if (!m->from->self && !g->merge.role && !gms_notify_former_member(g, m->from))
+      leave_foreign_view(g, m);
     return;
   }
   struct neap_view *view = read_view(g, m, &payload);
   if (!view) return;
   if (view->number > g->max_view_number) g->max_view_number = view->number;
-  if (view->number > gms_view(g)->number) {
-    struct neap_digest *digest = read_digest(g, &payload, view);
+  if (payload.view.at && neap_in_view(view, gms_self(g)) && !has_own_lineage(g, m, view)) {
+    g->views_refused++;
+  } else if (view->number > gms_view(g)->number) {
+    struct neap_digest *digest = gms_read_digest(g, &payload, view);
     on_newer_view(g, m, view, digest);
     neap_digest_unref(digest);
   } else {
@@ -447,8 +444,7 @@ static void record_view(struct gms *g, const struct neap_view *view)
   for (uint32_t i = 0; i < view->count && !names.truncated; i++)
     neap_text_add(&names, "%s%s", i ? " " : "", neap_peer_text(view->members[i], name));
   for (uint32_t i = 0; i < view->left_count; i++)
-    g->former_members[g->former_count++ % GMS_MAX_FORMER_MEMBERS] =
-      (struct gms_former){view->left[i]->addr, view->creator, view->number};
+    g->former_members[g->former_count++ % GMS_MAX_FORMER_MEMBERS] = view->left[i]->addr;
 }
 
 /* Updates the record of view acks after installing another coordinator's view. Acks that arrived
@@ -481,15 +477,16 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
     neap_event_down(&g->layer, &set);
   }
   gms_cancel_proposal(g);
+  if (!view->merged) gms_cancel_merge(g, "the view changed");
+  if (!neap_view_all_neap(view)) g->lineage = 0;
   g->layer.view = view;
   g->layer.stack->collect_due = true;
   if (view->number > g->max_view_number) g->max_view_number = view->number;
   if (!previous) g->first_view_number = view->number;
   g->members = view->count;
   g->is_coordinator = view->members[0] == self;
-  if (!created_by(view, self)) {
-    g->last_remote_view.creator = view->creator;
-    g->last_remote_view.number = view->number;
+  if (!created_by(view, self)) g->last_remote_creator = view->creator;
+  if (!created_by(view, self) || view->merged) {
     g->can_send_delta = g->awaiting_acks = g->must_renumber = false;
     g->sync_id = 0;
     neap_timer_stop(&g->ack_timer);
@@ -501,7 +498,6 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
   gms_deliver_view(g, view);
   if (previous) neap_view_unref(previous);
   gms_check_acks(g);
-  gms_update_rediscovery(g);
   gms_update_view_poll(g);
   gms_schedule_view_change(g);
   gms_continue_leave(g);

@@ -69,9 +69,9 @@ aliases.attributes = {
   gms = {
     acks = "acks_received", decided = "decisions_logged", deltas_sent = "delta_views_sent",
     early_dropped = "dropped_early", foreign = "dropped_non_member", installs = "views_acked",
-    joiners = "pending_joins", lone_timeout = "max_rediscovery_interval",
+    joiners = "pending_joins",
     ordered = "policy_successes", outside = "dropped_sender_left", requests = "join_requests",
-    retries = "join_retries", searches_alone = "rediscoveries", told = "exclusion_notices_sent",
+    retries = "join_retries", told = "exclusion_notices_sent",
     unknown_reference = "delta_view_misses", unnamed = "name_timeouts", voids = "hold_timeouts",
   },
   mfc = {
@@ -260,7 +260,7 @@ aliases.event_fields = {
   connect_failed = { text = "reason" },
   drain = { number = "barrier_id", flag = "suspend_delivery" },
   drained = { number = "barrier_id" },
-  find_members = { time = "timeout", flag = "wait_for_all" },
+  find_members = { time = "timeout" },
   flush_sent = { time = "timeout" },
   get_digest = { flag = "can_provide_state", number = "query_id" },
   get_laggards = { number = "highest_sent", found = "members" },

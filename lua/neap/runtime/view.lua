@@ -21,7 +21,7 @@ end
 
 --- Members of a merged view that were together before the merge.
 ---@class neap.ViewPart
----@field members string[] Member names, in the order of their previous view.
+---@field members string[] Member names, in view order.
 ---@field addresses string[] Member addresses, in the same order.
 
 --- The membership of a group at one point in time.

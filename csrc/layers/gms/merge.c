@@ -1,0 +1,618 @@
+/* Taking part in a merge. The merge layer detects subgroups and chooses a leader, whose side of the
+ * exchange is in merge_leader.c.
+ *
+ *   leader                      each member
+ *     | MERGE_REQ ------------------>|   stops purging its own multicasts
+ *     |<------------------ MERGE_RSP |   its view and its highest sent seqno
+ *     | INSTALL_MERGE -------------->|   the merge view and everybody's seqnos
+ *     |                              |   installs the view and confirms that to all members
+ *
+ * A Neap leader addresses every Neap member directly. Their messages bypass the reliable layers and
+ * are repeated on a timer, because after a partition streams are often full or have gaps that only
+ * the merge can close. A JGroups leader addresses one member per subgroup, which collects the
+ * seqnos of the others with GET_DIGEST and forwards the merge view to them.
+ *
+ * A member takes part in one merge at a time, for at most twice merge_timeout, and installs only
+ * the view of that merge. Joins wait meanwhile. Leaves and exclusions do not: any other view
+ * cancels the merge.
+ *
+ * Lineage. Installation is not atomic. A member that misses a merge view has not set up its windows
+ * for the other parts, so it must not install the views that follow either. The lineage identifies
+ * the last merge view in a view's ancestry, and members install regular views only from their own
+ * lineage. After a merge, members exchange their lineage as a confirmation. One that is still
+ * waiting then fetches the merge view, and one that never confirms is removed. Members of different
+ * lineages are in different parts of the next merge, even if their views list each other. The
+ * lineage is 0 before the first merge and in views with JGroups members, which cannot send it.
+ *
+ * Source: Merger in JGroups 5; JGRP-940, JGRP-1451 and JGRP-2276 describe the difficult cases.
+ *
+ * Invariant: from reporting its seqno until it installs the merge view or withdraws, a member keeps
+ * its view and all its later multicasts. */
+
+#include "layers/gms/gms.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/array.h"
+
+/* Unanswered messages are sent this many times per merge_timeout. With 30% packet loss, all round
+ * trips to a member fail about once in ten million merges. */
+enum { RETRIES_PER_TIMEOUT = 25 };
+
+/* Keeps the ids of merge holds apart from those of join holds, which count from 1. */
+#define FIRST_HOLD_ID (UINT64_C(1) << 40)
+
+/* ---- Messages ---- */
+
+static struct gms_merge_id id_of(const struct neap_gms_hdr *hdr)
+{
+  return (struct gms_merge_id){hdr->initiator, (uint32_t)hdr->merge};
+}
+
+static bool has_id(const struct neap_gms_hdr *hdr, const struct gms_merge_id *id)
+{
+  return hdr->bits & NEAP_GMS_HAS_MERGE_ID && neap_addr_equal(&hdr->initiator, &id->leader) &&
+         (uint32_t)hdr->merge == id->number;
+}
+
+static bool is_current(const struct gms *g, const struct neap_gms_hdr *hdr)
+{
+  return g->merge.role && has_id(hdr, &g->merge.id);
+}
+
+struct neap_msg *gms_merge_msg_new(
+  struct gms *g, struct neap_peer *to, int type, struct gms_merge_id id)
+{
+  bool is_relayed =
+    type == NEAP_GMS_GET_DIGEST || type == NEAP_GMS_DIGEST_RSP || type == NEAP_GMS_VIEW;
+  bool is_repeated = to->generation && !is_relayed;
+  struct neap_msg *m = neap_msg_new_internal(
+    &g->layer, to, NEAP_OOB | NEAP_NO_FC | (is_repeated ? NEAP_NO_RELIABILITY : 0));
+  *neap_gms_hdr_put(m, &g->layer) = (struct neap_gms_hdr){.type = (int8_t)type,
+    .bits = NEAP_GMS_HAS_MERGE_ID,
+    .member = gms_self(g)->addr,
+    .initiator = id.leader,
+    .merge = (int32_t)id.number};
+  return m;
+}
+
+/* Sends `m` with the payload that `w` has written to `bytes`. A Neap member also gets the epochs
+ * of `digest` and the values that rank the parts. */
+static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t *bytes,
+  struct neap_writer *w, const struct neap_digest *digest)
+{
+  uint32_t len = (uint32_t)(w->at - bytes);
+  gms_write_epochs(w, digest);
+  NEAP_ASSERT(!w->full);
+  neap_msg_set_body(m, bytes, (uint32_t)(w->at - bytes));
+  if (m->to->generation)
+    *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_MERGE,
+      .epochs = {m->body + len, m->len - len},
+      .lineage = g->lineage,
+      .founder = g->founding.id,
+      .age = gms_group_age(g),
+      .priority = g->merge.priority};
+  m->len = len;
+  gms_send(g, m);
+}
+
+void gms_send_merge_view(struct gms *g, struct neap_peer *to, int type)
+{
+  uint8_t bytes[NEAP_SLAB_BYTES];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_bytes(&w, g->merged.payload, g->merged.len);
+  send_with_extension(g, gms_merge_msg_new(g, to, type, g->merged.id), bytes, &w, g->merged.digest);
+}
+
+static void send_rejection(struct gms *g, struct neap_peer *to, struct gms_merge_id id)
+{
+  struct neap_msg *m = gms_merge_msg_new(g, to, NEAP_GMS_MERGE_RSP, id);
+  struct neap_gms_hdr hdr = *neap_gms_hdr_get(m, &g->layer);
+  hdr.bits |= NEAP_GMS_MERGE_REJECTED;
+  *neap_gms_hdr_put(m, &g->layer) = hdr;
+  gms_send(g, m);
+}
+
+/* Sends the seqnos collected so far to the member that asked for them. */
+static void send_response(struct gms *g)
+{
+  uint8_t bytes[NEAP_SLAB_BYTES];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  struct neap_digest *digest = neap_digest_new(g->merge.count);
+  struct neap_peer *to = g->merge.requester, *members[NEAP_MEMBERS_MAX];
+  const struct neap_view *view = gms_view(g);
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct gms_candidate *c = gms_find_candidate(g, view->members[i]);
+    if (!c || !c->answered) continue;
+    members[digest->count] = c->peer;
+    neap_digest_add(digest, c->entry);
+  }
+  int type = NEAP_GMS_MERGE_RSP;
+  if (g->merge.role == GMS_MERGE_PARTICIPANT) {
+    type = NEAP_GMS_DIGEST_RSP;
+    neap_write_u16(&w, NEAP_VD_DIGEST | NEAP_VD_MEMBERS);
+    neap_write_digest(&w, digest);
+  } else if (to->generation) {
+    neap_write_view_digest(&w, view, digest);
+  } else {
+    /* A JGroups leader expects the view to list only the members that the response speaks for. */
+    neap_write_u16(&w, NEAP_VD_VIEW | NEAP_VD_DIGEST);
+    neap_write_view_id(&w, &view->creator, view->number);
+    neap_write_peers(&w, members, digest->count);
+    neap_write_digest_pairs(&w, digest);
+  }
+  send_with_extension(g, gms_merge_msg_new(g, to, type, g->merge.id), bytes, &w, digest);
+  neap_digest_unref(digest);
+  g->merge.responded = true;
+}
+
+/* ---- Beginning and ending ---- */
+
+struct gms_candidate *gms_find_candidate(const struct gms *g, const struct neap_peer *peer)
+{
+  for (uint32_t i = 0; i < g->merge.count; i++)
+    if (g->merge.candidates[i].peer == peer) return &g->merge.candidates[i];
+  return NULL;
+}
+
+struct gms_candidate *gms_add_candidate(
+  struct gms *g, struct neap_peer *peer, struct neap_view *view)
+{
+  if (g->merge.count == NEAP_MEMBERS_MAX || gms_find_candidate(g, peer)) return NULL;
+  NEAP_ARRAY_RESERVE(g->merge.candidates, g->merge.capacity, g->merge.count + 1);
+  struct gms_candidate *c = &g->merge.candidates[g->merge.count++];
+  *c = (struct gms_candidate){
+    .peer = neap_peer_ref(peer), .delegate = peer, .view = neap_view_ref(view)};
+  return c;
+}
+
+void gms_begin_merge(
+  struct gms *g, enum gms_merge_role role, struct gms_merge_id id, struct neap_peer *requester)
+{
+  g->merge.role = (uint8_t)role;
+  g->merge.id = id;
+  g->merge.requester = neap_peer_ref(requester);
+  g->merge.started_at = neap_now(&g->layer);
+  g->merge.responded = false;
+  g->merge_attempts++;
+  gms_add_candidate(g, gms_self(g), gms_view(g));
+  neap_timer_start(&g->layer, &g->merge.timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+  neap_query_down(&g->layer, &NEAP_EVENT(get_merge_priority));
+}
+
+static void clear_merge(struct gms *g)
+{
+  for (uint32_t i = 0; i < g->merge.count; i++) {
+    neap_peer_unref(g->merge.candidates[i].peer);
+    neap_view_unref(g->merge.candidates[i].view);
+  }
+  neap_peer_unref(g->merge.requester);
+  neap_timer_stop(&g->merge.timer);
+  g->merge.requester = NULL;
+  g->merge.role = GMS_MERGE_NONE;
+  g->merge.count = 0;
+  g->merge.hold_id = 0;
+}
+
+static void end_merge(struct gms *g)
+{
+  if (g->merge.hold_id)
+    neap_event_down(&g->layer, &NEAP_EVENT(release, .hold_id = g->merge.hold_id));
+  clear_merge(g);
+  gms_schedule_view_change(g);
+}
+
+void gms_cancel_merge(struct gms *g, const char *format, ...)
+{
+  va_list list;
+  if (!g->merge.role) return;
+  va_start(list, format);
+  vsnprintf(g->merge.failure, sizeof g->merge.failure, format, list);
+  va_end(list);
+  g->merges_cancelled++;
+  gms_log_decision(g, g->merge.requester, "merge_cancelled", g->merge.failure);
+  if (g->merge.role == GMS_MERGE_DELEGATE) send_rejection(g, g->merge.requester, g->merge.id);
+  for (uint32_t i = 1; i < g->merge.count; i++)
+    gms_send(
+      g, gms_merge_msg_new(g, g->merge.candidates[i].peer, NEAP_GMS_CANCEL_MERGE, g->merge.id));
+  end_merge(g);
+}
+
+void gms_free_merge(struct gms *g)
+{
+  clear_merge(g);
+  free(g->merge.candidates);
+  free(g->merged.payload);
+  neap_digest_unref(g->merged.digest);
+}
+
+/* ---- Collecting seqnos ---- */
+
+bool gms_merge_awaits(const struct gms *g, const struct gms_candidate *c)
+{
+  const struct gms_peer *p = neap_peer_state_find(&g->layer, c->peer);
+  return !c->answered && c->delegate == c->peer && !(p && p->suspected);
+}
+
+/* Responds, or as leader creates the merge view, if all seqnos have arrived or the time is up. */
+static void advance(struct gms *g)
+{
+  char name[NEAP_ADDR_TEXT];
+  if (!g->merge.role) return;
+  bool is_leader = g->merge.role == GMS_MERGE_LEADER;
+  uint64_t elapsed = neap_now(&g->layer) - g->merge.started_at;
+  if (elapsed >= 2 * g->merge_timeout) {
+    gms_cancel_merge(g, "%s did not complete the merge within twice gms.merge_timeout",
+      neap_peer_text(g->merge.requester, name));
+    return;
+  }
+  if (g->merge.responded || !g->merge.candidates[0].answered) return;
+  /* A subgroup has half the time, so that its response reaches the leader in time. */
+  if (elapsed < (is_leader ? g->merge_timeout : g->merge_timeout / 2))
+    for (uint32_t i = 0; i < g->merge.count; i++)
+      if (gms_merge_awaits(g, &g->merge.candidates[i])) return;
+  if (is_leader)
+    gms_complete_merge(g);
+  else
+    send_response(g);
+}
+
+void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct gms *g = (struct gms *)layer;
+  neap_timer_start(layer, timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+  advance(g);
+  if (g->merge.role == GMS_MERGE_LEADER) gms_send_merge_reqs(g, true);
+  if (g->merge.role == GMS_MERGE_DELEGATE && g->merge.responded && g->merge.requester->generation)
+    send_response(g);
+}
+
+void gms_on_merge_priority(struct gms *g, uint64_t priority)
+{
+  if (!g->merge.role || g->merge.hold_id) return;
+  g->merge.priority = priority;
+  g->merge.hold_id = FIRST_HOLD_ID + ++g->merge.holds_taken;
+  neap_query_down(&g->layer, &NEAP_EVENT(prepare_merge, .hold_id = g->merge.hold_id));
+}
+
+void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event *event)
+{
+  const struct neap_digest_entry *entry = neap_digest_find(event->digest, gms_self(g));
+  if (!g->merge.role || event->hold_id != g->merge.hold_id) return;
+  if (!entry) {
+    gms_cancel_merge(g, "the reliable multicast layer does not answer prepare_merge");
+    return;
+  }
+  struct gms_candidate *own = &g->merge.candidates[0];
+  own->answered = true;
+  own->entry = *entry;
+  own->lineage = g->lineage;
+  own->founding = g->founding;
+  own->priority = g->merge.priority;
+  advance(g);
+}
+
+/* Returns true if this member is free for the merge that `hdr` names. A member never takes part in
+ * a merge twice, because the leader might use the first response. */
+static bool accept_merge(struct gms *g, const struct neap_gms_hdr *hdr)
+{
+  if (g->state != GMS_MEMBER) return false;
+  if (neap_addr_equal(&hdr->initiator, &gms_self(g)->addr)) return false;
+  if (neap_addr_equal(&hdr->initiator, &g->merge.id.leader)) {
+    if ((int32_t)((uint32_t)hdr->merge - g->merge.id.number) <= 0) return false;
+    gms_cancel_merge(g, "the leader started another merge");
+  }
+  return !g->merge.role;
+}
+
+static void on_merge_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
+{
+  struct neap_addr addr;
+  if (is_current(g, hdr)) {
+    /* With overlapping views, a JGroups member's GET_DIGEST can precede the leader's request. */
+    if (g->merge.role != GMS_MERGE_PARTICIPANT) return;
+    neap_peer_unref(g->merge.requester);
+    g->merge.requester = neap_peer_ref(m->from);
+    g->merge.role = GMS_MERGE_DELEGATE;
+    g->merge.responded = false;
+  } else if (accept_merge(g, hdr)) {
+    gms_begin_merge(g, GMS_MERGE_DELEGATE, id_of(hdr), m->from);
+  } else {
+    send_rejection(g, m->from, id_of(hdr));
+    return;
+  }
+  struct neap_addrs it = neap_addrs_of((struct neap_slice){m->body, m->len});
+  while (neap_addrs_next(&it, &addr)) {
+    struct neap_peer *peer = neap_peer_find(g->layer.stack, &addr);
+    if (peer && neap_in_view(gms_view(g), peer) && gms_add_candidate(g, peer, gms_view(g)))
+      gms_send(g, gms_merge_msg_new(g, peer, NEAP_GMS_GET_DIGEST, g->merge.id));
+  }
+}
+
+static void on_digest_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
+{
+  struct neap_view_digest payload;
+  struct gms_candidate *c = gms_find_candidate(g, m->from);
+  if (g->merge.role != GMS_MERGE_DELEGATE || !c || c->answered) return;
+  /* The response of a JGroups member has no merge id. */
+  if (hdr->bits & NEAP_GMS_HAS_MERGE_ID && !is_current(g, hdr)) return;
+  neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
+  struct neap_digest *digest = gms_read_digest(g, &payload, gms_view(g));
+  const struct neap_digest_entry *entry = neap_digest_find(digest, m->from);
+  if (entry) c->entry = *entry;
+  c->answered = entry != NULL;
+  g->malformed += !entry;
+  neap_digest_unref(digest);
+}
+
+/* Tells a member that still waits for the outcome of an earlier merge how it ended. */
+static void on_late_response(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
+{
+  if (hdr->bits & NEAP_GMS_MERGE_REJECTED) return;
+  if (has_id(hdr, &g->merged.id) && neap_digest_find(g->merged.digest, m->from))
+    gms_send_merge_view(g, m->from, NEAP_GMS_INSTALL_MERGE);
+  else
+    gms_send(g, gms_merge_msg_new(g, m->from, NEAP_GMS_CANCEL_MERGE, id_of(hdr)));
+}
+
+/* ---- Confirmation ---- */
+
+static void send_lineage(struct gms *g, struct neap_peer *to, int type)
+{
+  struct neap_msg *m = neap_msg_new_internal(&g->layer, to, NEAP_OOB | NEAP_NO_RELIABILITY);
+  *neap_gms_ext_hdr_put(m, &g->layer) =
+    (struct neap_gms_ext_hdr){.type = (uint8_t)type, .lineage = g->lineage};
+  gms_send(g, m);
+}
+
+bool gms_is_unconfirmed(const struct gms *g, const struct neap_peer *peer)
+{
+  const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
+  return g->lineage && !peer->self && p && p->lineage != g->lineage && !gms_is_departing(p) &&
+         neap_digest_find(g->merged.digest, peer);
+}
+
+/* Counts a member's confirmation as its ack of the merge view. */
+static void count_confirmation(struct gms *g, struct gms_peer *p)
+{
+  if (g->lineage && p->lineage == g->lineage && p->acked < g->merged.number)
+    p->acked = g->merged.number;
+}
+
+void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
+{
+  if (g->state != GMS_MEMBER || !m->from->generation || m->from->self) return;
+  if (!g->merge.role && !neap_in_view(gms_view(g), m->from)) return;
+  struct gms_peer *p = gms_peer_state(g, m->from);
+  p->lineage = ext->lineage;
+  count_confirmation(g, p);
+  gms_check_acks(g);
+  if (ext->type != NEAP_GMS_LINEAGE_REQ) return;
+  if (ext->lineage == g->lineage)
+    send_lineage(g, m->from, NEAP_GMS_LINEAGE);
+  else if (g->merge.role)
+    gms_request_view(g, m->from);
+}
+
+void gms_on_confirm_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct gms *g = (struct gms *)layer;
+  /* Counting requests rather than time keeps a member that was paused from removing the others. */
+  bool expired = g->merged.requests++ >= 2 * RETRIES_PER_TIMEOUT;
+  for (uint32_t i = 0; i < gms_view(g)->count; i++) {
+    struct neap_peer *peer = gms_view(g)->members[i];
+    if (!gms_is_unconfirmed(g, peer)) continue;
+    if (expired) {
+      gms_peer_state(g, peer)->diverged = true;
+    } else {
+      send_lineage(g, peer, NEAP_GMS_LINEAGE_REQ);
+      neap_timer_start(layer, timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+    }
+  }
+  if (expired) gms_on_departure(g);
+}
+
+/* ---- Installing the merge view ---- */
+
+/* Sorts the parts by descending size, and then by the address of their first member. */
+static void sort_parts_by_size(struct neap_view *view)
+{
+  for (uint32_t i = 1; i < view->part_count; i++) {
+    struct neap_view_part part = view->parts[i], *at = &view->parts[i];
+    for (; at > view->parts && at[-1].count <= part.count; at--) {
+      if (at[-1].count == part.count &&
+          neap_addr_compare(&at[-1].members[0]->addr, &part.members[0]->addr) < 0)
+        break;
+      *at = at[-1];
+    }
+    *at = part;
+  }
+}
+
+/* Divides `view` into parts, in view order. Two members share a part if the same subviews list
+ * them. The subviews of a Neap leader are already disjoint; those of JGroups can overlap. */
+static void read_parts(
+  struct gms *g, struct neap_view *view, const struct neap_merge_view_parts *encoded)
+{
+  uint16_t first_of[NEAP_MEMBERS_MAX] = {0}; /* Rank of the first member of each member's part. */
+  struct neap_subviews subviews = neap_subviews_of(encoded);
+  struct neap_subview subview;
+  struct neap_addr addr;
+  while (neap_subviews_next(&subviews, &subview)) {
+    bool listed[NEAP_MEMBERS_MAX] = {0};
+    uint16_t split_to[NEAP_MEMBERS_MAX] = {0};
+    while (neap_subview_member(&subview, &addr)) {
+      const struct neap_peer *peer = neap_peer_find(g->layer.stack, &addr);
+      if (peer && neap_in_view(view, peer)) listed[neap_rank(view, peer)] = true;
+    }
+    for (uint32_t i = 0; i < view->count; i++) {
+      uint16_t first = first_of[i];
+      if (listed[i] == listed[first]) continue;
+      if (!split_to[first]) split_to[first] = (uint16_t)i;
+      first_of[i] = split_to[first];
+    }
+  }
+  neap_view_set_merged(view);
+  uint16_t own = first_of[neap_rank(view, gms_self(g))];
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct neap_peer *members[NEAP_MEMBERS_MAX];
+    uint32_t count = 0;
+    for (uint32_t k = i; first_of[i] == i && k < view->count; k++)
+      if (first_of[k] == i) members[count++] = view->members[k];
+    if (count) neap_view_add_part(view, members, count);
+    /* The second condition matters if a JGroups leader has used outdated subviews. */
+    if (first_of[i] != own || !neap_in_view(gms_view(g), view->members[i]))
+      view->reunited[view->reunited_count++] = view->members[i];
+  }
+}
+
+/* Forgets the reasons to remove the members of a merge view that the merge has made obsolete. */
+static void readmit_members(struct gms *g, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct gms_peer *p = gms_peer_state(g, view->members[i]);
+    p->diverged = p->join_cancelled = p->needs_join_rsp = false;
+    if (neap_is_reunited(view, p->peer)) p->suspected = p->leaving = false;
+    count_confirmation(g, p);
+  }
+}
+
+/* Passes the installed merge view on to the members that this one has asked, and confirms it. */
+static void announce_merge_view(struct gms *g)
+{
+  const struct neap_view *view = gms_view(g);
+  int type = g->merge.role == GMS_MERGE_LEADER ? NEAP_GMS_INSTALL_MERGE : NEAP_GMS_VIEW;
+  for (uint32_t i = 1; i < g->merge.count; i++) {
+    const struct gms_candidate *c = &g->merge.candidates[i];
+    if (!neap_in_view(view, c->peer))
+      gms_send(g, gms_merge_msg_new(g, c->peer, NEAP_GMS_CANCEL_MERGE, g->merge.id));
+    else if (c->delegate == c->peer)
+      gms_send_merge_view(g, c->peer, type);
+  }
+  if (!g->lineage) return;
+  for (uint32_t i = 0; i < view->count; i++)
+    if (!view->members[i]->self) send_lineage(g, view->members[i], NEAP_GMS_LINEAGE);
+  g->merged.requests = 0;
+  neap_timer_start(&g->layer, &g->merged.timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+  if (g->is_coordinator) gms_await_acks(g);
+}
+
+void gms_install_merge_view(
+  struct gms *g, struct neap_view *view, struct neap_digest *digest, struct neap_slice body)
+{
+  struct neap_view_digest payload;
+  struct neap_merge_view_parts encoded;
+  char reason[GMS_TEXT_SIZE];
+  neap_view_digest_read(body, &payload);
+  neap_merge_view_parts_read(payload.merge_view, &encoded);
+  read_parts(g, view, &encoded);
+  /* JGroups orders a merge view by address, so its order does not rank the parts. */
+  if (!neap_addr_generation(&g->merge.id.leader)) sort_parts_by_size(view);
+
+  NEAP_ARRAY_RESERVE(g->merged.payload, g->merged.capacity, body.len);
+  memcpy(g->merged.payload, body.at, body.len);
+  neap_digest_unref(g->merged.digest);
+  g->merged.len = body.len;
+  g->merged.digest = neap_digest_ref(digest);
+  g->merged.id = g->merge.id;
+  g->merged.number = g->first_view_number = view->number;
+  g->lineage = view->creator.words[1] + view->number;
+  g->merge.failure[0] = '\0';
+  g->merges++;
+  snprintf(reason, sizeof reason, "%u members from %u subgroup%s", view->count, view->part_count,
+    view->part_count == 1 ? "" : "s");
+  gms_log_decision(g, g->merge.requester, "merged", reason);
+
+  readmit_members(g, view);
+  gms_install_view(g, neap_view_ref(view), digest);
+  announce_merge_view(g);
+  gms_take_over_merged(g);
+  gms_forward_leave_reqs(g);
+  end_merge(g);
+}
+
+/* Returns true if `m`, which carries `view` and `digest`, is the outcome of the current merge. */
+static bool is_awaited(
+  struct gms *g, struct neap_msg *m, const struct neap_view *view, const struct neap_digest *digest)
+{
+  const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, &g->layer);
+  if (!g->merge.role || !g->merge.responded || view->number <= gms_view(g)->number) return false;
+  /* JGroups forwards a merge view without the merge id. */
+  bool is_forwarded = !(hdr->bits & NEAP_GMS_HAS_MERGE_ID) && neap_in_view(gms_view(g), m->from) &&
+                      !neap_addr_generation(&g->merge.id.leader);
+  if (!is_forwarded && !is_current(g, hdr)) return false;
+  if (!digest || !neap_in_view(view, gms_self(g))) return false;
+  /* The view must fit into the buffer of gms_send_merge_view(). */
+  if (m->len + digest->count * GMS_EPOCH_ENTRY_SIZE > NEAP_SLAB_BYTES) return false;
+  for (uint32_t i = 0; i < view->count; i++)
+    if (!neap_digest_find(digest, view->members[i])) return false;
+  /* Multicasts below the reported seqno may have been purged. */
+  return neap_digest_find(digest, gms_self(g))->delivered >= g->merge.candidates[0].entry.delivered;
+}
+
+bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
+{
+  struct neap_slice body = {m->body, m->len};
+  struct neap_view_digest payload;
+  struct neap_merge_view_parts encoded;
+  if (!neap_view_digest_read(body, &payload) || !payload.merge_view.at) return false;
+  neap_merge_view_parts_read(payload.merge_view, &encoded);
+  struct neap_view *view = gms_decode_view(g, &encoded.creator, encoded.number, encoded.members);
+  if (!view) return false;
+  struct neap_digest *digest = gms_read_digest(g, &payload, view);
+  const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
+  if (is_awaited(g, m, view, digest)) {
+    if (ext && ext->type == NEAP_GMS_MERGE && gms_read_epochs(ext, digest))
+      g->founding = gms_founding_of(g, ext);
+    gms_install_merge_view(g, view, digest, body);
+  }
+  if (neap_view_compare(gms_view(g), view->number, &view->creator) == 0) {
+    if (!m->from->generation && neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
+      gms_send_ack(g, m->from);
+  } else if (neap_in_view(view, gms_self(g))) {
+    g->views_refused++;
+  } else if (neap_in_view(gms_view(g), m->from)) {
+    gms_on_view_without_self(g, m->from, view);
+  }
+  neap_digest_unref(digest);
+  neap_view_unref(view);
+  return true;
+}
+
+void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
+{
+  char name[NEAP_ADDR_TEXT];
+  if (m->from->self || (g->state != GMS_MEMBER && hdr->type != NEAP_GMS_MERGE_REQ)) return;
+  if (hdr->type != NEAP_GMS_DIGEST_RSP &&
+      (!(hdr->bits & NEAP_GMS_HAS_MERGE_ID) || hdr->initiator.kind != NEAP_ADDR_UUID)) {
+    g->malformed++;
+    return;
+  }
+  switch (hdr->type) {
+  case NEAP_GMS_MERGE_REQ:
+    on_merge_req(g, m, hdr);
+    break;
+  case NEAP_GMS_GET_DIGEST:
+    if (neap_in_view(gms_view(g), m->from) && accept_merge(g, hdr))
+      gms_begin_merge(g, GMS_MERGE_PARTICIPANT, id_of(hdr), m->from);
+    break;
+  case NEAP_GMS_DIGEST_RSP:
+    on_digest_rsp(g, m, hdr);
+    break;
+  case NEAP_GMS_MERGE_RSP:
+    if (!is_current(g, hdr))
+      on_late_response(g, m, hdr);
+    else if (g->merge.role == GMS_MERGE_LEADER)
+      gms_on_merge_rsp(g, m, hdr);
+    break;
+  case NEAP_GMS_INSTALL_MERGE:
+    if (!gms_on_merge_view(g, m)) g->malformed++;
+    break;
+  case NEAP_GMS_CANCEL_MERGE:
+    if (is_current(g, hdr)) gms_cancel_merge(g, "cancelled by %s", neap_peer_text(m->from, name));
+    break;
+  }
+  advance(g);
+}
