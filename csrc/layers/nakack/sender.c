@@ -98,6 +98,9 @@ void nakack_update_limits(struct nakack *n)
   if (min_capacity == UINT64_MAX) min_capacity = n->receiver.capacity;
   uint64_t auto_window = n->all_neap ? AUTO_WINDOW_BYTES : min_capacity;
   n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : auto_window;
+  /* The gate counts a fragmented message once, but each fragment needs a seqno. */
+  n->sender.max_bytes = neap_min(
+    n->sender.max_bytes, (uint64_t)NAKACK_MAX_WINDOW_SPAN / 2 * n->layer.stack->packet_body);
   min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
   uint64_t max_in_flight =
     n->config.max_in_flight_bytes ? n->config.max_in_flight_bytes : min_capacity;
@@ -629,8 +632,10 @@ static enum xmit_method choose_xmit_method(
   struct recent_xmit *recent = recent_xmit_of(n, stream, seqno);
   const struct stream *s = neap_peer_state_find(&n->layer, requester.peer);
   uint64_t now = neap_now(&n->layer);
-  uint64_t hold_off = neap_max(s ? neap_max(s->nak.rtt.smoothed, s->path.recent_rtt) : 0, MIN_HOLD_OFF);
-  bool is_pending = now - recent->time < hold_off || neap_pacer_is_pending(&n->pacer, s ? &s->path : NULL, recent->position);
+  uint64_t hold_off =
+    neap_max(s ? neap_max(s->nak.rtt.smoothed, s->path.recent_rtt) : 0, MIN_HOLD_OFF);
+  bool is_pending = now - recent->time < hold_off ||
+                    neap_pacer_is_pending(&n->pacer, s ? &s->path : NULL, recent->position);
   uint32_t slot = requester.peer->slot + 1;
   bool multicast = requester.by_multicast && n->config.use_mcast_xmit;
 

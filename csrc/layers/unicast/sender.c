@@ -39,15 +39,21 @@ static bool above_high_water(const struct unicast *u, const struct send_conn *ou
 void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
   if (!p->is_member) return; /* The channel rejects sends to non-members. */
-  struct neap_gate_position limit = {p->out.freed.bytes + u->max_bytes, p->out.freed.messages + u->window_messages};
+  /* The gate counts a fragmented message once, but each fragment needs a seqno. */
+  uint64_t max_bytes =
+    neap_min(u->max_bytes, (uint64_t)NEAP_UNI_SEQNOS / 2 * u->layer.stack->packet_body);
+  struct neap_gate_position limit = {
+    p->out.freed.bytes + max_bytes, p->out.freed.messages + u->window_messages};
   neap_pacer_set_gate(&p->pacer, p->peer, p->out.charged.bytes, limit);
 }
 
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
-  bool is_paced = p->is_member && p->peer->generation && !p->peer->self && u->congestion != NEAP_CONGESTION_OFF;
+  bool is_paced =
+    p->is_member && p->peer->generation && !p->peer->self && u->congestion != NEAP_CONGESTION_OFF;
   /* The send window protects the receiver's buffer, so the pacer needs no tighter maximum. */
-  uint64_t max_window = is_paced ? 2 * neap_pacer_size(u->max_bytes, u->window_messages) : u->max_bytes;
+  uint64_t max_window =
+    is_paced ? 2 * neap_pacer_size(u->max_bytes, u->window_messages) : u->max_bytes;
   neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
   neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->congestion, max_window);
 }
@@ -204,7 +210,8 @@ static struct neap_msg *new_probe(struct neap_pacer *pacer)
 
 static void update_gate(struct neap_pacer *pacer)
 {
-  neap_unicast_update_gate((struct unicast *)pacer->layer, NEAP_CONTAINER_OF(pacer, struct peer, pacer));
+  neap_unicast_update_gate(
+    (struct unicast *)pacer->layer, NEAP_CONTAINER_OF(pacer, struct peer, pacer));
 }
 
 const struct neap_pacer_ops neap_unicast_pacer_ops = {transmit, new_probe, update_gate};
@@ -429,7 +436,7 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
     resend(u, p, out->window.low + 1, true, &batch);
     u->xmit_rsps_sent++;
     neap_pacer_count(&p->pacer, &batch);
-  neap_pass_down(&u->layer, &batch);
+    neap_pass_down(&u->layer, &batch);
   } else if (p->peer->generation) {
     neap_unicast_send_status(u, p, out->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
   } else {
@@ -445,7 +452,8 @@ static void retransmit(struct unicast *u, struct peer *p, uint64_t seqno)
 {
   uint32_t slot = p->peer->slot;
   uint64_t now = neap_now(&u->layer);
-  struct recent_xmit *recent = &u->recent_xmits[(seqno + (uint64_t)PEER_STRIDE * slot) % NEAP_UNI_RECENT_XMITS];
+  struct recent_xmit *recent =
+    &u->recent_xmits[(seqno + (uint64_t)PEER_STRIDE * slot) % NEAP_UNI_RECENT_XMITS];
   if (recent->seqno == seqno && recent->slot == slot && recent->conn == p->out.conn &&
       (now - recent->time < neap_max(p->pacer.rtt ? p->pacer.rtt : p->rtt.smoothed, MIN_HOLD_OFF) ||
         neap_pacer_is_pending(&p->pacer, &p->path, recent->position)))

@@ -31,6 +31,9 @@ describe("a member whose address changes", function()
     g.sim:run "2min"
     assert.equal(view, g.ann:view().id)
     assert.same({ "the local address has changed from 10.0.0.2:40001 to 10.9.9.9:40001" }, warnings)
+    g.sim:kill "bob" -- fd_sock has moved too, so it detects the crash.
+    g.sim:run "200ms"
+    assert.same({ "ann", "cho" }, g.ann:view().members)
   end))
 
   it("is found through its multicasts if the announcement is lost", group.seeds(function()
