@@ -126,6 +126,15 @@ describe("examples", function()
     assert.equal("bob|4: bob cho dee", run.marks[#run.marks][4])
   end)
 
+  it("18 writes a report of a partition and a merge", function()
+    local text, marks, run = run_with_report("18-report-merge.lua", build.write("merge.html", ""))
+    assert_matches(text, "ann sees { ann bob } and has tea=3\n")
+    assert_matches(text, "dee sees { cho dee } and has gin=12 rum=9 tea=4\n")
+    assert_matches(text, "merge:\n" .. ("  %a+ sees %b{} and has gin=12 tea=4\n"):rep(2))
+    assert.same({ 1, 1 }, { marks.partition, marks.heal })
+    assert_matches(run.marks[#run.marks][4], "merged from { %a+ %a+ } { %a+ %a+ }$")
+  end)
+
   it("12 runs a group on a 40-line unicast protocol and checks it", function()
     local lines = 0
     for _ in io.lines "examples/12-acked/acked.lua" do lines = lines + 1 end

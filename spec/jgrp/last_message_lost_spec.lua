@@ -8,6 +8,7 @@
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
+local jgroups_member = require "fixtures.jgroups_member"
 local neap = require "neap"
 
 local SECOND = 1e9
@@ -143,6 +144,18 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
       end)
     end
   end
+
+  it("backs off without asking for acks while the view has a JGroups member", function()
+    local g = group.new { with = { stable = { interval = "1h" } } }
+    local fay = jgroups_member.new(g.sim, "fay", "chat")
+    fay:join(g.ann.address)
+    g.sim:run "3s"
+    local acks = g.bob.nakack.acks_sent
+    -- After 0, 0.5, 1.5, 3.5, 7.5, 15.5 and 23.5 seconds.
+    assert.equal(7, announcements(g, function() g.ann:send "1"; g.sim:run "30s" end))
+    assert.equal(acks, g.bob.nakack.acks_sent)
+    assert.same({}, fay.unknown)
+  end)
 
   it("stops announcing in NAK mode although an application is still busy", function()
     local g = group_with_slow_receiver(nil, "nak")

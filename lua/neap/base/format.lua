@@ -101,4 +101,13 @@ function format.arguments(fields)
   return table.concat(parts, " ")
 end
 
+--- Returns ", merged from { ann bob } { cho }" for a merged neap.View, and "" for any other.
+function format.view_parts(view)
+  local text = view.merged and ", merged from" or ""
+  for _, part in ipairs(view.parts) do
+    text = ("%s { %s }"):format(text, format.names(part.members))
+  end
+  return text
+end
+
 return format

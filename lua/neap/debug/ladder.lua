@@ -7,14 +7,16 @@
 --
 -- Each line is one packet at its send time: "o" marks the sender, ">" and "<" the receivers, and
 -- "x" a loss. The brackets give the packet's role in retransmission, the cause of a loss, and the
--- arrival time of an unusually slow packet.
+-- arrival time of an unusually slow packet. They also show a merged view and its parts.
 --
 -- In a large group, only the members involved in the latest packets get their own lanes. The rest
 -- share one lane, which is labelled with their number, such as "+193".
 
 local Options = require "neap.base.options"
+local dissect = require "neap.wire.dissect"
 local format = require "neap.base.format"
 local packets = require "neap.report.packets"
+local wire_format = require "neap.wire.format"
 
 local ladder = {}
 
@@ -27,12 +29,23 @@ local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by thi
 
 local OPTIONS = { last = "number", layer = "string", member = "string", ["*"] = "any" }
 
+-- A merge is background work, because periodic messages start it, but it is always drawn.
+local MERGE_TYPES = { merge_req = true, merge_rsp = true, install_merge = true,
+  cancel_merge = true }
+
+local function is_merge_step(packet)
+  for _, message in ipairs(packet.summaries) do
+    if MERGE_TYPES[message.types.gms] then return true end
+  end
+  return false
+end
+
 -- Selects the entries of the packet log that match `options`. Returns one list per sent packet,
 -- holding the log entries for all of its receivers.
 local function group_packets(log, options)
   local groups = {}
   for _, packet in ipairs(log) do
-    local matches = (options.background or not packet.background)
+    local matches = (options.background or not packet.background or is_merge_step(packet))
       and (not options.member or packet.from == options.member or packet.to == options.member)
       and (not options.layer or packet.text:find(options.layer, 1, true))
     if matches then
@@ -148,6 +161,28 @@ local function role(packet)
   return has.highest and "announcement" or has.xmit_req and "request" or has.xmit_rsp and "repair"
 end
 
+-- Returns host names by address, from as many of the latest packets as `addresses` need.
+local function find_names(log, addresses)
+  local names, index = {}, #log
+  for _, address in ipairs(addresses) do
+    while not names[address] and index > 0 do
+      local packet = dissect.packet(log[index].bytes)
+      local source = packet.src or packet.messages[1] and packet.messages[1].src
+      if source then names[source] = names[source] or log[index].from end
+      index = index - 1
+    end
+  end
+  return names
+end
+
+-- Formats the merged view that a packet carries, with its parts. Returns nil if there is none.
+local function merged_view(packet, log)
+  for _, message in ipairs(dissect.packet(packet.bytes).messages) do
+    local view = type(message.payload) == "table" and message.payload.merge_view
+    if view then return "merge " .. wire_format.value(find_names(log, view.members), view) end
+  end
+end
+
 -- Names the messages that a fault rule removed, by comparing with an intact copy of the multicast.
 local function describe_removed(packet, log)
   local present, missing = {}, {}
@@ -197,7 +232,7 @@ local function remarks(group, median, log)
     list[index] = format.names(names[text]) .. ": " .. text
   end
   if #list > MAX_REMARKS then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
-  local label = role(group[1])
+  local label = merged_view(group[1], log) or role(group[1])
   if label then table.insert(list, 1, label) end
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end

@@ -16,11 +16,12 @@ local EXAMPLES = {
     'run "100ms"',
     'ladder { layer = "nakack" }',
     'cho.nakack:windows "ann"' } },
-  { "partition", "split the network so that each side installs its own view", {
+  { "partition", "split the network into two views, then heal it and watch them merge", {
     'partition({ "ann" }, { "bob", "cho" })',
     'run "60s"',
     'members()',
-    'heal()' } },
+    'heal()',
+    'run "30s"' } },
   { "crash", "crash a member and wait until the others exclude it", {
     'kill "bob"',
     'run "60s"',

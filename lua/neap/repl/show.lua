@@ -245,6 +245,7 @@ end
 --- Formats the line that announces a neap.View installed at the member `name`.
 function show.view(name, view)
   return ("%s   view %s { %s }"):format(name, view.id, table.concat(view.members, " "))
+    .. format.view_parts(view)
 end
 
 --- Formats the line that announces a warning from the member `name`.

@@ -324,9 +324,10 @@ function drawViewSpan(svg, span, top, x, number) {
   title.textContent = span.text;
   bar.append(title);
   svg.append(bar);
-  if (to - from < span.id.length * 7 + 10) return;
+  const label = [span.text, span.id].find((text) => to - from >= text.length * 7 + 10);
+  if (!label) return;
   const text = svgNode("text", { x: from + 6, y: top + BAR / 2 + 1, class: "bar-text" });
-  text.textContent = span.id;
+  text.textContent = label;
   svg.append(text);
 }
 

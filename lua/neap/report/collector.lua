@@ -16,6 +16,7 @@ local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local reconfig = require "neap.channel.reconfig"
@@ -240,8 +241,8 @@ end
 --- Adds the installation of a view (neap.View) at a channel to the report's timeline.
 function Collector:on_view(channel, view)
   local member = self.by_name[channel.name]
-  self:mark("view", channel.name, ("%s: %s"):format(view.id, table.concat(view.members, " ")),
-    view.id)
+  local text = ("%s: %s"):format(view.id, table.concat(view.members, " "))
+  self:mark("view", channel.name, text .. format.view_parts(view), view.id)
   if member then member.view = view.id end
 end
 

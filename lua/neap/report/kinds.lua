@@ -19,7 +19,7 @@ kinds.doc = {
   ack = "Ack, stability message, credit grant or RSVP response",
   announcement = "Announcement of a sender's progress, which lets receivers detect tail loss",
   control = "Discovery, membership, mode change, group settings or state transfer",
-  heartbeat = "Failure detection",
+  heartbeat = "Detection of failures and partitions",
   other = "Undecodable packet, or control message of a custom layer",
 }
 
@@ -35,7 +35,7 @@ local HEADER_KINDS = {
   ufc = { request = "request", [true] = "ack" },
   gms = { [true] = "control" },
   ping = { [true] = "control" },
-  merge = { [true] = "control" },
+  merge = { info = "heartbeat", [true] = "control" },
   settings = { [true] = "control" },
   state_transfer = { [true] = "control" },
   fd_all = { [true] = "heartbeat" },

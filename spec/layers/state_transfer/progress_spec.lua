@@ -37,10 +37,11 @@ for _, mode in ipairs { "applied", "barrier" } do
 
     it("outlasts hold_timeout while multicasts are being refetched", function()
       local c = counters.new { names = { "ann", "bob", "cho" }, delivery_delay = { ann = "10ms" },
-        with = { state_transfer = { mode = mode, hold_timeout = "1s" } } }
+        with = { state_transfer = { mode = mode, hold_timeout = "1s" },
+          udp = { max_packet = "1400B" } } }
       c:start_sender("bob", 1500, "100us")
       c.sim:run "300ms"
-      c.sim:set { from = "bob", to = "cho", capacity = "30KB", queue = "1MB" }
+      c.sim:set { from = "bob", to = "cho", capacity = "30KB", queue = "10KB" }
       local result = c:get("cho", { from = "ann" })
       c.sim:run "1500ms"
       assert.is_nil(result.at)

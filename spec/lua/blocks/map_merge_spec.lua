@@ -1,0 +1,271 @@
+-- neap.map across partitions and merges: replicas converge, at a cost that follows the difference.
+
+local neap = require "neap"
+local random = require "support.random"
+local seeds = require "support.seeds"
+
+local NAMES = { "ann", "bob", "cho", "dee", "eve" }
+local WITH = { fd_all = { timeout = "3s", interval = "500ms" }, merge = { max_backoff = "20s" } }
+
+local Group = {}
+Group.__index = Group
+
+local function contents(map)
+  local entries = {}
+  for key, value in map:each() do entries[key] = value end
+  return entries
+end
+
+-- Starts a join. self.maps[name] is set if and when it succeeds.
+function Group:join(name)
+  self.joining[name] = true
+  self.sim:spawn(function()
+    self.maps[name] = neap.map("prices", { stack = "state", name = name, with = WITH, on = {
+      warning = function(warning) self.warning = warning.text:match "^map: .*" or self.warning end,
+    } })
+    self.joining[name] = nil
+  end)
+end
+
+function Group:kill(name)
+  self.sim:kill(name)
+  self.maps[name] = nil
+end
+
+function Group:live()
+  local list = {}
+  for _, name in ipairs(NAMES) do list[#list + 1] = self.maps[name] end
+  return list
+end
+
+function Group:split(...)
+  self.sim:partition(...)
+  self.sim:run "15s"
+end
+
+-- Heals the network, and runs until the moment at which all replicas have the same view.
+function Group:merge()
+  self.sim:heal()
+  assert(self.sim:run_until(function()
+    local live, id = self:live(), nil
+    for _, map in ipairs(live) do
+      local view = map.channel:view()
+      if not view or #view.members ~= #live or view.id ~= (id or view.id) then return false end
+      id = view.id
+    end
+    return not next(self.joining)
+  end, "5min"), "the group has not merged")
+end
+
+function Group:expect(entries)
+  self.sim:run "10s"
+  for _, map in ipairs(self:live()) do assert.same(entries, contents(map), map.channel.name) end
+end
+
+-- Sets the keys "k1" to "k<count>", or removes them if `value` is nil.
+function Group:fill(name, count, value)
+  local map = self.maps[name]
+  self.sim:spawn(function()
+    for n = 1, count do assert(value and map:put("k" .. n, value) or map:remove("k" .. n)) end
+  end)
+  self.sim:run "3s"
+end
+
+-- Returns the bytes that ann, bob and cho send during `f` and the next two seconds.
+function Group:cost(f)
+  local function total()
+    local bytes = 0
+    for index = 1, 3 do bytes = bytes + self.maps[NAMES[index]].channel.udp.bytes_sent end
+    return bytes
+  end
+  local before = total()
+  f()
+  self.sim:run "2s"
+  return total() - before
+end
+
+local function new(seed, count)
+  local g = setmetatable({ sim = neap.sim { seed = seed, latency = "1ms" }, maps = {},
+    joining = {} }, Group)
+  for index = 1, count do
+    g:join(NAMES[index])
+    g.sim:run "2s"
+  end
+  return g
+end
+
+describe("neap.map after a merge", function()
+  it("has the puts and removals of all sides", function()
+    local g = new(1, 5)
+    g:fill("ann", 3, "old")
+    g:split({ "ann", "bob" }, { "cho", "dee" }, { "eve" })
+    g.maps.bob:remove "k1"
+    g.maps.dee:put("k2", "new")
+    g.maps.eve:remove "k3"
+    g.maps.eve:put("k4", "new")
+    g.sim:run "1s"
+    g:merge()
+    g:expect { k2 = "new", k4 = "new" }
+    assert.is_nil(g.warning)
+  end)
+
+  it("keeps the entries of a lone holder that meets newcomers and leaves at once", function()
+    seeds.each(10, function(seed)
+      local g = new(seed, 1)
+      g:fill("ann", 2000, "old")
+      g.sim:pause "ann"
+      g:join "bob"
+      g:join "cho"
+      g.sim:run "10s"
+      assert.equal(0, g.maps.bob:size() + g.maps.cho:size())
+      g.sim:resume "ann"
+      g:merge()
+      g.sim:spawn(function() g.maps.ann:leave() end)
+      g:expect(contents(g.maps.ann))
+      assert.equal(2000, g.maps.cho:size())
+      g.sim:close()
+    end)
+  end)
+
+  it("converges if the coordinator crashes at any point of the exchange", function()
+    for ms = 0, 24, 3 do
+      local g = new(ms + 1, 4)
+      g:split({ "ann", "bob" }, { "cho", "dee" })
+      g.maps.ann:put("tea", "3")
+      g.maps.cho:put("rum", "9")
+      g.sim:run "1s"
+      g:merge()
+      g.sim:run(ms .. "ms")
+      g:kill(g.maps.ann.channel:view().coordinator)
+      g:expect { tea = "3", rum = "9" }
+      g.sim:close()
+    end
+  end)
+
+  it("spreads an update from before the merge that is applied after the exchange", function()
+    local g = new(1, 2)
+    g:split({ "ann" }, { "bob" })
+    g.maps.bob:watch(function(key) if key == "slow" then neap.sleep "1min" end end)
+    g.maps.bob:put("slow", "1")
+    g.maps.bob:put("late", "2")
+    g:merge()
+    g.sim:run "5s"
+    assert.same({ slow = "1" }, contents(g.maps.ann))
+    g.sim:run "1min"
+    g:expect { slow = "1", late = "2" }
+  end)
+
+  it("has sent only what differs, as after a leave", function()
+    local g = new(1, 4)
+    g:fill("dee", 20000, ("x"):rep(100))
+    local leave = g:cost(function() g.maps.dee:leave { wait = false } end)
+    g.maps.dee = nil
+    g:split({ "ann", "bob" }, { "cho" })
+    g:fill("cho", 2, "new")
+    local merge = g:cost(function() g:merge() end)
+    assert.equal("new", g.maps.bob:get "k2")
+    assert(leave < 10000 and merge < 50000, ("%d and %d bytes"):format(leave, merge))
+  end)
+
+  it("stops reconciling although updates are always in flight", function()
+    local g = new(1, 3)
+    g:split({ "ann", "bob" }, { "cho" })
+    g:fill("cho", 50, "new")
+    g:merge()
+    g.sim:set { from = "cho", to = "bob", latency = "100ms" }
+    g.sim:spawn(function()
+      for n = 1, 1000 do
+        g.maps.cho:put("count", tostring(n))
+        neap.sleep "5ms"
+      end
+    end)
+    g.sim:run "2s"
+    local sent = g.maps.ann.channel.unicast.sent
+    g.sim:run "2s"
+    assert.equal(sent, g.maps.ann.channel.unicast.sent)
+    assert.equal(51, g.maps.bob:size())
+  end)
+
+  for duration, returned in pairs { ["5min"] = 0, ["11min"] = 10 } do
+    it("warns exactly if removed keys return, after a partition of " .. duration, function()
+      local g = new(1, 4)
+      g:fill("ann", 10, "old")
+      g:split({ "ann", "bob", "dee" }, { "cho" })
+      g:fill("ann", 1100, nil)
+      g.sim:run(duration)
+      g:kill "dee" -- A view change expires tombstones.
+      g.sim:run "10s"
+      g:merge()
+      g.sim:run "10s"
+      for _, map in ipairs(g:live()) do assert.equal(returned, map:size()) end
+      assert.equal(returned > 0, g.warning ~= nil)
+    end)
+  end
+end)
+
+local function pick(rng, list) return list[rng:below(#list) + 1] end
+
+-- Makes a random change to the network or the membership. Keeps at least two replicas.
+local function disturb(g, rng)
+  local live, name, choice = g:live(), pick(rng, NAMES), rng:below(10)
+  if not g.maps[name] and not g.joining[name] then
+    g:join(name)
+  elseif choice < 3 then
+    local sides = { {}, {}, {} }
+    for _, member in ipairs(NAMES) do table.insert(pick(rng, sides), member) end
+    g.sim:heal()
+    g.sim:partition(unpack(sides))
+  elseif choice < 5 then -- A one-way cut leads to overlapping views.
+    local other = pick(rng, NAMES)
+    if other ~= name then g.sim:cut { from = name, to = other } end
+  elseif choice < 8 then -- Stop at the next view, so that the next fault can hit the exchange.
+    local channel = pick(rng, live).channel
+    local view = channel:view()
+    g.sim:heal()
+    g.sim:run_until(function() return channel:view() ~= view end, "20s")
+    return g.sim:run(rng:below(15) .. "ms")
+  elseif g.maps[name] and #live > 2 then
+    g:kill(name)
+  end
+  g.sim:run(pick(rng, { "3ms", "1s", "5s", "10s" }))
+end
+
+describe("neap.map under random partitions, crashes and joins", function()
+  it("ends with equal replicas that reflect every update that a survivor has seen", function()
+    seeds.each(10, function(seed)
+      local g, rng = new(seed, 5), random.new(seed)
+      -- Numbered keys are put only once, so their final state is known. seen[map][key] is the
+      -- value, or false after a removal.
+      local seen, removed = {}, {}
+      g.sim:set { loss = 0.02, jitter = "1ms" }
+      for step = 1, 40 do
+        for index, map in ipairs(g:live()) do
+          if not seen[map] then
+            seen[map] = contents(map)
+            map:watch(function(key, value)
+              assert(key == "shared" or seen[map][key] ~= false, "a removed key has returned")
+              assert(key == "shared" or value or removed[key], "a key was lost")
+              seen[map][key] = value or false
+            end)
+          end
+          local old = tostring(rng:below(5 * step))
+          if map:get(old) then removed[old] = map:remove(old) or removed[old] end
+          map:put(tostring(5 * step + index), "once")
+          if rng:below(3) == 0 then map:remove "shared" else map:put("shared", step .. index) end
+        end
+        g.sim:run(rng:below(3) .. "ms")
+        disturb(g, rng)
+      end
+      g.sim:set { loss = 0 }
+      g:merge()
+      g.sim:run "1min"
+      local final = contents(g:live()[1])
+      g:expect(final)
+      for _, map in ipairs(g:live()) do
+        for key, value in pairs(seen[map] or {}) do assert.equal(value or nil, final[key]) end
+      end
+      assert.is_nil(g.warning)
+      g.sim:close()
+    end)
+  end)
+end)
