@@ -69,8 +69,7 @@ struct barrier {
   struct neap_timer drain_timer, max_close_timer;
 };
 
-/* Id of the `hold` event with which a full barrier stops this member from acking multicasts. The
- * high bit keeps the id distinct from those that other layers use. */
+/* Id of the `hold` event with which a full barrier stops this member from acking multicasts. */
 #define BACKPRESSURE_HOLD ((uint64_t)1 << 43)
 /* Set in barrier_id if the application closed the barrier with the `close` operation. */
 #define MANUAL_CLOSE ((uint64_t)1 << 44)

@@ -46,8 +46,8 @@ NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 struct verification {
   /* The suspected member (borrowed). neap_peer_hold() keeps it allocated during verification. */
   struct neap_peer *peer;
-  uint64_t started_at; /* Start of the period in which the suspect must respond. */
-  bool pending;        /* The suspicion has been neither confirmed nor withdrawn. */
+  uint64_t started_at;    /* Start of the period in which the suspect must respond. */
+  bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
   uint64_t refused_until; /* Expiry time of the last refusal, or 0. */
   struct neap_timer request_timer;
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
@@ -282,7 +282,8 @@ static enum neap_verdict verify_suspect_event(
   if (event->kind == NEAP_EVENT_VIEW && !up) {
     struct verification *entry;
     neap_each_peer (layer, entry)
-      if (entry->pending && !neap_in_view(event->view.view, entry->peer))
+      if (entry->pending &&
+          (!neap_in_view(layer->view, entry->peer) || neap_is_reunited(layer->view, entry->peer)))
         end_verification(v, entry);
   }
   return NEAP_PASS;

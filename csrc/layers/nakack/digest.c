@@ -302,7 +302,8 @@ void nakack_set_digest(
  * skipped after this time without progress, which is the default merge timeout of JGroups. */
 #define JGROUPS_REPAIR_TIMEOUT NEAP_S(5)
 
-struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id)
+struct neap_digest *nakack_prepare_merge(
+  struct nakack *n, const struct neap_layer *origin, uint64_t hold_id)
 {
   struct neap_digest *digest = neap_digest_new(1);
   neap_digest_add(digest, (struct neap_digest_entry){
@@ -312,7 +313,7 @@ struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id)
                             .epoch = n->sender.epoch,
                             .mode = n->sender.mode,
                           });
-  nakack_hold(n, hold_id, neap_digest_ref(digest));
+  nakack_hold(n, origin, hold_id, neap_digest_ref(digest));
   return digest;
 }
 
@@ -474,12 +475,13 @@ static void update_hold_limits(struct nakack *n)
   }
 }
 
-void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest)
+void nakack_hold(
+  struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest)
 {
   struct hold *slot = NULL;
   for (unsigned i = 0; i < n->hold_capacity; i++) {
     struct hold *h = &n->holds[i];
-    if (h->digest && h->id == id) {
+    if (h->digest && h->origin == origin && h->id == id) {
       neap_digest_unref(h->digest);
       h->digest = NULL;
     }
@@ -490,15 +492,15 @@ void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest)
     NEAP_ARRAY_RESERVE(n->holds, n->hold_capacity, used + 1);
     slot = &n->holds[used];
   }
-  *slot = (struct hold){id, digest};
+  *slot = (struct hold){origin, id, digest};
   update_hold_limits(n);
 }
 
-void nakack_release(struct nakack *n, uint64_t id)
+void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id)
 {
   for (unsigned i = 0; i < n->hold_capacity; i++) {
     struct hold *h = &n->holds[i];
-    if (!h->digest || h->id != id) continue;
+    if (!h->digest || h->origin != origin || h->id != id) continue;
     neap_digest_unref(h->digest);
     *h = (struct hold){0};
   }

@@ -121,7 +121,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
            "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
            "`max_in_flight_bytes` applies. Multicasts follow the slowest receiver. There is no "
-"congestion control while the view has a JGroups member."},
+           "congestion control while the view has a JGroups member."},
   {NEAP_PARAM, "window_messages", AT(config.window_messages), "messages", 16384, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
@@ -167,7 +167,8 @@ static const struct neap_attr nakack_attrs[] = {
            "`max_in_flight_bytes` parameter, or the computed value if that is `auto`. It never "
            "exceeds the size of the send window."},
   {NEAP_GAUGE, "congestion_window", AT(pacer.window), "bytes",
-    .doc = "Smallest congestion window of any receiver: the bytes that may currently be in flight."},
+    .doc =
+      "Smallest congestion window of any receiver: the bytes that may currently be in flight."},
   {NEAP_GAUGE, "rtt", AT(pacer.rtt), "ns",
     .doc = "Longest recent round-trip time to any receiver. It is 0 until this member has sent "
            "enough for congestion control to measure it."},
@@ -436,6 +437,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   s->nak.unrecoverable = false;
   nakack_schedule_nak(n, s, false);
   if (s->remote.in_view && !neap_is_reunited(n->layer.view, peer)) return false;
+  neap_pacer_set_path(&n->pacer, &s->path, NULL); /* The member counts received bytes anew. */
   s->remote.has_acked = false;
   s->remote.in_view = true;
   s->remote.highest_received =
@@ -538,8 +540,9 @@ static const struct neap_op nakack_ops[] = {
     "Lists the window of every sender, or of the named one: member, low (highest purged seqno), "
     "applied, received, missing, bytes, mode and epoch. The fields acked, unacked and stalled_for "
     "show how far that member has acknowledged this member's multicasts. mode_change_seqno marks a "
-    "local mode change that is not fully acknowledged. congestion has the window, in_flight and rtt "
-"towards that member, and the number of messages waiting if it is the slowest.",
+    "local mode change that is not fully acknowledged. congestion has the window, in_flight and "
+    "rtt "
+    "towards that member, and the number of messages waiting if it is the slowest.",
     list_windows},
   {0},
 };
@@ -632,7 +635,8 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     nakack_set_digest(n, event->kind, event->set_digest.digest, false);
     return NEAP_STOP;
   case NEAP_EVENT_PREPARE_MERGE:
-    event->prepare_merge.digest = nakack_prepare_merge(n, event->prepare_merge.hold_id);
+    event->prepare_merge.digest =
+      nakack_prepare_merge(n, event->origin, event->prepare_merge.hold_id);
     return NEAP_ANSWER;
   case NEAP_EVENT_MERGE_DIGEST:
     nakack_merge_digest(n, event->merge_digest.digest, event->merge_digest.view);
@@ -646,11 +650,11 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     nakack_end_state_transfer(n, event->kind == NEAP_EVENT_ABORT_DIGEST);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
-    nakack_hold(n, event->hold.hold_id,
+    nakack_hold(n, event->origin, event->hold.hold_id,
       event->hold.digest ? neap_digest_ref(event->hold.digest) : nakack_get_digest(n, NULL));
     return NEAP_PASS;
   case NEAP_EVENT_RELEASE:
-    nakack_release(n, event->release.hold_id);
+    nakack_release(n, event->origin, event->release.hold_id);
     return NEAP_PASS;
   case NEAP_EVENT_STABLE:
     nakack_on_stable(n, event->stable.digest);

@@ -337,7 +337,7 @@ struct nakack_receiver {
  * transit. A member is stored as its index in the peer table plus 1; 0 means no member. */
 struct recent_xmit {
   uint64_t seqno, time;
-  uint64_t position; /* From neap_pacer_add_repair(). */
+  uint64_t position;      /* From neap_pacer_add_repair(). */
   uint32_t stream;        /* The original sender. */
   uint32_t first, second; /* Up to two members to which the message was resent by unicast. */
   bool multicast;         /* The message was retransmitted to all members. */
@@ -346,6 +346,7 @@ struct recent_xmit {
 /* A hold is a request to retain the multicasts after `digest`, because a joiner or state requester
  * needs them. Until the hold is released, this member neither acks nor purges those multicasts. */
 struct hold {
+  const struct neap_layer *origin; /* Borrowed. Each layer has its own range of ids. */
   uint64_t id;
   struct neap_digest *digest; /* Owned; NULL if the slot is free. */
 };
@@ -624,7 +625,8 @@ void nakack_set_digest(
 
 /* Returns a new digest with this member's entry for a merge, and retains the multicasts that follow
  * it until nakack_release() is called with `hold_id`. The caller owns the digest. */
-struct neap_digest *nakack_prepare_merge(struct nakack *n, uint64_t hold_id);
+struct neap_digest *nakack_prepare_merge(
+  struct nakack *n, const struct neap_layer *origin, uint64_t hold_id);
 
 /* Opens or advances the streams of the members that the merge view `view` reunites. */
 void nakack_merge_digest(
@@ -647,13 +649,15 @@ neap_timer_fn nakack_on_merge_timer;
 bool nakack_can_provide_state(const struct nakack *n);
 
 /* Retains the multicasts with seqnos above `digest` for a joiner or state requester: this member
- * neither acks nor purges them until nakack_release() is called with the same `id`. A second call
+ * neither acks nor purges them until nakack_release() is called with the same `origin` and
+ * `id`. A second call
  * with that `id` replaces the digest. Takes ownership of `digest`. */
-void nakack_hold(struct nakack *n, uint64_t id, struct neap_digest *digest);
+void nakack_hold(
+  struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest);
 
 /* Cancels the request to retain multicasts that nakack_hold() registered under `id`, so that they
  * can be acked and purged again. Ignores an unknown id. */
-void nakack_release(struct nakack *n, uint64_t id);
+void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
 
 /* Returns the highest seqno from `peer` that may be acked or purged without losing messages that a
  * joiner or state requester needs (see nakack_hold()). Returns UINT64_MAX if there is no limit. */

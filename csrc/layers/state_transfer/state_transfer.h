@@ -185,7 +185,7 @@ struct state_transfer {
 };
 
 /* This layer sends `hold` events to delay purging, and `close_barrier` events to pause delivery. It
- * sets these high bits in their ids to avoid collisions with the ids that other layers choose. */
+ * sets these high bits in their ids to keep the provider's and the requester's apart. */
 #define STATE_PROVIDER_HOLD ((uint64_t)1 << 40)
 #define STATE_BACKPRESSURE_HOLD ((uint64_t)1 << 41)
 #define STATE_REQUESTER_BARRIER ((uint64_t)1 << 42)
