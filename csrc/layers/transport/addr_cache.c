@@ -91,7 +91,6 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_addr_entry *p;
   uint64_t now = neap_now(layer), non_members = 0;
   neap_each_peer (layer, p) {
-    neap_transport_discard_segments(t, &p->segments);
     if (!is_non_member(t, p)) continue;
     if (now - p->last_used >= t->cache_expiration)
       evict(t, p);
@@ -99,6 +98,7 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
       non_members++;
   }
   for (; non_members > t->cache_max_size; non_members--) evict_oldest(t);
+  neap_transport_discard_segments(t);
   neap_timer_start(layer, timer, REAP_INTERVAL);
 }
 
@@ -146,7 +146,6 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
   struct neap_addr_entry *p = state;
   (void)peer;
   neap_transport_flush_peer(t, p);
-  neap_transport_discard_segments(t, &p->segments);
   if (p->known) t->cached_addresses--;
 }
 

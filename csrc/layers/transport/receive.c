@@ -91,8 +91,7 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
   if (p && hdr->type == NEAP_TP_REPORT) neap_transport_on_report(t, p, hdr);
   /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
   if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
-    t->reassembled =
-      neap_transport_add_segment(t, &p->segments, hdr, (struct neap_slice){m->body, m->len});
+    t->reassembled = neap_transport_add_segment(t, hdr, (struct neap_slice){m->body, m->len});
   if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_SEGMENT) t->bad[NEAP_FAULT_VALUE]++;
   neap_msg_free(m);
 }
@@ -306,6 +305,7 @@ void neap_transport_close(struct neap_transport *t)
   neap_transport_bundler_close(t);
   neap_timer_stop(&t->check_timer);
   neap_timer_stop(&t->round_timer);
+  neap_transport_discard_segments(t);
   neap_peer_unref(t->sender);
   t->sender = NULL;
 }

@@ -4,8 +4,11 @@
  * cannot be cut again, and the layers below frag do not fragment theirs. IP fragmentation does not
  * help, because the kernel does not know the limit.
  *
- * All segments but the last have the packet's size divided by their number, rounded up. A receiver
- * reassembles one packet per sender at a time. If a segment is lost, so is the packet. */
+ * All segments but the last have the packet's size divided by their number, rounded up.
+ *
+ * Under packet loss, a packet of many segments rarely arrives in one attempt. Its id is therefore a
+ * hash of its contents, so that the segments of successive retransmissions complete each other. The
+ * hash also selects the receiver's reassembly slot and verifies the result. */
 
 #include "layers/transport/transport.h"
 
@@ -16,6 +19,14 @@ static uint32_t divide_up(uint32_t a, uint32_t b)
   return (a + b - 1) / b;
 }
 
+/* 32-bit FNV-1a. */
+static uint32_t packet_id(const uint8_t *at, uint32_t len)
+{
+  uint32_t hash = 0x811c9dc5;
+  for (uint32_t i = 0; i < len; i++) hash = (hash ^ at[i]) * 0x01000193;
+  return hash;
+}
+
 void neap_transport_send_segments(
   struct neap_transport *t, struct neap_addr_entry *to, struct neap_slice packet, bool background)
 {
@@ -23,31 +34,38 @@ void neap_transport_send_segments(
   uint32_t count = divide_up(packet.len, max_len), step = divide_up(packet.len, count);
   NEAP_ASSERT(count <= UINT8_MAX);
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_SEGMENT,
-    .id = (uint32_t)++t->segmented,
+    .id = packet_id(packet.at, packet.len),
     .count = (uint8_t)count,
     .size = (uint16_t)packet.len};
+  t->segmented++;
   for (uint32_t offset = 0; offset < packet.len; offset += step, hdr.index++) {
     struct neap_slice body = {packet.at + offset, (uint32_t)neap_min(step, packet.len - offset)};
     neap_transport_send_control(t, to, &hdr, body, background);
   }
 }
 
-void neap_transport_discard_segments(struct neap_transport *t, struct neap_segments *s)
+static void clear_slot(struct neap_transport *t, struct neap_segments *s)
 {
   if (s->slab) neap_slab_free(neap_world_of(&t->layer), s->slab);
   *s = (struct neap_segments){0};
 }
 
-struct neap_slab *neap_transport_add_segment(struct neap_transport *t, struct neap_segments *s,
-  const struct neap_tp_ext_hdr *hdr, struct neap_slice body)
+void neap_transport_discard_segments(struct neap_transport *t)
+{
+  for (unsigned i = 0; i < NEAP_SEGMENT_SLOTS; i++) clear_slot(t, &t->segments[i]);
+}
+
+struct neap_slab *neap_transport_add_segment(
+  struct neap_transport *t, const struct neap_tp_ext_hdr *hdr, struct neap_slice body)
 {
   uint32_t step = hdr->count ? divide_up(hdr->size, hdr->count) : 0, offset = hdr->index * step;
   if (!step || offset >= hdr->size || body.len != neap_min(step, hdr->size - offset)) {
     t->bad[NEAP_FAULT_LENGTH]++;
     return NULL;
   }
+  struct neap_segments *s = &t->segments[hdr->id % NEAP_SEGMENT_SLOTS];
   if (!s->slab || s->id != hdr->id || s->count != hdr->count || s->slab->used != hdr->size) {
-    neap_transport_discard_segments(t, s);
+    clear_slot(t, s);
     s->slab = neap_slab_new(neap_world_of(&t->layer), hdr->size);
     s->slab->used = hdr->size;
     s->id = hdr->id;
@@ -59,6 +77,11 @@ struct neap_slab *neap_transport_add_segment(struct neap_transport *t, struct ne
   memcpy(s->slab->at + offset, body.at, body.len);
   if (++s->received < s->count) return NULL;
   struct neap_slab *packet = s->slab;
+  if (packet_id(packet->at, packet->used) != s->id) {
+    t->bad[NEAP_FAULT_VALUE]++;
+    clear_slot(t, s);
+    return NULL;
+  }
   s->slab = NULL;
   return packet;
 }

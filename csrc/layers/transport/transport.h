@@ -36,6 +36,8 @@ enum {
   NEAP_CONTROL_OVERHEAD = 72,
   /* Number of senders with another wire version that are remembered, to warn once about each. */
   NEAP_MISMATCHES = 8,
+  /* Number of packets that can be reassembled from segments at once, in at most 4 MB. */
+  NEAP_SEGMENT_SLOTS = 61,
 };
 
 /* An outgoing packet under construction. It collects the messages for one destination. */
@@ -106,7 +108,6 @@ struct neap_addr_entry {
    * of lookups. */
   uint64_t last_lookup;
   struct neap_path path;
-  struct neap_segments segments;
 };
 
 struct neap_transport {
@@ -139,6 +140,7 @@ struct neap_transport {
   uint32_t largest_multicast; /* Size of the largest multicast packet since the last path checks. */
   struct neap_timer check_timer, round_timer; /* Start path checks and run their rounds. */
   struct neap_slab *reassembled; /* Owned, or NULL. A packet whose last segment just arrived. */
+  struct neap_segments segments[NEAP_SEGMENT_SLOTS];
   struct neap_mismatch mismatches[NEAP_MISMATCHES];
   struct neap_slice cluster;
   /* Outgoing packets being filled, one per destination. Entry 0 is reserved for multicasts. */
@@ -321,11 +323,11 @@ void neap_transport_send_segments(
 
 /* Validates and stores a segment. If it completes a packet, returns that as a slab which the caller
  * must free. Otherwise returns NULL. */
-struct neap_slab *neap_transport_add_segment(struct neap_transport *t, struct neap_segments *s,
-  const struct neap_tp_ext_hdr *hdr, struct neap_slice body);
+struct neap_slab *neap_transport_add_segment(
+  struct neap_transport *t, const struct neap_tp_ext_hdr *hdr, struct neap_slice body);
 
-/* Frees the incomplete packet in `s`, if any. */
-void neap_transport_discard_segments(struct neap_transport *t, struct neap_segments *s);
+/* Frees all incomplete packets. */
+void neap_transport_discard_segments(struct neap_transport *t);
 
 /* ---- addr_cache.c ---- */
 

@@ -42,8 +42,13 @@ describe("a path that starts to drop large packets", function()
       send_sync(g, to)
       assert.equal(segmented, g.ann.udp.segmented) -- New messages are cut to the new size.
       assert.same({ BODY, BODY, BODY }, g.bodies.bob)
+      assert.equal(0, g.bob.udp.bad_value)
     end))
   end
+
+  it("combines the segments of several retransmissions", group.seeds(function()
+    send_sync((new_group { black_hole = "548B", loss = 0.15 })) -- 51 segments per attempt
+  end))
 
   it("is detected without retransmissions", function()
     local g = new_group { mtu = "8972B", black_hole = "1472B" }
