@@ -148,11 +148,14 @@ doc: built
 
 ## sim: run randomized simulations (SEEDS=1..1000)
 sim: built
-	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000)
+	@$(DEPS) json
+	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000) $(JOBS)
 
-## soak: run real processes under load, packet loss and mode switches
+## soak: run real processes under load and network faults (SECONDS=600, SEED)
 soak: built
-	@$(BUILD)/neap run spec/swarm/soak.lua
+	@$(DEPS) network
+	@$(BUILD)/neap run spec/soak/network.lua $(or $(SECONDS),600) $(SEED)
+	@$(BUILD)/neap run spec/soak/loopback.lua
 
 ## mutants: check that the specs detect each deliberate bug (N="301 302" selects some)
 mutants: built-for-tests

@@ -46,8 +46,9 @@ probe() {
     probe format
     probe network
     ;;
+  json) lua_module dkjson lua-dkjson ;;
   network)
-    lua_module dkjson lua-dkjson
+    probe json
     # Only root can create network namespaces.
     [ "$(id -u)" != 0 ] || { program ip iproute2 && program nft nftables; }
     ;;

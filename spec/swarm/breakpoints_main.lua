@@ -21,9 +21,9 @@ local first, last = (arg[1] or "1..10"):match "^(%d+)%.%.(%d+)$"
 local mode = arg[2] or "stops"
 local drive, halts = World.drive, 0
 
--- Disable the swarm fault that crashes a member at a chosen message. That fault uses breakpoints,
+-- Disable the swarm faults that strike at a chosen message. Those faults use breakpoints,
 -- which would interfere with those of this test.
-swarm.probabilities.crash_points = 0
+swarm.probabilities.crash_points, swarm.probabilities.merge_points = 0, 0
 
 local BREAKPOINTS = { { direction = "up", layer = "nakack" },
   { direction = "down", layer = "unicast" },

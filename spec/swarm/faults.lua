@@ -7,12 +7,7 @@ local faults = {}
 
 --- Pauses the member for less than the failure detection timeout.
 function faults.pauses(scenario, name)
-  if scenario.paused[name] or not scenario:common_view() then return end
-  scenario.paused[name] = true
-  scenario.sim:pause(name)
-  scenario:sleep(scenario.rng:pick { 20, 300, 2000, 5000 })
-  if scenario:is_alive(name) then scenario.sim:resume(name) end
-  scenario.paused[name] = nil
+  scenario:pause(name, scenario.rng:pick { 20, 300, 2000, 5000 })
 end
 
 --- Crashes the member and, if the plan allows it, sometimes restarts it.
@@ -20,7 +15,7 @@ function faults.crashes(scenario, name)
   if not scenario:can_crash(name) or scenario.crashed >= scenario.plan.count / 2 then return end
   scenario:crash(name)
   if scenario.plan.has.restarts and scenario.rng:chance(0.5) then
-    scenario:restart(name, scenario.rng)
+    scenario:restart(name)
   end
 end
 
@@ -40,56 +35,123 @@ local MESSAGES = {
   { "ufc", "replenish", "request" },
   { "ping", "request", "response" },
   { "verify_suspect", "are_you_dead", "not_dead" },
-  { "settings" }, { "fd_all" }, { "frag" },
+  { "settings" }, { "fd_all" }, { "frag" }, { "merge" },
 }
 
 -- Number of crash breakpoints set at a time. Only the first to trigger crashes a member.
 local CRASH_POINTS = 12
 
---- Sets breakpoints on random message types. The member that triggers one crashes just before or
---- just after it sends or receives that message.
+-- Crashes a member that is stopped at a breakpoint, before or just after it handles the message.
+local function crash_at_breakpoint(scenario, name)
+  local crashed = scenario.rng:chance(0.5)
+  if crashed then scenario:crash(name) end
+  scenario:spawn_fault(function()
+    scenario:sleep(0.001)
+    if not crashed then
+      if not scenario:can_crash(name) then return end
+      scenario:crash(name)
+    end
+    if scenario.rng:chance(0.5) then scenario:restart(name) end
+  end)
+end
+
+--- Sets breakpoints on random message types, and crashes the member that triggers one.
 function faults.crash_points(scenario)
-  local crash_rng = scenario.plan.crash_rng
-  if scenario.recovering or not scenario:common_view() then return end
+  local rng = scenario.rng
   scenario:clear_crash_points()
   for _ = 1, CRASH_POINTS do
-    local kinds = crash_rng:pick(MESSAGES)
-    local layer, on_send = kinds[1], crash_rng:chance(0.5)
-    if layer ~= "state_transfer" or scenario.plan.has.states then
-      local breakpoint = scenario.sim:stop_when { header = layer,
-        type = #kinds > 1 and kinds[crash_rng:between(2, #kinds)] or nil,
-        layer = on_send and "udp" or layer, direction = on_send and "down" or "up" }
-      scenario.crash_points[breakpoint] = { left = crash_rng:between(1, 4),
-        after = crash_rng:chance(0.5) }
-    end
+    local kinds, remaining = rng:pick(MESSAGES), rng:between(1, 4)
+    local layer, kind = kinds[1], kinds[rng:between(2, #kinds)]
+    table.insert(scenario.crash_points, scenario:set_breakpoint(layer, kind, function(name)
+      remaining = remaining - 1
+      if remaining > 0 then return end
+      scenario:clear_crash_points()
+      if not scenario:can_crash(name) then return end
+      scenario:on_fault("kills at a message", ("%s at %s %s"):format(name, layer, kind or ""))
+      crash_at_breakpoint(scenario, name)
+    end))
   end
 end
 
---- Pauses the member until it is excluded, so that it rejoins with a new address. Once per run.
+--- Pauses the member until it is excluded, so that it has to merge. Once per run.
 function faults.long_pauses(scenario, name)
-  if scenario.paused[name] or #scenario:alive() <= 2 or scenario.long_paused
-    or not scenario:common_view() then
-    return
-  end
-  scenario.long_paused, scenario.paused[name] = true, true
-  scenario.sim:pause(name)
-  scenario:sleep(18000)
-  if scenario:is_alive(name) then scenario.sim:resume(name) end
-  scenario.paused[name] = nil
+  if scenario.long_paused then return end
+  scenario.long_paused = true
+  scenario:pause(name, 1500 * scenario.plan.failure_seconds)
 end
 
---- Partitions the network, too briefly for any member to be excluded. Skipped during a join,
---- because an isolated joiner would start a second group that might never merge.
+--- Resets the stream connections between the member and all others. This must exclude nobody.
+function faults.stream_resets(scenario, name)
+  scenario:on_fault("stream resets", name)
+  for _, other in ipairs(scenario:alive()) do
+    if other ~= name then scenario.sim:reset { from = name, to = other } end
+  end
+end
+
+-- Keeps the current cuts for a multiple of the failure detection timeout.
+local function hold_cuts(scenario, multiples)
+  local multiple = scenario.rng:pick(multiples)
+  scenario:count(multiple < 1 and "cuts shorter than the timeout" or "cuts longer than the timeout")
+  scenario:sleep(multiple * scenario.plan.failure_seconds * 1000)
+end
+
+local SHORT = { 0.001, 0.01, 0.1, 0.5 }
+-- Near the timeout only some members react, which leaves overlapping views.
+local ANY_LENGTH = { 0.1, 0.9, 1.05, 1.15, 1.3, 1.5, 2, 2.5 }
+
+local MERGE_MESSAGES = { "merge_req", "merge_rsp", "install_merge" }
+
+-- Waits for the next merge, and at one of its messages starts traffic and injects a fault.
+local function disturb_merge(scenario)
+  local rng = scenario.rng
+  local kind, remaining, id, fault = rng:pick(MERGE_MESSAGES), rng:between(1, 3), nil, nil
+  id = scenario:set_breakpoint("gms", kind, function(name)
+    remaining = remaining - 1
+    if remaining > 0 then return end
+    scenario.sim:stop_clear(id)
+    fault = rng:pick { "partition", "partition", "pause", "traffic",
+      scenario:can_crash(name) and "kill" or nil }
+    scenario:on_fault("during a merge, " .. fault, ("%s at %s"):format(name, kind))
+    for _, sender in ipairs(scenario:alive()) do scenario:send_burst(sender) end
+    if fault == "partition" then
+      scenario:partition()
+    elseif fault == "kill" then
+      crash_at_breakpoint(scenario, name)
+    elseif fault == "pause" then
+      scenario:spawn_fault(function() scenario:pause(name, rng:pick { 300, 7000, 20000 }) end)
+    end
+  end)
+  repeat scenario:sleep(200) until fault or scenario.recovering or scenario:common_view()
+  if not fault then scenario.sim:stop_clear(id) end
+  if fault == "partition" then
+    hold_cuts(scenario, ANY_LENGTH)
+    scenario:heal()
+  end
+end
+
+--- Partitions the network. With the feature long_partitions, this can outlast the failure detection
+--- timeout, and one partition can turn into another.
 function faults.partitions(scenario)
-  if not scenario:common_view() then return end
-  scenario.partitioned = true
-  local sides = { {}, {} }
-  for _, name in ipairs(scenario:alive()) do table.insert(scenario.rng:pick(sides), name) end
-  scenario.sim:partition(sides[1], sides[2])
-  scenario:sleep(scenario.rng:pick { 10, 100, 1000 })
-  scenario.sim:heal()
-  scenario.partitioned = false
-  scenario:sleep(3000)
+  local rng, has = scenario.rng, scenario.plan.has
+  local lengths = has.long_partitions and ANY_LENGTH or SHORT
+  local links = scenario:partition()
+  hold_cuts(scenario, lengths)
+  if has.flapping and rng:chance(0.5) then
+    scenario:count "partitions, flapping"
+    for _ = 1, rng:between(2, 6) do
+      scenario:heal()
+      scenario:sleep(rng:pick { 5, 100, 1000, 4000 })
+      if scenario.recovering then return end
+      scenario:partition(links)
+      hold_cuts(scenario, rng:pick { SHORT, SHORT, lengths })
+    end
+  elseif has.long_partitions and rng:chance(0.3) then
+    if rng:chance(0.5) then scenario:heal() end
+    scenario:partition()
+    hold_cuts(scenario, lengths)
+  end
+  scenario:heal()
+  if has.merge_points then disturb_merge(scenario) end
 end
 
 local CHANGES = {
@@ -123,6 +185,7 @@ end
 function faults.leaves(scenario, name)
   if #scenario:alive() <= 2 or scenario.left or scenario.paused[name] then return end
   scenario.left = true
+  scenario:on_fault("leaves", name)
   scenario.gone[name] = true
   if scenario.addresses[name] then scenario.oracle:gone(scenario.addresses[name]) end
   scenario.channels[name]:leave()
@@ -148,7 +211,7 @@ function faults.toggles(scenario, name)
   if which ~= 2 then settings.nakack = { retransmission = other_mode(stack.nakack) } end
   if which ~= 1 then settings.unicast = { retransmission = other_mode(stack.unicast) } end
   local function toggle()
-    if set(scenario, name, settings) then scenario.toggled = scenario.toggled + 1 end
+    if set(scenario, name, settings) then scenario:count "mode switches" end
   end
   if scenario.rng:chance(0.3) then scenario.sim:spawn(toggle) else toggle() end
 end
@@ -172,7 +235,7 @@ function faults.group_changes(scenario, name)
     settings[layer][attribute] = scenario.rng:pick(values)
   end
   if set(scenario, name, settings, { all = true }) then
-    scenario.group_sets = scenario.group_sets + 1
+    scenario:count "group-wide changes"
   end
 end
 
@@ -198,7 +261,7 @@ function faults.table_losses(scenario, name)
     scenario.oracle:on_table_loss(channel.address, other)
     channel.stack.unicast:drop_sender(other)
   end
-  scenario.tables_lost = scenario.tables_lost + 1
+  scenario:on_fault("unicast connections discarded", name)
 end
 
 --- Starts a state transfer from a random or the default provider. Transfers may overlap.

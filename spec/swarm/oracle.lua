@@ -1,15 +1,18 @@
--- Records every send, delivery and view of a swarm run and checks the end-to-end guarantees.
+-- Records every send, delivery and view of a run and checks the end-to-end guarantees.
 --
--- Members are identified by address, so a member that rejoins counts as a new one. A stream is the
+-- Members are identified by address, so a restarted member counts as a new one. A stream is the
 -- sequence of multicasts from one address, or of unicasts from one address to another.
 --
---   fifo       A receiver delivers a contiguous range of each stream, with intact bodies. For a
---              unicast stream the range starts at the first message.
---   reliable   A message reaches every destination that was in the sender's view when it was sent,
---              provided that both are still members at the end.
+--   fifo       A receiver delivers each stream in order, with intact bodies and no duplicates. A
+--              unicast stream starts at its first message. Each merge that reunites the two members
+--              allows one gap, of messages that were sent before that merge.
+--   reliable   A message reaches every destination that stays with the sender from the view in
+--              which it was sent until the end.
 --   oob        Out-of-band messages are delivered exactly once, in any order.
 --   view       View numbers increase, each id has one member list, and `joined` and `left` are
 --              non-empty exactly when members were added or removed.
+--   merge      The parts of a view are the same everywhere and contain each member once. Members
+--              that come from the same view are in the same part, and strangers are not.
 --
 -- A state transfer replaces the requester's multicast history with the provider's. The requester
 -- may then lack earlier messages that were sent while the provider was not a member.
@@ -28,7 +31,9 @@ function Oracle.new()
     members = {}, -- Member records, by address.
     order = {}, -- The member records in order of creation, for deterministic iteration.
     streams = {}, -- Streams of sent messages, both by key and as a list.
-    view_lists = {}, -- The member list of each view seen, by coordinator and view number.
+    views = {}, -- What is known about each view at all members, by creator and view number.
+    merges = 0,
+    overlapping_merges = 0, -- Merges in which a member was reunited with one in its own view.
     violations = {},
   }, Oracle)
 end
@@ -46,8 +51,8 @@ end
 function Oracle:member(address, name)
   local member = self.members[address]
   if not member then
-    member = { address = address, name = name, views = {}, received = {}, done = {}, started = {},
-      past = {} }
+    member = { address = address, name = name, views = {}, received = {}, past = {},
+      reunions = {} } -- By address: the numbers of the views that reunited this member with it.
     self.members[address] = member
     self.order[#self.order + 1] = member
   end
@@ -81,17 +86,71 @@ local function sorted(list)
   return table.concat(copy, " ")
 end
 
+local function parts_text(view)
+  local texts = {}
+  for index, part in ipairs(view.parts or {}) do
+    texts[index] = table.concat(part.addresses, " ")
+  end
+  return table.concat(texts, " | ")
+end
+
+-- Checks the parts of a merged view at a member whose previous view was `before`. `shared` is the
+-- view's entry in oracle.views. Returns the set of addresses in other parts than the member's.
+local function check_merge(oracle, member, view, before, shared)
+  local part_of, listed, reunited, names = {}, {}, {}, {}
+  for index, part in ipairs(view.parts) do
+    for _, address in ipairs(part.addresses) do
+      part_of[address], listed[#listed + 1] = index, address
+    end
+  end
+  if sorted(listed) ~= sorted(view.addresses) then
+    oracle:fail("merge: the parts of %s do not contain each member once", view.id)
+  end
+  if not before then return reunited end
+  shared.came_from[member.address] = before.shared
+  for index, address in ipairs(view.addresses) do
+    local name = view.members[index]
+    if part_of[address] ~= part_of[member.address] then
+      reunited[address], names[#names + 1] = true, name
+      if shared.came_from[address] == before.shared then
+        oracle:fail("merge: %s separates %s and %s, which both come from %s", view.id, member.name,
+          name, before.id)
+      end
+      if before.set[address] and not shared.overlapping then
+        shared.overlapping, oracle.overlapping_merges = true, oracle.overlapping_merges + 1
+      end
+    elseif not before.set[address] then
+      oracle:fail("merge: %s puts %s in one part with the stranger %s", view.id, member.name, name)
+    end
+  end
+  if sorted(names) ~= sorted(view.reunited) then
+    oracle:fail("merge: %s at %s reports reunited (%s), expected (%s)", view.id, member.name,
+      sorted(view.reunited), sorted(names))
+  end
+  return reunited
+end
+
 --- Records and checks a view that a member has installed.
 function Oracle:on_view(address, name, view)
   local member = self:member(address, name)
   local number = tonumber(view.id:match "|(%d+)$")
-  local key = view.addresses[1] .. "|" .. number
-  local list = table.concat(view.addresses, " ")
+  local key = (view.creator or view.addresses[1]) .. "|" .. number
+  local list, parts = table.concat(view.addresses, " "), parts_text(view)
   local before = member.views[#member.views]
-  if self.view_lists[key] and self.view_lists[key] ~= list then
+  local shared = self.views[key]
+  if not shared then
+    shared = { list = list, came_from = {} }
+    self.views[key] = shared
+  end
+  if shared.list ~= list then
     self:fail("view: %s has a conflicting member list at %s", view.id, name)
   end
-  self.view_lists[key] = list
+  -- A joiner has merged with nobody, so its first view need not have the parts.
+  if before and not shared.parts then
+    shared.parts, self.merges = parts, self.merges + (view.merged and 1 or 0)
+  elseif before and shared.parts ~= parts then
+    self:fail("merge: %s has different parts at %s", view.id, name)
+  end
   if before and number <= before.number then
     self:fail("view: %s installed %s after %d", name, view.id, before.number)
   end
@@ -103,13 +162,34 @@ function Oracle:on_view(address, name, view)
     self:fail("view: %s at %s wrongly reports joined (%s), left (%s)", view.id, name,
       sorted(view.joined), sorted(view.left))
   end
-  member.views[#member.views + 1] = {
-    number = number, id = view.id, addresses = view.addresses, set = set_of(view.addresses),
-  }
+  local reunited = view.merged and check_merge(self, member, view, before, shared) or {}
+  -- By address: the number of the view since which that member has been in every view.
+  local since = {}
+  for _, other in ipairs(view.addresses) do
+    since[other] = before and before.since[other] or number
+    if reunited[other] then
+      member.reunions[other] = member.reunions[other] or {}
+      table.insert(member.reunions[other], number)
+    end
+  end
+  member.views[#member.views + 1] = { number = number, id = view.id, addresses = view.addresses,
+    set = set_of(view.addresses), since = since, shared = shared }
 end
 
 local function view_of(member)
   return member.views[#member.views]
+end
+
+-- Returns true if a merge reunited `member` with `address` after the message `entry` was sent.
+local function reunited_after(member, address, entry)
+  local numbers = member.reunions[address]
+  return numbers ~= nil and numbers[#numbers] > entry.view.number
+end
+
+--- Returns true if `address` has been in every view of the sender since it sent `entry`.
+function Oracle:always_in_view(entry, address)
+  local since = entry.view and view_of(self.members[entry.stream.from]).since[address]
+  return since ~= nil and since <= entry.view.number
 end
 
 local function key_of(from, to, oob)
@@ -121,7 +201,8 @@ function Oracle:stream(from, to, oob)
   local key = key_of(from, to, oob)
   local stream = self.streams[key]
   if not stream then
-    stream = { key = key, from = from, to = to, oob = oob, sent = {} }
+    stream = { key = key, from = from, to = to, oob = oob, sent = {},
+      copies = {} } -- The number of messages with each body.
     self.streams[key] = stream
     self.streams[#self.streams + 1] = stream
   end
@@ -139,6 +220,7 @@ function Oracle:on_send(address, name, message)
     loopback = message.loopback, stream = stream, index = #stream.sent + 1,
   }
   stream.sent[entry.index] = entry
+  stream.copies[entry.body] = (stream.copies[entry.body] or 0) + 1
   return entry
 end
 
@@ -160,7 +242,7 @@ end
 local function history_of(member, key)
   local received = member.received[key]
   if not received then
-    received = { bodies = {}, done = 0, finished = {}, seqnos = {}, has = {} }
+    received = { bodies = {}, done = 0, finished = {}, seqnos = {}, has = {}, views = {} }
     member.received[key] = received
   end
   return received
@@ -175,6 +257,7 @@ function Oracle:on_receive(address, name, message)
   local received = history_of(member, key)
   if message.replayed and received.has[message.seqno] then return nil end
   received.bodies[#received.bodies + 1] = message.body or ""
+  received.views[#received.bodies] = view_of(member)
   if not message.to and message.seqno then
     received.seqnos[#received.bodies], received.has[message.seqno] = message.seqno, true
   end
@@ -193,7 +276,7 @@ end
 --- is still running.
 function Oracle:state_of(address)
   local member = self.members[address]
-  local state = { received = {}, providers = { address } }
+  local state = { received = {}, providers = { member } }
   for key, received in pairs(member.received) do
     if not self.streams[key] or not self.streams[key].to then
       state.received[key] = { bodies = { unpack(received.bodies) },
@@ -228,32 +311,71 @@ end
 
 -- Returns true if the message `entry` may be missing from a transferred state. A state can pass
 -- through a chain of providers, each of which fetched it from the previous one. The message may be
--- missing if any of them was not in the sender's view when the message was sent.
+-- missing if any of them was separated from the sender when or after the message was sent.
 local function predates_provider(received, entry)
   if not received.providers or entry.index > received.sent then return false end
   for _, provider in ipairs(received.providers) do
-    if not entry.view or not entry.view.set[provider] then return true end
+    if not entry.view or not entry.view.set[provider.address]
+      or reunited_after(provider, entry.stream.from, entry) then
+      return true
+    end
   end
   return false
 end
 
-local function fits(entries, received, offset)
-  for index, body in ipairs(received.bodies) do
-    local entry = entries[index + offset]
-    if not entry or entry.body ~= body then return false end
+-- Returns the ascending numbers of the merged views that each allow one gap in a member's history.
+local function allowed_gaps(oracle, stream, member, received)
+  local set, numbers = {}, {}
+  local function add(at, other)
+    for _, number in ipairs(at.reunions[other] or {}) do set[number] = true end
   end
-  return true
+  add(member, stream.from)
+  -- Either end can reset a unicast connection, and a state has the gaps of its providers.
+  if stream.to then add(oracle.members[stream.from], member.address) end
+  for _, provider in ipairs(received.providers or {}) do add(provider, stream.from) end
+  for number in pairs(set) do numbers[#numbers + 1] = number end
+  table.sort(numbers)
+  return numbers
 end
 
--- Returns the smallest offset, at least `first`, at which the received bodies match the stream, or
--- nil if there is none. The offset is positive for a member that joined after the stream began.
-local function find_offset(stream, entries, received, member, first)
-  local last = #entries - #received.bodies
+-- Matches the first `count` deliveries in `received` with `entries`, the messages that were sent.
+-- No entry in the set `required` may be skipped. Since bodies can repeat, all possible matches are
+-- followed at once. Returns the highest position reached and, if a delivery fits nowhere, its body.
+local function match(oracle, stream, member, received, entries, count, required)
+  local gaps = allowed_gaps(oracle, stream, member, received)
   local from_start = stream.to or member.address == stream.from and not received.providers
-  if from_start then last = math.min(last, 0) end
-  for offset = first, last do
-    if fits(entries, received, offset) then return offset end
+  local positions, next_required = {}, { [#entries] = math.huge }
+  for index = #entries, 1, -1 do
+    local body = entries[index].body
+    positions[body] = positions[body] or {}
+    table.insert(positions[body], index)
+    next_required[index - 1] = required[entries[index]] and index or next_required[index]
   end
+  -- Returns how many of `gaps` are used up after moving between two positions, or nil if illegal.
+  -- If `installed` is given, later views do not count.
+  local function step(from, to, used, installed)
+    if to <= from or to > next_required[from] then return nil end
+    if to == from + 1 or from == 0 and not from_start then return used end
+    local view = entries[to - 1].view
+    for index = used + 1, #gaps do
+      if installed and gaps[index] > installed.number then return nil end
+      if not view or view.number < gaps[index] then return index end
+    end
+  end
+  local states, highest = { [0] = 0 }, 0 -- The fewest gaps used, by position.
+  for index = 1, count do
+    local following, reached = {}, nil
+    local installed = not stream.to and not received.providers and received.views[index]
+    for _, to in ipairs(positions[received.bodies[index]] or {}) do
+      for from, used in pairs(states) do
+        local now = step(from, to, used, installed)
+        if now then following[to], reached = math.min(now, following[to] or now), reached or to end
+      end
+    end
+    if not reached then return highest, received.bodies[index] end
+    states, highest = following, reached
+  end
+  return highest
 end
 
 --- Returns true if the member at `address` has finished processing the message `entry` and all
@@ -275,24 +397,18 @@ end
 --- Returns true if `received`, one record of the deliveries at `member`, shows that the message
 --- `entry` has been processed. In an ordered stream, this includes all earlier messages.
 function Oracle:has(entry, member, received)
-  if entry.stream.oob or entry.stream.losses then
-    for index, body in ipairs(received.bodies) do
-      if body == entry.body then return received.finished[index] or false end
+  local stream = entry.stream
+  if stream.oob or stream.losses or stream.copies[entry.body] == 1 then
+    for index = #received.bodies, 1, -1 do
+      if received.bodies[index] == entry.body and received.finished[index] then
+        return stream.oob or stream.losses ~= nil or index <= received.done
+      end
     end
     return false
   end
-  local entries, position = expected(entry.stream, member), nil
-  for index, other in ipairs(entries) do
-    if other == entry then position = index end
-  end
-  local before = find_offset(entry.stream, entries, received, member, 0)
-  -- `before` is the number of messages sent before the first one that the member received. Bodies
-  -- are not unique, so several values may fit; try each of them.
-  while position and before do
-    if received.done + before >= position then return true end
-    before = find_offset(entry.stream, entries, received, member, before + 1)
-  end
-  return false
+  local entries = expected(stream, member)
+  local position = match(self, stream, member, received, entries, received.done, { [entry] = true })
+  return position > 0 and entries[position].index >= entry.index
 end
 
 --- Records that either end has lost the state of the unicast connection from `from` to `to`.
@@ -303,36 +419,28 @@ function Oracle:on_table_loss(from, to)
   end
 end
 
--- Describes the first delivery that is out of sequence.
-local function describe_break(entries, received)
-  local at, before = {}, nil
-  for index, entry in ipairs(entries) do at[entry.body] = at[entry.body] or index end
-  for index, body in ipairs(received.bodies) do
-    local due = before and entries[before + 1]
-    local now = due and due.body == body and before + 1 or at[body]
-    if not now then return ("#%d was never sent: %s"):format(index, label(body)) end
-    if before and now ~= before + 1 then
-      return ("#%d was delivered after #%d: %s"):format(now, before, label(body))
-    end
-    before = now
-  end
-  return ("%d messages delivered, %d sent"):format(#received.bodies, #entries)
-end
-
-local function staying(member, other, entry)
-  local final = view_of(member)
-  return not member.gone and not other.gone and final and final.set[other.address]
-    and entry.view and entry.view.set[other.address]
-end
-
--- Returns the index of the first undelivered message in `entries` for which required(entry) is
--- true, or nil. `received` holds the delivered messages, which start at entries[offset + 1].
-local function missing(entries, received, offset, required)
+-- Describes the delivery of `body`, which is out of sequence after entries[position].
+local function describe_break(entries, position, body)
   for index, entry in ipairs(entries) do
-    if (index <= offset or index > offset + #received.bodies) and required(entry) then
-      return index
+    if entry.body == body then
+      return ("#%d was delivered after #%d: %s"):format(index, position, label(body))
     end
   end
+  return label(body) .. " was never sent"
+end
+
+local function describe_stream(oracle, stream)
+  return ("%s's%s %s"):format(oracle.members[stream.from].name, stream.oob and " oob" or "",
+    stream.to and "unicasts" or "multicasts")
+end
+
+-- Returns true if the message `entry` must be in `received`, the final history of `member`.
+local function is_required(oracle, entry, member, received)
+  local sender, final = oracle.members[entry.stream.from], view_of(member)
+  return not member.gone and not sender.gone and final and final.set[sender.address]
+    and oracle:always_in_view(entry, member.address)
+    and not reunited_after(sender, member.address, entry)
+    and not predates_provider(received, entry)
 end
 
 -- Returns the record of the next message after `entry` whose send did not fail.
@@ -344,33 +452,36 @@ end
 
 --- Checks FIFO order and reliability of a stream at one member.
 function Oracle:check_regular(stream, member)
-  local sender = self.members[stream.from]
   local received = member.received[stream.key] or { bodies = {} }
   local entries = expected(stream, member)
-  local function required(entry)
-    return staying(member, sender, entry) and staying(sender, member,
-      entry) and not predates_provider(received, entry)
+  local required, count = {}, #received.bodies
+  for _, entry in ipairs(entries) do
+    required[entry] = is_required(self, entry, member, received)
   end
-  local offset, lost = find_offset(stream, entries, received, member, 0), nil
-  if not offset then
-    self:fail("fifo: %s in stream %s: %s", member.name, stream.key,
-      describe_break(entries, received))
-    return
+  local position, misfit = match(self, stream, member, received, entries, count, required)
+  if misfit then
+    local last, body = match(self, stream, member, received, entries, count, {})
+    if body then
+      return self:fail("fifo: %s in %s: %s", member.name, describe_stream(self, stream),
+        describe_break(entries, last, body))
+    end
   end
-  while offset do -- Identical bodies can match at several offsets.
-    local index = missing(entries, received, offset, required)
-    if not index then return end
-    lost = lost or index
-    offset = find_offset(stream, entries, received, member, offset + 1)
+  for index = position + 1, #entries do
+    local entry = entries[index]
+    if required[entry] then
+      return self:fail("reliable: %s never received #%d of %s, sent in %s: %s (%d of %d received)",
+        member.name, index, describe_stream(self, stream), entry.view.id, label(entry.body), count,
+        #entries)
+    end
   end
-  self:fail("reliable: %s never received #%d of %s: %s (%d of %d received)", member.name, lost,
-    stream.key, label(entries[lost].body), #received.bodies, #entries)
+  if misfit then
+    self:fail("reliable: %s skipped some of %s", member.name, describe_stream(self, stream))
+  end
 end
 
 --- Checks the deliveries at `member` of a unicast stream whose connection state was discarded. The
 --- stream may skip or repeat messages once for each time that this happened.
 function Oracle:check_after_reset(stream, member)
-  local sender = self.members[stream.from]
   local received = member.received[stream.key] or { bodies = {} }
   local at, jumps, before, seen = {}, 0, nil, {}
   for _, entry in ipairs(stream.sent) do at[entry.body] = entry end
@@ -383,16 +494,15 @@ function Oracle:check_after_reset(stream, member)
     if before and not stream.oob and next_sent(stream, before) ~= entry then jumps = jumps + 1 end
     before, seen[entry] = entry, true
   end
-  if jumps > stream.losses then
-    self:fail("fifo: %s received %s with %d discontinuities for %d resets", member.name, stream.key,
-      jumps,
-      stream.losses)
+  if jumps > stream.losses + #allowed_gaps(self, stream, member, received) then
+    self:fail("fifo: %s received %s with %d discontinuities for %d resets", member.name,
+      describe_stream(self, stream), jumps, stream.losses)
   end
   for index, entry in ipairs(stream.sent) do
     if index > stream.lost_at and not entry.refused and not seen[entry]
-      and staying(member, sender, entry) and staying(sender, member, entry) then
+      and is_required(self, entry, member, received) then
       self:fail("reliable: %s never received #%d of %s, sent after the last reset", member.name,
-        index, stream.key)
+        index, describe_stream(self, stream))
       return
     end
   end
@@ -400,7 +510,6 @@ end
 
 --- Checks that a member received each out-of-band message of a stream exactly once.
 function Oracle:check_oob(stream, member)
-  local sender = self.members[stream.from]
   local received = member.received[stream.key] or { bodies = {} }
   local sent, seen = {}, {}
   local entries = expected(stream, member)
@@ -408,14 +517,15 @@ function Oracle:check_oob(stream, member)
   for _, body in ipairs(received.bodies) do
     if not sent[body] or seen[body] then
       self:fail("oob: %s received %s in %s: %s", member.name,
-        seen[body] and "a duplicate" or "a message never sent", stream.key, label(body))
+        seen[body] and "a duplicate" or "a message never sent", describe_stream(self, stream),
+        label(body))
     end
     seen[body] = true
   end
   for _, entry in ipairs(entries) do
-    if not seen[entry.body] and staying(member, sender, entry) and staying(sender, member, entry)
-      and not predates_provider(received, entry) then
-      self:fail("oob: %s missed a message in %s: %s", member.name, stream.key, label(entry.body))
+    if not seen[entry.body] and is_required(self, entry, member, received) then
+      self:fail("oob: %s missed a message in %s: %s", member.name, describe_stream(self, stream),
+        label(entry.body))
       return
     end
   end

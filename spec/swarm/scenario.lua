@@ -5,7 +5,10 @@
 
 local PRIVATE = require "neap.runtime.private"
 local Oracle = require "swarm.oracle"
+local keys = require "neap.base.keys"
+local maps = require "swarm.maps"
 local neap = require "neap"
+local partitions = require "swarm.partitions"
 
 local DELIBERATE_ERROR = "deliberate error in a message callback"
 
@@ -17,19 +20,53 @@ function Scenario.new(plan, sim)
   return setmetatable({
     plan = plan, sim = sim, rng = plan.rng, oracle = Oracle.new(), names = {},
     -- Indexed by member name.
-    channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, restarted = {},
+    channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, replicas = {},
     -- One entry per state provided so far: a snapshot of the multicasts that its provider had.
     states = {},
-    crash_points = {}, -- Breakpoints that will crash a member, by breakpoint id.
+    breakpoints = {}, -- The function that handles each breakpoint, by id.
+    crash_points = {}, -- The ids of the breakpoints that will crash a member.
+    active_faults = 0, -- Coroutines that are still injecting faults.
+    last_view_time = 0,
     labels = 0, -- Number of the last message generated.
     echoes = 300, -- Remaining sends from callbacks; the limit prevents endless chains of replies.
     waiting = 0, -- Sends that have not returned.
     fetching = 0, -- Calls of get_state that have not returned.
-    -- Statistics.
-    received = 0, crashed = 0, point_crashes = 0, rejoined = 0, toggled = 0,
-    group_sets = 0, tables_lost = 0, transfers_done = 0, transfers_failed = 0,
-    warnings = 0, codes = {},
+    crashed = 0,
+    coverage = {}, -- How often each kind of event has happened.
   }, Scenario)
+end
+
+--- Adds `amount`, by default 1, to a coverage counter.
+function Scenario:count(event, amount)
+  self.coverage[event] = (self.coverage[event] or 0) + (amount or 1)
+end
+
+--- Prints a line with the virtual time if plan.verbose is set. Takes string.format arguments.
+function Scenario:log(format, ...)
+  if self.plan.verbose then print(("%11.6f " .. format):format(self.sim:now() / 1e9, ...)) end
+end
+
+--- Logs a view, with its parts if it is the result of a merge.
+function Scenario:log_view(name, view)
+  local parts = {}
+  for index, part in ipairs(view.parts) do parts[index] = table.concat(part.members, " ") end
+  self:log("%s installs %s: %s%s", name, view.id, table.concat(view.members, " "),
+    view.merged and "; merged from " .. table.concat(parts, " | ") or "")
+end
+
+--- Counts and logs a fault.
+function Scenario:on_fault(kind, detail)
+  self:count(kind)
+  self:log("FAULT %s: %s", kind, detail)
+end
+
+--- Starts a coroutine that injects faults. The recovery phase waits for it.
+function Scenario:spawn_fault(f)
+  self.active_faults = self.active_faults + 1
+  self.sim:spawn(function()
+    f()
+    self.active_faults = self.active_faults - 1
+  end)
 end
 
 -- Returns a body of `size` bytes: `label` padded with spaces, or its last `size` bytes if too long.
@@ -91,17 +128,15 @@ function Scenario:random_message(name)
 end
 
 --- Checks that a successful synchronous send was delivered at every live destination that was in
---- the sender's view both before and after the send.
+--- the sender's view throughout the send.
 function Scenario:check_rsvp(name, entry, view, ack_on)
   if ack_on ~= "delivery" then return end
-  local now = {}
-  for _, address in ipairs(self.channels[name]:view().addresses) do now[address] = true end
   for index, address in ipairs(view.addresses) do
     local other = view.members[index]
     local target = not entry.stream.to or entry.stream.to == address
     local mine = address == entry.stream.from
-    if target and now[address] and self:is_alive(other) and not (mine and entry.loopback == false)
-      and self.channels[other].address == address
+    if target and self:is_alive(other) and not (mine and entry.loopback == false)
+      and self.channels[other].address == address and self.oracle:always_in_view(entry, address)
       and not self.oracle:delivered(entry, address) then
       self.oracle:fail("rsvp: send by %s returned before %s delivered %q", name, other,
         entry.body:sub(1, 30))
@@ -112,7 +147,7 @@ end
 --- Error codes that a call may legitimately return while faults are being injected.
 Scenario.EXPECTED_ERRORS = {
   ["not a member"] = true, closed = true, reset = true, ["would block"] = true, timeout = true,
-  left = true, ["not joined"] = true, refused = true,
+  left = true, ["not joined"] = true, refused = true, split = true,
 }
 
 --- Sends one random message and, if it is synchronous, waits for the acks. Yields.
@@ -130,7 +165,6 @@ function Scenario:send(name)
   local ack_on = options.rsvp == true and not self.plan.has.changes and "delivery" or options.rsvp
   if not ok then
     entry.refused = true
-    self.codes[code] = (self.codes[code] or 0) + 1
     if not Scenario.EXPECTED_ERRORS[code] then
       self.oracle:fail("send: unexpected error at %s: %s (%s)", name, tostring(code),
         tostring(detail))
@@ -141,6 +175,7 @@ function Scenario:send(name)
     self.waiting = self.waiting + 1
     ok, code = ok:wait()
     self.waiting = self.waiting - 1
+    if code == "split" then self:count "synchronous sends ended by a merge" end
     if ok and self:is_alive(name) then
       self:check_rsvp(name, entry, view, ack_on)
     elseif not ok and not Scenario.EXPECTED_ERRORS[code] then
@@ -161,7 +196,7 @@ function Scenario:on_message(name, message)
   local channel = self.channels[name]
   local rng, has = self.rng, self.plan.has
   local token = self.oracle:on_receive(channel.address, name, message)
-  self.received = self.received + 1
+  self:count "messages delivered"
   if has.stalled_callbacks and rng:chance(0.002) then self:sleep(rng:between(1000, 6000)) end
   if has.slow_callbacks and rng:chance(0.05) then self:sleep(rng:pick { 0, 5, 40, 200 }) end
   if has.from_callbacks and self.echoes > 0 and rng:chance(0.1) then
@@ -179,11 +214,7 @@ function Scenario:echo(name)
   if not message then return end
   options.rsvp, options.wait = nil, nil
   local entry = self.oracle:on_send(channel.address, name, message)
-  local ok, code = channel:send(message.body, options)
-  if not ok then
-    entry.refused = true
-    self.codes[code] = (self.codes[code] or 0) + 1
-  end
+  entry.refused = not channel:send(message.body, options)
 end
 
 --- Returns true if crashing the member leaves two survivors and stays within the crash limit.
@@ -196,45 +227,77 @@ function Scenario:crash(name)
   self.crashed = self.crashed + 1
   self.gone[name] = true
   if self.addresses[name] then self.oracle:gone(self.addresses[name]) end
-  self.sim:kill(name)
+  local silent = self.rng:chance(0.5)
+  self:on_fault(silent and "kills, silent" or "kills, ordinary", name)
+  self.sim:kill(name, { silent = silent })
 end
 
 --- Restarts a crashed member under the same name after a random delay. Yields.
-function Scenario:restart(name, rng)
-  self:sleep(rng:pick { 1, 500, 5000 })
-  self.restarted[name] = true
-  self:join_late(name)
+function Scenario:restart(name)
+  self:sleep(self.rng:pick { 1, 500, 5000 })
+  self:on_fault("restarts", name)
+  self:join(name)
 end
 
---- Handles a breakpoint set by faults.crash_points: counts the hit, and crashes the member once the
---- chosen number of hits is reached.
-function Scenario:on_crash_point(hit)
-  local point, name, crash_rng = self.crash_points[hit.stop], hit.member, self.plan.crash_rng
-  point.left = point.left - 1
-  if point.left > 0 or not self:can_crash(name) then return end
-  self:clear_crash_points()
-  if not point.after then self:crash(name) end
-  self.point_crashes = self.point_crashes + 1
+--- Pauses a member for `ms` milliseconds, unless it is paused already. Yields.
+function Scenario:pause(name, ms)
+  if self.paused[name] or not self:is_alive(name) then return end
+  self:on_fault("pauses", ("%s for %d ms"):format(name, ms))
+  self.paused[name], self.disrupted = true, true
+  self.sim:pause(name)
+  self:sleep(ms)
+  if self:is_alive(name) then self.sim:resume(name) end
+  self.paused[name] = nil
+end
+
+--- Cuts `links`, by default those of a random partition, and returns them.
+function Scenario:partition(links)
+  links = links or partitions.draw(self.rng, self.names)
+  self:on_fault("partitions, " .. links.shape, partitions.describe(links))
+  self.disrupted = true
+  for _, link in ipairs(links) do self.sim:cut(link) end
+  return links
+end
+
+--- Restores all links.
+function Scenario:heal()
+  self:log "HEAL"
+  self.sim:heal()
+end
+
+--- Makes a member send a few extra messages, so that some are in flight at a critical moment.
+function Scenario:send_burst(name)
+  local channel = self.channels[name]
   self.sim:spawn(function()
-    self:sleep(0.001)
-    if point.after and self:can_crash(name) then self:crash(name) end
-    if self.gone[name] and crash_rng:chance(0.5) then self:restart(name, crash_rng) end
+    for _ = 1, 2 do
+      if self.channels[name] == channel and self:is_alive(name) then self:send(name) end
+      self:sleep(self.rng:pick { 0.1, 2, 40 })
+    end
   end)
+end
+
+--- Calls f(name) whenever a member is about to send or, by a random choice, to receive a message of
+--- the given layer and type. Returns the id of the breakpoint.
+function Scenario:set_breakpoint(layer, kind, f)
+  local on_send = self.rng:chance(0.5)
+  local id = self.sim:stop_when { header = layer, type = kind,
+    layer = on_send and "udp" or layer, direction = on_send and "down" or "up" }
+  self.breakpoints[id] = f
+  return id
 end
 
 --- Removes all breakpoints set by faults.crash_points.
 function Scenario:clear_crash_points()
-  for stop in pairs(self.crash_points) do self.sim:stop_clear(stop) end
+  for _, id in ipairs(self.crash_points) do self.sim:stop_clear(id) end
   self.crash_points = {}
 end
 
---- Advances virtual time by `seconds`. At each breakpoint, calls on_crash_point, which may crash a
---- member, and then continues.
+--- Advances virtual time by `seconds`, and handles the breakpoints that are hit meanwhile.
 function Scenario:run(seconds)
   local goal = self.sim:now() + seconds * 1e9
   repeat
     local ok, _, hit = self.sim:run(("%.0fns"):format(goal - self.sim:now()))
-    if not ok then self:on_crash_point(hit) end
+    if not ok then self.breakpoints[hit.stop](hit.member) end
   until ok
 end
 
@@ -276,6 +339,7 @@ function Scenario:state_handlers(name)
       if not state or state.text ~= text then
         self.oracle:fail("state: %s received a truncated or corrupt state", name)
       else
+        self:log("%s installs the state of %s", name, state.providers[1].name)
         self.oracle:on_state(self.channels[name].address, state)
       end
     end,
@@ -290,10 +354,10 @@ function Scenario:fetch(name, options)
   local ok, code, detail = self.channels[name]:get_state(options)
   self.fetching = self.fetching - 1
   if ok then
-    self.transfers_done = self.transfers_done + 1
+    self:count "state transfers completed"
     return true
   end
-  self.transfers_failed = self.transfers_failed + 1
+  self:count "state transfers aborted"
   if code ~= "no answer" and not Scenario.EXPECTED_ERRORS[code] then
     self.oracle:fail("state: unexpected error at %s: %s (%s)", name, tostring(code),
       tostring(detail))
@@ -318,20 +382,31 @@ function Scenario:check_final_transfers()
   end
 end
 
---- Joins once the group has a common view and no other join is in progress. Two concurrent joiners
---- that miss the group could form a second one, which would never merge. Yields.
-function Scenario:join_late(name)
-  while self.partitioned or self.joining or not self:common_view() do self:sleep(100) end
-  self.joining = true
-  self:join(name)
-  for _ = 1, 100 do
-    self:sleep(100)
-    if self:common_view() then break end
+--- The view callback of member `name`. Checks that the member has kept its address, and that no
+--- live member is excluded unless a fault may have kept it from answering.
+function Scenario:on_view(name, address, view)
+  self:log_view(name, view)
+  self.last_view_time = self.sim:now()
+  local known = self.addresses[name]
+  if known and known ~= address then
+    self.oracle:gone(known)
+    self.oracle:fail("merge: %s changed its address before view %s", name, view.id)
   end
-  self.joining = false
+  self.addresses[name] = address
+  local views, present = self.oracle:member(address, name).views, keys.set(view.addresses)
+  for _, other in ipairs(#views > 0 and views[#views].addresses or {}) do
+    local member = self.oracle.members[other]
+    if not present[other] and member and not member.gone and not self.gone[name]
+      and not (self.disrupted or self.plan.drops_packets) then
+      self.oracle:fail("view: %s excluded %s, which was always reachable", name, member.name)
+    end
+  end
+  self.oracle:on_view(address, name, view)
+  if self.gone[name] then self.oracle:gone(address) end
+  if view.merged and self.rng:chance(0.5) then self:send_burst(name) end
 end
 
---- Opens a member's channel and starts the coroutine that sends its messages.
+--- Opens a member's channel and starts the coroutines that send its messages and write its map.
 function Scenario:join(name)
   local channel
   channel = self.sim:join("swarm", {
@@ -341,39 +416,29 @@ function Scenario:join(name)
       state_request = self.plan.has.states and function(out) return self:provide_state(name,
         out) end or nil,
       state = self.plan.has.states and self:state_handlers(name) or nil,
-      view = function(view)
-        local known = self.addresses[name]
-        if known and known ~= channel.address and not self.restarted[name] then
-          self.oracle:gone(known)
-          self.rejoined = self.rejoined + 1
-          self.last_rejoined = name
-        end
-        self.restarted[name] = nil
-        self.addresses[name] = channel.address
-        self.oracle:on_view(channel.address, name, view)
-      end,
+      view = function(view) self:on_view(name, channel.address, view) end,
+      decision = function(decision) self:log("%s: %s %s", name, decision.peer, decision.text) end,
       error = function(text)
         if not text:find(DELIBERATE_ERROR, 1, true) then
           self.oracle:fail("callback: %s: %s", name, text)
         end
       end,
-      warning = function(warning)
-        self.warnings = self.warnings + 1
-        self.last_warning = name .. ": " .. warning.text
-      end,
+      warning = function(warning) self:log("%s warns: %s", name, warning.text) end,
     },
   })
   -- An inbox this small overflows, so that dropped messages must be retransmitted.
   if self.plan.has.small_inboxes then channel[PRIVATE].pointer.rx_limit = 20000 end
   self.channels[name] = channel
-  self.gone[name], self.finished[name] = nil, nil
+  self.gone[name], self.finished[name], self.addresses[name] = nil, nil, nil
+  local function is_running() return self:is_alive(name) and self.channels[name] == channel end
+  self.sim:spawn(maps.run, self, name, is_running)
   self.sim:spawn(function()
     while not channel:view() do
       if not channel:is_open() then return end
       self:sleep(100)
     end
     for _ = 1, self.plan.sends do
-      if not self:is_alive(name) or self.channels[name] ~= channel then return end
+      if not is_running() then return end
       self:send(name)
       self:sleep(self.rng:real() * self.plan.send_interval)
     end
@@ -424,7 +489,7 @@ function Scenario:check_settings()
   for _, name in ipairs(self:alive()) do
     local channel = self.channels[name]
     -- Compare only the version (epoch) and the values, not who made the change: after that member
-    -- rejoins, some others cannot resolve its old address to a name.
+    -- restarts, some others cannot resolve its old address to a name.
     local view, current = channel:view(), channel.stack.settings:group()
     local text = ("epoch %d\n%s"):format(current.epoch, tostring(current.settings))
     local id = view and view.id or name
@@ -446,12 +511,13 @@ function Scenario:check_end()
     end
     self:check_empty(name)
   end
-  local has = self.plan.has
-  local silent = has.loss or has.pauses or has.partitions or has.low_bandwidth or has.long_pauses
-    or has.lua_layers -- The stack with Lua layers also drops messages, in its discard layer.
-  if self.rejoined > 0 and not silent then
-    self.oracle:fail("view: %s was excluded although it was always reachable", self.last_rejoined)
+  for _, name in ipairs(self.names) do
+    if not self.gone[name] and not self:is_alive(name) then
+      self.oracle:fail("liveness: the channel of %s has closed", name)
+    end
   end
+  local problem = maps.check(self:alive(), self.replicas)
+  if problem then self.oracle:fail("map: %s", problem) end
   if self.fetching > 0 then
     self.oracle:fail("liveness: %d get_state calls have not returned", self.fetching)
   end

@@ -3,7 +3,8 @@
 -- A seed determines a plan: group size, settings, workload and faults. A run has three phases:
 --
 --   1. Faults: members join and send while the network and faults.lua disrupt them.
---   2. Recovery: the network is reliable; all gaps must be repaired and all sends must return.
+--   2. Recovery: the network is reliable; the members must merge, all gaps must be repaired and all
+--      sends must return. Some runs first keep a partition until the views have settled.
 --   3. Verification: the oracle compares what was delivered with what was sent.
 --
 -- One fault can mask a bug that another would expose, so each is enabled in only some of the seeds.
@@ -12,8 +13,9 @@
 
 local neap = require "neap"
 local Scenario = require "swarm.scenario"
-local random = require "support.random"
+local Rng = require "swarm.rng"
 local faults = require "swarm.faults"
+local partitions = require "swarm.partitions"
 
 local swarm = {}
 
@@ -44,22 +46,9 @@ neap.layer "counting" {
 
 local NAMES = { "ann", "bob", "cho", "dee", "eve", "fay", "gil", "hal" }
 
-local Rng = {}
-Rng.__index = Rng
-
-local RESOLUTION = 1e9
-
-local function new_rng(seed)
-  local rng = setmetatable({ source = random.new(seed) }, Rng)
-  for _ = 1, 8 do rng:real() end -- Adjacent seeds start with similar values; skip those.
-  return rng
-end
-
--- Returns a number in [0, 1).
-function Rng:real() return self.source:below(RESOLUTION) / RESOLUTION end
-function Rng:between(low, high) return low + math.floor(self:real() * (high - low + 1)) end
-function Rng:chance(probability) return self:real() < probability end
-function Rng:pick(list) return list[self:between(1, #list)] end
+-- Timeouts of all members, in seconds.
+local FAILURE_TIMEOUT, HEARTBEAT_INTERVAL = 12, 2
+local MERGE_INTERVAL, MERGE_TIMEOUT, MERGE_BACKOFF = 10, 5, 20
 
 -- Faults and workload features. plan.has[feature] is true if the plan enables one.
 local FEATURES = {
@@ -67,16 +56,20 @@ local FEATURES = {
   "oob", "from_callbacks", "slow_callbacks", "big", "small_windows", "late_joins", "leaves",
   "no_loopback", "low_bandwidth", "partitions", "changes", "restarts", "long_pauses",
   "small_packets", "small_inboxes", "stalled_callbacks", "callback_errors", "lua_layers",
-  "extreme_settings", "group_changes", "expiries", "table_losses",
+  "extreme_settings", "group_changes", "expiries", "table_losses", "long_partitions", "flapping",
+  "lasting_partition", "bottlenecks", "link_mtus", "black_holes", "stream_resets",
+  "congestion_modes",
 }
 
 -- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
 -- chosen by separate random generators, so they do not affect a seed's other random choices.
-local EXTRA_FEATURES = { "states", "crash_points", "third_party_xmit", "mixed_settings" }
+local EXTRA_FEATURES =
+  { "states", "crash_points", "merge_points", "third_party_xmit", "mixed_settings" }
 
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast
 -- connection state. It is kept rare because such runs allow only weaker checks of delivery.
-local RARE = { table_losses = 0.15 }
+local RARE = { table_losses = 0.15, lasting_partition = 0.3, low_bandwidth = 0.2, bottlenecks = 0.3,
+  link_mtus = 0.3, black_holes = 0.15 }
 
 local function network(has, rng)
   return {
@@ -85,9 +78,27 @@ local function network(has, rng)
     loss = has.loss and rng:pick { 0.01, 0.05, 0.1, 0.2 } or 0,
     duplicate = has.duplicate and rng:pick { 0.01, 0.1 } or 0,
     reorder = has.reorder and rng:pick { 0.01, 0.1, 0.3 } or 0,
-    capacity = has.low_bandwidth and rng:pick { "2MB", "20MB" } or "0B",
-    mtu = has.small_packets and rng:pick { 576, 1472 } or 65507,
+    capacity = (has.low_bandwidth or has.bottlenecks) and rng:pick { "1MB", "20MB" } or "0B",
+    bottleneck = has.bottlenecks and 1 or 0,
+    queue = rng:pick { "16kB", "64kB", "256kB" },
+    mtu = has.small_packets and rng:pick { "576B", "1472B", "1472B", "8972B" } or "65507B",
   }
+end
+
+-- Returns settings for some links whose MTU is smaller than the members assume.
+local function narrow_links(plan, rng)
+  local function draw(enabled, sizes)
+    return enabled and rng:chance(0.3) and rng:pick(sizes) or nil
+  end
+  local links = {}
+  for from = 1, plan.count do
+    for to = 1, plan.count do
+      links[#links + 1] = from ~= to and { from = NAMES[from], to = NAMES[to],
+        mtu = draw(plan.has.link_mtus, { "548B", "1372B", "8972B" }),
+        black_hole = draw(plan.has.black_holes, { "1252B", "1472B" }) } or nil
+    end
+  end
+  return links
 end
 
 -- Chooses windows small enough to fill up, some of them smaller than one message.
@@ -163,13 +174,15 @@ end
 
 --- The fraction of plans that have state transfers, crashes at specific protocol messages,
 --- retransmission by members other than the sender, and different settings at each member.
+--- merge_points, faults at the messages of a merge, is a fraction of those with long partitions.
 --- These use separate generators, so changing a value does not shift the main random sequence.
 swarm.probabilities = {
-  states = 0.3, crash_points = 0.3, third_party_xmit = 0.2, mixed_settings = 0.2,
+  states = 0.3, crash_points = 0.3, merge_points = 0.6, third_party_xmit = 0.2,
+  mixed_settings = 0.2,
 }
 
 local function add_states(plan)
-  local rng = new_rng(plan.seed + 0.5)
+  local rng = Rng.new(plan.seed + 0.5)
   local has = plan.has
   has.states = rng:chance(swarm.probabilities.states)
   if not has.states then return end
@@ -180,20 +193,29 @@ local function add_states(plan)
 end
 
 local function add_crash_points(plan)
-  plan.crash_rng = new_rng(plan.seed + 0.25)
-  plan.has.crash_points = plan.crash_rng:chance(swarm.probabilities.crash_points)
+  local rng = Rng.new(plan.seed + 0.25)
+  plan.has.crash_points = rng:chance(swarm.probabilities.crash_points)
+  plan.has.merge_points = plan.has.long_partitions and rng:chance(swarm.probabilities.merge_points)
   -- Use at least four members, so that two survive the crashes.
   if plan.has.crash_points then plan.count = math.max(plan.count, 4) end
 end
 
 -- Returns random stack overrides for the enabled features.
 local function settings(has, rng)
-  local with = { fd_all = { timeout = "12s", interval = "2s" } }
+  local with = {
+    fd_all = { timeout = FAILURE_TIMEOUT .. "s", interval = HEARTBEAT_INTERVAL .. "s" },
+    merge = { max_interval = MERGE_INTERVAL .. "s", max_backoff = MERGE_BACKOFF .. "s" },
+    gms = { merge_timeout = MERGE_TIMEOUT .. "s" },
+  }
   with.nakack = { retransmission = rng:pick { "nak", "nak", "ack" } }
   with.unicast = {
     retransmission = rng:pick { "ack", "ack", "nak" }, sync = rng:pick { "timestamp", "handshake" },
   }
   with.rsvp = { timeout = rng:pick { "10s", "30s" } }
+  if has.congestion_modes then
+    with.nakack.congestion = rng:pick { "auto", "aimd", "off" }
+    with.unicast.congestion = rng:pick { "auto", "aimd", "off" }
+  end
   if has.small_windows then small_windows(with, rng) end
   if has.extreme_settings then extreme_settings(with, rng) end
   return with
@@ -201,7 +223,7 @@ end
 
 -- Sets plan.with_of[name] to the stack overrides of each member.
 local function add_members(plan)
-  local rng, has = new_rng(plan.seed + 0.75), plan.has
+  local rng, has = Rng.new(plan.seed + 0.75), plan.has
   has.third_party_xmit, has.mixed_settings = rng:chance(swarm.probabilities.third_party_xmit),
     rng:chance(swarm.probabilities.mixed_settings)
   plan.with_of = {}
@@ -216,24 +238,31 @@ end
 
 --- Returns the plan for a seed. A plan contains generator state and can be run only once.
 function swarm.plan(seed)
-  local rng = new_rng(seed)
+  local rng = Rng.new(seed)
   local plan = { seed = seed, has = {}, kinds = {} }
   for _, kind in ipairs(FEATURES) do
     plan.has[kind] = rng:chance(RARE[kind] or 0.5)
   end
+  plan.has.partitions = plan.has.partitions or plan.has.long_partitions
   plan.count = rng:between(2, 8)
   plan.stack = plan.has.table_losses and swarm.resets_stack
     or plan.has.lua_layers and swarm.lua_stack or swarm.stack
   plan.net = network(plan.has, rng)
   plan.with = settings(plan.has, rng)
-  plan.fault_seconds = 10
+  plan.failure_seconds = FAILURE_TIMEOUT
+  plan.fault_seconds = plan.has.long_partitions and 70 or 10
   plan.sends = rng:pick { 5, 20, 60, 150, 400 } -- Messages per member.
   -- Maximum time between a member's sends, in ms: a burst, or spread over the fault phase.
-  plan.send_interval = rng:pick { 1, 10, plan.fault_seconds * 1800 / plan.sends }
+  local spread = plan.fault_seconds * 1800 / plan.sends
+  plan.send_interval = plan.has.long_partitions and spread or rng:pick { 1, 10, spread }
   plan.rng = rng
   add_states(plan)
   add_crash_points(plan)
   add_members(plan)
+  plan.links = narrow_links(plan, rng)
+  -- The stack with Lua layers also drops messages, in its discard layer.
+  plan.drops_packets = plan.has.loss or plan.has.low_bandwidth or plan.has.bottlenecks
+    or plan.has.black_holes or plan.has.lua_layers
   for _, kinds in ipairs { FEATURES, EXTRA_FEATURES } do
     for _, kind in ipairs(kinds) do
       if plan.has[kind] then plan.kinds[#plan.kinds + 1] = kind end
@@ -248,81 +277,130 @@ function swarm.describe(plan)
     plan.count, plan.sends, plan.net.loss, table.concat(plan.kinds, " "))
 end
 
--- The run starts without loss so that the initial members discover each other. Neap cannot merge
--- subgroups of two or more members.
-local DISCOVERY_SECONDS = 2
+local RECOVERY_SECONDS = 120 -- Covers the slowest repairs and two stability rounds.
+-- Time for the failure detector to notice a change of the network, verify it and report it.
+local DETECTION_SECONDS = FAILURE_TIMEOUT + 4 * HEARTBEAT_INTERVAL
+-- Time within which connected parts must merge, if no backoff is running.
+local MERGE_SECONDS = 2 * MERGE_INTERVAL + MERGE_TIMEOUT
+-- Time within which views must stop changing after the last fault. The member that should act on a
+-- failure may be unreachable itself, which takes a second detection.
+local SETTLE_SECONDS = 2 * DETECTION_SECONDS + MERGE_BACKOFF + MERGE_SECONDS
 
-local RECOVERY_SECONDS = 120 -- Covers detection of the last crash and two stability rounds.
-
--- Maximum time between two faults of one kind, in ms. The default is 3000.
-local MAX_INTERVAL_MS = { toggles = 300, crash_points = 1000 }
+-- Maximum time between two faults of one kind, as a fraction of the fault phase (default 0.3).
+local MAX_INTERVAL = { toggles = 0.03, crash_points = 0.1, partitions = 0.2 }
 
 local function start_faults(scenario)
   local kinds = {
     "pauses", "crashes", "leaves", "toggles", "partitions", "changes", "long_pauses",
-    "group_changes", "expiries", "table_losses", "states", "crash_points",
+    "group_changes", "expiries", "table_losses", "states", "crash_points", "stream_resets",
   }
   for _, kind in ipairs(kinds) do
-    if scenario.plan.has[kind] then
-      scenario.sim:spawn(function()
-        local remaining_ms = scenario.plan.fault_seconds * 1000
-        while remaining_ms > 0 do
-          local interval = scenario.rng:between(1, MAX_INTERVAL_MS[kind] or 3000)
-          scenario:sleep(interval)
-          remaining_ms = remaining_ms - interval
-          local list = scenario:alive()
-          local name = #list > 0 and scenario.rng:pick(list)
-          if name then faults[kind](scenario, name) end
-        end
-      end)
-    end
+    local max_ms = (MAX_INTERVAL[kind] or 0.3) * scenario.plan.fault_seconds * 1000
+    scenario:spawn_fault(function()
+      while scenario.plan.has[kind] and not scenario.recovering do
+        scenario:sleep(scenario.rng:between(1, max_ms))
+        local name = not scenario.recovering and scenario.rng:pick(scenario:alive())
+        if name then faults[kind](scenario, name) end
+      end
+    end)
+  end
+end
+
+-- Makes the network reliable, and waits for the pauses, cuts and restarts that are under way.
+local function end_faults(scenario)
+  local sim = scenario.sim
+  scenario:log "RECOVERY"
+  scenario.recovering = true
+  scenario:clear_crash_points()
+  sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
+  for _, link in ipairs(scenario.plan.links) do
+    if link.black_hole then sim:set { from = link.from, to = link.to, black_hole = 0 } end
+  end
+  for _ = 1, 2 * RECOVERY_SECONDS do
+    if scenario.active_faults == 0 then return end
+    scenario:run(1)
+  end
+  scenario.oracle:fail "liveness: a call of leave or set has not returned"
+end
+
+-- Keeps a partition until the views must have settled and all backoffs have ended, and heals it.
+local function check_lasting_partition(scenario)
+  local links, views = scenario:partition(), {}
+  scenario:count "partitions, lasting"
+  -- The parts that remain after the exclusions may need more than one merge.
+  scenario:run(SETTLE_SECONDS + MERGE_SECONDS)
+  local settled = scenario.sim:now()
+  scenario:run(MERGE_BACKOFF + MERGE_SECONDS)
+  for _, name in ipairs(scenario:alive()) do views[name] = scenario.channels[name]:view() end
+  local problem = scenario.last_view_time > settled and "the views keep changing"
+    or partitions.check_views(links, views)
+  if problem then scenario.oracle:fail("partition: %s; %s", problem, partitions.describe(links)) end
+  scenario:heal()
+end
+
+local function count_coverage(scenario)
+  local counts = scenario.sim:counts()
+  scenario:count("merges", scenario.oracle.merges)
+  scenario:count("merges of overlapping views", scenario.oracle.overlapping_merges)
+  scenario:count("packets with IP fragmentation", counts.fragmented)
+  for cause, count in pairs(counts.lost) do scenario:count("packets lost, " .. cause, count) end
+  scenario:count("congestion = " .. (scenario.plan.with_of.ann.nakack.congestion or "auto"))
+  if scenario.plan.has.bottlenecks then
+    scenario:count("packets lost at a shared bottleneck", counts.lost["link queue full"])
   end
 end
 
 --- Runs a plan and returns the scenario, with any failures in scenario.oracle.violations.
 --- The caller closes scenario.sim.
 function swarm.run(plan)
-  local net = plan.net
-  local sim = neap.sim { seed = plan.seed, latency = net.latency, jitter = net.jitter,
-    direct = plan.seed % 2 == 0 }
+  local sim = neap.sim { seed = plan.seed, direct = plan.seed % 2 == 0 }
   local scenario = Scenario.new(plan, sim)
-  sim:set { capacity = net.capacity, mtu = net.mtu .. "B" }
-  for index = 1, plan.count do scenario.names[index] = NAMES[index] end
-  for index = 1, plan.count do
-    local late = plan.has.late_joins and index > 2 and plan.rng:chance(0.5)
-    if late then
-      local after = plan.rng:between(1, plan.fault_seconds * 700)
-      sim:spawn(function()
-        scenario:sleep(after)
-        scenario:join_late(scenario.names[index])
+  sim:set(plan.net)
+  for _, link in ipairs(plan.links) do sim:set(link) end
+  scenario.names = { unpack(NAMES, 1, plan.count) }
+  for index, name in ipairs(scenario.names) do
+    if plan.has.late_joins and index > 2 and plan.rng:chance(0.5) then
+      scenario:spawn_fault(function()
+        scenario:sleep(plan.rng:between(1, plan.fault_seconds * 700))
+        scenario:join(name)
       end)
     else
-      scenario:join(scenario.names[index])
+      scenario:join(name)
     end
   end
   start_faults(scenario)
-  scenario:run(DISCOVERY_SECONDS)
-  sim:set { loss = net.loss, duplicate = net.duplicate, reorder = net.reorder }
-  scenario:run(plan.fault_seconds - DISCOVERY_SECONDS)
-  scenario:clear_crash_points()
-  scenario.recovering = true
-  sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
-  sim:run(("%ds"):format(RECOVERY_SECONDS))
+  scenario:run(plan.fault_seconds)
+  end_faults(scenario)
+  scenario.faults_ended = true
+  if plan.has.lasting_partition then check_lasting_partition(scenario) end
+  local limit = plan.has.lasting_partition and MERGE_SECONDS or SETTLE_SECONDS
+  local healed = sim:now()
+  scenario:run(RECOVERY_SECONDS)
+  if not scenario:common_view() then
+    scenario.oracle:fail("merge: no common view %d s after the last fault", RECOVERY_SECONDS)
+  end
   sim:settle()
   if plan.has.states then scenario:check_final_transfers() end
   sim:run "10min" -- Let the connections to departed members expire.
+  local elapsed = (scenario.last_view_time - healed) / 1e9
+  if elapsed > limit then
+    scenario.oracle:fail("merge: a view changed %.0f s after the last fault; the limit is %d s",
+      elapsed, limit)
+  end
   scenario:check_end()
   scenario.hash = sim:hash()
-  scenario.time = sim:now()
+  count_coverage(scenario)
   return scenario
 end
 
 --- Plans and runs one seed, then closes the simulation.
+---@param verbose? boolean print the faults, views and warnings
 ---@return string|nil failure the violations or the error raised; nil if the run passed
 ---@return table plan
----@return table|nil scenario statistics and `hash`; nil if the run raised an error
-function swarm.try(seed)
+---@return table|nil scenario `coverage` and `hash`; nil if the run raised an error
+function swarm.try(seed, verbose)
   local plan = swarm.plan(seed)
+  plan.verbose = verbose
   local ok, scenario = xpcall(function() return swarm.run(plan) end, debug.traceback)
   if not ok then return tostring(scenario), plan end
   local violations = scenario.oracle.violations

@@ -264,10 +264,10 @@ describe("a simulation that was halted", function()
 
   it("produces the same hash for a swarm run", function()
     local swarm, drive = require "swarm.swarm", World.drive
-    local crash_points = swarm.probabilities.crash_points
-    -- Disable the swarm fault that crashes a member at a chosen message. That fault uses
-    -- breakpoints, which would interfere with those of this test.
-    swarm.probabilities.crash_points = 0
+    local probabilities = swarm.probabilities
+    -- Disable the faults that strike at a chosen message, because they use breakpoints themselves.
+    swarm.probabilities =
+      setmetatable({ crash_points = 0, merge_points = 0 }, { __index = probabilities })
     local _, _, first = swarm.try(3)
     local halts = 0
     -- Replace the simulator's main loop with one that sets breakpoints and resumes after each. With
@@ -285,7 +285,7 @@ describe("a simulation that was halted", function()
       end
     end
     local _, _, second = swarm.try(3)
-    World.drive, swarm.probabilities.crash_points = drive, crash_points
+    World.drive, swarm.probabilities = drive, probabilities
     assert.is_true(halts > 1000)
     assert.equal(first.hash, second.hash)
   end)

@@ -3,7 +3,7 @@
 -- Every member sends numbered multicasts and unicasts as fast as it can, while switching between
 -- nak and ack mode. All messages must be delivered exactly once and in order.
 --
---     neap run spec/swarm/soak.lua [MEMBERS AMOUNT]
+--     neap run spec/soak/loopback.lua [MEMBERS AMOUNT]
 --
 -- AMOUNT is a number of multicasts per member, or a duration such as "30s". Without arguments, all
 -- configurations in ROUNDS are run. The exit code is 0 on success.
