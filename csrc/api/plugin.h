@@ -43,7 +43,8 @@
     19 * sizeof(struct neap_stack) + 23 * sizeof(struct neap_world) +                              \
     29 * sizeof(struct neap_peer) + 31 * sizeof(struct neap_view) + 37 * sizeof(struct neap_op) +  \
     41 * sizeof(struct neap_window) + 43 * NEAP_EVENTS + 47 * NEAP_FIELD_TYPE_COUNT +              \
-    53 * sizeof(struct neap_slab) + 59 * sizeof(struct neap_result) + 61 * sizeof(struct neap_world_class))
+    53 * sizeof(struct neap_slab) + 59 * sizeof(struct neap_result) +                              \
+    61 * sizeof(struct neap_world_class))
 
 /* The table of Neap functions that a plug-in can call. The first ones are variadic or do not
  * return, so they cannot be generated from plugin.def. */

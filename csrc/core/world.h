@@ -37,6 +37,10 @@ struct neap_world;
 /* Combined size of the IP and UDP headers, in bytes. */
 enum { NEAP_UDP4_HEADERS = 28, NEAP_UDP6_HEADERS = 48 };
 
+/* After a short burst, Linux sends each host one ICMP error per interval; see icmp(7). A refusal
+ * therefore stands for any others that were suppressed during this time. */
+#define NEAP_ICMP_INTERVAL NEAP_S(1)
+
 struct neap_port_spec {
   struct neap_addr bind;  /* Local address; size 0 means any address, port 0 any port. */
   struct neap_addr group; /* Multicast group to join; kind NONE disables IP multicast. */
@@ -114,7 +118,7 @@ typedef void neap_stream_fn(
   struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data);
 
 /* A TCP listener or connection, real or simulated. A layer must close all its streams when it is
- * closed. Streams do not raise SIGPIPE, and programs that the process starts do not inherit them. */
+ * closed. Streams do not raise SIGPIPE, and are closed on exec. */
 struct neap_stream {
   struct neap_layer *layer;
   neap_stream_fn *callback;

@@ -26,9 +26,6 @@
 
 #include <stdio.h>
 
-/* How long a refusal remains evidence. Linux sends each host at least one per second. */
-#define REFUSAL_LIFETIME NEAP_S(1)
-
 /* The JGroups class id (magic number) of the header. */
 enum { VERIFY_HEADER_CLASS = 94 };
 
@@ -263,7 +260,7 @@ static void on_port_refused(struct verify_suspect *v, struct neap_peer *peer)
   if (entry->pending)
     confirm_port_closed(v, entry);
   else
-    entry->refused_until = neap_now(&v->layer) + REFUSAL_LIFETIME;
+    entry->refused_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
 }
 
 static enum neap_verdict verify_suspect_event(

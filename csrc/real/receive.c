@@ -139,7 +139,8 @@ void neap_real_read(struct udp_socket *sock)
     prepare(real, &r, requested);
     received = recvmmsg(sock->fd, r.hdrs, requested, MSG_DONTWAIT, NULL);
     if (received < 0) {
-      if (errno != EAGAIN && errno != EINTR && !neap_real_read_errors(sock->port)) counts->receive_errors++;
+      if (errno != EAGAIN && errno != EINTR && !neap_real_read_errors(sock->port))
+        counts->receive_errors++;
       break;
     }
     real->saw_traffic = true;

@@ -25,11 +25,8 @@ enum { FIRST_PORT = 40000 };
  * this many ns. The constant makes reordering possible even on a link without latency. */
 enum { MIN_REORDER_SPREAD = 1000000 };
 
-/* Linux sends each host a burst of ICMP errors, and then one per interval; see icmp(7). */
+/* ICMP errors that Linux sends to a host before it limits their rate. */
 enum { ICMP_BURST = 6 };
-#define ICMP_INTERVAL NEAP_S(1)
-
-static const char LINK_DOWN[] = "interface: link is down";
 
 /* ---- Hosts and links ---- */
 
@@ -480,10 +477,10 @@ struct endpoint *neap_sim_route_refusal(
   struct host *host = datagram->to->host;
   struct link *link = neap_sim_link(sim, host, datagram->sender);
   const struct net_config *spec = link->config ? link->config : &sim->defaults;
-  uint64_t refilled_at = neap_max(link->icmp_refilled_at, sim->world.now) + ICMP_INTERVAL;
+  uint64_t refilled_at = neap_max(link->icmp_refilled_at, sim->world.now) + NEAP_ICMP_INTERVAL;
   if (datagram->multicast || datagram->to->addr.port == INJECT_PORT) return NULL;
   if (datagram->to->removed) return NULL;
-  if (refilled_at > sim->world.now + ICMP_BURST * ICMP_INTERVAL) return NULL;
+  if (refilled_at > sim->world.now + ICMP_BURST * NEAP_ICMP_INTERVAL) return NULL;
   link->icmp_refilled_at = refilled_at;
   if (spec->firewall == FIREWALL_DROP_ICMP) return NULL;
   if (!neap_sim_kernel_packet_arrives(sim, host, datagram->sender)) return NULL;

@@ -70,7 +70,7 @@ struct host {
   bool powered_off;        /* The kill was silent: the host sends no resets or ICMP errors. */
   struct neap_link ports;  /* Open ports, oldest first. */
   struct neap_addr member; /* Logical address of the member that last opened a socket here. */
-  struct neap_addr addr; /* Physical address of that socket. */
+  struct neap_addr addr;   /* Physical address of that socket. */
   uint32_t link_count;
   struct link **links; /* Owned. Indexed by destination host; created on first use. */
 };

@@ -4,6 +4,7 @@ local expect = require "support.expect"
 local golden = require "support.golden"
 local membership = require "support.membership"
 local streams = require "support.streams"
+local why = require "neap.why"
 
 local THREE, FIVE = { "ann", "bob", "cho" }, { "ann", "bob", "cho", "dee", "eve" }
 local FAST = 200e6 -- The time in which a crash must lead to a new view, in ns.
@@ -72,20 +73,24 @@ describe("fd_sock", function()
     end
   end))
 
-  it("detects a crash after traffic has exhausted the ICMP limit", with_group(THREE, function(group)
-    group.sim:set { from = "cho", to = "bob", latency = "20ms" }
+  it("detects crashes after traffic has exhausted the ICMP limit", with_group(THREE, function(group)
+    group.sim:set { from = "bob", to = "ann", latency = "20ms" }
+    group.sim:kill "bob"
     group.sim:kill "cho"
     for _ = 1, 10 do
       assert(group.channels.ann:send("hello", { to = "cho" }))
       group:run "1ms"
     end
-    assert.is_true(group:wait({ "ann", "bob" }, FAST) > 50e6)
+    assert.is_true(group:wait({ "ann" }, FAST) > 70e6)
   end))
 
   it("waits for the verification timeout if ICMP is filtered", with_group(THREE, function(group)
     group.sim:set { firewall = "drop_icmp" }
     group.sim:kill "cho"
-    assert.is_true(group:wait({ "ann", "bob" }, 1e9 + FAST) >= 1e9)
+    group:run "1s"
+    expect.has(tostring(why.suspected("cho", group.channels.ann)),
+      "cho is suspected by ann and bob: its connection closed")
+    group:wait({ "ann", "bob" }, FAST)
   end))
 
   it("repeats a lost suspicion", with_group(THREE, function(group)
@@ -122,6 +127,23 @@ describe("fd_sock", function()
       assert.equal(3, total(group, "fd_sock", "connected"))
     end))
   end
+
+  it("rebuilds the ring after a merge", with_group(THREE, function(group)
+    group.sim:partition({ "ann" }, { "bob", "cho" })
+    group:run("3min"):agree({ "bob", "cho" }).sim:heal()
+    group:wait(THREE, 60e9)
+    assert.equal(3, total(group:run "100ms", "fd_sock", "connected"))
+    group.sim:kill "ann"
+    group:wait({ "bob", "cho" }, FAST)
+  end))
+
+  it("ignores a suspicion from a non-member", with_group(THREE, function(group)
+    group.sim:drop { from = "ann" }
+    assert(group.sim:inject_view("ann", { "ann", "cho" }))
+    assert.equal(1, group:run("1ms").sim:reset { from = "bob", to = "cho" })
+    group:run "100ms"
+    assert.same({ 0, 1 }, { fd_sock(group, "ann").suspected, fd_sock(group, "bob").suspected })
+  end))
 
   it("suspects nobody when members leave together", with_group(FIVE, function(group)
     group:leave("ann"):leave("cho"):leave("dee"):run("5s"):agree { "bob", "eve" }
@@ -162,6 +184,7 @@ describe("fd_sock", function()
       expect.has(warnings[1].text, "cannot connect to bob at TCP 10.0.0.2:17900 (firewall?)")
       assert.equal(0, total(group, "fd_sock", "suspected"))
       assert.is_true(fd_sock(group, "ann").connect_failures < 20)
+      expect.has(tostring(why.suspected("bob", group.channels.ann)), "at ann: no TCP connection")
       group.sim:set { from = "ann", to = "bob", firewall = "none" }
       assert.equal(1, fd_sock(group:run "1min", "ann").connected)
     end))

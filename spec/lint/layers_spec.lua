@@ -10,6 +10,7 @@ local CHECKED_ELSEWHERE = {
   jgroups5 = "stack validation",
   discovery = "the swarm: all members end up in one view",
   suspicion = "the swarm: crashed members end up in no view",
+  verification = "the specs of verify_suspect and fd_sock: no exclusions under loss and resets",
   flow = "the invariants and specs of mfc and ufc",
 }
 

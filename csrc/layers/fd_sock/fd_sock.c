@@ -34,6 +34,7 @@ struct ring_peer {
   uint32_t failures;      /* Consecutive rounds in which no candidate port led to the member. */
   uint32_t live_failures; /* Those among them that followed a datagram from the member. */
   bool heard;             /* A datagram has arrived since the last failed round. */
+  uint64_t refused_until; /* Its transport port counts as closed until this time. */
 };
 
 #define AT(member) offsetof(struct fd_sock, member)
@@ -145,6 +146,8 @@ static void update_neighbor(struct fd_sock *f, uint64_t delay)
   reconnect(f, delay);
 }
 
+static void suspect_if_refused(struct fd_sock *f, const struct ring_peer *p);
+
 static void on_round_failed(struct fd_sock *f)
 {
   struct ring_peer *p = peer_state(f, f->neighbor);
@@ -161,6 +164,7 @@ static void on_round_failed(struct fd_sock *f)
   p->heard = false;
   f->layer.bypass_disabled = true;
   send_probe(f, p->peer, FD_SOCK_CONNECT); /* This also looks up an unknown address. */
+  suspect_if_refused(f, p);
 }
 
 static void try_next_port(struct fd_sock *f)
@@ -271,6 +275,20 @@ static void suspect_neighbor(struct fd_sock *f, const char *reason)
   p->first_hand = true;
   multicast(f, FD_SOCK_SUSPECT, p->peer);
   suspect(f, p, reason);
+}
+
+/* Suspects the neighbor if neither its candidate ports nor its transport port can be reached. */
+static void suspect_if_refused(struct fd_sock *f, const struct ring_peer *p)
+{
+  if (p->peer == f->neighbor && p->failures && neap_now(&f->layer) < p->refused_until)
+    suspect_neighbor(f, "it accepts no connection");
+}
+
+static void on_port_refused(struct fd_sock *f, struct neap_peer *peer)
+{
+  struct ring_peer *p = peer_state(f, peer);
+  p->refused_until = neap_now(&f->layer) + NEAP_ICMP_INTERVAL;
+  suspect_if_refused(f, p);
 }
 
 static void clear_suspicion(struct fd_sock *f, struct ring_peer *p)
@@ -441,8 +459,7 @@ static enum neap_verdict fd_sock_event(struct neap_layer *layer, struct neap_eve
     if (event->peer_resolved.peer == f->neighbor) query_address(f, f->neighbor);
     break;
   case NEAP_EVENT_PORT_REFUSED:
-    if (event->port_refused.peer == f->neighbor && peer_state(f, f->neighbor)->failures)
-      suspect_neighbor(f, "it accepts no connection");
+    on_port_refused(f, event->port_refused.peer);
     break;
   case NEAP_EVENT_UNSUSPECT:
     if (!up) on_verified_alive(f, event->unsuspect.peer);

@@ -109,7 +109,7 @@ function Collector:on_sim_call(method, args, result, code, ...)
     local member = method == "kill" and self.by_name[name]
     -- Keep on_close from adding a second timeline event for a killed member.
     if member and member.channel then member.killed = true end
-    self:mark(method, name, name and method ~= "inject_view" and "" or format_arguments(args))
+    self:mark(method, name, name and args.n == 1 and "" or format_arguments(args))
   end
   return result, code, ...
 end

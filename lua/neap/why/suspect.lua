@@ -32,6 +32,23 @@ local function add_last_heard(answer, snapshot, observers, name)
   return suspecting, silence
 end
 
+-- Adds to `answer` the problems that fd_sock has with member `name` at the `observers`. Returns the
+-- names of the observers at which it suspects the member, and one of their reasons.
+local function add_connections(answer, snapshot, observers, name)
+  local suspecting, reason = {}, nil
+  for _, observer in ipairs(observers) do
+    for _, entry in ipairs(snapshot:inspect(observer, "fd_sock", "ring")) do
+      if entry.member == name and entry.state == "suspected" then
+        suspecting[#suspecting + 1], reason = observer.name, entry.reason
+      elseif entry.member == name and entry.state == "unreachable" then
+        answer:add("at %s: no TCP connection to %s, so a crash is detected late", observer.name,
+          name)
+      end
+    end
+  end
+  return suspecting, reason
+end
+
 -- Adds evidence to `answer`: the recent membership decisions, such as suspicions, that the channels
 -- in `observers` made about member `name`. Returns the most likely reason why that member is
 -- missing from their views.
@@ -73,11 +90,14 @@ function suspect.explain(snapshot, cluster, name)
 
   local answer = Answer.problem()
   local suspecting, silence = add_last_heard(answer, snapshot, observers, name)
+  local disconnected, evidence = add_connections(answer, snapshot, observers, name)
   local reason = add_decisions(answer, snapshot, observers, name)
   local findings = observers[1] and member.findings(snapshot, observers[1], name) or {}
   if #suspecting > 0 then
     answer.summary = ("%s is suspected by %s: silent for %s"):format(name, text.names(suspecting),
       text.elapsed(silence))
+  elseif evidence then
+    answer.summary = ("%s is suspected by %s: %s"):format(name, text.names(disconnected), evidence)
   elseif is_absent_everywhere(observers, name) then
     answer.summary = ("%s is not in any member's view: %s"):format(name, reason)
   else

@@ -99,7 +99,11 @@ describe("state provider", function()
         local result = c:get("cho", { timeout = "1min" })
         c.sim:run((seed * 2) .. "ms")
         assert.is_nil(result.at)
-        if failure == "leaves" then c.members.ann:leave { wait = false } else c.sim:kill("ann", { silent = true }) end
+        if failure == "leaves" then
+          c.members.ann:leave { wait = false }
+        else
+          c.sim:kill("ann", { silent = true })
+        end
         if failure == "restarts" then c:join "ann" end
         c:quiesce "2s"
         assert(result.ok, result.code)
