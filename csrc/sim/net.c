@@ -28,6 +28,8 @@ enum { MIN_REORDER_SPREAD = 1000000 };
 /* ICMP errors that Linux sends to a host before it limits their rate. */
 enum { ICMP_BURST = 6 };
 
+static const char LINK_DOWN[] = "interface: link is down";
+
 /* ---- Hosts and links ---- */
 
 struct host *neap_sim_host_find(const struct sim *sim, const char *name)
