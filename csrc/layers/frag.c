@@ -477,8 +477,8 @@ static bool insert_fragment(struct frag *f, struct partial *t, struct neap_msg *
   *at = m;
   if (!index) t->first_frag = m;
   t->received++;
-  t->bytes += m->len;
   t->peer->bytes += m->len;
+  t->bytes += m->len;
   f->partial_bytes += m->len;
   return true;
 }

@@ -6,7 +6,8 @@ local netns = require "support.netns"
 local TIMEOUT = 20 -- seconds
 
 -- Returns a test body that calls f(net, expect) once ann and bob form a group. expect(name, text)
--- waits until that member prints `text` after its previous match. The view must never change.
+-- waits until that member prints `text` after its previous match, and returns its process. The view
+-- must never change.
 local function with_members(f, prepare, multicast_group)
   return function()
     if netns.unavailable() then pending(netns.unavailable()) return end
@@ -16,6 +17,7 @@ local function with_members(f, prepare, multicast_group)
         positions[name] = 1 + net:await(TIMEOUT, function()
           return members[name]:output():find(text, positions[name], true)
         end, ("%s did not print %q"):format(name, text))
+        return members[name]
       end
       if prepare then prepare(net) end
       for _, name in ipairs { "ann", "bob" } do
@@ -33,7 +35,27 @@ local function with_members(f, prepare, multicast_group)
   end
 end
 
+-- Returns the CPU time of a process in seconds, from the utime and stime fields of proc(5).
+local function cpu_seconds(process)
+  local ticks = build.run(("awk '{ print $14 + $15 }' /proc/%d/stat"):format(process.pid))
+  return tonumber(ticks) / 100
+end
+
 describe("a member on a real interface #real", function()
+  it("idles during an outage and keeps its address (H29)", with_members(function(net, expect)
+    for _, commands in ipairs { { "link set eth0 down", "link set eth0 up" },
+      { "addr del 10.77.0.2/24 dev eth0", "addr add 10.77.0.2/24 dev eth0" } } do
+      net:run("bob", "ip " .. commands[1])
+      local bob = expect("bob", "; waiting for the network")
+      local before = cpu_seconds(bob)
+      netns.sleep(1) -- The measurement period.
+      assert.is_true(cpu_seconds(bob) - before < 0.2)
+      net:run("bob", "ip " .. commands[2])
+      expect("bob", "at 10.77.0.2:7800")
+      assert.is_nil(bob:output():find "address has changed")
+    end
+  end))
+
   it("resumes when the interface is recreated", with_members(function(net, expect)
     net:run("bob", "ip link del eth0")
     expect("bob", "; waiting for the network")

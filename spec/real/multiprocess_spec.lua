@@ -117,15 +117,11 @@ describe("processes over real sockets #real", function()
       group:await(5, function() return group:view "cho" == "cho" end, "cho is not alone")
       ip "link set eth0 up"
       group:agree(8, { "ann", "bob", "cho" })
-      -- Without an IP address, cho still learns of its exclusion but cannot rejoin.
       for round = 1, 2 do
-        local before = #group:text "cho"
         ip "addr del 10.77.0.2/24 dev eth0"
         group:agree(5, { "ann", "bob" })
-        group:await(5, function()
-          return group:text("cho"):find("rejoining: excluded", before, true)
-        end, "cho did not report its exclusion")
-        if round == 2 then break end -- Also test shutting down while waiting to rejoin.
+        group:await(5, function() return group:view "cho" == "cho" end, "cho is not alone")
+        if round == 2 then break end -- Also test shutting down without an address.
         ip "addr add 10.77.0.2/24 dev eth0"
         group:agree(8, { "ann", "bob", "cho" })
       end

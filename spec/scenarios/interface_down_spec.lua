@@ -1,17 +1,17 @@
 -- A member's network interface goes down and comes back (corosync issues 36 and 569, PR 32).
 --
--- ann loses all traffic, or only incoming traffic, for 40 s. It must not flood the network in the
--- meantime, and must return with the same physical address. There is no merge protocol, so it
--- rejoins with a new logical address. spec/real/multiprocess_spec.lua covers real interfaces.
+-- ann loses all traffic, or only incoming traffic, for 30 s. It must not flood the network in the
+-- meantime, and must merge back with the same logical and physical address.
+-- spec/real/interface_spec.lua and multiprocess_spec.lua cover real interfaces and CPU usage.
 
 local membership = require "support.membership"
 
 local NAMES, REST = { "ann", "bob", "cho" }, { "bob", "cho" }
-local REJOIN_TIMEOUT = 20e9 -- An isolated member repeats discovery at least every 10 s.
+local MERGE_TIMEOUT = 20e9 -- Twice merge.max_interval.
 
 local function disconnect_ann(group, both_directions)
   if both_directions then
-    group.sim:partition({ "ann" }, REST)
+    group.sim:interface("ann", { up = false })
     return
   end
   for _, name in ipairs(REST) do group.sim:cut { from = name, to = "ann" } end
@@ -31,15 +31,19 @@ local function run_scenario(seed, mode)
   for _, name in ipairs(seed % 3 == 0 and NAMES or { "bob", "ann", "cho" }) do join(name) end
   group:wait(NAMES, 5e9)
   local address = group.channels.bob.stack.udp:list_addresses():get("ann").physical_address
+  local identity = group.channels.ann.address
   disconnect_ann(group, seed % 2 == 0)
-  group:run "30s"
+  group:run "20s"
   assert.same({ "ann" }, group.channels.ann:view().members)
   group:agree(REST)
-  local packets = group.channels.ann.stack.udp.packets_sent
+  local udp = group.channels.ann.udp
+  local packets = udp.packets_sent + udp.send_errors
   group:run "10s"
-  assert(group.channels.ann.stack.udp.packets_sent - packets < 100) -- No busy retry loop.
+  assert(udp.packets_sent + udp.send_errors - packets < 100) -- No busy retry loop.
   group.sim:heal()
-  group:wait(NAMES, REJOIN_TIMEOUT)
+  group.sim:interface "ann"
+  group:wait(NAMES, MERGE_TIMEOUT)
+  assert.equal(identity, group.channels.ann.address)
   assert.equal(address, group.channels.bob.stack.udp:list_addresses():get("ann").physical_address)
   group.sim:spawn(function() assert(group.channels.ann:send("back", { rsvp = "delivery" })) end)
   group:run "1s"
@@ -50,7 +54,7 @@ end
 
 describe("a member whose interface was down (H29)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("rejoins with the same physical address, in " .. mode .. " mode",
+    it("merges back with the same addresses, in " .. mode .. " mode",
       function()
         membership.each_seed(20, function(seed) run_scenario(seed, mode) end)
       end)
