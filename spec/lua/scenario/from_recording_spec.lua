@@ -49,7 +49,8 @@ local function workload(sim, m)
   m.cho:send(nil, { oob = true, to = "bob" })
   sim:run "100ms"
   sim:heal()
-  sim:kill "cho"
+  sim:reset { from = "ann", to = "bob" }
+  sim:kill("cho", { silent = true })
   sim:run "1min"
 end
 
@@ -105,7 +106,8 @@ describe("a recording converted to a scenario", function()
       'at "2.09s" { "cut", { from = "ann", to = "bob" } },',
       'at "2.09s" { "set", "ann", { nakack = { retransmission = "ack" } } },',
       '{ "send", "cho", "answer", { to = "ann" } },', 'at "2.19s" { "heal" },',
-      'at "2.19s" { "kill", "cho" },',
+      'at "2.19s" { "reset", { from = "ann", to = "bob" } },',
+      'at "2.19s" { "kill", "cho", { silent = true } },',
     } do
       assert.truthy(text:find(line, 1, true), line .. "\n" .. text)
     end

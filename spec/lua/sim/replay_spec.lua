@@ -123,7 +123,8 @@ local function random_run(seed)
   m[1]:send "cut"
   sim:run "200ms"
   sim:heal()
-  if rng:below(2) == 0 then sim:kill(m[#m]) end
+  sim:reset { from = "ann", to = m[2] }
+  if rng:below(2) == 0 then sim:kill(m[#m], { silent = rng:below(2) == 0 }) end
   sim:settle()
   local entries = sim.world.recorder.entries
   sim:close()
