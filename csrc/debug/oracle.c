@@ -13,7 +13,7 @@
  * they usually follow from the first ones. */
 enum { MAX_STORED = 1024 };
 
-/* A view that some member has installed: its id and a hash of its ordered member list. Used to
+/* A view that some member has installed: its id and a hash of its members and parts. Used to
  * detect two views with the same id but different members. */
 struct view_seen {
   struct view_seen *next;
@@ -126,6 +126,10 @@ static uint64_t members_hash(const struct neap_view *view)
   for (uint32_t i = 0; i < view->count; i++)
     for (unsigned w = 0; w < 2; w++)
       hash = (hash ^ view->members[i]->addr.words[w]) * 0x100000001b3u;
+  for (uint32_t i = 0; i < view->part_count; i++)
+    for (uint32_t k = 0; k < view->parts[i].count; k++)
+      hash =
+        (hash ^ (i << 16 | (uint32_t)neap_rank(view, view->parts[i].members[k]))) * 0x100000001b3u;
   return hash;
 }
 

@@ -46,7 +46,7 @@ void neap_checker_violation(const struct neap_layer *layer, const char *format, 
   __attribute__((format(printf, 2, 3)));
 
 /* Records the membership of a view. Returns false if the same view id was recorded earlier, by any
- * member, with a different member list. */
+ * member, with a different member list or different parts. */
 bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_view *view);
 
 /* A checker layer's report that a guarantee, such as FIFO order, was violated. Strings are

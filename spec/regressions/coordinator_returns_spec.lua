@@ -5,7 +5,7 @@
 local neap = require "neap"
 
 describe("a coordinator that was excluded while paused", function()
-  it("rejoins the group even after creating views of its own", function()
+  it("merges with the group even after creating views of its own", function()
     for seed = 1, 5 do
       local sim = neap.sim { seed = seed, loss = 0.1 }
       local channels = {}

@@ -1,7 +1,7 @@
 -- A member resumes after a pause long enough to get it excluded (corosync commit 23e17953).
 --
 -- All of ann's heartbeat timestamps are old when it resumes, but it must not suspect the others for
--- that reason. There is no merge protocol, so it must rejoin with a new logical address. bob and
+-- that reason. It learns of its exclusion from them, and then gets a merge view. bob and
 -- cho must stay in each other's views throughout.
 
 local membership = require "support.membership"
@@ -37,18 +37,17 @@ local function run_scenario(seed, mode)
   -- ann must suspect no member for a full fd_all timeout after it resumes.
   group:run "4900ms"
   assert.equal(0, group.channels.ann:view() and group.channels.ann.stack.fd_all.suspects or 0)
-  for n = formed + 1, #group.history do
-    local installer, members = group.history[n]:match "^(%S+) at .*{(.*)}"
-    assert(installer ~= "ann" or members:find "bob" and members:find "cho", group.history[n])
-  end
   group:wait(NAMES, 20e9)
   for n = formed + 1, #group.history do -- bob and cho never excluded each other.
     local installer, members = group.history[n]:match "^(%S+) at .*{(.*)}"
     assert(installer == "ann" or members:find "bob" and members:find "cho", group.history[n])
   end
   for _, name in ipairs(REST) do assert.equal(100, #received[name]) end
-  assert.are_not.equal(old_address, group.channels.ann.address) -- ann is a new incarnation.
-  assert.matches("rejoining: ", table.concat(log, "\n"))
+  local view = group.channels.ann:view()
+  assert.equal(old_address, group.channels.ann.address)
+  assert.same({ REST, { "ann" } }, { view.parts[1].members, view.parts[2].members })
+  assert.same(REST, view.reunited)
+  assert.no.matches("suspected", table.concat(log, "\n"))
   assert.equal(0, misordered)
   group:run("30s"):agree(NAMES)
   group:close()
@@ -56,7 +55,7 @@ end
 
 describe("a member that resumes after a long pause (H15)", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it("rejoins without suspecting the others, in " .. mode .. " mode", function()
+    it("merges without suspecting the others, in " .. mode .. " mode", function()
       membership.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end

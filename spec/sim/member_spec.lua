@@ -68,7 +68,7 @@ describe("a paused member", function()
     assert.equal(3, #chans.ann:view().members) -- The pause was too short for exclusion.
   end)
 
-  it("is excluded after a long pause and rejoins when resumed", function()
+  it("is excluded after a long pause and merges when resumed", function()
     local sim, chans = new_group({ seed = 1 }, "spec/fixtures/basic.lua")
     sim:pause "bob"
     sim:run "10s"

@@ -1,8 +1,10 @@
 /* check_view: checks the `view` guarantee.
  *
- * - View numbers increase, and a view id has the same member list at every member.
+ * - View numbers increase, and a view id has the same members and parts at every member.
  * - A member installs only views that include it.
  * - The `joined` and `left` lists are the difference from the previous view.
+ * - The parts of a merge view are disjoint and cover it. The reunited members are exactly those of
+ *   the other parts, and include all that were not in the previous view.
  * - No multicast from a non-member is delivered.
  *
  * The layer belongs above gms. It reports violations to the oracle (debug/oracle.h). */
@@ -39,6 +41,36 @@ static bool differs(const struct neap_view *a, const struct neap_view *b,
   return found != count;
 }
 
+/* Returns the index of the only part that contains `peer`, or -1 if there are none or several. */
+static int part_of(const struct neap_view *view, const struct neap_peer *peer)
+{
+  int found = -1;
+  for (uint32_t i = 0; i < view->part_count; i++) {
+    for (uint32_t k = 0; k < view->parts[i].count; k++) {
+      if (view->parts[i].members[k] != peer) continue;
+      if (found >= 0) return -1;
+      found = (int)i;
+    }
+  }
+  return found;
+}
+
+static void verify_parts(struct check_view *c, const struct neap_view *view, const char *id)
+{
+  char name[NEAP_ADDR_TEXT];
+  int own = part_of(view, neap_self(&c->layer));
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_peer *member = view->members[i];
+    int part = part_of(view, member);
+    bool is_reunited = neap_is_reunited(view, member);
+    neap_peer_text(member, name);
+    if (part < 0)
+      neap_checker_violation(&c->layer, "view %s does not have %s in exactly one part", id, name);
+    else if (is_reunited != (part != own) || (!is_reunited && !neap_in_view(c->previous, member)))
+      neap_checker_violation(&c->layer, "view %s is wrong about whether %s is reunited", id, name);
+  }
+}
+
 static void verify_view(struct check_view *c, struct neap_view *view)
 {
   struct neap_layer *layer = &c->layer;
@@ -48,7 +80,9 @@ static void verify_view(struct check_view *c, struct neap_view *view)
   if (!neap_in_view(view, neap_self(layer)))
     neap_checker_violation(layer, "installed view %s, which does not include this member", id);
   if (!neap_checker_record_view(layer, view))
-    neap_checker_violation(layer, "view %s has a different member list at another member", id);
+    neap_checker_violation(layer, "view %s has a different member list%s at another member", id,
+      view->merged ? " or different parts" : "");
+  if (view->merged) verify_parts(c, view, id);
   if (c->previous) {
     neap_view_text(c->previous, old, sizeof old);
     if (view->number <= c->previous->number)

@@ -72,7 +72,7 @@ struct neap_msg *gms_merge_msg_new(
     &g->layer, to, NEAP_OOB | NEAP_NO_FC | (is_repeated ? NEAP_NO_RELIABILITY : 0));
   *neap_gms_hdr_put(m, &g->layer) = (struct neap_gms_hdr){.type = (int8_t)type,
     .bits = NEAP_GMS_HAS_MERGE_ID,
-    .member = gms_self(g)->addr,
+    .member = type == NEAP_GMS_MERGE_REQ ? id.leader : (struct neap_addr){.kind = NEAP_ADDR_NONE},
     .initiator = id.leader,
     .merge = (int32_t)id.number};
   return m;
@@ -508,7 +508,7 @@ void gms_install_merge_view(
   neap_view_digest_read(body, &payload);
   neap_merge_view_parts_read(payload.merge_view, &encoded);
   read_parts(g, view, &encoded);
-  /* JGroups orders a merge view by address, so its order does not rank the parts. */
+  /* The member order of a JGroups merge view does not rank the parts. */
   if (!neap_addr_generation(&g->merge.id.leader)) sort_parts_by_size(view);
 
   NEAP_ARRAY_RESERVE(g->merged.payload, g->merged.capacity, body.len);

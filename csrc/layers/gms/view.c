@@ -238,6 +238,7 @@ static bool object_to_former_members(
       g, gms_msg_new(g, from, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_REQ, &peer->addr));
     found = true;
   }
+  g->views_refused += found;
   return found;
 }
 
@@ -247,9 +248,8 @@ static void on_newer_view(
   struct neap_peer *creator = neap_peer_find(g->layer.stack, &view->creator);
   if (!neap_in_view(view, gms_self(g))) {
     gms_on_view_without_self(g, m->from, view);
-  } else if (object_to_former_members(g, m->from, view)) {
-    g->views_refused++;
   } else if (creator && neap_in_view(gms_view(g), creator)) {
+    if (object_to_former_members(g, m->from, view)) return;
     struct neap_peer *old_creator = neap_peer_find(g->layer.stack, &gms_view(g)->creator);
     gms_install_view(g, neap_view_ref(view), digest);
     gms_send_ack(g, m->from);

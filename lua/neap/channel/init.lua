@@ -34,7 +34,8 @@ local view_of = require "neap.runtime.view"
 --- Its layers are fields too: `ann.nakack` is short for `ann.stack.nakack`. Use them to read an
 --- attribute (`ann.nakack.sent`), set a parameter, or run an operation (`ann.nakack:windows()`).
 ---
---- A member that is excluded from the group rejoins automatically under a new address. If its stack
+--- A member that is excluded from the group keeps its address and merges with the group later. One
+--- that is excluded before its join has completed rejoins under a new address. If its stack
 --- cannot be reopened, it emits a warning and retries at least every 10 s. Until that succeeds,
 --- sends return "not joined" and attributes cannot be read.
 ---@class neap.Channel
@@ -492,7 +493,7 @@ function on_event.resume_delivery(channel)
   channel[PRIVATE].dispatcher:deliver_waiting()
 end
 
--- The member was excluded and its stack restarts under a new address. Pending sends, RPC calls,
+-- The member's stack restarts under a new address. Pending sends, RPC calls,
 -- parameter changes and state transfers fail with "reset".
 function on_event.rejoin(channel)
   channel[PRIVATE].dispatcher:retire()

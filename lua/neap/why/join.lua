@@ -7,6 +7,7 @@ local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
+local merge = require "neap.why.merge"
 local text = require "neap.why.text"
 
 local join = {}
@@ -86,7 +87,6 @@ local function summary(snapshot, channel)
   append(status.awaiting_names, "; waiting for member names")
   append(status.awaiting_digest, "; waiting for a digest")
   append(status.awaiting_view_acks, "; waiting for view acks")
-  append(status.discovering, "; discovery is running")
   append(status.retry_in, "; next join attempt in %s", text.elapsed(status.retry_in or 0))
   return table.concat(parts)
 end
@@ -122,7 +122,13 @@ function join.explain(snapshot, channel)
   local answer = Answer.ok("%s", summary(snapshot, channel))
   local failure = channel[PRIVATE].join_failure
   if failure then answer:add("the join failed: %s (%s)", failure.code, failure.reason) end
-  if join.is_complete(snapshot, channel) then return answer end
+  if join.is_complete(snapshot, channel) then
+    -- Without a merge layer, a member cannot see subgroups in other processes.
+    if not snapshot:layer_name(channel, "merge") and not snapshot.sim then
+      merge.explain(answer, snapshot, channel)
+    end
+    return answer
+  end
 
   answer.stuck = true
   local address, missing = group_address(snapshot, channel), missing_members(snapshot, channel)
@@ -130,6 +136,7 @@ function join.explain(snapshot, channel)
   if channel:view() and #missing > 0 then
     answer:add("its view does not include %s", text.names(missing))
   end
+  if channel:view() then merge.explain(answer, snapshot, channel) end
   answer:add_findings(member.findings(snapshot, channel, channel.name))
   add_other_clusters(answer, snapshot, channel)
   add_same_cluster(answer, snapshot, channel)

@@ -87,7 +87,7 @@ describe("gms view acks", function()
 end)
 
 describe("gms hold on a join digest", function()
-  it("expires after hold_timeout, which makes the joiner rejoin", function()
+  it("expires after hold_timeout, which excludes the joiner until it merges", function()
     local group = membership.group {
       latency = "1ms", with = { gms = { hold_timeout = "3s" } },
     }
@@ -101,7 +101,8 @@ describe("gms hold on a join digest", function()
     assert.equal(1, group:gms("ann").hold_timeouts)
     group.sim:clear(rule)
     group:wait({ "ann", "bob", "cho" }, 5e9)
-    assert.not_equal(address, group.channels.cho.address)
+    assert.equal(address, group.channels.cho.address)
+    assert.same({ "cho" }, group.channels.ann:view().reunited)
     group:close()
   end)
 

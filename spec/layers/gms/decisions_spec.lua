@@ -53,15 +53,15 @@ describe("gms decisions", function()
     group:close()
   end)
 
-  it("are reported when a member is excluded and rejoins", function()
+  it("are reported when a member is excluded and merges", function()
     local group, log = logged_group()
     group:form { "ann", "bob", "cho" }
     group.sim:pause "cho"
     group:run "12s"
     group.sim:resume "cho"
     group:wait({ "ann", "bob", "cho" }, 20e9)
-    assert_logged(log, "ann: cho excluded: suspected of failure", "cho: cho rejoining: excluded",
-      "ann: cho admitted: join requested")
+    assert_logged(log, "ann: cho excluded: suspected of failure", "diverged: it has installed",
+      "merged: 3 members from 2 subgroups")
     group:close()
   end)
 

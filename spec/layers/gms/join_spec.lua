@@ -1,4 +1,4 @@
--- Joining: founding a group, concurrent joins, lost messages, name resolution and rediscovery.
+-- Joining: founding a group, concurrent joins, lost messages and name resolution.
 
 local membership = require "support.membership"
 local neap = require "neap"
@@ -102,6 +102,17 @@ describe("gms join", function()
     group:agree { "ann", "bob" }
     group:gms("ann").max_members = 3
     group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
+    group:close()
+  end)
+
+  it("is not refused when a queued joiner repeats its request for the last place", function()
+    local group = membership.group {
+      latency = "1ms", with = { gms = { max_members = 3, join_timeout = "300ms" } },
+    }
+    group.sim:drop { layer = "gms", type = "view_ack" } -- Delays the next view change by 2 s.
+    group:form { "ann", "bob" }
+    group:join "cho":wait({ "ann", "bob", "cho" }, 3e9)
+    assert.is_true(group:gms("cho").join_retries > 0)
     group:close()
   end)
 
@@ -249,48 +260,18 @@ describe("gms concurrent startup", function()
   end
 end)
 
-describe("gms rediscovery", function()
-  it("makes exactly one of two single members rejoin under a new address", function()
+describe("gms members that miss each other at startup", function()
+  it("merge within three seconds of founding their groups", function()
     membership.each_seed(10, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms" }
-      group.sim:partition({ "ann" }, { "bob" })
-      group:join "ann":join "bob":run "2s"
-      local before = { group.channels.ann.address, group.channels.bob.address }
-      table.sort(before)
-      group.sim:heal()
-      group:wait({ "ann", "bob" }, 20e9)
-      local unchanged = 0
-      for _, name in ipairs { "ann", "bob" } do
-        for _, address in ipairs(before) do
-          if group.channels[name].address == address then unchanged = unchanged + 1 end
-        end
-      end
-      assert.equal(1, unchanged)
+      local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
+      local rule = group.sim:drop { layer = "ping" }
+      for _, name in ipairs(names(4)) do group:join(name) end
+      repeat group:run "10ms" until group.channels.m04:view()
+      group.sim:clear(rule)
+      group:wait(names(4), 3e9)
+      assert.equal(4, #group.channels.m01:view().parts)
       group:close()
     end)
-  end)
-
-  it("moves a single member to a larger group, regardless of its address", function()
-    membership.each_seed(10, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms" }
-      group.sim:partition({ "ann" }, { "bob", "cho" })
-      group:join "ann":form { "bob", "cho" }:run "2s"
-      local bob = group.channels.bob.address
-      group.sim:heal()
-      group:wait({ "ann", "bob", "cho" }, 20e9)
-      assert.equal(bob, group.channels.bob.address)
-      group:close()
-    end)
-  end)
-
-  it("backs off to max_rediscovery_interval", function()
-    local group = membership.group()
-    group:join "ann":run "61s"
-    local early = group:gms("ann").rediscoveries
-    group:run "60s"
-    local late = group:gms("ann").rediscoveries - early
-    assert.is_true(early > late and late >= 4 and late <= 6, ("%d, then %d"):format(early, late))
-    group:close()
   end)
 end)
 
@@ -336,8 +317,7 @@ describe("gms choice of coordinator", function()
     group:run "100ms"
     group.sim:heal()
     group.sim:partition({ "ann" }, { "bob", "cho" })
-    group.sim:drop { layer = "ping", from = "ann" } -- Keep rediscovery from uniting the groups.
-    group.sim:drop { layer = "ping", from = "bob", to = "ann" }
+    group.sim:drop { layer = "merge" } -- Keep the groups apart.
     repeat group:run "10ms" until group.channels.cho:view()
     assert.equal("bob", group.channels.cho:view().coordinator)
     group.sim:heal()

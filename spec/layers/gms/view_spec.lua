@@ -77,7 +77,7 @@ describe("gms, multicasts from an excluded member", function()
 end)
 
 describe("gms, an excluded member whose own view lists a member of the majority", function()
-  it("receives a leave request from that member and rejoins", function()
+  it("drops that member and merges", function()
     membership.each_seed(5, function(seed)
       local group = membership.group { seed = seed, latency = "1ms" }
       group:form { "ann", "bob", "cho" }
@@ -104,7 +104,7 @@ describe("gms, an excluded member whose own view lists a member of the majority"
 end)
 
 describe("gms, a paused member", function()
-  it("rejoins under a new address after being excluded", function()
+  it("keeps its address and merges after being excluded", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
     local address = group.channels.bob.address
@@ -112,7 +112,7 @@ describe("gms, a paused member", function()
     group:wait({ "ann", "cho" }, 8e9)
     group.sim:resume "bob"
     group:wait({ "ann", "bob", "cho" }, 3e9)
-    assert.not_equal(address, group.channels.bob.address)
+    assert.equal(address, group.channels.bob.address)
     assert.equal(1, group:gms("ann").exclusions)
     group:close()
   end)
@@ -134,7 +134,7 @@ describe("gms, a paused member", function()
     end
   end)
 
-  it("rejoins the majority instead of forming a group with other paused members", function()
+  it("merges behind the majority, together with other paused members", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee", "eve" }
     for _, name in ipairs { "ann", "dee" } do group.sim:pause(name) end
@@ -234,6 +234,19 @@ describe("gms, competing coordinators", function()
     end)
   end)
 
+  it("do not bring back a member that a missed view has removed", function()
+    local group = membership.group { latency = "1ms" }
+    group:form { "ann", "bob", "cho", "dee" }
+    group.sim:drop { layer = "gms", from = "ann", to = "bob" }
+    group:leave("dee"):run("10ms"):kill "ann"
+    local installed = #group.history
+    group:gms("bob"):suspect "ann"
+    group:wait({ "bob", "cho" }, 5e9)
+    assert.is_true(group:gms("cho").views_refused > 0)
+    assert.no.matches("cho at [^\n]*dee", table.concat(group.history, "\n", installed + 1))
+    group:close()
+  end)
+
   it("converge when the excluded half receives only the exclusion notices", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho", "dee" }
@@ -244,7 +257,7 @@ describe("gms, competing coordinators", function()
     end
     repeat group:run "1ms" until group:view "bob" == "bob|4 {bob cho}"
     group:wait({ "ann", "bob", "cho", "dee" }, 10e9)
-    assert.equal("bob", group.channels.ann:view().coordinator)
+    assert.same({ "bob", "cho" }, group.channels.ann:view().reunited)
     group:close()
   end)
 

@@ -131,6 +131,7 @@ describe("nakack", function()
 
   it("counts and drops messages from non-members", function()
     local g = new()
+    g.sim:drop { layer = "gms", type = "excluded" }
     g.sim:inject_view("bob", { "ann", "bob" })
     g.sim:run "1ms"
     send(g, "cho", 1, 3)

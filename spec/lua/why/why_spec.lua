@@ -226,6 +226,24 @@ describe("why.suspected", function()
 end)
 
 describe("why.not_joined", function()
+  it("says that a stack without a merge layer stays split", function()
+    local g = group.new {
+      stack = neap.stack(function(s) return s.extend("lan", { s.remove "merge" }) end),
+    }
+    g.ann.gms:suspect "cho"
+    g.sim:run "1min"
+    has(why.not_joined(g.cho), "cho is alone", "its stack has no merge layer")
+  end)
+
+  it("names the link that prevents a merge", function()
+    local g = group.new {}
+    g.sim:cut { from = "cho", to = "bob" }
+    g.ann.gms:suspect "cho"
+    g.sim:run "20s"
+    has(why.not_joined(g.ann), "has not merged with cho: bob and cho do not hear each other")
+    has(why.not_joined(g.cho), "has not merged with ann and bob")
+  end)
+
   it("detects two clusters on one multicast address", function()
     local g = group.new {}
     g.sim:join("caht", { stack = "lan", name = "dee" })

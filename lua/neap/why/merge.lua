@@ -1,0 +1,60 @@
+-- Explains why a member has not merged with another subgroup of its cluster.
+--
+-- The merge layer knows why no merge has started, and gms knows why one has not completed.
+
+local text = require "neap.why.text"
+
+local merge = {}
+
+-- Descriptions of the obstacles that merge:subgroups() reports. A word in braces is a field.
+local OBSTACLES = {
+  no_response = "{member} has not reported its view",
+  bad_link = "{member} and {other} do not hear each other in both directions",
+  backoff = "{member} was lost soon after the previous merge",
+  view_change = "{member} may only be late with a view change",
+  too_large = "the merged view would be too large",
+  not_coordinator = "{member} decides that for this subgroup",
+}
+
+--- Returns true if the channel sees another subgroup, or takes part in an unfinished merge.
+function merge.is_pending(snapshot, channel)
+  local status = snapshot:inspect(channel, "gms", "status")
+  return status.merge_awaits ~= nil or #(status.merge_unconfirmed or {}) > 0
+    or #snapshot:inspect(channel, "merge", "subgroups") > 0
+end
+
+local function add_subgroup(answer, subgroup)
+  local line = "it has not merged with " .. text.names(subgroup.members)
+  if subgroup.obstacle then
+    line = line .. ": " .. OBSTACLES[subgroup.obstacle]:gsub("{(%a+)}", subgroup)
+  end
+  if subgroup.retry_in then line = line .. "; next attempt in " .. text.elapsed(subgroup.retry_in) end
+  answer:add("%s", line)
+  if subgroup.member then answer:blame(subgroup.member) end
+  if subgroup.obstacle == "backoff" then answer:suggest "lower merge.max_backoff" end
+  if subgroup.obstacle == "not_coordinator" then
+    answer:suggest("why.not_joined %q", subgroup.member)
+  end
+end
+
+--- Adds to `answer` what keeps a channel that has a view apart from the other subgroups.
+function merge.explain(answer, snapshot, channel)
+  if not snapshot:layer_name(channel, "merge") then
+    answer:add "its stack has no merge layer, so subgroups and excluded members stay apart"
+    answer:suggest "add merge {} to the stack above ping, or leave and join again"
+  end
+  for _, subgroup in ipairs(snapshot:inspect(channel, "merge", "subgroups")) do
+    add_subgroup(answer, subgroup)
+  end
+  local status = snapshot:inspect(channel, "gms", "status")
+  local function add_awaited(format, names)
+    if not names or #names == 0 then return end
+    answer:add(format, text.names(names))
+    for _, name in ipairs(names) do answer:blame(name) end
+  end
+  add_awaited("a merge is waiting for %s (gms.merge_timeout)", status.merge_awaits)
+  add_awaited("the merge view has not been confirmed by %s", status.merge_unconfirmed)
+  if status.merge_failure then answer:add("the last merge failed: %s", status.merge_failure) end
+end
+
+return merge

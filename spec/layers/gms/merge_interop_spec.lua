@@ -1,0 +1,130 @@
+-- Merging with a scripted JGroups member. Neap's messages are compared with a recorded merge.
+
+local foreign = require "fixtures.jgroups_member"
+local golden = require "support.golden"
+local group = require "support.group"
+local payload = require "neap.wire.payload"
+
+local VIEW, MERGE_REQ, MERGE_RSP, INSTALL_MERGE, VIEW_ACK, GET_DIGEST, DIGEST_RSP =
+  5, 6, 7, 8, 10, 13, 14
+local GMS, HAS_ID, REJECTED = 12, 4, 16
+
+-- Returns the header fields and payload of the first recorded gms message of a type.
+local function recorded(kind)
+  for _, packet in ipairs(golden.records "udp-merge.jsonl") do
+    for _, message in ipairs(packet.messages or {}) do
+      for _, header in ipairs(message.headers) do
+        if header.protocol == GMS and header.fields.type == kind then
+          return header.fields, message.payload
+        end
+      end
+    end
+  end
+end
+
+local function assert_as_recorded(message)
+  local fields, body = recorded(message.fields.type)
+  assert.equal(HAS_ID, message.fields.bits)
+  assert.equal(not golden.addr(fields.mbr), not message.fields.member)
+  assert.equal(body.gms_flags, message.payload.bits)
+end
+
+-- Returns a group of ann and bob, the JGroups member, and a function that sends its gms messages.
+local function start()
+  local g = group.new { names = { "ann", "bob" } }
+  local fay = foreign.new(g.sim, "fay", "chat")
+  fay.address = "7f" .. fay.address:sub(3) -- Above all Neap addresses, so that ann may lead.
+  for n = 1, 3 do g.bob:send(tostring(n)) end
+  g.sim:run "100ms"
+  local function send(to, fields, kind, value)
+    if fields.merge then fields.initiator = fields.initiator or fay.address end
+    fields.bits = fields.merge and HAS_ID or 0
+    fay:reliable(to.address, { foreign.header("gms", fields) }, kind and payload.write(kind, value))
+    g.sim:run "300ms"
+  end
+  return g, fay, send
+end
+
+local function entry(seqno) return { delivered = seqno, received = seqno } end
+
+describe("gms merge with JGroups", function()
+  it("answers for its subgroup, and installs a view with overlapping subviews", function()
+    local g, fay, send = start()
+    local ann, bob = g.ann.address, g.bob.address
+    fay:start()
+    send(g.ann, { type = MERGE_REQ, merge = 1 }, "addrs", { ann, bob })
+    assert_as_recorded(fay.inbox[MERGE_RSP])
+    local response = fay.inbox[MERGE_RSP].payload
+    assert.same({ ann, bob }, response.view.members)
+    assert.same(entry(3), response.pairs[2])
+
+    send(g.ann, { type = MERGE_REQ, merge = 1, initiator = "7e" .. ann:sub(3) }, "addrs", { ann })
+    assert.equal(HAS_ID + REJECTED, fay.inbox[MERGE_RSP].fields.bits)
+
+    local merged = {
+      bits = 7, pairs = { entry(40), response.pairs[1], response.pairs[2] },
+      merge_view = { creator = fay.address, number = 9, members = { fay.address, ann, bob }, parts = {
+        { creator = fay.address, number = 8, members = { fay.address, ann, bob } },
+        { creator = ann, number = 1, members = { ann, bob } },
+      } },
+    }
+    send(g.ann, { type = INSTALL_MERGE, merge = 2 }, "view_digest", merged)
+    assert.equal(1, g.ann.gms.views_refused)
+    send(g.ann, { type = INSTALL_MERGE, merge = 1 }, "view_digest", merged)
+    fay.seqno = 40
+    fay:multicast "41"
+    g.sim:run "100ms"
+    for _, name in ipairs(g.names) do
+      assert.same({ "ann", "bob" }, g[name]:view().parts[1].members)
+      assert.same({ "fay" }, g[name]:view().reunited)
+      assert.equal("1 2 3 41", g:received(name))
+    end
+    assert.same({}, fay.unknown)
+  end)
+
+  it("reports its seqno to a subgroup coordinator, and refuses a view with a lower one", function()
+    local g, fay, send = start()
+    local members = { fay.address, g.bob.address }
+    fay:join(g.ann.address)
+    g.sim:run "1s"
+    send(g.bob, { type = GET_DIGEST, merge = 1 })
+    assert.same({ bits = 18, digest = { { member = g.bob.address, delivered = 3, received = 3 } } },
+      fay.inbox[DIGEST_RSP].payload)
+    local view = { creator = fay.address, number = 9, members = members,
+      parts = { { creator = g.ann.address, number = 2, members = members } } }
+    for seqno = 2, 3 do
+      send(g.bob, { type = VIEW }, "view_digest",
+        { bits = 7, merge_view = view, pairs = { entry(0), entry(seqno) } })
+      assert.equal(seqno == 3, g.bob:view().merged)
+      assert.equal(seqno == 3, fay.inbox[VIEW_ACK] ~= nil)
+    end
+    assert.same({}, fay.unknown)
+  end)
+
+  it("leads the merge with an excluded member that has kept its view", function()
+    local g, fay, send = start()
+    fay:join(g.ann.address)
+    g.sim:run "1s"
+    local view = fay.view
+    g.ann.gms:suspect "fay"
+    for _ = 1, 50 do
+      fay:unreliable(nil, { foreign.header("merge", { type = 0, view = view }) })
+      fay:unreliable(g.ann.address, { foreign.header("merge", { type = 2 }) },
+        payload.write("view_rsp", view))
+      g.sim:run "100ms"
+      if fay.inbox[MERGE_REQ] then break end
+    end
+    local request = fay.inbox[MERGE_REQ]
+    assert_as_recorded(request)
+    assert.same({ fay.address }, request.payload)
+    view.members = request.payload
+    send(g.ann, { type = MERGE_RSP, initiator = g.ann.address, merge = request.fields.merge },
+      "view_digest", { bits = 3, view = view, pairs = { entry(7) } })
+    assert_as_recorded(fay.inbox[INSTALL_MERGE])
+    local merged = fay.inbox[INSTALL_MERGE].payload
+    assert.same(g.bob:view().addresses, merged.merge_view.members)
+    assert.same({ fay.address }, merged.merge_view.parts[2].members)
+    assert.same({ entry(3), entry(7) }, { unpack(merged.pairs, 2) })
+    assert.same({}, fay.unknown)
+  end)
+end)
