@@ -265,6 +265,19 @@ describe("group settings across a merge", function()
     assert.not_matches("stable.interval", g.warnings.cho)
   end))
 
+  it("can change if the coordinator is the last to install the merge view", function()
+    for _, coordinator in ipairs { "ann", "bob" } do -- One of them is not the merge leader.
+      local g = new_group { names = { "ann", "bob" } }
+      g[coordinator].merge.priority = 1
+      split(g, { "ann" }, { "bob" })
+      g.sim:delay { layer = "gms", type = "install_merge", by = "300ms" }
+      heal(g)
+      assert.equal(coordinator, g.ann:view().coordinator)
+      assert(g:call(function() return set(g, "ann", "5s") end))
+      g.sim:close()
+    end
+  end)
+
   for lost, expected in pairs {
     prepare = "nothing was changed", commit = "may have been committed",
   } do
