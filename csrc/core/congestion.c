@@ -7,8 +7,8 @@
 
 /* The initial window is that of RFC 9002. The minimum leaves room for two probes in flight. */
 enum { INITIAL_PACKETS = 10, MIN_PACKETS = 4 };
-/* After an overflow that loses over 3 %, fast growth pauses for this many rounds. It would overflow
- * a short queue again before the delay shows. Both values were tuned in the simulator. */
+/* After an overflow that loses over 3 % plus two packets, fast growth pauses for this many rounds.
+ * It would overflow a short queue again before the delay shows. Tuned in the simulator. */
 enum { LARGE_LOSS_DIVISOR = 32, CAUTIOUS_ROUNDS = 12 };
 
 /* Delay up to this much above the minimum RTT is attributed to the hosts instead of a queue. */
@@ -46,7 +46,7 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   /* A round with little data says little about the loss rate. */
   uint64_t sent = neap_max(round->sent, used / 2);
   uint64_t delivered = scale(used, sent - round->lost, sent);
-  uint64_t capacity = is_auto ? scale(delivered, c->min_rtt + HOST_DELAY, round->rtt) : 0;
+  uint64_t capacity = is_auto ? scale(delivered, neap_max(c->min_rtt, HOST_DELAY), round->rtt) : 0;
   uint64_t target = capacity + capacity / 4;
   if (c->cautious_rounds || has_queue) target = neap_min(target, window);
   if (c->cautious_rounds) c->cautious_rounds--;
@@ -63,13 +63,15 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   } else if (is_auto && !has_queue) {
     c->threshold = window = neap_max(used / 2, target) + limits->packet_size;
   } else {
-    if (round->lost > sent / LARGE_LOSS_DIVISOR) c->cautious_rounds = CAUTIOUS_ROUNDS;
+    if (round->lost > sent / LARGE_LOSS_DIVISOR + 2 * limits->packet_size)
+      c->cautious_rounds = CAUTIOUS_ROUNDS;
     if (round->now - c->min_rtt_at > MIN_RTT_LIFETIME) {
       c->min_rtt = round->rtt;
       c->min_rtt_at = round->now;
       capacity = 0; /* Halve, so that the new minimum is not measured on a full queue. */
     }
-    c->threshold = window = neap_min(window, neap_max(used / 2, capacity));
+    /* The extra packet favours small windows, so that senders converge to equal shares. */
+    c->threshold = window = neap_min(window, neap_max(used / 2, capacity + limits->packet_size));
   }
   if (!round->may_grow) window = neap_min(window, c->window);
   c->previous_window = c->window;

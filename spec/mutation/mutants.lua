@@ -64,10 +64,23 @@ return {
       from = "return false; stack->resuming = false;",
       to = "return false;" },
   },
+  ["csrc/core/congestion.c"] = {
+    { id = 1701, doc = "Random loss counts as congestion", specs = { "core/congestion_spec" },
+      from = "(is_auto && !has_queue)",
+      to = "(false)" },
+  },
+  ["csrc/core/pacer.c"] = {
+    { id = 1702, doc = "A dead member holds the window", specs = { "layers/congestion_spec" },
+      from = "if (!is_silent(p, path)) follow_path(p, path);",
+      to = "follow_path(p, path);" },
+    { id = 1703, doc = "Loss goes unnoticed", specs = { "layers/congestion_spec" },
+      from = "round.lost = excess(round.sent, received);",
+      to = "" },
+  },
   ["csrc/core/gate.c"] = {
     { id = 1142, specs = { "layers/flow/mfc_spec" },
-      from = "(len <= space.bytes || half_free)",
-      to = "len <= space.bytes" },
+      from = "(len > bytes && !half_free)",
+      to = "(len > bytes && (len < UINT64_MAX || !half_free))" },
   },
   ["csrc/core/msg.c"] = {
     { id = 725, specs = { "lua/layer/header_spec" },

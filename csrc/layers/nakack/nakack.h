@@ -50,8 +50,8 @@ enum {
 /* Array sizes and limits. The values are guesses, not the result of measurements. */
 enum {
   /* Number of sent retransmissions that are remembered, so that a burst of NAKs for one message
-   * does not retransmit it each time. */
-  NAKACK_RECENT_XMITS = 1024,
+   * does not retransmit it each time. It covers NAKACK_MAX_OUTSTANDING. */
+  NAKACK_RECENT_XMITS = 2048,
   /* Number of received retransmissions that are remembered per sender. If a remembered message
    * arrives again, a NAK was sent too early, and later NAKs are delayed for longer. */
   NAKACK_RECENT_REPAIRS = 64,

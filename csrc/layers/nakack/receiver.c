@@ -304,6 +304,12 @@ static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg 
   neap_msg_free(m);
 }
 
+static void schedule_solicited_ack(struct nakack *n, struct stream *s)
+{
+  s->ack.solicited = true;
+  neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
+}
+
 /* Schedules NAKs for any missing messages up to `seqno`, which the sender has announced as its
  * highest. If the sender asks for an ack (`solicits_ack`), one is sent promptly. If the application
  * has not processed `seqno` yet, a second ack follows when it has. */
@@ -313,10 +319,9 @@ static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, 
   end_backpressure(n);
   nakack_learn_seqno(n, s, seqno, true);
   if (!solicits_ack) return;
-  s->ack.solicited = true;
   if (neap_seqno_after(seqno, nakack_ackable(n, s)))
     s->ack.due_seqno = neap_max(s->ack.due_seqno, neap_min(seqno, s->nak.highest_known));
-  neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
+  schedule_solicited_ack(n, s);
 }
 
 /* Schedules an ack that answers the congestion probe in the body of the announcement `m`. */
@@ -329,8 +334,8 @@ static void on_probe(struct nakack *n, struct stream *s, const struct neap_msg *
   if (s->ack.report.rtt) neap_rtt_sample(&s->nak.rtt, s->ack.report.rtt);
   s->ack.report.received = s->ack.received_size;
   s->ack.probed_at = neap_now(&n->layer);
-  s->ack.has_report = s->ack.solicited = true;
-  neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
+  s->ack.has_report = true;
+  schedule_solicited_ack(n, s);
 }
 
 /* Passes the control message `m` (a NAK, an ack or a highest-seqno announcement) to its handler,

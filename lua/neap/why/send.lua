@@ -16,6 +16,21 @@ local send = {}
 -- The value is far above a LAN round-trip time.
 local STUCK_AFTER = "1s"
 
+-- Names the receiver for whose congestion window messages wait in the layer `class`, if any. `to`
+-- restricts this to one member's name or address.
+local function explain_congestion(answer, snapshot, channel, class, to)
+  for _, window in ipairs(snapshot:inspect(channel, class, "windows")) do
+    local path = window.congestion
+    if path and path.waiting and (not to or to == window.member or to == window.member_address) then
+      answer:blame(window.member):add(
+        "%s: %s for the congestion window of %s to %s%s (%s in flight, round trip %s)", class,
+        path.waiting == 1 and "1 message waits" or ("%d messages wait"):format(path.waiting),
+        quantity.size(path.window), window.member, to and "" or ", the slowest receiver",
+        quantity.size(path.in_flight), path.rtt and text.elapsed(path.rtt) or "unknown")
+    end
+  end
+end
+
 --- Explains a synchronous send that is waiting for acks.
 ---@param request table a record of rsvp:list_pending()
 ---@return neap.Answer answer
@@ -38,6 +53,7 @@ function send.explain(snapshot, channel, request)
     has_fault = has_fault or member.has_fault(findings)
     answer:blame(name):add_findings(findings)
   end
+  explain_congestion(answer, snapshot, channel, request.to and "unicast" or "nakack", request.to)
   if request.ack_on then
     answer:add("the send requires acks on %s and %s", request.ack_on, request.expires_in
       and "times out in " .. text.elapsed(request.expires_in) or "has no timeout")
@@ -104,6 +120,7 @@ local function explain_multicast_window(answer, snapshot, channel)
   local own = snapshot:window(channel, channel.address)
   answer:add("nakack retains %s#%d..#%d (%s)", channel.name, own.low + 1, own.received,
     quantity.size(own.bytes))
+  explain_congestion(answer, snapshot, channel, "nakack")
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
     if window.unacked then
       answer:blame(window.member):add("%s", text.ack_progress(window))
@@ -120,6 +137,7 @@ local function explain_unicast_window(answer, snapshot, channel, to)
   local name = connection.member
   answer:add("unicast retains #%d..#%d to %s (%s)", window.low + 1, window.high, name,
     quantity.size(window.bytes))
+  explain_congestion(answer, snapshot, channel, "unicast", to)
   answer:blame(name):add_findings(member.findings(snapshot, channel, name, nil, to))
 end
 

@@ -1,0 +1,202 @@
+-- Congestion control of nakack and unicast, on simulated links with an Ethernet MTU.
+
+local neap = require "neap"
+local why = require "neap.why"
+
+local LINKS = {
+  { mbits = 10, rtt_ms = 50, queue = "64kB" },
+  { mbits = 10, rtt_ms = 50, queue = "16kB" },
+  { mbits = 100, rtt_ms = 10, queue = "128kB" },
+  { mbits = 100, rtt_ms = 10, queue = "4MB", loss = 0.01 },
+}
+local SLOW = { mbits = 10, rtt_ms = 10, queue = "32kB" }
+
+local sim, members, received, rate
+
+-- Forms a group in which all traffic from ann and bob shares the bottleneck `link`.
+local function form(link, options)
+  options = options or {}
+  local names = options.names or { "ann", "bob", "cho" }
+  sim = neap.sim { latency = link.rtt_ms / 2 .. "ms", mtu = "1472B", checking = link == SLOW }
+  members, received, rate = {}, { ann = 0, bob = 0 }, link.mbits * 125000
+  for index, name in ipairs(names) do
+    members[name] = sim:join("g", { stack = options.stack or "lan", name = name,
+      with = options.with, on = { message = function(msg)
+        if name == "cho" then received[msg.from] = received[msg.from] + #msg.body end
+      end } })
+    if index == 1 then sim:run "2s" end
+  end
+  sim:run "5s"
+  assert.equal(#names, #members.cho:view().members)
+  sim:set { capacity = rate .. "B", queue = link.queue, loss = link.loss }
+  for _, to in ipairs(names) do
+    sim:set { from = "ann", to = to, bottleneck = 1 }
+    sim:set { from = "bob", to = to, bottleneck = 1 }
+  end
+end
+
+local function flood(name, to)
+  local channel, body, options = members[name], ("x"):rep(1000), { to = to }
+  sim:spawn(function() repeat until not channel:send(body, options) end)
+end
+
+-- Runs the simulation. Returns the shares of the capacity that cho received from ann and from bob.
+local function goodput(seconds)
+  local ann, bob = received.ann, received.bob
+  sim:run(seconds * 1000 .. "ms")
+  return (received.ann - ann) / seconds / rate, (received.bob - bob) / seconds / rate
+end
+
+local function at_least(min, value) assert(value >= min, value .. " is below " .. min) end
+local function at_most(max, value) assert(value <= max, value .. " is above " .. max) end
+local function bytes_sent() return members.ann.udp.bytes_sent / 1 end
+
+for _, layer in ipairs { "nakack", "unicast" } do
+  local to = layer == "unicast" and "cho" or nil
+
+  describe(layer .. " congestion control", function()
+    after_each(function() sim:close() end)
+
+    for _, link in ipairs(LINKS) do
+      local name = ("%d Mbit/s with a queue of %s"):format(link.mbits, link.queue)
+      for _, mode in ipairs { "nak", "ack" } do
+        it(("fills %s in %s mode"):format(name, mode), function()
+          form(link, { with = { [layer] = { retransmission = mode } } })
+          flood("ann", to)
+          at_least(0.7, (goodput(link.rtt_ms / 10)))
+          at_most(1.4 * received.ann, bytes_sent())
+        end)
+      end
+
+      it("shares " .. name .. " with a sender that starts later", function()
+        form(link)
+        flood("ann", to)
+        sim:run(20 * link.rtt_ms .. "ms")
+        flood("bob", to)
+        sim:run(100 * link.rtt_ms .. "ms")
+        at_least(0.25, math.min(goodput(link.rtt_ms / 5)))
+      end)
+    end
+
+    it("causes no suspicion on a saturated link", function()
+      form(LINKS[2], { with = { fd_all = { interval = "200ms", timeout = "1s" } } })
+      flood("ann", to)
+      flood("bob", to)
+      sim:run "5s"
+      for _, channel in pairs(members) do assert.equal(0, channel.fd_all.suspected) end
+    end)
+
+    it("tolerates 10 % random loss, unless it is switched to aimd", function()
+      form { mbits = 100, rtt_ms = 10, queue = "4MB", loss = 0.1 }
+      flood("ann", to)
+      sim:run "500ms"
+      at_least(0.5, (goodput(1)))
+      members.ann[layer].congestion = "aimd"
+      sim:run "1s"
+      at_most(0.2, (goodput(1)))
+    end)
+
+    it("paces the fragments of one large message, until it is switched off", function()
+      form(SLOW, { with = { stable = { interval = "200ms" } } })
+      assert(members.ann:send(("x"):rep(3e6), { to = to }))
+      sim:run "1500ms"
+      at_most(2.1e6, bytes_sent())
+      at_most(200, members.cho[layer].xmit_reqs_sent)
+      at_most(10, members.cho[layer].duplicates)
+      members.ann[layer].congestion = "off"
+      sim:run "1ms"
+      at_least(3e6, bytes_sent())
+      members.ann[layer].congestion = "auto"
+      sim:run "3s"
+      assert.equal(3e6, received.ann)
+    end)
+
+    it("sends little during an outage and recovers promptly", function()
+      form(SLOW)
+      flood("ann", to)
+      sim:run "1s"
+      local before = bytes_sent()
+      sim:set { loss = 1 }
+      sim:run "5s"
+      at_most(100000, bytes_sent() - before)
+      sim:set { loss = 0 }
+      sim:run "400ms"
+      at_least(0.7, (goodput(0.5)))
+    end)
+
+    it("keeps its window when a receiver stalls", function()
+      form { mbits = 100, rtt_ms = 1, queue = "8MB" }
+      flood("ann", to)
+      sim:run "100ms"
+      local window = members.ann[layer].congestion_window.bytes
+      sim:pause "cho"
+      sim:run "100ms"
+      sim:resume "cho"
+      sim:run "100ms"
+      at_least(window, members.ann[layer].congestion_window.bytes)
+    end)
+
+    it("follows the slowest receiver, which `why` names", function()
+      form(SLOW)
+      sim:set { from = "ann", to = "bob", bottleneck = 0, capacity = "100MB" }
+      flood("ann", to)
+      at_least(0.7, (goodput(1)))
+      at_most(1.4 * received.ann, bytes_sent())
+      at_least(10e6, members.ann[layer].rtt.ns)
+      assert.matches(layer .. ": %d+ messages wait for the congestion window of %S+ to cho",
+        tostring(why.blocked(members.ann)))
+    end)
+  end)
+end
+
+describe("congestion control", function()
+  after_each(function() sim:close() end)
+
+  it("does not hold a view back for a dead member that nobody suspects yet", function()
+    form(SLOW, { names = { "ann", "bob", "cho", "dee" } })
+    flood "ann"
+    sim:run "5s"
+    sim:kill("bob", { silent = true })
+    sim:spawn(function() members.dee:leave() end)
+    assert(sim:run_until(function() return #members.ann:view().members == 3 end, "5s"))
+    assert(sim:run_until(function() return #members.cho:view().members == 3 end, "1s"))
+  end)
+
+  it("applies to a state transfer", function()
+    form(SLOW, { stack = "state" })
+    members.ann:on("state_request", function(out) out:write(("x"):rep(2e6)) end)
+    local ok, size
+    members.cho:on("state", function(state) size = #state end)
+    sim:spawn(function() ok = members.cho:get_state { from = "ann" } end)
+    sim:run "2300ms"
+    assert(ok)
+    assert.equal(2e6, size)
+    at_most(2.8e6, bytes_sent())
+  end)
+
+  it("needs less than one ack per multicast from 63 receivers together", function()
+    local names = { "ann", "bob", "cho" }
+    for i = 4, 64 do names[i] = "m" .. i end
+    form({ mbits = 100, rtt_ms = 1, queue = "512kB" }, { names = names })
+    local acks = members.ann.nakack.acks_received
+    flood "ann"
+    at_least(0.7, (goodput(0.5)))
+    at_most(received.ann / 1000, members.ann.nakack.acks_received - acks)
+  end)
+
+  it("stops requesting multicasts that are only late", function()
+    form(SLOW)
+    sim:delay { from = "ann", layer = "nakack", type = "msg", by = "200ms" }
+    sim:delay { from = "ann", layer = "nakack", type = "xmit_rsp", by = "200ms" }
+    local function retransmissions_after(count)
+      for _ = 1, count do
+        assert(members.ann:send "x")
+        sim:run "1s"
+      end
+      return members.ann.nakack.xmit_rsps_sent
+    end
+    local first = retransmissions_after(2)
+    at_least(1, first)
+    assert.equal(first, retransmissions_after(10))
+  end)
+end)
