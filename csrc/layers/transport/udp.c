@@ -41,7 +41,7 @@ struct udp {
   /* The unicast and multicast sockets, real or simulated. Owned. */
   struct neap_port *port;
   struct neap_timer warning_timer, port_timer, loopback_timer;
-  bool in_outage; /* The interface was reported as unusable. */
+  struct neap_error outage; /* The value of port->outage that was last reported. */
   bool multicast_received, multicast_blocked;
   uint64_t multicasts_sent; /* Counted until multicast_received is set. */
   uint64_t loopback_due;    /* Time at which loopback_timer should fire. */
@@ -173,7 +173,7 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
   u->warned = u->counts = u->port->counts;
   unsigned long long overflow = u->warned.receive_overflow - before.receive_overflow;
   unsigned long long unsent = local_losses(&u->warned) - local_losses(&before) - overflow;
-  if (unsent && !u->in_outage)
+  if (unsent && !*u->outage.text)
     neap_warn(layer, NULL, "packets lost on this host: %llu not sent, the last to %s: %s", unsent,
       neap_addr_text(&u->port->send_failed_to, text), strerror(u->port->send_errno));
   if (overflow)
@@ -207,11 +207,10 @@ static void on_port_timer(struct neap_layer *layer, struct neap_timer *timer)
   const struct neap_port *port = u->port;
   char before[NEAP_ADDR_TEXT], after[NEAP_ADDR_TEXT];
   (void)timer;
-  if (u->in_outage)
-    u->warned = port->counts; /* The outage explains these losses. */
-  else if (*port->outage.text)
+  if (*u->outage.text) u->warned = port->counts; /* The outage explains these losses. */
+  if (*port->outage.text && strcmp(port->outage.text, u->outage.text))
     neap_warn(layer, NULL, "%s; waiting for the network to return", port->outage.text);
-  u->in_outage = *port->outage.text;
+  u->outage = port->outage;
   u->t.auto_packet = port->mtu;
   neap_transport_update_max_packet(&u->t);
   if (neap_addr_equal(&port->local, &u->t.physical_addr)) return;
