@@ -97,7 +97,7 @@ end
 
 local SHORT = { 0.001, 0.01, 0.1, 0.5 }
 -- Near the timeout only some members react, which leaves overlapping views.
-local ANY_LENGTH = { 0.1, 0.9, 1.05, 1.15, 1.3, 1.5, 2, 2.5 }
+local ANY_LENGTH = { 0.1, 0.9, 1.1, 1.25, 1.4, 1.5, 1.7, 2, 2.5 }
 
 local MERGE_MESSAGES = { "merge_req", "merge_rsp", "install_merge" }
 
@@ -152,6 +152,28 @@ function faults.partitions(scenario)
   end
   scenario:heal()
   if has.merge_points then disturb_merge(scenario) end
+end
+
+--- Makes the member exclude all others although they are reachable, which leaves overlapping views.
+function faults.false_exclusions(scenario, name)
+  if scenario.paused[name] or not scenario.channels[name]:view() then return end
+  scenario.disrupted = true
+  scenario:on_fault("false exclusions", name)
+  scenario.sim:inject_view(name, { name })
+  if scenario.plan.has.merge_points then disturb_merge(scenario) end
+end
+
+--- Takes the member's network interface down for a while, or filters its multicasts.
+function faults.interfaces(scenario, name)
+  local feature = scenario.rng:pick { "up", "multicast" }
+  scenario.disrupted = true
+  scenario:on_fault(feature == "up" and "interfaces down" or "interfaces without multicast", name)
+  scenario.offline = name
+  scenario.sim:interface(name, { [feature] = false })
+  hold_cuts(scenario, ANY_LENGTH)
+  scenario.sim:interface(name)
+  scenario.offline = nil
+  scenario:log("the interface of %s is restored", name)
 end
 
 local CHANGES = {

@@ -51,7 +51,7 @@ function maps.run(scenario, name, is_running)
   while is_running() and not (replica.map and scenario.faults_ended) do
     if replica.map then
       write(scenario, replica)
-    elseif not scenario.paused[name] then
+    elseif not scenario.paused[name] and scenario.offline ~= name then
       replica.map = open(scenario, name)
     end
     scenario:sleep(scenario.rng:real() * scenario.plan.fault_seconds * 2000 / WRITES)

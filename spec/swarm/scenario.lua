@@ -138,6 +138,7 @@ function Scenario:check_rsvp(name, entry, view, ack_on)
     if target and self:is_alive(other) and not (mine and entry.loopback == false)
       and self.channels[other].address == address and self.oracle:always_in_view(entry, address)
       and not self.oracle:delivered(entry, address) then
+      self:log("%s has a false ack from %s, for a message sent in %s", name, other, view.id)
       self.oracle:fail("rsvp: send by %s returned before %s delivered %q", name, other,
         entry.body:sub(1, 30))
     end
@@ -235,6 +236,7 @@ end
 --- Restarts a crashed member under the same name after a random delay. Yields.
 function Scenario:restart(name)
   self:sleep(self.rng:pick { 1, 500, 5000 })
+  while self.offline == name do self:sleep(500) end -- It could not open its sockets.
   self:on_fault("restarts", name)
   self:join(name)
 end
@@ -373,7 +375,9 @@ function Scenario:check_final_transfers()
       stack.state_transfer.mode, stack.barrier.max_close_time = mode, "60s"
       local ok, code, detail
       self.sim:spawn(function() ok, code, detail = self:fetch(name, { timeout = "1min" }) end)
-      self.sim:run "61s"
+      for _ = 1, 61 do
+        if ok == nil then self.sim:run "1s" end
+      end
       if not ok then
         self.oracle:fail("state: final transfer to %s failed in mode %s: %s (%s)", name, mode,
           tostring(code), tostring(detail))
@@ -501,6 +505,15 @@ function Scenario:check_settings()
   end
 end
 
+--- Checks the replicas of the map, and closes them.
+function Scenario:check_maps()
+  local problem = maps.check(self:alive(), self.replicas)
+  if problem then self.oracle:fail("map: %s", problem) end
+  for _, name in ipairs(self:alive()) do
+    if self.replicas[name].map then self.replicas[name].map.channel:close() end
+  end
+end
+
 --- Runs all final checks and records failures in the oracle.
 function Scenario:check_end()
   local alive = {}
@@ -516,8 +529,6 @@ function Scenario:check_end()
       self.oracle:fail("liveness: the channel of %s has closed", name)
     end
   end
-  local problem = maps.check(self:alive(), self.replicas)
-  if problem then self.oracle:fail("map: %s", problem) end
   if self.fetching > 0 then
     self.oracle:fail("liveness: %d get_state calls have not returned", self.fetching)
   end

@@ -58,7 +58,7 @@ local FEATURES = {
   "small_packets", "small_inboxes", "stalled_callbacks", "callback_errors", "lua_layers",
   "extreme_settings", "group_changes", "expiries", "table_losses", "long_partitions", "flapping",
   "lasting_partition", "bottlenecks", "link_mtus", "black_holes", "stream_resets",
-  "congestion_modes",
+  "congestion_modes", "firewalls", "lost_notices", "false_exclusions", "interfaces",
 }
 
 -- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
@@ -69,7 +69,7 @@ local EXTRA_FEATURES =
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast
 -- connection state. It is kept rare because such runs allow only weaker checks of delivery.
 local RARE = { table_losses = 0.15, lasting_partition = 0.3, low_bandwidth = 0.2, bottlenecks = 0.3,
-  link_mtus = 0.3, black_holes = 0.15 }
+  link_mtus = 0.3, black_holes = 0.15, firewalls = 0.2, false_exclusions = 0.3, interfaces = 0.2 }
 
 local function network(has, rng)
   return {
@@ -85,16 +85,17 @@ local function network(has, rng)
   }
 end
 
--- Returns settings for some links whose MTU is smaller than the members assume.
-local function narrow_links(plan, rng)
-  local function draw(enabled, sizes)
-    return enabled and rng:chance(0.3) and rng:pick(sizes) or nil
+-- Returns settings for each link. Some have a firewall, or a smaller MTU than the members assume.
+local function link_settings(plan, rng)
+  local function draw(enabled, values)
+    return enabled and rng:chance(0.3) and rng:pick(values) or nil
   end
   local links = {}
   for from = 1, plan.count do
     for to = 1, plan.count do
       links[#links + 1] = from ~= to and { from = NAMES[from], to = NAMES[to],
         mtu = draw(plan.has.link_mtus, { "548B", "1372B", "8972B" }),
+        firewall = draw(plan.has.firewalls, { "drop_tcp", "reject_tcp", "drop_icmp" }),
         black_hole = draw(plan.has.black_holes, { "1252B", "1472B" }) } or nil
     end
   end
@@ -259,7 +260,7 @@ function swarm.plan(seed)
   add_states(plan)
   add_crash_points(plan)
   add_members(plan)
-  plan.links = narrow_links(plan, rng)
+  plan.links = link_settings(plan, rng)
   -- The stack with Lua layers also drops messages, in its discard layer.
   plan.drops_packets = plan.has.loss or plan.has.low_bandwidth or plan.has.bottlenecks
     or plan.has.black_holes or plan.has.lua_layers
@@ -293,7 +294,11 @@ local function start_faults(scenario)
   local kinds = {
     "pauses", "crashes", "leaves", "toggles", "partitions", "changes", "long_pauses",
     "group_changes", "expiries", "table_losses", "states", "crash_points", "stream_resets",
+    "false_exclusions", "interfaces",
   }
+  -- A member that is not told of its exclusion keeps its old view, which overlaps with the new one.
+  scenario.notice_rule = scenario.plan.has.lost_notices
+    and scenario.sim:drop { layer = "gms", type = "excluded" }
   for _, kind in ipairs(kinds) do
     local max_ms = (MAX_INTERVAL[kind] or 0.3) * scenario.plan.fault_seconds * 1000
     scenario:spawn_fault(function()
@@ -345,6 +350,7 @@ local function count_coverage(scenario)
   scenario:count("packets with IP fragmentation", counts.fragmented)
   for cause, count in pairs(counts.lost) do scenario:count("packets lost, " .. cause, count) end
   scenario:count("congestion = " .. (scenario.plan.with_of.ann.nakack.congestion or "auto"))
+  if scenario.plan.has.firewalls then scenario:count "firewalls" end
   if scenario.plan.has.bottlenecks then
     scenario:count("packets lost at a shared bottleneck", counts.lost["link queue full"])
   end
@@ -371,6 +377,7 @@ function swarm.run(plan)
   start_faults(scenario)
   scenario:run(plan.fault_seconds)
   end_faults(scenario)
+  if scenario.notice_rule then sim:clear(scenario.notice_rule) end
   scenario.faults_ended = true
   if plan.has.lasting_partition then check_lasting_partition(scenario) end
   local limit = plan.has.lasting_partition and MERGE_SECONDS or SETTLE_SECONDS
@@ -380,6 +387,7 @@ function swarm.run(plan)
     scenario.oracle:fail("merge: no common view %d s after the last fault", RECOVERY_SECONDS)
   end
   sim:settle()
+  scenario:check_maps()
   if plan.has.states then scenario:check_final_transfers() end
   sim:run "10min" -- Let the connections to departed members expire.
   local elapsed = (scenario.last_view_time - healed) / 1e9

@@ -1,6 +1,9 @@
 -- Runs the first 20 swarm seeds (`make sim` runs more) and checks that the oracle detects errors.
+-- soak/logs_spec.lua tests the oracle with merges.
 
 local Oracle = require "swarm.oracle"
+local maps = require "swarm.maps"
+local partitions = require "swarm.partitions"
 local swarm = require "swarm.swarm"
 
 describe("the swarm", function()
@@ -169,5 +172,45 @@ describe("the oracle", function()
     o:on_done(token)
     assert.is_true(o:delivered(second, B))
     assert.is_false(o:delivered(first, C))
+  end)
+end)
+
+describe("the check of views in a lasting partition", function()
+  -- Takes the members of the views of a, b and c, while the link from a to b is cut.
+  local function check(...)
+    local views = {}
+    for index, name in ipairs { "a", "b", "c" } do
+      local members = select(index, ...)
+      views[name] = { id = table.concat(members), members = members }
+    end
+    return partitions.check_views({ { from = "a", to = "b" } }, views)
+  end
+
+  it("accepts only disjoint, fully connected views that cannot merge", function()
+    local all = { "a", "b", "c" }
+    assert.is_nil(check({ "a", "c" }, { "b" }, { "a", "c" }))
+    assert.matches("does not have that view", check({ "a", "c" }, { "b", "c" }, { "a", "c" }))
+    assert.matches("a link that is cut", check(all, all, all))
+    assert.matches("did not merge", check({ "a" }, { "b" }, { "c" }))
+  end)
+end)
+
+describe("the check of the maps", function()
+  local function replica(entries, written)
+    return { finished = true, written = written or {}, map = {
+      each = function() return pairs(entries) end,
+      get = function(_, key) return entries[key] end,
+      channel = { view = function() return { members = { "ann", "bob" } } end },
+    } }
+  end
+  local function check(ann, bob) return maps.check({ "ann", "bob" }, { ann = ann, bob = bob }) end
+
+  it("detects differences, lost writes, revived keys and blocked writers", function()
+    assert.is_nil(check(replica({ k = "1" }, { k = "1", removed = false }), replica { k = "1" }))
+    assert.matches("is 2 at bob", check(replica { k = "1" }, replica { k = "2" }))
+    assert.matches("is absent at ann", check(replica {}, replica { k = "2" }))
+    assert.matches("expected 1", check(replica({}, { k = "1" }), replica {}))
+    assert.matches("expected absent", check(replica({ k = "" }, { k = false }), replica { k = "" }))
+    assert.matches("still joining or writing", check(replica {}, {}))
   end)
 end)
