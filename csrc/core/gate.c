@@ -50,7 +50,8 @@ static uint64_t space_until(uint64_t limit, uint64_t at)
 
 /* Returns a bit for each layer that refuses a message of `len` bytes. A layer whose window is at
  * least half free accepts any length. Otherwise a message larger than it could never be sent. */
-static __attribute__((noinline)) unsigned find_blockers(const struct neap_gate_class *class, uint64_t len)
+static __attribute__((noinline)) unsigned find_blockers(
+  const struct neap_gate_class *class, uint64_t len)
 {
   unsigned blockers = 0;
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {

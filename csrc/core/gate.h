@@ -44,7 +44,7 @@ struct neap_gate_class {
   /* owned[i] is true while layer stack->gate_owners[i] has a send limit set in owner_limit[i]. */
   bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
-  unsigned blockers; /* While has_waiter: bit i is set if owner i refused a send. */
+  unsigned blockers;               /* While has_waiter: bit i is set if owner i refused a send. */
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
 };
 

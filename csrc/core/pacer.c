@@ -283,7 +283,7 @@ static inline void count_sent(struct neap_pacer *p, uint64_t size)
 {
   p->sent += size;
   if (!(p->ns_per_byte > 0)) return;
-  /* The limit keeps a rate that was derived from a stalled receiver from having a lasting effect. */
+  /* The limit bounds the effect of a rate that was derived from a stalled receiver. */
   uint64_t time = neap_min((uint64_t)((double)size * p->ns_per_byte), NEAP_S(1));
   p->busy_until = neap_max(p->busy_until, neap_now(p->layer)) + time;
 }

@@ -82,8 +82,8 @@ struct neap_pacer {
   struct neap_batch queue, repairs; /* Waiting new messages and retransmissions; owned. */
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
   uint64_t sent, common;            /* See struct neap_probe. */
-  uint64_t probed; /* `sent` at the last probe. */
-  uint64_t gated; /* The transmitted charge at the last gate update. */
+  uint64_t probed;                  /* `sent` at the last probe. */
+  uint64_t gated;                   /* The transmitted charge at the last gate update. */
   uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
   uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */

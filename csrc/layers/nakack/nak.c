@@ -150,7 +150,8 @@ static uint64_t nak_jitter(struct nakack *n, const struct stream *s)
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;
   uint64_t max = neap_min(n->config.gap_delay / 8 * members, MAX_JITTER);
   if (!use_multicast_naks(n)) return neap_layer_random(&n->layer, max);
-  max = neap_max(max, neap_min(JITTER_RTTS * (s->nak.rtt.smoothed + s->nak.rtt.deviation), n->config.xmit_interval));
+  max = neap_max(max,
+    neap_min(JITTER_RTTS * (s->nak.rtt.smoothed + s->nak.rtt.deviation), n->config.xmit_interval));
   while (members >> slots) slots++;
   uint64_t sample = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
   while (sample >> (slot + 1)) slot++;
@@ -386,8 +387,8 @@ static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
   /* A sender that is probing queues its retransmissions, and ignores repeated NAKs for them. */
   bool is_paced = s->ack.probed_at && neap_now(&n->layer) - s->ack.probed_at < r.interval;
   if (r.count) adapt_max_outstanding(s, r.count, is_paced ? r.count : arrived);
-  r.interval =
-    r.count && !arrived && !is_paced ? neap_min(2 * r.interval, n->config.xmit_interval) : retry_interval(n, s);
+  r.interval = r.count && !arrived && !is_paced ? neap_min(2 * r.interval, n->config.xmit_interval)
+                                                : retry_interval(n, s);
   s->nak.outstanding -= s->nak.outstanding < missing ? s->nak.outstanding : missing;
   /* Cancel a round-trip measurement for this range. A retransmission could answer either the first
    * NAK or the repeated one, so its timing would be ambiguous (Karn's algorithm). */

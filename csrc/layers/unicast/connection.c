@@ -410,7 +410,8 @@ static uint64_t idle_expiry(const struct unicast *u, const struct peer *p, uint6
 static uint64_t send_expiry(const struct unicast *u, const struct peer *p)
 {
   const struct send_conn *out = &p->out;
-  if (!out->open || p->pacer.queue.first || (p->is_member && neap_unicast_has_unacked(out))) return UINT64_MAX;
+  if (!out->open || p->pacer.queue.first || (p->is_member && neap_unicast_has_unacked(out)))
+    return UINT64_MAX;
   return idle_expiry(u, p, out->last_used);
 }
 
@@ -454,7 +455,8 @@ void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p)
 
 void neap_unicast_expire(struct unicast *u, struct peer *p)
 {
-  if (!neap_unicast_has_unacked(&p->out) && !p->pacer.queue.first) neap_unicast_close_send(u, p, true);
+  if (!neap_unicast_has_unacked(&p->out) && !p->pacer.queue.first)
+    neap_unicast_close_send(u, p, true);
   neap_unicast_close_recv(u, p);
 }
 

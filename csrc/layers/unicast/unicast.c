@@ -630,7 +630,8 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 /* True if `m` is subject to congestion control. Credits, acks and membership requests are not. */
 static bool is_paced(const struct neap_msg *m)
 {
-  return !(m->flags & NEAP_NO_RELIABILITY) && !(neap_oob(m) && m->marks & NEAP_INTERNAL) && !m->to->self;
+  return !(m->flags & NEAP_NO_RELIABILITY) && !(neap_oob(m) && m->marks & NEAP_INTERNAL) &&
+         !m->to->self;
 }
 
 /* Sends the paced messages at the front of `batch` that have the same destination. */
@@ -639,7 +640,8 @@ static void send_run(struct unicast *u, struct neap_batch *batch)
   struct neap_batch run = {0};
   struct neap_msg *last = batch->first;
   uint32_t count = 1, bytes = last->len;
-  while (last->next && last->next->to == last->to && is_paced(last->next) && count < NEAP_UNI_SEQNOS) {
+  while (
+    last->next && last->next->to == last->to && is_paced(last->next) && count < NEAP_UNI_SEQNOS) {
     last = last->next;
     count++;
     bytes += last->len;
@@ -668,9 +670,9 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
       if (m->to->self && m->marks & NEAP_NO_LOOPBACK)
         neap_msg_free(m);
       else if (m->to->self)
- neap_batch_push(&up, m);
- else
- neap_pass_down_msg(layer, m);
+        neap_batch_push(&up, m);
+      else
+        neap_pass_down_msg(layer, m);
     } else if (m->to->self) {
       neap_unicast_loopback(u, neap_unicast_peer(u, m->to), m, &up);
     } else {
@@ -846,7 +848,8 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
   if (attr->at == AT(window_bytes)) resolve_window_bytes(u);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
-    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes) || attr->at == AT(congestion))
+    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes) ||
+        attr->at == AT(congestion))
       neap_unicast_update_limits(u, p);
     if (attr->live == NEAP_TIMER) neap_unicast_schedule_expiry(u, p);
   }

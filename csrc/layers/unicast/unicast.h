@@ -237,7 +237,7 @@ enum { NEAP_UNI_RECENT_XMITS = 1024 };
 struct recent_xmit {
   uint64_t seqno, time;
   uint64_t position; /* From neap_pacer_add_repair(). */
-  uint32_t slot; /* The peer's index in the peer table. */
+  uint32_t slot;     /* The peer's index in the peer table. */
   uint16_t conn;
 };
 
