@@ -73,10 +73,10 @@ for _, resend in ipairs { "auto", "beacon", "payload", "off" } do
   measure(resend, sim, members.ann, { rsvp = true })
 end
 
--- cho has crashed. The send waits until it times out or cho is excluded, after about a minute.
+-- cho has lost power. The send waits until it times out or cho is excluded, after about a minute.
 print_heading "timeout"
 for _, timeout in ipairs { "2s", "5min" } do
   local sim, members = new_group { resend_interval = 0 }
-  sim:kill "cho"
+  sim:kill("cho", { silent = true })
   measure(timeout, sim, members.ann, { rsvp = true, timeout = timeout }, "3min")
 end

@@ -37,7 +37,7 @@ end
 send_rounds(40)
 members.ann:send "last message" -- Still in flight when ann crashes.
 sim:run "1ms"
-sim:kill "ann"
+sim:kill("ann", { silent = true }) -- A power loss, which only the missing heartbeats reveal.
 send_rounds(160)
 sim:settle()
 print("after:  " .. table.concat(members.bob:view().members, " "))

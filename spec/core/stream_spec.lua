@@ -114,6 +114,22 @@ describe("a real stream #real", function()
     end)
   end)
 
+  it("waits without spinning until it has a descriptor for a new connection", function()
+    ipv4(function(p)
+      assert(p.bob:listen(p.address))
+      assert(p.ann:connect(p.address))
+      local files = {}
+      for file in function() return io.open "/dev/null" end do table.insert(files, file) end
+      local since = os.clock()
+      neap.sleep "500ms"
+      local cpu, state = os.clock() - since, p.bob:status(SERVER).state
+      while files[1] do table.remove(files):close() end
+      assert.equal("none", state)
+      assert.is_true(cpu < 0.1)
+      p:await(p.bob, SERVER, "state", "open")
+    end)
+  end)
+
   it("is not inherited by child processes", function()
     ipv4(function(p)
       local function inherited() return (build.run "ls -l /proc/self/fd | grep -c socket") end

@@ -57,6 +57,8 @@ describe("out of file descriptors (H39) #real", function()
           assert.equal("system", code)
           assert.truthy(detail:find("too many open files", 1, true), detail)
         end
+        local deadline = neap.now() + 5e9 -- ann closes its connections to cho asynchronously.
+        while ann.fd_sock.open_connections > 0 and neap.now() < deadline do neap.sleep "1ms" end
         local free = exhaust()
         assert.equal(available, #free)
         release(free)

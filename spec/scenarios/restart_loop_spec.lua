@@ -17,8 +17,9 @@ local group = "h48-" .. PORT
 local ffi, F_GETFD = require "ffi", 1
 ffi.cdef "int fcntl(int fd, int command, ...);"
 
-local function descriptors()
-  local count = 0
+local function descriptors(bob)
+  local count, deadline = 0, neap.now() + 5e9 -- bob closes its connections to ann asynchronously.
+  while bob.fd_sock.open_connections > 0 and neap.now() < deadline do neap.sleep "1ms" end
   for fd = 0, 1023 do
     if ffi.C.fcntl(fd, F_GETFD) >= 0 then count = count + 1 end
   end
@@ -59,10 +60,10 @@ neap.run(function()
     neap.spawn(function() ann:leave() end)
     ann:leave()
     ann:close()
-    if round == 10 then before = descriptors() end
+    if round == 10 then before = descriptors(bob) end
   end
   print(("doubled=%d failures=%d held=%d descriptors=%d %s"):format(doubled, #failures, held,
-    descriptors() - before, failures[1] or ""))
+    descriptors(bob) - before, failures[1] or ""))
   bob:leave()
 end)
 ]]

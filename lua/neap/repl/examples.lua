@@ -24,7 +24,7 @@ local EXAMPLES = {
     'run "30s"' } },
   { "crash", "crash a member and wait until the others exclude it", {
     'kill "bob"',
-    'run "60s"',
+    'run "1s"',
     'view(ann)' } },
   { "toggle", "switch retransmission from NAK to ACK mode and back", {
     'ann.stack:set({ nakack = { retransmission = "ack" } }, { all = true })',

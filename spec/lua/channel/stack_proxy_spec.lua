@@ -306,7 +306,8 @@ describe("a stack", function()
 
   it("lists its layers, top first", function()
     assert.equal(
-      "rsvp frag ufc mfc settings gms stable unicast nakack verify_suspect fd_all merge ping udp",
+      "rsvp frag ufc mfc settings gms stable unicast nakack verify_suspect fd_all fd_sock "
+        .. "merge ping udp",
       table.concat(m.ann.stack:layers(), " "))
     assert.equal("stack lan: " .. table.concat(m.ann.stack:layers(), " "), tostring(m.ann.stack))
   end)

@@ -40,9 +40,10 @@ describe("a REPL with its own group #real", function()
     end
     t:type "all 'stable.interval'\r"
     t:expect "ann   20s\n  bob   20s\n"
-    bob:close()
+    bob:signal(19) -- SIGSTOP. A member that exits would be excluded at once.
     t:type "all 'stable.interval'\r"
     t:expect "bob   no answer in 2s"
+    bob:signal(18) -- SIGCONT
   end)
 
   it("interrupts an idle simulation on Ctrl-C", function()

@@ -228,7 +228,8 @@ return extend("lan", {
   remove "fd_all",
 })]]
     assert.equal(
-      "rsvp upper frag ufc mfc settings gms stable unicast nakack verify_suspect ping discard udp",
+      "rsvp upper frag ufc mfc settings gms stable unicast nakack verify_suspect fd_sock "
+        .. "merge ping discard udp",
       names(d))
     assert.equal("Mine.", d.summary)
     assert.equal("5s", value(d, "stable", "interval"))
