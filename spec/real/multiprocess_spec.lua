@@ -12,7 +12,8 @@ local function new_cluster(n, overrides)
   local args = {
     cluster = "multiprocess", ["udp.group"] = ("239.7.7.%d:%d"):format(20 + n, PORT),
     ["fd_all.timeout"] = "1s", ["fd_all.interval"] = "250ms", ["verify_suspect.timeout"] = "300ms",
-    ["gms.join_timeout"] = "500ms", ["gms.max_rediscovery_interval"] = "500ms",
+    ["gms.join_timeout"] = "500ms",
+    ["merge.min_interval"] = "100ms", ["merge.max_interval"] = "500ms",
   }
   for key, value in pairs(overrides or {}) do args[key] = value end
   return processes.cluster(args)

@@ -23,7 +23,7 @@
 
 enum { INTERFACE_NAME = sizeof((struct neap_port_spec *)0)->interface };
 
-/* Multicast counts as blocked if LOOPBACK_PACKETS were sent and, LOOPBACK_TIMEOUT later, none at all
+/* Multicast counts as blocked if LOOPBACK_PACKETS were sent and, LOOPBACK_TIMEOUT later, none
  * has been received. Their local copies never cross the network, so packet loss plays no part. */
 enum { LOOPBACK_PACKETS = 4 };
 #define LOOPBACK_TIMEOUT NEAP_S(1)
