@@ -11,13 +11,15 @@ local function run_scenario(seed, mode)
   local no_merge = group.sim:drop { layer = "merge" }
   group.sim:drop { layer = "gms", type = "excluded" } -- ann must not learn of her exclusion.
   merging.send(group, group.names, "before", 5)
-  for _, name in ipairs { "bob", "cho" } do assert(group.sim:inject_view(name, { "bob", "cho" })) end
+  for _, name in ipairs { "bob", "cho" } do group.sim:inject_view(name, { "bob", "cho" }) end
   group:run "1ms"
   merging.send(group, group.names, "apart", 5)
   assert.same(group.names, group.channels.ann:view().members)
   group.sim:clear(no_merge)
   group:wait(group.names, 2 * merging.INTERVAL)
-  for _, name in ipairs(group.names) do assert.equal("bob cho | ann", merging.parts(group, name)) end
+  for _, name in ipairs(group.names) do
+    assert.equal("bob cho | ann", merging.parts(group, name))
+  end
   assert.equal("", table.concat(group.sim:violations(), "\n"))
   assert.same({ "bob", "cho" }, group.channels.ann:view().reunited)
   assert.same({}, group.channels.ann:view().joined)

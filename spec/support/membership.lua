@@ -35,6 +35,15 @@ function membership.stack_with(layer, above)
   end)
 end
 
+--- A layer whose operation `restart:now()` makes the member rejoin under a new address.
+membership.restart = neap.layer "restart" {
+  doc = "Restarts the stack on request.",
+  ops = { now = {
+    doc = "Raises the rejoin event.",
+    run = function(self) self:event_up("rejoin", { reason = "requested by a test" }) end,
+  } },
+}
+
 local Group = {}
 Group.__index = Group
 

@@ -96,7 +96,7 @@ function merging.parts(group, name)
   return table.concat(parts, " | ")
 end
 
---- Makes each member send `count` multicasts, and as many unicasts to each other member of its view.
+--- Makes each member send `count` multicasts, and as many unicasts to the others in its view.
 function merging.send(group, names, tag, count)
   for _, name in ipairs(names) do
     local channel = group.channels[name]

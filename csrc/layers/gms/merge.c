@@ -41,6 +41,10 @@
  * trips to a member fail about once in ten million merges. */
 enum { RETRIES_PER_TIMEOUT = 25 };
 
+/* Requests for this many of a leader's earlier merges are recognized as late. The range is small so
+ * that one corrupt id cannot lock the leader out for long. */
+enum { STALE_MERGES = 4 };
+
 /* Keeps the ids of merge holds apart from those of join holds, which count from 1. */
 #define FIRST_HOLD_ID (UINT64_C(1) << 40)
 
@@ -301,7 +305,7 @@ static bool accept_merge(struct gms *g, const struct neap_gms_hdr *hdr)
   if (g->state != GMS_MEMBER) return false;
   if (neap_addr_equal(&hdr->initiator, &gms_self(g)->addr)) return false;
   if (neap_addr_equal(&hdr->initiator, &g->merge.id.leader)) {
-    if ((int32_t)((uint32_t)hdr->merge - g->merge.id.number) <= 0) return false;
+    if (g->merge.id.number - (uint32_t)hdr->merge < STALE_MERGES) return false;
     gms_cancel_merge(g, "the leader started another merge");
   }
   return !g->merge.role;

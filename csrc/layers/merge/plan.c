@@ -72,7 +72,9 @@ static struct obstacle check_members(const struct merge *mg, const struct neap_v
     if (now < p->backoff_until) return (struct obstacle){"backoff", member, NULL, p->backoff_until};
     /* Members of one group have different views for a moment during every view change. */
     uint64_t settled_at = p->known_since + merge_evidence_lifetime(mg);
-    if (neap_in_view(mg->layer.view, member) && now < settled_at)
+    bool is_mutual =
+      neap_in_view(mg->layer.view, member) && neap_in_view(p->view, neap_self(&mg->layer));
+    if (is_mutual && now < settled_at)
       return (struct obstacle){"view_change", member, NULL, settled_at};
   }
   return (struct obstacle){0};

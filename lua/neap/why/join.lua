@@ -104,13 +104,15 @@ end
 
 --- Returns true if the channel has finished joining: its view contains every channel of the same
 --- cluster in this process, or its stack has no gms. A member that is alone in its view counts as
---- joined only if it is the only channel in the process and its network works.
+--- joined only if it is the only channel in the process and its network works. No merge may be
+--- pending.
 function join.is_complete(snapshot, channel)
   if not snapshot:layer_name(channel, "gms") then return true end
   local view, udp = channel:view(), snapshot:inspect(channel, "udp", "status")
   local is_cut_off = udp.outage or udp.multicast_blocked
   return view ~= nil and #missing_members(snapshot, channel) == 0
     and (#view.members > 1 or #snapshot.channels == 1 and not is_cut_off)
+    and not merge.is_pending(snapshot, channel)
 end
 
 --- Explains why a member has no view, or a view that lacks other members (why.not_joined).

@@ -28,7 +28,9 @@ local function add_subgroup(answer, subgroup)
   if subgroup.obstacle then
     line = line .. ": " .. OBSTACLES[subgroup.obstacle]:gsub("{(%a+)}", subgroup)
   end
-  if subgroup.retry_in then line = line .. "; next attempt in " .. text.elapsed(subgroup.retry_in) end
+  if subgroup.retry_in then
+    line = line .. "; next attempt in " .. text.elapsed(subgroup.retry_in)
+  end
   answer:add("%s", line)
   if subgroup.member then answer:blame(subgroup.member) end
   if subgroup.obstacle == "backoff" then answer:suggest "lower merge.max_backoff" end

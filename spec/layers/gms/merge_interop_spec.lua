@@ -61,10 +61,11 @@ describe("gms merge with JGroups", function()
     send(g.ann, { type = MERGE_REQ, merge = 1, initiator = "7e" .. ann:sub(3) }, "addrs", { ann })
     assert.equal(HAS_ID + REJECTED, fay.inbox[MERGE_RSP].fields.bits)
 
+    local members = { fay.address, ann, bob }
     local merged = {
       bits = 7, pairs = { entry(40), response.pairs[1], response.pairs[2] },
-      merge_view = { creator = fay.address, number = 9, members = { fay.address, ann, bob }, parts = {
-        { creator = fay.address, number = 8, members = { fay.address, ann, bob } },
+      merge_view = { creator = fay.address, number = 9, members = members, parts = {
+        { creator = fay.address, number = 8, members = members },
         { creator = ann, number = 1, members = { ann, bob } },
       } },
     }

@@ -119,7 +119,8 @@ describe("gms merge", function()
     for _, action in ipairs { "leave", "kill" } do
       local group = split_group(seed)
       local _, rule = merging.stall(group)
-      group[action](group, "eve"):wait({ "cho", "dee" }, 200e6)
+      if action == "kill" then group.sim:kill "eve" else group:leave "eve" end
+      group:wait({ "cho", "dee" }, 200e6)
       group.sim:clear(rule)
       group:wait(merging.others(group, "eve"), 10e9)
       merging.finish(group, merging.others(group, "eve"))
@@ -262,7 +263,7 @@ describe("gms merge ranks first", function()
 end)
 
 describe("gms merge of injected views", function()
-  -- Each case lists the views to inject as "holders:members", and the expected parts, sorted.
+  -- Each case lists the views to inject as "holders:members", and the expected parts.
   local CASES = {
     { "reunites an isolated coordinator", "a:a", "a|bcd" },
     { "reunites a coordinator that alone kept the old view", "bcd:bcd", "a|bcd" },
@@ -281,6 +282,12 @@ describe("gms merge of injected views", function()
   for _, case in ipairs(CASES) do
     it(case[1], seeded(function(seed)
       local group = merging.group { "a", "b", "c", "d", seed = seed }
+      local reunited = {} -- The parts may merge in several steps.
+      for _, name in ipairs(group.names) do
+        group.channels[name]:on("view", function(view)
+          for _, other in ipairs(view.reunited) do reunited[name .. other] = true end
+        end)
+      end
       merging.send(group, group.names, "before", 5)
       group.sim:drop { layer = "gms", type = "excluded" } -- Keeps the views overlapping.
       for holders, members in case[2]:gmatch "(%a+):(%a+)" do
@@ -289,14 +296,13 @@ describe("gms merge of injected views", function()
       end
       merging.send(group, group.names, "apart", 5)
       group:wait(group.names, 20e9)
-      if group:gms("a").merges == 1 and group:gms("d").merges == 1 then
-        local parts = {}
-        for i, part in ipairs(group.channels.a:view().parts) do
-          parts[i] = table.concat(part.members)
+      local expected = {}
+      for part in case[3]:gmatch "%a+" do
+        for name in part:gmatch "." do
+          for other in case[3]:gmatch("[^|" .. part .. "]") do expected[name .. other] = true end
         end
-        table.sort(parts)
-        assert.equal(case[3], table.concat(parts, "|"))
       end
+      assert.same(expected, reunited)
       merging.finish(group)
     end))
   end

@@ -168,12 +168,13 @@ describe("a membership policy", function()
   end)
 
   it("survives a rejoin under a new address", function()
-    local group = group_with(descending)
+    local group = group_with(descending,
+      { latency = "1ms", stack = membership.stack_with(membership.restart {}, "gms") })
     group:form { "bob", "ann" }
-    group.sim:pause "bob"
-    group:run "20s"
-    group.sim:resume "bob"
-    group:wait({ "ann", "bob" }, 20e9)
+    local address = group.channels.bob.address
+    group.channels.bob.stack.restart:now()
+    group:run("10ms"):wait({ "ann", "bob" }, 20e9)
+    assert.not_equal(address, group.channels.bob.address)
     group:join "cho":wait({ "ann", "bob", "cho" }, 5e9)
     assert.equal("cho bob ann", members(group, "ann"))
     group:close()

@@ -230,6 +230,8 @@ describe("nakack", function()
     local warnings = {}
     g.bob:on("warning", function(text) warnings[#warnings + 1] = text end)
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "2", times = 1 }
+    g.sim:drop { layer = "gms", type = "excluded" } -- bob must not notice his exclusion.
+    g.sim:drop { layer = "merge" }
     for _, name in ipairs { "ann", "cho" } do -- Exclude bob, so that ann purges without him.
       g.sim:inject_view(name, { "ann", "cho" })
     end
@@ -244,7 +246,7 @@ describe("nakack", function()
     assert.equal(1, nakack(g, "bob").purge_notices_received)
     assert.is_true(nakack(g, "bob"):windows():get("ann").unrecoverable)
     local naks_sent = nakack(g, "bob").xmit_reqs_sent
-    g.sim:run "1s" -- Any longer, and bob would notice his exclusion and rejoin.
+    g.sim:run "1s"
     assert.equal(naks_sent, nakack(g, "bob").xmit_reqs_sent)
   end))
 

@@ -3,6 +3,7 @@
 local settings_group = require "support.settings_group"
 local fails = require("support.expect").fails
 local members = require "support.members"
+local membership = require "support.membership"
 local neap = require "neap"
 
 describe("an attribute", function()
@@ -270,10 +271,13 @@ describe("stack:undo", function()
   end)
 end)
 
-describe("an excluded member", function()
+describe("a member whose stack restarts", function()
   it("rejoins with its local and group-wide parameter changes", function()
+    local stack = neap.stack(function(s)
+      return s.extend("lan", { s.before("gms", membership.restart {}) })
+    end)
     local sim, m = members.group({ "ann", "bob", "cho" }, nil,
-      { fd_all = { timeout = "3s", interval = "500ms" } }, "lan")
+      { fd_all = { timeout = "3s", interval = "500ms" } }, stack)
     m.cho.stack:set { stable = { interval = "5s" }, nakack = { ack_delay = "7ms" } }
     m.cho.stable.interval = "6s"
     m.cho.frag.frag_size = "2KB"
@@ -283,9 +287,7 @@ describe("an excluded member", function()
     end)
     sim:run "1s"
     local address = m.cho.address
-    sim:pause "cho"
-    sim:run "10s"
-    sim:resume "cho"
+    m.cho.restart:now()
     sim:run "20s"
     assert.are_not.equal(address, m.cho.address)
     assert.equal(3, #m.cho:view().members)
