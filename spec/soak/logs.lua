@@ -6,7 +6,7 @@
 --     view JSON                                a view was installed
 --     send LABEL [ADDRESS]                     a multicast or unicast is about to be sent
 --     refused LABEL CODE                       that send failed
---     acked LABEL                              that send was synchronous and has succeeded
+--     acked LABEL [NAME...]                    that synchronous send succeeded; NAMEs were split
 --     deliver LABEL ADDRESS unicast|multicast  a message from ADDRESS was delivered
 --     switch LAYER MODE, warning TEXT          only counted
 --     done                                     all sends have returned and have been acknowledged
@@ -44,11 +44,12 @@ function EVENTS.refused(check, process, text)
   if not entry.stream.to then check.oracle:fail("send: %s at %s", code, process.name) end
 end
 
-function EVENTS.acked(check, process, label, time)
+function EVENTS.acked(check, process, text, time)
+  local label, split = text:match "^(%S+)(.*)"
   local entry = process.sent[label]
   for _, target in ipairs(entry.stream.to and { entry.stream.to } or entry.view.addresses) do
     if check.oracle:always_in_view(entry, target) then
-      table.insert(check.acks, { label = label, target = target, time = time })
+      table.insert(check.acks, { entry = entry, target = target, time = time, split = split })
     end
   end
 end
@@ -94,8 +95,10 @@ function logs.check(list)
   end
   for _, ack in ipairs(check.acks) do
     local target = processes[ack.target]
-    if target and (target.delivered_at[ack.label] or math.huge) > ack.time then
-      oracle:fail("rsvp: %s was acknowledged before %s delivered it", ack.label, target.name)
+    local is_listed = target and ack.split:find(target.name, 1, true)
+    if target and (target.delivered_at[ack.entry.body] or math.huge) > ack.time
+      and not (is_listed and oracle:was_split(ack.entry, ack.target)) then
+      oracle:fail("rsvp: %s was acknowledged before %s delivered it", ack.entry.body, target.name)
     end
   end
   check.counts.merge = oracle.merges

@@ -56,6 +56,11 @@ describe("the check of soak logs #once", function()
     assert.equal("", check { after = { got(3), got(4), got(5) } })
   end)
 
+  it("accepts a synchronous send that names the members that a merge made skip it", function()
+    assert.equal("", check { before = { got(0) }, ann_splits = {},
+      ann_merges = { merged("bob", nil, {}), "acked 2 bob" } })
+  end)
+
   for _, case in ipairs {
     { "a duplicate across a merge", "fifo: bob", after = { got(2), got(4), got(5) } },
     { "reordering", "fifo: bob", after = { got(5), got(4) } },

@@ -47,7 +47,8 @@ local function send(channel, to, rsvp)
   if not result then return log("refused", label, code) end
   if not rsvp then return end
   neap.spawn(function()
-    if result:wait() then log("acked", label) end
+    local ok, detail = result:wait()
+    if ok then log("acked", label, unpack(detail.split or {})) end
   end)
 end
 

@@ -192,6 +192,13 @@ function Oracle:always_in_view(entry, address)
   return since ~= nil and since <= entry.view.number
 end
 
+--- Returns true if a merge has reunited `address` and the sender of `entry` since it was sent.
+function Oracle:was_split(entry, address)
+  local sender = self.members[entry.stream.from]
+  return reunited_after(sender, address, entry)
+    or reunited_after(self:member(address), sender.address, entry)
+end
+
 local function key_of(from, to, oob)
   return from .. ">" .. (to or "*") .. (oob and " oob" or "")
 end

@@ -128,8 +128,9 @@ function Scenario:random_message(name)
 end
 
 --- Checks that a successful synchronous send was delivered at every live destination that was in
---- the sender's view throughout the send.
-function Scenario:check_rsvp(name, entry, view, ack_on)
+--- the sender's view throughout the send, except those that `result` rightly lists as split.
+function Scenario:check_rsvp(name, entry, view, ack_on, result)
+  local split = keys.set(result.split or {})
   if ack_on ~= "delivery" then return end
   for index, address in ipairs(view.addresses) do
     local other = view.members[index]
@@ -137,6 +138,7 @@ function Scenario:check_rsvp(name, entry, view, ack_on)
     local mine = address == entry.stream.from
     if target and self:is_alive(other) and not (mine and entry.loopback == false)
       and self.channels[other].address == address and self.oracle:always_in_view(entry, address)
+      and not (split[other] and self.oracle:was_split(entry, address))
       and not self.oracle:delivered(entry, address) then
       self:log("%s has a false ack from %s, for a message sent in %s", name, other, view.id)
       self.oracle:fail("rsvp: send by %s returned before %s delivered %q", name, other,
@@ -176,9 +178,9 @@ function Scenario:send(name)
     self.waiting = self.waiting + 1
     ok, code = ok:wait()
     self.waiting = self.waiting - 1
-    if code == "split" then self:count "synchronous sends ended by a merge" end
+    if code == "split" or ok and code.split then self:count "synchronous sends ended by a merge" end
     if ok and self:is_alive(name) then
-      self:check_rsvp(name, entry, view, ack_on)
+      self:check_rsvp(name, entry, view, ack_on, code)
     elseif not ok and not Scenario.EXPECTED_ERRORS[code] then
       self.oracle:fail("rsvp: unexpected error at %s: %s", name, tostring(code))
     end
