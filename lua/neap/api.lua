@@ -79,8 +79,8 @@ end
 ---@return any result The result of the service, or nil on failure. If `to` is nil, a list of
 ---  `{ member, value }` or `{ member, code, detail }` that can also be indexed by member name.
 ---@return string? code "no answer" (timeout), "left", "closed", "split" (the target was in another
----  partition; the service may have run), "reset" (the connection was reset;
----  the service may have run), "refused" (no such service), "error" (the service raised an error),
+---  partition; the service may have run), "reset" (the connection was reset; the service may have
+---  run), "refused" (no such service), "error" (the service raised an error),
 ---  "would block" (1024 calls are pending here, or 256 at the target), "too big", or another code
 ---  of channel:send
 ---@return string? detail

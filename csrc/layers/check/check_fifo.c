@@ -2,7 +2,7 @@
  *
  * The sender numbers its multicasts and its unicasts to each member, with separate counters for
  * regular and OOB messages. The receiver expects consecutive numbers for regular messages, starting
- * at the first one it sees. OOB messages may arrive in any order, but only once. 
+ * at the first one it sees. OOB messages may arrive in any order, but only once.
  *
  * The counters survive a partition, so a duplicate is always a violation. A gap is allowed only
  * between reunited members, and only for messages sent before the sender installed the merge view.

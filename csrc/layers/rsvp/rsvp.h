@@ -162,8 +162,8 @@ void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
  * multicasts from this member. The result is sent down to gms in a `synced` event. */
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
 /* Records an ack from `peer` for the synchronous send `id`, or counts it as stale if no send waits
- * for it. The 16-bit ids are reused, so an ack with Neap's extension header (`ext`, or NULL) must also
- * match the send's 64-bit `number`. */
+ * for it. The 16-bit ids are reused, so an ack with Neap's extension header (`ext`, or NULL) must
+ * also match the send's 64-bit `number`. */
 void neap_rsvp_record_ack(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, const struct neap_rsvp_ext_hdr *ext);
 /* Returns the point at which this member's own synchronous send `id` is to be acked (enum

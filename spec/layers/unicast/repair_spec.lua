@@ -250,7 +250,7 @@ describe("unicast connection ids", function()
     g.sim:settle()
     assert.equal(6, conn_id "bob")
     assert.equal(ONE_TO_TEN, g:received "bob")
-    -- After 2 * conn_close_timeout, ann also forgets its connection id counter for bob.
+    -- After 2 * conn_close_timeout, ann frees its state for bob, but still reuses no id.
     g.sim:inject_view("ann", { "ann" })
     g.sim:inject_view("bob", { "bob" })
     g.sim:run "400ms"
@@ -259,7 +259,7 @@ describe("unicast connection ids", function()
     g.sim:run "5ms" -- Allow time to rediscover bob's physical address.
     send(g, "ann", "bob", 11, 12)
     g.sim:settle()
-    assert.equal(0, conn_id "bob")
+    assert.equal(7, conn_id "bob")
     assert.equal(group.sequence(12), g:received "bob")
   end)
 
