@@ -23,6 +23,8 @@ local swarm = require "swarm.swarm"
 local MAX_CPU_SECONDS = 120 -- Per seed; a typical one takes less than a second.
 
 local function run_seed(seed, option)
+  -- A run is too short for compilation to pay off, so only some seeds of a range test the JIT.
+  if option == "--json" and seed % 5 ~= 0 then jit.off() end
   local failure, plan, scenario = swarm.try(seed, option == "--verbose")
   if not failure and seed % 20 == 0 and select(3, swarm.try(seed)).hash ~= scenario.hash then
     failure = "two runs differ"

@@ -253,6 +253,8 @@ function swarm.plan(seed)
   plan.failure_seconds = FAILURE_TIMEOUT
   plan.fault_seconds = plan.has.long_partitions and 70 or 10
   plan.sends = rng:pick { 5, 20, 60, 150, 400 } -- Messages per member.
+  -- Without a limit, large groups with large messages would take most of the CPU time.
+  if plan.has.big then plan.sends = math.min(plan.sends, math.floor(3600 / plan.count ^ 2)) end
   -- Maximum time between a member's sends, in ms: a burst, or spread over the fault phase.
   local spread = plan.fault_seconds * 1800 / plan.sends
   plan.send_interval = plan.has.long_partitions and spread or rng:pick { 1, 10, spread }
