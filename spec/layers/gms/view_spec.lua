@@ -60,9 +60,9 @@ describe("gms, multicasts from an excluded member", function()
       local names = table.concat(group.channels.cho:view().members, " ")
       if not names:find(msg.from, 1, true) then late = late + 1 end
     end }):wait({ "ann", "bob", "cho" }, 1e9)
-    group.sim:cut { from = "bob", to = "ann" }
-    repeat group:run "10ms" until group.channels.ann.stack.verify_suspect.pending_verifications == 1
+    group:run "100ms"
     group.sim:pause "cho" -- On resuming, cho reads the view and the multicasts together.
+    group:gms("ann"):suspect "bob"
     -- Run until ann has excluded bob. bob does not know that yet and keeps multicasting.
     repeat group:run "100us" until group:view("ann"):match "{ann cho}"
     for i = 1, 10 do group.channels.bob:send(tostring(i)) end
