@@ -96,11 +96,7 @@ end
 local function join()
   channel = assert(neap.join(group, {
     stack = "lossy", name = me, on = { message = on_message },
-    with = { -- Start without packet loss, and detect the crash at the end of the demo quickly.
-      discard = { up = 0 },
-      fd_all = { timeout = "2s", interval = "250ms" },
-      verify_suspect = { timeout = "300ms" },
-    },
+    with = { discard = { up = 0 } }, -- Start without packet loss.
   }))
 end
 
@@ -156,8 +152,8 @@ local function show_crash()
   local start = neap.now()
   os.execute("kill -9 " .. reports.cho.pid)
   local _, result = assert(channel:send("ping", { rsvp = true, timeout = TIMEOUT_S .. "s" }))
-  printf("   The group excluded %s and the send completed after %.1f s.",
-    table.concat(result.left, ", "), (neap.now() - start) / 1e9)
+  printf("   The group excluded %s and the send completed after %.0f ms.",
+    table.concat(result.left, ", "), (neap.now() - start) / 1e6)
   printf("   Members: %s", table.concat(channel:view().members, ", "))
 end
 
