@@ -1221,9 +1221,8 @@ return {
       from = "if (entry->started_at < entry->refused_until)",
       to = "if (false)" },
     { id = 951, specs = { "layers/verify_suspect_spec" }, asserts = true,
-      from = [[if (entry->pending && !neap_in_view(event->view.view, entry->peer))
-        end_verification(v, entry);]],
-      to = "(void)entry;" },
+      from = "!neap_in_view(layer->view, entry->peer) ||",
+      to = "" },
     { id = 952, specs = { "layers/verify_suspect_spec" }, asserts = true,
       from = "v->pending_verifications--;",
       to = "" },
