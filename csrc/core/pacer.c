@@ -352,6 +352,10 @@ void neap_pacer_run(struct neap_pacer *p)
     else
       break;
   }
+  if (p->repairs.first)
+    p->repairs_due = UINT64_MAX;
+  else if (p->repairs_due == UINT64_MAX)
+    p->repairs_due = neap_now(p->layer) + p->rtt;
   if (neap_pacer_has_backlog(p) && p->sent < p->edge)
     neap_timer_start(p->layer, &p->pacing_timer,
       neap_max(excess(p->busy_until, neap_now(p->layer) + burst_time(p) / 2), BURST_TIME / 2));
@@ -406,9 +410,10 @@ bool neap_pacer_is_pending(
   const struct neap_pacer *p, const struct neap_path *path, uint64_t position)
 {
   if (position > p->sent) return p->repairs.first != NULL;
-  /* Only trust `cleared` if a report is about to advance it. */
-  return path && path->peer && position > path->cleared && !is_silent(p, path) &&
-         p->probe_timer.armed && (p->queue.first || position <= p->probed);
+  if (!path || !path->peer || position <= path->cleared || is_silent(p, path)) return false;
+  if (neap_now(p->layer) <= p->repairs_due) return true;
+  /* Otherwise, only trust `cleared` if a report is about to advance it. */
+  return p->probe_timer.armed && (p->queue.first || position <= p->probed);
 }
 
 void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,

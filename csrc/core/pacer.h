@@ -87,7 +87,9 @@ struct neap_pacer {
   uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
   uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
-  uint32_t backoff;                 /* Number of probe timeouts without progress. */
+  /* When the retransmissions that had to wait can have been answered; UINT64_MAX while any wait. */
+  uint64_t repairs_due;
+  uint32_t backoff; /* Number of probe timeouts without progress. */
 
   /* Derived from the paths. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */

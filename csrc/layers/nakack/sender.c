@@ -634,12 +634,15 @@ static enum xmit_method choose_xmit_method(
   uint64_t now = neap_now(&n->layer);
   uint64_t hold_off =
     neap_max(s ? neap_max(s->nak.rtt.smoothed, s->path.recent_rtt) : 0, MIN_HOLD_OFF);
-  bool is_pending = now - recent->time < hold_off ||
+  bool is_pending = (recent->stream && now - recent->time <= hold_off) ||
                     neap_pacer_is_pending(&n->pacer, s ? &s->path : NULL, recent->position);
+  bool is_same = recent->seqno == seqno && recent->stream == sender;
   uint32_t slot = requester.peer->slot + 1;
   bool multicast = requester.by_multicast && n->config.use_mcast_xmit;
 
-  if (recent->seqno != seqno || recent->stream != sender || !is_pending) {
+  /* A record that is in use for another message is kept. The requester will retry. */
+  if (!is_same && is_pending && n->pacer.paths) return XMIT_SUPPRESS;
+  if (!is_same || !is_pending) {
     *recent = (struct recent_xmit){
       .seqno = seqno, .time = now, .stream = sender, .first = slot, .multicast = multicast};
     return multicast ? XMIT_MULTICAST : XMIT_UNICAST;

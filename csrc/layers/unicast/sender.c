@@ -454,10 +454,12 @@ static void retransmit(struct unicast *u, struct peer *p, uint64_t seqno)
   uint64_t now = neap_now(&u->layer);
   struct recent_xmit *recent =
     &u->recent_xmits[(seqno + (uint64_t)PEER_STRIDE * slot) % NEAP_UNI_RECENT_XMITS];
-  if (recent->seqno == seqno && recent->slot == slot && recent->conn == p->out.conn &&
-      (now - recent->time < neap_max(p->pacer.rtt ? p->pacer.rtt : p->rtt.smoothed, MIN_HOLD_OFF) ||
-        neap_pacer_is_pending(&p->pacer, &p->path, recent->position)))
-    return;
+  if (recent->slot == slot && recent->conn == p->out.conn) {
+    uint64_t hold_off = neap_max(p->pacer.rtt ? p->pacer.rtt : p->rtt.smoothed, MIN_HOLD_OFF);
+    if (recent->seqno == seqno && now - recent->time < hold_off) return;
+    /* This also keeps a record that is in use for another seqno. The receiver will retry. */
+    if (p->path.peer && neap_pacer_is_pending(&p->pacer, &p->path, recent->position)) return;
+  }
   struct neap_batch batch = {0};
   resend(u, p, seqno, false, &batch);
   uint64_t position = neap_pacer_add_repair(&p->pacer, neap_batch_pop(&batch));
