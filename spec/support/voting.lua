@@ -16,11 +16,12 @@ function voting.all_purged(g)
 end
 
 --- Returns stack overrides under which no stability round starts unless the spec triggers it.
---- Announcements do not ask for acks, so only those rounds purge multicasts.
+--- Neither announcements nor congestion control ask for acks, so only rounds purge multicasts.
 ---@param stable? table further parameters of the stable layer
 ---@param other_layers? table overrides for other layers
 function voting.quiet(stable, other_layers)
-  local with = { nakack = { retransmission = "nak", resend_last_seqno_max_times = 2 } }
+  local with = { nakack = { retransmission = "nak", resend_last_seqno_max_times = 2,
+    congestion = "off" } }
   with.stable = { interval = "1h", max_bytes = "1GB" }
   for key, value in pairs(stable or {}) do with.stable[key] = value end
   for key, value in pairs(other_layers or {}) do with[key] = value end

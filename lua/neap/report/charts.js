@@ -324,7 +324,9 @@ function drawViewSpan(svg, span, top, x, number) {
   title.textContent = span.text;
   bar.append(title);
   svg.append(bar);
-  const label = [span.text, span.id].find((text) => to - from >= text.length * 7 + 10);
+  // A merged view is shortened first by its member list, which its parts repeat.
+  const labels = [span.text, span.text.replace(/: [^,]*,/, ""), span.id];
+  const label = labels.find((text) => to - from >= text.length * 7 + 10);
   if (!label) return;
   const text = svgNode("text", { x: from + 6, y: top + BAR / 2 + 1, class: "bar-text" });
   text.textContent = label;

@@ -27,6 +27,7 @@ describe("the report collector", function()
 
   it("stores no samples while the simulation is idle", function()
     local sim, members = group(options { report = true })
+    members.ann.nakack.resend_last_seqno_max_times = 2 -- Without acks, the send window grows.
     for _ = 1, 40 do
       members.ann:send(("x"):rep(1000))
       sim:run "35ms"

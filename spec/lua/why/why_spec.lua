@@ -168,7 +168,7 @@ end)
 
 describe("why.not_purged", function()
   it("suggests a stability round in nak mode, which purges the messages", function()
-    local g = group.new {}
+    local g = group.new { with = { nakack = { resend_last_seqno_max_times = 2 } } }
     g.ann:send "x"
     g.sim:run "100ms"
     local answer = why.not_purged(g.ann)
