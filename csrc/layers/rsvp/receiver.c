@@ -132,8 +132,9 @@ static void add_record(
 static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct request_info *info)
 {
   struct peer *p = neap_peer_state(&r->layer, peer);
-  struct neap_rsvp_ext_hdr ext = {
-    .ack_on = info->ack_on, .number = info->number, .reunited_in = p->reunited_in};
+  struct neap_rsvp_ext_hdr ext = {.ack_on = p->reunited_in ? NEAP_RSVP_REUNITED : info->ack_on,
+    .number = info->number,
+    .reunited_in = p->reunited_in};
   if (peer->self) { /* A local ack needs no message. */
     neap_rsvp_record_ack(r, peer, info->id, info->has_ext ? &ext : NULL);
     return;

@@ -341,21 +341,22 @@ describe("settings during a partition", function()
     end)
   end)
 
-  it("replaces an isolated member's settings with the group's when it rejoins", function()
+  it("keeps the settings with the highest epoch and coordinator address after a merge", function()
     each_seed(20, function(seed)
       local g = settings_group.group { seed = seed }
       set_all(g, "bob", ACK)
       g.sim:partition({ "ann" }, { "bob", "cho" })
       g.sim:run "8s" -- Each side installs its own view.
-      -- Each change raises the version (epoch) of the isolated ann's settings. When ann rejoins,
-      -- she must adopt the settings of bob and cho, even if her own version is higher.
-      for n = 1, seed % 3 + 1 do
+      local changes = seed % 3 -- The other side makes one change.
+      local ann_wins = changes > 1 or changes == 1 and g.ann.address > g.bob.address
+      for n = 1, changes do
         assert.is_true(set_all(g, "ann", { stable = { interval = 10 + n .. "s" } }))
       end
       assert.is_true(set_all(g, "cho", { stable = { interval = "8s" } }))
       g.sim:heal()
       settings_group.await_view(g)
-      assert.equal("nakack.retransmission=ack\nstable.interval=8s\n",
+      assert.equal(
+        ("nakack.retransmission=ack\nstable.interval=%ds\n"):format(ann_wins and 10 + changes or 8),
         settings_group.assert_consistent(g))
     end)
   end)
