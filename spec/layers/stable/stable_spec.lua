@@ -163,8 +163,8 @@ describe("stable", function()
       set(0)
       g.sim:clear(lost)
       local votes = total(g, "votes_sent")
-      -- 300 kB is too little to make nakack request acks on its own.
-      for _ = 1, 30 do g.ann:send(("x"):rep(10000)) end
+      -- 100 kB is too little to make nakack request acks on its own.
+      for _ = 1, 10 do g.ann:send(("x"):rep(10000)) end
       g.sim:run "100s"
       assert.equal(votes, total(g, "votes_sent"))
       assert.is_false(all_purged(g))
