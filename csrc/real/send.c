@@ -91,9 +91,9 @@ static void count_sent(struct real_port *p, uint32_t first, uint32_t count)
   for (uint32_t i = 0; i < count; i++) p->port.counts.bytes_sent += p->queue[first + i].len;
 }
 
-/* Decides what to do with the `run` packets from index `first`, whose send failed with errno value `error`. Returns
- * the number of packets to drop, after adding them to an error counter. Returns 0 if the packets
- * should be retried: after EINTR, once the socket is writable, or without segmentation offload. */
+/* Decides what to do with the `run` packets from index `first`, whose send failed with errno value
+ * `error`. Returns the number of packets to drop, after counting them. Returns 0 if they should be
+ * retried: at once, when the socket is writable, or without segmentation offload. */
 static uint32_t on_send_error(struct real_port *p, uint32_t first, uint32_t run, int error)
 {
   struct neap_port_counts *counts = &p->port.counts;
