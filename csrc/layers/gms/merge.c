@@ -374,7 +374,7 @@ static void send_lineage(struct gms *g, struct neap_peer *to, int type)
 bool gms_is_unconfirmed(const struct gms *g, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-  return g->lineage && !peer->self && p && p->lineage != g->lineage && !gms_is_departing(p) &&
+  return g->lineage && !peer->self && p && p->lineage != g->lineage && !p->diverged &&
          neap_digest_find(g->merged.digest, peer);
 }
 
