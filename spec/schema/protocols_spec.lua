@@ -142,6 +142,7 @@ end
 local function format_field(field, value)
   if value == nil then return "none" end
   if field == "epochs" or field == "names" then return Field.hex(value) end
+  if type(value) == "table" and not value.number then return table.concat(value, ",") end
   if type(value) == "table" then return value.creator .. "|" .. value.number end
   return tostring(value)
 end
