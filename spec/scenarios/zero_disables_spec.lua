@@ -133,7 +133,7 @@ describe("setting a parameter to 0 (H43)", function()
       local text = tostring(g.ann.stack[layer]):match("\n  " .. attr .. " (.-)\n  %a")
       return (text:gsub("%s+", " "))
     end
-    assert.matches("With 0, NAKs and these announcements are sent only",
+    assert.matches("With 0, NAKs and announcements are sent only",
       doc("nakack", "xmit_interval"))
     assert.matches("0 disables periodic votes", doc("stable", "interval"))
     assert.matches("0 disables this", doc("stable", "max_bytes"))

@@ -16,7 +16,7 @@ local EXAMPLES = {
     'run "100ms"',
     'ladder { layer = "nakack" }',
     'cho.nakack:windows "ann"' } },
-  { "partition", "split the network into two views, then heal it and watch them merge", {
+  { "partition", "split the group, then heal the network so that it merges", {
     'partition({ "ann" }, { "bob", "cho" })',
     'run "60s"',
     'members()',
