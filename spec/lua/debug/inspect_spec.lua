@@ -119,7 +119,7 @@ describe("gms", function()
     local g = group.new { names = { "ann" } }
     local status = inspect(g, "ann", "gms", "status")
     assert.same({ "member", "ann|0", 1 }, { status.state, status.view, status.size })
-    assert.truthy(status.discovering or status.retry_in)
+    assert.same({}, { status.retry_in, status.merge_awaits, status.merge_failure })
     g.sim:pause "ann"
     g:join("bob", {})
     g.sim:run "10ms"
