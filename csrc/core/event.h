@@ -32,6 +32,9 @@ struct neap_member_info {
   struct neap_peer *peer; /* Owned by the list. */
   struct neap_view *view; /* Owned by the list; the view that the member reported (merge). */
 
+  /* The link has been silent for at least this long with both ends alive (silent_links). */
+  uint64_t silent_for;
+
   /* Discovery results (members_found). */
   struct neap_addr physical_addr;
   uint32_t view_size; /* Size of the member's view when it responded; 0 if unknown. */

@@ -19,7 +19,21 @@
  *   - A multicast from a non-member raises an unsuspect event, at most once per interval, so that
  *     the membership layer can notify the sender of its exclusion.
  *
- * Invariant: the timer is running if and only if the view has more than one member. */
+ * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
+ * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
+ *
+ *   PROBE, REPLY  A member probes a peer from which it has had no multicast, or none of these
+ *                 unicasts, for half the timeout. It continues until it has both.
+ *   REPORT        Lists the sender's silent links: those with unanswered probes. It goes to all
+ *                 members, and raises a silent_links event at each.
+ *   VOUCH         Answers a report with those of its members whose multicasts the sender receives.
+ *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
+ *                 2002). This happens before the timeout and does not delay detecting a crash.
+ *
+ * A link is bad once probes have failed for `timeout` while the peer was known to be alive, which
+ * is between one and two timeouts after it broke. The membership layer then removes one end.
+ *
+ * Invariant: the timers are running if and only if the view has more than one member. */
 
 #include "base/minmax.h"
 #include "schema/protocols.h"
@@ -40,13 +54,20 @@ enum {
    * `timeout`. The coordinator may legitimately take 2.5 times `timeout` to suspect a member (see
    * effective_timeout()), so a smaller multiple would cause false warnings. */
   WARN_AFTER_TIMEOUTS = 3,
+  /* Probes sent over a silent link per `timeout`. At 50% packet loss, the probability that all of
+   * them fail is 1 in 10,000. */
+  PROBES_PER_TIMEOUT = 32,
+  /* Silent links are reported, and working links examined, once per this many probe intervals. */
+  PROBES_PER_REPORT = 4,
 };
 
 static const struct neap_header fd_all_headers[] = {
   NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, HEARTBEAT_HEADER_CLASS, neap_heartbeat_hdr, "heartbeat"),
+  NEAP_HEADER_DEF("fd_all", NEAP_EXT_FD_ALL, NEAP_EXT_FD_ALL, neap_link_hdr, "link probes and reports"),
   {0},
 };
 NEAP_HEADER_ACCESSORS(neap_heartbeat_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_link_hdr, 1);
 
 struct fd_peer {
   struct neap_peer *peer; /* Borrowed. */
@@ -55,6 +76,14 @@ struct fd_peer {
   /* This member has already warned that the peer is suspected but remains in the view. The warning
    * is raised once per suspicion. */
   bool warned;
+
+  /* The link with a Neap member. */
+  uint64_t joined_at;      /* When the peer entered this member's view. */
+  uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
+  uint64_t last_unicast;   /* Time of its last link message since then, or 0. */
+  uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
+  uint64_t probes;         /* Probes sent since the link last worked. */
+  uint64_t misses;         /* The latest of those probes during which the peer was alive. */
 };
 
 struct history_entry {
@@ -70,6 +99,7 @@ struct fd_all {
   uint64_t timeout, interval;
   uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed;
   uint64_t suspects, suspected, unsuspected, local_pauses, non_members_seen;
+  uint64_t probes_sent, bad_links, malformed;
 
   /* When the heartbeat timer should fire. If it fires a whole interval later, this process was
    * paused, and the other members' timeouts restart. */
@@ -82,6 +112,11 @@ struct fd_all {
    * history_count % HISTORY_SIZE. */
   struct history_entry history[HISTORY_SIZE];
   struct neap_timer tick;
+
+  uint64_t heartbeat_allowed_at; /* Earliest time for a heartbeat that a probe requests. */
+  uint64_t report_allowed_at;    /* Earliest time for the next report. */
+  bool has_silent_links;         /* The latest report was not empty. */
+  struct neap_timer link_timer;
 };
 
 #define AT(member) offsetof(struct fd_all, member)
@@ -115,6 +150,12 @@ static const struct neap_attr fd_all_attrs[] = {
   {NEAP_COUNTER, "non_members_seen", AT(non_members_seen), "times",
     .doc = "Number of times a non-member was seen multicasting, counted once per sender and "
            "heartbeat interval."},
+  {NEAP_COUNTER, "probes_sent", AT(probes_sent), "messages",
+    .doc = "Number of unicasts sent to test the links with other members."},
+  {NEAP_COUNTER, "bad_links", AT(bad_links), "times",
+    .doc = "Number of times the link with a live member was found to have failed for `timeout`."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Number of invalid link messages dropped."},
   {NEAP_END},
 };
 
@@ -179,17 +220,25 @@ static void withdraw_suspicion(struct fd_all *f, struct fd_peer *p)
   add_history(f, p->peer, false);
 }
 
+static void raise_unsuspect_event(struct fd_all *f, struct neap_peer *peer, const char *reason)
+{
+  struct neap_event event = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
+  snprintf(event.unsuspect.reason, sizeof event.unsuspect.reason, "%s", reason);
+  neap_event_up(&f->layer, &event);
+}
+
 static void send_heartbeat(struct fd_all *f)
 {
-  if (f->sent_multicast) {
-    f->heartbeats_suppressed++;
-  } else {
-    struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
-    neap_heartbeat_hdr_put(m, &f->layer);
-    f->heartbeats_sent++;
-    neap_pass_down_msg(&f->layer, m);
-  }
-  f->sent_multicast = false;
+  struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
+  neap_heartbeat_hdr_put(m, &f->layer);
+  f->heartbeats_sent++;
+  neap_pass_down_msg(&f->layer, m);
+}
+
+/* Returns the time since the peer was last known to be alive. */
+static uint64_t time_since_alive(const struct fd_all *f, const struct fd_peer *p)
+{
+  return neap_now(&f->layer) - neap_max(p->last_heard, p->alive_at);
 }
 
 static void schedule_tick(struct fd_all *f)
@@ -231,20 +280,226 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   bool paused = now - f->tick_due >= effective_interval(f);
   (void)timer;
   f->local_pauses += paused;
-  send_heartbeat(f);
+  if (f->sent_multicast)
+    f->heartbeats_suppressed++;
+  else
+    send_heartbeat(f);
+  f->sent_multicast = false;
   neap_each_peer (layer, p) {
     if (p->suspected) warn_if_not_removed(f, p);
     if (!p->peer || !neap_in_view(layer->view, p->peer) || p->suspected) continue;
     if (paused) p->last_heard = now;
-    if (now - p->last_heard >= limit) suspect(f, p);
+    if (time_since_alive(f, p) >= limit) suspect(f, p);
   }
   schedule_tick(f);
+}
+
+/* ---- Links ---- */
+
+static uint64_t probe_interval(const struct fd_all *f)
+{
+  return f->timeout / PROBES_PER_TIMEOUT;
+}
+
+/* Returns the state of the link with `peer`, or NULL unless that is another Neap member of the
+ * view. `peer` may be NULL. */
+static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer *peer)
+{
+  if (!peer || !peer->generation || !neap_in_view(f->layer.view, peer)) return NULL;
+  return neap_peer_state_find(&f->layer, peer);
+}
+
+/* True if traffic that last arrived from the peer at `time` should have been repeated by now. */
+static bool is_overdue(const struct fd_all *f, const struct fd_peer *p, uint64_t time)
+{
+  return neap_now(&f->layer) - neap_max(time, p->joined_at) > f->timeout / 2;
+}
+
+/* True if the peer has recently shown signs of life. The limit is above the half timeout by which
+ * record_alive() backdates, and below the timeout, so that a crash never makes a link bad. */
+static bool seems_alive(const struct fd_all *f, const struct fd_peer *p)
+{
+  return time_since_alive(f, p) < f->timeout - f->timeout / 4;
+}
+
+/* True if the link should be reported. Probes for unicasts are routine, so a few may be lost. */
+static bool is_silent(const struct fd_all *f, const struct fd_peer *p)
+{
+  return p->probes > (is_overdue(f, p, p->last_multicast) ? 1 : PROBES_PER_REPORT);
+}
+
+static bool is_bad(const struct fd_peer *p)
+{
+  return p->misses > PROBES_PER_TIMEOUT;
+}
+
+static const char *missing_traffic(const struct fd_all *f, const struct fd_peer *p)
+{
+  if (!is_overdue(f, p, p->last_multicast)) return "replies";
+  return is_overdue(f, p, p->last_unicast) ? "traffic" : "multicasts";
+}
+
+/* Records that the peer was alive within the last half timeout. Its last multicast is no older than
+ * that, so this never postpones the detection of a crash. */
+static void record_alive(struct fd_all *f, struct fd_peer *p)
+{
+  uint64_t now = neap_now(&f->layer);
+  p->alive_at = now - neap_min(now, f->timeout / 2);
+  if (!p->suspected) return;
+  withdraw_suspicion(f, p);
+  raise_unsuspect_event(f, p->peer, "link monitoring shows that it is alive");
+}
+
+/* Sends a link message. `members` fills the header's list, and is NULL for types that have none. */
+static void send_link_message(struct fd_all *f, struct neap_peer *to, struct neap_link_hdr hdr,
+  const struct neap_member_list *members)
+{
+  struct neap_msg *m = neap_msg_new_internal(&f->layer, to, 0);
+  if (members) {
+    uint8_t bytes[NEAP_SLAB_BYTES / 2];
+    struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+    neap_write_u16(&w, (uint16_t)members->count);
+    for (uint32_t i = 0; i < members->count; i++)
+      neap_write_addr(&w, &members->entries[i].peer->addr);
+    NEAP_ASSERT(!w.full);
+    /* The message has no payload. Its buffer only keeps the encoded list alive. */
+    neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+    hdr.members = (struct neap_slice){m->body, m->len};
+    m->len = 0;
+  }
+  neap_heartbeat_hdr_put(m, &f->layer);
+  *neap_link_hdr_put(m, &f->layer) = hdr;
+  neap_pass_down_msg(&f->layer, m);
+}
+
+static void probe_if_overdue(struct fd_all *f, struct fd_peer *p)
+{
+  struct neap_link_hdr probe = {
+    .type = NEAP_LINK_PROBE, .wants_heartbeat = is_overdue(f, p, p->last_multicast)};
+  if (!probe.wants_heartbeat && !is_overdue(f, p, p->last_unicast)) {
+    p->probes = p->misses = 0;
+    return;
+  }
+  bool was_bad = is_bad(p);
+  p->probes++;
+  p->misses = seems_alive(f, p) ? p->misses + 1 : 0;
+  f->probes_sent++;
+  send_link_message(f, p->peer, probe, NULL);
+  if (was_bad || !is_bad(p)) return;
+  f->bad_links++;
+  f->report_allowed_at = 0;
+  neap_warn(&f->layer, p->peer, "no %s from %.32s, which is alive; the link with it is bad",
+    missing_traffic(f, p), p->peer->name);
+}
+
+/* Appends to `list` the silent links that are bad, or those that are not. */
+static void list_silent_links(const struct fd_all *f, struct neap_member_list *list, bool bad)
+{
+  for (uint32_t i = 0; i < f->layer.view->count; i++) {
+    const struct fd_peer *p = link_with(f, f->layer.view->members[i]);
+    if (!p || !is_silent(f, p) || is_bad(p) != bad) continue;
+    neap_member_list_add(list, (struct neap_member_info){
+      .peer = p->peer, .silent_for = bad ? p->misses * probe_interval(f) : 0});
+  }
+}
+
+static void report_silent_links(struct fd_all *f)
+{
+  const struct neap_view *view = f->layer.view;
+  struct neap_member_list *list = neap_member_list_new(view->count);
+  list_silent_links(f, list, true);
+  struct neap_link_hdr hdr = {.type = NEAP_LINK_REPORT, .bad = list->count, .timeout = f->timeout};
+  list_silent_links(f, list, false);
+  for (uint32_t i = 0; list->count && i < view->count; i++) {
+    const struct fd_peer *p = link_with(f, view->members[i]);
+    if (p && seems_alive(f, p)) send_link_message(f, p->peer, hdr, list);
+  }
+  f->has_silent_links = list->count > 0;
+  f->report_allowed_at = neap_now(&f->layer) + PROBES_PER_REPORT * probe_interval(f);
+  neap_event_up(&f->layer, &NEAP_EVENT(silent_links, .peer = neap_peer_ref(neap_self(&f->layer)),
+                             .members = list, .timeout = f->timeout));
+}
+
+static void on_link_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  bool is_probing = false, must_report = f->has_silent_links;
+  for (uint32_t i = 0; i < layer->view->count; i++) {
+    struct fd_peer *p = link_with(f, layer->view->members[i]);
+    if (!p) continue;
+    probe_if_overdue(f, p);
+    is_probing |= p->probes > 0;
+    must_report |= is_silent(f, p);
+  }
+  if (must_report && neap_now(layer) >= f->report_allowed_at) report_silent_links(f);
+  neap_timer_start(layer, timer, (is_probing ? 1 : PROBES_PER_REPORT) * probe_interval(f));
+}
+
+static void on_probe(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
+{
+  uint64_t now = neap_now(&f->layer);
+  send_link_message(f, from, (struct neap_link_hdr){.type = NEAP_LINK_REPLY}, NULL);
+  if (!hdr->wants_heartbeat || now < f->heartbeat_allowed_at) return;
+  f->heartbeat_allowed_at = now + probe_interval(f) / 2;
+  send_heartbeat(f);
+}
+
+static void on_report(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
+{
+  struct neap_addr addr;
+  struct neap_addrs it = neap_addrs_of(hdr->members);
+  if (it.left > NEAP_MEMBERS_MAX || hdr->bad > it.left || !hdr->timeout) {
+    f->malformed++;
+    return;
+  }
+  struct neap_member_list *silent = neap_member_list_new(it.left);
+  struct neap_member_list *heard = neap_member_list_new(it.left);
+  for (uint32_t i = 0; neap_addrs_next(&it, &addr); i++) {
+    struct neap_peer *peer = neap_peer_find(f->layer.stack, &addr);
+    if (!peer || peer == from) continue;
+    struct neap_member_info link = {.peer = peer, .silent_for = i < hdr->bad ? hdr->timeout : 0};
+    const struct fd_peer *p = link_with(f, peer);
+    neap_member_list_add(silent, link);
+    if (p && p->last_multicast && neap_now(&f->layer) - p->last_multicast <= hdr->timeout / 2)
+      neap_member_list_add(heard, link);
+  }
+  if (heard->count)
+    send_link_message(f, from, (struct neap_link_hdr){.type = NEAP_LINK_VOUCH}, heard);
+  neap_member_list_unref(heard);
+  neap_event_up(&f->layer, &NEAP_EVENT(silent_links, .peer = neap_peer_ref(from), .members = silent,
+                             .timeout = hdr->timeout));
+}
+
+static void on_vouch(struct fd_all *f, const struct neap_link_hdr *hdr)
+{
+  struct neap_addr addr;
+  struct neap_addrs it = neap_addrs_of(hdr->members);
+  while (neap_addrs_next(&it, &addr)) {
+    struct fd_peer *p = link_with(f, neap_peer_find(f->layer.stack, &addr));
+    if (p) record_alive(f, p);
+  }
+}
+
+static void on_link_message(
+  struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
+{
+  struct fd_peer *p = link_with(f, from);
+  if (!p || hdr->type < NEAP_LINK_PROBE || hdr->type > NEAP_LINK_VOUCH) {
+    f->malformed++;
+    return;
+  }
+  p->last_unicast = neap_now(&f->layer);
+  record_alive(f, p);
+  if (hdr->type == NEAP_LINK_PROBE) on_probe(f, from, hdr);
+  if (hdr->type == NEAP_LINK_REPORT) on_report(f, from, hdr);
+  if (hdr->type == NEAP_LINK_VOUCH) on_vouch(f, hdr);
 }
 
 /* ---- Operations ---- */
 
 static int op_last_heard(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
+  const struct fd_all *f = (const struct fd_all *)layer;
   struct fd_peer *p;
   (void)argument;
   neap_result_list(result, NULL);
@@ -255,6 +510,7 @@ static int op_last_heard(struct neap_layer *layer, const char *argument, struct 
     neap_result_address(result, "member_address", p->peer);
     neap_result_duration(result, "age", neap_now(layer) - p->last_heard);
     neap_result_bool(result, "suspected", p->suspected);
+    if (is_silent(f, p)) neap_result_string(result, "missing", missing_traffic(f, p));
     neap_result_end(result);
   }
   return 0;
@@ -279,7 +535,8 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 
 static const struct neap_op fd_all_ops[] = {
   {"last_heard",
-    "Lists the monitored members: member, age (time since its last packet) and suspected.",
+    "Lists the monitored members: member, age (time since its last packet), suspected and, "
+ "if probes of its link fail, missing (the traffic that does not arrive).",
     op_last_heard},
   {"history",
     "Lists recent suspicions, oldest first: member, time and action (suspected or unsuspected).",
@@ -294,6 +551,7 @@ static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
   struct fd_all *f = (struct fd_all *)layer;
   (void)err;
   neap_timer_init_background(layer, &f->tick, tick);
+  neap_timer_init_background(layer, &f->link_timer, on_link_timer);
   return 0;
 }
 
@@ -306,52 +564,87 @@ static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Records that the sender of `m` is alive, and raises an unsuspect event if it was suspected. A
- * multicast from a non-member raises that event too, so that gms can tell the sender that it has
- * been excluded. */
-static void on_traffic(struct fd_all *f, struct neap_msg *m)
+/* Raises an unsuspect event for a non-member that multicasts or probes, so that gms can tell it that
+ * it has been excluded. */
+static void on_non_member(struct fd_all *f, struct neap_peer *peer)
 {
-  struct neap_peer *peer = m->from;
   uint64_t now = neap_now(&f->layer);
-  if (peer->self) return;
-  bool member = neap_in_view(f->layer.view, peer);
-  if (!member && (m->to || !f->layer.view)) return;
+  if (!f->layer.view) return;
   struct fd_peer *p = neap_peer_state(&f->layer, peer);
   p->peer = peer;
-  if (member) {
-    bool suspected = p->suspected;
-    p->last_heard = now;
-    if (!suspected) return;
-    withdraw_suspicion(f, p);
-  } else {
-    if (p->last_heard && now - p->last_heard < effective_interval(f)) return;
-    p->last_heard = now;
-    f->non_members_seen++;
+  if (p->last_heard && now - p->last_heard < effective_interval(f)) return;
+  p->last_heard = now;
+  f->non_members_seen++;
+  raise_unsuspect_event(f, peer, "traffic received");
+}
+
+/* Records that the sender of `m` is alive, and raises an unsuspect event if it was suspected. */
+static void on_traffic(struct fd_all *f, const struct neap_msg *m)
+{
+  struct neap_peer *peer = m->from;
+  if (peer->self) return;
+  if (!neap_in_view(f->layer.view, peer)) {
+    if (!m->to) on_non_member(f, peer);
+    return;
   }
-  struct neap_event event = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
-  snprintf(event.unsuspect.reason, sizeof event.unsuspect.reason, "traffic received");
-  neap_event_up(&f->layer, &event);
+  struct fd_peer *p = neap_peer_state(&f->layer, peer);
+  p->peer = peer;
+  p->last_heard = neap_now(&f->layer);
+  if (!m->to) p->last_multicast = p->last_heard;
+  if (!p->suspected) return;
+  withdraw_suspicion(f, p);
+  raise_unsuspect_event(f, peer, "traffic received");
 }
 
 static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fd_all *f = (struct fd_all *)layer;
   struct neap_batch out = {0};
-  on_traffic(f, batch->first);            /* All messages of a batch have the same sender. */
   if (!neap_batch_has(batch, layer, 0)) { /* Fast path: no heartbeats to remove. */
+    on_traffic(f, batch->first);          /* All messages of a batch have the same sender. */
     neap_pass_up(layer, batch);
     return;
   }
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
+    const struct neap_link_hdr *link = neap_link_hdr_get(m, layer);
+    if (!link)
+      on_traffic(f, m);
+    else if (neap_in_view(layer->view, m->from))
+      on_link_message(f, m->from, link);
+    else
+      on_non_member(f, m->from);
     if (!neap_heartbeat_hdr_get(m, layer)) {
       neap_batch_push(&out, m);
       continue;
     }
-    f->heartbeats_received++;
+    f->heartbeats_received += !link;
     neap_msg_free(m);
   }
   neap_pass_up(layer, &out);
+}
+
+static void start_timers(struct fd_all *f)
+{
+  schedule_tick(f);
+  f->heartbeat_allowed_at = f->report_allowed_at = 0;
+  neap_timer_start(&f->layer, &f->link_timer, PROBES_PER_REPORT * probe_interval(f));
+}
+
+static void stop_timers(struct fd_all *f)
+{
+  neap_timer_stop(&f->tick);
+  neap_timer_stop(&f->link_timer);
+}
+
+/* Starts to monitor a member afresh. */
+static void monitor(struct fd_all *f, struct neap_peer *peer)
+{
+  uint64_t now = neap_now(&f->layer);
+  if (peer->self) return;
+  struct fd_peer *p = neap_peer_state(&f->layer, peer);
+  if (p->suspected) withdraw_suspicion(f, p);
+  *p = (struct fd_peer){.peer = peer, .last_heard = now, .joined_at = now};
 }
 
 static void on_view(struct fd_all *f, const struct neap_view *view)
@@ -362,16 +655,12 @@ static void on_view(struct fd_all *f, const struct neap_view *view)
     p->suspected = false;
     f->suspects--;
   }
-  for (uint32_t i = 0; i < view->joined_count; i++) {
-    if (view->joined[i]->self) continue;
-    p = neap_peer_state(&f->layer, view->joined[i]);
-    p->peer = view->joined[i];
-    p->last_heard = neap_now(&f->layer);
-  }
+  for (uint32_t i = 0; i < view->joined_count; i++) monitor(f, view->joined[i]);
+  for (uint32_t i = 0; i < view->reunited_count; i++) monitor(f, view->reunited[i]);
   if (view->count < 2)
-    neap_timer_stop(&f->tick);
+    stop_timers(f);
   else if (!f->tick.armed)
-    schedule_tick(f);
+    start_timers(f);
 }
 
 static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -392,13 +681,12 @@ static void fd_all_changed(struct neap_layer *layer, const struct neap_attr *att
 {
   struct fd_all *f = (struct fd_all *)layer;
   (void)attr;
-  if (f->tick.armed) schedule_tick(f);
+  if (f->tick.armed) start_timers(f);
 }
 
 static void fd_all_close(struct neap_layer *layer)
 {
-  struct fd_all *f = (struct fd_all *)layer;
-  neap_timer_stop(&f->tick);
+  stop_timers((struct fd_all *)layer);
 }
 
 static void fd_all_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
@@ -417,10 +705,12 @@ static void fd_all_check(const struct neap_layer *layer)
   neap_each_peer (layer, p) {
     suspects += p->suspected;
     NEAP_ASSERT(p->last_heard <= neap_now(layer));
+    NEAP_ASSERT(p->alive_at <= neap_now(layer) && p->misses <= p->probes);
     NEAP_ASSERT(!p->suspected || neap_in_view(layer->view, p->peer));
   }
   NEAP_ASSERT(suspects == f->suspects);
   NEAP_ASSERT(f->tick.armed == (layer->view && layer->view->count > 1));
+  NEAP_ASSERT(f->link_timer.armed == f->tick.armed);
 }
 
 const struct neap_class neap_fd_all = {

@@ -69,6 +69,7 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF(
     "merge", NEAP_EXT_MERGE, NEAP_EXT_MERGE, neap_merge_ext_hdr, "link evidence for merges"),
   NEAP_HEADER_DEF("path", NEAP_EXT_TP, NEAP_EXT_TP, neap_tp_ext_hdr, "path checks and segments"),
+  NEAP_HEADER_DEF("fd_all", NEAP_EXT_FD_ALL, NEAP_EXT_FD_ALL, neap_link_hdr, "monitoring of links"),
   NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
   NEAP_HEADER_DEF(
     "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "seqno for FIFO order"),
@@ -108,6 +109,7 @@ static const char *const gms_ext[] = {
   "epochs", "installed", "excluded", "merge", "lineage", "lineage_req", NULL};
 static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const merge_ext[] = {"ack", "links", NULL};
+static const char *const fd_all_ext[] = {"probe", "reply", "report", "vouch", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
 static const char *const state_ext[] = {"request", "digest", "chunk", "end", "refuse", "stored",
@@ -145,6 +147,7 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_EXT_GMS, 1, gms_ext},
   {NEAP_P_MERGE, 0, merge},
   {NEAP_EXT_MERGE, 1, merge_ext},
+  {NEAP_EXT_FD_ALL, 1, fd_all_ext},
   {NEAP_P_FD_SOCK, 1, fd_sock},
   {NEAP_P_STATE_TRANSFER, 1, state},
   {NEAP_EXT_STATE, 1, state_ext},

@@ -71,6 +71,7 @@ enum neap_ext_protocol {
   NEAP_EXT_PING = 1031,     /* view size in discovery responses */
   NEAP_EXT_MERGE = 1033,    /* link evidence for merges */
   NEAP_EXT_TP = 1035,       /* path checks and packet segments */
+  NEAP_EXT_FD_ALL = 1034, /* monitoring of links */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -309,6 +310,17 @@ NEAP_HEADER(neap_uni_ext_hdr, NEAP_UNI_EXT_HDR)
 
 /* Heartbeat of the fd_all failure detector. */
 NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
+
+/* Neap's extension of the heartbeat, for the unicasts that monitor the links within a view. */
+#define NEAP_LINK_HDR(FIELD, WHEN) \
+  FIELD(u8, type, "1 probe, 2 reply, 3 report, 4 vouch") \
+  WHEN(flag, wants_heartbeat, type, NEAP_IN(1), "true to request a multicast heartbeat too") \
+  WHEN(addrs, members, type, NEAP_IN(3) | NEAP_IN(4), "silent members, or those vouched for") \
+  WHEN(cint, bad, type, NEAP_IN(3), "number of leading members whose link is bad") \
+  WHEN(clong, timeout, type, NEAP_IN(3), "the sender's failure timeout in ns")
+NEAP_HEADER(neap_link_hdr, NEAP_LINK_HDR)
+
+enum { NEAP_LINK_PROBE = 1, NEAP_LINK_REPLY = 2, NEAP_LINK_REPORT = 3, NEAP_LINK_VOUCH = 4 };
 
 /* Verification of a suspected member. */
 #define NEAP_VERIFY_HDR(FIELD, WHEN)                                                               \

@@ -122,6 +122,13 @@ static bool all_acked(struct gms *g, uint64_t number)
   return true;
 }
 
+static bool any_departing(struct gms *g)
+{
+  for (uint32_t i = 0; i < gms_view(g)->count; i++)
+    if (gms_peer_is_departing(g, gms_view(g)->members[i])) return true;
+  return false;
+}
+
 void gms_check_acks(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
@@ -130,6 +137,8 @@ void gms_check_acks(struct gms *g)
     if (g->holds[i].id && g->holds[i].view != VIEW_PENDING && all_acked(g, g->holds[i].view))
       release_hold(g, &g->holds[i]);
   update_hold_timer(g);
+  /* The synchronous send waits for departing members too, and only the next view can release it. */
+  if (g->sync_id && any_departing(g)) g->sync_id = 0;
   if (!g->awaiting_acks || g->sync_id) return;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct gms_peer *p = gms_peer_state(g, view->members[i]);
@@ -617,13 +626,6 @@ void gms_take_over_merged(struct gms *g)
   for (uint32_t i = 0; i < gms_view(g)->count; i++)
     remove_joiner(g, gms_peer_state(g, gms_view(g)->members[i]));
   g->policy.is_due = g->policy.enabled && g->is_coordinator;
-}
-
-static bool any_departing(struct gms *g)
-{
-  for (uint32_t i = 0; i < gms_view(g)->count; i++)
-    if (gms_peer_is_departing(g, gms_view(g)->members[i])) return true;
-  return false;
 }
 
 void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)

@@ -637,6 +637,9 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   case NEAP_EVENT_UNSUSPECT:
     unsuspect(g, event->unsuspect.peer, event->unsuspect.reason);
     return NEAP_PASS;
+  case NEAP_EVENT_SILENT_LINKS:
+    gms_on_silent_links(g, &event->silent_links);
+    return NEAP_STOP;
   case NEAP_EVENT_PEER_RESOLVED:
     gms_on_peer_resolved(g, event->peer_resolved.peer);
     return NEAP_PASS;
@@ -679,6 +682,7 @@ static void gms_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void
   struct gms *g = (struct gms *)layer;
   struct gms_peer *p = state;
   (void)peer;
+  neap_member_list_unref(p->silent_links);
   if (!p->joining) return;
   neap_link_remove(&p->join_link);
   g->pending_joins--;

@@ -8,6 +8,7 @@
  *   view.c         receiving and installing views; conflicts and exclusion
  *   merge.c        taking part in a merge, and installing and confirming the merge view
  *   merge_leader.c leading a merge: dividing the members into parts and ranking these
+ *   links.c        removing one end of each bad link
  *   names.c        delaying a view until its new members' names and physical addresses are known
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
@@ -110,6 +111,11 @@ struct gms_peer {
   /* The coordinator admitted this peer, but stopped retaining multicasts for it before the join was
    * complete. The peer might never receive those multicasts, so the next view excludes it. */
   bool join_cancelled;
+  bool cut_off; /* The peer is alive, but a bad link separates it from this member's subgroup. */
+
+  /* The peer's latest report of its silent links (owned), or NULL, and when that expires. */
+  struct neap_member_list *silent_links;
+  uint64_t silent_links_until;
 };
 
 /* A hold keeps multicasts from being purged while members join. JOIN_RSP gives the joiners a digest
@@ -306,7 +312,7 @@ struct gms_peer *gms_peer_state(struct gms *g, struct neap_peer *peer);
 /* True if the member is to be removed from the next view. `p` may be NULL. */
 static inline bool gms_is_departing(const struct gms_peer *p)
 {
-  return p && (p->leaving || p->suspected || p->diverged || p->join_cancelled);
+  return p && (p->leaving || p->suspected || p->diverged || p->join_cancelled || p->cut_off);
 }
 
 /* Returns true if `peer` is to be removed from the next view. */
@@ -626,6 +632,16 @@ void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_h
 /* Creates and installs the merge view of the candidates that have answered. Cancels the merge if
  * there is nobody to merge with. */
 void gms_complete_merge(struct gms *g);
+
+/* ---- links.c ---- */
+
+/* Stores a member's report of its silent links. The coordinator schedules the removal of one end of
+ * each link that the report shows to be bad. */
+void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report);
+
+/* Call this when a view is installed. Forgets the links of former members. Also forgets which
+ * members were to be removed; if a link is still bad, the next report decides that again. */
+void gms_prune_links(struct gms *g);
 
 /* ---- names.c ---- */
 

@@ -166,6 +166,7 @@ const char *gms_departure_reason(const struct gms_peer *p)
 {
   if (p->leaving) return "leave requested";
   if (p->suspected) return "suspected of failure";
+  if (p->cut_off) return "separated by a bad link";
   return p->diverged ? "member of a competing view" : "its join digest is no longer held";
 }
 

@@ -481,6 +481,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
   if (!neap_view_all_neap(view)) g->lineage = 0;
   g->layer.view = view;
   g->layer.stack->collect_due = true;
+  gms_prune_links(g);
   if (view->number > g->max_view_number) g->max_view_number = view->number;
   if (!previous) g->first_view_number = view->number;
   g->members = view->count;

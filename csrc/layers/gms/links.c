@@ -1,0 +1,125 @@
+/* Removing members until all links in the view work.
+ *
+ * A bad link joins two live members. It blocks senders just as a crash does, so one of its ends must
+ * leave the view. Failure detection delivers each member's list of silent links, of which those
+ * that have been silent for the failure timeout are bad.
+ *
+ * For each bad link, the coordinator removes the end that has more silent links, or the younger on
+ * a tie. Counting keeps one deaf member from expelling all those that it accuses. Links that fail
+ * together become bad at different times, but all are silent by the time that the first is bad. If
+ * a member's report cannot reach the coordinator, the coordinator finds that link bad itself.
+ *
+ * If the coordinator must go, it installs a view of itself alone. The others take over when they
+ * receive that view or miss its heartbeats.
+ *
+ * A removed member may never learn of it. A member whose link to an older member stays bad for
+ * another half timeout therefore stops waiting for a view from that member. */
+
+#include "layers/gms/gms.h"
+
+#include <stdio.h>
+
+static bool stays(const struct gms *g, const struct neap_peer *peer)
+{
+  return neap_in_view(gms_view(g), peer) && !gms_peer_is_departing(g, peer);
+}
+
+static bool lists(const struct neap_member_list *list, const struct neap_peer *peer)
+{
+  for (uint32_t i = 0; i < list->count; i++)
+    if (list->entries[i].peer == peer) return true;
+  return false;
+}
+
+static bool reports_silent(
+  const struct gms *g, const struct neap_peer *reporter, const struct neap_peer *peer)
+{
+  const struct gms_peer *p = neap_peer_state_find(&g->layer, reporter);
+  return p && neap_now(&g->layer) < p->silent_links_until && lists(p->silent_links, peer);
+}
+
+/* Counts the members that stay and whose link with `peer` is silent according to either end. */
+static uint32_t count_silent_links(const struct gms *g, const struct neap_peer *peer)
+{
+  uint32_t count = 0;
+  for (uint32_t i = 0; i < gms_view(g)->count; i++) {
+    const struct neap_peer *other = gms_view(g)->members[i];
+    count += stays(g, other) && (reports_silent(g, peer, other) || reports_silent(g, other, peer));
+  }
+  return count;
+}
+
+/* Marks `peer` for removal because of its bad link with `other`. */
+static void cut_off(struct gms *g, struct neap_peer *peer, const struct neap_peer *other)
+{
+  char reason[GMS_TEXT_SIZE], name[NEAP_ADDR_TEXT];
+  snprintf(reason, sizeof reason, "its link with %s is bad (%u of its %u links silent)",
+    neap_peer_text(other, name), count_silent_links(g, peer), gms_view(g)->count - 1);
+  gms_log_decision(g, peer, "cut_off", reason);
+  for (uint32_t i = 0; i < gms_view(g)->count; i++) {
+    struct neap_peer *member = gms_view(g)->members[i];
+    if (peer->self ? !member->self : member == peer) gms_peer_state(g, member)->cut_off = true;
+  }
+}
+
+static void remove_one_end(struct gms *g, struct neap_peer *a, struct neap_peer *b)
+{
+  uint32_t a_links = count_silent_links(g, a), b_links = count_silent_links(g, b);
+  bool a_is_younger = neap_rank(gms_view(g), a) > neap_rank(gms_view(g), b);
+  if (a_links == b_links ? a_is_younger : a_links > b_links)
+    cut_off(g, a, b);
+  else
+    cut_off(g, b, a);
+}
+
+/* Gives up on the older members to which this member has had a bad link for too long, and takes
+ * back those whose link has recovered. */
+static void skip_unreachable_elders(struct gms *g, const struct neap_silent_links_event *report)
+{
+  const struct neap_view *view = gms_view(g);
+  int rank = neap_rank(view, gms_self(g));
+  for (int i = 0; i < rank; i++)
+    gms_peer_state(g, view->members[i])->cut_off &= lists(report->members, view->members[i]);
+  for (uint32_t i = 0; i < report->members->count; i++) {
+    const struct neap_member_info *link = &report->members->entries[i];
+    bool is_overdue = link->silent_for >= report->timeout + report->timeout / 2;
+    if (is_overdue && stays(g, link->peer) && neap_rank(view, link->peer) < rank)
+      cut_off(g, link->peer, gms_self(g));
+  }
+}
+
+void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report)
+{
+  if (g->state != GMS_MEMBER || !neap_in_view(gms_view(g), report->peer)) return;
+  struct gms_peer *p = gms_peer_state(g, report->peer);
+  neap_member_list_unref(p->silent_links);
+  p->silent_links = report->members;
+  p->silent_links->refs++;
+  /* Reports are repeated several times within this period. */
+  p->silent_links_until = neap_now(&g->layer) + report->timeout / 2;
+
+  if (report->peer->self) skip_unreachable_elders(g, report);
+  for (uint32_t i = 0; gms_is_acting_coordinator(g) && i < report->members->count; i++) {
+    const struct neap_member_info *link = &report->members->entries[i];
+    if (link->silent_for >= report->timeout && stays(g, report->peer) && stays(g, link->peer))
+      remove_one_end(g, report->peer, link->peer);
+  }
+  gms_check_acks(g);
+  gms_schedule_view_change(g);
+  gms_update_view_poll(g);
+}
+
+void gms_prune_links(struct gms *g)
+{
+  struct gms_peer *p;
+  neap_each_peer (&g->layer, p) {
+    struct neap_member_list *old = p->silent_links;
+    p->cut_off = false;
+    if (!old) continue;
+    p->silent_links = neap_member_list_new(old->count);
+    for (uint32_t i = 0; neap_in_view(gms_view(g), p->peer) && i < old->count; i++)
+      if (neap_in_view(gms_view(g), old->entries[i].peer))
+        neap_member_list_add(p->silent_links, old->entries[i]);
+    neap_member_list_unref(old);
+  }
+}
