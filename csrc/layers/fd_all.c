@@ -63,7 +63,8 @@ enum {
 
 static const struct neap_header fd_all_headers[] = {
   NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, HEARTBEAT_HEADER_CLASS, neap_heartbeat_hdr, "heartbeat"),
-  NEAP_HEADER_DEF("fd_all", NEAP_EXT_FD_ALL, NEAP_EXT_FD_ALL, neap_link_hdr, "link probes and reports"),
+  NEAP_HEADER_DEF(
+    "fd_all", NEAP_EXT_FD_ALL, NEAP_EXT_FD_ALL, neap_link_hdr, "link probes and reports"),
   {0},
 };
 NEAP_HEADER_ACCESSORS(neap_heartbeat_hdr, 0);
@@ -133,7 +134,7 @@ static const struct neap_attr fd_all_attrs[] = {
   {NEAP_GAUGE, "suspects", AT(suspects), "members",
     .doc = "Number of members currently suspected of having failed."},
   {NEAP_COUNTER, "heartbeats_sent", AT(heartbeats_sent), "messages",
-    .doc = "Number of heartbeats multicast by this member."},
+    .doc = "Number of periodic heartbeats multicast by this member."},
   {NEAP_COUNTER, "heartbeats_received", AT(heartbeats_received), "messages",
     .doc = "Number of heartbeats received."},
   {NEAP_COUNTER, "heartbeats_suppressed", AT(heartbeats_suppressed), "messages",
@@ -231,7 +232,6 @@ static void send_heartbeat(struct fd_all *f)
 {
   struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
   neap_heartbeat_hdr_put(m, &f->layer);
-  f->heartbeats_sent++;
   neap_pass_down_msg(&f->layer, m);
 }
 
@@ -280,10 +280,12 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   bool paused = now - f->tick_due >= effective_interval(f);
   (void)timer;
   f->local_pauses += paused;
-  if (f->sent_multicast)
+  if (f->sent_multicast) {
     f->heartbeats_suppressed++;
-  else
+  } else {
+    f->heartbeats_sent++;
     send_heartbeat(f);
+  }
   f->sent_multicast = false;
   neap_each_peer (layer, p) {
     if (p->suspected) warn_if_not_removed(f, p);
@@ -398,8 +400,8 @@ static void list_silent_links(const struct fd_all *f, struct neap_member_list *l
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     const struct fd_peer *p = link_with(f, f->layer.view->members[i]);
     if (!p || !is_silent(f, p) || is_bad(p) != bad) continue;
-    neap_member_list_add(list, (struct neap_member_info){
-      .peer = p->peer, .silent_for = bad ? p->misses * probe_interval(f) : 0});
+    neap_member_list_add(list, (struct neap_member_info){.peer = p->peer,
+                                 .silent_for = bad ? p->misses * probe_interval(f) : 0});
   }
 }
 
@@ -536,7 +538,7 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 static const struct neap_op fd_all_ops[] = {
   {"last_heard",
     "Lists the monitored members: member, age (time since its last packet), suspected and, "
- "if probes of its link fail, missing (the traffic that does not arrive).",
+    "if probes of its link fail, missing (the traffic that does not arrive).",
     op_last_heard},
   {"history",
     "Lists recent suspicions, oldest first: member, time and action (suspected or unsuspected).",

@@ -33,7 +33,9 @@ describe("verify_suspect", function()
   it("clears a suspect that answers", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob", "cho" }
-    -- Drop all traffic from bob to ann except verification responses.
+    -- Drop all traffic from bob to ann except verification responses. Without link messages,
+    -- nobody vouches for bob or reports the link.
+    group.sim:drop { layer = "fd_all", type = "report" }
     for _, layer in ipairs { "fd_all", "nakack", "stable", "ping" } do
       group.sim:drop { layer = layer, from = "bob", to = "ann" }
     end

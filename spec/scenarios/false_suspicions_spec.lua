@@ -1,7 +1,7 @@
 -- A partly isolated member suspects healthy members (Consul issue 5928, serf issue 336).
 --
--- One of 12 members can reach only two others for 40 s, so it suspects the remaining nine. Its
--- suspicions must not get a healthy member excluded, either during the fault or afterwards. Once
+-- One of 12 members can reach only two others for 40 s, so it accuses the remaining nine. Its
+-- reports must not get a healthy member excluded, either during the fault or afterwards. Once
 -- the network heals, the group must reunite with at most two view changes per member.
 
 local membership = require "support.membership"
@@ -11,7 +11,7 @@ for i = 1, 12 do NAMES[i] = ("m%02d"):format(i) end
 local VICTIM = NAMES[7]
 
 -- Cuts the victim's links to all but two members, chosen by the seed. With an even seed both are
--- younger than the victim, so it is the oldest member it can reach and acts as coordinator.
+-- younger than the victim, so it is the oldest member it can reach and might take over.
 local function cut_off(group, seed)
   local reachable = { [(seed - 1) % 11 + 1] = true, [(seed + 3) % 11 + 1] = true }
   if seed % 2 == 0 then reachable = { [7 + seed % 5] = true, [7 + (seed + 2) % 5] = true } end
@@ -37,15 +37,16 @@ end
 local function run_scenario(seed, mode)
   local group = membership.group {
     seed = seed, latency = "1ms", jitter = "1ms",
-    with = { fd_all = { timeout = "4s", interval = "1s" }, nakack = { retransmission = mode } },
+    with = { fd_all = { timeout = "4s", interval = "1s" }, merge = { max_interval = "3s" },
+      nakack = { retransmission = mode } },
   }
   -- Stagger the joins so that the members' heartbeat timers are out of phase.
   for _, name in ipairs(NAMES) do group:form { name }:run(seed * 37 .. "ms") end
   group:agree(NAMES)
   local initial_views = #group.history
   cut_off(group, seed)
-  group:run "40s"
   local before = view_counts(group)
+  group:run "40s"
   group.sim:heal()
   group:wait(NAMES, 12e9)
   group:run("20s"):agree(NAMES)

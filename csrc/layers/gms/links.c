@@ -104,9 +104,7 @@ void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report)
     if (link->silent_for >= report->timeout && stays(g, report->peer) && stays(g, link->peer))
       remove_one_end(g, report->peer, link->peer);
   }
-  gms_check_acks(g);
-  gms_schedule_view_change(g);
-  gms_update_view_poll(g);
+  gms_on_departure(g);
 }
 
 void gms_prune_links(struct gms *g)

@@ -60,8 +60,7 @@ static inline uint64_t merge_evidence_lifetime(const struct merge *mg)
 bool merge_has_other_view(
   const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view);
 
-/* Returns the head of the subgroup that has `view` (borrowed): the first member that is not known
- * to have another view. Returns NULL if there is none. */
+/* Returns the first member of the subgroup that has `view` (borrowed), or NULL if it is empty. */
 struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view);
 
 /* Returns the members and views for a `merge` event, owned by the caller. Returns NULL if this

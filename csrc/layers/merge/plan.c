@@ -1,7 +1,8 @@
 /* Deciding which subgroups to merge, and which member leads.
  *
  * A subgroup consists of the members of a view that are not known to have another view. Subgroups
- * are therefore disjoint even if views overlap. The first member of a subgroup is its head.
+ * are therefore disjoint even if views overlap. If the view has lost its coordinator to a later
+ * view, silent members do not count either. The first member of a subgroup is its head.
  *
  * Two subgroups can merge if all their members have reported, and every link between them works.
  * A head leads unless its subgroup can merge with one whose head precedes it. It then adds, one by
@@ -30,19 +31,44 @@ static bool has_reported(const struct merge *mg, const struct merge_peer *p)
   return p && p->view && neap_now(&mg->layer) < p->reported_until;
 }
 
+/* True if the peer's view id is known. */
+static bool is_in_sight(const struct merge *mg, const struct neap_peer *peer)
+{
+  const struct merge_peer *p = state_of(mg, peer);
+  return peer->self || (p && neap_now(&mg->layer) < p->known_until);
+}
+
 bool merge_has_other_view(
   const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view)
 {
   if (peer->self) return neap_view_compare(mg->layer.view, view->number, &view->creator) != 0;
   const struct merge_peer *p = state_of(mg, peer);
-  return p && neap_now(&mg->layer) < p->known_until &&
-         neap_view_compare(view, p->number, &p->creator) != 0;
+  return is_in_sight(mg, peer) && neap_view_compare(view, p->number, &p->creator) != 0;
+}
+
+/* True if the oldest member of `view` that is in sight has moved on to a later view. The view then
+ * has no coordinator that would remove crashed members from it. */
+static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_peer *peer = view->members[i];
+    if (!is_in_sight(mg, peer)) continue;
+    uint64_t number = peer->self ? mg->layer.view->number : state_of(mg, peer)->number;
+    return number >= view->number && merge_has_other_view(mg, peer, view);
+  }
+  return false;
+}
+
+static bool is_in_subgroup(
+  const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view)
+{
+  return is_in_sight(mg, peer) ? !merge_has_other_view(mg, peer, view) : !is_abandoned(mg, view);
 }
 
 struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->count; i++)
-    if (!merge_has_other_view(mg, view->members[i], view)) return view->members[i];
+    if (is_in_subgroup(mg, view->members[i], view)) return view->members[i];
   return NULL;
 }
 
@@ -52,7 +78,7 @@ static struct neap_view *new_subgroup(const struct merge *mg, const struct neap_
   struct neap_peer *members[NEAP_MEMBERS_MAX];
   uint32_t count = 0;
   for (uint32_t i = 0; i < view->count; i++)
-    if (!merge_has_other_view(mg, view->members[i], view)) members[count++] = view->members[i];
+    if (is_in_subgroup(mg, view->members[i], view)) members[count++] = view->members[i];
   return neap_view_new(mg->layer.stack, &view->creator, view->number, members, count, NULL);
 }
 

@@ -23,6 +23,9 @@ local function add_last_heard(answer, snapshot, observers, name)
         and snapshot:number(observer, "verify_suspect", "pending_verifications") > 0
       answer:add("at %s: %s%s", observer.name, member.last_heard(snapshot, observer, name),
         verifying and "; verification is in progress" or "")
+      if heard.missing and heard.missing ~= "traffic" then
+        answer:add("%s gets no %s from %s", observer.name, heard.missing, name)
+      end
       if heard.suspected then
         suspecting[#suspecting + 1] = observer.name
         silence = math.max(silence, heard.age.ns)
@@ -60,8 +63,17 @@ local function add_decisions(answer, snapshot, observers, name)
       local decision = decisions[index]
       answer:add("%s", text.decision(observer.name, decision))
       latest = ("%s (%s)"):format(decision.action, decision.reason)
-      if decision.action == "suspected" then suspicion = decision.reason end
+      if decision.action == "suspected" or decision.action == "cut_off" then
+        suspicion = decision.reason
+      end
     end
+  end
+  -- A coordinator with bad links removes itself, so only its own log has the reason.
+  local own = observers[1] and snapshot:member(name, observers[1].cluster)
+  local last = own and table.remove(snapshot:decisions(own, name))
+  if last and last.action == "cut_off" then
+    answer:add("%s", text.decision(name, last))
+    suspicion = last.reason
   end
   return suspicion or latest or "it left or never joined"
 end

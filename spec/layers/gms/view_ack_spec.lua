@@ -64,6 +64,17 @@ describe("gms with view_ack = rsvp", function()
     assert.equal(1, gms.views_acked - before)
   end)
 
+  it("does not wait for the RSVP response of a suspected member", function()
+    local g = group.new { with = RSVP }
+    g.sim:pause "cho"
+    g:join("dee", { with = RSVP })
+    g.sim:run "300ms"
+    assert.is_true(g.ann.stack.gms.installing)
+    g.ann.stack.gms:suspect "cho"
+    g.sim:run "10ms"
+    assert.same({ "ann", "bob", "dee" }, g.dee:view().members)
+  end)
+
   it("falls back to view acks when the view has a JGroups member", function()
     local g = group.new { with = RSVP }
     local gms = g.ann.stack.gms

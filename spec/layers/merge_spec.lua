@@ -1,0 +1,117 @@
+-- The merge layer: how soon subgroups are found, which member leads, and when a merge must wait.
+
+local membership = require "support.membership"
+local neap = require "neap"
+local seeds = require "support.seeds"
+local why = require "neap.why"
+
+local function merge(group, name) return group.channels[name].stack.merge end
+
+-- Returns a group whose three members have each founded a view, and their names by address.
+local function three_founders(seed)
+  local group = membership.group { seed = seed, latency = "1ms" }
+  local names = { "ann", "bob", "cho" }
+  group.sim:partition({ "ann" }, { "bob" }, { "cho" })
+  for _, name in ipairs(names) do group:join(name) end
+  group:run("1500ms").sim:heal()
+  table.sort(names, function(a, b) return group.channels[a].address < group.channels[b].address end)
+  return group, names
+end
+
+describe("merge", function()
+  it("reunites 8 members within max_interval and one second, with default settings", function()
+    seeds.each(10, function(seed)
+      local names = { "a", "b", "c", "d", "e", "f", "g", "h" }
+      local left, right = { unpack(names, 1, 4) }, { unpack(names, 5) }
+      local group = membership.group { seed = seed, latency = "1ms", stack = "lan" }
+      group:form(names).sim:partition(left, right)
+      group:run("2min"):agree(left):agree(right).sim:heal()
+      group:wait(names, 11e9)
+      group:close()
+    end)
+  end)
+
+  it("unites groups that were founded at the same time within two seconds", function()
+    seeds.each(20, function(seed)
+      local group, names = three_founders(seed)
+      group:wait(names, 2e9)
+      assert.equal(0, merge(group, names[3]).merges_requested)
+      group:close()
+    end)
+  end)
+
+  it("announces the view id despite other traffic, and runs no check in one view", function()
+    local group = membership.group { latency = "1ms" }:form { "ann", "bob" }
+    group.sim:spawn(function()
+      while group.channels.bob:send "x" do neap.sleep "500ms" end
+    end)
+    group:run "60s"
+    assert.is_near(9, merge(group, "bob").infos_sent, 3)
+    assert.equal(0, merge(group, "ann").checks)
+    group:close()
+  end)
+
+  it("does not wait for a leader that cannot merge with any subgroup", function()
+    seeds.each(10, function(seed)
+      local group, names = three_founders(seed)
+      -- The lowest address answers view requests, but gets no evidence that its links work.
+      group.sim:drop { layer = "merge", type = "ack", to = names[1] }
+      group:wait({ names[2], names[3] }, 2e9)
+      local sent = merge(group, names[1]).infos_sent
+      group:run("20s"):agree { names[1] }
+      assert.is_true(merge(group, names[1]).infos_sent - sent <= 20)
+      group:close()
+    end)
+  end)
+
+  it("does not combine subgroups that reach the leader but not each other", function()
+    local group, names = three_founders(1)
+    group.sim:cut { from = names[2], to = names[3] }
+    group:run "30s"
+    assert.equal(2, #group.channels[names[1]]:view().members)
+    assert.equal(2, group:gms(names[1]).views)
+    group:close()
+  end)
+
+  it("does not trust old evidence that a link works", function()
+    local group = membership.group { latency = "1ms" }:form { "ann", "bob", "cho", "dee" }
+    group.sim:cut { from = "bob", to = "dee" }
+    local views = #group:run("20s"):agree { "dee" }.history
+    group.sim:cut { from = "cho", to = "dee" }
+    group:run("6s").sim:heal()
+    group.sim:cut { from = "cho", to = "dee" }
+    assert.equal(views, #group:run("20s").history)
+    group:close()
+  end)
+
+  it("recovers a member that is left behind in a view with a crashed member", function()
+    local group = membership.group { latency = "1ms" }:form { "ann", "bob", "cho" }
+    group.sim:drop { layer = "gms", type = "view", to = "cho" }
+    group:kill("bob"):wait({ "ann", "cho" }, 40e9)
+    assert.is_true(group.channels.cho:view().merged)
+    group:close()
+  end)
+
+  it("doubles the wait after each merge that does not last, up to max_backoff", function()
+    local names = { "ann", "bob", "cho" }
+    local group = membership.group { latency = "1ms", with = { merge = { max_backoff = "1min" } } }
+    local function flap(backoff)
+      group.sim:cut { from = "bob", to = "cho" }
+      group:wait({ "ann", "bob" }, 10e9)
+      group.sim:heal()
+      local since = group.sim:now()
+      if backoff > 0 then
+        group:run "5s"
+        assert.matches("cho was lost soon after", tostring(why.not_joined(group.channels.ann)))
+      end
+      group:wait(names, 70e9)
+      assert.is_near(backoff + 1, (group.sim:now() - since) / 1e9, 1.1)
+    end
+    group:form(names)
+    for _, backoff in ipairs { 0, 10, 20, 40, 60, 60 } do flap(backoff) end
+    group:run "61s"
+    flap(0)
+    flap(10)
+    group:close()
+  end)
+end)
