@@ -46,15 +46,26 @@ bool merge_has_other_view(
   return is_in_sight(mg, peer) && neap_view_compare(view, p->number, &p->creator) != 0;
 }
 
-/* True if the oldest member of `view` that is in sight has moved on to a later view. The view then
- * has no coordinator that would remove crashed members from it. */
-static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
+/* Returns the view (borrowed) of the oldest member of `view` that is in sight, or NULL. */
+static const struct neap_view *view_of_oldest(const struct merge *mg, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
-    if (!is_in_sight(mg, peer)) continue;
-    uint64_t number = peer->self ? mg->layer.view->number : state_of(mg, peer)->number;
-    return number >= view->number && merge_has_other_view(mg, peer, view);
+    if (is_in_sight(mg, peer)) return peer->self ? mg->layer.view : state_of(mg, peer)->view;
+  }
+  return NULL;
+}
+
+/* True if crashed members will never be removed from `view`, because its holders still follow a
+ * coordinator that has a later view. Neap members that the later view excludes take over instead. */
+static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
+{
+  const struct neap_view *later = view_of_oldest(mg, view);
+  if (!later || later->number <= view->number) return false;
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_peer *peer = view->members[i];
+    if (is_in_sight(mg, peer) && !merge_has_other_view(mg, peer, view))
+      return neap_in_view(later, peer) || !peer->generation;
   }
   return false;
 }

@@ -218,6 +218,7 @@ describe("gms, competing coordinators", function()
       local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
       group:form { "ann", "bob", "cho", "dee", "eve" }
       group.sim:drop { layer = "gms", type = "view", to = "bob" }
+      group.sim:drop { layer = "merge" } -- A merge would update bob before he takes over.
       group:leave("dee"):run("50ms"):leave "eve"
       repeat group:run "1ms" until group:view "cho" == "ann|6 {ann bob cho}"
       group:kill "ann":run "10ms"

@@ -1,0 +1,198 @@
+-- Links that fail between live members: in one direction, or for one kind of traffic.
+--
+-- If the links stop changing, so do the views. The final views are disjoint and fully connected,
+-- no union of two is fully connected, and no sender stays blocked.
+
+local Random = require "neap.sim.random"
+local membership = require "support.membership"
+local neap = require "neap"
+local seeds = require "support.seeds"
+local why = require "neap.why"
+
+local NAMES = { "ann", "bob", "cho", "dee", "eve" }
+local BODY, SENDS = ("x"):rep(20000), 8 -- Together more than mfc.max_credits.
+
+-- The kind of traffic that each link drops, by "SENDER RECEIVER": "multicast", "unicast" or "all".
+local cuts
+
+local firewall = neap.layer "link_firewall" {
+  doc = "Drops the multicasts or the unicasts of single links.",
+  each_up = function(self, m)
+    local kind = cuts[m.from .. " " .. self:name_of(self:address())]
+    if kind ~= (m.to and "unicast" or "multicast") then self:pass_up(m) end
+  end,
+}
+
+local STACK = neap.stack(function(s) return s.extend("lan", { s.before("udp", firewall {}) }) end)
+
+local function new_group(seed, names)
+  cuts = {}
+  local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms", stack = STACK,
+    with = { fd_all = { timeout = "4s", interval = "1s" }, mfc = { max_credits = "128kB" },
+      merge = { max_interval = "3s", max_backoff = "6s" } } }
+  for _, name in ipairs(names or NAMES) do
+    group:form { name }:run(seed * 137 % 1000 .. "ms") -- Puts the members' timers out of phase.
+    group.channels[name]:on("message", function() end)
+  end
+  return group
+end
+
+-- Cuts the links from each member in the string `senders` to each in `receivers`.
+local function cut(group, senders, receivers, kind)
+  for from in senders:gmatch "%S+" do
+    for to in receivers:gmatch "%S+" do
+      cuts[from .. " " .. to] = kind or "all"
+      if not kind then group.sim:cut { from = from, to = to } end
+    end
+  end
+end
+
+local function heal(group)
+  cuts = {}
+  group.sim:heal()
+end
+
+local function all_but(name)
+  local names = {}
+  for _, other in ipairs(NAMES) do names[#names + 1] = other ~= name and other or nil end
+  return names
+end
+
+-- Makes every member multicast. Returns the set of those that have not finished.
+local function start_senders(group, names)
+  local blocked = {}
+  for _, name in ipairs(names) do
+    blocked[name] = true
+    group.sim:spawn(function()
+      for _ = 1, SENDS do assert(group.channels[name]:send(BODY)) end
+      blocked[name] = nil
+    end)
+  end
+  return blocked
+end
+
+describe("a group with bad links", function()
+  -- The member that must go, and the links that are cut.
+  for _, case in ipairs {
+    { "the younger end of a one-way cut", "dee", "dee", "bob" },
+    { "a member whose reports cannot reach the coordinator", "cho", "cho", "ann" },
+    { "the second member if it alone cannot hear the coordinator", "bob", "ann", "bob" },
+    { "a partly deaf member instead of those that it accuses", "bob", "cho dee", "bob" },
+    { "a partly mute member", "bob", "bob", "dee eve" },
+    { "a partly deaf coordinator", "ann", "cho dee", "ann" },
+    { "a partly mute coordinator", "ann", "ann", "bob cho" },
+    { "a deaf coordinator", "ann", "bob cho dee eve", "ann" },
+    { "a mute coordinator", "ann", "ann", "bob cho dee eve" },
+    { "a deaf member", "cho", "ann bob dee eve", "cho" },
+    { "a mute member", "cho", "cho", "ann bob dee eve" },
+  } do
+    local title, victim, senders, receivers = unpack(case)
+    for _, kind in ipairs { false, "multicast", "unicast" } do
+      it(("removes %s (%s)"):format(title, kind or "all traffic"), function()
+        seeds.each(5, function(seed)
+          local group, rest = new_group(seed), all_but(victim)
+          local views = group:gms(rest[1]).views
+          cut(group, senders, receivers, kind)
+          local blocked = start_senders(group, NAMES)
+          group:run("3s"):agree(NAMES)
+          group:run("10s"):agree(rest):agree { victim }:run "15s"
+          assert.equal(views + 1, group:gms(rest[1]).views, table.concat(group.history, "\n"))
+          assert.same({}, blocked)
+          heal(group)
+          group:wait(NAMES, 6e9)
+          group:close()
+        end)
+      end)
+    end
+  end
+
+  it("frees a removed member that is never told", function()
+    local group = new_group(1)
+    group.sim:drop { layer = "gms", to = "cho" }
+    cut(group, "cho", "ann bob dee eve")
+    local blocked = start_senders(group, NAMES)
+    group:run("20s"):agree(all_but "cho"):agree { "cho" }
+    assert.same({}, blocked)
+    group:close()
+  end)
+
+  it("removes nobody for cuts and pauses shorter than the timeout, or for 30% loss", function()
+    seeds.each(5, function(seed)
+      local group = new_group(seed)
+      local views = #group.history
+      for _, kind in ipairs { false, "multicast", "unicast" } do
+        cut(group, "bob", "ann cho", kind)
+        heal(group:run "3500ms")
+        group:run("1s").sim:pause "dee"
+        group:run("3500ms").sim:resume "dee"
+        group:run "1s"
+      end
+      group.sim:set { loss = 0.3 }
+      group:run "1min"
+      assert.equal(views, #group.history)
+      group:close()
+    end)
+  end)
+
+  it("explains the removal, and why the member does not merge", function()
+    local group = new_group(1)
+    local ann = group.channels.ann
+    cut(group, "dee", "bob", "multicast")
+    group:run "4s"
+    assert.matches("bob gets no multicasts from dee", tostring(why.suspected("dee", ann)), 1, true)
+    group:run "15s"
+    assert.matches("its link with bob is bad", why.suspected("dee", ann).summary, 1, true)
+    assert.matches("bob and dee do not hear each other", tostring(why.not_joined(ann)), 1, true)
+    group:close()
+  end)
+
+  local function are_connected(a, b)
+    for _, x in ipairs(a) do
+      for _, y in ipairs(b) do
+        if cuts[x .. " " .. y] or cuts[y .. " " .. x] then return false end
+      end
+    end
+    return true
+  end
+
+  local function cut_at_random(group, names, random)
+    local density = random:pick { 0.05, 0.1, 0.2, 0.5 }
+    heal(group)
+    for _, from in ipairs(names) do
+      for _, to in ipairs(names) do
+        if from ~= to and random:chance(density) then
+          cut(group, from, to, random:pick { false, false, "multicast", "unicast" })
+        end
+      end
+    end
+  end
+
+  it("settles in fully connected views that cannot merge, for any links", function()
+    seeds.each(20, function(seed)
+      local names = { unpack({ "a", "b", "c", "d", "e", "f", "g" }, 1, 7 - (seed - 1) % 5) }
+      local group, random = new_group(seed, names), Random.new(seed)
+      for _ = 1, 3 do
+        -- The first set of cuts is replaced while the group is still reacting to it.
+        cut_at_random(group, names, random)
+        group:run(random:below(10000) .. "ms")
+        cut_at_random(group, names, random)
+        local blocked = start_senders(group, names)
+        local views = #group:run("60s").history
+        local history = table.concat(group:run("30s").history, "\n")
+        assert.equal(views, #group.history, history)
+        assert.same({}, blocked)
+        for _, name in ipairs(names) do
+          local view = group.channels[name]:view()
+          group:agree(view.members)
+          for _, other in ipairs(names) do
+            local theirs = group.channels[other]:view()
+            assert.equal(view.id == theirs.id, are_connected(view.members, theirs.members),
+              ("%s and %s\n%s"):format(group:view(name), group:view(other), history))
+          end
+        end
+      end
+      assert.same({}, group.sim:violations())
+      group:close()
+    end)
+  end)
+end)
