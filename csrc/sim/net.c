@@ -282,9 +282,9 @@ static void drop_packet(
   if (sim->log) neap_sim_log_add(sim, packet, to, lost, sim->world.now);
 }
 
-/* Models the link's bandwidth limit. Sets *out to the time at which the packet has been transmitted,
- * after those queued before it. Returns false if the queue had no room for one of its fragments;
- * the caller then drops the packet. */
+/* Models the link's bandwidth limit. Sets *out to the time at which the packet leaves the queue,
+ * after those before it. Returns false if the queue had no room for one of its fragments; the
+ * caller then drops the packet. */
 static bool enqueue(struct sim *sim, struct link *link, const struct net_config *spec,
   const struct packet *packet, uint64_t *out)
 {

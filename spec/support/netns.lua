@@ -136,7 +136,7 @@ end
 --- Creates a host's eth0 and connects it to the bridge. Call it again after deleting the interface.
 function Net:connect(host)
   local port = "p" .. self.index[host]
-  self:run(BRIDGE, ("ip link add %s mtu %d master br0 up type veth peer name eth0 mtu %d netns %s")
+  self:run(BRIDGE, ("ip link add %s mtu %d master br0 up promisc on type veth peer name eth0 mtu %d netns %s")
     :format(port, self.mtu, self.mtu, self:path(host)))
   self:run(host, table.concat({
     -- Without duplicate address detection, IPv6 addresses are usable at once.
@@ -226,8 +226,10 @@ function netns.new(hosts)
     index = {}, processes = {}, dir = build.temp_dir() }, Net)
   local ok, problem = pcall(function()
     -- br_netfilter, if it is loaded, would pass bridged frames through the IP layer.
+    -- A promiscuous bridge forwards copies of the frames. The originals would count against the
+    -- sender's socket while queued, which throttles it in a way that no real switch does.
     net:run(BRIDGE, "echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables || true\n"
-      .. "ip link add br0 up type bridge mcast_snooping 0")
+      .. "ip link add br0 up promisc on type bridge mcast_snooping 0")
     for index, host in ipairs(hosts) do
       net.index[host], net.namespaces[host] = index, assert(namespace.create())
       net:connect(host)
