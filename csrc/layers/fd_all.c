@@ -566,8 +566,8 @@ static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Raises an unsuspect event for a non-member that multicasts or probes, so that gms can tell it that
- * it has been excluded. */
+/* Raises an unsuspect event for a non-member that multicasts or probes, so that gms can tell it
+ * that it has been excluded. */
 static void on_non_member(struct fd_all *f, struct neap_peer *peer)
 {
   uint64_t now = neap_now(&f->layer);

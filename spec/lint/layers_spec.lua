@@ -11,6 +11,7 @@ local CHECKED_ELSEWHERE = {
   discovery = "the swarm: all members end up in one view",
   suspicion = "the swarm: crashed members end up in no view",
   verification = "the specs of verify_suspect and fd_sock: no exclusions under loss and resets",
+  merge = "the swarm and partial_links_spec: no two final views could be combined",
   flow = "the invariants and specs of mfc and ufc",
 }
 

@@ -1,8 +1,8 @@
 /* Removing members until all links in the view work.
  *
- * A bad link joins two live members. It blocks senders just as a crash does, so one of its ends must
- * leave the view. Failure detection delivers each member's list of silent links, of which those
- * that have been silent for the failure timeout are bad.
+ * A bad link joins two live members. It blocks senders just as a crash does, so one of its ends
+ * must leave the view. Failure detection delivers each member's list of silent links, of which
+ * those that have been silent for the failure timeout are bad.
  *
  * For each bad link, the coordinator removes the end that has more silent links, or the younger on
  * a tie. Counting keeps one deaf member from expelling all those that it accuses. Links that fail

@@ -70,7 +70,7 @@ static const struct neap_attr merge_attrs[] = {
     .doc = "If a member is lost again within this time of a merge, the next merge with it is "
            "delayed. The delay starts at `max_interval` and doubles up to this limit. 0 disables "
            "the delay. A change also shortens delays that are running."},
-  {NEAP_PARAM, "priority", AT(priority), "", 0, 0, INT32_MAX, .live = NEAP_NOW,
+  {NEAP_PARAM, "priority", AT(priority), "rank", 0, 0, INT32_MAX, .live = NEAP_NOW,
     .doc = "Rank of this member's state in a merge. The subgroup that has the member with the "
            "highest priority comes first in `view.parts`."},
   {NEAP_COUNTER, "infos_sent", AT(infos_sent), "messages",

@@ -57,7 +57,7 @@ static const struct neap_view *view_of_oldest(const struct merge *mg, const stru
 }
 
 /* True if crashed members will never be removed from `view`, because its holders still follow a
- * coordinator that has a later view. Neap members that the later view excludes take over instead. */
+ * coordinator that has a later view. Neap members that it excludes take over instead. */
 static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
 {
   const struct neap_view *later = view_of_oldest(mg, view);

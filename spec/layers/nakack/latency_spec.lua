@@ -33,9 +33,10 @@ end)
 
 describe("an idle group", function()
   for _, mode in ipairs { "nak", "ack" } do
-    it(("sends only heartbeats and stability messages, in %s mode"):format(mode), function()
+    it(("sends only periodic messages, in %s mode"):format(mode), function()
       local traffic = measure.idle { seed = 7, mode = mode }
       assert.equal(0, traffic.repairs)
+      assert(traffic.probes <= 6 * 30, traffic.probes) -- One per direction and half timeout.
       assert(traffic.packets > 0 and traffic.packets <= traffic.periodic, traffic.packets)
     end)
   end
