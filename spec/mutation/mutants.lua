@@ -171,7 +171,7 @@ return {
       to = "" },
   },
   ["csrc/layers/barrier.c"] = {
-    { id = 1801, specs = { "layers/state_transfer/progress_spec" },
+    { id = 3901, specs = { "layers/state_transfer/progress_spec" },
       doc = "max_close_time limits a transfer that makes progress.",
       from = "event->renew_barrier.barrier_id == b->barrier_id",
       to = "event->renew_barrier.barrier_id != b->barrier_id" },
@@ -1005,7 +1005,7 @@ return {
       to = "return;" },
   },
   ["csrc/layers/state_transfer/provider.c"] = {
-    { id = 1802, specs = { "layers/state_transfer/progress_spec" },
+    { id = 3902, specs = { "layers/state_transfer/progress_spec" },
       doc = "The hold expires although the requester is still receiving multicasts.",
       from = "hdr->type == NEAP_STATE_RENEW && s->hold_id",
       to = "false" },
