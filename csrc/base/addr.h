@@ -61,6 +61,14 @@ static inline bool neap_addr_equal(const struct neap_addr *a, const struct neap_
   return a->raw.len == b->raw.len && (!a->raw.len || !memcmp(a->raw.at, b->raw.at, a->raw.len));
 }
 
+/* Returns true if two physical addresses differ at most in their ports. */
+static inline bool neap_addr_same_host(const struct neap_addr *a, const struct neap_addr *b)
+{
+  struct neap_addr other = *b;
+  other.port = a->port;
+  return neap_addr_equal(a, &other);
+}
+
 /* Returns -1, 0 or 1 if `a` sorts before, with or after `b`. UUIDs compare as two signed 64-bit
  * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);

@@ -6,6 +6,7 @@
  *
  *   - It takes the link's latency and jitter, and its size divided by the link's capacity.
  *   - If it is lost or the link is cut, it is retransmitted with the timeouts of Linux.
+ *   - It is lost while the host of either end lacks the address with which that end was opened.
  *   - Its bytes occupy the writer's buffer until the reader has them, so a paused reader blocks
  *     the writer. The reader gets them in pieces of random size.
  *
@@ -51,6 +52,7 @@ struct end {
   struct connection *connection;
   struct end *other;
   struct host *host; /* NULL if no host has the address. */
+  struct neap_addr host_addr; /* The host's address when this end was opened. */
   enum end_state state;
   uint8_t *buffer; /* Owned. Written bytes that the other end has not read. */
   uint32_t capacity;
@@ -69,11 +71,21 @@ struct connection {
 
 #define CONNECTION_OF(node) NEAP_CONTAINER_OF(node, struct connection, link)
 
+/* Returns true if the host of `e` still has the IP address that `e` is bound to. */
+static bool has_address(const struct end *e)
+{
+  if (!e->host) return false;
+  for (struct neap_link *l = e->host->ports.next; l != &e->host->ports; l = l->next)
+    if (neap_addr_same_host(&NEAP_CONTAINER_OF(l, struct port, link)->port.local, &e->host_addr))
+      return true;
+  return neap_addr_same_host(&e->host->addr, &e->host_addr);
+}
+
 static struct end *find_listener(struct sim *sim, const struct neap_addr *addr)
 {
   for (struct neap_link *l = sim->connections.next; l != &sim->connections; l = l->next) {
     struct connection *c = CONNECTION_OF(l);
-    if (c->client.state == LISTENING && neap_addr_equal(&c->addr, addr)) return &c->client;
+    if (c->client.state == LISTENING && neap_addr_equal(&c->addr, addr) && has_address(&c->client)) return &c->client;
   }
   return NULL;
 }
@@ -144,6 +156,7 @@ static void open_end(
 {
   e->stream = (struct neap_stream){.layer = layer, .callback = callback};
   e->host = neap_sim_host(e->connection->sim, neap_self(layer)->name);
+  e->host_addr = e->host->addr;
   e->state = state;
   neap_timer_init(layer, &e->callback_timer, on_callback_timer);
 }
@@ -224,7 +237,7 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct end *e = NEAP_CONTAINER_OF(timer, struct end, segment_timer), *to = e->other;
   struct connection *c = e->connection;
   (void)layer;
-  if (!to->host || config_of(e)->firewall == FIREWALL_DROP_TCP ||
+  if (!has_address(e) || !has_address(to) || config_of(e)->firewall == FIREWALL_DROP_TCP ||
       !neap_sim_kernel_packet_arrives(c->sim, e->host, to->host)) {
     on_segment_lost(e);
     return;
@@ -279,6 +292,7 @@ int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *lo
   (void)local, (void)err;
   open_end(&c->client, layer, callback, CONNECTING);
   c->server.host = listener ? listener->host : neap_sim_host_at(sim, to);
+  c->server.host_addr = listener ? listener->host_addr : *to;
   c->client.written.syn = true;
   send_segment(&c->client, 0);
   *stream = &c->client.stream;

@@ -170,6 +170,25 @@ describe("a simulated stream", function()
     assert.same({ "timeout", "open" }, { p.ann:status(CLIENT).state, p.bob:status(SERVER).state })
   end)
 
+  for _, host in ipairs { "ann", "bob" } do
+    case("stalls in both directions while " .. host .. " has another address", function(p, sim)
+      sim:interface(host, { address = "10.0.0.9" })
+      p.ann:flood(CLIENT .. " 10")
+      p.bob:flood(SERVER .. " 10")
+      sim:run "1min"
+      assert.same({ 0, 0 }, { p.ann:status(CLIENT).received, p.bob:status(SERVER).received })
+      sim:interface(host)
+      p:await(p.ann, CLIENT, "received", 10)
+      p:await(p.bob, SERVER, "received", 10)
+    end)
+  end
+
+  case("cannot reach a listener after its host has changed address", function(p, sim)
+    sim:interface("bob", { address = "10.0.0.9" })
+    p:await(p.ann, tostring(p.ann:connect(p.address)), "state", "timeout")
+    p:await(p.ann, tostring(p.ann:connect "10.0.0.9:7000"), "state", "refused")
+  end)
+
   case("fills its buffer while the reader is paused", function(p, sim)
     sim:pause "bob"
     p.ann:flood(CLIENT .. " 100000")
