@@ -8,8 +8,9 @@
  *   its host refuses a request           the suspect event goes up immediately
  *
  * Hosts limit the rate of refusals (ICMP port unreachable), and other traffic may have exhausted
- * the limit. A refusal shortly before the suspicion therefore counts too, if the first request goes
- * unanswered.
+ * the limit. The refusal then arrived shortly before the suspicion, or at another member on this
+ * host, which relays it. It might also come from a firewall that lets the requests through. Such a
+ * refusal therefore only speeds up verification: num_msgs requests must still go unanswered.
  *
  * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
@@ -32,6 +33,10 @@ enum { VERIFY_HEADER_CLASS = 94 };
 /* Values of the header's type field. */
 enum { ARE_YOU_DEAD = 1, I_AM_NOT_DEAD = 2 };
 
+/* Requests are sent this many times faster after a refusal of other traffic. By default, that
+ * leaves the suspect 100 ms to respond. */
+enum { REFUSAL_SPEEDUP = 10 };
+
 static const struct neap_header verify_suspect_headers[] = {
   NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY, VERIFY_HEADER_CLASS, neap_verify_hdr,
     "liveness request to a suspected member, or its response"),
@@ -46,6 +51,7 @@ struct verification {
   uint64_t started_at;    /* Start of the period in which the suspect must respond. */
   bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
   uint64_t refused_until; /* Expiry time of the last refusal, or 0. */
+  uint64_t fast_requests; /* Requests sent at the higher rate that a refusal causes. */
   struct neap_timer request_timer;
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
 };
@@ -104,12 +110,18 @@ static void send_request(struct verify_suspect *v, struct verification *entry)
 {
   send_message(v, entry->peer, ARE_YOU_DEAD);
   v->requests_sent++;
-  neap_timer_start(&v->layer, &entry->request_timer, (v->timeout + v->num_msgs - 1) / v->num_msgs);
+  uint64_t interval = (v->timeout + v->num_msgs - 1) / v->num_msgs;
+  if (entry->started_at < entry->refused_until) {
+    interval /= REFUSAL_SPEEDUP;
+    entry->fast_requests++;
+  }
+  neap_timer_start(&v->layer, &entry->request_timer, interval);
 }
 
 static void start_verification(struct verify_suspect *v, struct verification *entry)
 {
   entry->started_at = neap_now(&v->layer);
+  entry->fast_requests = 0;
   send_request(v, entry);
 }
 
@@ -162,7 +174,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct verification *entry = NEAP_CONTAINER_OF(timer, struct verification, request_timer);
-  if (entry->started_at < entry->refused_until)
+  if (entry->fast_requests >= v->num_msgs)
     confirm_port_closed(v, entry);
   else
     send_request(v, entry);
@@ -254,13 +266,15 @@ static void on_suspect(struct verify_suspect *v, struct neap_suspect_event *even
   start_verification(v, entry);
 }
 
-static void on_port_refused(struct verify_suspect *v, struct neap_peer *peer)
+static void on_port_refused(struct verify_suspect *v, const struct neap_port_refused_event *event)
 {
-  struct verification *entry = neap_peer_state(&v->layer, peer);
-  if (entry->pending)
+  struct verification *entry = neap_peer_state(&v->layer, event->peer);
+  entry->refused_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
+  if (!entry->pending) return;
+  if (!event->relayed)
     confirm_port_closed(v, entry);
-  else
-    entry->refused_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
+  else if (!entry->fast_requests)
+    send_request(v, entry);
 }
 
 static enum neap_verdict verify_suspect_event(
@@ -268,7 +282,7 @@ static enum neap_verdict verify_suspect_event(
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   if (event->kind == NEAP_EVENT_PORT_REFUSED) {
-    on_port_refused(v, event->port_refused.peer);
+    on_port_refused(v, &event->port_refused);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SUSPECT && up) {

@@ -95,7 +95,7 @@ static const char *const nak_ext[] = {"mode", "purged", "window", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
 static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
   "sync_ack", "epoch", "probe", "report", NULL};
-static const char *const tp_ext[] = {"query", "report", "padding", "segment", NULL};
+static const char *const tp_ext[] = {"query", "report", "padding", "segment", "refusal", NULL};
 static const char *const ping[] = {"request", "response", NULL};
 static const char *const rsvp[] = {"request", "beacon", "response", NULL};
 static const char *const fc[] = {"replenish", "request", NULL};

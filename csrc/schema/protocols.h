@@ -71,7 +71,7 @@ enum neap_ext_protocol {
   NEAP_EXT_PING = 1031,     /* view size in discovery responses */
   NEAP_EXT_MERGE = 1033,    /* link evidence for merges */
   NEAP_EXT_TP = 1035,       /* path checks and packet segments */
-  NEAP_EXT_FD_ALL = 1034, /* monitoring of links */
+  NEAP_EXT_FD_ALL = 1034,   /* monitoring of links */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -95,16 +95,23 @@ NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 
 /* A message from one Neap transport to another, always alone in its packet. */
 #define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
-  FIELD(u8, type, "1 path query, 2 path report, 3 padding, 4 segment of a packet")                 \
+  FIELD(u8, type, "1 path query, 2 path report, 3 padding, 4 segment of a packet, 5 refusal")      \
   WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
   WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4), "largest packet received, or whole packet size")  \
   WHEN(u32, id, type, NEAP_TP_NUMBERED, "id of the check, or hash of the packet")                  \
   WHEN(u8, count, type, NEAP_IN(4), "total number of segments")                                    \
-  WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2), "a multicast is requested, or was sent")
+  WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2), "a multicast is requested, or was sent")    \
+  WHEN(addr, refused, type, NEAP_IN(5), "physical address that has refused a datagram")
 #define NEAP_TP_NUMBERED (NEAP_IN(1) | NEAP_IN(2) | NEAP_IN(4))
 NEAP_HEADER(neap_tp_ext_hdr, NEAP_TP_EXT_HDR)
 
-enum { NEAP_TP_QUERY = 1, NEAP_TP_REPORT = 2, NEAP_TP_PADDING = 3, NEAP_TP_SEGMENT = 4 };
+enum {
+  NEAP_TP_QUERY = 1,
+  NEAP_TP_REPORT = 2,
+  NEAP_TP_PADDING = 3,
+  NEAP_TP_SEGMENT = 4,
+  NEAP_TP_REFUSAL = 5,
+};
 
 /* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */
 #define NEAP_PING_HDR(FIELD, WHEN)                                                                 \
@@ -312,11 +319,11 @@ NEAP_HEADER(neap_uni_ext_hdr, NEAP_UNI_EXT_HDR)
 NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
 
 /* Neap's extension of the heartbeat, for the unicasts that monitor the links within a view. */
-#define NEAP_LINK_HDR(FIELD, WHEN) \
-  FIELD(u8, type, "1 probe, 2 reply, 3 report, 4 vouch") \
-  WHEN(flag, wants_heartbeat, type, NEAP_IN(1), "true to request a multicast heartbeat too") \
-  WHEN(addrs, members, type, NEAP_IN(3) | NEAP_IN(4), "silent members, or those vouched for") \
-  WHEN(cint, bad, type, NEAP_IN(3), "number of leading members whose link is bad") \
+#define NEAP_LINK_HDR(FIELD, WHEN)                                                                 \
+  FIELD(u8, type, "1 probe, 2 reply, 3 report, 4 vouch")                                           \
+  WHEN(flag, wants_heartbeat, type, NEAP_IN(1), "true to request a multicast heartbeat too")       \
+  WHEN(addrs, members, type, NEAP_IN(3) | NEAP_IN(4), "silent members, or those vouched for")      \
+  WHEN(cint, bad, type, NEAP_IN(3), "number of leading members whose link is bad")                 \
   WHEN(clong, timeout, type, NEAP_IN(3), "the sender's failure timeout in ns")
 NEAP_HEADER(neap_link_hdr, NEAP_LINK_HDR)
 

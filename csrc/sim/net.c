@@ -56,11 +56,8 @@ struct host *neap_sim_host(struct sim *sim, const char *name)
 
 struct host *neap_sim_host_at(const struct sim *sim, const struct neap_addr *addr)
 {
-  for (uint32_t h = 0; h < sim->host_count; h++) {
-    struct neap_addr own = sim->hosts[h]->addr;
-    own.port = addr->port;
-    if (neap_addr_equal(&own, addr)) return sim->hosts[h];
-  }
+  for (uint32_t h = 0; h < sim->host_count; h++)
+    if (neap_addr_same_host(&sim->hosts[h]->addr, addr)) return sim->hosts[h];
   return NULL;
 }
 
@@ -479,6 +476,10 @@ struct endpoint *neap_sim_route_refusal(
   struct host *host = datagram->to->host;
   struct link *link = neap_sim_link(sim, host, datagram->sender);
   const struct net_config *spec = link->config ? link->config : &sim->defaults;
+  /* The rate limit applies per pair of IP addresses, which several members can share. */
+  struct host *from = neap_sim_host_at(sim, &datagram->to->addr);
+  struct host *to = neap_sim_host_at(sim, &datagram->from);
+  if (from && to) link = neap_sim_link(sim, from, to);
   uint64_t refilled_at = neap_max(link->icmp_refilled_at, sim->world.now) + NEAP_ICMP_INTERVAL;
   if (datagram->multicast || datagram->to->addr.port == INJECT_PORT) return NULL;
   if (datagram->to->removed) return NULL;

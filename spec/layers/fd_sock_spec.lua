@@ -1,7 +1,9 @@
 -- fd_sock detects crashes at once, and never causes the exclusion of a member that responds.
 
+local dissect = require "neap.wire.dissect"
 local expect = require "support.expect"
 local golden = require "support.golden"
+local jgroups_member = require "fixtures.jgroups_member"
 local membership = require "support.membership"
 local streams = require "support.streams"
 local why = require "neap.why"
@@ -83,6 +85,49 @@ describe("fd_sock", function()
     end
     assert.is_true(group:wait({ "ann" }, FAST) > 70e6)
   end))
+
+  -- Forms a group in which ann and bob share a host.
+  local function share_host(group)
+    for index, name in ipairs { "ann", "bob", "cho", "dee" } do
+      group.with.udp = { bind_addr = "10.9.9." .. math.max(index, 2), bind_port = 1000 * index }
+      group:form { name }
+    end
+    return group:run "1s"
+  end
+
+  it("detects a crash when another member gets all ICMP errors", with_group({}, function(group)
+    share_host(group).sim:set { from = "cho", to = "ann", latency = "20ms" }
+    group.sim:kill "dee"
+    for _ = 1, 10 do
+      assert(group.channels.bob:send("hello", { to = "dee" }))
+      group:run "1ms"
+    end
+    assert.is_true(group:wait(THREE, FAST) > 100e6)
+  end))
+
+  -- Makes `from` tell ann that dee's port is closed, as it would if a firewall rejected its packets.
+  local function relay_refusal(group, from)
+    local message = { type = "empty", flags = 0, src = group.channels[from].address,
+      dest = group.channels.ann.address, headers = {
+        { protocol = 1035, class = 1035, fields = { type = 5, refused = "10.9.9.4:4000" } },
+        jgroups_member.header("tp", { cluster = "chat", flag = 0 }),
+      } }
+    group.sim:inject { from = from, to = "ann",
+      bytes = dissect.encode { version = 0x2946, messages = { message } } }
+  end
+
+  for _, case in ipairs { { "bob", "on this host", true }, { "cho", "elsewhere", false } } do
+    local from, place, is_faster = unpack(case)
+    it("keeps a suspect that rejects only a member " .. place, with_group({}, function(group)
+      local view, verify = share_host(group):view "ann", group.channels.ann.stack.verify_suspect
+      group.sim:drop { layer = "verify_suspect", from = "dee", to = "ann", times = 15 }
+      assert.equal(1, group.sim:reset { from = "cho", to = "dee" })
+      relay_refusal(group:run "10ms", from)
+      group:run "150ms"
+      assert.equal(is_faster, verify.unsuspected == 1)
+      assert.equal(view, group:run("5s"):view "ann")
+    end))
+  end
 
   it("waits for the verification timeout if ICMP is filtered", with_group(THREE, function(group)
     group.sim:set { firewall = "drop_icmp" }

@@ -102,12 +102,6 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, REAP_INTERVAL);
 }
 
-void neap_transport_cache_open(struct neap_transport *t)
-{
-  neap_timer_init_background(&t->layer, &t->reaper, reap);
-  neap_timer_start(&t->layer, &t->reaper, REAP_INTERVAL);
-}
-
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
@@ -131,13 +125,72 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   return NEAP_PASS;
 }
 
+static bool is_member(const struct neap_transport *t, const struct neap_addr_entry *p)
+{
+  return p->known && neap_in_view(t->layer.view, p->peer);
+}
+
+static bool is_local_member(const struct neap_transport *t, const struct neap_addr_entry *p)
+{
+  return is_member(t, p) && neap_addr_same_host(&p->physical_addr, &t->physical_addr);
+}
+
+/* Tells the other members on this host that the port of `refuser` is closed. ICMP errors are
+ * rate-limited per host, so this member may have got all of them. Members elsewhere are not told,
+ * because the error can come from a firewall that rejects only this host. */
+static void relay_refusal(struct neap_transport *t, struct neap_addr_entry *refuser)
+{
+  struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_REFUSAL, .refused = refuser->physical_addr};
+  struct neap_addr_entry *p;
+  /* Errors within one host have no rate limit. */
+  if (is_local_member(t, refuser) || neap_now(&t->layer) < refuser->next_relay) return;
+  refuser->next_relay = neap_now(&t->layer) + NEAP_ICMP_INTERVAL / 2;
+  neap_each_peer (&t->layer, p)
+    if (is_local_member(t, p) && p->peer->generation)
+      neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);
+}
+
+static void report_refusal(struct neap_transport *t, const struct neap_addr *to, bool relayed)
+{
+  struct neap_addr_entry *p;
+  neap_each_peer (&t->layer, p) {
+    if (!is_member(t, p) || !neap_addr_equal(&p->physical_addr, to)) continue;
+    neap_event_up(
+      &t->layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer), .relayed = relayed));
+    if (relayed) continue;
+    p->relay_pending = true;
+    neap_timer_reduce(&t->layer, &t->relay_timer, 0);
+  }
+}
+
+/* Refusals can be reported in the middle of a send, so they are relayed from a timer. */
+static void on_relay_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_addr_entry *p;
+  (void)timer;
+  neap_each_peer (layer, p) {
+    if (!p->relay_pending) continue;
+    p->relay_pending = false;
+    relay_refusal((struct neap_transport *)layer, p);
+  }
+}
+
 void neap_transport_on_refused(struct neap_layer *layer, const struct neap_addr *to)
 {
-  const struct neap_addr_entry *p;
-  neap_each_peer (layer, p) {
-    if (p->known && neap_in_view(layer->view, p->peer) && neap_addr_equal(&p->physical_addr, to))
-      neap_event_up(layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer)));
-  }
+  report_refusal((struct neap_transport *)layer, to, false);
+}
+
+void neap_transport_on_relayed_refusal(
+  struct neap_transport *t, const struct neap_addr_entry *from, const struct neap_addr *to)
+{
+  if (is_local_member(t, from)) report_refusal(t, to, true);
+}
+
+void neap_transport_cache_open(struct neap_transport *t)
+{
+  neap_timer_init_background(&t->layer, &t->relay_timer, on_relay_timer);
+  neap_timer_init_background(&t->layer, &t->reaper, reap);
+  neap_timer_start(&t->layer, &t->reaper, REAP_INTERVAL);
 }
 
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

@@ -140,7 +140,7 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
   w.at -= sizeof(uint32_t);
   neap_write_u32(&w, body.len);
   uint8_t *at = neap_writer_reserve(&w, body.len);
-  NEAP_ASSERT(at && headers <= NEAP_CONTROL_OVERHEAD + t->cluster.len);
+  NEAP_ASSERT(at && (!body.len || headers <= NEAP_CONTROL_OVERHEAD + t->cluster.len));
   if (body.at)
     memcpy(at, body.at, body.len);
   else

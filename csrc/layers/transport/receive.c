@@ -89,10 +89,11 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
   struct neap_addr_entry *p = m->from->generation ? neap_transport_resolve(t, m->from) : NULL;
   if (p && hdr->type == NEAP_TP_QUERY) neap_transport_on_query(t, p, hdr);
   if (p && hdr->type == NEAP_TP_REPORT) neap_transport_on_report(t, p, hdr);
+  if (p && hdr->type == NEAP_TP_REFUSAL) neap_transport_on_relayed_refusal(t, p, &hdr->refused);
   /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
   if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
     t->reassembled = neap_transport_add_segment(t, hdr, (struct neap_slice){m->body, m->len});
-  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_SEGMENT) t->bad[NEAP_FAULT_VALUE]++;
+  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_REFUSAL) t->bad[NEAP_FAULT_VALUE]++;
   neap_msg_free(m);
 }
 
@@ -302,6 +303,7 @@ void neap_transport_open(struct neap_transport *t)
 void neap_transport_close(struct neap_transport *t)
 {
   neap_timer_stop(&t->reaper);
+  neap_timer_stop(&t->relay_timer);
   neap_transport_bundler_close(t);
   neap_timer_stop(&t->check_timer);
   neap_timer_stop(&t->round_timer);

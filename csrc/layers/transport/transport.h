@@ -107,6 +107,8 @@ struct neap_addr_entry {
   /* Time at which the discovery layer was last asked for this address, or 0. Used to limit the rate
    * of lookups. */
   uint64_t last_lookup;
+  bool relay_pending;  /* This address has refused a datagram, and relay_timer is running. */
+  uint64_t next_relay; /* Earliest time at which another refusal is relayed. */
   struct neap_path path;
 };
 
@@ -162,7 +164,8 @@ struct neap_transport {
    * of each outgoing packet. */
   uint8_t mcast_hdr[NEAP_PACKET_MIN], ucast_hdr[NEAP_PACKET_MIN];
   uint32_t mcast_hdr_len, ucast_hdr_len;
-  struct neap_timer reaper; /* Evicts unused entries from the address cache. */
+  struct neap_timer reaper;      /* Evicts unused entries from the address cache. */
+  struct neap_timer relay_timer; /* Relays refusals to the other members on this host. */
 };
 
 NEAP_HEADER_ACCESSORS(neap_tp_hdr, 0);
@@ -341,6 +344,9 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
 
 /* Raises port_refused for the members of the view that have the physical address `to`. */
 void neap_transport_on_refused(struct neap_layer *layer, const struct neap_addr *to);
+/* Does the same for a refusal that `from` has relayed, if that is a member on this host. */
+void neap_transport_on_relayed_refusal(
+  struct neap_transport *t, const struct neap_addr_entry *from, const struct neap_addr *to);
 
 /* Called when the stack discards its state for `peer`. Sends the partly filled packet for that
  * peer, if any, and removes the peer from the count of cached addresses. */
