@@ -24,6 +24,14 @@
 
 #include "core/peer.h"
 
+/* The minimum fragment size in bytes, and the maximum number of fragments per message. */
+enum { NEAP_FRAG_SIZE_MIN = 256, NEAP_FRAG_COUNT_MAX = 1 << 16 };
+
+/* The number of seqnos that a send window of this size can need. The gate counts a fragmented
+ * message once, and admits a message of any size while the window is half free. */
+#define NEAP_GATE_SEQNOS(bytes, messages)                                                          \
+  ((bytes) / NEAP_FRAG_SIZE_MIN + (messages) + NEAP_FRAG_COUNT_MAX)
+
 struct neap_msg;
 
 /* Maximum number of layers in a stack that can set limits on application sends. */

@@ -22,6 +22,7 @@ const struct neap_guarantee neap_guarantees[] = {
   {"ucast_fifo", "unicasts between two members are delivered in order, without duplicates"},
   {"digest", "the highest delivered and received seqno of each sender can be queried"},
   {"stable", "senders learn which multicasts all members have delivered"},
+  {"idle_stable", "stability rounds continue in an idle group, and reveal a lost last multicast"},
   {"view", "all members install membership views in the same order"},
   {"rsvp", "a send can wait for acknowledgements from its receivers"},
   {"flow", "flow control keeps a fast sender from overrunning slow receivers"},

@@ -163,7 +163,7 @@ static const struct neap_attr fd_all_attrs[] = {
 static const struct neap_constraint fd_all_constraints[] = {
   {.lower = "interval",
     .upper = "timeout",
-    .reason = "a healthy member would be suspected between two heartbeats"},
+    .reason = "the timeout would end before the next heartbeat is due"},
   {0},
 };
 

@@ -16,7 +16,7 @@
  * for the whole message, which is represented by fragment 0.
  *
  * When a sender leaves the view, its partial multicasts are discarded. Its partial unicasts are
- * kept for partial_timeout, because the connection continues if the sender was only slow.
+ * kept until their connection expires, because it continues if the sender returns.
  * Fragments replayed for a state transfer are reassembled separately from the originals.
  *
  * Reassembly does not depend on the order of arrival. FIFO order is required only to detect that a
@@ -41,16 +41,17 @@
 #include "schema/protocols.h"
 #include "wire/packet.h"
 
-/* The minimum fragment size in bytes, and the maximum number of fragments per message. Together
- * they allow a 16 MB message, whose fragments still fit in a send window. */
-enum { FRAG_SIZE_MIN = 256, FRAG_COUNT_MAX = 1 << 16 };
+/* Upper bound of max_message. At the Ethernet MTU, NEAP_FRAG_COUNT_MAX fragments can carry it. */
+enum { MESSAGE_MAX = 64 << 20 };
 
-enum { MESSAGE_MAX = 1 << 30 }; /* Upper bound of max_message. */
+/* Limits on the partial messages of one member, as a defence against forged fragments. A Neap
+ * member cannot reach the size with any settings: nakack and unicast each admit at most half a
+ * window and one message (96 and 80 MiB), and a replay adds one message. The number exceeds both
+ * default windows. */
+enum { MEMBER_BYTES_MAX = 4 * MESSAGE_MAX, MEMBER_PARTIALS_MAX = 32768 };
 
-/* Limits on the partial messages of one member, as a defence against forged fragments. They allow
- * a multicast and a unicast of the largest size, or more messages than both default windows. */
-#define MEMBER_BYTES_MAX (2 * (uint64_t)MESSAGE_MAX)
-enum { MEMBER_PARTIALS_MAX = 32768 };
+/* Time to keep a non-member's fragments that belong to no connection. As for IPv6 (RFC 8200). */
+#define NONMEMBER_TIMEOUT NEAP_S(60)
 
 /* Flags that classify a message being reassembled (partial.kind). Two messages from one sender can
  * be assumed to arrive in order only if their flags are equal. KIND_REPLAYED marks a multicast that
@@ -102,16 +103,15 @@ struct peer {
   /* The sending member. neap_peer_hold keeps it from being freed while any of its messages is being
    * reassembled. */
   struct neap_peer *sender;
-  /* Time at which the sender was first found to be outside the view, or 0. Its incomplete messages
-   * are discarded partial_timeout later. */
+  /* Time at which the sender was first found to be outside the view, or 0. */
   uint64_t nonmember_since;
 };
 
 struct frag {
   struct neap_layer layer;
-  uint64_t frag_size, max_message, max_partials, max_partial_bytes, partial_timeout; /* params */
-  uint64_t effective_frag_size, partials, partial_bytes;                             /* gauges */
-  uint64_t fragmented, frags_sent, frags_received, reassembled, serialized;          /* counters */
+  uint64_t frag_size, max_message, max_partials, max_partial_bytes;         /* params */
+  uint64_t effective_frag_size, partials, partial_bytes;                    /* gauges */
+  uint64_t fragmented, frags_sent, frags_received, reassembled, serialized; /* counters */
   uint64_t duplicates, abandoned, malformed;
   /* Earliest time for the next warning about a discarded incomplete message. Such warnings are
    * limited to one per second. */
@@ -119,8 +119,7 @@ struct frag {
   uint64_t next_id;
   struct neap_link in_use; /* Owned list of all partial messages, oldest first. */
   uint64_t entries;        /* Length of in_use. */
-  /* Discards a sender's incomplete messages once it has been outside the view for
-   * partial_timeout. */
+  /* Enforces NONMEMBER_TIMEOUT. */
   struct neap_timer expiry_timer;
 };
 
@@ -132,7 +131,8 @@ static const struct neap_header frag_headers[] = {
 };
 #define AT(member) offsetof(struct frag, member)
 static const struct neap_attr frag_attrs[] = {
-  {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, FRAG_SIZE_MIN, 1 << 20, .live = NEAP_NOW,
+  {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, NEAP_FRAG_SIZE_MIN, 1 << 20,
+    .live = NEAP_NOW,
     .doc = "Maximum fragment size. Fragments are smaller if the transport's packets are; see "
            "`effective_frag_size`. A change applies to subsequent sends."},
   {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, MESSAGE_MAX, .live = NEAP_NOW,
@@ -144,10 +144,6 @@ static const struct neap_attr frag_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Maximum total size of partially reassembled messages. Beyond it, the oldest message "
            "that is unreliable or from a non-member is discarded."},
-  {NEAP_PARAM, "partial_timeout", AT(partial_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
-    .live = NEAP_TICK,
-    .doc = "Time to keep a partially reassembled unicast after its sender leaves the view, in "
-           "case the rest still arrives. 0 discards it at the view change."},
   {NEAP_GAUGE, "effective_frag_size", AT(effective_frag_size), "bytes",
     .doc = "Payloads larger than this are fragmented. It is `frag_size`, capped so that a fragment "
            "and its headers fit in one packet. A message that would need more than 65,536 "
@@ -223,16 +219,21 @@ static void abandon(struct frag *f, struct partial *t)
   partial_free(f, t);
 }
 
+static bool may_warn(struct frag *f)
+{
+  uint64_t now = neap_now(&f->layer);
+  if (now < f->next_warning_time) return false;
+  f->next_warning_time = now + NEAP_S(1);
+  return true;
+}
+
 /* Discards an incomplete message to stay within a limit. `bound` is the name of the parameter that
  * sets the limit. Warns if the message was reliable, because the message is then lost. */
 static void evict(struct frag *f, struct partial *t, const char *bound)
 {
-  uint64_t now = neap_now(&f->layer);
-  if (!t->delivered && !(t->kind & KIND_UNRELIABLE) && now >= f->next_warning_time) {
-    f->next_warning_time = now + NEAP_S(1);
+  if (!t->delivered && !(t->kind & KIND_UNRELIABLE) && may_warn(f))
     neap_warn(&f->layer, t->peer->sender,
       "discarded a partially reassembled reliable message; increase %s", bound);
-  }
   abandon(f, t);
 }
 
@@ -279,7 +280,7 @@ static void abandon_older(struct frag *f, struct partial *started, const struct 
 static void schedule_expiry(struct frag *f, struct peer *p)
 {
   if (!p->nonmember_since) p->nonmember_since = neap_now(&f->layer);
-  neap_timer_reduce(&f->layer, &f->expiry_timer, f->partial_timeout);
+  neap_timer_reduce(&f->layer, &f->expiry_timer, NONMEMBER_TIMEOUT);
 }
 
 /* Returns the reassembly record for the message that fragment `m` belongs to, creating the record
@@ -288,7 +289,7 @@ static struct partial *get_partial(
   struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
   struct peer *p = neap_peer_state(&f->layer, m->from);
-  if (!hdr->count || hdr->count > FRAG_COUNT_MAX || hdr->index >= hdr->count) return NULL;
+  if (!hdr->count || hdr->count > NEAP_FRAG_COUNT_MAX || hdr->index >= hdr->count) return NULL;
   for (struct partial *t = p->first; t; t = t->next)
     if (t->id == hdr->id && t->kind == kind_of(m)) return t->count == hdr->count ? t : NULL;
 
@@ -305,21 +306,20 @@ static struct partial *get_partial(
   if (!p->first) {
     p->sender = m->from;
     neap_peer_hold(&f->layer, p->sender);
-    /* The sender is not a member, so discard its fragments after partial_timeout unless it
-     * joins. */
-    if (!neap_in_view(f->layer.view, p->sender)) schedule_expiry(f, p);
   }
+  if (!neap_in_view(f->layer.view, p->sender)) schedule_expiry(f, p);
   p->first = t;
   f->partials++;
   return t;
 }
 
-/* Discards the partial multicasts of a sender, and optionally its partial unicasts. */
-static void abandon_sender(struct frag *f, struct peer *p, bool include_unicasts)
+/* Discards the partial messages of a sender that no unicast connection will complete. */
+static void abandon_unconnected(struct frag *f, struct peer *p)
 {
+  p->nonmember_since = 0;
   for (struct partial *t = p->first, *next; t; t = next) {
     next = t->next;
-    if (include_unicasts || t->kind & KIND_MCAST) abandon(f, t);
+    if (t->kind & KIND_MCAST || !t->frags || !t->frags->receipts) abandon(f, t);
   }
 }
 
@@ -331,14 +331,17 @@ static void on_view(struct frag *f)
       p->nonmember_since = 0;
       continue;
     }
-    abandon_sender(f, p, !f->partial_timeout);
+    for (struct partial *t = p->first, *next; t; t = next) {
+      next = t->next;
+      if (t->kind & KIND_MCAST) abandon(f, t);
+    }
     if (p->first) schedule_expiry(f, p);
   }
 }
 
-/* Discards the peer's partly reassembled unicasts when it opens a new connection. They can never be
+/* Discards the peer's partly reassembled unicasts when their connection ends. They can never be
  * completed, and would tie up the sender's flow control credits. */
-static void on_connection_opened(struct frag *f, struct neap_peer *peer)
+static void on_connection_ended(struct frag *f, struct neap_peer *peer)
 {
   struct peer *p = neap_peer_state_find(&f->layer, peer);
   for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
@@ -380,10 +383,10 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_each_peer (layer, p) {
     if (!p->nonmember_since) continue;
     uint64_t age = neap_now(layer) - p->nonmember_since;
-    if (age >= f->partial_timeout)
-      abandon_sender(f, p, true);
+    if (age >= NONMEMBER_TIMEOUT)
+      abandon_unconnected(f, p);
     else
-      neap_timer_reduce(layer, timer, f->partial_timeout - age);
+      neap_timer_reduce(layer, timer, NONMEMBER_TIMEOUT - age);
   }
 }
 
@@ -391,7 +394,8 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 static void update_frag_size(struct frag *f)
 {
-  f->effective_frag_size = neap_min(f->frag_size, f->layer.stack->packet_body);
+  f->effective_frag_size =
+    neap_min(f->frag_size, neap_max(f->layer.stack->packet_body, NEAP_FRAG_SIZE_MIN));
   f->layer.stack->max_body = f->max_message;
 }
 
@@ -401,12 +405,12 @@ static void update_frag_size(struct frag *f)
 static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, bool encoded, struct neap_batch *out)
 {
-  uint32_t size = (uint32_t)neap_max(f->effective_frag_size, (len - 1) / FRAG_COUNT_MAX + 1);
+  uint32_t size = (uint32_t)neap_max(f->effective_frag_size, (len - 1) / NEAP_FRAG_COUNT_MAX + 1);
   uint32_t charge = m->charge;
   uint32_t count = (len + size - 1) / size;
   struct neap_frag_hdr hdr = {
     .id = ++f->next_id, .count = count, .encoded = encoded, .type = m->type};
-  NEAP_ASSERT(count <= FRAG_COUNT_MAX);
+  NEAP_ASSERT(count <= NEAP_FRAG_COUNT_MAX);
   for (; hdr.index < count; hdr.index++) {
     bool last = hdr.index + 1 == count;
     struct neap_msg *fragment = hdr.index ? neap_msg_new(m->stack) : neap_msg_clone(m);
@@ -547,7 +551,7 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
  * in the middle of a message, because fragments are acked one by one during a state transfer.
  * Fragments have consecutive seqnos, so fragment 0 has the seqno m->seqno - hdr->index.
  *
- * A unicast connection can resume after partial_timeout has discarded the first fragments. The rest
+ * A unicast connection can resume after its expiry has discarded the first fragments. The rest
  * must be dropped too, or they would never be acked. */
 static bool missed_first_fragment(const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
@@ -563,6 +567,9 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
   struct partial *t = get_partial(f, m, &hdr);
   f->frags_received++;
   if (t && missed_first_fragment(m, &hdr)) {
+    if (m->to && may_warn(f))
+      neap_warn(&f->layer, m->from,
+        "lost a unicast whose first fragments were discarded; see unicast.conn_close_timeout");
     abandon(f, t);
     neap_msg_free(m);
     return NULL;
@@ -648,7 +655,9 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   if (event->kind == NEAP_EVENT_SKIPPED) on_skipped(f, &event->skipped);
   if (event->kind == NEAP_EVENT_REPLAY_END) on_replay_end(f);
   if (event->kind == NEAP_EVENT_CONNECTION_OPENED)
-    on_connection_opened(f, event->connection_opened.peer);
+    on_connection_ended(f, event->connection_opened.peer);
+  if (event->kind == NEAP_EVENT_CONNECTION_EXPIRED)
+    on_connection_ended(f, event->connection_expired.peer);
   if (event->kind != NEAP_EVENT_SENT && event->kind != NEAP_EVENT_STORED) return NEAP_PASS;
   struct neap_msg *m = event->kind == NEAP_EVENT_SENT ? event->sent.msg : event->stored.msg;
   const struct neap_frag_hdr *hdr = neap_frag_hdr_get(m, layer);

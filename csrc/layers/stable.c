@@ -1199,7 +1199,7 @@ const struct neap_class neap_stable = {
   .doc = "Finds the multicasts that all members have processed, so that senders can purge them.",
   .requires = "multicast unicast digest",
   .requires_above = "view",
-  .provides = "stable(interval!=0) stable(max_bytes!=0)",
+  .provides = "stable(interval!=0) stable(max_bytes!=0) idle_stable(interval!=0)",
   .size = sizeof(struct stable),
   .headers = stable_headers,
   .attrs = stable_attrs,

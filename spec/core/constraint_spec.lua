@@ -32,7 +32,7 @@ describe("a constraint between parameters", function()
     { "fd_all.interval", "8s", "fd_all.timeout", "5s" },
     { "gms.hold_timeout", "50s", "stable.hold_timeout", "45s" },
     { "state_transfer.hold_timeout", "100s", "stable.hold_timeout", "90s" },
-    { "state_transfer.chunk_size", "100KB", "frag.max_message", "80KB" },
+    { "merge.min_interval", "5s", "merge.max_interval", "2s" },
     { "mfc.min_credits", "2MB", "mfc.max_credits", "1MB" },
     { "ufc.min_credits", "2MB", "ufc.max_credits", "1MB" },
   } do

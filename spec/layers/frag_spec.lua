@@ -161,8 +161,9 @@ describe("frag", function()
     assert_drained(g)
   end)
 
-  it("discards a departed member's partial unicast after partial_timeout", function()
-    local g = group.new { with = { frag = { frag_size = "1KB", partial_timeout = "30s" },
+  it("discards a departed member's partial unicast when its connection expires", function()
+    local g = group.new { with = { frag = { frag_size = "1KB" },
+      unicast = { conn_close_timeout = "30s" },
       fd_all = { timeout = "4s", interval = "1s" } } }
     g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
     g.ann:send(body_of(6000, 1), { to = "bob" })
@@ -175,6 +176,18 @@ describe("frag", function()
     g.sim:run "40s"
     assert.equal(1, g.bob.stack.frag.abandoned)
     assert_drained(g, { "bob", "cho" })
+  end)
+
+  it("discards a departed member's unreliable fragments although connections are kept", function()
+    local g = group.new { with = { frag = { frag_size = "1KB" },
+      unicast = { conn_close_timeout = 0 } } }
+    g.sim:drop { from = "ann", layer = "frag", index = 3 }
+    g.ann:send(body_of(6000, 1), { to = "bob", reliable = false })
+    g.sim:run "20ms"
+    assert.equal(1, g.bob.frag.partials)
+    g.sim:kill "ann"
+    g.sim:run "70s"
+    assert.equal(0, g.bob.frag.partials)
   end)
 
   it("completes a partial unicast if its excluded sender resumes", function()

@@ -101,7 +101,7 @@ describe("multicasts across a merge", function()
   end))
 
   it("restore the credits of a sender that kept the receiver in its view", group.modes(function()
-    local g = overlapping("bob", nil, { mfc = { max_credits = "10kB", max_block_time = 0 } })
+    local g = overlapping("bob", nil, { mfc = { max_credits = "10kB", max_block_time = "1h" } })
     local sent = 0
     g.sim:spawn(function()
       while sent < 50 and g.ann:send(("x"):rep(1000)) do sent = sent + 1 end

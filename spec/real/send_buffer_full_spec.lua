@@ -62,7 +62,7 @@ describe("full send buffers #real", function()
     local with = {
       udp = { receive_buffer = "64KB", max_packet = "11KB", offload = false },
       gms = { join_timeout = "200ms" },
-      unicast = { window_bytes = "64MB", window_messages = 16384 },
+      unicast = { window_bytes = "32MiB", window_messages = 16384 },
     }
     local stack = neap.stack(function(s)
       return s.extend("lan", { "No flow control.", s.remove "mfc", s.remove "ufc" })

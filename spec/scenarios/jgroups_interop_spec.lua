@@ -139,6 +139,20 @@ for _, mode in ipairs { "nak", "ack" } do
       fay:stop()
     end)
 
+    it("recovers a lost multicast, even the last one", group.seeds(function()
+      for _, lost in ipairs { "2", "3" } do
+        local g, fay = mixed_group(mode)
+        local before = g.ann.nakack.xmit_rsps_sent
+        fay:lose(lost)
+        for n = 1, 3 do g.ann:send(tostring(n)) end
+        g.sim:run "1s"
+        assert.same({ "1", "2", "3" }, fay.received)
+        assert.is_true(g.ann.nakack.xmit_rsps_sent > before)
+        assert_no_unknown_headers(fay)
+        fay:stop()
+      end
+    end))
+
     it("gets no extension header in reply to a valid or invalid NAK", group.seeds(function()
       local g, fay = mixed_group(mode, { with = { stable = { interval = "1s" } } })
       local highest = fay.streams[g.ann.address]

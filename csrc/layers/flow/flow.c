@@ -26,9 +26,8 @@ const struct neap_attr neap_flow_attrs[] = {
            "Values below half of `max_credits` are raised to that half. The value `auto` (0) uses "
            "`min_threshold` instead."},
   {NEAP_PARAM, "max_block_time", AT(max_block_time), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
-    .or_zero = true, .live = NEAP_TICK,
-    .doc = "Time a send may be blocked before the sender requests credits from the receivers. 0 "
-           "disables requests, so lost credits are never recovered."},
+    .live = NEAP_TICK,
+    .doc = "Time a send may be blocked before the sender requests credits from the receivers."},
   {NEAP_GAUGE, "unapplied_bytes", AT(unapplied_bytes), "bytes",
     .doc = "Number of received bytes that the application has not finished processing."},
   {NEAP_COUNTER, "blocked", AT(blocked), "sends",
@@ -203,7 +202,7 @@ static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t byte
    * more. */
   if (s->request_timer.armed || s->retry_timer.armed) {
     neap_timer_stop(&s->retry_timer);
-    if (neap_gate_has_waiter(&f->layer, s->peer) && f->max_block_time)
+    if (neap_gate_has_waiter(&f->layer, s->peer))
       neap_timer_start(&f->layer, &s->request_timer, f->max_block_time);
     else
       neap_timer_stop(&s->request_timer);
@@ -243,7 +242,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (!neap_gate_has_waiter(layer, s->peer)) return;
   request_credits(f, s);
   warn_if_stalled(f, s);
-  if (f->max_block_time) neap_timer_start(layer, &s->retry_timer, f->max_block_time);
+  neap_timer_start(layer, &s->retry_timer, f->max_block_time);
 }
 
 static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -258,7 +257,7 @@ static void on_send_blocked(struct neap_flow *f, struct flow_stream *s, uint64_t
 {
   f->blocked += is_low_on_credits(f, s, limit);
   s->warn_at = neap_now(&f->layer) + STALL_WARNING_TIME;
-  if (f->max_block_time) neap_timer_start(&f->layer, &s->request_timer, f->max_block_time);
+  neap_timer_start(&f->layer, &s->request_timer, f->max_block_time);
 }
 
 /* ---- Peers ---- */

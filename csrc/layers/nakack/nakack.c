@@ -835,7 +835,8 @@ const struct neap_class neap_nakack = {
   .doc = "Reliable FIFO multicast with NAK-based or ack-based retransmission.",
   .requires = "multicast unicast",
   .requires_above = "view stable(retransmission=nak,force=false) "
-                    "stable(xmit_from_random_member=true)",
+                    "stable(xmit_from_random_member=true) "
+                    "idle_stable(retransmission=nak,resend_last_seqno=false)",
   .provides = "mcast_reliable mcast_fifo digest",
   .size = sizeof(struct nakack),
   .peer_size = sizeof(struct stream),

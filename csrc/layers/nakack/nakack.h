@@ -39,13 +39,16 @@ enum { NAKACK_VOTES_UNKNOWN, NAKACK_VOTES_YES, NAKACK_VOTES_NO };
 
 enum {
   /* Upper limit of the parameters that are given in bytes, such as window_bytes. */
-  NAKACK_MAX_WINDOW_BYTES = 1 << 30,
+  NAKACK_MAX_WINDOW_BYTES = 64 << 20,
   /* Upper limit of window_messages. The slots of a window of this size take 2 MB. */
   NAKACK_MAX_WINDOW_MESSAGES = 1 << 18,
   /* Maximum range of seqnos in a send or receive window. A receiver accepts up to twice the largest
    * send window. The rest is headroom for multicasts sent by protocol layers, which never block. */
   NAKACK_MAX_WINDOW_SPAN = 1 << 20,
 };
+_Static_assert(
+  NEAP_GATE_SEQNOS(NAKACK_MAX_WINDOW_BYTES, NAKACK_MAX_WINDOW_MESSAGES) <= NAKACK_MAX_WINDOW_SPAN,
+  "application sends must not overflow the window");
 
 /* Array sizes and limits. The values are guesses, not the result of measurements. */
 enum {
@@ -188,8 +191,9 @@ struct remote_receiver {
 /* A stream is the sequence of multicasts from one member, with the state needed to deliver them
  * reliably. `win` is the receive window, or the send window in the local member's stream. */
 struct stream {
-  struct neap_peer *peer; /* The sender; borrowed. */
-  bool is_open;           /* nakack_stream_open() has initialized this struct. */
+  struct neap_peer *peer;  /* The sender; borrowed. */
+  bool is_open;            /* nakack_stream_open() has initialized this struct. */
+  bool warned_first_seqno; /* A seqno below first_seqno has been reported. */
   /* A message from this sender was dropped because the application's queue was full. No NAKs are
    * sent until the queue has space again. */
   bool backpressured;

@@ -246,6 +246,11 @@ static void on_data(
 
   if (!neap_seqno_after(seqno, w->hd) || neap_window_get(w, seqno)) {
     if (nakack_replay_accept(n, s, m, is_xmit, out)) return;
+    if (seqno && seqno < n->config.first_seqno && !s->warned_first_seqno) {
+      s->warned_first_seqno = true;
+      neap_warn(&n->layer, s->peer, "discarding multicasts of %.32s, whose first_seqno is lower",
+        s->peer->name);
+    }
     nakack_on_duplicate(n, s, seqno, is_xmit);
     neap_msg_free(m);
   } else if (is_out_of_window(n, s, seqno, m->len)) {

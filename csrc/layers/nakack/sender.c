@@ -98,9 +98,6 @@ void nakack_update_limits(struct nakack *n)
   if (min_capacity == UINT64_MAX) min_capacity = n->receiver.capacity;
   uint64_t auto_window = n->all_neap ? AUTO_WINDOW_BYTES : min_capacity;
   n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : auto_window;
-  /* The gate counts a fragmented message once, but each fragment needs a seqno. */
-  n->sender.max_bytes = neap_min(
-    n->sender.max_bytes, (uint64_t)NAKACK_MAX_WINDOW_SPAN / 2 * n->layer.stack->packet_body);
   min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
   uint64_t max_in_flight =
     n->config.max_in_flight_bytes ? n->config.max_in_flight_bytes : min_capacity;

@@ -78,7 +78,8 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Maximum bytes of state sent but not yet consumed by the requester's application. A "
            "change applies to the next transfer."},
   {NEAP_PARAM, "chunk_size", AT(chunk_size), "bytes", 16000, 100, 1000000, .live = NEAP_NOW,
-    .doc = "Maximum bytes of state sent in one message."},
+    .doc = "Maximum bytes of state sent in one message. Capped at the largest payload that the "
+           "stack can send."},
   {NEAP_GAUGE, "fetching", AT(fetching), "", .type = NEAP_BOOL,
     .doc = "True while this member is fetching the state."},
   {NEAP_GAUGE, "providing", AT(providing), "", .type = NEAP_BOOL,
@@ -129,9 +130,6 @@ static const struct neap_constraint state_transfer_constraints[] = {
   {.lower = "hold_timeout",
     .upper = "stable.hold_timeout",
     .reason = "multicasts that the requester of a state still needs could be purged"},
-  {.lower = "chunk_size",
-    .upper = "frag.max_message",
-    .reason = "receivers would discard every full chunk of the state"},
   {0},
 };
 

@@ -460,8 +460,16 @@ void neap_unicast_expire(struct unicast *u, struct peer *p)
   neap_unicast_close_recv(u, p);
 }
 
+/* Asks the layers above to free a non-member's messages that wait for later ones. */
+static void emit_expired(struct unicast *u, struct peer *p)
+{
+  if (p->is_member || !p->in.open || !p->in.receipts->completion.outstanding) return;
+  neap_event_up(&u->layer, &NEAP_EVENT(connection_expired, .peer = neap_peer_ref(p->peer)));
+}
+
 static void release_peer(struct unicast *u, struct peer *p)
 {
+  emit_expired(u, p);
   p->held = false;
   neap_peer_release(&u->layer, p->peer);
 }
@@ -488,7 +496,10 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, expiry_timer);
   uint64_t now = neap_now(layer);
   if (send_expiry(u, p) <= now) neap_unicast_close_send(u, p, true);
-  if (recv_expiry(u, p) <= now) neap_unicast_close_recv(u, p);
+  if (recv_expiry(u, p) <= now) {
+    emit_expired(u, p);
+    neap_unicast_close_recv(u, p);
+  }
   if (tombstone_expiry(p) <= now) p->in.tombstone.expires_at = 0;
   if (peer_expiry(u, p) <= now) release_peer(u, p);
   neap_unicast_schedule_expiry(u, p);

@@ -39,11 +39,8 @@ static bool above_high_water(const struct unicast *u, const struct send_conn *ou
 void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
   if (!p->is_member) return; /* The channel rejects sends to non-members. */
-  /* The gate counts a fragmented message once, but each fragment needs a seqno. */
-  uint64_t max_bytes =
-    neap_min(u->max_bytes, (uint64_t)NEAP_UNI_SEQNOS / 2 * u->layer.stack->packet_body);
   struct neap_gate_position limit = {
-    p->out.freed.bytes + max_bytes, p->out.freed.messages + u->window_messages};
+    p->out.freed.bytes + u->max_bytes, p->out.freed.messages + u->window_messages};
   neap_pacer_set_gate(&p->pacer, p->peer, p->out.charged.bytes, limit);
 }
 

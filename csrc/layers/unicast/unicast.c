@@ -77,11 +77,12 @@ static const struct neap_attr unicast_attrs[] = {
            "`timestamp`, it asks the sender for the first unacked seqno, as in UNICAST3. With "
            "`handshake`, it also negotiates a new connection id. Senders support both methods; "
            "`timestamp` is always used with JGroups members."},
-  {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, 65536, .live = NEAP_NOW,
+  {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, NEAP_UNI_MESSAGES_MAX,
+    .live = NEAP_NOW,
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
            "not affect messages in flight."},
-  {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, 1u << 30, .live = NEAP_NOW,
-    .words = "auto=0",
+  {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
+    .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
            "`auto` (0) selects 60 % of the socket receive buffer, up to 4MB."},

@@ -14,10 +14,13 @@
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
-/* Capacity of a send or receive window, in seqnos. It exceeds the largest value of the
- * window_messages parameter, because the last message sent may be split into 65,536 fragments.
- * Slots are allocated on demand. */
+/* Upper limits of the parameters window_bytes and window_messages. */
+enum { NEAP_UNI_BYTES_MAX = 32 << 20, NEAP_UNI_MESSAGES_MAX = 1 << 16 };
+
+/* Capacity of a send or receive window, in seqnos. Slots are allocated on demand. */
 enum { NEAP_UNI_SEQNOS = 1 << 18 };
+_Static_assert(NEAP_GATE_SEQNOS(NEAP_UNI_BYTES_MAX, NEAP_UNI_MESSAGES_MAX) <= NEAP_UNI_SEQNOS,
+  "application sends must not overflow the window");
 
 /* Number of connection ids. They are 15 bits wide and wrap around. */
 enum { NEAP_UNI_CONNS = 1 << 15 };

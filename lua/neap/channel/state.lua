@@ -96,7 +96,8 @@ end
 
 local function write(self, session, text)
   if session.stopped or not self.channel:is_open() then return nil, "closed" end
-  local size = tonumber(self.channel.state_transfer.chunk_size.bytes)
+  local size = math.min(tonumber(self.channel.state_transfer.chunk_size.bytes),
+    tonumber(self.private.pointer.stack.max_body))
   for at = 1, #text, size do
     local ok, code = write_chunk(self, session, text:sub(at, at + size - 1))
     if not ok then return nil, code end

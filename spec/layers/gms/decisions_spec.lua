@@ -75,6 +75,20 @@ describe("gms decisions", function()
     group:close()
   end)
 
+  it("are reported when a suspicion is withdrawn", function()
+    local group, log = logged_group()
+    group:form { "ann", "bob", "cho" }
+    -- ann cannot act on the suspicion, and bob is too patient to replace her.
+    for _, name in ipairs { "ann", "bob" } do group.channels[name].fd_all.timeout = "1min" end
+    group.sim:pause "ann"
+    group:run "15s"
+    group.sim:resume "ann"
+    group:run "15s"
+    assert_logged(log, "cho: ann suspected: ", "cho: ann unsuspected: ")
+    assert.same({ "ann", "bob", "cho" }, group.channels.cho:view().members)
+    group:close()
+  end)
+
   it("are listed oldest first, up to the last 32", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }

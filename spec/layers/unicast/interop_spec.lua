@@ -44,6 +44,20 @@ describe("unicast with a JGroups member", function()
     fay:stop()
   end)
 
+  it("retransmits a lost last message without waiting for stable_interval", function()
+    local g, fay = new_mixed_group()
+    fay:lose "last"
+    g.ann:send("first", { to = "fay" })
+    g.ann:send("last", { to = "fay" })
+    g.sim:run "4ms"
+    assert.same({ "first" }, fay.received)
+    g.sim:run "100ms"
+    assert.same({ "first", "last" }, fay.received)
+    assert.equal(0, g.ann.unicast.unacked)
+    assert.same({}, fay.unknown)
+    fay:stop()
+  end)
+
   it("stays in ack mode regardless of the retransmission setting", function()
     local g, fay = new_mixed_group()
     g.ann:send("to fay", { to = "fay" })

@@ -207,7 +207,7 @@ describe("unicast", function()
 
   it("drops messages while the application's queue is full and recovers them later", function()
     local g = pair { with = {
-      unicast = { window_bytes = "100MB" }, ufc = { max_credits = "100MB" },
+      unicast = { window_bytes = "32MB" }, ufc = { max_credits = "100MB" },
     } }
     local received, released = {}, false
     g.bob:on("message", function(msg)

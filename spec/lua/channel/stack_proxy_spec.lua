@@ -42,8 +42,8 @@ describe("an attribute", function()
   end)
 
   it("accepts an interval of 0, but no other value below the minimum", function()
-    fails("mfc.max_block_time: 1us is outside 1ms .. 1h (0 is also allowed)", function()
-      neap.sim({}):join("g", { stack = "lan", with = { mfc = { max_block_time = "1us" } } })
+    fails("stable.interval: 1us is outside 1ms .. 24h (0 is also allowed)", function()
+      neap.sim({}):join("g", { stack = "lan", with = { stable = { interval = "1us" } } })
     end)
     fails("stable.interval: 1ns is outside 1ms .. 24h (0 is also allowed)", function()
       m.ann.stack.stable.interval = "1ns"

@@ -41,7 +41,7 @@ describe("inspection", function()
   end)
 
   it("shows which layer limits the send gate and that a send is waiting", function()
-    local g = group.new { with = { mfc = { max_credits = "10KB", max_block_time = 0 } } }
+    local g = group.new { with = { mfc = { max_credits = "10KB", max_block_time = "1h" } } }
     local id = g.ann[PRIVATE].id
     g.sim:pause "bob"
     local sent = 0

@@ -140,7 +140,7 @@ describe("why.blocked", function()
   end)
 
   it("reports unequal max_credits", function()
-    local g = group.new { with = { mfc = { max_credits = "100KB", max_block_time = 0 } } }
+    local g = group.new { with = { mfc = { max_credits = "100KB", max_block_time = "1h" } } }
     g.bob.mfc.max_credits = "10MB"
     for _ = 1, 200 do
       g.ann:send(("x"):rep(1000), { block = false })
