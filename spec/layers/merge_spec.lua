@@ -77,9 +77,9 @@ describe("merge", function()
     local group = membership.group { latency = "1ms" }:form { "ann", "bob", "cho", "dee" }
     group.sim:cut { from = "bob", to = "dee" }
     local views = #group:run("20s"):agree { "dee" }.history
-    group.sim:cut { from = "cho", to = "dee" }
+    -- Only acks are lost, so that the leader still gets every member's view.
+    group.sim:drop { layer = "merge", type = "ack", from = "cho", to = "dee" }
     group:run("6s").sim:heal()
-    group.sim:cut { from = "cho", to = "dee" }
     assert.equal(views, #group:run("20s").history)
     group:close()
   end)
