@@ -15,7 +15,7 @@ local function members(layer, options)
   options.with = options.with or {}
   for _, carrier in ipairs { "unicast", "nakack" } do
     local settings = options.with[carrier] or {}
-    settings.window_bytes, settings.window_messages = "100MB", 65536
+    settings.window_bytes, settings.window_messages = "32MB", 65536
     options.with[carrier] = settings
   end
   options.with[layer] = options.with[layer] or {}
