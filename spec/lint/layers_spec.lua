@@ -5,6 +5,7 @@ local source = require "lint.source"
 
 -- Guarantees that have no check_* layer, and what verifies them instead.
 local CHECKED_ELSEWHERE = {
+  idle_stable = "spec/layers/limits_spec.lua",
   unicast = "the transport specs",
   multicast = "the transport specs",
   jgroups5 = "stack validation",

@@ -222,7 +222,8 @@ describe("traffic between Neap members", function()
     local seen = {}
     seeds.all(20, function(seed)
       local g = group.new { seed = seed, loss = 0.05, duplicate = 0.02, with = {
-        nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" },
+        nakack = { retransmission = seed % 2 == 0 and "nak" or "ack",
+          resend_last_seqno_max_times = seed % 3 },
         unicast = { retransmission = seed % 3 == 0 and "nak" or "ack",
           sync = seed % 4 == 0 and "handshake" or "timestamp" },
         stable = { interval = "1s" }, rsvp = { ack_on = "delivery" },
