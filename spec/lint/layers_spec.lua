@@ -11,7 +11,8 @@ local CHECKED_ELSEWHERE = {
   jgroups5 = "stack validation",
   discovery = "the swarm: all members end up in one view",
   suspicion = "the swarm: crashed members end up in no view",
-  verification = "the specs of verify_suspect and fd_sock: no exclusions under loss and resets",
+  -- No layer can tell whether a suspect was able to respond; only the source of the faults can.
+  verification = "the swarm: no member is excluded that was always reachable",
   merge = "the swarm and partial_links_spec: no two final views could be combined",
   flow = "the invariants and specs of mfc and ufc",
 }

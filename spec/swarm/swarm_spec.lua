@@ -15,6 +15,28 @@ describe("the swarm", function()
     end)
   end
 
+  -- Runs a plan whose only faults are connection resets and firewalls. Returns the violations.
+  local function run_with_resets(seed, verification_timeout)
+    local plan = swarm.plan(seed)
+    plan.has, plan.drops_packets = { stream_resets = true, firewalls = true }, false
+    plan.stack, plan.net, plan.count, plan.sends = swarm.stack, { latency = "20ms" }, 4, 5
+    plan.links = { { from = "ann", to = "bob", firewall = "reject_tcp" } }
+    for name, with in pairs(plan.with_of) do
+      plan.with_of[name] = { nakack = {}, unicast = {}, fd_all = with.fd_all, merge = with.merge,
+        verify_suspect = { timeout = verification_timeout } }
+    end
+    local scenario = swarm.run(plan)
+    scenario.sim:close()
+    return table.concat(scenario.oracle.violations, "\n")
+  end
+
+  it("reports the exclusion of a member that responds", function()
+    for seed = 1, 3 do
+      assert.equal("", run_with_resets(seed, "1s"))
+      assert.matches("which was always reachable", run_with_resets(seed, "1ms"))
+    end
+  end)
+
   it("gives the same hash in separate processes with different JIT settings #once", function()
     for _, seed in ipairs { 4, 11, 18 } do
       local hashes = {}
