@@ -24,10 +24,11 @@ struct entry {
 /* Peers by slot, with a hash index by address (linear probing, at most half full). */
 struct neap_peers {
   struct entry *slots[PEERS_MAX];
-  uint32_t used;       /* Highest slot ever used, plus 1. */
-  uint32_t count;      /* Number of peers in the table. */
-  uint32_t *index;     /* Each bucket holds a slot number plus 1, or 0 if it is empty. */
-  uint32_t index_size; /* Number of buckets; a power of two. */
+  uint32_t used;          /* Highest slot ever used, plus 1. */
+  uint32_t count;         /* Number of peers in the table. */
+  uint32_t *index;        /* Each bucket holds a slot number plus 1, or 0 if it is empty. */
+  uint32_t index_size;    /* Number of buckets; a power of two. */
+  uint64_t jgroups_until; /* A JGroups member counts as present until this time. */
 };
 
 static uint32_t hash(const struct neap_addr *addr)
@@ -91,6 +92,16 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   else
     *bucket = slot + 1;
   return &entry->peer;
+}
+
+void neap_peers_note_jgroups(struct neap_stack *stack)
+{
+  stack->peers->jgroups_until = stack->world->now + NONMEMBER_TIMEOUT;
+}
+
+bool neap_peers_heard_jgroups(const struct neap_stack *stack)
+{
+  return stack->world->now < stack->peers->jgroups_until;
 }
 
 void neap_peer_unref(struct neap_peer *peer)

@@ -627,7 +627,8 @@ static void collect_votes(struct stable *s)
   s->missing_votes = member_count(s) - 1 - s->votes;
   if (last_to_vote(s)) {
     start_vote(s);
-  } else if (!is_retry && neap_view_all_neap(s->view)) {
+  } else if (!is_retry && neap_view_all_neap(s->view) &&
+             !neap_peers_heard_jgroups(s->layer.stack)) {
     send_request(s, NULL, NEAP_STABLE_COLLECT);
   } else {
     for (uint32_t i = 1; i < member_count(s); i++)

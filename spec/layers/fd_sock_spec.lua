@@ -294,6 +294,23 @@ describe("a connection of fd_sock", function()
     assert.equal(GREETING:gsub("7f", "0a") .. request .. "fffffffb", raw:status("3").hex)
   end))
 
+  it("is shared with a JGroups member that greets as 127.0.0.1", with_group({}, function(group)
+    local ann, raw = group:form({ "ann" }).channels.ann, raw_streams(group, "fay")
+    local fay = jgroups_member.new(group.sim, "fay", "chat")
+    fay:join(ann.address)
+    group:run "50ms"
+    local port = ann.stack.udp:list_addresses()[1].physical_address:match "%d+$" + 100
+    local function connect(from, to)
+      return (CONNECT:gsub(A, encoded(from)):gsub(B, encoded(to)))
+    end
+    local id = send(group, raw, GREETING:sub(1, -5) .. ("%04x"):format(port) .. connect(fay, ann))
+    group:run "500ms"
+    expect.has(raw:status(id).hex, connect(ann, fay))
+    raw:write(id .. " " .. CONNECT_RSP:gsub(B, encoded(fay)))
+    assert.equal(1, fd_sock(group:run "10ms", "ann").connected)
+    fay:stop()
+  end))
+
   it("is closed on invalid input", with_group(THREE, function(group)
     local raw = raw_streams(group, "eve")
     for n, text in ipairs { hex "GET / HTTP/1.1", "62656c612946ffff" .. ("00"):rep(300),

@@ -345,6 +345,10 @@ return {
       to = "else if (!f->tick.armed && view->count > 2)" },
   },
   ["csrc/layers/fd_sock/connection.c"] = {
+    { id = 2311, specs = { "layers/fd_sock_spec" },
+      doc = "The IP address in the greeting of a JGroups member is trusted.",
+      from = "if (is_neighbor ?",
+      to = "if (is_neighbor && false ?" },
     { id = 1710, specs = { "layers/fd_sock_spec" },
       doc = "Any listener is taken for the neighbor.",
       from = "return INPUT_WRONG_MEMBER;",
@@ -769,6 +773,10 @@ return {
       to = "" },
   },
   ["csrc/layers/nakack/sender.c"] = {
+    { id = 2312, specs = { "scenarios/jgroups_interop_spec" },
+      doc = "An announcement in nak mode has a NAKACK4 header.",
+      from = "solicits_ack && n->sender.mode == NAKACK_ACK",
+      to = "solicits_ack" },
     { id = 301, specs = { "layers/nakack/nakack_spec" }, asserts = true,
       doc = "The sender purges messages that other members have not acked.",
       from = "if (neap_seqno_after(to, w->hd)) to = w->hd;",
@@ -960,6 +968,10 @@ return {
         (uint32_t)strlen(s->local_values))]] },
   },
   ["csrc/layers/stable.c"] = {
+    { id = 2313, specs = { "scenarios/jgroups_interop_spec" },
+      doc = "A request for votes reaches a JGroups member outside the view.",
+      from = "!neap_peers_heard_jgroups(s->layer.stack)",
+      to = "true" },
     { id = 911, specs = { "layers/stable/stable_spec" }, asserts = true,
       from = "s->votes++;",
       to = "" },
@@ -1057,6 +1069,10 @@ return {
       to = "commit_rewind(s); reopen_barrier(s); reset_fetch(s); return;" },
   },
   ["csrc/layers/transport/addr_cache.c"] = {
+    { id = 2314, specs = { "layers/fd_sock_spec" },
+      doc = "Refusals are not relayed.",
+      from = "p->relay_pending = true;",
+      to = "" },
     { id = 922, specs = { "layers/transport/udp_spec" }, asserts = true,
       from = "if (!p->known) t->cached_addresses++;",
       to = "" },

@@ -211,6 +211,32 @@ for _, mode in ipairs { "nak", "ack" } do
   end)
 end
 
+describe("a JGroups member outside the view", function()
+  it("gets only multicasts that its protocols can parse and consume", function()
+    local g, fay = mixed_group("nak", { with = { nakack = { window_messages = 16 } } })
+    g.ann.gms:suspect "fay"
+    g.sim:run "1min"
+    assert.same({ "ann", "bob" }, g.bob:view().members)
+    fay.protocols = {}
+    local function send_synchronously() return g.bob:send("now", { rsvp = "completion" }) end
+    assert(g:call(send_synchronously))
+    g:call(function()
+      for n = 1, 100 do assert(g.ann:send(tostring(n))) end
+      assert(g.ann.stack:set({ stable = { interval = "7s" } }, { all = true }))
+    end)
+    g.sim:run "2s"
+    assert_no_unknown_headers(fay)
+    local NAKACK2, NAKACK4 = 41, 77
+    assert.is_true(fay.protocols[NAKACK2])
+    assert.is_nil(fay.protocols[NAKACK4])
+
+    assert.truthy(select(2, g:call(send_synchronously)).ignored_ack_on)
+    fay:stop()
+    g.sim:run "31s"
+    assert.is_nil((select(2, g:call(send_synchronously)) or {}).ignored_ack_on)
+  end)
+end)
+
 -- ---- traffic between Neap members ----
 
 local function each_packet(g, f)

@@ -256,7 +256,8 @@ static void on_recheck_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
-  bool all_neap = layer->view && neap_view_all_neap(layer->view);
+  bool all_neap =
+    layer->view && neap_view_all_neap(layer->view) && !neap_peers_heard_jgroups(layer->stack);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (!m->request_id) continue;
     struct request **at = find_request(c, m->request_id);

@@ -281,7 +281,9 @@ bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
     if (!c->stream || !is_used(f, c) || neap_addr_generation(&c->watcher)) continue;
-    if (!neap_addr_equal(&c->remote, to)) continue;
+    /* By default JGroups greets with the address of its host name, often a loopback address. */
+    bool is_neighbor = neap_addr_equal(&c->watcher, &f->neighbor->addr);
+    if (is_neighbor ? c->remote.port != to->port : !neap_addr_equal(&c->remote, to)) continue;
     f->watch = c;
     send_frame(f, c, FD_SOCK_CONNECT);
     return true;

@@ -354,7 +354,8 @@ static void on_control(
     nakack_on_nak(n, m, hdr);
   } else if (hdr->type == NEAP_NAK_HIGHEST) {
     if (is_remote && m->len && s->peer->generation) on_probe(n, s, m);
-    if (is_remote) on_announcement(n, s, hdr->seqno, variant != NEAP_NAK_VARIANT_2);
+    bool solicits_ack = variant != NEAP_NAK_VARIANT_2 || m->flags & NEAP_RSVP;
+    if (is_remote) on_announcement(n, s, hdr->seqno, solicits_ack);
   } else if (hdr->type == NEAP_NAK_ACK) {
     nakack_on_ack(n, s, m, hdr->seqno);
   } else {

@@ -118,11 +118,13 @@ static bool near_send_limit(const struct nakack *n)
  * when it becomes idle (JGRP-1904). It repeats the announcement with exponential backoff, so the
  * delay after an outage is at most about as long as the outage.
  *
- * An announcement with a NAKACK4 header solicits an ack. The sender needs acks in ack mode, and in
- * nak mode during a mode change, until a joiner's first ack and near a send limit. It then
- * announces until all members have applied everything. Otherwise it stops once the last message has
- * reached all members, because they request any earlier ones themselves. JGroups' NAKACK2 does not
- * ack, so in a mixed view the sender learns this from the next stability round.
+ * An announcement with a NAKACK4 header or the RSVP flag solicits an ack.
+ *
+ * The sender needs acks in ack mode, and in nak mode during a mode change, until a joiner's first
+ * ack and near a send limit. It then announces until all members have applied everything. Otherwise
+ * it stops once the last message has reached all members, because they request any earlier ones
+ * themselves. JGroups' NAKACK2 does not ack, so in a mixed view the sender learns this from the
+ * next stability round.
  *
  * With resend_last_seqno_max_times, a sender that needs no acks solicits none, and announces that
  * many times, once per xmit_interval.
@@ -211,7 +213,11 @@ static uint64_t next_announce_delay(const struct nakack *n)
 static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
 {
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
-  uint8_t variant = solicits_ack ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
+  /* JGroups members outside the view receive this too, and pass a message with the header of another
+   * protocol to their application. Nak mode therefore uses only the NAKACK2 header. */
+  if (solicits_ack && n->sender.mode == NAKACK_NAK) m->flags |= NEAP_RSVP;
+  uint8_t variant =
+    solicits_ack && n->sender.mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
   *neap_nak_hdr_put_variant(m, &n->layer, variant) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = highest_transmitted(n)};
   n->stats.announcements_sent++;

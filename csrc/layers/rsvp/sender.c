@@ -317,6 +317,7 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     return;
   }
   if (r->resend == RESEND_PAYLOAD) req->payload = neap_msg_clone(m);
+  req->id_only |= !m->to && neap_peers_heard_jgroups(r->layer.stack);
   put_headers(r, m, req, NEAP_RSVP_REQUEST);
   start_request(r, req);
 }

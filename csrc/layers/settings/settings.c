@@ -164,7 +164,7 @@ void settings_send_all(
 {
   const struct neap_view *view = s->layer.view;
   if (view->count == 1) return;
-  if (!settings_find_jgroups_member(s)) {
+  if (!settings_find_jgroups_member(s) && !neap_peers_heard_jgroups(s->layer.stack)) {
     settings_send(s, NULL, hdr, body);
     return;
   }

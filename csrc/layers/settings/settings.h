@@ -181,7 +181,7 @@ static inline struct neap_slice settings_table_body(const struct table *table)
 void settings_send(struct settings *s, struct neap_peer *to,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice body);
 
-/* Sends a message to all other Neap members. Uses unicasts if the view has a JGroups member, which
+/* Sends a message to all other Neap members. Uses unicasts if a JGroups member is present, which
  * could not parse the header. */
 void settings_send_all(
   struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice body);

@@ -212,6 +212,7 @@ static void observe_packet(
   struct neap_transport *t, const struct neap_packet *p, uint32_t len, const struct neap_addr *from)
 {
   if (!t->sender || !neap_addr_equal(&t->sender->addr, &p->src)) return;
+  if (!t->sender->generation) neap_peers_note_jgroups(t->layer.stack);
   struct neap_addr_entry *entry = neap_peer_state_find(&t->layer, t->sender);
   if (!entry || !entry->known) return;
   bool multicast = p->bits & NEAP_PACKET_MULTICAST;

@@ -11,7 +11,7 @@ local quantity = require "neap.base.quantity"
 ---@field missing? string[] On failure: targets that have not acknowledged.
 ---@field split? string[] Those in `left` that are in another partition, if any.
 ---@field ignored_ack_on? string[] Targets that applied their own ack policy instead of the
----  requested one, if any: non-Neap members, and all targets of a multicast that includes one.
+---  requested one, if any: non-Neap members, and all targets of a multicast that may reach one.
 ---@field sent? boolean False if the send timed out before the stack had capacity for it.
 
 --- The handle of a synchronous send made with `wait = false`.
