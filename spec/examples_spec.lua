@@ -86,9 +86,14 @@ describe("examples", function()
     local text = example "09-fault-injection.lua"
     for _, row in ipairs { "drop     1 2 3 4 5 6 7 8   1 2 4 5 6 7 8",
       "dupl     1 2 3 4 5 6 7 8   1 2 3 3 4 5 6 7 8", "delay    1 2 3 4 5 6 7 8   1 2 4 5 6 7 8 3",
-      "shuffle  1 2 3 4 5 6 7 8   2 3 1 4" } do
+    } do
       assert_matches(text, row)
     end
+    -- shuffle permutes each group of four messages.
+    local shuffled = assert(text:match "shuffle  1 2 3 4 5 6 7 8   ([%d ]+)\n", text)
+    assert.not_equal("1 2 3 4 5 6 7 8", shuffled)
+    assert.matches("^[1-4] [1-4] [1-4] [1-4] [5-8] [5-8] [5-8] [5-8]$", shuffled)
+    for n = 1, 8 do assert_matches(shuffled, tostring(n)) end
   end)
 
   it("10 replicates a map, also to a member that joins later", function()

@@ -74,13 +74,22 @@ static uint64_t seqno_of(const struct neap_registry *registry, const struct neap
   return 0;
 }
 
+/* Returns the presence bit of the transport header, which every received message has. */
+static uint64_t transport_mask(const struct neap_registry *registry)
+{
+  for (unsigned i = 0; i < registry->count; i++)
+    if (registry->slots[i].variants[0]->protocol == NEAP_P_TP) return UINT64_C(1) << i;
+  return 0;
+}
+
 /* Chooses which header of `m` a trace entry shows. In order of preference: the header of `layer`, a
- * header with a seqno, the header of the lowest layer. */
+ * header with a seqno, the header of the lowest layer above the transport. */
 static void select_header(const struct neap_registry *registry, const struct neap_layer *layer,
   const struct neap_msg *m, struct neap_trace_entry *entry)
 {
   uint64_t candidates = layer ? m->present & layer->hdr_mask : 0;
   if (!candidates) candidates = m->present & registry->seqno_mask;
+  if (!candidates) candidates = m->present & ~transport_mask(registry);
   if (!candidates) candidates = m->present;
   if (!candidates) return;
   const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(candidates)];

@@ -73,10 +73,23 @@ struct summary {
   uint64_t seqno;
 };
 
+/* Returns true for fields that would lengthen a summary without helping the reader, such as hashes.
+ * `neap decode` and the packet details of a report show all fields. */
+static bool is_omitted(const struct neap_header *header, const char *field, const void *hdr)
+{
+  if (!strcmp(field, "type")) return false;
+  if (header->protocol == NEAP_EXT_GMS) return strcmp(field, "number") != 0;
+  if (header->protocol != NEAP_EXT_UNICAST) return false;
+  /* Congestion probes and reports use only the body. */
+  const struct neap_uni_ext_hdr *unicast = hdr;
+  return neap_header_type_matches(header, unicast->type, "probe") ||
+         neap_header_type_matches(header, unicast->type, "report");
+}
+
 static void add_number(struct neap_text *text, const struct neap_header *header,
   const struct neap_field *field, const void *hdr, struct summary *summary)
 {
-  if (!neap_field_is_number(field->type)) return;
+  if (!neap_field_is_number(field->type) || is_omitted(header, field->name, hdr)) return;
   int64_t number = neap_field_number(field, hdr);
   const char *type_name =
     strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
@@ -133,7 +146,9 @@ static void add_message(
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);
     if (header->protocol == NEAP_P_TP) continue; /* Every message has a transport header. */
-    neap_text_add(text, "%s%s", any ? ", " : "", header->name);
+    /* The extension follows a heartbeat header, which has the same name and no fields. */
+    if (!any || header->protocol != NEAP_EXT_FD_ALL)
+      neap_text_add(text, "%s%s", any ? ", " : "", header->name);
     any = true;
     for (unsigned f = 0; f < count; f++)
       if (neap_field_present(&fields[f], hdr)) add_number(text, header, &fields[f], hdr, summary);
@@ -179,6 +194,7 @@ void neap_sim_summarize(
     add_message(sim, &text, &decoder, &summary);
     neap_result_end(result);
     neap_result_string(result, "text", buffer);
+    neap_result_uint(result, "body_len", sim->scratch->len);
     neap_result_uint(result, "headers_len", summary.headers_len);
     if (summary.prefix_len) {
       neap_result_uint(result, "seqno", summary.seqno);

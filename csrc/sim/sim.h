@@ -240,6 +240,7 @@ const char *neap_sim_describe(
 
 /* Appends a list with one record per message of the packet at `at` to `result`:
  *   text         the description that neap_sim_describe gives for the message
+ *   body_len     length of the body in bytes
  *   headers_len  length of the part of `text` that describes the headers
  *   types        the type name of each header that has one, by header name
  *   seqno        the first seqno in the headers, if any

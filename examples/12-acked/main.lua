@@ -1,4 +1,4 @@
--- Replaces the built-in unicast layer with acked.lua and runs a group with 20 % packet loss. The
+-- Replaces the built-in unicast layer with acked.lua and forms a group with 20 % packet loss. The
 -- membership protocol depends on the new layer too. check_once.lua verifies the deliveries.
 --
 --     neap run examples/12-acked/main.lua [REPORT.html]
@@ -22,6 +22,9 @@ for _, name in ipairs { "ann", "bob", "cho" } do
     on = { message = function() received = received + 1 end } })
   sim:run "5s"
 end
+-- From here on, lose only bob's next four acks, so that he receives duplicates.
+sim:set { loss = 0 }
+sim:drop { from = "bob", to = "ann", layer = "acked", times = 4 }
 for n = 1, 4 do members.ann:send("to bob " .. n, { to = "bob" }) end
 sim:run "1s"
 

@@ -151,14 +151,23 @@ local function median_delay(log)
   return times[math.ceil(#times / 2)] or 0
 end
 
+local CONGESTION_ROLES = { highest = "congestion probe", ack = "congestion report" }
+
 -- Labels a packet as an "announcement" of the highest seqno, a retransmission "request" or a
--- "repair" (a retransmission). Returns nil for other packets.
+-- "repair" (a retransmission). An announcement with a body is a "congestion probe", and the ack
+-- that answers it is a "congestion report". Returns nil for other packets.
 local function role(packet)
-  local has = {}
+  local has, congestion_role = {}, nil
   for _, message in ipairs(packet.summaries) do
-    for _, name in pairs(message.types) do has[name] = true end -- any order: builds a set
+    local carried = message.body_len > 0 and CONGESTION_ROLES[message.types.nakack]
+    if carried then
+      congestion_role = carried
+    else
+      for _, name in pairs(message.types) do has[name] = true end -- any order: builds a set
+    end
   end
   return has.highest and "announcement" or has.xmit_req and "request" or has.xmit_rsp and "repair"
+    or congestion_role
 end
 
 -- Returns host names by address, from as many of the latest packets as `addresses` need.

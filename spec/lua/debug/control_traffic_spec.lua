@@ -1,0 +1,67 @@
+-- The debugging tools name the protocols' own traffic, and keep it from hiding the application's.
+
+local core = require "neap.core"
+local dissect = require "neap.wire.dissect"
+local group = require "support.group"
+local kinds = require "neap.report.kinds"
+local ladder = require "neap.debug.ladder"
+
+describe("control traffic", function()
+  local g
+  setup(function()
+    g = group.new { names = { "ann", "bob" } }
+    core.sim_log_start(g.sim.handle, 10000)
+    g:join "cho"
+    g.sim:run "2s"
+    g:call(function()
+      for _ = 1, 300 do
+        assert(g.ann:send(("x"):rep(2000)))
+        assert(g.bob:send(("x"):rep(2000), { to = "ann" }))
+      end
+    end)
+    g.sim:run "2min"
+  end)
+  teardown(function() g.sim:close() end)
+
+  local function draw(background)
+    return ladder.text(g.sim:log(), g.names, { last = 10000, background = background })
+  end
+
+  it("is drawn in a ladder diagram only on request if it is periodic", function()
+    for _, label in ipairs { "  merge info", "  fd_all probe", "  path query" } do
+      assert.matches(label, draw(true))
+      assert.not_matches(label, draw(false))
+    end
+  end)
+
+  it("is labelled by purpose, without hashes and unused fields", function()
+    local text = draw(false)
+    assert.matches("nakack highest seqno=%d+, %d%d B   %[congestion probe", text)
+    assert.matches("nakack ack [^\n]*%[congestion report", text)
+    assert.matches("unicast probe, %d+ B", text)
+    assert.matches("gms epochs, unicast data", text)
+  end)
+
+  it("has a kind in a report", function()
+    local kind_of = {}
+    for _, entry in ipairs(g.sim:log()) do
+      for _, message in ipairs(dissect.packet(entry.bytes).messages) do
+        local kind, header = kinds.classify(message)
+        assert.not_equal("other", kind, entry.text)
+        kind_of[header.name .. " " .. tostring(header.type_name)] = kind
+      end
+    end
+    assert.equal("heartbeat", kind_of["path query"])
+    assert.equal("announcement", kind_of["unicast probe"])
+    assert.equal("ack", kind_of["unicast report"])
+  end)
+
+  it("is traced under its own header in the layers below its owner", function()
+    local labels = {}
+    g.sim:trace { layer = "ping", direction = "up", time = "1min",
+      print = function(_, event) labels[event and event.label or ""] = true end }
+    g.sim:run "30s"
+    assert.is_true(labels["merge info"])
+    assert.is_nil(labels.tp)
+  end)
+end)
