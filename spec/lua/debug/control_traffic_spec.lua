@@ -5,11 +5,12 @@ local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 local kinds = require "neap.report.kinds"
 local ladder = require "neap.debug.ladder"
+local neap = require "neap"
 
 describe("control traffic", function()
   local g
   setup(function()
-    g = group.new { names = { "ann", "bob" } }
+    g = group.new { names = { "ann", "bob" }, capacity = "1MB" }
     core.sim_log_start(g.sim.handle, 10000)
     g:join "cho"
     g.sim:run "2s"
@@ -17,6 +18,7 @@ describe("control traffic", function()
       for _ = 1, 300 do
         assert(g.ann:send(("x"):rep(2000)))
         assert(g.bob:send(("x"):rep(2000), { to = "ann" }))
+        neap.sleep "1ms"
       end
     end)
     g.sim:run "2min"
