@@ -36,7 +36,7 @@ struct neap_congestion {
   uint64_t previous_window;
   uint64_t threshold;           /* Below this size the window doubles (slow start). */
   uint64_t min_rtt, min_rtt_at; /* The lowest RTT, or 0, and when it was last confirmed. */
-  uint32_t cautious_rounds; /* Rounds for which the window grows by only one packet. */
+  uint32_t cautious_rounds;     /* Rounds for which the window grows by only one packet. */
 };
 
 struct neap_congestion_limits {
@@ -47,9 +47,9 @@ struct neap_congestion_limits {
 /* The measurements of one round trip. */
 struct neap_congestion_round {
   uint64_t now;
-  uint64_t sent, lost; /* lost <= sent */
+  uint64_t sent, lost;    /* lost <= sent */
   uint64_t rtt, mean_rtt; /* The lowest sample of the round, and the mean; not 0. */
-  bool may_grow;       /* The sender has use for a larger window. */
+  bool may_grow;          /* The sender has use for a larger window. */
 };
 
 /* Initializes the controller for a path about which nothing is known. */

@@ -50,9 +50,9 @@ struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_add
 /* Records that a packet from a JGroups member has arrived. */
 void neap_peers_note_jgroups(struct neap_stack *stack);
 
-/* Returns true if a JGroups member was heard recently. Even outside the view it receives multicasts,
- * and logs an error for each extension header. If it is about to join or merge, it may also need
- * such a multicast, and could never get past it. */
+/* Returns true if a JGroups member was heard recently. Even outside the view it receives
+ * multicasts, and logs an error for each extension header. If it is about to join or merge, it may
+ * also need such a multicast, and could never get past it. */
 bool neap_peers_heard_jgroups(const struct neap_stack *stack);
 
 /* Adds a reference and returns `peer`, which may be NULL. */

@@ -51,7 +51,7 @@ struct end {
   struct neap_stream stream;
   struct connection *connection;
   struct end *other;
-  struct host *host; /* NULL if no host has the address. */
+  struct host *host;          /* NULL if no host has the address. */
   struct neap_addr host_addr; /* The host's address when this end was opened. */
   enum end_state state;
   uint8_t *buffer; /* Owned. Written bytes that the other end has not read. */
@@ -85,7 +85,8 @@ static struct end *find_listener(struct sim *sim, const struct neap_addr *addr)
 {
   for (struct neap_link *l = sim->connections.next; l != &sim->connections; l = l->next) {
     struct connection *c = CONNECTION_OF(l);
-    if (c->client.state == LISTENING && neap_addr_equal(&c->addr, addr) && has_address(&c->client)) return &c->client;
+    if (c->client.state == LISTENING && neap_addr_equal(&c->addr, addr) && has_address(&c->client))
+      return &c->client;
   }
   return NULL;
 }

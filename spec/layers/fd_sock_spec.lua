@@ -105,7 +105,8 @@ describe("fd_sock", function()
     assert.is_true(group:wait(THREE, FAST) > 100e6)
   end))
 
-  -- Makes `from` tell ann that dee's port is closed, as it would if a firewall rejected its packets.
+  -- Makes `from` tell ann that dee's port is closed, as it would if a firewall rejected its
+  -- packets.
   local function relay_refusal(group, from)
     local message = { type = "empty", flags = 0, src = group.channels[from].address,
       dest = group.channels.ann.address, headers = {

@@ -136,7 +136,8 @@ end
 --- Creates a host's eth0 and connects it to the bridge. Call it again after deleting the interface.
 function Net:connect(host)
   local port = "p" .. self.index[host]
-  self:run(BRIDGE, ("ip link add %s mtu %d master br0 up promisc on type veth peer name eth0 mtu %d netns %s")
+  self:run(BRIDGE, ("ip link add %s mtu %d master br0 up promisc on "
+    .. "type veth peer name eth0 mtu %d netns %s")
     :format(port, self.mtu, self.mtu, self:path(host)))
   self:run(host, table.concat({
     -- Without duplicate address detection, IPv6 addresses are usable at once.
