@@ -105,7 +105,7 @@ describe("fd_sock", function()
     assert.is_true(group:wait(THREE, FAST) > 100e6)
   end))
 
-  -- Makes `from` tell ann that dee's port is closed, as it would if a firewall rejected its
+  -- Makes `from` tell ann that dee's port is closed, as if a firewall had rejected its
   -- packets.
   local function relay_refusal(group, from)
     local message = { type = "empty", flags = 0, src = group.channels[from].address,

@@ -213,7 +213,7 @@ static uint64_t next_announce_delay(const struct nakack *n)
 static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
 {
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
-  /* JGroups members outside the view receive this too, and pass a message with the header of
+  /* JGroups members outside the view get this too, and pass a message with the header of
    * another protocol to their application. Nak mode therefore uses only the NAKACK2 header. */
   if (solicits_ack && n->sender.mode == NAKACK_NAK) m->flags |= NEAP_RSVP;
   uint8_t variant =
