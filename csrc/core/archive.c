@@ -24,6 +24,7 @@ static void remove_record(struct neap_archive_record **link)
 void neap_archive_put(
   struct neap_archive *archive, const struct neap_peer *peer, const void *data, size_t size)
 {
+  /* Remove the peer's earlier record or, if it has none and the archive is full, the oldest. */
   struct neap_archive_record **link = &archive->newest;
   for (unsigned count = 1; *link; link = &(*link)->older, count++) {
     if (count < NEAP_ARCHIVE_MAX && !neap_addr_equal(&(*link)->addr, &peer->addr)) continue;

@@ -193,6 +193,16 @@ struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
 /* Replaces the body with a copy of `bytes` and sets the type to NEAP_TYPE_BYTES. */
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
+/* Shortens the body to `len` bytes and returns the rest, which stays valid until the body is freed
+ * or replaced. Headers do not own the data of their variable-length fields, so a layer appends that
+ * data to the body and then splits it off. */
+static inline struct neap_slice neap_msg_split_body(struct neap_msg *m, uint32_t len)
+{
+  struct neap_slice rest = {m->body + len, m->len - len};
+  m->len = len;
+  return rest;
+}
+
 /* Replaces the body with `len` bytes at `at` in `slab`, without copying, and sets the type to
  * NEAP_TYPE_BYTES. Adds a reference to the slab. */
 void neap_msg_set_slice(

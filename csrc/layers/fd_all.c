@@ -84,7 +84,7 @@ struct fd_peer {
   uint64_t last_unicast;   /* Time of its last link message since then, or 0. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
   uint64_t probes;         /* Probes sent since the link last worked. */
-  uint64_t misses;         /* The latest of those probes during which the peer was alive. */
+  uint64_t misses;         /* Consecutive unanswered probes sent while the peer seemed alive. */
 };
 
 struct history_entry {
@@ -203,7 +203,8 @@ static void suspect(struct fd_all *f, struct fd_peer *p)
 }
 
 /* Warns once if a suspect is still in the view after a long silence. The coordinator evidently
- * still hears the suspect, so probably only the link from the suspect to this member has failed. */
+ * still hears the suspect, so probably only the link from the suspect to this member has failed.
+ * Link monitoring resolves this among Neap members, but not with JGroups members. */
 static void warn_if_not_removed(struct fd_all *f, struct fd_peer *p)
 {
   if (p->warned || neap_now(&f->layer) - p->last_heard < WARN_AFTER_TIMEOUTS * f->timeout) return;
@@ -324,7 +325,8 @@ static bool seems_alive(const struct fd_all *f, const struct fd_peer *p)
   return time_since_alive(f, p) < f->timeout - f->timeout / 4;
 }
 
-/* True if the link should be reported. Probes for unicasts are routine, so a few may be lost. */
+/* True if the link should be reported. If multicasts are missing, one unanswered probe is enough.
+ * Otherwise the probes are only the periodic test of unicasts, and a few may be lost. */
 static bool is_silent(const struct fd_all *f, const struct fd_peer *p)
 {
   return p->probes > (is_overdue(f, p, p->last_multicast) ? 1 : PROBES_PER_REPORT);
@@ -335,14 +337,15 @@ static bool is_bad(const struct fd_peer *p)
   return p->misses > PROBES_PER_TIMEOUT;
 }
 
+/* Names what does not arrive over a silent link, for diagnostics. */
 static const char *missing_traffic(const struct fd_all *f, const struct fd_peer *p)
 {
   if (!is_overdue(f, p, p->last_multicast)) return "replies";
   return is_overdue(f, p, p->last_unicast) ? "traffic" : "multicasts";
 }
 
-/* Records that the peer was alive within the last half timeout. Its last multicast is no older than
- * that, so this never postpones the detection of a crash. */
+/* Records that a link message shows the peer to be alive. A VOUCH can rest on a multicast that is
+ * half a timeout old. The time is backdated by that much, so that a crash is not detected later. */
 static void record_alive(struct fd_all *f, struct fd_peer *p)
 {
   uint64_t now = neap_now(&f->layer);
@@ -364,10 +367,8 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
     for (uint32_t i = 0; i < members->count; i++)
       neap_write_addr(&w, &members->entries[i].peer->addr);
     NEAP_ASSERT(!w.full);
-    /* The message has no payload. Its buffer only keeps the encoded list alive. */
     neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
-    hdr.members = (struct neap_slice){m->body, m->len};
-    m->len = 0;
+    hdr.members = neap_msg_split_body(m, 0);
   }
   neap_heartbeat_hdr_put(m, &f->layer);
   *neap_link_hdr_put(m, &f->layer) = hdr;

@@ -236,7 +236,7 @@ static void on_interface_timer(struct neap_layer *layer, struct neap_timer *time
 }
 
 /* Reads one notification. A deleted interface can return with the same index, so its deletion has
- * to be seen here. If notifications were lost, it is assumed. */
+ * to be seen here. If notifications were lost, a deletion is assumed. */
 static void read_netlink(struct real_port *p)
 {
   struct {

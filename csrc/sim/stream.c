@@ -40,7 +40,7 @@ struct position {
 
 enum end_state {
   UNUSED,      /* Not accepted, or closed by its layer. */
-  LISTENING,   /* A listener is the first end of a connection that has no second one. */
+  LISTENING,   /* A listener is stored as the `client` of a connection without a `server`. */
   CONNECTING,  /* The layer has not yet seen NEAP_STREAM_CONNECTED. */
   QUEUED,      /* The layer has not yet seen NEAP_STREAM_ACCEPTED. */
   ESTABLISHED, /* The layer can read and write. */

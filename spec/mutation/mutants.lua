@@ -295,8 +295,8 @@ return {
       to = "if (true ? a_is_younger" },
     { id = 3864, specs = { "scenarios/partial_links_spec" },
       doc = "A removed member that is never told waits for ever.",
-      from = "if (report->peer->self) skip",
-      to = "if (false) skip" },
+      from = "if (report->peer->self) mark",
+      to = "if (false) mark" },
   },
   ["csrc/layers/merge/plan.c"] = {
     { id = 3865, specs = { "layers/merge_spec" },

@@ -16,7 +16,7 @@
 
 #include "wire/packet.h"
 
-#define COOKIE 0x62656c61u
+#define COOKIE 0x62656c61u /* "bela" in ASCII. */
 #define CLOSE_FRAME ((uint32_t)-5)
 
 enum { FIRST_UNPRIVILEGED_PORT = 1024 };
@@ -92,6 +92,7 @@ static void close_connection(struct fd_sock *f, struct fd_sock_connection *c, bo
   if (c == f->watch) f->watch = NULL;
 }
 
+/* True if this member or another member of the view monitors its neighbor through `c`. */
 static bool is_used(struct fd_sock *f, const struct fd_sock_connection *c)
 {
   if (c == f->watch) return true;
@@ -204,6 +205,8 @@ static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, bool annou
   if (was_watch) fd_sock_on_disconnected(f, announced);
 }
 
+/* Appends `data` to the input buffer, and handles the greeting and all complete frames. Closes the
+ * connection after a close frame, malformed input or a frame that does not fit the buffer. */
 static void on_data(struct fd_sock *f, struct fd_sock_connection *c, struct neap_slice data)
 {
   enum input_result result;

@@ -32,7 +32,7 @@ struct ring_peer {
   bool first_hand;        /* The suspicion is this member's own, so it multicasts SUSPECT. */
   bool passed_up;         /* verify_suspect has been told of the suspicion. */
   uint32_t failures;      /* Consecutive rounds in which no candidate port led to the member. */
-  uint32_t live_failures; /* Those among them that followed a datagram from the member. */
+  uint32_t live_failures; /* Failed rounds during which the member was known to be alive. */
   bool heard;             /* A datagram has arrived since the last failed round. */
   uint64_t refused_until; /* Its transport port counts as closed until this time. */
 };
@@ -109,10 +109,8 @@ static void multicast(struct fd_sock *f, int8_t type, const struct neap_peer *me
   struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
   neap_write_u32(&w, 1);
   neap_write_addr(&w, &member->addr);
-  /* The list must live as long as the message, so it is stored in place of a body. */
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
-  fd_sock_put_header(f, m, type)->members = (struct neap_slice){m->body, m->len};
-  m->len = 0;
+  fd_sock_put_header(f, m, type)->members = neap_msg_split_body(m, 0);
   m->type = NEAP_TYPE_EMPTY;
   neap_pass_down_msg(&f->layer, m);
 }
@@ -162,7 +160,7 @@ static void on_round_failed(struct fd_sock *f)
   }
   reconnect(f, fd_sock_backoff(++p->failures));
   p->heard = false;
-  f->layer.bypass_disabled = true;
+  f->layer.bypass_disabled = true; /* fd_sock_up() must see all traffic in order to set `heard`. */
   send_probe(f, p->peer, FD_SOCK_CONNECT); /* This also looks up an unknown address. */
   suspect_if_refused(f, p);
 }
@@ -198,9 +196,10 @@ static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void on_neighbor_address(struct fd_sock *f, const struct neap_addr *addr)
 {
   struct ring_peer *p = peer_state(f, f->neighbor);
-  bool is_due = !f->watch && !f->ring_timer.armed;
+  bool is_due = !f->watch && !f->ring_timer.armed; /* on_ring_timer() asked for the address. */
   bool has_tried = p->failures || !neap_addr_none(&f->neighbor_addr);
-  if (!is_due && (!has_tried || neap_addr_equal(addr, &f->neighbor_addr))) return;
+  bool has_moved = has_tried && !neap_addr_equal(addr, &f->neighbor_addr);
+  if (!is_due && !has_moved) return;
   if (!is_due) p->failures = 0;
   f->neighbor_addr = *addr;
   f->connected = 0;
@@ -281,7 +280,7 @@ static void suspect_neighbor(struct fd_sock *f, const char *reason)
 static void suspect_if_refused(struct fd_sock *f, const struct ring_peer *p)
 {
   if (p->peer == f->neighbor && p->failures && neap_now(&f->layer) < p->refused_until)
-    suspect_neighbor(f, "it accepts no connection");
+    suspect_neighbor(f, "it accepts no TCP connection");
 }
 
 static void on_port_refused(struct fd_sock *f, struct neap_peer *peer)

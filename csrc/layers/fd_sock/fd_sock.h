@@ -15,6 +15,9 @@
  *                                       suspects the neighbor only if that is refused too.
  *                                       Otherwise it retries with backoff, and warns once.
  *
+ * A member listens on the first free one of its "candidate ports": its transport port plus
+ * `offset`, and the next `port_range` ports. A "round" of connection attempts tries each of them.
+ *
  * A suspicion is multicast as SUSPECT, repeatedly, until a view or UNSUSPECT ends it. The first
  * unsuspected member of the view passes it up to verify_suspect at once. The other members wait for
  * the first repetition, because the suspect's host sends only a few ICMP errors per second. A
@@ -85,7 +88,8 @@ struct fd_sock {
  * first is short because a dying process closes its sockets one by one. */
 static inline uint64_t fd_sock_backoff(uint32_t failures)
 {
-  return NEAP_US(12500) << 2 * neap_min(failures, 6);
+  const uint64_t first_delay = NEAP_MS(50), max_steps = 6;
+  return (first_delay / 4) << (2 * neap_min(failures, max_steps));
 }
 
 /* Adds a header of `type` to `m` and returns it. The other fields are empty. */

@@ -256,8 +256,8 @@ void gms_send(struct gms *g, struct neap_msg *m)
 
 void gms_stop(struct gms *g)
 {
-  struct neap_timer *timers[] = {&g->join.timer, &g->merged.timer, &g->change_timer, &g->ack_timer,
-    &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer};
+  struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->change_timer,
+    &g->ack_timer, &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
   g->awaiting_digest = g->awaiting_acks = false;
   g->sync_id = 0;
@@ -420,7 +420,7 @@ static void add_merge_status(const struct gms *g, struct neap_result *result)
         neap_result_peer(result, NULL, g->merge.candidates[i].peer);
     neap_result_end(result);
   }
-  if (g->merged.timer.armed) {
+  if (g->last_merge.timer.armed) {
     neap_result_list(result, "merge_unconfirmed");
     for (uint32_t i = 0; i < gms_view(g)->count; i++)
       if (gms_is_unconfirmed(g, gms_view(g)->members[i]))
@@ -491,7 +491,7 @@ static int gms_open(struct neap_layer *layer, struct neap_error *err)
   g->coordinator_text = g->coordinator_buffer;
   neap_timer_init(layer, &g->join.timer, gms_on_join_timer);
   neap_timer_init(layer, &g->merge.timer, gms_on_merge_timer);
-  neap_timer_init(layer, &g->merged.timer, gms_on_confirm_timer);
+  neap_timer_init(layer, &g->last_merge.timer, gms_on_confirm_timer);
   neap_timer_init(layer, &g->change_timer, gms_on_change_timer);
   neap_timer_init(layer, &g->ack_timer, gms_on_ack_timer);
   neap_timer_init_background(layer, &g->hold_timer, gms_on_hold_timer);

@@ -67,7 +67,8 @@ struct gms_merge_id {
   uint32_t number;
 };
 
-/* The origin of a group. Joiners inherit it, and a merge keeps that of the best part. */
+/* Which member founded a group, and when. A merge uses this to rank older groups first. Joiners
+ * inherit it, and a merged group keeps that of its first part. */
 struct gms_founding {
   uint64_t id; /* Taken from the founder's address; 0 after joining through a JGroups member. */
   int64_t at;  /* On the local clock; negative if the group is older than that clock. */
@@ -82,7 +83,7 @@ struct gms_candidate {
   struct neap_digest_entry entry; /* Borrows its peer. */
   uint64_t lineage, priority;
   struct gms_founding founding;
-  uint32_t part; /* Index of the first candidate of the same part. */
+  uint32_t part; /* Index of the first candidate of the same part; UINT32_MAX if it has none. */
 };
 
 /* Per-peer state for a member or a joiner. */
@@ -198,8 +199,9 @@ struct gms {
     uint32_t count, capacity;
     uint32_t last_number; /* Number of the last merge that this member led. */
     uint64_t started_at, priority;
-    uint64_t hold_id, holds_taken; /* The hold on this member's own multicasts, or 0. */
-    bool responded;
+    uint64_t hold_id;            /* The hold on this member's own multicasts, or 0. */
+    uint64_t holds_taken;        /* Number of such holds so far; makes their ids unique. */
+    bool responded;              /* This member has sent its seqno to `requester`. */
     bool warned_full;            /* The application knows that max_members prevents a merge. */
     char failure[GMS_TEXT_SIZE]; /* Why the last merge was cancelled; empty if it succeeded. */
     struct neap_timer timer;     /* Repeats messages and checks the time limits. */
@@ -214,7 +216,7 @@ struct gms {
     struct neap_digest *digest; /* Owned. */
     unsigned requests;          /* Rounds of requests for missing confirmations so far. */
     struct neap_timer timer;
-  } merged;
+  } last_merge;
 
   /* View changes made by this member as coordinator. */
   struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */

@@ -250,7 +250,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
   }
   if (!neap_in_view(gms_view(g), m->from)) {
     decline_join(g, m);
-  } else if (view->number > gms_view(g)->number && !g->merged.number) {
+  } else if (view->number > gms_view(g)->number && !g->last_merge.number) {
     complete_join(g, m, view, &rsp);
     return;
   }

@@ -1,13 +1,15 @@
 /* Removing members until all links in the view work.
  *
- * A bad link joins two live members. It blocks senders just as a crash does, so one of its ends
- * must leave the view. Failure detection delivers each member's list of silent links, of which
- * those that have been silent for the failure timeout are bad.
+ * The link between two members is "silent" while the failure detector's probes go unanswered. It
+ * is "bad" once that has lasted for the failure timeout although both members are alive. A bad link
+ * blocks senders just as a crash does, so one of its ends must leave the view. Each member reports
+ * its silent links, and the reports arrive here as silent_links events.
  *
  * For each bad link, the coordinator removes the end that has more silent links, or the younger on
- * a tie. Counting keeps one deaf member from expelling all those that it accuses. Links that fail
- * together become bad at different times, but all are silent by the time that the first is bad. If
- * a member's report cannot reach the coordinator, the coordinator finds that link bad itself.
+ * a tie. A member that receives nothing is thus removed itself, instead of all those that it
+ * reports. Silent links are counted because links that fail together become bad at different times,
+ * but are all silent by the time that the first is bad. If a member's report cannot reach the
+ * coordinator, the coordinator finds that link bad itself.
  *
  * If the coordinator must go, it installs a view of itself alone. The others take over when they
  * receive that view or miss its heartbeats.
@@ -19,12 +21,12 @@
 
 #include <stdio.h>
 
-static bool stays(const struct gms *g, const struct neap_peer *peer)
+static bool stays_in_view(const struct gms *g, const struct neap_peer *peer)
 {
   return neap_in_view(gms_view(g), peer) && !gms_peer_is_departing(g, peer);
 }
 
-static bool lists(const struct neap_member_list *list, const struct neap_peer *peer)
+static bool list_contains(const struct neap_member_list *list, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; i < list->count; i++)
     if (list->entries[i].peer == peer) return true;
@@ -35,7 +37,7 @@ static bool reports_silent(
   const struct gms *g, const struct neap_peer *reporter, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, reporter);
-  return p && neap_now(&g->layer) < p->silent_links_until && lists(p->silent_links, peer);
+  return p && neap_now(&g->layer) < p->silent_links_until && list_contains(p->silent_links, peer);
 }
 
 /* Counts the members that stay and whose link with `peer` is silent according to either end. */
@@ -44,12 +46,14 @@ static uint32_t count_silent_links(const struct gms *g, const struct neap_peer *
   uint32_t count = 0;
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     const struct neap_peer *other = gms_view(g)->members[i];
-    count += stays(g, other) && (reports_silent(g, peer, other) || reports_silent(g, other, peer));
+    count +=
+      stays_in_view(g, other) && (reports_silent(g, peer, other) || reports_silent(g, other, peer));
   }
   return count;
 }
 
-/* Marks `peer` for removal because of its bad link with `other`. */
+/* Marks `peer` for removal because of its bad link with `other`. A member cannot create a view
+ * without itself, so if `peer` is this member, all others are marked instead. */
 static void cut_off(struct gms *g, struct neap_peer *peer, const struct neap_peer *other)
 {
   char reason[GMS_TEXT_SIZE], name[NEAP_ADDR_TEXT];
@@ -72,18 +76,20 @@ static void remove_one_end(struct gms *g, struct neap_peer *a, struct neap_peer 
     cut_off(g, b, a);
 }
 
-/* Gives up on the older members to which this member has had a bad link for too long, and takes
- * back those whose link has recovered. */
-static void skip_unreachable_elders(struct gms *g, const struct neap_silent_links_event *report)
+/* Marks for removal the older members whose link with this member has been silent for one and a
+ * half timeouts. Clears the mark of those whose link has recovered. */
+static void mark_unreachable_older_members(
+  struct gms *g, const struct neap_silent_links_event *report)
 {
   const struct neap_view *view = gms_view(g);
   int rank = neap_rank(view, gms_self(g));
   for (int i = 0; i < rank; i++)
-    gms_peer_state(g, view->members[i])->cut_off &= lists(report->members, view->members[i]);
+    gms_peer_state(g, view->members[i])->cut_off &=
+      list_contains(report->members, view->members[i]);
   for (uint32_t i = 0; i < report->members->count; i++) {
     const struct neap_member_info *link = &report->members->entries[i];
     bool is_overdue = link->silent_for >= report->timeout + report->timeout / 2;
-    if (is_overdue && stays(g, link->peer) && neap_rank(view, link->peer) < rank)
+    if (is_overdue && stays_in_view(g, link->peer) && neap_rank(view, link->peer) < rank)
       cut_off(g, link->peer, gms_self(g));
   }
 }
@@ -98,10 +104,11 @@ void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report)
   /* Reports are repeated several times within this period. */
   p->silent_links_until = neap_now(&g->layer) + report->timeout / 2;
 
-  if (report->peer->self) skip_unreachable_elders(g, report);
+  if (report->peer->self) mark_unreachable_older_members(g, report);
   for (uint32_t i = 0; gms_is_acting_coordinator(g) && i < report->members->count; i++) {
     const struct neap_member_info *link = &report->members->entries[i];
-    if (link->silent_for >= report->timeout && stays(g, report->peer) && stays(g, link->peer))
+    if (link->silent_for >= report->timeout && stays_in_view(g, report->peer) &&
+        stays_in_view(g, link->peer))
       remove_one_end(g, report->peer, link->peer);
   }
   gms_on_departure(g);

@@ -8,9 +8,13 @@
  *     |                              |   installs the view and confirms that to all members
  *
  * A Neap leader addresses every Neap member directly. Their messages bypass the reliable layers and
- * are repeated on a timer, because after a partition streams are often full or have gaps that only
- * the merge can close. A JGroups leader addresses one member per subgroup, which collects the
- * seqnos of the others with GET_DIGEST and forwards the merge view to them.
+ * are repeated on a timer, because after a partition the windows of those layers are often full or
+ * have gaps that only the merge can close. A JGroups leader addresses one member per subgroup. That
+ * member, the "delegate", collects the seqnos of the others with GET_DIGEST and forwards the merge
+ * view to them. The members whose seqnos a leader or delegate collects are its "candidates".
+ *
+ * The merge view is divided into "parts": disjoint sets of members that stayed together. A part is
+ * normally one former subgroup. On the wire, parts are encoded as the "subviews" of JGroups.
  *
  * A member takes part in one merge at a time, for at most twice merge_timeout, and installs only
  * the view of that merge. Joins wait meanwhile. Leaves and exclusions do not: any other view
@@ -69,6 +73,8 @@ static bool is_current(const struct gms *g, const struct neap_gms_hdr *hdr)
 struct neap_msg *gms_merge_msg_new(
   struct gms *g, struct neap_peer *to, int type, struct gms_merge_id id)
 {
+  /* Messages to a JGroups member, and those between a delegate and its subgroup, are sent once and
+   * must be reliable. The merge timer repeats the others. */
   bool is_relayed =
     type == NEAP_GMS_GET_DIGEST || type == NEAP_GMS_DIGEST_RSP || type == NEAP_GMS_VIEW;
   bool is_repeated = to->generation && !is_relayed;
@@ -91,14 +97,14 @@ static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t
   gms_write_epochs(w, digest);
   NEAP_ASSERT(!w->full);
   neap_msg_set_body(m, bytes, (uint32_t)(w->at - bytes));
+  struct neap_slice epochs = neap_msg_split_body(m, len);
   if (m->to->generation)
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_MERGE,
-      .epochs = {m->body + len, m->len - len},
+      .epochs = epochs,
       .lineage = g->lineage,
       .founder = g->founding.id,
       .age = gms_group_age(g),
       .priority = g->merge.priority};
-  m->len = len;
   gms_send(g, m);
 }
 
@@ -106,8 +112,9 @@ void gms_send_merge_view(struct gms *g, struct neap_peer *to, int type)
 {
   uint8_t bytes[NEAP_SLAB_BYTES];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  neap_write_bytes(&w, g->merged.payload, g->merged.len);
-  send_with_extension(g, gms_merge_msg_new(g, to, type, g->merged.id), bytes, &w, g->merged.digest);
+  neap_write_bytes(&w, g->last_merge.payload, g->last_merge.len);
+  send_with_extension(
+    g, gms_merge_msg_new(g, to, type, g->last_merge.id), bytes, &w, g->last_merge.digest);
 }
 
 static void send_rejection(struct gms *g, struct neap_peer *to, struct gms_merge_id id)
@@ -228,8 +235,8 @@ void gms_free_merge(struct gms *g)
 {
   clear_merge(g);
   free(g->merge.candidates);
-  free(g->merged.payload);
-  neap_digest_unref(g->merged.digest);
+  free(g->last_merge.payload);
+  neap_digest_unref(g->last_merge.digest);
 }
 
 /* ---- Collecting seqnos ---- */
@@ -355,7 +362,7 @@ static void on_digest_rsp(struct gms *g, struct neap_msg *m, const struct neap_g
 static void on_late_response(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   if (hdr->bits & NEAP_GMS_MERGE_REJECTED) return;
-  if (has_id(hdr, &g->merged.id) && neap_digest_find(g->merged.digest, m->from))
+  if (has_id(hdr, &g->last_merge.id) && neap_digest_find(g->last_merge.digest, m->from))
     gms_send_merge_view(g, m->from, NEAP_GMS_INSTALL_MERGE);
   else
     gms_send(g, gms_merge_msg_new(g, m->from, NEAP_GMS_CANCEL_MERGE, id_of(hdr)));
@@ -375,14 +382,14 @@ bool gms_is_unconfirmed(const struct gms *g, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
   return g->lineage && !peer->self && p && p->lineage != g->lineage && !p->diverged &&
-         neap_digest_find(g->merged.digest, peer);
+         neap_digest_find(g->last_merge.digest, peer);
 }
 
 /* Counts a member's confirmation as its ack of the merge view. */
 static void count_confirmation(struct gms *g, struct gms_peer *p)
 {
-  if (g->lineage && p->lineage == g->lineage && p->acked < g->merged.number)
-    p->acked = g->merged.number;
+  if (g->lineage && p->lineage == g->lineage && p->acked < g->last_merge.number)
+    p->acked = g->last_merge.number;
 }
 
 void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
@@ -404,7 +411,7 @@ void gms_on_confirm_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   /* Counting requests rather than time keeps a member that was paused from removing the others. */
-  bool expired = g->merged.requests++ >= 2 * RETRIES_PER_TIMEOUT;
+  bool expired = g->last_merge.requests++ >= 2 * RETRIES_PER_TIMEOUT;
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     struct neap_peer *peer = gms_view(g)->members[i];
     if (!gms_is_unconfirmed(g, peer)) continue;
@@ -435,18 +442,19 @@ static void sort_parts_by_size(struct neap_view *view)
   }
 }
 
-/* Divides `view` into parts, in view order. Two members share a part if the same subviews list
- * them. The subviews of a Neap leader are already disjoint; those of JGroups can overlap. */
-static void read_parts(
-  struct gms *g, struct neap_view *view, const struct neap_merge_view_parts *encoded)
+/* Sets first_of[i], which must be 0, to the rank of the first member in the part of member i. Two
+ * members share a part if the same subviews list them. The subviews of a Neap leader are already
+ * disjoint, but those of JGroups can overlap. All members therefore start in one part, and each
+ * subview splits every part into the members that it lists and the rest. */
+static void assign_parts(struct gms *g, const struct neap_view *view,
+  const struct neap_merge_view_parts *encoded, uint16_t *first_of)
 {
-  uint16_t first_of[NEAP_MEMBERS_MAX] = {0}; /* Rank of the first member of each member's part. */
   struct neap_subviews subviews = neap_subviews_of(encoded);
   struct neap_subview subview;
   struct neap_addr addr;
   while (neap_subviews_next(&subviews, &subview)) {
     bool listed[NEAP_MEMBERS_MAX] = {0};
-    uint16_t split_to[NEAP_MEMBERS_MAX] = {0};
+    uint16_t split_to[NEAP_MEMBERS_MAX] = {0}; /* For each part, the one split from it, or 0. */
     while (neap_subview_member(&subview, &addr)) {
       const struct neap_peer *peer = neap_peer_find(g->layer.stack, &addr);
       if (peer && neap_in_view(view, peer)) listed[neap_rank(view, peer)] = true;
@@ -458,6 +466,14 @@ static void read_parts(
       first_of[i] = split_to[first];
     }
   }
+}
+
+/* Fills in the parts and the reunited members of `view`, both in view order. */
+static void read_parts(
+  struct gms *g, struct neap_view *view, const struct neap_merge_view_parts *encoded)
+{
+  uint16_t first_of[NEAP_MEMBERS_MAX] = {0};
+  assign_parts(g, view, encoded, first_of);
   neap_view_set_merged(view);
   uint16_t own = first_of[neap_rank(view, gms_self(g))];
   for (uint32_t i = 0; i < view->count; i++) {
@@ -498,8 +514,8 @@ static void announce_merge_view(struct gms *g)
   if (!g->lineage) return;
   for (uint32_t i = 0; i < view->count; i++)
     if (!view->members[i]->self) send_lineage(g, view->members[i], NEAP_GMS_LINEAGE);
-  g->merged.requests = 0;
-  neap_timer_start(&g->layer, &g->merged.timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+  g->last_merge.requests = 0;
+  neap_timer_start(&g->layer, &g->last_merge.timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
   if (g->is_coordinator) gms_await_acks(g);
 }
 
@@ -515,13 +531,14 @@ void gms_install_merge_view(
   /* The member order of a JGroups merge view does not rank the parts. */
   if (!neap_addr_generation(&g->merge.id.leader)) sort_parts_by_size(view);
 
-  NEAP_ARRAY_RESERVE(g->merged.payload, g->merged.capacity, body.len);
-  memcpy(g->merged.payload, body.at, body.len);
-  neap_digest_unref(g->merged.digest);
-  g->merged.len = body.len;
-  g->merged.digest = neap_digest_ref(digest);
-  g->merged.id = g->merge.id;
-  g->merged.number = g->first_view_number = view->number;
+  NEAP_ARRAY_RESERVE(g->last_merge.payload, g->last_merge.capacity, body.len);
+  memcpy(g->last_merge.payload, body.at, body.len);
+  neap_digest_unref(g->last_merge.digest);
+  g->last_merge.len = body.len;
+  g->last_merge.digest = neap_digest_ref(digest);
+  g->last_merge.id = g->merge.id;
+  g->last_merge.number = g->first_view_number = view->number;
+  /* The random half of the creator's address makes this a hash of the view id. */
   g->lineage = view->creator.words[1] + view->number;
   g->merge.failure[0] = '\0';
   g->merges++;
@@ -615,7 +632,8 @@ void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_g
     if (!gms_on_merge_view(g, m)) g->malformed++;
     break;
   case NEAP_GMS_CANCEL_MERGE:
-    if (is_current(g, hdr)) gms_cancel_merge(g, "cancelled by %s", neap_peer_text(m->from, name));
+    if (is_current(g, hdr))
+      gms_cancel_merge(g, "%s cancelled the merge", neap_peer_text(m->from, name));
     break;
   }
   advance(g);

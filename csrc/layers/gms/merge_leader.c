@@ -10,8 +10,8 @@
  * multicasts for each other. Members with the same view are never separated. Parts are ranked by:
  *
  *   1. the highest merge.priority of a member;
- *   2. the age of the group, on which the halves of a split group tie;
- *   3. size;
+ *   2. the greater age of the group (parts that split from one group have the same age);
+ *   3. the greater number of members;
  *   4. the lower address of the first member.
  *
  * Ages travel as durations, so clocks need not be synchronized. They are ignored if a JGroups
@@ -25,7 +25,7 @@
 #include "base/minmax.h"
 
 struct part {
-  uint32_t label; /* The value of `part` in its candidates. */
+  uint32_t label; /* The value of `part` in its candidates; 0 for the leader's own part. */
   uint32_t size;
   uint64_t priority;
   struct gms_founding founding;
@@ -118,8 +118,7 @@ void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   char name[NEAP_ADDR_TEXT];
   const struct gms_candidate *c = gms_find_candidate(g, m->from);
   if (c && hdr->bits & NEAP_GMS_MERGE_REJECTED) {
-    gms_cancel_merge(
-      g, "%s is busy with a view change or another merge", neap_peer_text(m->from, name));
+    gms_cancel_merge(g, "%s refused the merge or withdrew from it", neap_peer_text(m->from, name));
     return;
   }
   if (!c || c->answered) return;
@@ -210,12 +209,12 @@ static int compare_parts(const void *left, const void *right)
   return neap_addr_compare(&a->first->addr, &b->first->addr);
 }
 
-/* Fills `parts` with the parts to merge, best first, and returns their number. They are the
- * leader's own part and as many others as max_members allows. */
-static uint32_t choose_parts(struct gms *g, struct part *parts)
+/* Divides the candidates that have answered into `parts`, and returns the number of parts. The
+ * leader's own part comes first. */
+static uint32_t find_parts(struct gms *g, struct part *parts)
 {
   struct gms_candidate *c = g->merge.candidates;
-  uint32_t count = 1, chosen = 0;
+  uint32_t count = 1;
   bool all_neap = true;
   for (uint32_t i = 0; i < g->merge.count; i++) {
     c[i].part = c[i].answered ? i : UINT32_MAX;
@@ -226,7 +225,16 @@ static uint32_t choose_parts(struct gms *g, struct part *parts)
   parts[0] = describe_part(g, 0);
   for (uint32_t i = 1; i < g->merge.count; i++)
     if (c[i].part == i) parts[count++] = describe_part(g, i);
+  /* A JGroups member reports no age, so all parts then count as equally old. */
   for (uint32_t i = 0; i < count && !all_neap; i++) parts[i].founding = g->founding;
+  return count;
+}
+
+/* Fills `parts` with the parts to merge, best first, and returns their number. They are the
+ * leader's own part and as many others as max_members allows. */
+static uint32_t choose_parts(struct gms *g, struct part *parts)
+{
+  uint32_t count = find_parts(g, parts), chosen = 0;
   uint32_t size = parts[0].size;
   qsort(parts, count, sizeof *parts, compare_parts);
   for (uint32_t i = 0; i < count; i++) {

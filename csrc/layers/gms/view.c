@@ -137,12 +137,10 @@ void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
-  /* The header borrows the member list from the message's buffer; the payload is empty. */
   *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED,
     .number = view->number,
     .creator = view->creator,
-    .members = {m->body, m->len}};
-  m->len = 0;
+    .members = neap_msg_split_body(m, 0)};
   g->exclusion_notices_sent++;
   gms_send(g, m);
 }
@@ -196,7 +194,7 @@ void gms_on_view_without_self(struct gms *g, struct neap_peer *from, const struc
 {
   /* Views from before this member joined or merged naturally lack it. A view with such a low number
    * counts only if it comes from a successor of the coordinator, which has missed the join. */
-  bool missed_join = !g->merged.number && created_by(view, from) &&
+  bool missed_join = !g->last_merge.number && created_by(view, from) &&
                      from == gms_acting_coordinator(g) && from != gms_view(g)->members[0];
   if (view->number <= g->first_view_number && !missed_join) return;
   if (g->state == GMS_LEAVING) {

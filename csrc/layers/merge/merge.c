@@ -60,7 +60,7 @@ static const struct neap_attr merge_attrs[] = {
   {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
     .doc = "Interval between announcements of the view id (INFO), and between attempts to merge, "
-           "while another subgroup is in sight."},
+           "while other members announce a different view id."},
   {NEAP_PARAM, "max_interval", AT(max_interval), "ns", NEAP_S(10), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
     .doc = "Maximum interval between announcements of the view id, and thus the maximum time to "
@@ -157,16 +157,14 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   neap_write_view_id(&w, &mg->layer.view->creator, mg->layer.view->number);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
-  /* The message has no payload. Its buffer only keeps the encoded view id alive. */
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
     .type = NEAP_MERGE_INFO,
-    .view = {m->body, m->len},
+    .view = neap_msg_split_body(m, 0),
     .name = {(const uint8_t *)self->name, (uint32_t)strlen(self->name)},
     .physical_addr = mg->physical_addr,
   };
   m->type = NEAP_TYPE_EMPTY;
-  m->len = 0;
   if (to)
     *neap_merge_ext_hdr_put(m, &mg->layer) = (struct neap_merge_ext_hdr){.type = NEAP_MERGE_ACK};
   neap_pass_down_msg(&mg->layer, m);
@@ -178,6 +176,7 @@ static void schedule_info(struct merge *mg)
   neap_timer_start(&mg->layer, &mg->info_timer, neap_max(delay, mg->min_interval));
 }
 
+/* Brings the next INFO forward as far as min_interval allows. */
 static void schedule_early_info(struct merge *mg)
 {
   uint64_t now = neap_now(&mg->layer), max_jitter = mg->min_interval / JITTER_DIVISOR;
@@ -253,13 +252,12 @@ static void send_view_rsp(struct merge *mg, struct neap_peer *to)
   neap_write_peers(&w, acked_by, count);
   NEAP_ASSERT(!w.full);
 
-  /* The extension header points into the message's buffer, after the payload. */
   struct neap_msg *m = new_message(mg, to, NEAP_MERGE_VIEW_RSP);
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  struct neap_slice encoded_acks = neap_msg_split_body(m, len);
   if (to->generation)
-    *neap_merge_ext_hdr_put(m, &mg->layer) = (struct neap_merge_ext_hdr){
-      .type = NEAP_MERGE_LINKS, .acked_by = {m->body + len, m->len - len}};
-  m->len = len;
+    *neap_merge_ext_hdr_put(m, &mg->layer) =
+      (struct neap_merge_ext_hdr){.type = NEAP_MERGE_LINKS, .acked_by = encoded_acks};
   neap_pass_down_msg(&mg->layer, m);
 }
 
@@ -293,7 +291,7 @@ static void on_view_rsp(struct merge *mg, struct neap_msg *m)
   p->reported_until = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
 }
 
-/* Sends VIEW_REQ to `peer`, unless `asked`, which is indexed by slot, shows that it has one. */
+/* Sends VIEW_REQ to `peer`, unless `asked`, which is indexed by slot, shows that it was sent. */
 static void request_view(struct merge *mg, struct neap_peer *peer, bool *asked)
 {
   if (peer->self || asked[peer->slot]) return;
@@ -333,6 +331,8 @@ static void end_check(struct merge *mg)
   neap_event_up(&mg->layer, &NEAP_EVENT(merge, .members = plan));
 }
 
+/* Alternately starts a check by requesting views, and ends it by evaluating the responses. Only the
+ * first member of a subgroup runs checks. The timer stops once all view ids agree. */
 static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct merge *mg = (struct merge *)layer;
@@ -351,7 +351,7 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- View changes ---- */
 
-/* Discards evidence from before a view change that involved the peer. */
+/* Discards the peer's view id, VIEW_RSP and ack, which a view change has made obsolete. */
 static void forget_evidence(struct merge_peer *p)
 {
   forget_report(p);
@@ -399,7 +399,7 @@ static void on_view(struct merge *mg, const struct neap_view *view)
 
 static const struct neap_op merge_ops[] = {
   {"subgroups",
-    "Lists the other subgroups in sight: members and, if a merge must wait, the obstacle "
+    "Lists the other known subgroups: members and, if a merge must wait, the obstacle "
     "(no_response, bad_link, backoff, view_change, too_large or not_coordinator) with the member "
     "concerned, the other end of the link, and retry_in.",
     merge_op_subgroups},

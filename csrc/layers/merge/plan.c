@@ -1,10 +1,10 @@
 /* Deciding which subgroups to merge, and which member leads.
  *
  * A subgroup consists of the members of a view that are not known to have another view. Subgroups
- * are therefore disjoint even if views overlap. If the view has lost its coordinator to a later
- * view, silent members do not count either. The first member of a subgroup is its head.
+ * are therefore disjoint even if views overlap. Members whose view id is unknown are included,
+ * unless the view is abandoned (see is_abandoned()). The first member of a subgroup is its "head".
  *
- * Two subgroups can merge if all their members have reported, and every link between them works.
+ * Two subgroups can merge if all their members have sent VIEW_RSP and all links between them work.
  * A head leads unless its subgroup can merge with one whose head precedes it. It then adds, one by
  * one, each subgroup that can merge with all those chosen so far.
  *
@@ -31,8 +31,8 @@ static bool has_reported(const struct merge *mg, const struct merge_peer *p)
   return p && p->view && neap_now(&mg->layer) < p->reported_until;
 }
 
-/* True if the peer's view id is known. */
-static bool is_in_sight(const struct merge *mg, const struct neap_peer *peer)
+/* True if the peer has announced its view id recently, or is this member. */
+static bool is_view_id_known(const struct merge *mg, const struct neap_peer *peer)
 {
   const struct merge_peer *p = state_of(mg, peer);
   return peer->self || (p && neap_now(&mg->layer) < p->known_until);
@@ -43,28 +43,31 @@ bool merge_has_other_view(
 {
   if (peer->self) return neap_view_compare(mg->layer.view, view->number, &view->creator) != 0;
   const struct merge_peer *p = state_of(mg, peer);
-  return is_in_sight(mg, peer) && neap_view_compare(view, p->number, &p->creator) != 0;
+  return is_view_id_known(mg, peer) && neap_view_compare(view, p->number, &p->creator) != 0;
 }
 
-/* Returns the view (borrowed) of the oldest member of `view` that is in sight, or NULL. */
+/* Finds the oldest member of `view` whose view id is known. Returns the view that it has
+ * reported (borrowed), or NULL. */
 static const struct neap_view *view_of_oldest(const struct merge *mg, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
-    if (is_in_sight(mg, peer)) return peer->self ? mg->layer.view : state_of(mg, peer)->view;
+    if (is_view_id_known(mg, peer)) return peer->self ? mg->layer.view : state_of(mg, peer)->view;
   }
   return NULL;
 }
 
-/* True if crashed members will never be removed from `view`, because its holders still follow a
- * coordinator that has a later view. Neap members that it excludes take over instead. */
+/* True if no member will create a successor to `view`: its coordinator has moved on to a later
+ * view, but the members that still have `view` keep waiting for that coordinator. Crashed members
+ * are never removed from such a view, so a merge must not wait for them. The view is not abandoned
+ * if its first remaining member is a Neap member that the later view omits; that one takes over. */
 static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
 {
   const struct neap_view *later = view_of_oldest(mg, view);
   if (!later || later->number <= view->number) return false;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
-    if (is_in_sight(mg, peer) && !merge_has_other_view(mg, peer, view))
+    if (is_view_id_known(mg, peer) && !merge_has_other_view(mg, peer, view))
       return neap_in_view(later, peer) || !peer->generation;
   }
   return false;
@@ -73,7 +76,8 @@ static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
 static bool is_in_subgroup(
   const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view)
 {
-  return is_in_sight(mg, peer) ? !merge_has_other_view(mg, peer, view) : !is_abandoned(mg, view);
+  return is_view_id_known(mg, peer) ? !merge_has_other_view(mg, peer, view)
+                                    : !is_abandoned(mg, view);
 }
 
 struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view)
@@ -172,6 +176,7 @@ static bool is_other_head(const struct merge *mg, const struct merge_peer *p)
 static void try_add(const struct merge *mg, struct neap_member_list *plan, struct neap_view *group)
 {
   if (plan->count + group->count > plan->capacity) return;
+  /* The members of a subgroup are adjacent in the plan, so this visits each subgroup once. */
   for (uint32_t i = 0; i < plan->count; i += plan->entries[i].view->count)
     if (check_links(mg, plan->entries[i].view, group).kind) return;
   for (uint32_t i = 0; i < group->count; i++)

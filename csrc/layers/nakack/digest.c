@@ -288,8 +288,9 @@ void nakack_set_digest(
 /* ---- Merges ----
  *
  * Each member contributes its highest sent seqno to the merge digest, and holds the later messages
- * until it has installed the merge view. From then on, the missing acks of the reunited members
- * retain them. Those that arrive at a member before the view are dropped and requested again.
+ * until it has installed the merge view. From then on, they are retained because the reunited
+ * members have not acked them. A member that receives them before the merge view drops them, and
+ * requests them again afterwards.
  *
  * The stream of a reunited sender skips to the digest. Any other stream is repaired as usual. Its
  * sender may nevertheless have purged messages, if it had excluded this member and then installed

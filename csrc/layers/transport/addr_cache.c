@@ -37,7 +37,7 @@ static void evict(struct neap_transport *t, struct neap_addr_entry *p)
 {
   NEAP_ASSERT(p->known);
   p->known = false;
-  p->path = (struct neap_path){0};
+  p->path = (struct neap_transport_path){0};
   t->cached_addresses--;
   neap_peer_release(&t->layer, p->peer);
 }

@@ -9,11 +9,11 @@
  *
  * A check starts some time after large packets were sent, and sooner if they were retransmissions.
  * It succeeds as soon as a packet of the largest size sent has arrived, so a working path needs no
- * padding. Otherwise each round sends one padding of that size, and one for the next common MTU
- * above the reported size. After MAX_ROUNDS answered rounds, the reported size becomes the path's
- * limit. Unanswered rounds do not count, so an outage lowers no limit. The transport uses the
- * lowest limit for all destinations, and segment.c splits the messages that no longer fit. Every
- * RAISE_INTERVAL, a check tries the full size again.
+ * PADDING packets. Otherwise each round sends two: one of that size, and one that fills the next
+ * common MTU above the reported size. After MAX_ROUNDS answered rounds, the reported size becomes
+ * the path's limit. Unanswered rounds do not count, so an outage lowers no limit. The transport
+ * uses the lowest limit for all destinations, and segment.c splits the packets that no longer fit.
+ * Every RAISE_INTERVAL, a check tries the full size again.
  *
  * A check also starts if only unicasts have arrived from a member for MULTICAST_SILENCE. Its
  * queries ask for a multicast. If none arrives in MAX_ROUNDS answered rounds, a warning is raised.
@@ -162,7 +162,7 @@ void neap_transport_on_report(
   if (!c->running || hdr->id != c->id || hdr->index != c->round) return;
   /* Round 0 may report a packet that arrived before the path changed. */
   c->reported = c->round ? hdr->size : 0;
-  c->awaiting_multicast &= hdr->multicast;
+  c->awaiting_multicast &= hdr->multicast; /* The peer may have declined to send one. */
   c->ticks = 0;
   bool passed = hdr->size >= c->size && !c->awaiting_multicast;
   if (!passed && c->round++ < MAX_ROUNDS) return;
@@ -207,7 +207,7 @@ void neap_transport_path_sent(
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast)
 {
-  struct neap_path *path = &p->path;
+  struct neap_transport_path *path = &p->path;
   uint64_t now = neap_now(&t->layer);
   if (len > path->largest_received) path->largest_received = len;
   if (multicast) {

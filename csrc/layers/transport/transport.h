@@ -68,7 +68,7 @@ struct neap_path_check {
 };
 
 /* What is known about the network path to and from one peer. Sizes are in bytes. */
-struct neap_path {
+struct neap_transport_path {
   uint32_t largest_sent;     /* Largest unicast packet since the last check. */
   uint32_t largest_received; /* Largest packet since the peer began its check last_query_id. */
   uint32_t last_query_id;
@@ -109,7 +109,7 @@ struct neap_addr_entry {
   uint64_t last_lookup;
   bool relay_pending;  /* This address has refused a datagram, and relay_timer is running. */
   uint64_t next_relay; /* Earliest time at which another refusal is relayed. */
-  struct neap_path path;
+  struct neap_transport_path path;
 };
 
 struct neap_transport {

@@ -9,8 +9,8 @@
  * left to the layers above.
  *
  * The port follows changes of its network interface. This layer reports them, and passes a new
- * address or MTU on to the layers above. It also warns if the host drops incoming multicasts, which
- * shows when not even the member's own come back.
+ * address or MTU on to the layers above. It also warns if the host drops incoming multicasts. It
+ * detects this by the absence of the local copies of its own multicasts.
  *
  * Invariant: partly filled packets are sent before the stack becomes idle.
  *

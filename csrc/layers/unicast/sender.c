@@ -454,7 +454,8 @@ static void retransmit(struct unicast *u, struct peer *p, uint64_t seqno)
   if (recent->slot == slot && recent->conn == p->out.conn) {
     uint64_t hold_off = neap_max(p->pacer.rtt ? p->pacer.rtt : p->rtt.smoothed, MIN_HOLD_OFF);
     if (recent->seqno == seqno && now - recent->time < hold_off) return;
-    /* This also keeps a record that is in use for another seqno. The receiver will retry. */
+    /* The entry may belong to another seqno with the same index. It must not be overwritten while
+     * that retransmission is pending, so the request is ignored; the receiver repeats it. */
     if (p->path.peer && neap_pacer_is_pending(&p->pacer, &p->path, recent->position)) return;
   }
   struct neap_batch batch = {0};

@@ -162,7 +162,7 @@ struct recv_conn {
    * this end does not wait for them. */
   bool sender_closed;
   /* True if no NAKs are sent because the peer is outside the view and probably gone. NAKs resume
-   * when the peer sends data or rejoins. */
+   * when the peer sends data or returns to the view. */
   bool naks_suspended;
   /* Highest seqno that the peer is known to have sent. It includes messages that this member had to
    * drop, so that NAKs request them again. */

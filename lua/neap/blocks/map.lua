@@ -173,7 +173,7 @@ local function handlers_of(map, given)
   end
   function on.state(text)
     replica.store:merge_snapshot(text)
-    replica.sync:push_to_neighbours()
+    replica.sync:push_to_neighbors()
     report_errors(replica)
   end
   for _, event in ipairs(keys.sorted(given)) do

@@ -22,6 +22,7 @@ local TOMBSTONE_TTL = 600e9 -- Time (ns) to remember a removal; far longer than 
 local FANOUT = 32
 local LEAVES = FANOUT ^ 3 -- With a million keys, a leaf has about as many entries as a node.
 local HASH_RANGE = 2 ^ 52 -- The sum of two hashes is exact in a Lua number.
+local MAX_DIGITS = 15 -- A decimal integer of this length is exact in a Lua number.
 local MS = 1e6
 
 --- Creates an empty store.
@@ -50,9 +51,10 @@ local function hash(text)
   local h = 0xcbf29ce484222325ULL
   for at = 1, #text do h = bit.bxor(h, text:byte(at)) * 0x100000001b3ULL end
   for _ = 1, 2 do h = bit.bxor(h, bit.rshift(h, 32)) * 0x9e3779b97f4a7c15ULL end
-  return tonumber(bit.rshift(h, 12))
+  return tonumber(bit.rshift(h, 12)) -- 52 bits; see HASH_RANGE
 end
 
+-- Updates the hashes from the leaf of `key` up to the root, after its entry has changed.
 local function index_key(self, key)
   local node, entry = LEAVES + hash(key) % LEAVES, self.entries[key]
   local leaf = self.leaves[node] or {}
@@ -164,7 +166,7 @@ function Store:decode(text, at)
   return function()
     local timestamp, writer, view, age, key_size, value_size, key_at =
       text:match("^(%d+) (%S+) (%d+) (%d+) (%d+) (-?%d+)\n()", at)
-    if not timestamp or math.max(#timestamp, #view, #age) > 15 then return end
+    if not timestamp or math.max(#timestamp, #view, #age) > MAX_DIGITS then return end
     local value_at, size = key_at + tonumber(key_size), tonumber(value_size)
     at = value_at + math.max(size, 0)
     if at > #text + 1 then return end

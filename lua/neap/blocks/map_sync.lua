@@ -2,23 +2,23 @@
 --
 -- An update that was written in the current view reaches all members by multicast, or else the
 -- view changes. Any other entry may be missing somewhere, because its writer crashed or was in
--- another partition. Such entries spread by pushes between neighbours. The coordinator's
--- neighbours are all other members, and their only neighbour is the coordinator. A member pushes
+-- another partition. Such entries spread by pushes between neighbors. The coordinator's
+-- neighbors are all other members, and their only neighbor is the coordinator. A member pushes
 -- after every view, and whenever it learns of an entry that was not written in the current view.
 --
 -- A push descends the hash tree of map_store.lua where the replicas differ, so equal replicas
 -- exchange one hash:
 --
---     request   items                  the "ack" selects
---     sum       nodes and hashes       the nodes whose hashes differ
---     ver       entries less values    the entries that the neighbour lacks
---     add       entries                nothing
+--     request   items                     the reply ("ack") selects
+--     sum       nodes and their hashes    the nodes whose hashes differ
+--     ver       keys and their versions   the entries that the neighbor lacks
+--     add       complete entries          nothing
 --
 -- Requests are idempotent and are repeated until they are answered, because a connection reset
--- loses unicasts. The neighbour keeps no state, so any member may fail at any step.
+-- loses unicasts. The neighbor keeps no state, so any member may fail at any step.
 --
--- Invariant: for each entry of an earlier view, each neighbour has it or a newer one, or a push to
--- that neighbour is running or due. Once views stop changing, all replicas therefore become equal.
+-- Invariant: for each entry of an earlier view, each neighbor has it or a newer one, or a push to
+-- that neighbor is running or due. Once views stop changing, all replicas therefore become equal.
 --
 -- Source: anti-entropy (Demers et al. 1987) with hash trees, as in Dynamo (DeCandia et al. 2007).
 
@@ -32,6 +32,8 @@ Sync.__index = Sync
 local BATCH_BYTES = 48000 -- Size limit of a request with several items; fits a datagram.
 -- Limits (ns) of the time until a request is repeated. Both are guesses.
 local MIN_RETRY, MAX_RETRY = 250e6, 30e9
+local RETRY_ROUND_TRIPS = 4 -- Within those limits, a request is repeated after this many RTTs.
+local REQUEST_IDS = 16 ^ 6 -- A request id has six hexadecimal digits.
 local DRAIN_TIMEOUT = 2e9 -- A leaving member gives up after this time (ns) without a reply.
 
 --- Creates the protocol's state. The caller sets the field `channel` once it has joined.
@@ -41,8 +43,8 @@ function Sync.new(world, store)
     world = world, store = store,
     running = false,
     view_number = 0, members = {}, -- the current view; `members` has the names by address
-    neighbours = {}, -- by address
-    neighbour_list = {},
+    neighbors = {}, -- by address
+    neighbor_list = {},
     last_request_id = 0,
     deferred = {}, -- by address: the last request that arrived before Sync:start
   }, Sync)
@@ -59,22 +61,22 @@ end
 
 -- ---- Pushing ------------------------------------------------------------------------------------
 
-local function is_active(self, neighbour)
-  return self.neighbours[neighbour.address] == neighbour and self.channel:is_open()
+local function is_active(self, neighbor)
+  return self.neighbors[neighbor.address] == neighbor and self.channel:is_open()
 end
 
 -- Sends a request and yields until it is answered. Returns the reply, which is empty if the member
--- has ceased to be a neighbour.
-local function request(self, neighbour, kind, text)
+-- has ceased to be a neighbor.
+local function request(self, neighbor, kind, text)
   local world, start = self.world, self.world:now()
-  self.last_request_id = (self.last_request_id + 1) % 0x1000000
-  neighbour.request_id = self.last_request_id
-  while is_active(self, neighbour) do
-    neighbour.waiter = world:waiter()
-    self.channel:send(message(kind, neighbour.request_id, text), { to = neighbour.address })
-    local reply = world:wait(neighbour.waiter, neighbour.retry)
-    local retry = reply and 4 * (world:now() - start) or 2 * neighbour.retry
-    neighbour.retry = math.min(math.max(retry, MIN_RETRY), MAX_RETRY)
+  self.last_request_id = (self.last_request_id + 1) % REQUEST_IDS
+  neighbor.request_id = self.last_request_id
+  while is_active(self, neighbor) do
+    neighbor.waiter = world:waiter()
+    self.channel:send(message(kind, neighbor.request_id, text), { to = neighbor.address })
+    local reply = world:wait(neighbor.waiter, neighbor.retry)
+    local retry = reply and RETRY_ROUND_TRIPS * (world:now() - start) or 2 * neighbor.retry
+    neighbor.retry = math.min(math.max(retry, MIN_RETRY), MAX_RETRY)
     if reply then return reply end
   end
   return ""
@@ -82,9 +84,9 @@ end
 
 -- Sends `encode(item)` for all items, in as many requests as needed, skipping those for which it
 -- is nil. Calls `on_selected` with the items that each reply selects.
-local function offer(self, neighbour, kind, items, encode, on_selected)
+local function offer(self, neighbor, kind, items, encode, on_selected)
   local at = 1
-  while at <= #items and is_active(self, neighbour) do
+  while at <= #items and is_active(self, neighbor) do
     local batch, texts, size, selected = {}, {}, 0, {}
     while at <= #items do
       local text = encode(items[at])
@@ -94,48 +96,48 @@ local function offer(self, neighbour, kind, items, encode, on_selected)
       end
       at = at + 1
     end
-    local reply = size > 0 and request(self, neighbour, kind, table.concat(texts)) or ""
+    local reply = size > 0 and request(self, neighbor, kind, table.concat(texts)) or ""
     for index in reply:gmatch "()1" do selected[#selected + 1] = batch[index] end
     if on_selected then on_selected(selected) end
   end
 end
 
-local function push_keys(self, neighbour, key_list)
+local function push_keys(self, neighbor, key_list)
   local store = self.store
   local function encode(key, version_only)
     return store.entries[key] and store:encode(key, store.entries[key], version_only)
   end
-  offer(self, neighbour, "ver", key_list, function(key) return encode(key, true) end,
-    function(lacking) offer(self, neighbour, "add", lacking, encode) end)
+  offer(self, neighbor, "ver", key_list, function(key) return encode(key, true) end,
+    function(lacking) offer(self, neighbor, "add", lacking, encode) end)
 end
 
-local function push_nodes(self, neighbour, nodes)
+local function push_nodes(self, neighbor, nodes)
   local hashes = self.store:update_tree()
   local function encode(node) return hashes[node] and ("%d %.0f\n"):format(node, hashes[node]) end
-  offer(self, neighbour, "sum", nodes, encode, function(differing)
+  offer(self, neighbor, "sum", nodes, encode, function(differing)
     local children, key_list = {}, {}
     for _, node in ipairs(differing) do self.store:expand(node, children, key_list) end
-    push_nodes(self, neighbour, children)
-    push_keys(self, neighbour, key_list)
+    push_nodes(self, neighbor, children)
+    push_keys(self, neighbor, key_list)
   end)
 end
 
-local function run_pushes(self, neighbour)
-  while neighbour.push_due do
-    neighbour.push_due = false
-    push_nodes(self, neighbour, { Store.ROOT })
+local function run_pushes(self, neighbor)
+  while neighbor.push_due do
+    neighbor.push_due = false
+    push_nodes(self, neighbor, { Store.ROOT })
   end
-  neighbour.pushing = false
+  neighbor.pushing = false
   if self.drain_waiter then self.drain_waiter.wake(true) end
 end
 
---- Schedules a push to each neighbour.
+--- Schedules a push to each neighbor.
 ---@param except? string address of a member that needs none
-function Sync:push_to_neighbours(except)
-  for _, neighbour in ipairs(self.neighbour_list) do
-    if neighbour.address ~= except then
-      if not neighbour.pushing then self.world:spawn(run_pushes, nil, self, neighbour) end
-      neighbour.push_due, neighbour.pushing = true, true
+function Sync:push_to_neighbors(except)
+  for _, neighbor in ipairs(self.neighbor_list) do
+    if neighbor.address ~= except then
+      if not neighbor.pushing then self.world:spawn(run_pushes, nil, self, neighbor) end
+      neighbor.push_due, neighbor.pushing = true, true
     end
   end
 end
@@ -145,7 +147,7 @@ end
 local function apply(self, key, entry, from)
   if not self.store:apply(key, entry) then return end
   local is_current = entry.view == self.view_number and self.members[entry.writer]
-  if not is_current then self:push_to_neighbours(from) end
+  if not is_current then self:push_to_neighbors(from) end
 end
 
 local function warn_restored(self, key, from)
@@ -190,9 +192,9 @@ local function on_put(self, text, from)
 end
 
 local function on_reply(self, id, text, from)
-  local neighbour = self.neighbours[from]
-  if not neighbour or neighbour.request_id ~= id then return end
-  neighbour.waiter.wake(text)
+  local neighbor = self.neighbors[from]
+  if not neighbor or neighbor.request_id ~= id then return end
+  neighbor.waiter.wake(text)
   if self.drain_waiter then self.drain_waiter.wake(true) end
 end
 
@@ -214,16 +216,16 @@ end
 
 -- ---- Views --------------------------------------------------------------------------------------
 
--- Replaces the set of neighbours. Pushes to those that remain continue, and the others end.
-local function set_neighbours(self, addresses)
-  local previous, previous_list = self.neighbours, self.neighbour_list
-  self.neighbours, self.neighbour_list = {}, {}
+-- Replaces the set of neighbors. Pushes to those that remain continue, and the others end.
+local function set_neighbors(self, addresses)
+  local previous, previous_list = self.neighbors, self.neighbor_list
+  self.neighbors, self.neighbor_list = {}, {}
   for index, address in ipairs(addresses) do
-    local neighbour = previous[address] or { address = address, retry = MIN_RETRY }
-    self.neighbours[address], self.neighbour_list[index] = neighbour, neighbour
+    local neighbor = previous[address] or { address = address, retry = MIN_RETRY }
+    self.neighbors[address], self.neighbor_list[index] = neighbor, neighbor
   end
-  for _, neighbour in ipairs(previous_list) do
-    if neighbour.waiter and not self.neighbours[neighbour.address] then neighbour.waiter.wake() end
+  for _, neighbor in ipairs(previous_list) do
+    if neighbor.waiter and not self.neighbors[neighbor.address] then neighbor.waiter.wake() end
   end
 end
 
@@ -235,11 +237,11 @@ function Sync:on_view()
   self.view_number, self.members = tonumber(view.number), {}
   for index, address in ipairs(addresses) do self.members[address] = view.members[index] end
   local is_coordinator = addresses[1] == self.channel.address
-  set_neighbours(self, is_coordinator and { unpack(addresses, 2) } or { addresses[1] })
+  set_neighbors(self, is_coordinator and { unpack(addresses, 2) } or { addresses[1] })
   -- Tombstones that only some members have expired would count as differences. A merge, however,
   -- needs all that are left.
   if not view.merged then self.store:expire_tombstones() end
-  self:push_to_neighbours()
+  self:push_to_neighbors()
 end
 
 --- Starts pushing and answering, once the store has its initial contents.
@@ -251,8 +253,8 @@ function Sync:start()
 end
 
 local function is_pushing(self)
-  for _, neighbour in ipairs(self.neighbour_list) do
-    if neighbour.pushing then return true end
+  for _, neighbor in ipairs(self.neighbor_list) do
+    if neighbor.pushing then return true end
   end
   return false
 end
@@ -268,7 +270,7 @@ end
 --- Ends all pushes.
 function Sync:stop()
   self.running = false
-  set_neighbours(self, {})
+  set_neighbors(self, {})
 end
 
 return Sync

@@ -11,9 +11,9 @@ local OBSTACLES = {
   no_response = "{member} has not reported its view",
   bad_link = "{member} and {other} do not hear each other in both directions",
   backoff = "{member} was lost soon after the previous merge",
-  view_change = "{member} may only be late with a view change",
+  view_change = "{member} may still be installing the latest view",
   too_large = "the merged view would be too large",
-  not_coordinator = "{member} decides that for this subgroup",
+  not_coordinator = "only {member} can start a merge for this subgroup",
 }
 
 --- Returns true if the channel sees another subgroup, or takes part in an unfinished merge.
