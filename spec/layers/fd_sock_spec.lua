@@ -309,7 +309,14 @@ describe("a connection of fd_sock", function()
     expect.has(raw:status(id).hex, connect(ann, fay))
     raw:write(id .. " " .. CONNECT_RSP:gsub(B, encoded(fay)))
     assert.equal(1, fd_sock(group:run "10ms", "ann").connected)
+
+    -- JGroups would not notice a close during a partition, and would refuse the next connection.
     fay:stop()
+    group:wait({ "ann" }, 60e9)
+    group:run "1min"
+    assert.equal("open", raw:status(id).state)
+    raw:shut(id)
+    assert.equal(0, fd_sock(group:run "10ms", "ann").open_connections)
   end))
 
   it("is closed on invalid input", with_group(THREE, function(group)

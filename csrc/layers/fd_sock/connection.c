@@ -8,6 +8,8 @@
  *
  * Two Neap members that monitor each other use two connections, so simultaneous connects need no
  * tie-break. JGroups keeps only one connection per listening address, so Neap shares that one.
+ * It stays open until JGroups closes it or the table is full. If a partition hid Neap's close,
+ * JGroups would refuse new connections after the merge, and suspect Neap when it used the old one.
  *
  * Anyone can connect. The number of connections, the size of a frame and the lifetime of a
  * connection from a non-member are therefore limited. */
@@ -100,11 +102,17 @@ static bool is_used(struct fd_sock *f, const struct fd_sock_connection *c)
   return watcher && neap_in_view(f->layer.view, watcher);
 }
 
+static void update_shared(struct fd_sock *f, struct fd_sock_connection *c)
+{
+  const struct neap_peer *member = neap_peer_find(f->layer.stack, &c->member);
+  c->shared |= member && !member->generation && neap_in_view(f->layer.view, member);
+}
+
 static void on_idle_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
   struct fd_sock_connection *c = NEAP_CONTAINER_OF(timer, struct fd_sock_connection, idle_timer);
-  if (!is_used(f, c)) close_connection(f, c, true);
+  if (!c->shared && !is_used(f, c)) close_connection(f, c, true);
 }
 
 /* Returns a free entry. If necessary, closes the oldest connection, preferably an unused one. */
@@ -135,8 +143,9 @@ void fd_sock_expire_connections(struct fd_sock *f)
 {
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
-    if (c->stream && !is_used(f, c))
-      neap_timer_reduce(&f->layer, &c->idle_timer, f->connect_timeout);
+    if (!c->stream) continue;
+    update_shared(f, c);
+    if (!is_used(f, c)) neap_timer_reduce(&f->layer, &c->idle_timer, f->connect_timeout);
   }
 }
 
@@ -166,6 +175,8 @@ static enum input_result on_frame(struct fd_sock *f, struct fd_sock_connection *
   const struct neap_fd_sock_hdr *hdr, const struct neap_addr *from)
 {
   if (!hdr || from->kind != NEAP_ADDR_UUID) return INPUT_MALFORMED;
+  c->member = *from;
+  update_shared(f, c);
   if (hdr->type == FD_SOCK_CONNECT) {
     if (neap_addr_none(&c->watcher) && neap_addr_equal(&hdr->server, &neap_self(&f->layer)->addr))
       c->watcher = *from;
@@ -283,9 +294,9 @@ bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
   struct neap_error ignored = {""};
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
-    if (!c->stream || !is_used(f, c) || neap_addr_generation(&c->watcher)) continue;
+    if (!c->stream || !c->shared) continue;
     /* By default JGroups greets with the address of its host name, often a loopback address. */
-    bool is_neighbor = neap_addr_equal(&c->watcher, &f->neighbor->addr);
+    bool is_neighbor = neap_addr_equal(&c->member, &f->neighbor->addr);
     if (is_neighbor ? c->remote.port != to->port : !neap_addr_equal(&c->remote, to)) continue;
     f->watch = c;
     send_frame(f, c, FD_SOCK_CONNECT);
@@ -302,7 +313,7 @@ void fd_sock_disconnect(struct fd_sock *f)
 {
   struct fd_sock_connection *c = f->watch;
   f->watch = NULL;
-  if (c && !is_used(f, c)) close_connection(f, c, true);
+  if (c && !c->shared && !is_used(f, c)) close_connection(f, c, true);
 }
 
 void fd_sock_close_all(struct fd_sock *f, bool announce)

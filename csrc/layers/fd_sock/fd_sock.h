@@ -51,6 +51,8 @@ struct fd_sock_connection {
   struct neap_stream *stream; /* Owned. NULL if this entry is free. */
   struct neap_addr remote;    /* The other side's listening address; null until it has greeted. */
   struct neap_addr watcher;   /* The member that monitors this one through it, or null. */
+  struct neap_addr member;    /* The member at the other side; null until it has sent a frame. */
+  bool shared;                /* That member runs JGroups, and is or was in the view. */
   uint64_t opened_at;
   struct neap_timer idle_timer; /* Closes the connection unless a member uses it by then. */
   uint32_t len;                 /* Bytes in `input`. */
@@ -123,7 +125,7 @@ void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer);
  * if the attempt fails immediately. */
 bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to);
 
-/* Clears f->watch, if set, and closes that connection unless the other side uses it too. */
+/* Clears f->watch, if set, and closes that connection unless the other side may use it too. */
 void fd_sock_disconnect(struct fd_sock *f);
 
 /* Closes, after connect_timeout, the connections that no member of the view uses. */
