@@ -5,8 +5,10 @@
 #include "base/minmax.h"
 #include "core/timer.h"
 
-/* The initial window is that of RFC 9002. The minimum leaves room for two probes in flight. */
-enum { INITIAL_PACKETS = 10, MIN_PACKETS = 4 };
+/* The initial window is that of RFC 9002. Overflows can reduce it to this fraction of a packet. */
+enum { INITIAL_PACKETS = 10, MIN_WINDOW_DIVISOR = 4 };
+/* Random loss rarely exceeds this fraction, so more suggests a queue too short to measure. */
+enum { HEAVY_LOSS_DIVISOR = 8 };
 /* After an overflow that loses over 3 % plus two packets, fast growth pauses for this many rounds.
  * It would overflow a short queue again before the delay shows. Tuned in the simulator. */
 enum { LARGE_LOSS_DIVISOR = 32, CAUTIOUS_ROUNDS = 12 };
@@ -16,6 +18,8 @@ enum { LARGE_LOSS_DIVISOR = 32, CAUTIOUS_ROUNDS = 12 };
 /* Slow start pauses while the RTT exceeds twice its minimum by this much, so that it does not fill
  * a deep queue (compare RFC 9406). The value is above a typical scheduler time slice. */
 #define SLOW_START_DELAY NEAP_MS(10)
+/* The window stops growing at this queueing delay, which is below the membership timeouts. */
+#define MAX_QUEUE_DELAY NEAP_MS(400)
 /* A minimum RTT that stays unconfirmed for this long may belong to an earlier route. A guess. */
 #define MIN_RTT_LIFETIME NEAP_S(3)
 
@@ -51,17 +55,23 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   if (c->cautious_rounds || has_queue) target = neap_min(target, window);
   if (c->cautious_rounds) c->cautious_rounds--;
 
-  if (!round->lost) {
+  uint64_t small_window = NEAP_MIN_FLIGHT_PACKETS * limits->packet_size;
+  uint64_t step = neap_min(limits->packet_size, window / NEAP_MIN_FLIGHT_PACKETS);
+  /* A queue drops whole packets, so a much smaller loss is no sign of an overflow. */
+  bool is_slight = round->lost < neap_min(limits->packet_size / 2, sent / LARGE_LOSS_DIVISOR);
+  if (!is_slight) c->is_congested = has_queue || round->lost > sent / HEAVY_LOSS_DIVISOR;
+
+  if (!round->lost || (is_auto && is_slight)) {
     if (window < c->threshold && round->mean_rtt < 2 * c->min_rtt + SLOW_START_DELAY)
       window = neap_min(2 * window, c->threshold);
     else
-      window = neap_max(window, target) + limits->packet_size;
+      window = neap_max(window, target) + step;
   } else if (delivered < used / 4) {
     /* An outage, or a much slower path. Slow start finds out which. */
     window = neap_min(window, 2 * delivered);
     c->threshold = used / 2;
   } else if (is_auto && !has_queue) {
-    c->threshold = window = neap_max(used / 2, target) + limits->packet_size;
+    c->threshold = window = neap_max(used / 2, target) + step;
   } else {
     if (round->lost > sent / LARGE_LOSS_DIVISOR + 2 * limits->packet_size)
       c->cautious_rounds = CAUTIOUS_ROUNDS;
@@ -71,9 +81,13 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
       capacity = 0; /* Halve, so that the new minimum is not measured on a full queue. */
     }
     /* The extra packet favours small windows, so that senders converge to equal shares. */
-    c->threshold = window = neap_min(window, neap_max(used / 2, capacity + limits->packet_size));
+    c->threshold = window = neap_min(window, neap_max(used / 2, capacity + step));
   }
   if (!round->may_grow) window = neap_min(window, c->window);
+  if (round->rtt > c->min_rtt + MAX_QUEUE_DELAY)
+    window = neap_min(window, neap_max(c->window, small_window));
+  uint64_t min_window = round->rtt > normal_rtt ? limits->packet_size / MIN_WINDOW_DIVISOR
+                                                : neap_min(2 * c->window, small_window);
   c->previous_window = c->window;
-  c->window = neap_min(neap_max(window, MIN_PACKETS * limits->packet_size), limits->max_window);
+  c->window = neap_min(neap_max(window, min_window), limits->max_window);
 }

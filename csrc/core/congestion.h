@@ -14,7 +14,11 @@
  *     no loss            The window rises to at least 1.25 * capacity.
  *
  * The factor 1.25 is omitted for some rounds after a large overflow.
- * Delay alone never shrinks the window, because a busy host looks the same as a queue.
+ * Delay alone never shrinks the window, because a busy host looks the same as a queue. It only
+ * stops the growth, before a deep queue delays the membership protocols.
+ *
+ * Many senders can overflow a queue with a few packets each. The window can then fall below
+ * NEAP_MIN_FLIGHT_PACKETS, where it only sets the pacing rate (as in Swift, Kumar et al. 2020).
  *
  * Invariant: after each round the window is within the limits. */
 
@@ -28,6 +32,9 @@
 enum neap_congestion_mode { NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AIMD, NEAP_CONGESTION_OFF };
 #define NEAP_CONGESTION_CHOICES "auto aimd off"
 
+/* This many packets may always be in flight, which leaves room for two probes. */
+enum { NEAP_MIN_FLIGHT_PACKETS = 4 };
+
 /* Sizes are in bytes and times in nanoseconds. */
 struct neap_congestion {
   uint64_t window;
@@ -37,6 +44,7 @@ struct neap_congestion {
   uint64_t threshold;           /* Below this size the window doubles (slow start). */
   uint64_t min_rtt, min_rtt_at; /* The lowest RTT, or 0, and when it was last confirmed. */
   uint32_t cautious_rounds;     /* Rounds for which the window grows by only one packet. */
+  bool is_congested;            /* The latest loss was probably an overflow. */
 };
 
 struct neap_congestion_limits {

@@ -15,6 +15,8 @@
 #define MIN_TIMEOUT NEAP_MS(1)
 #define MAX_TIMEOUT NEAP_MS(200)
 #define TIMEOUT_PER_PATH NEAP_US(50)
+/* On a slow path the timeout exceeds MAX_TIMEOUT, up to this limit, or reports would congest it. */
+#define MAX_SLOW_TIMEOUT NEAP_S(2)
 /* Data that has prompted neither a probe nor a repair for this long is taken as delivered. */
 #define QUIET_TIME NEAP_MS(100)
 /* The application may run this far ahead of the network. A view waits behind that backlog, but a
@@ -58,10 +60,15 @@ static uint64_t packet_size(const struct neap_pacer *p)
 
 /* ---- Paths ---- */
 
+static uint64_t min_flight(const struct neap_pacer *p)
+{
+  return NEAP_MIN_FLIGHT_PACKETS * packet_size(p);
+}
+
 static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
 {
   if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
-  return neap_min(path->congestion.window, p->max_window);
+  return neap_min(neap_max(path->congestion.window, min_flight(p)), p->max_window);
 }
 
 static uint64_t preferred_probe_step(const struct neap_pacer *p)
@@ -89,6 +96,10 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->timeout = neap_max(p->timeout, neap_rtt_timeout(&path->rtt, INITIAL_TIMEOUT));
   /* An RTT far above the minimum comes from a stall, or from a queue that can absorb bursts. */
   uint64_t rtt = neap_min(path->recent_rtt, 2 * path->congestion.min_rtt);
+  if (path->congestion.window < window) { /* Only the rate can enforce so small a window. */
+    window = path->congestion.window;
+    rtt = path->recent_rtt;
+  }
   if (rtt <= BURST_TIME || p->mode == NEAP_CONGESTION_OFF) return;
   double ns_per_byte = (double)rtt / (PACING_GAIN * (double)window);
   if (ns_per_byte > p->ns_per_byte) p->ns_per_byte = ns_per_byte;
@@ -97,6 +108,7 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
 /* Recomputes the fields that are derived from the paths. */
 static void follow_paths(struct neap_pacer *p)
 {
+  double old_ns_per_byte = p->ns_per_byte;
   p->slowest = NULL;
   p->edge = UINT64_MAX;
   p->cleared = p->sent;
@@ -110,6 +122,11 @@ static void follow_paths(struct neap_pacer *p)
   }
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
+  if (p->ns_per_byte < old_ns_per_byte) { /* The old rate may stem from a stalled receiver. */
+    uint64_t now = neap_now(p->layer);
+    p->busy_until =
+      now + (uint64_t)((double)excess(p->busy_until, now) * p->ns_per_byte / old_ns_per_byte);
+  }
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
   uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
   p->probe_step = neap_max(p->window / probes, preferred_probe_step(p));
@@ -162,7 +179,8 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
 
 static uint64_t probe_timeout(const struct neap_pacer *p)
 {
-  return neap_min(p->timeout << p->backoff, MAX_TIMEOUT);
+  uint64_t max = neap_min(neap_max(2 * p->rtt, MAX_TIMEOUT), MAX_SLOW_TIMEOUT);
+  return neap_min(p->timeout << p->backoff, max);
 }
 
 static void send_probe(struct neap_pacer *p)
@@ -181,6 +199,11 @@ static void send_probe(struct neap_pacer *p)
   neap_timer_start(p->layer, &p->probe_timer, probe_timeout(p));
 }
 
+void neap_pacer_probe(struct neap_pacer *p)
+{
+  if (p->paths) send_probe(p);
+}
+
 static bool is_probe_due(const struct neap_pacer *p)
 {
   return p->sent - p->probed >= p->probe_step && p->paths;
@@ -194,9 +217,13 @@ static bool needs_report(const struct neap_pacer *p)
 static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_pacer *p = NEAP_CONTAINER_OF(timer, struct neap_pacer, probe_timer);
-  (void)layer;
+  if (!needs_report(p)) return;
+  if (p->pacing_timer.armed && p->cleared >= p->probed) { /* No report is missing. */
+    neap_timer_start(layer, timer, probe_timeout(p));
+    return;
+  }
   if (p->backoff < MAX_BACKOFF) p->backoff++;
-  if (needs_report(p)) send_probe(p);
+  send_probe(p);
 }
 
 /* Stops counting the data of a slow sender as in flight, which spares the group its probes. */
@@ -207,6 +234,7 @@ static void expire_quiet_data(struct neap_pacer *p)
   for (struct neap_path *path = p->paths; path; path = path->next) {
     path->cleared = p->sent;
     path->awaited_since = 0;
+    path->congestion.is_congested = false;
   }
   p->probed = p->sent;
   follow_paths(p);
@@ -470,6 +498,8 @@ void neap_pacer_describe(
   neap_result_uint(result, "window", window_of(p, path));
   neap_result_uint(result, "in_flight", p->sent - path->cleared);
   if (path->rtt.smoothed) neap_result_duration(result, "rtt", path->rtt.smoothed);
+  if (is_silent(p, path))
+    neap_result_duration(result, "silent_for", neap_now(p->layer) - path->awaited_since);
   if (path == p->slowest && neap_pacer_has_backlog(p))
     neap_result_uint(result, "waiting", p->queue.count + p->repairs.count);
   neap_result_end(result);

@@ -152,6 +152,9 @@ bool neap_pacer_is_pending(
 /* Sends as many waiting messages as the window and the rate allow. */
 void neap_pacer_run(struct neap_pacer *p);
 
+/* Sends a probe now, to measure the RTT. Does nothing without paths. */
+void neap_pacer_probe(struct neap_pacer *p);
+
 /* Processes the report in the body of `m`, from the receiver of `path`. Returns false if it is
  * malformed. */
 bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m);

@@ -212,7 +212,7 @@ end
 local QUEUE_BYTES = { [10] = 64000, [100] = 128000 } -- By Mbit/s, as on the simulated links.
 
 local function with_limited_receivers(mbits, f)
-  return netns.with({ "ann", "bob", "cho", "dee" }, function(net)
+  return netns.with(THREE, function(net)
     for _, name in ipairs(MULTICAST.receivers) do net:limit(name, mbits, QUEUE_BYTES[mbits]) end
     return f(net)
   end)
@@ -236,18 +236,12 @@ local function iperf_unavailable()
   return netns.unavailable()
 end
 
--- Starts a CUBIC flow from dee to cho while ann's multicasts fill the link.
---
--- A packet that is only bridged stays charged to its socket, so TCP Small Queues would limit the
--- flow to a few packets in the bottleneck's queue, unlike at a real switch. Routing the flow
--- through ann detaches the packets from the socket.
+-- Starts a CUBIC flow from ann to cho while ann's multicasts fill the link.
 local function compete_with_tcp(net, mbits, congestion)
-  net:run("ann", "cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 | tee conf/*/send_redirects")
-  net:run("dee", ("ip route add %s via %s"):format(net:address "cho", net:address "ann"))
   local server = net:spawn("cho", "iperf3 --server --one-off --forceflush")
   net:await(5, function() return server:output():find "listening" end, "no iperf3 server")
   local processes = start_group(net, { nakack = { congestion = congestion } }, { size = 1000 })
-  local client = net:spawn("dee", ("iperf3 --json --congestion cubic --client %s --time %d")
+  local client = net:spawn("ann", ("iperf3 --json --congestion cubic --client %s --time %d")
     :format(net:address "cho", TCP_SECONDS))
   local start = netns.now()
   -- The group outlives the TCP flow, which would otherwise have the link to itself at the end.

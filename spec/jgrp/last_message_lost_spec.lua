@@ -106,8 +106,7 @@ describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
 
   for _, mode in ipairs { "nak", "ack" } do
     for layer, options in pairs { nakack = {}, unicast = { to = "cho" } } do
-      -- In nak mode, unicast expects an ack only after stable_interval.
-      local slack = (layer == "unicast" and mode == "nak" and 0.52 or 0.02) * SECOND
+      local slack = 0.02 * SECOND
       local function new()
         local g = group.new { with = { [layer] = { retransmission = mode } } }
         g.ann:send("first", options)

@@ -22,7 +22,7 @@ local function form(link, options)
   for index, name in ipairs(names) do
     members[name] = sim:join("g", { stack = options.stack or "lan", name = name,
       with = options.with, on = { message = function(msg)
-        if name == "cho" then received[msg.from] = received[msg.from] + #msg.body end
+        if name == "cho" then received[msg.from] = (received[msg.from] or 0) + #msg.body end
       end } })
     if index == 1 then sim:run "2s" end
   end
@@ -136,6 +136,62 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(window, members.ann[layer].congestion_window.bytes)
     end)
 
+    it("does not collapse when four senders share 256 kbit/s", function()
+      local names = { "ann", "bob", "dee", "eve", "cho" }
+      form({ mbits = 0.256, rtt_ms = 50, queue = "16kB" }, { names = names })
+      for i = 1, 4 do
+        for _, name in ipairs(names) do sim:set { from = names[i], to = name, bottleneck = 1 } end
+        flood(names[i], to)
+      end
+      sim:run "120s"
+      for i = 1, 4 do
+        at_least(0.07, received[names[i]] / 120 / rate)
+        assert.equal(1472, members[names[i]].udp.effective_max_packet.bytes)
+      end
+    end)
+
+    it("limits the delay in a deep queue", function()
+      form { mbits = 1, rtt_ms = 20, queue = "8MB" }
+      flood("ann", to)
+      at_least(0.9, (goodput(60)))
+      at_most(600e6, members.ann[layer].rtt.ns)
+    end)
+
+    it("follows a tenfold drop in capacity", function()
+      form(SLOW)
+      flood("ann", to)
+      sim:run "1s"
+      rate = rate / 10
+      sim:set { capacity = rate .. "B" }
+      local before = bytes_sent()
+      at_least(0.8, (goodput(10)))
+      at_most(1.3 * 10 * rate, bytes_sent() - before)
+    end)
+
+    it("lets a leaving member send its backlog, as long as it shrinks", function()
+      form(SLOW)
+      assert(members.ann:send(("x"):rep(4e6), { to = to }))
+      members.ann:leave { wait = false }
+      sim:run "4s"
+      assert.equal(4e6, received.ann)
+      assert.is_false(members.ann:is_open())
+
+      assert(members.bob:send(("x"):rep(4e6), { to = to }))
+      sim:set { loss = 1 }
+      members.bob:leave { wait = false }
+      sim:run "3100ms"
+      assert.is_false(members.bob:is_open())
+    end)
+
+    it("lets `why` name a receiver that ignores probes", function()
+      form(SLOW)
+      sim:drop { from = "cho", layer = layer, type = to and "report" or "ack" }
+      assert(members.ann:send(("x"):rep(5e6), { to = to }))
+      flood("ann", to)
+      sim:run "5s"
+      assert.matches("cho has not answered congestion probes", tostring(why.blocked(members.ann)))
+    end)
+
     it("follows the slowest receiver, which `why` names", function()
       form(SLOW)
       sim:set { from = "ann", to = "bob", bottleneck = 0, capacity = "100MB" }
@@ -160,6 +216,26 @@ describe("congestion control", function()
     sim:spawn(function() members.dee:leave() end)
     assert(sim:run_until(function() return #members.ann:view().members == 3 end, "5s"))
     assert(sim:run_until(function() return #members.cho:view().members == 3 end, "1s"))
+  end)
+
+  it("repairs an overflow once for all the receivers behind the queue", function()
+    form({ mbits = 100, rtt_ms = 20, queue = "16kB" }, { names = { "ann", "bob", "cho", "dee" } })
+    flood "ann"
+    sim:run "2s"
+    at_least(100, members.ann.nakack.xmit_rsps_sent)
+    at_most(1.5 * received.ann, bytes_sent())
+  end)
+
+  it("stops retransmitting occasional unicasts on a long path", function()
+    form { mbits = 10, rtt_ms = 300, queue = "64kB" }
+    local function retransmissions_after(count)
+      for _ = 1, count do
+        assert(members.bob:send("x", { to = "cho" }))
+        sim:run "1s"
+      end
+      return members.bob.unicast.tail_xmits
+    end
+    assert.equal(retransmissions_after(3), retransmissions_after(10))
   end)
 
   it("applies to a state transfer", function()

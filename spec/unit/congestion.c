@@ -58,12 +58,21 @@ void test_congestion(void)
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 10000);
   f.is_idle = false;
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 20000);
-  NEAP_ASSERT(run_round(&f, 5000, 0) == 21000); /* Delay only pauses slow start. */
+  NEAP_ASSERT(run_round(&f, 300, 0) == 21000);  /* Delay only pauses slow start. */
+  NEAP_ASSERT(run_round(&f, 5000, 0) == 21000); /* A long delay stops all growth. */
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 42000);
   for (int i = 0; i < 10; i++) run_round(&f, BASE_MS, 0);
   NEAP_ASSERT(f.c.window == MAX_WINDOW);
   for (int i = 0; i < 30; i++) run_round(&f, BASE_MS, 70);
   NEAP_ASSERT(f.c.window == 4 * PACKET);
+  for (int i = 0; i < 30; i++) run_round(&f, 2 * BASE_MS, 70);
+  NEAP_ASSERT(f.c.window < PACKET); /* Only a full queue takes the window this low. */
+  for (int i = 0; i < 4; i++) run_round(&f, BASE_MS, 0);
+  NEAP_ASSERT(f.c.window >= 4 * PACKET);
+
+  f = steady(NEAP_CONGESTION_AUTO); /* A busy host loses much less than a packet. */
+  f.c.window = f.c.previous_window = 30 * PACKET;
+  NEAP_ASSERT(run_round(&f, 2 * BASE_MS, 1) == 31 * PACKET);
 
   f = steady(NEAP_CONGESTION_AIMD); /* One overflow spans two rounds, and halves once. */
   NEAP_ASSERT(run_round(&f, BASE_MS, 1) == 50000);

@@ -64,7 +64,7 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Time to wait for the response to a leave request before leaving anyway. Before it "
            "sends the request, a leaving member also waits up to this long for the others to "
-           "receive its messages."},
+           "receive its messages, and longer while the backlog of a slow link keeps shrinking."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "

@@ -397,10 +397,27 @@ static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
   uint32_t before = s->nak.outstanding;
   uint64_t last = request_range(n, s, r.from, r.to);
   if (neap_seqno_after(r.to, last))
-    add_round(n, s, (struct nak_round){.from = last + 1, .to = r.to, .interval = r.interval});
+    add_round(n, s,
+      (struct nak_round){
+        .from = last + 1, .to = r.to, .interval = r.interval, .was_retried = true});
+  r.was_retried = true;
   r.to = last;
   r.count = s->nak.outstanding - before;
   if (r.count) add_round(n, s, r);
+}
+
+/* Merges all rounds that were retried before into `r`. A congested sender takes long to answer, and
+ * separate retries for each round would add to the congestion. */
+static void absorb_retried_rounds(struct stream *s, struct nak_round *r)
+{
+  for (uint32_t i = s->nak.round_count; i-- > 0;) {
+    struct nak_round *other = &s->nak.rounds[i];
+    if (!other->was_retried) continue;
+    if (neap_seqno_after(r->from, other->from)) r->from = other->from;
+    r->to = neap_max(r->to, other->to);
+    r->count += other->count;
+    *other = s->nak.rounds[--s->nak.round_count];
+  }
 }
 
 void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -415,6 +432,7 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     struct nak_round r = *next;
     *next = s->nak.rounds[--s->nak.round_count];
     s->nak.retry_backed_off = false;
+    if (r.was_retried && s->ack.probed_at) absorb_retried_rounds(s, &r);
     retry_round(n, s, r);
     schedule_retry(n, s);
   }

@@ -131,8 +131,8 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Maximum seqno range covered by one NAK. A larger gap takes several NAKs."},
   {NEAP_PARAM, "use_mcast_xmit", AT(config.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
-    .doc = "Retransmit a message by multicast when three or more members request it, instead of "
-           "by unicast to each."},
+    .doc = "Retransmit a message by multicast when three or more members request it or the path "
+           "is congested, instead of by unicast to each."},
   {NEAP_PARAM, "use_mcast_xmit_req", AT(config.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
     NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto",
     .live = NEAP_NOW,

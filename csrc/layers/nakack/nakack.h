@@ -83,6 +83,7 @@ struct nak_round {
   uint64_t due;
   /* Number of seqnos in the range that this member requested; 0 if it has sent no NAK for them. */
   uint32_t count;
+  bool was_retried;
 };
 
 /* State for detecting the missing multicasts of one sender, and for timing the NAKs that request

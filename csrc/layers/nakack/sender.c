@@ -601,6 +601,9 @@ void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
  *     third requester, or a multicast NAK     one multicast
  *     later or repeated requests              nothing; a retransmission is already in flight
  *
+ * On a congested path, the first request is already answered by multicast. All receivers behind the
+ * queue have lost the same messages, and unicasts would take each through it up to three times.
+ *
  * A retransmission keeps the header variant of the original. With xmit_from_random_member, a member
  * also retransmits other senders' messages, under the original sender's address. */
 
@@ -641,7 +644,8 @@ static enum xmit_method choose_xmit_method(
                     neap_pacer_is_pending(&n->pacer, s ? &s->path : NULL, recent->position);
   bool is_same = recent->seqno == seqno && recent->stream == sender;
   uint32_t slot = requester.peer->slot + 1;
-  bool multicast = requester.by_multicast && n->config.use_mcast_xmit;
+  bool is_congested = s && stream == n->own && s->path.congestion.is_congested;
+  bool multicast = (requester.by_multicast || is_congested) && n->config.use_mcast_xmit;
 
   /* A record that is in use for another message is kept. The requester will retry. */
   if (!is_same && is_pending && n->pacer.paths) return XMIT_SUPPRESS;

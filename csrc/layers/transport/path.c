@@ -30,9 +30,10 @@
 #include "base/minmax.h"
 
 enum {
-  MAX_ROUNDS = 24,    /* At 50 % random loss, one check in 16 million fails by mistake. */
-  QUERY_TICKS = 4,    /* An unanswered query is repeated after this many ticks. */
-  TIMEOUT_TICKS = 80, /* A check is abandoned after this many ticks without a report. */
+  MAX_ROUNDS = 24,        /* At 50 % random loss, one check in 16 million fails by mistake. */
+  QUERY_TICKS = 4,        /* An unanswered query is repeated after this many ticks. */
+  FIRST_QUERY_TICKS = 24, /* The same in round 0, which often runs on a slow, congested path. */
+  TIMEOUT_TICKS = 80,     /* A check is abandoned after this many ticks without a report. */
 };
 #define TICK NEAP_MS(25)
 /* Time from a large packet to its check. These also limit the rate of checks. Both are guesses. */
@@ -108,7 +109,7 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
       send_padding(t, p, c->size);
       if (next < c->size) send_padding(t, p, next);
     }
-    if (c->ticks++ % QUERY_TICKS == 0) send_query(t, p);
+    if (c->ticks++ % (c->round ? QUERY_TICKS : FIRST_QUERY_TICKS) == 0) send_query(t, p);
     neap_timer_reduce(layer, timer, TICK);
   }
 }

@@ -11,8 +11,8 @@
  * exponential backoff while delivery makes no progress. No NAK is sent while the application's
  * queue is full, because the retransmissions would be dropped.
  *
- * Acks carry the applied seqno. They are delayed by ack_delay (stable_interval in nak mode), unless
- * a threshold is reached or a MODE message was applied.
+ * Acks carry the applied seqno. They are delayed by ack_delay, unless a threshold is reached or a
+ * MODE message was applied. In nak mode each arrival restarts that delay, up to stable_interval.
  *
  * Invariant: neither the applied seqno nor any buffered seqno exceeds highest_known. */
 
@@ -349,6 +349,7 @@ static void send_ack(struct unicast *u, struct peer *p)
   in->highest_acked = in->receipts->applied;
   if (!neap_seqno_after(in->ack_at_seqno, in->highest_acked)) in->ack_at_seqno = 0;
   in->bytes_since_ack = 0;
+  in->acked_at = neap_now(&u->layer);
   u->acks_sent++;
   neap_timer_stop(&in->ack_timer);
   if (in->mode == NEAP_UNI_ACK_MODE) {
@@ -371,7 +372,13 @@ static void send_ack(struct unicast *u, struct peer *p)
 
 void neap_unicast_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  send_ack((struct unicast *)layer, NEAP_CONTAINER_OF(timer, struct peer, in.ack_timer));
+  struct unicast *u = (struct unicast *)layer;
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.ack_timer);
+  uint64_t due = neap_min(p->in.last_used + u->ack_delay, p->in.acked_at + u->stable_interval);
+  if (p->in.mode == NEAP_UNI_NAK_MODE && due > neap_now(layer))
+    neap_timer_start(layer, timer, due - neap_now(layer));
+  else
+    send_ack(u, p);
 }
 
 /* True if enough messages or bytes have accumulated to ack without delay. */
@@ -387,13 +394,12 @@ static bool reached_ack_threshold(const struct unicast *u, const struct recv_con
 void neap_unicast_on_applied(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
-  uint64_t delay = in->mode == NEAP_UNI_ACK_MODE ? u->ack_delay : u->stable_interval;
   bool urgent = in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, in->receipts->applied);
   if (in->receipts->applied != in->highest_acked) {
     if (urgent || reached_ack_threshold(u, in))
       send_ack(u, p);
     else
-      arm_timer(&u->layer, &in->ack_timer, delay);
+      arm_timer(&u->layer, &in->ack_timer, u->ack_delay);
   }
   if (in->closing) neap_unicast_close_recv(u, p);
 }

@@ -25,16 +25,11 @@
 #define MIN_HOLD_OFF NEAP_MS(1)
 /* A prime that spreads equal seqnos of different peers over the recent_xmits table. */
 enum { PEER_STRIDE = 97 };
+/* A timeout below the RTT retransmits every last message, whose acks then give no sample to correct
+ * it. After this many timeouts without a sample, a probe measures the RTT instead. A guess. */
+enum { TIMEOUTS_PER_PROBE = 4 };
 
 /* ---- Limiting the application's sends ---- */
-
-/* True if the connection is in nak mode and its window is at least half full. */
-static bool above_high_water(const struct unicast *u, const struct send_conn *out)
-{
-  return out->mode == NEAP_UNI_NAK_MODE &&
-         (out->charged.bytes - out->freed.bytes >= u->max_bytes / 2 ||
-           out->charged.messages - out->freed.messages >= u->window_messages / 2);
-}
 
 void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
@@ -121,15 +116,14 @@ static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg 
   out->mark_next_first = false;
   out->backoff = 0;
   out->xmit_deadline = out->last_used + u->max_retransmit_time;
-  if (!out->rtt_seqno && out->mode == NEAP_UNI_ACK_MODE) {
-    /* Sample the RTT only in ack mode; nak mode delays its acks too long. */
+  if (!out->rtt_seqno || out->mode == NEAP_UNI_NAK_MODE) {
+    /* In nak mode, only the last message of a burst is acked promptly. */
     out->rtt_seqno = seqno;
     out->rtt_start = out->last_used;
   }
   u->sent++;
   m->refs++; /* One reference for the window and one for the layer below. */
-  if (!out->tail_timer.armed || out->tail_timer.background_now || above_high_water(u, out))
-    neap_unicast_arm_tail_timer(u, p);
+  if (!out->tail_timer.armed || out->tail_timer.background_now) neap_unicast_arm_tail_timer(u, p);
 }
 
 static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
@@ -260,7 +254,7 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
     /* The measured time includes the peer's delay before acking, which is subtracted below. */
     uint64_t sample = now - out->rtt_start;
     neap_rtt_sample(&p->rtt, sample > u->ack_delay ? sample - u->ack_delay : sample);
-    out->rtt_seqno = 0;
+    out->rtt_seqno = out->timeouts = 0;
   }
   neap_unicast_purge(u, p, seqno);
   out->last_progress = now;
@@ -339,30 +333,13 @@ void neap_unicast_send_status(
   neap_pass_down_msg(&u->layer, m);
 }
 
-/* True if the sender may use a longer retransmission timeout, to wait for STABLE, the infrequent
- * ack of nak mode. This requires that the peer has responded before, that no mode change is pending
- * and that the send window is less than half full. */
-static bool can_await_stable(const struct unicast *u, const struct send_conn *out)
-{
-  if (out->mode == NEAP_UNI_ACK_MODE) return false;
-  return out->confirmed && !out->mode_seqno && !above_high_water(u, out);
-}
-
 /* Returns the initial retransmission timeout. It is the sum of the RTT, a margin for RTT variation
  * and the peer's ack delay, which is assumed to equal ours. The sum is capped at xmit_interval,
- * because a slow application inflates the RTT. In nak mode, stable_interval may be added on top. */
+ * because a slow application inflates the RTT. */
 static uint64_t initial_timeout(const struct unicast *u, const struct peer *p)
 {
   uint64_t timeout = u->ack_delay + neap_unicast_reply_timeout(p);
-  timeout = neap_min(neap_max(timeout, u->tail_delay), u->xmit_interval);
-  return can_await_stable(u, &p->out) ? timeout + u->stable_interval : timeout;
-}
-
-/* Returns the upper limit for the backoff of the retransmission timeout. */
-static uint64_t max_timeout(const struct unicast *u, const struct peer *p)
-{
-  if (!can_await_stable(u, &p->out)) return u->xmit_interval;
-  return neap_max(4 * u->stable_interval, u->xmit_interval);
+  return neap_min(neap_max(timeout, u->tail_delay), u->xmit_interval);
 }
 
 static bool needs_tail_timer(const struct unicast *u, const struct peer *p)
@@ -375,7 +352,7 @@ void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
   if (!needs_tail_timer(u, p) || p->peer->self) return;
-  if (out->backoff > max_timeout(u, p)) out->backoff = max_timeout(u, p);
+  out->backoff = neap_min(out->backoff, u->xmit_interval);
   arm_timer(&u->layer, &out->tail_timer, out->backoff ? out->backoff : initial_timeout(u, p));
 }
 
@@ -417,7 +394,8 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
     neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, 0, out->nonce);
   else
     neap_unicast_resend_tail(u, p);
-  out->backoff = neap_min(2 * backoff, max_timeout(u, p));
+  if (++out->timeouts % TIMEOUTS_PER_PROBE == 0) neap_pacer_probe(&p->pacer);
+  out->backoff = neap_min(2 * backoff, u->xmit_interval);
   out->last_progress = now;
   neap_timer_start(layer, timer, out->backoff);
 }

@@ -21,8 +21,8 @@
  * stay in each other's view, and at most once across a partition.
  *
  * A connection is in ack mode or nak mode. Both repair gaps with NAKs. In ack mode the receiver
- * acks within ack_delay, so a tail loss is repaired within a few round trips. In nak mode it acks
- * within stable_interval, which saves traffic but delays the repair of a tail loss.
+ * acks within ack_delay. In nak mode it acks a continuous stream only once per stable_interval, and
+ * when the stream pauses for ack_delay. In both, a tail loss is repaired within a few round trips.
  *
  * The sender changes the mode without pausing, by inserting an empty MODE message:
  *
@@ -63,8 +63,8 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(retransmission), "", NEAP_UNI_ACK_MODE, NEAP_UNI_ACK_MODE,
     NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "ack nak",
     .doc = "Reliability mode for unicasts sent by this member. With the value `ack`, receivers "
-           "ack promptly, so a lost last message is soon retransmitted. With `nak`, they ack only "
-           "after `stable_interval`, or when a quarter of the send window is unacked. A change "
+           "ack promptly. With `nak`, they ack only when the sender pauses, once per "
+           "`stable_interval`, or when a quarter of the send window is unacked. A change "
            "completes when all receivers have acked it. Connections to JGroups members always use "
            "`ack`."},
   {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
@@ -93,9 +93,8 @@ static const struct neap_attr unicast_attrs[] = {
            "the send window applies. There is no congestion control towards JGroups members."},
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Maximum interval between NAKs for the same gap. If the `retransmission` parameter is "
-           "`ack`, it is also the maximum interval between retransmissions of the last unacked "
-           "message. With `nak`, those can be up to 4 * `stable_interval` apart."},
+    .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
+           "last unacked message."},
   {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
            "request. 0 sends it immediately."},
@@ -105,12 +104,11 @@ static const struct neap_attr unicast_attrs[] = {
            "timeout grows with the round-trip time, up to `xmit_interval`."},
   {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
-           "disables the delay."},
+           "disables the delay. In nak mode, a pause of this length prompts an ack."},
   {NEAP_PARAM, "stable_interval", AT(stable_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Maximum time that a receiver delays an ack when the sender's `retransmission` "
-           "parameter is `nak`. A higher value saves acks, but the sender takes longer to notice "
-           "that its last message was lost."},
+    .doc = "Interval between the acks for a continuous stream from a sender whose `retransmission` "
+           "parameter is `nak`. A higher value saves acks, but the sender retains more messages."},
   {NEAP_PARAM, "ack_threshold", AT(ack_threshold), "messages", 100, 1, 65536, .live = NEAP_NOW,
     .doc = "Number of processed messages after which a receiver acks without delay. If the "
            "sender's `retransmission` parameter is `nak`, a quarter of `window_messages` is used "

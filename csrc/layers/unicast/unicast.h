@@ -114,6 +114,7 @@ struct send_conn {
   /* The round-trip time is measured on one message at a time, from its send to its ack. These are
    * the seqno of that message (0 if none) and the time at which it was sent. */
   uint64_t rtt_seqno, rtt_start;
+  uint64_t timeouts; /* Retransmission timeouts since the last RTT sample. */
   /* True while this sender waits for the peer to confirm SYNC_OK, the reply to the peer's
    * resynchronization request. SYNC_OK is retransmitted meanwhile. */
   bool syncing;
@@ -175,6 +176,7 @@ struct recv_conn {
    * The value 0 means that no such ack is needed. */
   uint64_t ack_at_seqno;
   uint64_t bytes_since_ack; /* Payload bytes delivered since the last ack. */
+  uint64_t acked_at;        /* When the last ack was sent. */
   /* Current interval between repeated NAKs. It doubles while delivery makes no progress. The value
    * 0 selects the initial interval, which is derived from the round-trip time. */
   uint64_t backoff;

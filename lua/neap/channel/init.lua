@@ -291,12 +291,31 @@ function methods:get_state(options)
   return private_of(self, "get_state").state:get(options)
 end
 
+-- Returns the number of messages that congestion control is holding back.
+local function count_waiting(channel)
+  local count = 0
+  for _, class in ipairs { "nakack", "unicast" } do
+    for _, window in ipairs(channel[class] and channel[class]:windows() or {}) do
+      count = count + (window.congestion and window.congestion.waiting or 0)
+    end
+  end
+  return count
+end
+
+-- Flushes earlier sends. After a timeout, tries again if a backlog is draining over a slow link.
+local function flush_before_leave(channel)
+  local options, previous = { timeout = channel.gms and channel.gms.leave_timeout or "1s" }, nil
+  while not channel:flush_sent(options) and channel:is_open() do
+    local waiting = count_waiting(channel)
+    if previous and waiting >= previous or not previous and waiting == 0 then return end
+    previous = waiting
+  end
+end
+
 -- Flushes earlier sends on a best-effort basis, then leaves the group.
 local function leave(channel)
-  local private, gms = channel[PRIVATE], channel.gms
-  if channel:is_open() and private.view then
-    channel:flush_sent { timeout = gms and gms.leave_timeout or "1s" }
-  end
+  local private = channel[PRIVATE]
+  if channel:is_open() and private.view then flush_before_leave(channel) end
   if private.closed then return true end
   if private.world.tracks_input then private.world:input { "leave", private.label } end
   core.leave(private.world.handle, private.id)
@@ -306,7 +325,8 @@ local function leave(channel)
 end
 
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
---- First waits up to gms.leave_timeout for earlier messages to reach their destinations.
+--- First waits up to gms.leave_timeout for earlier messages to reach their destinations, and longer
+--- while the backlog of a slow link keeps shrinking.
 ---@api channel:leave
 ---@param options? table `wait = false` returns at once and leaves in the background
 ---@return true|nil ok

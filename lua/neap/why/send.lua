@@ -20,8 +20,13 @@ local STUCK_AFTER = "1s"
 -- restricts this to one member's name or address.
 local function explain_congestion(answer, snapshot, channel, class, to)
   for _, window in ipairs(snapshot:inspect(channel, class, "windows")) do
-    local path = window.congestion
-    if path and path.waiting and (not to or to == window.member or to == window.member_address) then
+    local is_selected = not to or to == window.member or to == window.member_address
+    local path = is_selected and window.congestion or {}
+    if path.silent_for then
+      answer:blame(window.member):add("%s: %s has not answered congestion probes for %s", class,
+        window.member, text.elapsed(path.silent_for))
+    end
+    if path.waiting then
       answer:blame(window.member):add(
         "%s: %s for the congestion window of %s to %s%s (%s in flight, round trip %s)", class,
         path.waiting == 1 and "1 message waits" or ("%d messages wait"):format(path.waiting),

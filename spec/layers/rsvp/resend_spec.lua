@@ -190,7 +190,8 @@ describe("rsvp beacons", function()
     group.each_seed(20, function(seed)
       local mode = MODES[seed % 2 + 1]
       local g = group.new { seed = seed, with = { fd_all = SLOW_FD,
-        unicast = { retransmission = mode, stable_interval = "60s" },
+        unicast = { retransmission = mode, xmit_interval = "10s",
+          tail_delay = mode == "nak" and "10s" or nil },
         rsvp = { resend_interval = "200ms", timeout = "60s" } } }
       timed_send(g, "warm", { rsvp = true, to = "cho" })
       g.sim:run "1s"
@@ -199,7 +200,7 @@ describe("rsvp beacons", function()
       assert.is_true(ok)
       local beacons = g.ann.stack.rsvp.beacons_sent
       -- rsvp's beacon (an empty message) reveals the loss. Without it, the retransmission would
-      -- wait for stable_interval (60 s).
+      -- wait for tail_delay.
       if mode == "nak" then
         assert.equal(1, beacons)
         assert(elapsed >= 200 and elapsed < 250, elapsed)

@@ -235,7 +235,7 @@ describe("unicast in nak mode", function()
       g.sim:run "1us"
     end
     local tail_xmits = g.ann.stack.unicast.tail_xmits
-    assert.is_true(await_count(g, "bob", 10) <= 105)
+    assert.is_true(await_count(g, "bob", 10) <= 9)
     assert.equal(1, g.sim:hits(lost))
     assert.equal(tail_xmits + 1, g.ann.stack.unicast.tail_xmits)
     g.sim:settle()
@@ -248,14 +248,14 @@ describe("unicast in nak mode", function()
     g.sim:settle()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "3", times = 3 }
     send(g, "ann", "bob", 3, 3)
-    -- Three retransmissions, at intervals of slightly over 100, 200 and 400 ms.
+    -- Three retransmissions, at intervals of about 10, 20 and 40 ms.
     local elapsed = await_count(g, "bob", 3)
-    assert.is_true(elapsed > 650 and elapsed < 850, elapsed)
+    assert.is_true(elapsed > 65 and elapsed < 85, elapsed)
     g.sim:settle()
     assert_drained(g)
   end)
 
-  it("uses the short retransmission timeout until the first ack", function()
+  it("repairs the loss of the first message promptly", function()
     local g = new_group("nak", { with = { unicast = { stable_interval = "10s" } } })
     g.ann.stack.unicast:close "bob"
     g.sim:settle()

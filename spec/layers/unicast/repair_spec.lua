@@ -94,7 +94,7 @@ describe("unicast", function()
       g.sim:run "5ms"
     end
     assert.equal(0, unicast(g, "ann").tail_xmits)
-    g.sim:run(mode == "ack" and "20ms" or "60ms")
+    g.sim:run "20ms"
     assert.equal(1, unicast(g, "ann").tail_xmits)
     g.sim:clear(rule)
   end))

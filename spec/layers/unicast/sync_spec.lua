@@ -351,10 +351,10 @@ describe("the unicast sync handshake", function()
     assert.equal(ONE_TO_TEN, g:received "bob")
   end)
 
-  it("invalidates acks that carry the previous connection id", group.modes(function()
+  it("invalidates acks that carry the previous connection id", group.modes(function(mode)
     local g = new_group "handshake"
-    g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "ack", by = "40ms",
-      times = 1 }
+    g.sim:delay { from = "bob", to = "ann", layer = "unicast", by = "40ms", times = 1,
+      type = mode == "ack" and "ack" or "stable" }
     send(g, "ann", "bob", 1, 10)
     g.sim:run "10ms"
     unicast(g, "bob"):drop_receiver "ann"
