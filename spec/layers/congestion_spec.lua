@@ -1,5 +1,6 @@
 -- Congestion control of nakack and unicast, on simulated links with an Ethernet MTU.
 
+local group = require "support.group"
 local neap = require "neap"
 local why = require "neap.why"
 
@@ -274,5 +275,18 @@ describe("congestion control", function()
     local first = retransmissions_after(2)
     at_least(1, first)
     assert.equal(first, retransmissions_after(10))
+  end)
+end)
+
+describe("a unicast that takes many timeouts to transmit", function()
+  it("is retransmitted only once", function()
+    local g = group.new { names = { "ann", "bob" } }
+    g.sim:set { capacity = "100kB" }
+    local before = g.ann.unicast.tail_xmits
+    assert(g.ann:send(("x"):rep(30000), { to = "bob" }))
+    g.sim:run "2s"
+    assert.equal(1, #g.bodies.bob)
+    at_most(1, g.ann.unicast.tail_xmits - before)
+    g.sim:close()
   end)
 end)

@@ -28,6 +28,9 @@ enum { PEER_STRIDE = 97 };
 /* A timeout below the RTT retransmits every last message, whose acks then give no sample to correct
  * it. After this many timeouts without a sample, a probe measures the RTT instead. A guess. */
 enum { TIMEOUTS_PER_PROBE = 4 };
+/* A message larger than an Ethernet frame can take longer to transmit than the timeout, which is
+ * often measured with small ones. A copy per timeout would then fill the queue of a slow link. */
+enum { LARGE_MESSAGE_BYTES = 1500 };
 
 /* ---- Limiting the application's sends ---- */
 
@@ -361,14 +364,22 @@ void neap_unicast_resend_tail(struct unicast *u, struct peer *p)
   struct send_conn *out = &p->out;
   struct neap_batch batch = {0};
   out->last_progress = neap_now(&u->layer);
+  if (p->path.peer && p->path.cleared < out->large_tail_end) {
+    neap_pacer_probe(&p->pacer);
+    return;
+  }
   /* A peer that has never responded may need the first message to open its receive window. */
   if (!out->confirmed && out->window.low + 1 != out->window.high)
     resend(u, p, out->window.low + 1, true, &batch);
   resend(
     u, p, out->window.high, !out->confirmed && out->window.low + 1 == out->window.high, &batch);
   u->tail_xmits += batch.count;
+  bool is_large = batch.bytes > batch.count * LARGE_MESSAGE_BYTES;
   neap_pacer_count(&p->pacer, &batch);
   neap_pass_down(&u->layer, &batch);
+  if (!is_large) return;
+  out->large_tail_end = p->pacer.sent;
+  neap_pacer_probe(&p->pacer);
 }
 
 void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *timer)

@@ -115,6 +115,9 @@ struct send_conn {
    * the seqno of that message (0 if none) and the time at which it was sent. */
   uint64_t rtt_seqno, rtt_start;
   uint64_t timeouts; /* Retransmission timeouts since the last RTT sample. */
+  /* pacer.sent after the last tail retransmission of a large message. Until a report shows that
+   * this copy has left the network, timeouts send probes instead of further copies. */
+  uint64_t large_tail_end;
   /* True while this sender waits for the peer to confirm SYNC_OK, the reply to the peer's
    * resynchronization request. SYNC_OK is retransmitted meanwhile. */
   bool syncing;
