@@ -6,6 +6,9 @@
 -- neighbors are all other members, and their only neighbor is the coordinator. A member pushes
 -- after every view, and whenever it learns of an entry that was not written in the current view.
 --
+-- A member need not have a map: it may be a monitoring tool. If the coordinator has never answered,
+-- the next member of the view takes its role as well, and so on, until an older one does answer.
+--
 -- A push descends the hash tree of map_store.lua where the replicas differ, so equal replicas
 -- exchange one hash:
 --
@@ -35,6 +38,7 @@ local MIN_RETRY, MAX_RETRY = 250e6, 30e9
 local RETRY_ROUND_TRIPS = 4 -- Within those limits, a request is repeated after this many RTTs.
 local REQUEST_IDS = 16 ^ 6 -- A request id has six hexadecimal digits.
 local DRAIN_TIMEOUT = 2e9 -- A leaving member gives up after this time (ns) without a reply.
+local MUTE_TIMEOUT = 1.5e9 -- Time (ns) to wait for a first reply. Early expiry only adds pushes.
 
 --- Creates the protocol's state. The caller sets the field `channel` once it has joined.
 ---@return table sync
@@ -43,6 +47,7 @@ function Sync.new(world, store)
     world = world, store = store,
     running = false,
     view_number = 0, members = {}, -- the current view; `members` has the names by address
+    addresses = {}, -- of the current view, oldest first
     neighbors = {}, -- by address
     neighbor_list = {},
     last_request_id = 0,
@@ -77,6 +82,12 @@ local function request(self, neighbor, kind, text)
     local reply = world:wait(neighbor.waiter, neighbor.retry)
     local retry = reply and RETRY_ROUND_TRIPS * (world:now() - start) or 2 * neighbor.retry
     neighbor.retry = math.min(math.max(retry, MIN_RETRY), MAX_RETRY)
+    neighbor.has_answered = neighbor.has_answered or type(reply) == "string"
+    local is_mute = not neighbor.has_answered and world:now() - start >= MUTE_TIMEOUT
+    if is_mute ~= neighbor.is_mute and is_active(self, neighbor) then
+      neighbor.is_mute = is_mute
+      self:choose_neighbors()
+    end
     if reply then return reply end
   end
   return ""
@@ -113,7 +124,11 @@ end
 
 local function push_nodes(self, neighbor, nodes)
   local hashes = self.store:update_tree()
-  local function encode(node) return hashes[node] and ("%d %.0f\n"):format(node, hashes[node]) end
+  local function encode(node)
+    -- Even a member without entries must find out whether its neighbor has a map.
+    local hash = hashes[node] or not neighbor.has_answered and 0
+    return hash and ("%d %.0f\n"):format(node, hash)
+  end
   offer(self, neighbor, "sum", nodes, encode, function(differing)
     local children, key_list = {}, {}
     for _, node in ipairs(differing) do self.store:expand(node, children, key_list) end
@@ -221,12 +236,29 @@ local function set_neighbors(self, addresses)
   local previous, previous_list = self.neighbors, self.neighbor_list
   self.neighbors, self.neighbor_list = {}, {}
   for index, address in ipairs(addresses) do
-    local neighbor = previous[address] or { address = address, retry = MIN_RETRY }
+    local neighbor = previous[address] or { address = address, retry = MIN_RETRY, is_mute = false }
     self.neighbors[address], self.neighbor_list[index] = neighbor, neighbor
   end
   for _, neighbor in ipairs(previous_list) do
     if neighbor.waiter and not self.neighbors[neighbor.address] then neighbor.waiter.wake() end
   end
+end
+
+--- Sets the neighbors, and pushes to them. They are the older members up to the first that is not
+--- mute, or all other members if there is no such member.
+function Sync:choose_neighbors()
+  local addresses, is_older = {}, true
+  for _, address in ipairs(self.addresses) do
+    if address == self.channel.address then
+      is_older = false
+    else
+      table.insert(addresses, address)
+      local neighbor = self.neighbors[address]
+      if is_older and not (neighbor and neighbor.is_mute) then break end
+    end
+  end
+  set_neighbors(self, addresses)
+  self:push_to_neighbors()
 end
 
 --- Starts the pushes for the channel's current view.
@@ -236,12 +268,11 @@ function Sync:on_view()
   local addresses = view.addresses
   self.view_number, self.members = tonumber(view.number), {}
   for index, address in ipairs(addresses) do self.members[address] = view.members[index] end
-  local is_coordinator = addresses[1] == self.channel.address
-  set_neighbors(self, is_coordinator and { unpack(addresses, 2) } or { addresses[1] })
+  self.addresses = addresses
   -- Tombstones that only some members have expired would count as differences. A merge, however,
   -- needs all that are left.
   if not view.merged then self.store:expire_tombstones() end
-  self:push_to_neighbors()
+  self:choose_neighbors()
 end
 
 --- Starts pushing and answering, once the store has its initial contents.

@@ -109,6 +109,27 @@ describe("neap.map after a merge", function()
     assert.is_nil(g.warning)
   end)
 
+  for _, writer in ipairs { "bob", "dee" } do
+    it("spreads the entries of " .. writer .. " if the oldest members have no map", function()
+      local g = new(1, 1)
+      for _, name in ipairs { "one", "two" } do
+        g.sim:join("prices", { stack = "state", name = name, with = WITH }):on("message", tostring)
+        g.sim:run "1s"
+      end
+      for index = 2, 4 do
+        g:join(NAMES[index])
+        g.sim:run "1s"
+      end
+      g:kill "ann"
+      g:split({ "one", "two", "bob", "cho" }, { "dee" })
+      g:fill(writer, 1, "new")
+      g.sim:heal()
+      g.sim:run "12s"
+      assert.same({ "one", "two", "bob", "cho", "dee" }, g.maps.dee.channel:view().members)
+      g:expect { k1 = "new" }
+    end)
+  end
+
   it("keeps the entries of a lone holder that meets newcomers and leaves at once", function()
     seeds.each(10, function(seed)
       local g = new(seed, 1)
