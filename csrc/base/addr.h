@@ -25,8 +25,10 @@ enum neap_addr_kind {
   NEAP_ADDR_IP = 16,
 };
 
-/* Version of the protocol extensions that this build supports; byte 4 of its member addresses. */
-enum { NEAP_GENERATION = 1 };
+/* Version of the protocol extensions that this build supports; byte 4 of its member addresses.
+ * Neap members of different generations cannot share a group. Generation 1 is Neap 0.1, which
+ * answers neither link probes nor congestion probes. */
+enum { NEAP_GENERATION = 2 };
 
 struct neap_addr {
   uint8_t kind;   /* enum neap_addr_kind */

@@ -28,6 +28,7 @@ static void tracker_free(struct neap_stack *stack, struct neap_completion *track
 {
   NEAP_ASSERT(stack->completions_in_use && !tracker->queued);
   stack->completions_in_use--;
+  stack->abandoned_receipts -= tracker->abandoned;
   if (tracker->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)tracker)->bits);
   free(tracker);
 }
@@ -88,6 +89,13 @@ struct neap_receipts *neap_receipts_new(
 
 void neap_receipts_close(struct neap_receipts *receipts)
 {
+  tracker_close(&receipts->completion);
+}
+
+void neap_receipts_abandon(struct neap_receipts *receipts)
+{
+  receipts->completion.abandoned = true;
+  receipts->completion.layer->stack->abandoned_receipts++;
   tracker_close(&receipts->completion);
 }
 

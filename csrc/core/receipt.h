@@ -38,6 +38,7 @@ struct neap_completion {
   /* The layer has closed this tracker and gets no more events from it. The tracker is freed once
    * nothing refers to it. */
   bool closed;
+  bool abandoned; /* Counted in stack->abandoned_receipts. */
 };
 
 /* ---- Receipts ---- */
@@ -74,6 +75,10 @@ static inline bool neap_receipts_can_track(const struct neap_receipts *receipts,
 /* Closes the tracker. Its layer gets no further events, and the tracker is freed once all messages
  * attached to it are freed. */
 void neap_receipts_close(struct neap_receipts *receipts);
+
+/* Closes the tracker of a multicast stream that ends or skips ahead. No digest can describe its
+ * unprocessed messages, so it counts in stack->abandoned_receipts until they have been freed. */
+void neap_receipts_abandon(struct neap_receipts *receipts);
 
 /* Resets the tracker so that exactly the seqnos up to `applied` count as processed, even if that
  * moves it backwards. Asserts that all tracked messages have been freed. If some are still in use,

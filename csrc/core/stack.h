@@ -189,6 +189,7 @@ struct neap_stack {
   struct neap_event *events;   /* Free list of events. */
   /* Each *_in_use field counts the objects of one type, to detect leaks. */
   uint32_t msgs_in_use, msgs_pooled, items_in_use, events_in_use, completions_in_use;
+  uint32_t abandoned_receipts; /* See neap_receipts_abandon(). */
 
   uint32_t end_turn_mask; /* One bit for each layer that has an end_turn callback. */
   uint64_t nonempty_mask; /* One bit for each non-empty mailbox in `boxes`. */

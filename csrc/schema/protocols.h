@@ -168,7 +168,7 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
 /* Neap's extension of the GMS header. Type EPOCHS accompanies a join response and gives each
  * sender's retransmission mode. INSTALLED accompanies a view ack. EXCLUDED is sent on its own, to a
  * member that was removed from the view. MERGE accompanies a merge response or merge view. LINEAGE
- * accompanies a full view, or on its own confirms a merge view; LINEAGE_REQ also wants a reply. */
+ * confirms a merge view; LINEAGE_REQ also wants a reply. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 epochs, 2 installed, 3 excluded, 4 merge, 5 lineage, 6 lineage request")      \
   WHEN(bytes, epochs, type, NEAP_IN(1) | NEAP_IN(4), "u32 epoch and u8 mode per digest entry")     \

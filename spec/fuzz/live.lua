@@ -357,7 +357,7 @@ function fuzz_live.round(options)
   end
   for n = 1, NON_MEMBERS do
     local address = r:member()
-    if n % 2 == 0 then address = "6e656170-01" .. address:sub(12) end -- a Neap address
+    if n % 2 == 0 then address = "6e656170-02" .. address:sub(12) end -- a Neap address
     round.non_members[n] = address
   end
   core.sim_log_start(g.sim.handle, LOG_CAPACITY)

@@ -7,6 +7,10 @@ local why = require "neap.why"
 
 local function merge(group, name) return group.channels[name].stack.merge end
 
+local function sort_by_address(group, names)
+  table.sort(names, function(a, b) return group.channels[a].address < group.channels[b].address end)
+end
+
 -- Returns a group whose three members have each founded a view, and their names by address.
 local function three_founders(seed)
   local group = membership.group { seed = seed, latency = "1ms" }
@@ -14,7 +18,7 @@ local function three_founders(seed)
   group.sim:partition({ "ann" }, { "bob" }, { "cho" })
   for _, name in ipairs(names) do group:join(name) end
   group:run("1500ms").sim:heal()
-  table.sort(names, function(a, b) return group.channels[a].address < group.channels[b].address end)
+  sort_by_address(group, names)
   return group, names
 end
 
@@ -64,6 +68,24 @@ describe("merge", function()
     end)
   end)
 
+  it("does not wait for a leader whose subgroup is full", function()
+    seeds.each(10, function(seed)
+      local group = membership.group { seed = seed, latency = "1ms",
+        with = { gms = { max_members = 2 } } }
+      local names = { "ann", "bob", "cho", "dee" }
+      group.sim:partition({ "ann" }, { "bob" }, { "cho" }, { "dee" })
+      for _, name in ipairs(names) do group:join(name) end
+      group:run("1500ms").sim:heal()
+      sort_by_address(group, names)
+      merge(group, names[1]).priority = 1 -- The lowest address remains a coordinator.
+      group:run "10s"
+      for _, name in ipairs(names) do assert.equal(2, group:gms(name).members) end
+      local attempts = group:gms(names[1]).merge_attempts
+      assert.equal(attempts, group:run("20s"):gms(names[1]).merge_attempts)
+      group:close()
+    end)
+  end)
+
   it("does not combine subgroups that reach the leader but not each other", function()
     local group, names = three_founders(1)
     group.sim:cut { from = names[2], to = names[3] }
@@ -89,6 +111,23 @@ describe("merge", function()
     group.sim:drop { layer = "gms", type = "view", to = "cho" }
     group:kill("bob"):wait({ "ann", "cho" }, 40e9)
     assert.is_true(group.channels.cho:view().merged)
+    group:close()
+  end)
+
+  it("delays repeated merges by under two minutes by default, with a warning", function()
+    local names, warnings = { "ann", "bob" }, {}
+    local group = membership.group { latency = "1ms", stack = "lan" }:form(names)
+    group.channels.ann:on("warning", function(w) table.insert(warnings, w.text) end)
+    local function split_and_merge(limit)
+      group.sim:partition({ "ann" }, { "bob" })
+      group:run("1min"):agree({ "ann" }).sim:heal()
+      group:wait(names, limit)
+    end
+    for round = 1, 10 do split_and_merge(round <= 3 and 12e9 or 120e9) end
+    assert.matches("merge with bob is delayed by %d+ s", warnings[#warnings])
+    assert.is_true(#warnings < 10)
+    group:run "90s"
+    split_and_merge(12e9)
     group:close()
   end)
 

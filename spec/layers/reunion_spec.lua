@@ -1,6 +1,7 @@
 -- What the layers other than gms and merge guarantee when members are separated and reunited.
 
 local checkers = require "neap.stack.checkers"
+local dissect = require "neap.wire.dissect"
 local group = require "support.group"
 local neap = require "neap"
 
@@ -306,6 +307,42 @@ describe("group settings across a merge", function()
 end)
 
 describe("a state transfer across a merge", function()
+  -- Returns a merged group in which ann's callbacks for two multicasts of `sender`, from before the
+  -- merge, are held up until g.released is set.
+  local function with_backlog(sender)
+    local g = new_group { stack = "state", message = function(g, name, msg)
+      while name == "ann" and not g.released do neap.sleep "100ms" end
+      table.insert(g.bodies[name], msg.body)
+    end }
+    g.ann:on("state_request", function() return g:received "ann" end)
+    g.cho:on("state", function(text) g.bodies.cho = { text ~= "" and text or nil } end)
+    if sender == "bob" then g.sim:partition({ "ann", "bob" }, { "cho" }) end
+    for n = 1, 2 do g[sender]:send(tostring(n)) end
+    g.sim:run "100ms"
+    split(g, { "ann", "bob" }, { "cho" })
+    heal(g)
+    return g
+  end
+
+  for _, sender in ipairs { "bob", "cho" } do
+    it("covers the provider's backlog of multicasts from " .. sender, group.modes(function()
+      local g = with_backlog(sender)
+      g.sim:spawn(function() assert(g.cho:get_state { from = "ann" }) end)
+      g.sim:run "1s"
+      g.released = true
+      g:quiesce()
+      assert.same({ "1 2", "1 2" }, { g:received "ann", g:received "cho" })
+      assert.same({}, g.sim:violations())
+    end))
+  end
+
+  it("fails if the provider never finishes that backlog", group.seeds(function()
+    local g = with_backlog "cho"
+    local ok, _, detail = g:call(function() return g.cho:get_state { from = "ann" } end)
+    assert.is_nil(ok)
+    assert.matches("callbacks did not return in time", detail)
+  end))
+
   it("restarts if the provider had removed the requester", group.modes(function()
     local g, state = new_group { names = { "ann", "bob" }, stack = "state", timeout = "1h" }, nil
     local requests = 0
@@ -327,6 +364,53 @@ describe("a state transfer across a merge", function()
     assert.same({ "1", "2", 1 }, { state, g:received "bob", requests })
     assert.same({}, g.sim:violations())
   end))
+end)
+
+describe("a remote call across a merge", function()
+  it("is answered if it arrives before the merge view", group.seeds(function()
+    local g, answers = new_group { names = { "ann", "bob" } }, {}
+    split(g, { "ann" }, { "bob" })
+    for name, other in pairs { ann = "bob", bob = "ann" } do
+      neap.serve(g[name], "name", function() return name end)
+      g[name]:on("view", function(view)
+        if view.merged then answers[name] = neap.call(g[name], other, "name") end
+      end)
+    end
+    for _, type in ipairs { "install_merge", "view" } do
+      g.sim:delay { layer = "gms", type = type, by = "1s" }
+    end
+    heal(g)
+    assert.same({ ann = "bob", bob = "ann" }, answers)
+  end))
+end)
+
+describe("a view after a merge", function()
+  it("is multicast without a header that a JGroups outsider cannot parse", function()
+    local sim, channels, views = neap.sim { latency = "1ms", log = 200 }, {}, 0
+    sim:partition({ "ann" }, { "bob", "cho" })
+    for _, name in ipairs { "ann", "bob", "cho" } do
+      channels[name] = sim:join("g", { stack = "lan", name = name })
+      sim:run "2s"
+    end
+    sim:heal()
+    sim:run "15s"
+    assert.is_true(channels.bob:view().merged)
+    local since = sim:now()
+    sim:kill "cho"
+    sim:run "1s"
+    assert.same({ "ann", "bob" }, channels.bob:view().members)
+    for _, packet in ipairs(sim:log()) do
+      local is_relevant = packet.multicast and packet.sent >= since
+      for _, message in ipairs(is_relevant and dissect.packet(packet.bytes).messages or {}) do
+        for _, header in ipairs(message.headers) do
+          assert.is_true(header.protocol < 1024)
+          if header.name == "gms" then views = views + 1 end
+        end
+      end
+    end
+    assert.is_true(views > 0)
+    sim:close()
+  end)
 end)
 
 describe("random partitions under traffic", function()

@@ -305,6 +305,10 @@ return {
       to = "if (false) mark" },
   },
   ["csrc/layers/merge/plan.c"] = {
+    { id = 1872, specs = { "layers/merge_spec" },
+      doc = "A full subgroup leads merges.",
+      from = "other->count > mg->max_members",
+      to = "other->count > NEAP_MEMBERS_MAX" },
     { id = 3865, specs = { "layers/merge_spec" },
       doc = "Subgroups in a plan are checked only against the leader.",
       from = "if (check_links(mg, plan->entries[i].view, group).kind) return;",
@@ -315,6 +319,10 @@ return {
       to = "if (true || later->number" },
   },
   ["csrc/layers/merge/merge.c"] = {
+    { id = 1871, specs = { "scenarios/large_merge_spec" },
+      doc = "Large groups trust link evidence no longer than small ones.",
+      from = "mg->members_in_sight += now < p->known_until;",
+      to = "" },
     { id = 3867, specs = { "layers/merge_spec" },
       doc = "The backoff does not grow.",
       from = "p->backoff ? 2 * p->backoff",
@@ -596,6 +604,10 @@ return {
       to = "g->layer.bypass_disabled = false;" },
   },
   ["csrc/layers/gms/merge.c"] = {
+    { id = 1873, specs = { "layers/reunion_spec" },
+      doc = "A new merge request discards a merge view that is on its way.",
+      from = "if (!neap_addr_generation(&hdr->initiator))",
+      to = "" },
     { id = 1471, specs = { "layers/gms/merge_spec" },
       doc = "A member that never installs the merge view stays in it.",
       from = "gms_peer_state(g, peer)->diverged = true;",
@@ -1030,6 +1042,10 @@ return {
       to = "return;" },
   },
   ["csrc/layers/state_transfer/provider.c"] = {
+    { id = 1874, specs = { "layers/reunion_spec" },
+      doc = "A state omits the unprocessed multicasts of a reunited member.",
+      from = "s->must_drain |= s->layer.view->merged;",
+      to = "" },
     { id = 3902, specs = { "layers/state_transfer/progress_spec" },
       doc = "The hold expires although the requester is still receiving multicasts.",
       from = "hdr->type == NEAP_STATE_RENEW && s->hold_id",

@@ -28,11 +28,11 @@ local function run_scenario(seed, mode)
   local log = {}
   group.channels.ann:on("decision", function(decision) log[#log + 1] = decision.text end)
   group.sim:pause "ann"
-  group:wait(REST, 10e9)
+  local elapsed = group:wait(REST, 10e9)
   group.sim:spawn(function()
     for n = 1, 100 do assert(group.channels.bob:send(tostring(n))) end
   end)
-  group:run "13s"
+  group:run(("%dms"):format((20e9 - elapsed) / 1e6))
   group.sim:resume "ann"
   -- ann must suspect no member for a full fd_all timeout after it resumes.
   group:run "4900ms"

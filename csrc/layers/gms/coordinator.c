@@ -259,8 +259,13 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
   if (g->state != GMS_MEMBER || !gms_is_acting_coordinator(g)) return;
   g->join_requests++;
   struct gms_peer *p = gms_peer_state(g, m->from);
+  char reason[NEAP_EVENT_TEXT];
   if (neap_in_view(gms_view(g), m->from)) {
     p->needs_join_rsp = true;
+  } else if (gms_is_incompatible(g, m->from, reason)) {
+    gms_log_decision(g, m->from, "refused", reason);
+    reject_join(g, m->from, reason);
+    return;
   } else if (m->from->generation && !p->joining && gms_notify_former_member(g, m->from)) {
     /* The joiner is a former member. It has just been told to rejoin under a new address. */
     return;

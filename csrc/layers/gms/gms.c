@@ -623,6 +623,10 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
                     event->kind == NEAP_EVENT_SET_POLICY;
     return consumed ? NEAP_STOP : NEAP_PASS;
   }
+  if (event->kind == NEAP_EVENT_GET_MAX_MEMBERS && event->query) {
+    event->get_max_members.count = g->max_members;
+    return NEAP_ANSWER;
+  }
   if (gms_defer_event(g, event)) return NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_MEMBERS_FOUND:

@@ -202,7 +202,6 @@ struct gms {
     uint64_t hold_id;            /* The hold on this member's own multicasts, or 0. */
     uint64_t holds_taken;        /* Number of such holds so far; makes their ids unique. */
     bool responded;              /* This member has sent its seqno to `requester`. */
-    bool warned_full;            /* The application knows that max_members prevents a merge. */
     char failure[GMS_TEXT_SIZE]; /* Why the last merge was cancelled; empty if it succeeded. */
     struct neap_timer timer;     /* Repeats messages and checks the time limits. */
   } merge;
@@ -356,6 +355,10 @@ void gms_log_decision(
 /* Starts joining the group. Does nothing unless the state is GMS_IDLE. */
 void gms_connect(struct gms *g);
 
+/* Returns true, and fills in `reason`, if `peer` is a Neap member of another generation. */
+bool gms_is_incompatible(
+  const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT]);
+
 /* Acts on the members that discovery found. A joiner sends JOIN_REQ to a coordinator; if there is
  * none, it retries or forms its own group. */
 void gms_on_members_found(struct gms *g, const struct neap_member_list *found);
@@ -500,7 +503,8 @@ struct neap_view *gms_decode_view(
 struct neap_digest *gms_read_digest(
   struct gms *g, const struct neap_view_digest *payload, const struct neap_view *view);
 
-/* Adds this member's lineage, if it has one, to the VIEW message `m`. */
+/* Adds this member's lineage, if it has one, to the VIEW message `m`. It takes the place of the
+ * merge id, because a JGroups member outside the view could not parse a Neap header. */
 void gms_put_lineage(struct gms *g, struct neap_msg *m);
 
 /* Returns true if `view` can be sent as a delta, which lists only the members that joined or left

@@ -70,6 +70,39 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
     retry_join(g, 0);
 }
 
+static void on_join_rejected(struct gms *g, struct neap_slice reason)
+{
+  struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
+  if (gms_view(g)) return;
+  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)reason.len,
+    (const char *)reason.at);
+  g->state = GMS_LEFT;
+  neap_timer_stop(&g->join.timer);
+  neap_event_up(&g->layer, &event);
+}
+
+bool gms_is_incompatible(
+  const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
+{
+  char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
+  if (!peer->generation || peer->generation == NEAP_GENERATION) return false;
+  snprintf(reason, NEAP_EVENT_TEXT,
+    "incompatible Neap protocol versions: %.36s has version %u, %.36s has version %u",
+    neap_peer_text(peer, name), peer->generation, neap_peer_text(gms_self(g), own_name),
+    NEAP_GENERATION);
+  return true;
+}
+
+/* Fails the join and returns true if this member cannot share a group with `peer`. The joiner must
+ * check too, because coordinators of JGroups and of generation 1 admit every member. */
+static bool fail_if_incompatible(struct gms *g, const struct neap_peer *peer)
+{
+  char reason[NEAP_EVENT_TEXT];
+  if (!gms_is_incompatible(g, peer, reason)) return false;
+  on_join_rejected(g, (struct neap_slice){(const uint8_t *)reason, (uint32_t)strlen(reason)});
+  return true;
+}
+
 /* ---- Choosing a coordinator ---- */
 
 /* Returns true if a joiner should choose coordinator `a` over `b`: the larger view wins, then the
@@ -118,7 +151,7 @@ void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
   const struct neap_member_info *coordinator = choose_coordinator(found, g->join.target);
   bool group_exists = false, is_lowest = true;
   if (coordinator) {
-    send_join_req(g, coordinator->peer);
+    if (!fail_if_incompatible(g, coordinator->peer)) send_join_req(g, coordinator->peer);
     return;
   }
   for (uint32_t i = 0; i < found->count; i++) {
@@ -201,23 +234,12 @@ static void complete_join(
   gms_send_ack(g, creator);
 }
 
-/* Sends LEAVE_REQ in reply to a join response that arrived after this member joined a different
- * group. The sender has added this member to its view and would otherwise keep waiting for acks. */
+/* Sends LEAVE_REQ in reply to a join response that this member cannot accept, for example because
+ * it has joined a different group. The sender has added this member to its view and would otherwise keep waiting for acks. */
 static void decline_join(struct gms *g, struct neap_msg *m)
 {
   g->dropped_non_member++;
   gms_send(g, gms_msg_new(g, m->from, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &gms_self(g)->addr));
-}
-
-static void on_join_rejected(struct gms *g, struct neap_slice reason)
-{
-  struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
-  if (gms_view(g)) return;
-  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)reason.len,
-    (const char *)reason.at);
-  g->state = GMS_LEFT;
-  neap_timer_stop(&g->join.timer);
-  neap_event_up(&g->layer, &event);
 }
 
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
@@ -241,6 +263,12 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
   struct neap_view *view = gms_decode_view(g, &parts.creator, parts.number, parts.members);
   if (!view || !neap_in_view(view, gms_self(g))) {
     g->malformed++;
+    neap_view_unref(view);
+    return;
+  }
+  for (uint32_t i = 0; joining && i < view->count; i++) {
+    if (!fail_if_incompatible(g, view->members[i])) continue;
+    decline_join(g, m);
     neap_view_unref(view);
     return;
   }

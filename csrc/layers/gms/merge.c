@@ -313,7 +313,10 @@ static bool accept_merge(struct gms *g, const struct neap_gms_hdr *hdr)
   if (neap_addr_equal(&hdr->initiator, &gms_self(g)->addr)) return false;
   if (neap_addr_equal(&hdr->initiator, &g->merge.id.leader)) {
     if (g->merge.id.number - (uint32_t)hdr->merge < STALE_MERGES) return false;
-    gms_cancel_merge(g, "the leader started another merge");
+    /* The view of the current merge may still be on its way. Abandoning it could repeat for ever on
+     * a slow path. A Neap leader reports the outcome when this member repeats its response. */
+    if (!neap_addr_generation(&hdr->initiator))
+      gms_cancel_merge(g, "the leader started another merge");
   }
   return !g->merge.role;
 }

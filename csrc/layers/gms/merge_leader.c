@@ -276,11 +276,8 @@ static void cancel_futile_merge(struct gms *g)
     gms_cancel_merge(
       g, "%s did not answer within gms.merge_timeout", neap_peer_text(c->peer, name));
   } else {
-    struct neap_peer *peer = c->peer;
     gms_cancel_merge(g, "merging with the subgroup of %s would exceed gms.max_members",
-      neap_peer_text(peer, name));
-    if (!g->merge.warned_full) neap_warn(&g->layer, peer, "%s", g->merge.failure);
-    g->merge.warned_full = true;
+      neap_peer_text(c->peer, name));
   }
 }
 
@@ -310,7 +307,6 @@ void gms_complete_merge(struct gms *g)
       neap_view_new(g->layer.stack, &gms_self(g)->addr, number + 1, members, count, gms_view(g));
     write_merge_view(&w, view, parts, part_count, digest);
     g->founding = parts[0].founding;
-    g->merge.warned_full = false;
     gms_install_merge_view(g, view, digest, (struct neap_slice){bytes, (uint32_t)(w.at - bytes)});
     neap_view_unref(view);
   } else {

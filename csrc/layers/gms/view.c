@@ -64,9 +64,11 @@ void gms_send_ack(struct gms *g, struct neap_peer *to)
 
 void gms_put_lineage(struct gms *g, struct neap_msg *m)
 {
-  if (g->lineage && (!m->to || m->to->generation))
-    *neap_gms_ext_hdr_put(m, &g->layer) =
-      (struct neap_gms_ext_hdr){.type = NEAP_GMS_LINEAGE, .lineage = g->lineage};
+  if (!g->lineage) return;
+  struct neap_gms_hdr hdr = *neap_gms_hdr_get(m, &g->layer);
+  hdr.bits |= NEAP_GMS_HAS_MERGE_ID;
+  hdr.initiator = (struct neap_addr){.kind = NEAP_ADDR_UUID, .words = {0, g->lineage}};
+  *neap_gms_hdr_put(m, &g->layer) = hdr;
 }
 
 void gms_send_view(struct gms *g, struct neap_peer *to)
@@ -216,8 +218,9 @@ void gms_on_view_without_self(struct gms *g, struct neap_peer *from, const struc
 /* Returns true if the full view in `m` descends from the same merge as the current view. */
 static bool has_own_lineage(struct gms *g, struct neap_msg *m, const struct neap_view *view)
 {
-  const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
-  uint64_t lineage = ext && ext->type == NEAP_GMS_LINEAGE ? ext->lineage : 0;
+  const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, &g->layer);
+  bool has_lineage = hdr->bits & NEAP_GMS_HAS_MERGE_ID && hdr->initiator.kind == NEAP_ADDR_UUID;
+  uint64_t lineage = has_lineage ? hdr->initiator.words[1] : 0;
   return lineage == g->lineage || !neap_view_all_neap(view);
 }
 

@@ -65,7 +65,7 @@ static const struct neap_attr merge_attrs[] = {
     .live = NEAP_TIMER,
     .doc = "Maximum interval between announcements of the view id, and thus the maximum time to "
            "notice that a partition has healed. A change restarts the timer."},
-  {NEAP_PARAM, "max_backoff", AT(max_backoff), "ns", NEAP_S(300), 0, NEAP_S(86400),
+  {NEAP_PARAM, "max_backoff", AT(max_backoff), "ns", NEAP_S(120), 0, NEAP_S(86400),
     .live = NEAP_NOW,
     .doc = "If a member is lost again within this time of a merge, the next merge with it is "
            "delayed. The delay starts at `max_interval` and doubles up to this limit. 0 disables "
@@ -122,7 +122,9 @@ static void expire_peers(struct merge *mg)
 {
   struct merge_peer *p;
   uint64_t now = neap_now(&mg->layer);
+  mg->members_in_sight = 1;
   neap_each_peer (&mg->layer, p) {
+    mg->members_in_sight += now < p->known_until;
     if (now >= p->reported_until) forget_report(p);
     /* The length of a backoff is needed after its end, because the next one doubles it. */
     bool needs_backoff = p->backoff && now < p->backoff_until + mg->max_backoff;
@@ -208,6 +210,14 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
     return;
   }
   if (hdr->name.len) neap_peer_set_name(m->from, (const char *)hdr->name.at, hdr->name.len);
+  if (m->from->generation && m->from->generation != NEAP_GENERATION) {
+    if (!mg->warned)
+      neap_warn(&mg->layer, m->from,
+        "cannot merge with %.32s: it has Neap protocol version %u, not %u", m->from->name,
+        m->from->generation, NEAP_GENERATION);
+    mg->warned = true;
+    return;
+  }
   if (hdr->physical_addr.kind == NEAP_ADDR_IP)
     neap_event_down(&mg->layer,
       &NEAP_EVENT(add_physical_addr, .peer = neap_peer_ref(m->from), .addr = hdr->physical_addr));
@@ -312,6 +322,7 @@ static void request_views(struct merge *mg)
     for (uint32_t i = 0; p->view && i < p->view->count; i++)
       request_view(mg, p->view->members[i], asked);
   }
+  neap_query_up(&mg->layer, &NEAP_EVENT(get_max_members));
   mg->checks++;
 }
 
@@ -384,6 +395,7 @@ static void on_view(struct merge *mg, const struct neap_view *view)
   }
   for (uint32_t i = 0; i < view->reunited_count; i++)
     hold_peer(mg, view->reunited[i])->probation_until = neap_now(&mg->layer) + mg->max_backoff;
+  mg->warned = false;
   if (mg->leaving) return;
 
   bool is_first = !mg->info_timer.armed;
@@ -411,6 +423,7 @@ static int merge_open(struct neap_layer *layer, struct neap_error *err)
   struct merge *mg = (struct merge *)layer;
   (void)err;
   mg->physical_addr.kind = NEAP_ADDR_NONE;
+  mg->max_members = NEAP_MEMBERS_MAX;
   mg->info_interval = mg->max_interval;
   neap_timer_init_background(layer, &mg->info_timer, on_info_timer);
   neap_timer_init_background(layer, &mg->check_timer, on_check_timer);
@@ -465,6 +478,11 @@ static enum neap_verdict merge_event(struct neap_layer *layer, struct neap_event
   struct merge *mg = (struct merge *)layer;
   if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->answered) {
     if (!event->unhandled) mg->physical_addr = event->get_physical_addr.addr;
+    return NEAP_STOP;
+  }
+  if (event->kind == NEAP_EVENT_GET_MAX_MEMBERS && event->answered) {
+    if (!event->unhandled)
+      mg->max_members = neap_min(event->get_max_members.count, NEAP_MEMBERS_MAX);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_PHYSICAL_ADDR_CHANGED)

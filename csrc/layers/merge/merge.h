@@ -44,16 +44,23 @@ struct merge {
   uint64_t info_allowed_at; /* Earliest time for the next INFO. */
   struct neap_timer info_timer;
 
+  uint32_t members_in_sight; /* Members with a known view id, as of this member's latest INFO. */
+  uint64_t max_members;      /* The membership layer's limit, as of the latest check. */
+  bool warned;               /* An obstacle to merging was reported in the current view. */
+
   bool collecting; /* VIEW_REQs were sent, and check_timer ends the wait for responses. */
   struct neap_timer check_timer;
 };
 
-/* Returns how long an ack or a VIEW_RSP is trusted. Both are repeated about once per min_interval.
- * Five attempts let a merge succeed at 30% packet loss; more would make it likelier that a link has
- * failed in the meantime. */
+/* Returns how long an ack or a VIEW_RSP is trusted. Both are repeated about once per min_interval,
+ * and half of the attempts fail at 30% packet loss. A merge needs evidence for all links at once.
+ * Twice the members have four times the links, and so need two more attempts. More than that would
+ * make it likelier that a link has failed in the meantime. */
 static inline uint64_t merge_evidence_lifetime(const struct merge *mg)
 {
-  return 5 * mg->min_interval;
+  uint64_t attempts = 5;
+  for (uint32_t members = 8; members <= mg->members_in_sight; members *= 2) attempts += 2;
+  return attempts * mg->min_interval;
 }
 
 /* Returns true if `peer` is known to have a view with another id than `view`. */
@@ -64,8 +71,9 @@ bool merge_has_other_view(
 struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view);
 
 /* Returns the members and views for a `merge` event, owned by the caller. Returns NULL if this
- * member's subgroup can merge with no other, or if another member should lead. */
-struct neap_member_list *merge_plan(const struct merge *mg);
+ * member's subgroup can merge with no other, or if another member should lead. Warns once per
+ * view if a parameter, and not the network, keeps subgroups apart. */
+struct neap_member_list *merge_plan(struct merge *mg);
 
 /* Implements the `subgroups` operation. */
 int merge_op_subgroups(struct neap_layer *layer, const char *argument, struct neap_result *result);

@@ -150,7 +150,7 @@ static struct obstacle find_obstacle(
   struct obstacle obstacle = check_members(mg, other);
   if (!obstacle.kind) obstacle = check_members(mg, own);
   if (!obstacle.kind) obstacle = check_links(mg, own, other);
-  if (!obstacle.kind && own->count + other->count > NEAP_MEMBERS_MAX) obstacle.kind = "too_large";
+  if (!obstacle.kind && own->count + other->count > mg->max_members) obstacle.kind = "too_large";
   return obstacle;
 }
 
@@ -175,7 +175,7 @@ static bool is_other_head(const struct merge *mg, const struct merge_peer *p)
 /* Adds `group` to the plan if it fits and its links to all subgroups in the plan work. */
 static void try_add(const struct merge *mg, struct neap_member_list *plan, struct neap_view *group)
 {
-  if (plan->count + group->count > plan->capacity) return;
+  if (plan->count + group->count > mg->max_members) return;
   /* The members of a subgroup are adjacent in the plan, so this visits each subgroup once. */
   for (uint32_t i = 0; i < plan->count; i += plan->entries[i].view->count)
     if (check_links(mg, plan->entries[i].view, group).kind) return;
@@ -183,7 +183,24 @@ static void try_add(const struct merge *mg, struct neap_member_list *plan, struc
     neap_member_list_add(plan, (struct neap_member_info){.peer = group->members[i], .view = group});
 }
 
-struct neap_member_list *merge_plan(const struct merge *mg)
+static void warn_of(struct merge *mg, struct neap_peer *head, struct obstacle obstacle)
+{
+  char name[NEAP_ADDR_TEXT];
+  if (!strcmp(obstacle.kind, "too_large")) {
+    neap_warn(&mg->layer, head, "merging with the subgroup of %.36s would exceed gms.max_members",
+      neap_peer_text(head, name));
+    mg->warned = true;
+  } else if (!strcmp(obstacle.kind, "backoff")) {
+    neap_warn(&mg->layer, head,
+      "the merge with %.36s is delayed by %u s, because the previous one did not last "
+      "(merge.max_backoff)",
+      neap_peer_text(head, name),
+      (unsigned)((obstacle.until - neap_now(&mg->layer)) / NEAP_S(1) + 1));
+    mg->warned = true;
+  }
+}
+
+struct neap_member_list *merge_plan(struct merge *mg)
 {
   const struct merge_peer *p;
   struct neap_view *own = new_subgroup(mg, mg->layer.view);
@@ -192,7 +209,9 @@ struct neap_member_list *merge_plan(const struct merge *mg)
   neap_each_peer (&mg->layer, p) {
     if (!is_leader || !is_other_head(mg, p)) continue;
     struct neap_view *other = new_subgroup(mg, p->view);
-    if (!find_obstacle(mg, own, other).kind) {
+    struct obstacle obstacle = find_obstacle(mg, own, other);
+    if (obstacle.kind && !mg->warned) warn_of(mg, p->peer, obstacle);
+    if (!obstacle.kind) {
       is_leader = !precedes_self(mg, p);
       if (!plan) {
         plan = neap_member_list_new(NEAP_MEMBERS_MAX);

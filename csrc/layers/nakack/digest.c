@@ -348,7 +348,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   neap_window_purge(w, seqno, true);
   n->stats.buffered += w->waiting;
   /* The messages that were passed up are no longer tracked, including later OOB messages. */
-  neap_receipts_close(s->receipts);
+  neap_receipts_abandon(s->receipts);
   s->receipts = neap_receipts_new(&n->layer, s->peer, seqno);
   for (uint64_t oob = seqno + 1; !neap_seqno_after(oob, w->high); oob++)
     if (nakack_is_placeholder(n, w, oob)) neap_receipt_release(s->receipts, oob);

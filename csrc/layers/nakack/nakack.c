@@ -300,8 +300,8 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   neap_window_deinit(&s->win);
   /* `receipts` is NULL in a temporary stream that redelivered messages for a completed state
    * transfer. nakack_end_replay() has passed ownership of it to the sender's regular stream. */
-  if (s->receipts) neap_receipts_close(s->receipts);
-  if (s->replay_receipts) neap_receipts_close(s->replay_receipts);
+  if (s->receipts) neap_receipts_abandon(s->receipts);
+  if (s->replay_receipts) neap_receipts_abandon(s->replay_receipts);
   *s = (struct stream){0};
 }
 

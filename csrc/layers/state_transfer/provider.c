@@ -1,10 +1,13 @@
 /* The provider role of state_transfer. See state_transfer.c for the protocol.
  *
- *   IDLE -> [AWAIT_VIEW] -> [CLOSING] -> AWAIT_APP -> READING -> ENDED -> IDLE
+ *   IDLE -> [AWAIT_VIEW] -> [DRAINING] -> [CLOSING] -> AWAIT_APP -> READING -> ENDED -> IDLE
  *
  * Requests are queued and served one at a time. AWAIT_VIEW is used if the requester has a newer
  * view. CLOSING is used in barrier mode; it also suspends delivery until the application starts to
  * read, so a backlog of undelivered messages neither delays the transfer nor counts in the digest.
+ *
+ * DRAINING is used after a merge. The digest then covers all earlier multicasts of the reunited
+ * members, so the application must process those that it has received before it reads its state.
  *
  * The start digest lists the multicasts that the state includes. The requester must refetch the
  * later ones, so their senders must not purge them. The provider ensures this with a hold: a cap on
@@ -21,6 +24,9 @@
 
 #include <stdio.h>
 #include <string.h>
+
+/* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
+#define DRAIN_POLL_INTERVAL NEAP_MS(10)
 
 static void serve_next(struct state_transfer *s);
 
@@ -70,6 +76,7 @@ static void finish_request(struct state_transfer *s)
 {
   release_hold(s);
   neap_timer_stop(&s->stall_timer);
+  neap_timer_stop(&s->drain_timer);
   s->provide_step = PROVIDE_IDLE;
   neap_peer_unref(s->current.peer);
   s->current = (struct request){0};
@@ -137,6 +144,7 @@ static void notify_application(struct state_transfer *s)
 
 static void start_request(struct state_transfer *s)
 {
+  if (!s->layer.stack->abandoned_receipts) s->must_drain = false;
   if (state_is_fetching(s)) {
     /* This member began to fetch a state itself while the request was waiting. */
     send_refusal(s, s->current.peer, s->current.number, NEAP_REFUSED,
@@ -144,6 +152,11 @@ static void start_request(struct state_transfer *s)
     finish_request(s);
   } else if (s->layer.view->number < s->current.view) {
     s->provide_step = PROVIDE_AWAIT_VIEW;
+  } else if (s->must_drain) {
+    if (s->provide_step != PROVIDE_DRAINING)
+      s->drain_deadline = neap_now(&s->layer) + s->drain_timeout;
+    s->provide_step = PROVIDE_DRAINING;
+    neap_timer_start(&s->layer, &s->drain_timer, DRAIN_POLL_INTERVAL);
   } else if (s->current.mode == STATE_BARRIER) {
     s->provide_step = PROVIDE_CLOSING;
     neap_query_down(&s->layer, &NEAP_EVENT(close_barrier, .barrier_id = s->provide_id,
@@ -152,6 +165,16 @@ static void start_request(struct state_transfer *s)
   } else {
     notify_application(s);
   }
+}
+
+void state_on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct state_transfer *s = (struct state_transfer *)layer;
+  (void)timer;
+  if (layer->stack->abandoned_receipts && neap_now(layer) >= s->drain_deadline)
+    refuse_current(s, NEAP_REFUSED, "the state provider's callbacks did not return in time");
+  else
+    start_request(s);
 }
 
 uint64_t state_next_request(const struct state_transfer *s)
@@ -258,6 +281,7 @@ void state_provide_on_request(
 void state_provide_on_view(struct state_transfer *s)
 {
   if (s->layer.view->merged) s->merge_view = s->layer.view->number;
+  s->must_drain |= s->layer.view->merged;
   remove_requests(s, NULL);
   if (s->provide_step &&
       (!neap_in_view(s->layer.view, s->current.peer) || s->current.view < s->merge_view))

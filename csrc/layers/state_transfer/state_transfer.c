@@ -64,7 +64,7 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time to wait for the application's running message callbacks to return before the "
-           "transfer fails. Used only if the `mode` parameter is `barrier`."},
+           "transfer fails. Used after a merge, and if the `mode` parameter is `barrier`."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time without progress after which a requester turns to the next provider, or fails "
@@ -199,6 +199,7 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init(layer, &s->stall_timer, state_on_stall_timeout);
   neap_timer_init_background(layer, &s->progress_timer, state_on_progress_timeout);
   neap_timer_init_background(layer, &s->queue_timer, state_on_queue_timer);
+  neap_timer_init(layer, &s->drain_timer, state_on_drain_timer);
   return 0;
 }
 
@@ -340,6 +341,7 @@ static void state_transfer_close(struct neap_layer *layer)
   neap_timer_stop(&s->stall_timer);
   neap_timer_stop(&s->progress_timer);
   neap_timer_stop(&s->queue_timer);
+  neap_timer_stop(&s->drain_timer);
   neap_batch_free(&s->early_chunks);
   neap_batch_free(&s->new_msgs);
   neap_batch_free(&s->replayed_msgs);
@@ -373,6 +375,7 @@ static void state_transfer_check(const struct neap_layer *layer)
   NEAP_ASSERT(!s->provider == !state_is_fetching(s));
   NEAP_ASSERT(s->progress_timer.armed == state_is_fetching(s));
   NEAP_ASSERT(!s->queued || s->queue_timer.armed);
+  NEAP_ASSERT(s->drain_timer.armed == (s->provide_step == PROVIDE_DRAINING));
   NEAP_ASSERT(!s->start_digest == (s->fetch_step <= FETCH_REQUESTED));
   NEAP_ASSERT(!s->hold_id == !s->hold_timer.armed && !s->current.peer == !s->provide_step);
   NEAP_ASSERT(!s->hold_id || s->provide_step >= PROVIDE_AWAIT_APP);

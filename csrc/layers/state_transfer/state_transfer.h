@@ -44,6 +44,7 @@ enum provide_step {
   PROVIDE_IDLE, /* No request is being served. */
   /* The requester has a newer view. The provider waits until it has installed that view too. */
   PROVIDE_AWAIT_VIEW,
+  PROVIDE_DRAINING,  /* Waiting for the application to process multicasts from before a merge. */
   PROVIDE_CLOSING,   /* Waiting for the barrier to close. */
   PROVIDE_AWAIT_APP, /* Waiting for the application to start reading its state. */
   /* The provider is sending chunks of state. It has already sent a digest, which tells the
@@ -182,6 +183,10 @@ struct state_transfer {
   struct neap_timer hold_timer;
   struct neap_timer stall_timer; /* Aborts a stalled transfer if other requesters are waiting. */
   struct neap_timer queue_timer; /* Sends QUEUED to the waiting requesters. */
+
+  bool must_drain;               /* Multicasts from before the last merge may be unprocessed. */
+  uint64_t drain_deadline;       /* When PROVIDE_DRAINING fails. */
+  struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
 };
 
 /* This layer sends `hold` events to delay purging, and `close_barrier` events to pause delivery. It
@@ -352,5 +357,8 @@ neap_timer_fn state_on_hold_timeout, state_on_stall_timeout;
 
 /* Tells the waiting requesters that their requests are still queued. */
 neap_timer_fn state_on_queue_timer;
+
+/* Continues a transfer in PROVIDE_DRAINING, or refuses it after drain_timeout. */
+neap_timer_fn state_on_drain_timer;
 
 #endif

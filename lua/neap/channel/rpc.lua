@@ -65,6 +65,9 @@ function Rpc.new(channel)
     -- For each caller's address, a ring buffer with the ids of recently answered requests. After a
     -- connection reset, the caller is told that those replies may have been lost.
     replied = {},
+    -- Replies to callers that were not in the view, oldest first. A member that joins or merges can
+    -- install the new view, and call, before this member has installed it.
+    early_replies = {},
     malformed = 0, -- requests and replies that could not be decoded
   }, Rpc)
 end
@@ -208,6 +211,10 @@ local function reply(self, to, id, text)
   local body = ("%s!%s%s"):format(PREFIX, serialize.write(id), text)
   local ok, code = self.channel:send(body, { to = to })
   if ok then remember_reply(self, to, id) end
+  if code == "not a member" then
+    table.insert(self.early_replies, { to = to, id = id, text = text })
+    if #self.early_replies > SERVING_MAX then table.remove(self.early_replies, 1) end
+  end
   return ok, code
 end
 
@@ -371,9 +378,15 @@ function Rpc:on_reset(address)
 end
 
 --- Fails the calls to members that are no longer in the view, and to reunited members, which may
---- have skipped the request.
+--- have skipped the request. Sends the replies that waited for this view.
 ---@param view ffi.cdata* struct neap_view, borrowed
 function Rpc:view_changed(view)
+  for _, early in ipairs(self.early_replies) do
+    if self.private.by_address[early.to] then
+      self.world:spawn(function() reply(self, early.to, early.id, early.text) end)
+    end
+  end
+  self.early_replies = {}
   local reunited = {}
   for index = 0, view.reunited_count - 1 do
     reunited[message.address(view.reunited[index])] = true

@@ -44,6 +44,8 @@ local function query(operation, explain, channel, ...)
   if Snapshot.is_running(channel) then return explain(snapshot, channel, ...) end
   local answer = Answer.problem("%s is closed", channel.name)
   if snapshot:stopped(channel.name) == "killed" then answer:add "it was killed" end
+  local failure = channel[PRIVATE].join_failure
+  if failure then answer:add("its join failed: %s", failure.reason) end
   return answer:suggest("join %q", channel.name)
 end
 

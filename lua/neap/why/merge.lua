@@ -12,7 +12,7 @@ local OBSTACLES = {
   bad_link = "{member} and {other} do not hear each other in both directions",
   backoff = "{member} was lost soon after the previous merge",
   view_change = "{member} may still be installing the latest view",
-  too_large = "the merged view would be too large",
+  too_large = "the merged view would exceed gms.max_members",
   not_coordinator = "only {member} can start a merge for this subgroup",
 }
 

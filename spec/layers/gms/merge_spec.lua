@@ -137,14 +137,14 @@ describe("gms merge", function()
     group:close()
   end))
 
-  it("respects max_members, and says so once", seeded(function(seed)
+  it("respects max_members, and each coordinator says so once", seeded(function(seed)
     local group = split_group(seed)
-    for _, name in ipairs(group.names) do group:gms(name).max_members = 4 end
     local leader, rule = merging.stall(group)
+    for _, name in ipairs(group.names) do group:gms(name).max_members = 4 end
     local warnings = group.warnings
     group.sim:clear(rule)
     group:run("20s"):agree({ "ann", "bob" }):agree { "cho", "dee", "eve" }
-    assert.equal(warnings + 1, group.warnings)
+    assert.equal(warnings + 2, group.warnings)
     assert_explained(group, leader, "would exceed gms.max_members")
     group:leave("eve"):wait(merging.others(group, "eve"), 10e9)
     group:close()
