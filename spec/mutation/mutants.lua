@@ -321,7 +321,7 @@ return {
   ["csrc/layers/merge/merge.c"] = {
     { id = 1871, specs = { "scenarios/large_merge_spec" },
       doc = "Large groups trust link evidence no longer than small ones.",
-      from = "mg->members_in_sight += now < p->known_until;",
+      from = "mg->known_members += now < p->known_until;",
       to = "" },
     { id = 3867, specs = { "layers/merge_spec" },
       doc = "The backoff does not grow.",

@@ -122,9 +122,9 @@ static void expire_peers(struct merge *mg)
 {
   struct merge_peer *p;
   uint64_t now = neap_now(&mg->layer);
-  mg->members_in_sight = 1;
+  mg->known_members = 1;
   neap_each_peer (&mg->layer, p) {
-    mg->members_in_sight += now < p->known_until;
+    mg->known_members += now < p->known_until;
     if (now >= p->reported_until) forget_report(p);
     /* The length of a backoff is needed after its end, because the next one doubles it. */
     bool needs_backoff = p->backoff && now < p->backoff_until + mg->max_backoff;

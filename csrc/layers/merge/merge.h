@@ -44,9 +44,9 @@ struct merge {
   uint64_t info_allowed_at; /* Earliest time for the next INFO. */
   struct neap_timer info_timer;
 
-  uint32_t members_in_sight; /* Members with a known view id, as of this member's latest INFO. */
-  uint64_t max_members;      /* The membership layer's limit, as of the latest check. */
-  bool warned;               /* An obstacle to merging was reported in the current view. */
+  uint32_t known_members; /* Members with a known view id, as of this member's latest INFO. */
+  uint64_t max_members;   /* The membership layer's limit, as of the latest check. */
+  bool warned;            /* An obstacle to merging was reported in the current view. */
 
   bool collecting; /* VIEW_REQs were sent, and check_timer ends the wait for responses. */
   struct neap_timer check_timer;
@@ -59,7 +59,7 @@ struct merge {
 static inline uint64_t merge_evidence_lifetime(const struct merge *mg)
 {
   uint64_t attempts = 5;
-  for (uint32_t members = 8; members <= mg->members_in_sight; members *= 2) attempts += 2;
+  for (uint32_t members = 8; members <= mg->known_members; members *= 2) attempts += 2;
   return attempts * mg->min_interval;
 }
 
