@@ -5,8 +5,10 @@
 #include "base/minmax.h"
 #include "core/timer.h"
 
-/* The initial window is that of RFC 9002. Overflows can reduce it to this fraction of a packet. */
-enum { INITIAL_PACKETS = 10, MIN_WINDOW_DIVISOR = 4 };
+enum { INITIAL_PACKETS = 10 };   /* The initial window of RFC 9002. */
+enum { MIN_WINDOW_DIVISOR = 4 }; /* The smallest window is a packet divided by this number. */
+/* The RTT of a path without a queue varies by up to its minimum divided by this number. */
+enum { JITTER_DIVISOR = 16 };
 /* Random loss rarely exceeds this fraction, so more suggests a queue too short to measure. */
 enum { HEAVY_LOSS_DIVISOR = 8 };
 /* After an overflow that loses over 3 % plus two packets, fast growth pauses for this many rounds.
@@ -36,16 +38,34 @@ static uint64_t scale(uint64_t value, uint64_t part, uint64_t whole)
   return part >= whole ? value : (uint64_t)((double)value * (double)part / (double)whole);
 }
 
+/* Returns `window`, the size proposed for the next round, restricted to the allowed range. An RTT
+ * above `normal_rtt` indicates a queue. */
+static uint64_t limit_window(const struct neap_congestion *c,
+  const struct neap_congestion_limits *limits, const struct neap_congestion_round *round,
+  uint64_t normal_rtt, uint64_t window)
+{
+  uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * limits->packet_size;
+  if (!round->may_grow) window = neap_min(window, c->window);
+  if (round->rtt > c->min_rtt + MAX_QUEUE_DELAY)
+    window = neap_min(window, neap_max(c->window, min_flight));
+  /* Only a queue justifies a window below min_flight. Without one, such a window doubles. */
+  uint64_t min_window = round->rtt > normal_rtt ? limits->packet_size / MIN_WINDOW_DIVISOR
+                                                : neap_min(2 * c->window, min_flight);
+  return neap_min(neap_max(window, min_window), limits->max_window);
+}
+
 void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
   const struct neap_congestion_round *round)
 {
   if (limits->mode == NEAP_CONGESTION_OFF) return;
   if (!c->min_rtt || round->rtt < c->min_rtt) c->min_rtt = round->rtt;
   bool is_auto = limits->mode == NEAP_CONGESTION_AUTO;
-  uint64_t normal_rtt = c->min_rtt + c->min_rtt / 16 + HOST_DELAY;
+  uint64_t normal_rtt = c->min_rtt + c->min_rtt / JITTER_DIVISOR + HOST_DELAY;
   bool has_queue = round->mean_rtt > normal_rtt;
   if (round->rtt <= normal_rtt) c->min_rtt_at = round->now;
 
+  /* Estimate the capacity from `used`, the window under which the reported data was sent. In mode
+   * aimd the estimate is 0, which leaves only halving and additive growth below. */
   uint64_t used = c->previous_window, window = c->window;
   /* A round with little data says little about the loss rate. */
   uint64_t sent = neap_max(round->sent, used / 2);
@@ -55,7 +75,7 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   if (c->cautious_rounds || has_queue) target = neap_min(target, window);
   if (c->cautious_rounds) c->cautious_rounds--;
 
-  uint64_t small_window = NEAP_MIN_FLIGHT_PACKETS * limits->packet_size;
+  /* The additive increase per round: one packet, or less for a very small window. */
   uint64_t step = neap_min(limits->packet_size, window / NEAP_MIN_FLIGHT_PACKETS);
   /* A queue drops whole packets, so a much smaller loss is no sign of an overflow. */
   bool is_slight = round->lost < neap_min(limits->packet_size / 2, sent / LARGE_LOSS_DIVISOR);
@@ -71,8 +91,10 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
     window = neap_min(window, 2 * delivered);
     c->threshold = used / 2;
   } else if (is_auto && !has_queue) {
+    /* Random loss. */
     c->threshold = window = neap_max(used / 2, target) + step;
   } else {
+    /* A queue has overflowed. */
     if (round->lost > sent / LARGE_LOSS_DIVISOR + 2 * limits->packet_size)
       c->cautious_rounds = CAUTIOUS_ROUNDS;
     if (round->now - c->min_rtt_at > MIN_RTT_LIFETIME) {
@@ -80,14 +102,9 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
       c->min_rtt_at = round->now;
       capacity = 0; /* Halve, so that the new minimum is not measured on a full queue. */
     }
-    /* The extra packet favours small windows, so that senders converge to equal shares. */
+    /* The extra step favours small windows, so that senders converge to equal shares. */
     c->threshold = window = neap_min(window, neap_max(used / 2, capacity + step));
   }
-  if (!round->may_grow) window = neap_min(window, c->window);
-  if (round->rtt > c->min_rtt + MAX_QUEUE_DELAY)
-    window = neap_min(window, neap_max(c->window, small_window));
-  uint64_t min_window = round->rtt > normal_rtt ? limits->packet_size / MIN_WINDOW_DIVISOR
-                                                : neap_min(2 * c->window, small_window);
   c->previous_window = c->window;
-  c->window = neap_min(neap_max(window, min_window), limits->max_window);
+  c->window = limit_window(c, limits, round, normal_rtt, window);
 }

@@ -11,9 +11,12 @@
  *                        which drains the queue (TCP Westwood, Mascolo et al. 2001).
  *     loss, RTT normal   The loss is taken as random (TCP Veno, Fu and Liew 2003). The window
  *                        becomes 1.25 * capacity, so it shrinks only above 20 % loss.
- *     no loss            The window rises to at least 1.25 * capacity.
+ *     no loss            The window rises to at least 1.25 * capacity. A loss of much less than a
+ *                        packet counts as none.
  *
- * The factor 1.25 is omitted for some rounds after a large overflow.
+ * While the RTT is raised, and for some rounds after a large overflow, the capacity does not raise
+ * the window. In both modes, a loss of over 75 % counts as an outage and restarts slow start.
+ *
  * Delay alone never shrinks the window, because a busy host looks the same as a queue. It only
  * stops the growth, before a deep queue delays the membership protocols.
  *

@@ -7,15 +7,18 @@
 /* A burst lasts this long at the pacing rate, or has BURST_PACKETS if that is more. Shorter bursts
  * would defeat batching, and timers are not more precise on a busy host. */
 #define BURST_TIME NEAP_MS(1)
-/* Windows sent per round trip (RFC 9002, section 7.7). Its 1.25 overflows short queues. */
+/* The pacing rate, in windows per round trip. RFC 9002 (section 7.7) suggests 1.25, but that
+ * overflows short queues. */
 #define PACING_GAIN 1.1
 /* Probe timeouts. The initial one exceeds a round trip on any LAN. The maximum limits the backoff,
- * and thus the time to resume after an outage. Receivers stagger their reports. */
+ * and thus the time to resume after an outage. Each path adds to the timeout, because receivers
+ * delay their reports by different amounts. */
 #define INITIAL_TIMEOUT NEAP_MS(10)
 #define MIN_TIMEOUT NEAP_MS(1)
 #define MAX_TIMEOUT NEAP_MS(200)
 #define TIMEOUT_PER_PATH NEAP_US(50)
-/* On a slow path the timeout exceeds MAX_TIMEOUT, up to this limit, or reports would congest it. */
+/* On a slow path the maximum is two round trips, up to this limit. More frequent probes and reports
+ * would congest such a path. */
 #define MAX_SLOW_TIMEOUT NEAP_S(2)
 /* Data that has prompted neither a probe nor a repair for this long is taken as delivered. */
 #define QUIET_TIME NEAP_MS(100)
@@ -27,7 +30,7 @@
 
 enum {
   SILENT_TIMEOUTS = 4,
-  MAX_BACKOFF = 8,
+  MAX_BACKOFF = 8, /* Doublings of the probe timeout; enough to reach MAX_TIMEOUT. */
   BURST_PACKETS = 4,
   /* A paced flow stays smooth only if its window opens in small steps. */
   PROBES_PER_WINDOW = 4,
@@ -43,6 +46,7 @@ enum {
   DEFAULT_PACKET_SIZE = 1472,
 };
 
+/* Returns a - b, or 0 if that would be negative. */
 static uint64_t excess(uint64_t a, uint64_t b)
 {
   return a > b ? a - b : 0;
@@ -76,6 +80,7 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
   return PACKETS_PER_REPORT * packet_size(p) * p->path_count;
 }
 
+/* True if the receiver has left probes unanswered for so long that it may be dead. */
 static bool is_silent(const struct neap_pacer *p, const struct neap_path *path)
 {
   uint64_t waited = path->awaited_since ? neap_now(p->layer) - path->awaited_since : 0;
@@ -226,7 +231,8 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
   send_probe(p);
 }
 
-/* Stops counting the data of a slow sender as in flight, which spares the group its probes. */
+/* Treats the data in flight as delivered if it is too little to need a probe. An occasional sender
+ * thus never accumulates enough to send probes, which every receiver would have to answer. */
 static void expire_quiet_data(struct neap_pacer *p)
 {
   p->quiet_since = neap_now(p->layer);
@@ -243,6 +249,7 @@ static void expire_quiet_data(struct neap_pacer *p)
 /* Gives the controller the measurements of the round that `report` ends, and starts the next. */
 static void end_round(struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report)
 {
+  /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
   uint64_t expected = report->common + path->round.direct;
   struct neap_congestion_limits limits = {p->mode, packet_size(p), p->max_window};
   struct neap_congestion_round round = {.now = neap_now(p->layer),
@@ -334,7 +341,8 @@ static void send_repair(struct neap_pacer *p)
   uint64_t size = neap_pacer_size(m->len, 1);
   count_sent(p, size);
   p->quiet_since = neap_now(p->layer);
-  /* Receivers count another member's message towards that member. */
+  /* Record which receivers should report these bytes. None does if the message is retransmitted on
+   * behalf of another member, because receivers count bytes by original sender. */
   if (m->from->self) {
     struct neap_path *path = p->paths;
     while (m->to && path && path->peer != m->to) path = path->next;

@@ -10,8 +10,15 @@
  * sent so far. Each receiver returns it as a report, adding the number of bytes that it has
  * received. Whatever preceded the probe has then left the network, and the difference between the
  * counts was lost. Seqnos play no part, so retransmissions count like other data, and neither a gap
- * nor a slow application holds the window. Probes are not subject to the window, and are repeated
- * with backoff. A sender that uses little of its window and loses nothing sends none.
+ * nor a slow application keeps the window closed. Probes are not subject to the window, and are
+ * repeated with backoff. A sender that uses little of its window and loses nothing sends none.
+ *
+ * Progress is measured in "positions", which are values of the byte counter `sent`:
+ *
+ *     --- arrived or lost ---|=== in flight ===|--- may be sent ---|--- must wait ---
+ *                         cleared             sent          edge = cleared + window
+ *
+ * A "repair" is a retransmitted message.
  *
  * Each path has its own controller, so independent losses at many receivers do not add up. The
  * pacer follows the slowest path (compare pgmcc, Rizzo 2000). It stops waiting for a receiver that
@@ -52,10 +59,10 @@ struct neap_path {
   /* A round ends with the first report on a probe that was sent after its start. */
   struct {
     uint64_t start;                      /* 0 before the first report. */
-    uint64_t direct, expected, received; /* The totals at the start. */
+    uint64_t direct, expected, received; /* Byte totals at the start; see end_round(). */
     uint64_t rtt;                        /* The lowest sample. */
     uint64_t rtt_sum, samples;
-    bool window_used;
+    bool window_used; /* At least half of the window was in flight when a probe was sent. */
   } round;
 };
 
@@ -83,7 +90,7 @@ struct neap_pacer {
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
   uint64_t sent, common;            /* See struct neap_probe. */
   uint64_t probed;                  /* `sent` at the last probe. */
-  uint64_t gated;                   /* The transmitted charge at the last gate update. */
+  uint64_t gated;                   /* `transmitted` at the last neap_pacer_set_gate(). */
   uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
   uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
@@ -106,7 +113,8 @@ struct neap_pacer {
  * `bytes`. It includes an estimate for the headers. */
 static inline uint64_t neap_pacer_size(uint64_t bytes, uint64_t count)
 {
-  return bytes + 80 * count;
+  const uint64_t header_bytes = 80; /* Part of the protocol: both ends must use the same value. */
+  return bytes + header_bytes * count;
 }
 
 /* Returns true if new messages or retransmissions are waiting. */
@@ -164,8 +172,8 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
 void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,
   struct neap_gate_position limit);
 
-/* Returns true if so much was transmitted since neap_pacer_set_gate() that it must be called again.
- * The layer checks this after neap_pacer_send(). */
+/* Returns true if neap_pacer_set_gate() is due again, because an eighth of the allowed backlog has
+ * been transmitted since the last call. The layer checks this after neap_pacer_send(). */
 static inline bool neap_pacer_is_gate_stale(const struct neap_pacer *p, uint64_t transmitted)
 {
   return transmitted - p->gated > p->backlog_limit / 8;
