@@ -558,7 +558,7 @@ return {
       to = "neap_timer_stop(&g->join.timer); g->founding" },
     { id = 867, specs = { "layers/gms/join_spec" }, asserts = true,
       from = "neap_timer_start(&g->layer, &g->join.timer, delay);",
-      to = "(void)0;\n  }" },
+      to = "(void)delay;" },
     { id = 1162, specs = { "layers/gms/messages_spec", "scenarios/coordinator_leaves_spec" },
       from = "read_join_extension(g, m, digest);",
       to = [[read_join_extension(g, m, digest); for (uint32_t i = 0; i < digest->count; i++)
@@ -1230,7 +1230,7 @@ return {
       to = "(void)0;" },
     { id = 939, specs = { "layers/unicast/unicast_spec" }, asserts = true,
       from = "arm_timer(&u->layer, &in->ack_timer, u->ack_delay);\n  }",
-      to = "(void)delay;" },
+      to = "(void)0;\n  }" },
     { id = 942, specs = { "layers/unicast/mode_spec" }, asserts = true,
       from = "if (!neap_seqno_after(in->ack_at_seqno, in->highest_acked)) in->ack_at_seqno = 0;",
       to = "" },
