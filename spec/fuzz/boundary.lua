@@ -29,6 +29,20 @@ local function boundary_number(r, number)
   return field.exact(ffi.cast("int64_t", pick(r, { power, power, old + power, old - power })))
 end
 
+-- Mutates bytes of an unknown format: a decimal number, as in the messages of a replicated map, a
+-- 64-bit word, as in a congestion probe, or any byte.
+local function mutate_bytes(r, bytes)
+  if #bytes < 8 or r:below(4) == 0 then return r:mutated(bytes .. "x") end
+  local first, last = bytes:find("%d+%f[%s]", 1 + r:below(#bytes))
+  local new = ("%d"):format(boundary_number(r, 0))
+  if not first then
+    first = 1 + (#bytes % 8 == 0 and 8 * r:below(#bytes / 8) or r:below(#bytes - 7))
+    last = first + 7
+    new = field.write("i64", boundary_number(r, field.read("i64", bytes:sub(first))))
+  end
+  return bytes:sub(1, first - 1) .. new .. bytes:sub(last + 1)
+end
+
 -- Appends { container, key } to `slots` for every value nested in `container`.
 local function collect_slots(container, slots)
   local keys = {}
@@ -72,6 +86,8 @@ function Mutator:mutate_slot(container, key)
     self:mutate_table(value)
   elseif value and value:find "^%x+%-%x+%-" then
     container[key] = r:below(3) == 0 and pick(r, ODD_ADDRESSES) or self.pick_address()
+  elseif value and r:below(2) == 0 then
+    container[key] = mutate_bytes(r, value)
   elseif value then
     container[key] = pick(r, { "", ("\255"):rep(#value), ("x"):rep(64), ("x"):rep(32767) })
   end
@@ -84,7 +100,7 @@ local function decode_body(message)
   end
   -- The dissector does not decode state transfer bodies, which start with a digest.
   local digest, length = field.read("digest", message.body or "")
-  if not digest then return nil end
+  if not digest or #digest == 0 then return nil end
   local rest = message.body:sub(length + 1)
   return digest, function(value) return field.write("digest", value) .. rest end
 end
@@ -92,6 +108,10 @@ end
 function Mutator:mutate_message(message)
   local r, slots = self.random, {}
   local decoded, encode = decode_body(message)
+  if not encode and message.body and r:below(2) == 0 then
+    message.body = mutate_bytes(r, message.body)
+    return
+  end
   local body = { decoded }
   collect_slots(body, slots)
   for _, header in ipairs(message.headers) do
@@ -105,12 +125,24 @@ function Mutator:mutate_message(message)
   if ok then message.body = bytes end
 end
 
-function Mutator:is_target(message)
-  local class = ""
+--- Returns the class of a decoded message, for example "unicast:data map:sum".
+function Mutator.class_of(message)
+  local words = {}
   for _, header in ipairs(message.headers) do
-    class = ("%s %d:%s"):format(class, header.protocol, header.fields.type)
+    if header.name ~= "tp" then
+      table.insert(words, header.name .. ":" .. (header.type_name or ""))
+    end
   end
-  if self.counts[class] == nil then self.counts[class] = self.random:below(3) == 0 and 0 end
+  local map_kind = message.body and message.body:match "^(%l%l%l)%x%x%x%x%x%x "
+  words[#words + 1] = map_kind and "map:" .. map_kind
+  return table.concat(words, " ")
+end
+
+function Mutator:is_target(message)
+  local class = Mutator.class_of(message)
+  if self.counts[class] == nil then
+    self.counts[class] = self.random:below(self.rarity) == 0 and 0
+  end
   if not self.counts[class] then return false end
   self.counts[class] = self.counts[class] + 1
   return self.random:below(self.counts[class]) < 8
@@ -136,8 +168,10 @@ end
 --- Creates a mutator for one fuzzing round (one simulation).
 ---@param random table generator from support/random.lua
 ---@param pick_address function returns the address of a member or non-member
-function Mutator.new(random, pick_address)
-  return setmetatable({ random = random, pick_address = pick_address, counts = {} }, Mutator)
+---@param rarity integer the mutator attacks one in this many classes
+function Mutator.new(random, pick_address, rarity)
+  return setmetatable({ random = random, pick_address = pick_address, rarity = rarity,
+    counts = {} }, Mutator)
 end
 
 return Mutator

@@ -14,18 +14,26 @@
 --
 -- In the first three kinds, all guarantees must hold. The last two impersonate a member and can
 -- break any guarantee, but must not cause a crash, a failed assertion, a hang or a leak.
+--
+-- A round of any kind can also have the network faults of faults.lua. The members then replicate a
+-- map as well. They miss messages while they are apart, but must end in one view, with equal maps.
 
+local Store = require "neap.blocks.map_store"
+local Sync = require "neap.blocks.map_sync"
 local boundary = require "fuzz.boundary"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
+local faults = require "fuzz.faults"
 local group = require "support.group"
+local neap = require "neap"
 local payload = require "neap.wire.payload"
 local random = require "support.random"
+local why = require "neap.why"
 
 local fuzz_live = { kinds = { "non_members", "replays", "corrupt", "members", "boundaries" } }
 
 local VERSION = 5 * 2048 + 5 * 64 + 6 -- JGroups 5.5.6
-local CORPUS_SIZE = 400 -- captured packets available for mutation
+local CORPUS_SIZE = 16 -- captured packets of each class that are available for mutation
 local LOG_CAPACITY = 4096
 local SENDS = 40 -- Messages that each member sends in one fuzzing round.
 local STEP = "5ms"
@@ -40,6 +48,9 @@ local Round = {}
 Round.__index = Round
 
 local function pick(r, list) return list[1 + r:below(#list)] end
+
+-- Returns a captured packet. All classes are equally likely, however rare their packets are.
+function Round:sample() return pick(self.random, pick(self.random, self.corpus)) end
 
 -- Returns a replacement for `number`: a nearby value, zero or an unrelated value.
 local function mutate_number(r, number)
@@ -104,7 +115,7 @@ function Round:mutate_message(message)
   elseif choice == 6 then
     message.flags = r:below(4096)
   else -- add a header of another message, or remove one
-    local other = dissect.packet(pick(r, self.corpus).bytes)
+    local other = dissect.packet(self:sample().bytes)
     local headers = other.messages[1] and other.messages[1].headers
     if headers and #headers > 0 and r:below(2) == 0 then
       local at = 1 + r:below(#message.headers + 1)
@@ -142,17 +153,17 @@ local generators = {}
 
 function generators.non_members(self)
   local r = self.random
-  local sample = pick(r, self.corpus)
+  local sample = self:sample()
   return self:mutate_packet(sample.bytes, pick(r, self.non_members), r:below(4)), "eve"
 end
 
 function generators.replays(self)
-  local sample = pick(self.random, self.corpus)
+  local sample = self:sample()
   return sample.bytes, sample.from
 end
 
 function generators.corrupt(self)
-  local sample = pick(self.random, self.corpus)
+  local sample = self:sample()
   local bytes = self.random:mutated(sample.bytes)
   local packet = dissect.packet(bytes, VERSION)
   -- Use the packet only if decoding fails before the first message is complete. The receiver would
@@ -163,7 +174,7 @@ end
 
 function generators.members(self)
   local r = self.random
-  local sample = pick(r, self.corpus)
+  local sample = self:sample()
   local choice = r:below(6)
   if choice == 0 then return r:mutated(sample.bytes), sample.from end
   local source = choice == 1 and pick(r, self.addresses) or nil
@@ -172,13 +183,26 @@ end
 
 -- Sends mutated copies of a packet that is in flight, so that they arrive first.
 function Round:overtake(packet)
-  local sim = self.g.sim
+  local sim, copies = self.g.sim, self.boundary:mutate(packet.bytes)
+  if #copies == 0 then return end
   sim:set { latency = "1us" }
-  for _, bytes in ipairs(self.boundary:mutate(packet.bytes)) do
+  for _, bytes in ipairs(copies) do
     sim:inject { from = "eve", bytes = bytes }
     self.injected = self.injected + 1
   end
   sim:set { latency = OVERTAKEN_LATENCY }
+end
+
+function Round:add_to_corpus(packet)
+  for _, message in ipairs(dissect.packet(packet.bytes).messages) do
+    local class = boundary.class_of(message)
+    if not self.classes[class] then
+      self.classes[class] = {}
+      table.insert(self.corpus, self.classes[class])
+    end
+    local list = self.classes[class]
+    list[1 + (#list < CORPUS_SIZE and #list or self.random:below(CORPUS_SIZE))] = packet
+  end
 end
 
 -- Adds the packets that the group has sent since the previous call to the fuzzing corpus. When
@@ -186,17 +210,14 @@ end
 -- which arrive before the original.
 function Round:capture()
   local handle = self.g.sim.handle
+  if core.sim_log_count(handle) == 0 then return end
   for n = 1, core.sim_log_count(handle) do
     local packet = core.sim_log(handle, n)
-    if packet.from ~= "eve" and #packet.bytes > 0 then
-      if self.boundary then
-        self:overtake(packet)
-      else
-        local at = #self.corpus < CORPUS_SIZE and #self.corpus or self.random:below(CORPUS_SIZE)
-        self.corpus[at + 1] = packet
-      end
+    if packet.from ~= "eve" and #packet.bytes > 0 and not self.forged[packet.bytes] then
+      if self.boundary then self:overtake(packet) else self:add_to_corpus(packet) end
     end
   end
+  self.forged = {}
   core.sim_log_start(handle, LOG_CAPACITY)
 end
 
@@ -207,6 +228,7 @@ function Round:inject()
     if bytes and #bytes > 0 and #bytes < 60000 then
       local to = self.random:below(3) > 0 and pick(self.random, self.g.names) or nil
       self.g.sim:inject { from = from, to = to, bytes = bytes }
+      self.forged[bytes] = true
       self.injected = self.injected + 1
     end
   end
@@ -240,7 +262,7 @@ function Round:start_sender(name)
       if n % 10 == 0 and r:below(2) == 0 then
         channel.stack:set { nakack = { retransmission = pick(r, { "nak", "ack" }) } }
       end
-      require("neap").sleep("" .. (1 + r:below(30)) .. "ms")
+      neap.sleep("" .. (1 + r:below(30)) .. "ms")
     end
     self.done = self.done + 1
   end)
@@ -258,12 +280,58 @@ end
 
 function Round:listen(name)
   self.g[name]:on("message", function(msg)
+    if self.maps[name] then self.maps[name]:on_message(msg.body or "", msg.from_address) end
     local from = msg.body and msg.body:match "^(%l+) %d+ x*$"
     if not from or msg.from_address ~= self.address_of[from] then return end
     local key = name .. " <- " .. from .. (msg.to and " unicast" or "")
     self.delivered[key] = self.delivered[key] or {}
     table.insert(self.delivered[key], msg.body)
   end)
+end
+
+-- Runs the protocol of neap.map on a member's channel, and keeps writing and sending until the
+-- faults have ended. The large messages cause congestion probes and path checks.
+function Round:start_map(name)
+  local sim, channel, r = self.g.sim, self.g[name], self.random
+  local map = Sync.new(sim.world, Store.new(sim.world, function() end))
+  self.maps[name], map.channel = map, channel
+  channel:on("view", function() map:on_view() end)
+  sim:spawn(function()
+    map:start()
+    while self.faults_running and channel:is_open() do
+      map:write("key " .. r:below(20), r:below(4) > 0 and name or nil)
+      local options = r:below(8) == 0 and { rsvp = true, timeout = "1s" } or {}
+      options.to = self.addresses[r:below(6)]
+      channel:send(("x"):rep(pick(r, { 10, 900, 900, 5000 })), options)
+      neap.sleep(r:below(800) .. "ms")
+    end
+  end)
+end
+
+-- Runs a diagnostic, which must cope with any state that forged packets have caused.
+function Round:diagnose()
+  local channel = self.g[pick(self.random, self.g.names)]
+  tostring(pick(self.random, { why.blocked, why.not_purged, why.not_joined })(channel))
+end
+
+-- Fuzzes the group while faults come and go, and then gives it time to merge.
+function Round:run_faults()
+  self.faults_running = true
+  for _, name in ipairs(self.g.names) do self:start_map(name) end
+  self.g.sim:spawn(function()
+    faults.run(self.g, self.random)
+    self.faults_running = false
+  end)
+  while self.faults_running do
+    self.g.sim:run(STEP)
+    self:capture()
+    if self.random:below(8) == 0 then self:inject() end
+    if self.boundary and self.random:below(200) == 0 then self:run_control_operation() end
+    if self.random:below(100) == 0 then self:diagnose() end
+  end
+  core.sim_log_start(self.g.sim.handle, 0)
+  self.g.sim:run "30s"
+  core.sim_log_start(self.g.sim.handle, LOG_CAPACITY)
 end
 
 -- Makes a random member start a state transfer, a stability round, an OOB send or a group-wide
@@ -285,10 +353,10 @@ end
 
 -- A fourth member joins and leaves, which produces discovery and membership traffic.
 function Round:join_and_leave()
-  local dee = self.g.sim:join("chat", { stack = self.stack, name = "dee",
+  local dee = self.g.sim:join("chat", { stack = self.stack, name = "dee", with = self.with,
     on = { message = function() end } })
   self.g.sim:spawn(function()
-    require("neap").sleep "300ms"
+    neap.sleep "300ms"
     dee:leave()
   end)
 end
@@ -298,6 +366,8 @@ local function message_numbers(list)
   for n, body in ipairs(list or {}) do parts[n] = body:match "%d+" end
   return table.concat(parts, " ")
 end
+
+function Round:map_hash(name) return self.maps[name].store:update_tree()[Store.ROOT] end
 
 -- Raises an error if a guarantee was violated or the membership changed.
 function Round:check_guarantees()
@@ -312,7 +382,12 @@ function Round:check_guarantees()
   end
   for _, name in ipairs(g.names) do
     local view = g[name]:view()
-    if table.concat(view.members, " ") ~= table.concat(g.names, " ") then
+    local members = { unpack(view.members) }
+    if self.maps[name] then
+      table.sort(members) -- A merge changes the order.
+      if self:map_hash(name) ~= self:map_hash "ann" then error(name .. " has another map", 0) end
+    end
+    if table.concat(members, " ") ~= table.concat(g.names, " ") then
       error(("%s is in view %s: %s"):format(name, view.id, table.concat(view.members, " ")), 0)
     end
     if g[name].address ~= self.address_of[name] then
@@ -329,26 +404,33 @@ function Round:check_guarantees()
 end
 
 --- Runs one fuzzing round (one simulation). Raises an error if a required guarantee is violated.
----@param options table `seed`, `kind` (one of `fuzz_live.kinds`), `steps` (of 5 ms; default 200)
+---@param options table `seed`, `kind` (one of `fuzz_live.kinds`), `steps` (of 5 ms; default 200),
+---  and `faults`: whether network faults precede those steps
 ---@return integer injected number of injected packets
+---@return table classes has the classes of the messages in the corpus as keys
 function fuzz_live.round(options)
   local r = random.new(options.seed)
   local round = setmetatable({
     seed = options.seed, kind = options.kind, random = r, corpus = {}, injected = 0, done = 0,
     expected = {}, delivered = {}, non_members = {}, addresses = {}, address_of = {},
+    classes = {}, forged = {}, maps = {},
   }, Round)
   local boundaries = options.kind == "boundaries"
   round.stack = boundaries and "spec/fixtures/checked_state.lua" or "spec/fixtures/checked.lua"
-  local g = group.new { seed = options.seed, stack = round.stack, with = {
+  round.with = {
     frag = boundaries and { frag_size = "1KB" } or nil,
     nakack = { retransmission = pick(r, { "nak", "ack" }) },
     stable = { interval = pick(r, { "500ms", "20s" }) },
-    fd_all = { timeout = "6s", interval = "1s" },
+    fd_all = options.faults and faults.FD_ALL or { timeout = "6s", interval = "1s" },
+    merge = options.faults and faults.MERGE or nil,
     mfc = { max_credits = pick(r, { "20KB", "4MB" }) },
-  } }
+  }
+  local g = group.new { seed = options.seed, stack = round.stack, with = round.with,
+    mtu = options.faults and "1472B" or nil }
   round.g = g
   if boundaries then
-    round.boundary = boundary.new(r, function() return round:address() end)
+    round.boundary = boundary.new(r, function() return round:address() end,
+      options.faults and pick(r, { 3, 10 }) or 3)
     g.sim:set { latency = OVERTAKEN_LATENCY, loss = pick(r, { 0, 0.05, 0.2 }) }
     for _, name in ipairs(g.names) do
       g[name]:on("state_request", function() return "state" end)
@@ -365,7 +447,10 @@ function fuzz_live.round(options)
     round.addresses[#round.addresses + 1] = g[name].address
     round.address_of[name] = g[name].address
     round:listen(name)
-    round:start_sender(name)
+  end
+  if options.faults then round:run_faults() end
+  for _, name in ipairs(g.names) do
+    if g[name]:is_open() then round:start_sender(name) end
   end
   local steps = options.steps or 200
   for step = 1, steps do
@@ -379,7 +464,7 @@ function fuzz_live.round(options)
   g.sim:run "90s"
   if options.kind ~= "members" and not boundaries then round:check_guarantees() end
   g.sim:close()
-  return round.injected
+  return round.injected, round.classes
 end
 
 return fuzz_live

@@ -26,7 +26,8 @@ repeat
   -- Half of the seeds inject boundary values, because that kind of fuzzing covers the most code.
   local kind = seed % 2 == 1 and "boundaries" or fuzz_live.kinds[1 + seed / 2 % 4]
   write_status(("make fuzz-live SEED=%d"):format(seed))
-  local ok, result = xpcall(fuzz_live.round, debug.traceback, { seed = seed, kind = kind })
+  local ok, result = xpcall(fuzz_live.round, debug.traceback,
+    { seed = seed, kind = kind, faults = seed % 3 > 0 })
   if not ok then
     print(("%s: %s\nreproduce with: make fuzz-live SEED=%d"):format(kind, result, seed))
     os.exit(1)

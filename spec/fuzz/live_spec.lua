@@ -2,6 +2,12 @@
 
 local fuzz_live = require "fuzz.live"
 local group = require "support.group"
+local keys = require "neap.base.keys"
+
+local FAULT_MESSAGES = [[merge:info merge:ack merge:view_req merge:links gms:merge_req gms:merge_rsp
+  gms:install_merge gms:lineage gms:excluded fd_all:probe fd_all:reply fd_all:report fd_sock:suspect
+  fd_sock:unsuspect nakack:highest nakack:window unicast:probe unicast:report path:query path:report
+  path:padding path:segment map:sum map:ver map:add map:ack]]
 
 local TITLES = {
   non_members = "keeps all guarantees when non-members send arbitrary packets",
@@ -19,5 +25,17 @@ describe("a group under fuzzing", function()
         assert(packets > (kind == "boundaries" and 0 or 100), packets)
       end)
     end)
+
+    it(TITLES[kind] .. ", during network faults", function()
+      group.each_seed(2, function(seed)
+        assert(fuzz_live.round { seed = seed, kind = kind, steps = 20, faults = true } > 0)
+      end)
+    end)
   end
+
+  it("#once sends the messages that only network faults cause", function()
+    local _, classes = fuzz_live.round { seed = 1, kind = "corrupt", steps = 20, faults = true }
+    local seen = table.concat(keys.sorted(classes), " ") .. " "
+    for name in FAULT_MESSAGES:gmatch "%S+" do assert(seen:find(name .. " ", 1, true), name) end
+  end)
 end)

@@ -86,7 +86,8 @@ local function run_range(first, last, jobs)
 end
 
 local seed, first, last = tonumber(arg[1]), (arg[1] or "1..20"):match "^(%d+)%.%.(%d+)$"
-if seed then os.exit(run_seed(seed, arg[2]) and 0 or 1) end
+-- Closing the Lua state runs the finalizers, without which LeakSanitizer reports their objects.
+if seed then os.exit(run_seed(seed, arg[2]) and 0 or 1, true) end
 if first then os.exit(run_range(first, last, tonumber(arg[2]) or 1) and 0 or 1) end
 io.stderr:write "swarm: expected a seed or a range of seeds such as 1..1000\n"
 os.exit(2)
