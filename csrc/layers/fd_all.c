@@ -491,6 +491,8 @@ static void on_link_message(
     f->malformed++;
     return;
   }
+  /* The peer may have been paused, so the probes before a long gap say nothing about the link. */
+  if (neap_now(&f->layer) - p->last_unicast > f->timeout / 4) p->misses = 0;
   p->last_unicast = neap_now(&f->layer);
   record_alive(f, p);
   if (hdr->type == NEAP_LINK_PROBE) on_probe(f, from, hdr);

@@ -134,6 +134,23 @@ describe("a group with bad links", function()
     end)
   end)
 
+  it("does not add up pauses between which only a few heartbeats were lost", function()
+    cuts = {}
+    local names = { "ann", "bob", "cho" }
+    local group = membership.group { latency = "1ms", stack = STACK }:form(names)
+    local views = #group:run("10s").history
+    cut(group, "cho", "bob", "multicast")
+    for round = 1, 3 do
+      group.sim:pause "cho"
+      group:run "22s"
+      if round == 3 then cuts = {} end
+      group.sim:resume "cho"
+      group:run "2s"
+    end
+    assert.same({ views, 0 }, { #group:run("1min").history, group.warnings })
+    group:close()
+  end)
+
   it("explains the removal, and why the member does not merge", function()
     local group = new_group(1)
     local ann = group.channels.ann

@@ -235,7 +235,8 @@ static void complete_join(
 }
 
 /* Sends LEAVE_REQ in reply to a join response that this member cannot accept, for example because
- * it has joined a different group. The sender has added this member to its view and would otherwise keep waiting for acks. */
+ * it has joined a different group. The sender has added this member to its view and would otherwise
+ * keep waiting for acks. */
 static void decline_join(struct gms *g, struct neap_msg *m)
 {
   g->dropped_non_member++;
