@@ -228,6 +228,13 @@ static int world_real(lua_State *L)
   return 2;
 }
 
+/* core.wall_clock() -> number: returns the Unix time in seconds, with a fraction. */
+static int wall_clock(lua_State *L)
+{
+  lua_pushnumber(L, neap_real_wall_clock());
+  return 1;
+}
+
 /* core.pid() -> integer: returns the process id. */
 static int pid(lua_State *L)
 {
@@ -317,6 +324,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},
   {"real", world_real},
+  {"wall_clock", wall_clock},
   {"pid", pid},
   {"host", host},
   {"step", world_step},

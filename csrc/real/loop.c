@@ -339,3 +339,10 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
   real->world.now = neap_real_clock();
   return &real->world;
 }
+
+double neap_real_wall_clock(void)
+{
+  struct timespec now;
+  clock_gettime(CLOCK_REALTIME, &now);
+  return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
+}

@@ -2,6 +2,7 @@
 
 #include "real/private.h"
 
+#include <arpa/inet.h>
 #include <errno.h>
 #include <ifaddrs.h>
 #include <net/if.h>
@@ -158,6 +159,25 @@ static const struct ifaddrs *best_match(
   return best;
 }
 
+/* Reports that no interface is called `name`, and what to use instead. */
+static int unknown_interface(const char *name, struct neap_error *err)
+{
+  enum { MAX_LISTED = 8 };
+  struct in6_addr ip;
+  if (inet_pton(AF_INET, name, &ip) == 1 || inet_pton(AF_INET6, name, &ip) == 1)
+    return neap_error(err, NEAP_SYSTEM,
+      "interface %s: no such interface (to select one by IP address, set udp.bind_addr)", name);
+  struct if_nameindex *list = if_nameindex();
+  if (!list) return neap_real_error(err, ENODEV, "interface %s", name);
+  char names[(MAX_LISTED + 1) * (IF_NAMESIZE + 2)] = "";
+  for (size_t i = 0, len = 0; i <= MAX_LISTED && list[i].if_name; i++)
+    len += (size_t)snprintf(names + len, sizeof names - len, "%s%s", i ? ", " : "",
+      i < MAX_LISTED ? list[i].if_name : "...");
+  if_freenameindex(list);
+  return neap_error(
+    err, NEAP_SYSTEM, "interface %s: no such interface (available: %s)", name, names);
+}
+
 int neap_real_interface(const struct neap_port_spec *requested, const struct neap_addr *current,
   struct interface *interface, struct neap_error *err)
 {
@@ -167,8 +187,11 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
   if (!is_wildcard(&spec.bind) && spec.bind.size != spec.group.size)
     return neap_error(err, NEAP_SYSTEM, "bind %s: not the same IP version as the group %s",
       neap_addr_text(&spec.bind, text), neap_addr_text(&spec.group, group));
-  if (*spec.interface && !if_nametoindex(spec.interface))
-    return neap_real_error(err, ENODEV, "interface %s", spec.interface);
+  if (*spec.interface && !if_nametoindex(spec.interface)) {
+    /* During an outage the text must not vary, because each new one causes a warning. */
+    if (current->size) return neap_real_error(err, ENODEV, "interface %s", spec.interface);
+    return unknown_interface(spec.interface, err);
+  }
   if (!*spec.interface && is_wildcard(&spec.bind) && bind_by_route(&spec, err)) return NEAP_SYSTEM;
   if (getifaddrs(&list)) return neap_real_error(err, errno, "cannot list network interfaces");
   const struct ifaddrs *entry = best_match(list, &spec, current);

@@ -59,4 +59,7 @@ struct neap_real_counts {
 /* Returns the event loop statistics. The pointer is valid until the world is freed. */
 const struct neap_real_counts *neap_real_counts(const struct neap_world *world);
 
+/* Returns the Unix time in seconds. It can jump, so timers and layers must not use it. */
+double neap_real_wall_clock(void);
+
 #endif

@@ -182,7 +182,12 @@ describe("udp socket setup #real", function()
     with_channel({ udp = { interface = "eth77" } }, function(channel, code, detail)
       assert.is_nil(channel)
       assert.equal("system", code)
-      assert.equal("udp: cannot open: interface eth77: no such interface", detail)
+      assert.matches("^udp: cannot open: interface eth77: no such interface %(available: lo[,)]",
+        detail)
+    end)
+    with_channel({ udp = { interface = "10.9.0.4" } }, function(_, _, detail)
+      assert.equal("udp: cannot open: interface 10.9.0.4: no such interface "
+        .. "(to select one by IP address, set udp.bind_addr)", detail)
     end)
     with_channel({ udp = { bind_addr = "10.99.98.97" } }, function(_, code, detail)
       assert.equal("system", code)

@@ -159,7 +159,7 @@ describe("a group with bad links", function()
     assert.matches("bob gets no multicasts from dee", tostring(why.suspected("dee", ann)), 1, true)
     group:run "15s"
     assert.matches("its link with bob is bad", why.suspected("dee", ann).summary, 1, true)
-    assert.matches("bob and dee do not hear each other", tostring(why.not_joined(ann)), 1, true)
+    assert.matches("the link between bob and dee fails", tostring(why.not_joined(ann)), 1, true)
     group:close()
   end)
 

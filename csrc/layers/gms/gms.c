@@ -272,6 +272,7 @@ void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action,
   snprintf(decision->member, sizeof decision->member, "%s", neap_peer_text(peer, name));
   snprintf(decision->reason, sizeof decision->reason, "%s", reason);
   decision->action = action;
+  decision->made_at = neap_now(&g->layer);
   snprintf(event.decision.text, sizeof event.decision.text, "%s: %s", action, reason);
   neap_event_up(&g->layer, &event);
 }
@@ -397,6 +398,7 @@ static int op_decisions(struct neap_layer *layer, const char *argument, struct n
     neap_result_string(result, "member", decision->member);
     neap_result_string(result, "action", decision->action);
     neap_result_string(result, "reason", decision->reason);
+    neap_result_duration(result, "age", neap_now(layer) - decision->made_at);
     neap_result_end(result);
   }
   return 0;
@@ -467,7 +469,7 @@ static const struct neap_op gms_ops[] = {
     op_inject_view},
   {"decisions",
     "Lists recent membership decisions, oldest first: member, action (such as admitted, suspected "
-    "or excluded) and reason.",
+    "or excluded), reason and age.",
     op_decisions},
   {"status",
     "Returns the membership state (idle, discovering, backoff, joining, member, leaving or left), "

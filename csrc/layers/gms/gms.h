@@ -149,6 +149,7 @@ struct gms_decision {
    * these strings, so they are part of the API. */
   const char *action;
   char member[NEAP_ADDR_TEXT], reason[GMS_TEXT_SIZE];
+  uint64_t made_at;
 };
 
 struct gms {

@@ -383,6 +383,24 @@ static void state_transfer_check(const struct neap_layer *layer)
     s->queued <= STATE_QUEUE_MAX && (s->provide_step || state_next_request(s) == s->queued));
 }
 
+static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct state_transfer *s = (const struct state_transfer *)layer;
+  (void)argument;
+  neap_result_record(result, NULL);
+  if (s->provider) neap_result_peer(result, "provider", s->provider);
+  if (s->current.peer) neap_result_peer(result, "requester", s->current.peer);
+  return 0;
+}
+
+static const struct neap_op state_transfer_ops[] = {
+  {"status",
+    "Returns the provider from which this member is fetching the state, and the requester to "
+    "which it is sending its own, if any.",
+    op_status},
+  {0},
+};
+
 const struct neap_class neap_state_transfer = {
   .name = "state_transfer",
   .doc = "Transfers the application state between members while the group keeps sending.",
@@ -395,6 +413,8 @@ const struct neap_class neap_state_transfer = {
   .headers = state_transfer_headers,
   .attrs = state_transfer_attrs,
   .constraints = state_transfer_constraints,
+  .ops = state_transfer_ops,
+  .readonly = "status",
   .open = state_transfer_open,
   .up = state_transfer_up,
   .bypass = NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,

@@ -2,10 +2,14 @@
 --
 -- Each key is a last-writer-wins register (Shapiro et al. 2011). An entry has these fields:
 --
---     timestamp, writer   its version: a Lamport timestamp and an address; the larger pair wins
+--     timestamp, writer   its version: a timestamp and an address; the larger pair wins
 --     view                number of the view in which it was written
 --     written_at          when it was written, on the local clock; sent to others as an age
 --     value               nil in a tombstone, which keeps an older put from restoring the key
+--
+-- Timestamps come from a hybrid logical clock (Kulkarni et al. 2014), here a single number: the
+-- wall-clock or virtual time in microseconds, raised if necessary above every timestamp seen.
+-- Causality and convergence therefore do not depend on the hosts' clocks.
 --
 -- The hash of its key assigns an entry to a leaf of the tree. The hash of a node is the sum of the
 -- hashes of the versions below it. Node 1 is the root, and the children of node n start at
@@ -23,6 +27,9 @@ local FANOUT = 32
 local LEAVES = FANOUT ^ 3 -- With a million keys, a leaf has about as many entries as a node.
 local HASH_RANGE = 2 ^ 52 -- The sum of two hashes is exact in a Lua number.
 local MAX_DIGITS = 15 -- A decimal integer of this length is exact in a Lua number.
+-- A timestamp may be this many microseconds (142 years) ahead. Under a fixed limit, one entry at
+-- the limit would make all later writes invalid.
+local MAX_AHEAD = 2 ^ 52
 local MS = 1e6
 
 --- Creates an empty store.
@@ -34,7 +41,7 @@ function Store.new(world, on_change)
     world = world, on_change = on_change,
     entries = {},
     size = 0, -- the number of entries that have a value
-    clock = 0, -- the highest Lamport timestamp seen
+    clock = 0, -- the highest timestamp seen
     tombstones = {}, -- the entries without a value, by key
     removals_until_expiry = MIN_TOMBSTONES,
     forgotten_until = -math.huge, -- the latest written_at of an expired tombstone
@@ -89,13 +96,18 @@ end
 
 -- ---- Entries ------------------------------------------------------------------------------------
 
+-- Returns the wall-clock or virtual time in microseconds.
+local function physical_time(world)
+  return math.floor(world.wall_clock and world.wall_clock() * 1e6 or world:now() / 1e3)
+end
+
 local function is_newer(a, b)
   return not b or a.timestamp > b.timestamp or (a.timestamp == b.timestamp and a.writer > b.writer)
 end
 
 --- Returns a new entry that wins over all that this store has seen. Does not store it.
 function Store:new_entry(writer, view, value)
-  self.clock = self.clock + 1
+  self.clock = math.max(self.clock + 1, physical_time(self.world))
   return { timestamp = self.clock, writer = writer, view = view, written_at = self.world:now(),
     value = value }
 end
@@ -162,11 +174,12 @@ end
 --- Iterates over the keys and entries encoded in `text`. Stops at malformed input.
 ---@param at? integer position of the first entry
 function Store:decode(text, at)
-  local now = self.world:now()
+  local now, max_timestamp = self.world:now(), physical_time(self.world) + MAX_AHEAD
   return function()
     local timestamp, writer, view, age, key_size, value_size, key_at =
       text:match("^(%d+) (%S+) (%d+) (%d+) (%d+) (-?%d+)\n()", at)
-    if not timestamp or math.max(#timestamp, #view, #age) > MAX_DIGITS then return end
+    if not timestamp or tonumber(timestamp) > max_timestamp then return end
+    if math.max(#view, #age) > MAX_DIGITS then return end
     local value_at, size = key_at + tonumber(key_size), tonumber(value_size)
     at = value_at + math.max(size, 0)
     if at > #text + 1 then return end

@@ -277,6 +277,22 @@ function drawArrows(list, alpha) {
 
 // ---- Arrow labels -------------------------------------------------------------------------------
 
+const CELL_WIDTH = 6, CELL_HEIGHT = 2; // Resolution of the test for overlapping labels, in pixels.
+const occupied = new Set(); // The cells that marks and labels cover in the current frame.
+
+// Returns the cells under a strip whose centre line starts at (x, y) and extends by (dx, dy).
+function cellsUnder(x, y, dx, dy, height) {
+  const cells = [], steps = Math.ceil(Math.abs(dx) / CELL_WIDTH) || 1;
+  for (let i = 0; i <= steps; i++) {
+    const column = Math.floor((x + dx * i / steps) / CELL_WIDTH);
+    const top = Math.floor((y + dy * i / steps - height / 2) / CELL_HEIGHT);
+    for (let row = top; row < top + height / CELL_HEIGHT; row++) cells.push(row * 65536 + column);
+  }
+  return cells;
+}
+
+function occupy(cells) { for (const cell of cells) occupied.add(cell); }
+
 // A multicast has one arrow per receiver but only one label. Picks the arrow to label for each
 // packet: the one to the receiver drawn nearest to the sender, preferring the right-hand side.
 function arrowsToLabel(list) {
@@ -291,6 +307,8 @@ function arrowsToLabel(list) {
   return [...best.values()].map(({ arrow }) => arrow);
 }
 
+// Draws an arrow's label and returns true, unless it would overlap a mark or another label. The
+// labels of a selection are always drawn.
 function drawLabel(arrow, bold) {
   const line = arrowLine(arrow);
   const right = line.x1 >= line.x0;
@@ -299,18 +317,23 @@ function drawLabel(arrow, bold) {
   const space = Math.min(laneGap() - 30, Math.hypot(line.x1 - line.x0, line.y1 - line.y0) - 20);
   ctx.font = `${bold ? 600 : 400} 11.5px ${theme.font}`;
   const text = elideEnd(arrow.packet.label, Math.max(space, 60));
+  const y = slope > 0.7 ? 4 : -4, width = ctx.measureText(text).width, sign = right ? 1 : -1;
+  const cells = cellsUnder(line.x0 + sign * 10, line.y0 + y - 4, sign * width * Math.cos(rotation),
+    width * Math.sin(rotation), 12);
+  if (!view.selected && cells.some((cell) => occupied.has(cell))) return false;
+  occupy(cells);
   ctx.save();
-  ctx.translate(line.x0 + (right ? 10 : -10), line.y0);
+  ctx.translate(line.x0 + sign * 10, line.y0);
   ctx.rotate(right ? rotation : -rotation);
   ctx.textAlign = right ? "left" : "right";
   ctx.strokeStyle = theme.inset;
   ctx.lineWidth = 4;
   ctx.lineJoin = "round";
-  const y = slope > 0.7 ? 4 : -4;
   ctx.strokeText(text, 0, y);
   ctx.fillStyle = theme.ink;
   ctx.fillText(text, 0, y);
   ctx.restore();
+  return true;
 }
 
 // Labels the packet arrows. Skips a label that would overlap the previous one beside its sender.
@@ -321,8 +344,7 @@ function drawLabels(list) {
     const side = arrow.from * 2 + (arrow.to > arrow.from ? 1 : 0);
     const y = timeY(arrow.sent);
     if (y - (last.get(side) ?? -100) < 15 || y < HEADER) continue;
-    last.set(side, y);
-    drawLabel(arrow, false);
+    if (drawLabel(arrow, false)) last.set(side, y);
   }
 }
 
@@ -353,6 +375,7 @@ function drawMark(mark, y, withLabel) {
     toggle: theme.retransmission, view: theme.accent }[mark.kind] || theme.ink;
   ctx.lineWidth = 2;
   ctx.stroke(markPath(mark.kind, x, y));
+  occupy(cellsUnder(x - 8, y, 16, 0, 16));
   if (!withLabel) return;
   ctx.font = `600 11px ${theme.font}`;
   ctx.textAlign = "left";
@@ -362,6 +385,7 @@ function drawMark(mark, y, withLabel) {
   ctx.fillStyle = theme.card;
   ctx.globalAlpha = 0.9;
   ctx.fillRect(left, y - 9, width + 8, 17);
+  occupy(cellsUnder(left, y, width + 8, 0, 17));
   ctx.globalAlpha = 1;
   ctx.fillStyle = theme.ink;
   ctx.fillText(text, left + 4, y + 4);
@@ -450,10 +474,11 @@ function drawDiagram() {
     drawArrows(list.filter((arrow) => !view.related.has(arrow.packet.index)), 0.22);
   } else {
     drawArrows(list, Math.max(0.12, Math.min(1, 2500 / list.length)));
-    drawLabels(list);
   }
+  occupied.clear();
   drawMarks();
   if (view.selected) drawSelection(list);
+  else drawLabels(list);
   drawNames();
   drawMinimap();
 }

@@ -46,8 +46,9 @@ function showTiles() {
   const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();
   const violations = run.checks.violations.length;
   const checkers = run.checks.checkers.length;
+  const checks = checkers + (run.checks.checked ? 1 : 0);
   addTile("Checks", violations ? plural(violations, "violation") : "Passed",
-    checkers ? plural(checkers, "checker") : "no checker layers", violations ? "bad" : "good");
+    checkers ? plural(checks, "check") : "no checker layers", violations ? "bad" : "good");
   const open = run.members.filter((member) => member.open).length;
   addTile("Members", String(run.members.length), `${open} running at the end`);
   addTile("Virtual time", timeText(run.now, NS.ms), `seed ${run.seed}`);

@@ -39,7 +39,8 @@ return function(world, path, options)
       path == "" and "an empty string" or type(path))
   end
   local bytes, wall_clock = max_bytes(options or {}), world.wall_clock
-  local ok, problem = core.capture(world.handle, path, bytes, wall_clock and wall_clock() or 0,
+  local seconds = wall_clock and math.floor(wall_clock()) or 0
+  local ok, problem = core.capture(world.handle, path, bytes, seconds,
     not world.is_sim)
   if not ok then return nil, ("%s: %s"):format(path, problem) end
   return true

@@ -15,7 +15,7 @@ function real.new()
     self.generated_names = (self.generated_names or 0) + 1
     return ("%s-%d-%d"):format(core.host(), core.pid(), self.generated_names)
   end
-  world.wall_clock = os.time -- Only for capture timestamps; protocols never see wall-clock time.
+  world.wall_clock = core.wall_clock -- For captures and map versions; layers never see it.
   return world
 end
 

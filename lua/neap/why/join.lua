@@ -72,6 +72,27 @@ local function add_same_cluster(answer, snapshot, channel)
   end
 end
 
+-- Reports that the channel is bound to loopback, and returns true, if it is.
+local function add_loopback(answer, snapshot, channel)
+  local address = snapshot:inspect(channel, "udp", "status").physical_address or ""
+  if address:find "^127%." or address:find "^%[::1%]" then
+    answer:add("%s is bound to loopback (%s), so it cannot reach other hosts", channel.name,
+      address)
+    answer:suggest "to span hosts, set udp.interface, or NEAP_INTERFACE with a shipped stack"
+    return true
+  end
+end
+
+-- Lists the possible causes when a member on a real network sees no others.
+local function add_network_hints(answer, snapshot, channel)
+  if not add_loopback(answer, snapshot, channel) then
+    answer:suggest "check that the network forwards IP multicast; many cloud networks do not"
+    answer:suggest "check that firewalls allow IGMP, and UDP to udp.group and udp.bind_port"
+    answer:suggest "check udp.interface at the other members; the default is loopback"
+  end
+  answer:suggest "check that all members use the same cluster name and udp.group"
+end
+
 local function summary(snapshot, channel)
   local view, status = channel:view(), snapshot:inspect(channel, "gms", "status")
   if view and #view.members > 1 then
@@ -124,7 +145,10 @@ function join.explain(snapshot, channel)
   local answer = Answer.ok("%s", summary(snapshot, channel))
   local failure = channel[PRIVATE].join_failure
   if failure then answer:add("the join failed: %s (%s)", failure.code, failure.reason) end
-  if join.is_complete(snapshot, channel) then
+  answer.stuck = not join.is_complete(snapshot, channel)
+  -- On a real network, a lone member cannot tell whether it is the first or is cut off.
+  if not answer.stuck and (snapshot.sim or #channel:view().members > 1) then
+    add_loopback(answer, snapshot, channel)
     -- Without a merge layer, a member cannot see subgroups in other processes.
     if not snapshot:layer_name(channel, "merge") and not snapshot.sim then
       merge.explain(answer, snapshot, channel)
@@ -132,13 +156,13 @@ function join.explain(snapshot, channel)
     return answer
   end
 
-  answer.stuck = true
   local address, missing = group_address(snapshot, channel), missing_members(snapshot, channel)
   if address then answer:add("%s uses cluster %q at %s", channel.name, channel.cluster, address) end
   if channel:view() and #missing > 0 then
     answer:add("its view does not include %s", text.names(missing))
   end
   if channel:view() then merge.explain(answer, snapshot, channel) end
+  local merge_hints = #answer.try
   answer:add_findings(member.findings(snapshot, channel, channel.name))
   add_other_clusters(answer, snapshot, channel)
   add_same_cluster(answer, snapshot, channel)
@@ -148,10 +172,8 @@ function join.explain(snapshot, channel)
       snapshot:number(channel, "ping", "responses_received"))
   end
   add_dropped_packets(answer, snapshot, channel)
-  if not snapshot.sim and #answer.try == 0 then
-    answer:suggest "check that all members use the same cluster name and udp.group"
-    answer:suggest "check that udp.bind_addr can reach the other hosts and no firewall blocks it"
-  end
+  local has_cause = #answer.try > merge_hints or merge.is_pending(snapshot, channel)
+  if not snapshot.sim and not has_cause then add_network_hints(answer, snapshot, channel) end
   return answer
 end
 

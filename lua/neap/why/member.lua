@@ -86,7 +86,8 @@ end
 local function exclusion_time(snapshot, observer)
   local timeout = snapshot:number(observer, "fd_all", "timeout")
   if timeout == 0 then return nil end
-  local interval = math.min(snapshot:number(observer, "fd_all", "interval"), timeout / 4)
+  local interval = snapshot:number(observer, "fd_all", "interval") -- 0 for "auto"
+  if interval == 0 or interval > timeout / 4 then interval = timeout / 4 end
   local total = timeout + interval + 2 * snapshot:number(observer, "verify_suspect", "timeout")
   return quantity.time(math.ceil(total * EXCLUSION_MARGIN / 1e9) * 1e9)
 end
@@ -217,6 +218,21 @@ local function check_window(findings, snapshot, channel, observer, expected_seqn
   end
 end
 
+-- Only the two ends of a state transfer know about it. `channel` is nil for a remote member.
+local function check_state_transfer(findings, snapshot, observer, name, channel)
+  if not snapshot:layer_name(observer, "state_transfer") then return end
+  local provider = channel and snapshot:inspect(channel, "state_transfer", "status").provider
+    or snapshot:inspect(observer, "state_transfer", "status").requester == name and observer.name
+  local view = observer:view()
+  if provider then
+    add(findings, "wait for the transfer, or give synchronous sends a longer timeout",
+      "%s is fetching the state from %s and delivers no multicasts until it has it", name, provider)
+  elseif not channel and view and not view.merged and view.members[#view.members] == name then
+    add(findings, nil, "%s joined last; if it is still fetching the state, its acks wait for that",
+      name)
+  end
+end
+
 local function check_view(findings, observer, channel)
   local expected, actual = observer:view(), channel:view()
   if not actual then
@@ -233,8 +249,14 @@ local function check_remote(findings, snapshot, observer, name, address)
   for _, decision in ipairs(snapshot:decisions(observer, name)) do
     add(findings, nil, "%s", text.decision(observer.name, decision))
   end
-  add(findings, ('on(%q, "why") -- or run `neap repl --attach` on its host'):format(name),
-    "%s runs in another process, so its state is not visible here", name)
+  local is_suspected = heard and snapshot:last_heard(observer, address or name).suspected
+  if member.in_view(observer, name) and not is_suspected then
+    add(findings, ('on(%q, "why") -- or run `neap repl --attach` on its host'):format(name),
+      "%s runs in another process, so its state is not visible here", name)
+  else
+    add(findings, ("restart %s if it has stopped; otherwise check its network"):format(name),
+      "%s cannot be queried from here", name)
+  end
   findings[#findings].is_fault = false
 end
 
@@ -286,6 +308,7 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
   end
   if snapshot:stopped(name) == "killed" then return findings end
 
+  if expected_seqno then check_state_transfer(findings, snapshot, observer, name, channel) end
   if channel then
     member.local_findings(snapshot, channel, findings)
     if expected_seqno then

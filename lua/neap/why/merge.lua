@@ -9,7 +9,7 @@ local merge = {}
 -- Descriptions of the obstacles that merge:subgroups() reports. A word in braces is a field.
 local OBSTACLES = {
   no_response = "{member} has not reported its view",
-  bad_link = "{member} and {other} do not hear each other in both directions",
+  bad_link = "the link between {member} and {other} fails in at least one direction",
   backoff = "{member} was lost soon after the previous merge",
   view_change = "{member} may still be installing the latest view",
   too_large = "the merged view would exceed gms.max_members",
@@ -23,7 +23,7 @@ function merge.is_pending(snapshot, channel)
     or #snapshot:inspect(channel, "merge", "subgroups") > 0
 end
 
-local function add_subgroup(answer, subgroup)
+local function add_subgroup(answer, snapshot, channel, subgroup)
   local line = "it has not merged with " .. text.names(subgroup.members)
   if subgroup.obstacle then
     line = line .. ": " .. OBSTACLES[subgroup.obstacle]:gsub("{(%a+)}", subgroup)
@@ -33,6 +33,11 @@ local function add_subgroup(answer, subgroup)
   end
   answer:add("%s", line)
   if subgroup.member then answer:blame(subgroup.member) end
+  local is_link_fault = subgroup.obstacle == "bad_link" or subgroup.obstacle == "no_response"
+  if is_link_fault and not snapshot.sim then
+    answer:suggest("check the firewalls and routes between %s and %s", subgroup.member,
+      subgroup.other or channel.name)
+  end
   if subgroup.obstacle == "backoff" then answer:suggest "lower merge.max_backoff" end
   if subgroup.obstacle == "not_coordinator" then
     answer:suggest("why.not_joined %q", subgroup.member)
@@ -46,7 +51,7 @@ function merge.explain(answer, snapshot, channel)
     answer:suggest "add merge {} to the stack above ping, or leave and join again"
   end
   for _, subgroup in ipairs(snapshot:inspect(channel, "merge", "subgroups")) do
-    add_subgroup(answer, subgroup)
+    add_subgroup(answer, snapshot, channel, subgroup)
   end
   local status = snapshot:inspect(channel, "gms", "status")
   local function add_awaited(format, names)

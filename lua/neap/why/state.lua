@@ -29,6 +29,11 @@ function state.pending(snapshot, channel)
   local answer = Answer.problem("%s is waiting for state from %s (received so far: %s)",
     channel.name, provider or "another member", quantity.size(fetch.bytes or 0))
   if provider then check_provider(answer, snapshot, channel, provider) end
+  local buffered = snapshot:number(channel, "state_transfer", "buffered")
+  if buffered > 0 then
+    answer:add("%s holds %s until then, which delays synchronous sends", channel.name,
+      text.count(buffered, "multicast"))
+  end
   answer:add_findings(member.local_findings(snapshot, channel))
   local restarts = snapshot:number(channel, "state_transfer", "restarts")
   if restarts > 0 then answer:add("transfers have restarted %s", text.count(restarts, "time")) end

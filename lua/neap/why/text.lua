@@ -55,8 +55,8 @@ end
 ---@param decision table a record of gms:decisions()
 ---@return string text
 function text.decision(decider, decision)
-  return ("decision at %s: %s %s (%s)"):format(decider, decision.member, decision.action,
-    decision.reason)
+  return ("decision at %s: %s %s (%s), %s ago"):format(decider, decision.member, decision.action,
+    decision.reason, text.elapsed(decision.age))
 end
 
 return text

@@ -92,9 +92,15 @@ describe("gms decisions", function()
   it("are listed oldest first, up to the last 32", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
+    local before = group:gms("ann"):decisions()
+    group:run "2s"
+    local decisions = group:gms("ann"):decisions()
+    for index, decision in ipairs(decisions) do
+      assert.equal(2e9, tonumber(decision.age.ns - before[index].age.ns))
+      decision.age = nil
+    end
     assert.same({ { member = "ann", action = "founded", reason = "no members discovered" },
-      { member = "bob", action = "admitted", reason = "join requested" } },
-      group:gms("ann"):decisions())
+      { member = "bob", action = "admitted", reason = "join requested" } }, decisions)
     assert.equal(2, group:gms("ann").decisions_logged)
     for _ = 1, 40 do group:leave "bob":run "1s":form { "bob" } end
     assert.equal(32, #group:gms("ann"):decisions())

@@ -95,6 +95,45 @@ local function new(seed, count)
 end
 
 describe("neap.map after a merge", function()
+  it("has the later write to a key, however many writes the other side made", function()
+    local g = new(1, 2)
+    g:split({ "ann" }, { "bob" })
+    for _ = 1, 3 do g:fill("ann", 3, "early") end
+    g.maps.bob:put("k1", "late")
+    g.maps.bob:remove "k2"
+    g.maps.bob:put("k3", "late")
+    g.sim:run "1ms"
+    g.maps.ann:put("k3", "latest")
+    g:merge()
+    g:expect { k1 = "late", k3 = "latest" }
+  end)
+
+  it("stays writable after an entry with the highest valid timestamp", function()
+    local g = new(1, 2)
+    local highest = 2 ^ 52 + math.floor(tonumber(g.sim:now()) / 1e3)
+    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 1\nk1x"):format(highest))
+    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 1\nk2x"):format(2 ^ 53 - 1))
+    g:expect { k1 = "x" }
+    g.maps.bob:put("k1", "new")
+    g:expect { k1 = "new" }
+  end)
+
+  it("orders writes by the wall clock, unless the writer has seen the other write", function()
+    local g = new(1, 2)
+    local function put_with_skew(seconds, name, key)
+      g.sim.world.wall_clock = function() return require("neap.core").wall_clock() + seconds end
+      g.maps[name]:put(key, name)
+      g.sim:run "1s"
+    end
+    g:split({ "ann" }, { "bob" })
+    put_with_skew(3600, "ann", "k1")
+    put_with_skew(0, "bob", "k1")
+    g:merge()
+    g:expect { k1 = "ann" }
+    put_with_skew(0, "bob", "k1")
+    g:expect { k1 = "bob" }
+  end)
+
   it("has the puts and removals of all sides", function()
     local g = new(1, 5)
     g:fill("ann", 3, "old")

@@ -13,6 +13,14 @@ local function output(lines, options)
 end
 
 describe("why", function()
+  it("runs at local members through all(), which prints every line", function()
+    local text = output { "pause(bob) ann:send('x', { to = 'bob', rsvp = true, wait = false })",
+      "run '1s'", "all 'why'" }
+    has(text, "ann:\n  waiting for bob to acknowledge")
+    has(text, '\n  Try: sim:resume "bob"\nbob:\n')
+    has(text, "cho:\n  cho is not stuck")
+  end)
+
   it("explains a send whose sender has crashed", function()
     has(output { "pause(bob) h = ann:send('x', { rsvp = true, wait = false })", "run '9ms'",
       "kill(ann) run '9ms'", "why(h)" }, "the send failed: closed")

@@ -2,8 +2,10 @@
 
 local Snapshot = require "neap.why.snapshot"
 local group = require "support.group"
+local join = require "neap.why.join"
 local neap = require "neap"
 local send = require "neap.why.send"
+local suspect = require "neap.why.suspect"
 local why = require "neap.why"
 
 local function has(answer, ...)
@@ -240,7 +242,8 @@ describe("why.not_joined", function()
     g.sim:cut { from = "cho", to = "bob" }
     g.ann.gms:suspect "cho"
     g.sim:run "20s"
-    has(why.not_joined(g.ann), "has not merged with cho: bob and cho do not hear each other")
+    has(why.not_joined(g.ann),
+      "has not merged with cho: the link between bob and cho fails in at least one direction")
     has(why.not_joined(g.cho), "has not merged with ann and bob")
   end)
 
@@ -268,6 +271,69 @@ describe("why.not_joined", function()
     g.sim:run "100ms"
     has(why.not_joined(eve), "eve has not joined: discovery is running (attempt 1)",
       "the link between ann and eve is cut in both directions", "sim:heal()")
+  end)
+end)
+
+describe("why, with the other members in other processes,", function()
+  -- Returns a snapshot that shows only what the channel's process would see on a real network.
+  local function seen_by(g, channel)
+    return Snapshot.of(setmetatable({ is_sim = false,
+      list_channels = function() return { channel } end }, { __index = g.sim.world }))
+  end
+
+  it("tells a lone member that it is bound to loopback #real", function()
+    neap.run(function()
+      local ann = neap.assert(neap.join("lone-" .. require("neap.core").pid(),
+        { stack = "lan", name = "ann" }))
+      local answer = why.not_joined(ann)
+      ann:close()
+      has(answer, "ann is bound to loopback (127.0.0.1:", "NEAP_INTERFACE")
+      assert.is_false(answer.stuck)
+    end)
+  end)
+
+  it("tells a lone member on a network to check multicast forwarding", function()
+    local g = group.new {}
+    g.sim:partition({ "ann" }, { "bob", "cho" })
+    g.sim:run "3min"
+    has(join.explain(seen_by(g, g.ann), g.ann), "ann is alone", "forwards IP multicast", "IGMP")
+  end)
+
+  it("suggests checking only the link that prevents a merge", function()
+    local g = group.new {}
+    g.sim:cut { from = "cho", to = "bob" }
+    g.ann.gms:suspect "cho"
+    g.sim:run "20s"
+    assert.same({ "check the firewalls and routes between bob and cho" },
+      join.explain(seen_by(g, g.ann), g.ann).try)
+  end)
+
+  it("dates decisions, and does not suggest querying an excluded member", function()
+    local g = group.new {}
+    g.sim:kill "cho"
+    g.sim:run "30500ms"
+    local answer = suspect.explain(seen_by(g, g.ann), "chat", "cho")
+    assert.matches("cho excluded %b(), 30%.%d s ago", tostring(answer))
+    assert.same({ "restart cho if it has stopped; otherwise check its network" }, answer.try)
+  end)
+
+  it("names the state transfer that delays a synchronous send", function()
+    local g = group.new { stack = "state" }
+    g.ann:on("state_request", function() return ("x"):rep(3e6) end)
+    local dee = g.sim:join("chat", { stack = "state", name = "dee",
+      on = { message = function() end, state = function() end } })
+    g.sim:run "3s"
+    g.sim:set { from = "ann", to = "dee", capacity = "125KB" }
+    g.sim:spawn(function() assert(dee:get_state { from = "ann" }) end)
+    g.sim:run "2s"
+    local from_bob = g.bob:send("now", { rsvp = true, wait = false })
+    local from_ann = start_sync_send(g, "3s")
+    has(why(from_bob), "dee is fetching the state from ann")
+    has(send.explain_handle(seen_by(g, g.ann), from_ann), "dee is fetching the state from ann")
+    has(send.explain_handle(seen_by(g, g.bob), from_bob), "if it is still fetching the state")
+    has(why(dee), "dee holds 2 multicasts")
+    g.sim:run "50s"
+    has(why(from_ann), "the send completed successfully")
   end)
 end)
 

@@ -90,7 +90,7 @@ end
 -- Evaluates f for each member, querying remote members concurrently. Returns a list of
 -- { name, ok, value }, where `value` is the error if `ok` is false. May yield.
 local function gather(session, names, f, timeout)
-  local is_path = type(f) == "string"
+  local is_path, is_why = type(f) == "string", f == "why"
   f = to_query(f)
   local results, pending, world = {}, 0, session.world
   local done = world:waiter()
@@ -98,7 +98,9 @@ local function gather(session, names, f, timeout)
     local result = { name = name }
     results[index] = result
     local channel, via = locate(session, name)
-    if channel then
+    if channel and is_why then -- Unlike a proxy, a channel has no such method.
+      result.ok, result.value = pcall(inspector.answer, channel, "why")
+    elseif channel then
       local member = session.wrap(channel)
       if is_path and not session.readonly then member = readonly.wrap(channel, PATH_IS_READONLY) end
       result.ok, result.value = pcall(f, member)
@@ -166,6 +168,18 @@ local function cells(result)
   return fields
 end
 
+-- Formats the result of all "why". A diagnosis has several lines, so it does not fit in a column.
+local function format_diagnoses(list)
+  local lines = {}
+  for _, row in ipairs(list) do
+    lines[#lines + 1] = row.name .. ":"
+    for line in (tostring(row.value or "") .. (row.error or "")):gmatch "[^\n]+" do
+      lines[#lines + 1] = "  " .. show.body(line)
+    end
+  end
+  return table.concat(lines, "\n")
+end
+
 local function all(session, f, options)
   local results = gather(session, all_names(session), f, timeout_of(options))
   local list, known = {}, {}
@@ -179,7 +193,7 @@ local function all(session, f, options)
       if fields[key] == nil then fields[key] = "" end
     end
   end
-  return list
+  return f == "why" and setmetatable(list, { __tostring = format_diagnoses }) or list
 end
 
 -- ---- diff ---------------------------------------------------------------------------------------
