@@ -258,10 +258,15 @@ void neap_unicast_on_window_start(
     in->base = start.base;
     if (neap_seqno_after(start.low, in->window.hd)) skip_to(u, p, start.low);
   } else {
+    /* Resuming at the tombstone neither loses nor repeats a message, so it raises no event. */
+    bool is_resumed = in->has_tombstone &&
+                      conn_in_range(start.base, start.conn, in->tombstone.conn) &&
+                      !neap_seqno_after(start.low, in->tombstone.applied);
     is_new = true;
     open_recv(u, p, &start);
     neap_pass_up(&u->layer, up);
-    neap_event_up(&u->layer, &NEAP_EVENT(connection_opened, .peer = neap_peer_ref(p->peer)));
+    if (!is_resumed)
+      neap_event_up(&u->layer, &NEAP_EVENT(connection_opened, .peer = neap_peer_ref(p->peer)));
   }
   neap_unicast_adopt_mode(u, p, start.epoch, start.mode);
   /* Acks are normally infrequent in nak mode. Ack the first message of a new connection promptly
