@@ -137,10 +137,11 @@ describe("merge", function()
     local function flap(backoff)
       group.sim:cut { from = "bob", to = "cho" }
       group:wait({ "ann", "bob" }, 10e9)
+      group:wait({ "cho" }, 6e9) -- Each side counts the backoff from its own view change.
       group.sim:heal()
       local since = group.sim:now()
       if backoff > 0 then
-        group:run "5s"
+        group:run "3s"
         assert.matches("cho was lost soon after", tostring(why.not_joined(group.channels.ann)))
       end
       group:wait(names, 70e9)

@@ -2,7 +2,7 @@
 --
 -- All of ann's heartbeat timestamps are old when it resumes, but it must not suspect the others for
 -- that reason. It learns of its exclusion from them, and then gets a merge view. bob and
--- cho must stay in each other's views throughout.
+-- cho must stay in all members' views throughout.
 
 local membership = require "support.membership"
 
@@ -38,9 +38,9 @@ local function run_scenario(seed, mode)
   group:run "4900ms"
   assert.equal(0, group.channels.ann:view() and group.channels.ann.stack.fd_all.suspects or 0)
   group:wait(NAMES, 20e9)
-  for n = formed + 1, #group.history do -- bob and cho never excluded each other.
-    local installer, members = group.history[n]:match "^(%S+) at .*{(.*)}"
-    assert(installer == "ann" or members:find "bob" and members:find "cho", group.history[n])
+  for n = formed + 1, #group.history do -- No member, not even ann, removed bob or cho.
+    local members = group.history[n]:match "{(.*)}"
+    assert(members:find "bob" and members:find "cho", group.history[n])
   end
   for _, name in ipairs(REST) do assert.equal(100, #received[name]) end
   local view = group.channels.ann:view()
@@ -59,4 +59,21 @@ describe("a member that resumes after a long pause (H15)", function()
       membership.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end
+
+  it("continues alone if no merge follows within merge_timeout", function()
+    local group = membership.group { latency = "1ms", stack = "lan" }
+    for _, name in ipairs(NAMES) do
+      group:join(name)
+      group:run "2s"
+    end
+    group.sim:drop { layer = "merge" }
+    group.sim:pause "ann"
+    group:wait(REST, 60e9)
+    group.sim:resume "ann"
+    group:run "4900ms"
+    assert.same(NAMES, group.channels.ann:view().members)
+    group:run "200ms"
+    assert.same({ "ann" }, group.channels.ann:view().members)
+    group:close()
+  end)
 end)

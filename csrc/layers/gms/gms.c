@@ -96,7 +96,8 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Time that the leader of a merge waits for the members' responses. Members that have "
            "not answered are left out. The others wait twice as long for the merge view, and "
-           "admit no joiners meanwhile. A change also applies to a merge in progress."},
+           "admit no joiners meanwhile. A member that all others have excluded waits this long for "
+           "a merge before it continues alone. A change also applies to a merge in progress."},
   {NEAP_PARAM, "max_members", AT(max_members), "members", NEAP_MEMBERS_MAX, 1, NEAP_MEMBERS_MAX,
     .live = NEAP_NOW,
     .doc = "Maximum group size. The coordinator rejects join requests beyond it, and the "
@@ -259,6 +260,7 @@ void gms_stop(struct gms *g)
   struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->change_timer,
     &g->ack_timer, &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
+  gms_clear_exclusion(g);
   g->awaiting_digest = g->awaiting_acks = false;
   g->sync_id = 0;
   gms_cancel_proposal(g);
@@ -499,6 +501,7 @@ static int gms_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &g->hold_timer, gms_on_hold_timer);
   neap_timer_init(layer, &g->leave.timer, gms_on_leave_timer);
   neap_timer_init_background(layer, &g->view_poll.timer, gms_on_view_poll_timer);
+  neap_timer_init(layer, &g->exclusion.timer, gms_on_exclusion_timer);
   neap_timer_init(layer, &g->deferred.timer, gms_on_name_timer);
   neap_timer_init(layer, &g->policy.timer, gms_on_policy_timer);
   return 0;

@@ -278,6 +278,13 @@ struct gms {
     struct neap_timer timer;
   } view_poll;
 
+  /* All other members have excluded this one. It keeps its view while the timer runs, in the hope
+   * of a merge; see gms_on_view_without_self(). */
+  struct {
+    struct neap_view *view; /* Owned; the others' view, or NULL if the timer is not running. */
+    struct neap_timer timer;
+  } exclusion;
+
   /* A new view is passed up only after its new members' names and physical addresses have been
    * looked up. Meanwhile, incoming messages are queued here so that they do not overtake it. */
   struct {
@@ -554,8 +561,17 @@ bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
 
 /* Called when the member `from` has sent a view that omits this member. Unless that view is
- * outdated, marks its members for removal from the local view. A leaver completes its leave. */
-void gms_on_view_without_self(struct gms *g, struct neap_peer *from, const struct neap_view *view);
+ * outdated, marks its members for removal from the local view. A leaver completes its leave.
+ *
+ * If that would leave this member alone, as after a pause, it first waits up to merge_timeout for a
+ * merge. Otherwise the application would briefly act as the coordinator of a group of one. */
+void gms_on_view_without_self(struct gms *g, struct neap_peer *from, struct neap_view *view);
+
+/* Fires if no merge has followed this member's exclusion, and removes the other members. */
+void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Stops waiting for a merge after this member's exclusion. Does nothing if it is not waiting. */
+void gms_clear_exclusion(struct gms *g);
 
 /* Starts the view_poll timer if the coordinator is leaving or being excluded and another member
  * must succeed it. Stops the timer otherwise. The timer periodically asks the successor for its

@@ -192,7 +192,40 @@ void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ex
   neap_view_unref(view);
 }
 
-void gms_on_view_without_self(struct gms *g, struct neap_peer *from, const struct neap_view *view)
+static bool has_all_other_members(const struct gms *g, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < gms_view(g)->count; i++) {
+    const struct neap_peer *peer = gms_view(g)->members[i];
+    if (!peer->self && !neap_in_view(view, peer)) return false;
+  }
+  return true;
+}
+
+/* Marks the members of the competing `view` for removal from the local view. */
+static void remove_members_of(struct gms *g, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->count; i++)
+    if (neap_in_view(gms_view(g), view->members[i]))
+      gms_peer_state(g, view->members[i])->diverged = true;
+  gms_on_departure(g);
+}
+
+void gms_clear_exclusion(struct gms *g)
+{
+  neap_timer_stop(&g->exclusion.timer);
+  neap_view_unref(g->exclusion.view);
+  g->exclusion.view = NULL;
+}
+
+void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct gms *g = (struct gms *)layer;
+  (void)timer;
+  remove_members_of(g, g->exclusion.view);
+  gms_clear_exclusion(g);
+}
+
+void gms_on_view_without_self(struct gms *g, struct neap_peer *from, struct neap_view *view)
 {
   /* Views from before this member joined or merged naturally lack it. A view with such a low number
    * counts only if it comes from a successor of the coordinator, which has missed the join. */
@@ -203,14 +236,18 @@ void gms_on_view_without_self(struct gms *g, struct neap_peer *from, const struc
     gms_finish_leave(g);
     return;
   }
+  if (neap_in_view(g->exclusion.view, from)) return;
   if (!gms_peer_state(g, from)->diverged) {
     g->conflicts++;
     gms_log_decision(g, from, "diverged", "it has installed a view without this member");
   }
-  for (uint32_t i = 0; i < view->count; i++)
-    if (neap_in_view(gms_view(g), view->members[i]))
-      gms_peer_state(g, view->members[i])->diverged = true;
-  gms_on_departure(g);
+  if (!g->exclusion.view && has_all_other_members(g, view) &&
+      neap_stack_provides(g->layer.stack, "merge")) {
+    g->exclusion.view = neap_view_ref(view);
+    neap_timer_start(&g->layer, &g->exclusion.timer, g->merge_timeout);
+    return;
+  }
+  remove_members_of(g, view);
 }
 
 /* ---- Receiving views ---- */
@@ -282,6 +319,7 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)))
     gms_on_view_without_self(g, m->from, view);
   if (g->state == GMS_LEFT || gms_peer_state(g, m->from)->diverged) return;
+  if (neap_in_view(g->exclusion.view, m->from)) return;
   if (!m->to && created_by(view, m->from)) {
     /* The sender is acting as coordinator but has missed the current view. Send it that view, so
      * that it can create one with a higher number. */
@@ -478,7 +516,10 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
     neap_event_down(&g->layer, &set);
   }
   gms_cancel_proposal(g);
-  if (!view->merged) gms_cancel_merge(g, "the view changed");
+  if (view->merged)
+    gms_clear_exclusion(g);
+  else
+    gms_cancel_merge(g, "the view changed");
   if (!neap_view_all_neap(view)) g->lineage = 0;
   g->layer.view = view;
   g->layer.stack->collect_due = true;

@@ -153,8 +153,10 @@ describe("gms, a paused member", function()
     group:gms("ann"):suspect "bob"
     group:run "100ms":agree { "ann", "cho" }
     group.sim:heal()
+    group.sim:drop { layer = "merge" } -- A merge could otherwise precede the notice.
     assert.equal("ann|2 {ann bob cho}", group:view "bob")
-    group:wait({ "ann", "bob", "cho" }, 5e9)
+    group:wait({ "bob" }, 7e9)
+    assert.equal(1, group:gms("bob").conflicts)
     assert.is_true(group.sim:hits(rule) > 0 and group:gms("ann").exclusion_notices_sent > 1)
     group:close()
   end)
