@@ -152,10 +152,12 @@ sim: built
 	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000) $(JOBS)
 
 ## soak: run real processes under load and network faults (SECONDS=600, SEED)
-soak: built
+soak: built-for-tests
 	@$(DEPS) network
 	@$(BUILD)/neap run spec/soak/network.lua $(or $(SECONDS),600) $(SEED)
 	@$(BUILD)/neap run spec/soak/loopback.lua
+	@$(WITH_BUILD) NEAP_OUTAGE=30 luajit $$(command -v busted) --ignore-lua \
+	  --filter "interface outage" spec/real/multiprocess_spec.lua
 
 ## mutants: check that the specs detect each deliberate bug (N="301 302" selects some)
 mutants: built-for-tests

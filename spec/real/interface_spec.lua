@@ -35,21 +35,13 @@ local function with_members(f, prepare, multicast_group)
   end
 end
 
--- Returns the CPU time of a process in seconds, from the utime and stime fields of proc(5).
-local function cpu_seconds(process)
-  local ticks = build.run(("awk '{ print $14 + $15 }' /proc/%d/stat"):format(process.pid))
-  return tonumber(ticks) / 100
-end
-
 describe("a member on a real interface #real", function()
-  it("idles during an outage and keeps its address (H29)", with_members(function(net, expect)
+  it("idles during a short outage and keeps its address", with_members(function(net, expect)
     for _, commands in ipairs { { "link set eth0 down", "link set eth0 up" },
       { "addr del 10.77.0.2/24 dev eth0", "addr add 10.77.0.2/24 dev eth0" } } do
       net:run("bob", "ip " .. commands[1])
       local bob = expect("bob", "; waiting for the network")
-      local before = cpu_seconds(bob)
-      netns.sleep(1) -- The measurement period.
-      assert.is_true(cpu_seconds(bob) - before < 0.2)
+      assert.is_true(netns.cpu_share(bob.pid, 1) < 0.2)
       net:run("bob", "ip " .. commands[2])
       expect("bob", "at 10.77.0.2:7800")
       assert.is_nil(bob:output():find "address has changed")

@@ -6,6 +6,7 @@ local processes = require "support.processes"
 
 local pid = require("neap.core").pid()
 local PORT = 21000 + pid % 20000
+local OUTAGE_SECONDS = tonumber(os.getenv "NEAP_OUTAGE") or 1 -- `make soak` sets 30.
 
 -- Creates cluster number `n`, with short timeouts because all members run on this machine.
 local function new_cluster(n, overrides)
@@ -113,19 +114,21 @@ describe("processes over real sockets #real", function()
       group:start("bob", left)
       group:start("cho", right)
       group:agree(5, { "ann", "bob", "cho" })
-      ip "link set eth0 down"
-      group:agree(5, { "ann", "bob" })
-      group:await(5, function() return group:view "cho" == "cho" end, "cho is not alone")
-      ip "link set eth0 up"
-      group:agree(8, { "ann", "bob", "cho" })
-      for round = 1, 2 do
-        ip "addr del 10.77.0.2/24 dev eth0"
+      local function disconnect(args)
+        ip(args)
         group:agree(5, { "ann", "bob" })
         group:await(5, function() return group:view "cho" == "cho" end, "cho is not alone")
-        if round == 2 then break end -- Also test shutting down without an address.
-        ip "addr add 10.77.0.2/24 dev eth0"
+      end
+      for _, commands in ipairs { { "link set eth0 down", "link set eth0 up" },
+        { "addr del 10.77.0.2/24 dev eth0", "addr add 10.77.0.2/24 dev eth0" } } do
+        disconnect(commands[1])
+        assert.is_true(netns.cpu_share(group.pids.cho, OUTAGE_SECONDS) < 0.2)
+        ip(commands[2])
         group:agree(8, { "ann", "bob", "cho" })
       end
+      assert.no.matches("rejoining", group:text "cho")
+      assert.no.matches("address has changed", group:text "cho")
+      disconnect "addr del 10.77.0.2/24 dev eth0" -- Also test shutting down without an address.
       assert_delivered(group:stop { "ann", "bob", "cho" })
     end)
   end)

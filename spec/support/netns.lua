@@ -262,4 +262,14 @@ function netns.unavailable()
   if not probe[1] then return "no network namespaces: " .. probe[2]:match "[^\n]*" end
 end
 
+--- Observes a process for `seconds`, and returns the fraction of one core that it has used.
+function netns.cpu_share(pid, seconds)
+  local function cpu_seconds() -- From the utime and stime fields of proc(5).
+    return tonumber((build.run(("awk '{ print $14 + $15 }' /proc/%d/stat"):format(pid)))) / 100
+  end
+  local before = cpu_seconds()
+  netns.sleep(seconds)
+  return (cpu_seconds() - before) / seconds
+end
+
 return netns
