@@ -13,7 +13,7 @@ local path
 function streams.stack()
   if path then return path end
   path = build.write("streams/raw.lua", 'return stack "raw" { "Raw streams.", streams {}, udp {} }')
-  local output, status = build.run(("cc -fPIC -shared -Icsrc -o %s/streams.so %s")
+  local output, status = build.run(("LD_PRELOAD= cc -fPIC -shared -Icsrc -o %s/streams.so %s")
     :format(path:match "^(.*)/", "spec/fixtures/streams_plugin.c"))
   assert(status == 0, output)
   return path
