@@ -177,6 +177,7 @@ struct gms {
 
   uint8_t state;              /* enum gms_state */
   uint64_t max_view_number;   /* Highest view number seen, including views that were rejected. */
+  uint64_t jumps_refused;     /* Views dropped because their number was implausibly far ahead. */
   uint64_t first_view_number; /* Number of the view in which this member joined or last merged. */
   uint64_t lineage;           /* Identifies the last merge in the view's ancestry (see merge.c). */
   struct gms_founding founding;

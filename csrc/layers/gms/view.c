@@ -32,21 +32,30 @@
 /* Upper limit of the exponential backoff when polling for a view. The value is a guess. */
 #define MAX_VIEW_POLL_INTERVAL NEAP_S(10)
 
+/* More views than a group can plausibly create while a member is away. */
+#define MAX_VIEW_JUMP (UINT64_C(1) << 32)
+
 static bool created_by(const struct neap_view *view, const struct neap_peer *peer)
 {
   return neap_addr_equal(&view->creator, &peer->addr);
 }
 
-/* Validates a view id from the network. The number must fit a Java long; a larger one could wrap
- * around when the next view is created. */
-static bool is_valid_view_id(const struct neap_addr *creator, uint64_t number)
+/* Validates a view id from the network. The number must fit a Java long, and so must those of all
+ * later views, so one corrupt message must not use up the range. The permitted jump grows with each
+ * refusal, so that a subgroup that really is far ahead can still merge. */
+static bool accept_view_id(struct gms *g, const struct neap_addr *creator, uint64_t number)
 {
-  return creator->kind == NEAP_ADDR_UUID && number <= INT64_MAX;
+  if (creator->kind != NEAP_ADDR_UUID || number > INT64_MAX) return false;
+  if (!gms_view(g) || number <= g->max_view_number) return true;
+  if ((number - g->max_view_number) / MAX_VIEW_JUMP <= g->jumps_refused) return true;
+  g->jumps_refused++;
+  return false;
 }
 
 struct neap_view *gms_decode_view(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members)
 {
+  if (!accept_view_id(g, creator, number)) return NULL;
   return neap_view_decode(g->layer.stack, creator, number, members, gms_view(g));
 }
 
@@ -367,7 +376,7 @@ static struct neap_view *apply_delta(struct gms *g, const struct neap_delta_view
       if (peers[i] == peer) return NULL;
     peers[count++] = peer;
   }
-  if (!count || !is_valid_view_id(&parts->creator, parts->number)) return NULL;
+  if (!count || !accept_view_id(g, &parts->creator, parts->number)) return NULL;
   return neap_view_new(g->layer.stack, &parts->creator, parts->number, peers, count, current);
 }
 

@@ -102,8 +102,8 @@ describe("gms merge with JGroups", function()
     assert.same({}, fay.unknown)
   end)
 
-  it("leads the merge with an excluded member that has kept its view", function()
-    local g, fay, send = start()
+  -- Excludes fay, which announces its view until ann starts a merge. Returns the request and view.
+  local function exclude_and_merge(g, fay)
     fay:join(g.ann.address)
     g.sim:run "1s"
     local view = fay.view
@@ -115,7 +115,35 @@ describe("gms merge with JGroups", function()
       g.sim:run "100ms"
       if fay.inbox[MERGE_REQ] then break end
     end
-    local request = fay.inbox[MERGE_REQ]
+    return fay.inbox[MERGE_REQ], view
+  end
+
+  it("ignores a view number that leaves no room for later views", function()
+    local g, fay, send = start()
+    local request, view = exclude_and_merge(g, fay)
+    view.members, view.number = request.payload, 0x7fffffffffffffffLL
+    send(g.ann, { type = MERGE_RSP, initiator = g.ann.address, merge = request.fields.merge },
+      "view_digest", { bits = 3, view = view, pairs = { entry(7) } })
+    g:join "cho"
+    g.sim:run "30s"
+    assert.same({ "ann", "bob", "cho" }, g.bob:view().members)
+    assert.equal(1, g.ann.gms.malformed)
+  end)
+
+  it("accepts a view number that is far ahead once it is repeated", function()
+    local g, fay, send = start()
+    local request, view = exclude_and_merge(g, fay)
+    view.members, view.number = request.payload, 2 ^ 32 + 100
+    for _ = 1, 2 do
+      send(g.ann, { type = MERGE_RSP, initiator = g.ann.address, merge = request.fields.merge },
+        "view_digest", { bits = 3, view = view, pairs = { entry(7) } })
+    end
+    assert.equal(view.number + 1, tonumber(g.bob:view().number))
+  end)
+
+  it("leads the merge with an excluded member that has kept its view", function()
+    local g, fay, send = start()
+    local request, view = exclude_and_merge(g, fay)
     assert_as_recorded(request)
     assert.same({ fay.address }, request.payload)
     view.members = request.payload
