@@ -338,7 +338,8 @@ local function allowed_gaps(oracle, stream, member, received)
   end
   add(member, stream.from)
   -- Either end can reset a unicast connection, and a state has the gaps of its providers.
-  if stream.to then add(oracle.members[stream.from], member.address) end
+  local sender = oracle.members[stream.from] -- nil if it crashed before its first view
+  if stream.to and sender then add(sender, member.address) end
   for _, provider in ipairs(received.providers or {}) do add(provider, stream.from) end
   for number in pairs(set) do numbers[#numbers + 1] = number end
   table.sort(numbers)

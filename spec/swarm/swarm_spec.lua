@@ -96,6 +96,12 @@ describe("the oracle", function()
     assert.equal("", case({ "", "", "x" }, { "", "", "x" }))
   end)
 
+  it("accepts a reset of the connection from a joiner that crashed without a view", function()
+    local o = new_oracle()
+    o:on_table_loss("address of dee", A)
+    assert.equal("", verdict(o))
+  end)
+
   it("detects a gap, a duplicate, reordering, an unsent message and a lost last message", function()
     assert.matches("fifo: cho .* #3 was delivered after #1", case { "1", "3" })
     assert.matches("fifo: cho", case { "1", "2", "2", "3" })
