@@ -80,6 +80,7 @@ struct fd_peer {
 
   /* The link with a Neap member. */
   uint64_t joined_at;      /* When the peer entered this member's view. */
+  uint64_t joined_in;      /* The number of that view. */
   uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
   uint64_t last_unicast;   /* Time of its last link message since then, or 0. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
@@ -411,7 +412,8 @@ static void report_silent_links(struct fd_all *f)
   const struct neap_view *view = f->layer.view;
   struct neap_member_list *list = neap_member_list_new(view->count);
   list_silent_links(f, list, true);
-  struct neap_link_hdr hdr = {.type = NEAP_LINK_REPORT, .bad = list->count, .timeout = f->timeout};
+  struct neap_link_hdr hdr = {
+    .type = NEAP_LINK_REPORT, .bad = list->count, .timeout = f->timeout, .view = view->number};
   list_silent_links(f, list, false);
   for (uint32_t i = 0; list->count && i < view->count; i++) {
     const struct fd_peer *p = link_with(f, view->members[i]);
@@ -447,6 +449,14 @@ static void on_probe(struct fd_all *f, struct neap_peer *from, const struct neap
   send_heartbeat(f);
 }
 
+/* True if `report` was sent before `peer` joined or merged. Its links have been tested since. */
+static bool predates_member(
+  const struct fd_all *f, const struct neap_link_hdr *report, const struct neap_peer *peer)
+{
+  const struct fd_peer *p = link_with(f, peer);
+  return p && report->view < p->joined_in;
+}
+
 static void on_report(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
   struct neap_addr addr;
@@ -455,11 +465,12 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
     f->malformed++;
     return;
   }
+  if (predates_member(f, hdr, from)) return;
   struct neap_member_list *silent = neap_member_list_new(it.left);
   struct neap_member_list *heard = neap_member_list_new(it.left);
   for (uint32_t i = 0; neap_addrs_next(&it, &addr); i++) {
     struct neap_peer *peer = neap_peer_find(f->layer.stack, &addr);
-    if (!peer || peer == from) continue;
+    if (!peer || peer == from || predates_member(f, hdr, peer)) continue;
     struct neap_member_info link = {.peer = peer, .silent_for = i < hdr->bad ? hdr->timeout : 0};
     const struct fd_peer *p = link_with(f, peer);
     neap_member_list_add(silent, link);
@@ -643,13 +654,14 @@ static void stop_timers(struct fd_all *f)
 }
 
 /* Starts to monitor a member afresh. */
-static void monitor(struct fd_all *f, struct neap_peer *peer)
+static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_peer *peer)
 {
   uint64_t now = neap_now(&f->layer);
   if (peer->self) return;
   struct fd_peer *p = neap_peer_state(&f->layer, peer);
   if (p->suspected) withdraw_suspicion(f, p);
-  *p = (struct fd_peer){.peer = peer, .last_heard = now, .joined_at = now};
+  *p =
+    (struct fd_peer){.peer = peer, .last_heard = now, .joined_at = now, .joined_in = view->number};
 }
 
 static void on_view(struct fd_all *f, const struct neap_view *view)
@@ -660,8 +672,8 @@ static void on_view(struct fd_all *f, const struct neap_view *view)
     p->suspected = false;
     f->suspects--;
   }
-  for (uint32_t i = 0; i < view->joined_count; i++) monitor(f, view->joined[i]);
-  for (uint32_t i = 0; i < view->reunited_count; i++) monitor(f, view->reunited[i]);
+  for (uint32_t i = 0; i < view->joined_count; i++) monitor(f, view, view->joined[i]);
+  for (uint32_t i = 0; i < view->reunited_count; i++) monitor(f, view, view->reunited[i]);
   if (view->count < 2)
     stop_timers(f);
   else if (!f->tick.armed)
