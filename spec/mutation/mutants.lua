@@ -1284,7 +1284,7 @@ return {
       from = "u->mode_pending += awaits_mode_ack(p);",
       to = "(void)p;" },
     { id = 944, specs = { "layers/unicast/mode_spec" }, asserts = true,
-      from = "if (!u->mode_pending && u->reconfig_pending) finish_mode_change(u, NEAP_OK);",
+      from = "if (!u->mode_pending && is_awaited) finish_mode_change(u, NEAP_OK);",
       to = "if (!u->mode_pending && u->reconfig_pending && u->mode_timer.armed) return;" },
     { id = 1151, specs = { "regressions/two_streams_spec" },
       from = "p->peer->self || m->receipts",

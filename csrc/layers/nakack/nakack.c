@@ -340,8 +340,8 @@ static void finish_mode_change(struct nakack *n, int code)
 {
   struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = pending_members(n));
   snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", n->layer.name);
+  n->stats.mode_changes_completed += n->mode_change.awaited;
   n->mode_change.awaited = false;
-  n->stats.mode_changes_completed++;
   neap_timer_stop(&n->mode_change.timer);
   neap_event_up(&n->layer, &event);
 }
@@ -361,9 +361,11 @@ void nakack_update_mode_change(struct nakack *n)
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (s != n->own && neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked)) pending++;
   }
+  /* A caller may have begun to wait after the timeout, so late acks are reported too. */
+  bool is_awaited = n->mode_change.awaited || n->stats.mode_pending;
   n->stats.mode_pending = pending;
   if (!pending) n->mode_change.seqno = 0;
-  if (!n->mode_change.seqno && n->mode_change.awaited) finish_mode_change(n, NEAP_OK);
+  if (!pending && is_awaited) finish_mode_change(n, NEAP_OK);
 }
 
 /* Tells the group that this member has switched between ack and nak mode, if it has not done so

@@ -278,8 +278,8 @@ static void finish_mode_change(struct unicast *u, int code)
   struct neap_event event =
     NEAP_EVENT(reconfig_done, .code = code, .missing = list_mode_pending(u));
   snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", u->layer.name);
+  u->mode_changes_completed += u->reconfig_pending;
   u->reconfig_pending = false;
-  u->mode_changes_completed++;
   neap_timer_stop(&u->mode_timer);
   neap_event_up(&u->layer, &event);
 }
@@ -294,9 +294,12 @@ static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
 void neap_unicast_update_mode_pending(struct unicast *u)
 {
   const struct peer *p;
+  /* Acks can be missing after a result, following a timeout or a merge. A caller may wait for them
+   * too, so their arrival is reported again. */
+  bool is_awaited = u->reconfig_pending || u->mode_pending;
   u->mode_pending = 0;
   neap_each_peer (&u->layer, p) u->mode_pending += awaits_mode_ack(p);
-  if (!u->mode_pending && u->reconfig_pending) finish_mode_change(u, NEAP_OK);
+  if (!u->mode_pending && is_awaited) finish_mode_change(u, NEAP_OK);
 }
 
 /* Tells the peer the connection's new mode (ack or nak) in a reliable, ordered MODE message. */
