@@ -18,7 +18,7 @@ static const double measure_seconds = 2;
 
 static const char state_stack[] =
   "state_transfer rsvp frag ufc mfc settings barrier gms stable unicast nakack verify_suspect "
-  "fd_all merge ping udp";
+  "fd_all fd_sock merge ping udp";
 
 /* Progress of a transfer at the provider or the requester. */
 struct transfer {

@@ -16,10 +16,10 @@
 
 enum { RUNS = 5, PATH_BATCH = 64, PATH_ROUNDS = 6000, MILLION = 1000000 };
 
-static const char lan[] =
-  "rsvp frag ufc mfc settings gms stable unicast nakack verify_suspect fd_all merge ping udp";
+static const char lan[] = "rsvp frag ufc mfc settings gms stable unicast nakack verify_suspect "
+                          "fd_all fd_sock merge ping udp";
 static const char lossy[] = "rsvp frag ufc mfc settings gms stable unicast nakack verify_suspect "
-                            "fd_all merge ping discard udp";
+                            "fd_all fd_sock merge ping discard udp";
 
 struct bench_load bench_default_load(uint32_t size)
 {
