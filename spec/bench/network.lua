@@ -287,18 +287,22 @@ for index, role in ipairs { "coordinator", "member" } do
   end, netns.unavailable)
 end
 
--- Alternates between the two settings and compares their best runs, which are the least disturbed.
+-- Single runs vary by more than the 5% that the target allows, so many are needed.
+local LOOPBACK_RUNS = 21
+
+-- Alternates between the two settings and compares their median runs.
 local function compare_on_loopback(net, flow, size)
-  local best = { auto = 0, off = 0 }
-  for _ = 1, 5 do
+  local results = { auto = {}, off = {} }
+  for run = 1, LOOPBACK_RUNS do
     for _, congestion in ipairs { "auto", "off" } do
       local processes = start_group(net, { [flow.layer] = { congestion = congestion } },
         { size = size, to = flow.to }, "host")
-      best[congestion] = math.max(best[congestion], (observe(net, processes, flow, 0.6)))
+      results[congestion][run] = observe(net, processes, flow, 0.6)
     end
   end
-  return { { "on_MB_per_s", best.auto / 1e6 }, { "off_MB_per_s", best.off / 1e6 },
-    { "percent", 100 * best.auto / best.off, min = 95 } }
+  local on, off = median_and_max(results.auto), median_and_max(results.off)
+  return { { "on_MB_per_s", on / 1e6 }, { "off_MB_per_s", off / 1e6 },
+    { "percent", 100 * on / off, min = 95 } }
 end
 
 for _, kilobytes in ipairs { 1, 100 } do
