@@ -20,7 +20,7 @@ enum { LARGE_LOSS_DIVISOR = 32, CAUTIOUS_ROUNDS = 12 };
 /* Slow start pauses while the RTT exceeds twice its minimum by this much, so that it does not fill
  * a deep queue (compare RFC 9406). The value is above a typical scheduler time slice. */
 #define SLOW_START_DELAY NEAP_MS(10)
-/* The window stops growing at this queueing delay, which is below the membership timeouts. */
+/* A queue is drained when its delay reaches this value, which is below the membership timeouts. */
 #define MAX_QUEUE_DELAY NEAP_MS(400)
 /* A minimum RTT that stays unconfirmed for this long may belong to an earlier route. A guess. */
 #define MIN_RTT_LIFETIME NEAP_S(3)
@@ -46,8 +46,6 @@ static uint64_t limit_window(const struct neap_congestion *c,
 {
   uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * limits->packet_size;
   if (!round->may_grow) window = neap_min(window, c->window);
-  if (round->rtt > c->min_rtt + MAX_QUEUE_DELAY)
-    window = neap_min(window, neap_max(c->window, min_flight));
   /* Only a queue justifies a window below min_flight. Without one, such a window doubles. */
   uint64_t min_window = round->rtt > normal_rtt ? limits->packet_size / MIN_WINDOW_DIVISOR
                                                 : neap_min(2 * c->window, min_flight);
@@ -81,7 +79,15 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   bool is_slight = round->lost < neap_min(limits->packet_size / 2, sent / LARGE_LOSS_DIVISOR);
   if (!is_slight) c->is_congested = has_queue || round->lost > sent / HEAVY_LOSS_DIVISOR;
 
-  if (!round->lost || (is_auto && is_slight)) {
+  bool is_min_rtt_stale = round->now - c->min_rtt_at > MIN_RTT_LIFETIME;
+  if (is_min_rtt_stale && !round->lost && round->rtt > c->min_rtt + MAX_QUEUE_DELAY) {
+    /* A deep queue, or a much longer route. Draining the queue finds out which: the minimum RTT
+     * falls again only in the first case. */
+    c->threshold = window = scale(window, c->min_rtt, round->rtt);
+    c->cautious_rounds = CAUTIOUS_ROUNDS;
+    c->min_rtt = round->rtt;
+    c->min_rtt_at = round->now;
+  } else if (!round->lost || (is_auto && is_slight)) {
     if (window < c->threshold && round->mean_rtt < 2 * c->min_rtt + SLOW_START_DELAY)
       window = neap_min(2 * window, c->threshold);
     else
@@ -97,7 +103,7 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
     /* A queue has overflowed. */
     if (round->lost > sent / LARGE_LOSS_DIVISOR + 2 * limits->packet_size)
       c->cautious_rounds = CAUTIOUS_ROUNDS;
-    if (round->now - c->min_rtt_at > MIN_RTT_LIFETIME) {
+    if (is_min_rtt_stale) {
       c->min_rtt = round->rtt;
       c->min_rtt_at = round->now;
       capacity = 0; /* Halve, so that the new minimum is not measured on a full queue. */

@@ -158,6 +158,16 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_most(600e6, members.ann[layer].rtt.ns)
     end)
 
+    it("fills a route that becomes much longer without losing a packet", function()
+      form { mbits = 10, rtt_ms = 2, queue = "8MB" }
+      for _ = 1, 200 do assert(members.ann:send(("x"):rep(100), { to = to })) end
+      sim:run "1s"
+      sim:set { latency = "300ms" }
+      flood("ann", to)
+      sim:run "30s"
+      at_least(0.7, (goodput(10)))
+    end)
+
     it("follows a tenfold drop in capacity", function()
       form(SLOW)
       flood("ann", to)

@@ -58,8 +58,7 @@ void test_congestion(void)
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 10000);
   f.is_idle = false;
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 20000);
-  NEAP_ASSERT(run_round(&f, 300, 0) == 21000);  /* Delay only pauses slow start. */
-  NEAP_ASSERT(run_round(&f, 5000, 0) == 21000); /* A long delay stops all growth. */
+  NEAP_ASSERT(run_round(&f, 300, 0) == 21000); /* Delay only pauses slow start. */
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 42000);
   for (int i = 0; i < 10; i++) run_round(&f, BASE_MS, 0);
   NEAP_ASSERT(f.c.window == MAX_WINDOW);
@@ -89,6 +88,13 @@ void test_congestion(void)
   f = steady(NEAP_CONGESTION_AUTO); /* An outage, then slow start. */
   NEAP_ASSERT(run_round(&f, BASE_MS, 100) == 4000);
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 8000);
+
+  f = steady(NEAP_CONGESTION_AUTO); /* A deep queue is drained after three seconds. */
+  for (int i = 0; i < 6; i++) run_round(&f, 10 * BASE_MS, 0);
+  NEAP_ASSERT(f.c.window == 106000);
+  NEAP_ASSERT(run_round(&f, 10 * BASE_MS, 0) == 10600);
+  run_round(&f, BASE_MS, 0);
+  NEAP_ASSERT(f.c.min_rtt == NEAP_MS(BASE_MS));
 
   f = steady(NEAP_CONGESTION_AUTO); /* A longer route is not mistaken for a queue for ever. */
   for (int i = 0; i < 60; i++) run_round(&f, 200, 1);
