@@ -6,16 +6,17 @@
 -- neighbors are all other members, and their only neighbor is the coordinator. A member pushes
 -- after every view, and whenever it learns of an entry that was not written in the current view.
 --
--- A member need not have a map: it may be a monitoring tool. If the coordinator has never answered,
--- the next member of the view takes its role as well, and so on, until an older one does answer.
+-- A member need not have a map: it may be a monitoring tool. A neighbor is "mute" if it has never
+-- answered, after MUTE_TIMEOUT. If the coordinator is mute, the next member of the view takes its
+-- role as well, and so on, until an older one does answer.
 --
 -- A push descends the hash tree of map_store.lua where the replicas differ, so equal replicas
 -- exchange one hash:
 --
---     request   items                     the reply ("ack") selects
---     sum       nodes and their hashes    the nodes whose hashes differ
---     ver       keys and their versions   the entries that the neighbor lacks
---     add       complete entries          nothing
+--     request            items                     the reply ("ack") selects
+--     "sum" (checksum)   nodes and their hashes    the nodes whose hashes differ
+--     "ver" (version)    keys and their versions   the entries that the neighbor lacks
+--     "add"              complete entries          nothing
 --
 -- Requests are idempotent and are repeated until they are answered, because a connection reset
 -- loses unicasts. The neighbor keeps no state, so any member may fail at any step.
@@ -125,8 +126,9 @@ end
 local function push_nodes(self, neighbor, nodes)
   local hashes = self.store:update_tree()
   local function encode(node)
+    local hash = hashes[node]
     -- Even a member without entries must find out whether its neighbor has a map.
-    local hash = hashes[node] or not neighbor.has_answered and 0
+    if not hash and not neighbor.has_answered then hash = 0 end
     return hash and ("%d %.0f\n"):format(node, hash)
   end
   offer(self, neighbor, "sum", nodes, encode, function(differing)
@@ -144,6 +146,14 @@ local function run_pushes(self, neighbor)
   end
   neighbor.pushing = false
   if self.drain_waiter then self.drain_waiter.wake(true) end
+end
+
+-- Tests whether a push is running, other than to a mute neighbor, where it never ends.
+local function is_pushing(self)
+  for _, neighbor in ipairs(self.neighbor_list) do
+    if neighbor.pushing and not neighbor.is_mute then return true end
+  end
+  return false
 end
 
 --- Schedules a push to each neighbor.
@@ -270,8 +280,8 @@ function Sync:on_view()
   for index, address in ipairs(addresses) do self.members[address] = view.members[index] end
   self.addresses = addresses
   -- Tombstones that only some members have expired would count as differences. A merge, however,
-  -- needs all that are left.
-  if not view.merged then self.store:expire_tombstones() end
+  -- needs all that are left, until its pushes have finished.
+  if not view.merged and not is_pushing(self) then self.store:expire_tombstones() end
   self:choose_neighbors()
 end
 
@@ -281,13 +291,6 @@ function Sync:start()
   self.running, self.deferred = true, {}
   self:on_view()
   for _, from in ipairs(keys.sorted(deferred)) do self:on_message(deferred[from], from) end
-end
-
-local function is_pushing(self)
-  for _, neighbor in ipairs(self.neighbor_list) do
-    if neighbor.pushing then return true end
-  end
-  return false
 end
 
 --- Yields until all pushes have finished or stalled. Returns at once if the caller cannot yield.

@@ -169,6 +169,15 @@ describe("neap.map after a merge", function()
     end)
   end
 
+  it("lets a member leave without waiting for one that has no map", function()
+    local g = new(1, 2)
+    g.sim:join("prices", { stack = "state", name = "one", with = WITH }):on("message", tostring)
+    g.sim:run "5s"
+    g.sim:spawn(function() g.maps.ann:leave() end)
+    g.sim:run "100ms"
+    assert.same({ "bob", "one" }, g.maps.bob.channel:view().members)
+  end)
+
   it("keeps the entries of a lone holder that meets newcomers and leaves at once", function()
     seeds.each(10, function(seed)
       local g = new(seed, 1)
@@ -244,6 +253,17 @@ describe("neap.map after a merge", function()
     g.sim:run "2s"
     assert.equal(sent, g.maps.ann.channel.unicast.sent)
     assert.equal(51, g.maps.bob:size())
+  end)
+
+  it("keeps old removals if another view follows the merge at once", function()
+    local g = new(1, 3)
+    g:fill("ann", 10, "old")
+    g:split({ "ann", "bob" }, { "cho" })
+    g:fill("ann", 1100, nil)
+    g.sim:run "11min"
+    g:merge()
+    g:kill "bob"
+    g:expect {}
   end)
 
   for duration, returned in pairs { ["5min"] = 0, ["11min"] = 10 } do
