@@ -156,6 +156,7 @@ local function serve(self, session, handler)
 end
 
 local function on_request(self, payload)
+  if self.private.pointer.stack == nil then return end -- It closed while the request was queued.
   local handler = self.private.handlers.state_request
   if not handler then
     self:send_event("state_refuse", payload.request_id, "no state_request handler is registered")

@@ -44,6 +44,20 @@ describe("get_state", function()
     assert.equal("refused", result.code)
   end)
 
+  it("turns to another provider if the first dies before its application sees the request",
+    function()
+      local g = state_group.new {}
+      -- The provider acks the request in the turn that queues it for the application.
+      g.ann.unicast.ack_threshold = 1
+      local stop = g.sim:stop_when { member = "ann", layer = "udp", direction = "down" }
+      local result = state_group.get(g, "bob")
+      assert.is_nil((g.sim:run "1s"))
+      assert.is_true(g.ann.state_transfer.providing)
+      g.sim:stop_clear(stop)
+      g.sim:kill "ann"
+      state_group.assert_transferred(g, result)
+    end)
+
   it("sends no request if the timeout is invalid, and treats 0 as no timeout", function()
     local g = state_group.new {}
     assert.is_false((g:call(function() return pcall(g.bob.get_state, g.bob, { timeout = "" }) end)))
