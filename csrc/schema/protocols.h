@@ -97,7 +97,8 @@ NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 #define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
   FIELD(u8, type, "1 path query, 2 path report, 3 padding, 4 segment of a packet, 5 refusal")      \
   WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
-  WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4), "largest packet received, or whole packet size")  \
+  WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4), "largest unicast received, or whole packet size") \
+  WHEN(u16, multicast_size, type, NEAP_IN(2), "largest multicast received")                        \
   WHEN(u32, id, type, NEAP_TP_NUMBERED, "id of the check, or hash of the packet")                  \
   WHEN(u8, count, type, NEAP_IN(4), "total number of segments")                                    \
   WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2), "a multicast is requested, or was sent")    \

@@ -43,6 +43,8 @@ const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "firewall", AT(firewall), "", FIREWALL_NONE, 0, FIREWALL_DROP_ICMP, .live = NEAP_NOW,
     .words = "none=0 drop_tcp=1 reject_tcp=2 drop_icmp=3",
     .doc = "Drops all TCP segments, refuses new TCP connections, or drops ICMP errors."},
+  {NEAP_PARAM, "multicast_black_hole", AT(multicast_black_hole), "bytes", 0, 0, DATAGRAM_MAX,
+    .live = NEAP_NOW, .doc = "Like `black_hole`, but for multicasts only."},
   {NEAP_END},
 };
 

@@ -314,6 +314,13 @@ static bool draw_loss(struct link *link, const struct net_config *spec, uint32_t
   return lost;
 }
 
+static bool hits_black_hole(const struct net_config *spec, const struct packet *packet)
+{
+  uint64_t len = neap_min(packet->len, spec->mtu);
+  if (spec->black_hole && len > spec->black_hole) return true;
+  return packet->multicast && spec->multicast_black_hole && len > spec->multicast_black_hole;
+}
+
 /* Passes a packet through the link model and the fault rules, and schedules its arrival. */
 static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
 {
@@ -327,7 +334,7 @@ static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
     struct link *link = neap_sim_link(sim, packet.from, to->host);
     const struct net_config *spec = link->config ? link->config : &sim->defaults;
     bool lost = draw_loss(link, spec, packet.len);
-    bool too_large = spec->black_hole && neap_min(packet.len, spec->mtu) > spec->black_hole;
+    bool too_large = hits_black_hole(spec, &packet);
     bool duplicate = neap_random_bool(&link->random, spec->duplicate);
     bool reorder = neap_random_bool(&link->random, spec->reorder);
     uint64_t delay = spec->latency + neap_random_below(&link->random, spec->jitter + 1);

@@ -35,7 +35,8 @@ enum firewall { FIREWALL_NONE, FIREWALL_DROP_TCP, FIREWALL_REJECT_TCP, FIREWALL_
 
 /* Values of the network settings, which neap_sim_attrs describes. */
 struct net_config {
-  uint64_t latency, jitter, capacity, queue, mtu, buffer, black_hole, bottleneck;
+  uint64_t latency, jitter, capacity, queue, mtu, buffer, bottleneck;
+  uint64_t black_hole, multicast_black_hole;
   uint64_t firewall; /* enum firewall */
   double loss, duplicate, reorder;
 };

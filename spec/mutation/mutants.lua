@@ -1128,7 +1128,7 @@ return {
       to = "c->round++ < 1" },
     { id = 1353, specs = { "layers/transport/path_spec" },
       doc = "A packet that arrived before the path changed passes every later check.",
-      from = "p->path.largest_received = 0;",
+      from = "memset(largest, 0, sizeof p->path.largest_received);",
       to = "(void)p;" },
   },
   ["csrc/layers/transport/receive.c"] = {

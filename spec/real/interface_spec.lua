@@ -76,6 +76,12 @@ describe("a member on a real interface #real", function()
     expect("ann", "packets 1252")
   end))
 
+  it("adapts to a path that drops only large multicasts", with_members(function(net, expect)
+    net:cut { from = "ann", to = "bob", matching = "ip daddr 224.0.0.0/4 ip length > 1400" }
+    assert.matches("multicasts of %d+ bytes", expect("ann", "do not reach bob"):output())
+    expect("ann", "packets 1372")
+  end))
+
   it("names the destination and the error of a failed send", with_members(function(net, expect)
     net:run("bob", "ip route del 10.77.0.0/24")
     expect("bob", "to 10.77.0.1:7800: Network is unreachable")

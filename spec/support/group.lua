@@ -12,7 +12,7 @@ local Group = {}
 Group.__index = Group
 
 local NETWORK = { "latency", "jitter", "loss", "duplicate", "reorder", "capacity", "queue",
-  "bottleneck", "black_hole" }
+  "bottleneck", "black_hole", "multicast_black_hole" }
 
 -- Returns a copy of the stack overrides `with` in which `retransmission` defaults to `mode`.
 local function in_mode(mode, with)

@@ -93,10 +93,11 @@ local function link_settings(plan, rng)
   local links = {}
   for from = 1, plan.count do
     for to = 1, plan.count do
+      local hole = (from + to) % 3 == 0 and "multicast_black_hole" or "black_hole"
       links[#links + 1] = from ~= to and { from = NAMES[from], to = NAMES[to],
         mtu = draw(plan.has.link_mtus, { "548B", "1372B", "8972B" }),
         firewall = draw(plan.has.firewalls, { "drop_tcp", "reject_tcp", "drop_icmp" }),
-        black_hole = draw(plan.has.black_holes, { "1252B", "1472B" }) } or nil
+        [hole] = draw(plan.has.black_holes, { "1252B", "1472B" }) } or nil
     end
   end
   return links
@@ -321,7 +322,7 @@ local function end_faults(scenario)
   scenario:clear_crash_points()
   sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
   for _, link in ipairs(scenario.plan.links) do
-    if link.black_hole then sim:set { from = link.from, to = link.to, black_hole = 0 } end
+    sim:set { from = link.from, to = link.to, black_hole = 0, multicast_black_hole = 0 }
   end
   for _ = 1, 2 * RECOVERY_SECONDS do
     if scenario.active_faults == 0 then return end

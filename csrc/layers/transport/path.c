@@ -1,24 +1,25 @@
 /* Detects network paths that carry small unicasts but drop large packets or multicasts. Failure
  * detectors do not notice such a path, and retransmission does not get past it.
  *
- * Each member records the largest packet, and whether any multicast, has arrived from each peer.
- * A path check reads that record in rounds:
+ * Each member records the size of the largest unicast and of the largest multicast from each peer.
+ * The two can take different routes. A path check reads that record in rounds:
  *
  *     round 0        QUERY ->                     <- REPORT(largest since the previous check)
  *     later rounds   PADDING, PADDING, QUERY ->   <- REPORT(largest since round 0)
  *
  * A check starts some time after large packets were sent, and sooner if they were retransmissions.
- * It succeeds as soon as a packet of the largest size sent has arrived, so a working path needs no
- * PADDING packets. Otherwise each round sends two: one of that size, and one that fills the next
- * common MTU above the reported size. After MAX_ROUNDS answered rounds, the reported size becomes
- * the path's limit. Unanswered rounds do not count, so an outage lowers no limit. The transport
- * uses the lowest limit for all destinations, and segment.c splits the packets that no longer fit.
- * Every RAISE_INTERVAL, a check tries the full size again.
+ * It succeeds as soon as the largest size sent of each kind has arrived, so a working path needs no
+ * PADDING packets. Otherwise each round sends two of the unconfirmed kind: one of that size, and one
+ * that fills the next common MTU above the reported size. After MAX_ROUNDS answered rounds, the
+ * reported size becomes the path's limit. Unanswered rounds do not count, so an outage lowers no
+ * limit. The transport uses the lowest limit for all destinations, and segment.c splits the packets
+ * that no longer fit. Every RAISE_INTERVAL, a check tries the full size again.
  *
  * A check also starts if only unicasts have arrived from a member for MULTICAST_SILENCE. Its
  * queries ask for a multicast. If none arrives in MAX_ROUNDS answered rounds, a warning is raised.
  *
- * Paths to JGroups members are not checked.
+ * Paths to JGroups members are not checked. They would log an error for each multicast PADDING, so
+ * in a view that has one, the size of multicasts is tested with unicasts.
  *
  * Invariant: the round timer is running while any check is.
  *
@@ -69,13 +70,26 @@ static void update_limit(struct neap_transport *t)
 
 /* ---- Running a check ---- */
 
-/* Sends a packet of exactly `size` bytes. It is flushed alone, because virtual interfaces forward
- * a batch from segmentation offload regardless of their MTU. */
-static void send_padding(struct neap_transport *t, struct neap_addr_entry *p, uint32_t size)
+/* Sends a packet of exactly `size` bytes to `to`, or to all if that is NULL. It is flushed alone,
+ * because virtual interfaces forward a batch from segmentation offload regardless of their MTU. */
+static void send_padding(struct neap_transport *t, struct neap_addr_entry *to, uint32_t size)
 {
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_PADDING};
-  neap_transport_send_control(t, p, &hdr, (struct neap_slice){NULL, size}, true);
+  neap_transport_send_control(t, to, &hdr, (struct neap_slice){NULL, size}, true);
   t->flush(t);
+}
+
+/* Tests the sizes that the check of the path to `p` has not confirmed yet. */
+static void send_paddings(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  const struct neap_path_check *c = &p->path.check;
+  for (int kind = 0; kind < NEAP_KINDS; kind++) {
+    if (c->reported[kind] >= c->size[kind]) continue;
+    struct neap_addr_entry *to = kind == NEAP_KIND_UNICAST ? p : NULL;
+    uint32_t next = next_common_size(t, c->reported[kind]);
+    send_padding(t, to, c->size[kind]);
+    if (next < c->size[kind]) send_padding(t, to, next);
+  }
 }
 
 static void send_query(struct neap_transport *t, struct neap_addr_entry *p)
@@ -86,13 +100,13 @@ static void send_query(struct neap_transport *t, struct neap_addr_entry *p)
   neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);
 }
 
+/* Starts `check`, in which the caller has set what is to be confirmed. */
 static void start_check(
-  struct neap_transport *t, struct neap_addr_entry *p, uint32_t size, bool multicast)
+  struct neap_transport *t, struct neap_addr_entry *p, struct neap_path_check check)
 {
-  p->path.check = (struct neap_path_check){.running = true,
-    .id = (uint32_t)++t->path_checks,
-    .size = size,
-    .awaiting_multicast = multicast};
+  check.running = true;
+  check.id = (uint32_t)++t->path_checks;
+  p->path.check = check;
   neap_timer_reduce(&t->layer, &t->round_timer, TICK);
 }
 
@@ -104,44 +118,58 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
     struct neap_path_check *c = &p->path.check;
     if (!p->known || c->ticks == TIMEOUT_TICKS) c->running = false;
     if (!c->running) continue;
-    if (c->round && !c->ticks && c->reported < c->size) {
-      uint32_t next = next_common_size(t, c->reported);
-      send_padding(t, p, c->size);
-      if (next < c->size) send_padding(t, p, next);
-    }
+    if (c->round && !c->ticks) send_paddings(t, p);
     if (c->ticks++ % (c->round ? QUERY_TICKS : FIRST_QUERY_TICKS) == 0) send_query(t, p);
     neap_timer_reduce(layer, timer, TICK);
   }
 }
 
-/* Starts a check of each path that has carried large packets, or whose limit may be out of date. */
+/* Starts a check if the path has carried large packets, or if its limit may be out of date. */
+static void check_sizes(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  const struct neap_view *view = t->layer.view;
+  uint32_t unicast = (uint32_t)neap_min(p->path.largest_sent, t->effective_max_packet);
+  uint32_t multicast = (uint32_t)neap_min(t->largest_multicast, t->effective_max_packet);
+  if (p->path.limit && neap_now(&t->layer) >= p->path.raise_at)
+    unicast = multicast = t->local_limit;
+  if (!neap_in_view(view, p->peer)) {
+    multicast = 0;
+  } else if (!neap_view_all_neap(view)) {
+    unicast = (uint32_t)neap_max(unicast, multicast);
+    multicast = 0;
+  }
+  if (neap_max(unicast, multicast) > NEAP_PACKET_MIN)
+    start_check(t, p, (struct neap_path_check){.size = {unicast, multicast}});
+  p->path.largest_sent = 0;
+}
+
 static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p;
   (void)timer;
-  neap_each_peer (layer, p) {
-    if (!p->known || !p->peer->generation || p->path.check.running) continue;
-    uint64_t size = p->path.largest_sent;
-    if (neap_in_view(layer->view, p->peer)) size = neap_max(size, t->largest_multicast);
-    size = neap_min(size, t->effective_max_packet);
-    if (p->path.limit && neap_now(layer) >= p->path.raise_at) size = t->local_limit;
-    if (size > NEAP_PACKET_MIN) start_check(t, p, (uint32_t)size, false);
-    p->path.largest_sent = 0;
-  }
+  neap_each_peer (layer, p)
+    if (p->known && p->peer->generation && !p->path.check.running) check_sizes(t, p);
   t->largest_multicast = 0;
   update_limit(t);
 }
 
+/* Sets the path's limit after a check in which some size was not confirmed. */
 static void on_size_check_failed(struct neap_transport *t, struct neap_addr_entry *p)
 {
   char name[NEAP_ADDR_TEXT];
-  uint32_t limit = (uint32_t)neap_max(p->path.check.reported, NEAP_PACKET_MIN);
+  const struct neap_path_check *c = &p->path.check;
+  int kind = c->reported[NEAP_KIND_UNICAST] < c->size[NEAP_KIND_UNICAST] ? NEAP_KIND_UNICAST
+                                                                         : NEAP_KIND_MULTICAST;
+  /* If not even small multicasts arrive, their size is not the cause. The peer reports that. */
+  if (!c->reported[kind]) return;
+  uint32_t limit = (uint32_t)neap_max(c->reported[kind], NEAP_PACKET_MIN);
   if (!t->path_limit || limit < t->path_limit)
     neap_warn(&t->layer, p->peer,
-      "packets of %u bytes do not reach %s, but smaller ones do; now sending at most %u bytes; "
+      "%s of %u bytes do not reach %s, but smaller ones do; now sending at most %u bytes; "
       "check the MTU of both hosts and the path",
-      p->path.check.size, neap_peer_text(p->peer, name), limit);
+      kind == NEAP_KIND_UNICAST ? "packets" : "multicasts", c->size[kind],
+      neap_peer_text(p->peer, name), limit);
   p->path.limit = limit;
   p->path.raise_at = neap_now(&t->layer) + RAISE_INTERVAL;
   update_limit(t);
@@ -162,17 +190,19 @@ void neap_transport_on_report(
   struct neap_path_check *c = &p->path.check;
   if (!c->running || hdr->id != c->id || hdr->index != c->round) return;
   /* Round 0 may report a packet that arrived before the path changed. */
-  c->reported = c->round ? hdr->size : 0;
+  c->reported[NEAP_KIND_UNICAST] = c->round ? hdr->size : 0;
+  c->reported[NEAP_KIND_MULTICAST] = c->round ? hdr->multicast_size : 0;
   c->awaiting_multicast &= hdr->multicast; /* The peer may have declined to send one. */
   c->ticks = 0;
-  bool passed = hdr->size >= c->size && !c->awaiting_multicast;
+  bool passed = hdr->size >= c->size[NEAP_KIND_UNICAST] &&
+                hdr->multicast_size >= c->size[NEAP_KIND_MULTICAST] && !c->awaiting_multicast;
   if (!passed && c->round++ < MAX_ROUNDS) return;
   c->running = false;
   if (c->awaiting_multicast) {
     on_multicast_check_failed(t, p);
   } else if (!passed) {
     on_size_check_failed(t, p);
-  } else if (p->path.limit && c->size >= t->local_limit) {
+  } else if (p->path.limit && c->size[NEAP_KIND_UNICAST] >= t->local_limit) {
     p->path.limit = 0;
     update_limit(t);
   }
@@ -183,10 +213,12 @@ void neap_transport_on_query(
 {
   const struct neap_view *view = t->layer.view;
   struct neap_tp_ext_hdr report = *hdr, padding = {.type = NEAP_TP_PADDING};
+  uint32_t *largest = p->path.largest_received;
   report.type = NEAP_TP_REPORT;
-  report.size = (uint16_t)p->path.largest_received;
+  report.size = (uint16_t)largest[NEAP_KIND_UNICAST];
+  report.multicast_size = (uint16_t)largest[NEAP_KIND_MULTICAST];
   report.multicast = hdr->multicast && neap_in_view(view, p->peer) && neap_view_all_neap(view);
-  if (hdr->id != p->path.last_query_id) p->path.largest_received = 0;
+  if (hdr->id != p->path.last_query_id) memset(largest, 0, sizeof p->path.largest_received);
   p->path.last_query_id = hdr->id;
   if (report.multicast)
     neap_transport_send_control(t, NULL, &padding, (struct neap_slice){0}, true);
@@ -210,12 +242,14 @@ void neap_transport_path_received(
 {
   struct neap_transport_path *path = &p->path;
   uint64_t now = neap_now(&t->layer);
-  if (len > path->largest_received) path->largest_received = len;
+  uint32_t *largest = &path->largest_received[multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST];
+  if (len > *largest) *largest = len;
   if (multicast) {
     path->multicast_blocked = path->check.awaiting_multicast = false;
   } else if (path->multicast_due) {
     if (now < path->multicast_due || path->check.running || path->multicast_blocked) return;
-    if (p->peer->generation && neap_in_view(t->layer.view, p->peer)) start_check(t, p, 0, true);
+    if (p->peer->generation && neap_in_view(t->layer.view, p->peer))
+      start_check(t, p, (struct neap_path_check){.awaiting_multicast = true});
   }
   path->multicast_due = now + MULTICAST_SILENCE;
 }

@@ -36,7 +36,8 @@ enum {
   NEAP_CONTROL_OVERHEAD = 72,
   /* Number of senders with another wire version that are remembered, to warn once about each. */
   NEAP_MISMATCHES = 8,
-  /* Number of packets that can be reassembled from segments at once, in at most 4 MB. */
+  /* Number of packets that can be reassembled from segments at once, in at most 4 MB. All senders
+   * share these slots, so one can evict the incomplete packet of another. */
   NEAP_SEGMENT_SLOTS = 61,
 };
 
@@ -56,6 +57,9 @@ struct neap_bundle {
   bool background; /* The packet has only periodic traffic, such as heartbeats. */
 };
 
+/* The kinds of packet, which can take different routes to the same peer. */
+enum neap_packet_kind { NEAP_KIND_UNICAST, NEAP_KIND_MULTICAST, NEAP_KINDS };
+
 /* A check of the path to one peer; see path.c. */
 struct neap_path_check {
   bool running;
@@ -63,14 +67,15 @@ struct neap_path_check {
   uint8_t round;
   uint8_t ticks; /* Age of the current round. */
   uint32_t id;
-  uint32_t size;     /* The packet size to confirm, or 0. */
-  uint32_t reported; /* The largest size that has arrived during the check. */
+  uint32_t size[NEAP_KINDS];     /* The packet size to confirm, or 0. */
+  uint32_t reported[NEAP_KINDS]; /* The largest size that has arrived during the check. */
 };
 
 /* What is known about the network path to and from one peer. Sizes are in bytes. */
 struct neap_transport_path {
-  uint32_t largest_sent;     /* Largest unicast packet since the last check. */
-  uint32_t largest_received; /* Largest packet since the peer began its check last_query_id. */
+  uint32_t largest_sent; /* Largest unicast packet since the last check. */
+  /* Largest packet since the peer began its check last_query_id. */
+  uint32_t largest_received[NEAP_KINDS];
   uint32_t last_query_id;
   uint32_t limit;         /* Largest packet known to arrive if larger ones do not; otherwise 0. */
   uint64_t raise_at;      /* Time at which to test whether `limit` still applies. */

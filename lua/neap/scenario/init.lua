@@ -77,7 +77,8 @@ local EVENTUALLY_POLL_NS = 50e6
 local LOG_PACKETS = 20000 -- Size of the packet log when a failing test case is rerun.
 local LADDER_PACKETS = 40 -- Packets in the ladder diagram of a failure: about one screen.
 local NO_FAULTS =
-  { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0, black_hole = 0 }
+  { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0, black_hole = 0,
+    multicast_black_hole = 0 }
 
 -- ---- Reading the definition ---------------------------------------------------------------------
 

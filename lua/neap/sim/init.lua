@@ -74,6 +74,7 @@ end
 ---@field mtu? number|string Largest datagram that needs no IP fragmentation: "1472B" for Ethernet.
 ---  Members see the value for all links when they join, but not the value for one link.
 ---@field black_hole? number|string silently drop larger datagrams and IP fragments (default 0: off)
+---@field multicast_black_hole? number|string like `black_hole`, but for multicasts only
 ---@field buffer? number|string default socket receive buffer size, for members that join later
 ---@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
 ---@field from? string with `to`: apply the settings only to this link, in this direction

@@ -46,6 +46,22 @@ describe("a path that starts to drop large packets", function()
     end))
   end
 
+  it("is detected if it drops only multicasts", group.modes(function()
+    local g, warnings = new_group { mtu = "1472B" }
+    g.sim:set { from = "ann", to = "bob", multicast_black_hole = "1372B" }
+    send_sync(g, "bob") -- Large unicasts must not count as evidence for multicasts.
+    for _ = 1, 10 do send_sync(g) end
+    g.sim:run "35s"
+    assert.equal(1372, packet_size(g.ann))
+    assert.equal(1, #warnings)
+    assert.matches("multicasts of %d+ bytes do not reach bob", warnings[1])
+    g.sim:run "11min"
+    assert.equal(1372, packet_size(g.ann))
+    g.sim:set { from = "ann", to = "bob", multicast_black_hole = 0 }
+    g.sim:run "11min"
+    assert.equal(1472, packet_size(g.ann))
+  end))
+
   it("combines the segments of several retransmissions", group.seeds(function()
     send_sync((new_group { black_hole = "548B", loss = 0.15 })) -- 51 segments per attempt
   end))
