@@ -116,7 +116,7 @@ WITH_SANITIZERS = NEAP_LIB=$(BUILD)/san/lib NEAP_SAN=1 UBSAN_OPTIONS=halt_on_err
 
 built-for-tests:
 	@$(DEPS) build test
-	+@$(SUBMAKE) WERROR=1 all
+	+@$(SUBMAKE) WERROR=1 all $(BUILD)/neap-bench
 
 built-with-sanitizers: built-for-tests
 	+@$(SUBMAKE) WERROR=1 BUILD=$(BUILD)/san SAN=1 CC=gcc OPT="-O1 -g" all

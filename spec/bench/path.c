@@ -94,12 +94,30 @@ static void wire_close(struct neap_port *port)
   free(port);
 }
 
+/* This world has no streams. fd_sock, which is not on the data path, keeps retrying. */
+static int wire_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
+{
+  (void)layer, (void)local, (void)callback, (void)stream, (void)err;
+  return NEAP_REFUSED;
+}
+
+static int wire_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
+  struct neap_error *err)
+{
+  (void)to;
+  return wire_listen(layer, local, callback, stream, err);
+}
+
 static const struct neap_world_class wire_class = {
   .name = "wire",
   .port_open = wire_open,
   .port_send = wire_send,
   .port_flush = wire_flush,
   .port_close = wire_close,
+  .stream_listen = wire_listen,
+  .stream_connect = wire_connect,
 };
 
 /* Delivers all queued packets. Packets sent in response stay queued for the next call. */
