@@ -131,7 +131,8 @@ static const struct neap_attr fd_all_attrs[] = {
   {NEAP_PARAM, "interval", AT(interval), "ns", 0, NEAP_MS(1), NEAP_S(86400), .words = "auto=0",
     .live = NEAP_TIMER,
     .doc = "Interval between heartbeats and between timeout checks, capped at a quarter of the "
-           "`timeout` parameter. `auto` means a fifth of `timeout`. A change restarts the timer."},
+           "`timeout` parameter. `auto` means a fifth of `timeout`. A change never delays the next "
+           "heartbeat."},
   {NEAP_GAUGE, "suspects", AT(suspects), "members",
     .doc = "Number of members currently suspected of having failed."},
   {NEAP_COUNTER, "heartbeats_sent", AT(heartbeats_sent), "messages",
@@ -245,8 +246,8 @@ static uint64_t time_since_alive(const struct fd_all *f, const struct fd_peer *p
 
 static void schedule_tick(struct fd_all *f)
 {
-  f->tick_due = neap_now(&f->layer) + effective_interval(f);
-  neap_timer_start(&f->layer, &f->tick, effective_interval(f));
+  neap_timer_reduce(&f->layer, &f->tick, effective_interval(f));
+  f->tick_due = f->tick.at;
 }
 
 /* Returns how long a member must have been silent to be suspected. Normally this is `timeout`.
@@ -640,11 +641,12 @@ static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, &out);
 }
 
+/* Never postpones a running timer, or frequent parameter changes would stop the heartbeats. */
 static void start_timers(struct fd_all *f)
 {
   schedule_tick(f);
   f->heartbeat_allowed_at = f->report_allowed_at = 0;
-  neap_timer_start(&f->layer, &f->link_timer, PROBES_PER_REPORT * probe_interval(f));
+  neap_timer_reduce(&f->layer, &f->link_timer, PROBES_PER_REPORT * probe_interval(f));
 }
 
 static void stop_timers(struct fd_all *f)

@@ -37,7 +37,7 @@ struct template_layer {
 static const struct neap_attr template_attrs[] = {
   {NEAP_PARAM, "period", AT(period), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .or_zero = true,
     .live = NEAP_TIMER,
-    .doc = "Interval of the layer's periodic timer; 0 disables it. A change restarts the timer."},
+    .doc = "Interval of the layer's periodic timer; 0 disables it. A change never delays a round."},
   {NEAP_COUNTER, "received", AT(received), "messages", .doc = "Number of multicasts received."},
   {NEAP_COUNTER, "rounds", AT(rounds), "rounds",
     .doc = "Number of times that the periodic timer expired."},
@@ -47,7 +47,7 @@ static const struct neap_attr template_attrs[] = {
 static void schedule(struct template_layer *t)
 {
   if (t->period)
-    neap_timer_start(&t->layer, &t->tick, t->period);
+    neap_timer_reduce(&t->layer, &t->tick, t->period);
   else
     neap_timer_stop(&t->tick);
 }

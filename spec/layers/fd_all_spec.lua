@@ -124,8 +124,8 @@ describe("fd_all", function()
     assert.equal(before + 10, ticks(group, "ann"))
     fd(group, "ann").interval = "4s"
     fd(group, "ann").timeout = "8s"
-    before = ticks(group, "ann")
-    group:run "8100ms"
+    before = ticks(group:run "100ms", "ann") -- The tick that was already due is not postponed.
+    group:run "8s"
     assert.equal(before + 4, ticks(group, "ann"))
     group:close()
   end)

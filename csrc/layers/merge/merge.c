@@ -64,7 +64,7 @@ static const struct neap_attr merge_attrs[] = {
   {NEAP_PARAM, "max_interval", AT(max_interval), "ns", NEAP_S(10), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER,
     .doc = "Maximum interval between announcements of the view id, and thus the maximum time to "
-           "notice that a partition has healed. A change restarts the timer."},
+           "notice that a partition has healed. A change never delays the next announcement."},
   {NEAP_PARAM, "max_backoff", AT(max_backoff), "ns", NEAP_S(120), 0, NEAP_S(86400),
     .live = NEAP_NOW,
     .doc = "If a member is lost again within this time of a merge, the next merge with it is "
@@ -172,10 +172,11 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   neap_pass_down_msg(&mg->layer, m);
 }
 
+/* Starts the INFO timer, unless it is already due sooner. */
 static void schedule_info(struct merge *mg)
 {
   uint64_t delay = mg->info_interval - neap_layer_random(&mg->layer, mg->info_interval / 2);
-  neap_timer_start(&mg->layer, &mg->info_timer, neap_max(delay, mg->min_interval));
+  neap_timer_reduce(&mg->layer, &mg->info_timer, neap_max(delay, mg->min_interval));
 }
 
 /* Brings the next INFO forward as far as min_interval allows. */
@@ -501,9 +502,9 @@ static void merge_changed(struct neap_layer *layer, const struct neap_attr *attr
 {
   struct merge *mg = (struct merge *)layer;
   struct merge_peer *p;
-  (void)attr;
   neap_each_peer (layer, p)
     p->backoff_until = neap_min(p->backoff_until, neap_now(layer) + mg->max_backoff);
+  if (attr->live != NEAP_TIMER) return;
   mg->info_interval = mg->max_interval;
   mg->info_allowed_at = 0;
   if (is_active(mg)) schedule_info(mg);

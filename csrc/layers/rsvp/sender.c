@@ -586,6 +586,12 @@ void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer)
 
 void neap_rsvp_reschedule_beacons(struct rsvp *r)
 {
-  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
-    if (request_of(at)->in_flight && !request_of(at)->finished) schedule_beacon(r, request_of(at));
+  for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
+    struct request *req = request_of(at);
+    uint64_t due = req->beacon_at;
+    if (!req->in_flight || req->finished) continue;
+    schedule_beacon(r, req);
+    /* Frequent parameter changes must not postpone the beacon for ever. */
+    if (due && due < req->beacon_at) req->beacon_at = due;
+  }
 }
