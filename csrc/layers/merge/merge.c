@@ -285,9 +285,28 @@ static struct neap_view *read_view(struct merge *mg, const struct neap_msg *m)
   return neap_view_decode(mg->layer.stack, &parts.creator, parts.number, parts.members, NULL);
 }
 
+/* Returns the known peers in an address list as a set, owned by the caller. Unknown ones are in no
+ * reported view, so they cannot be part of a plan and must not take up room in the peer table. */
+static struct neap_view *read_acked_by(struct merge *mg, struct neap_slice encoded)
+{
+  struct neap_peer *peers[NEAP_MEMBERS_MAX];
+  bool listed[NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX] = {0}; /* Indexed by slot. */
+  uint32_t count = 0;
+  struct neap_addr addr;
+  struct neap_addrs it = neap_addrs_of(encoded);
+  while (count < NEAP_MEMBERS_MAX && neap_addrs_next(&it, &addr)) {
+    struct neap_peer *peer = neap_peer_find(mg->layer.stack, &addr);
+    if (!peer || listed[peer->slot]) continue;
+    listed[peer->slot] = true;
+    peers[count++] = peer;
+  }
+  return neap_view_new(mg->layer.stack, &(struct neap_addr){0}, 0, peers, count, NULL);
+}
+
 static void on_view_rsp(struct merge *mg, struct neap_msg *m)
 {
-  if (!mg->check_timer.armed) return;
+  const struct merge_peer *sender = neap_peer_state_find(&mg->layer, m->from);
+  if (!mg->check_timer.armed || !sender || !sender->asked_in_check) return;
   struct neap_view *view = read_view(mg, m);
   if (!neap_in_view(view, m->from)) {
     neap_view_unref(view);
@@ -298,33 +317,33 @@ static void on_view_rsp(struct merge *mg, struct neap_msg *m)
   struct merge_peer *p = record_view_id(mg, m->from, &view->creator, view->number);
   forget_report(p);
   p->view = view;
-  if (ext) p->acked_by = neap_view_decode(mg->layer.stack, &m->from->addr, 0, ext->acked_by, NULL);
+  if (ext && ext->type == NEAP_MERGE_LINKS) p->acked_by = read_acked_by(mg, ext->acked_by);
   p->reported_until = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
 }
 
-/* Sends VIEW_REQ to `peer`, unless `asked`, which is indexed by slot, shows that it was sent. */
-static void request_view(struct merge *mg, struct neap_peer *peer, bool *asked)
+/* Sends VIEW_REQ to `peer`, at most once per check. */
+static void request_view(struct merge *mg, struct neap_peer *peer)
 {
-  if (peer->self || asked[peer->slot]) return;
-  asked[peer->slot] = true;
+  if (peer->self) return;
+  struct merge_peer *p = hold_peer(mg, peer);
+  if (p->asked_in_check == mg->checks) return;
+  p->asked_in_check = mg->checks;
   neap_pass_down_msg(&mg->layer, new_message(mg, peer, NEAP_MERGE_VIEW_REQ));
 }
 
 static void request_views(struct merge *mg)
 {
-  bool asked[NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX] = {0};
   const struct neap_view *view = mg->layer.view;
   const struct merge_peer *p;
-  for (uint32_t i = 0; i < view->count; i++) request_view(mg, view->members[i], asked);
+  mg->checks++;
+  for (uint32_t i = 0; i < view->count; i++) request_view(mg, view->members[i]);
   neap_each_peer (&mg->layer, p) {
     if (!merge_has_other_view(mg, p->peer, view)) continue;
-    request_view(mg, p->peer, asked);
+    request_view(mg, p->peer);
     /* JGroups members send no early INFO, so most are known only from a reported view. */
-    for (uint32_t i = 0; p->view && i < p->view->count; i++)
-      request_view(mg, p->view->members[i], asked);
+    for (uint32_t i = 0; p->view && i < p->view->count; i++) request_view(mg, p->view->members[i]);
   }
   neap_query_up(&mg->layer, &NEAP_EVENT(get_max_members));
-  mg->checks++;
 }
 
 static bool sees_other_view(const struct merge *mg)

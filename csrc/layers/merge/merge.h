@@ -19,9 +19,13 @@ struct merge_peer {
 
   uint64_t acked_until; /* Expiry of the peer's latest ack of this member's INFO. */
 
+  uint64_t asked_in_check; /* The number of the latest check that sent it VIEW_REQ, or 0. */
+
   /* The peer's latest VIEW_RSP. It is valid until reported_until. */
-  struct neap_view *view;     /* Owned, or NULL. */
-  struct neap_view *acked_by; /* Owned, or NULL; the set of members that ack the peer's INFO. */
+  struct neap_view *view; /* Owned, or NULL. */
+  /* Owned, or NULL; the members that ack the peer's INFO. This is only a set, whose id is unused.
+   * A view provides the constant-time lookup that testing every link needs. */
+  struct neap_view *acked_by;
   uint64_t reported_until;
 
   /* If the peer leaves the view before this time, the latest merge with it did not last. */
