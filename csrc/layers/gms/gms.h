@@ -67,6 +67,9 @@ struct gms_merge_id {
   uint32_t number;
 };
 
+/* Number of merge ids remembered. A guess at how many merges can overtake one delayed request. */
+enum { GMS_RECENT_MERGES = 16 };
+
 /* Which member founded a group, and when. A merge uses this to rank older groups first. Joiners
  * inherit it, and a merged group keeps that of its first part. */
 struct gms_founding {
@@ -196,6 +199,8 @@ struct gms {
   struct {
     uint8_t role; /* enum gms_merge_role */
     struct gms_merge_id id;
+    /* Ring buffer of the latest merges entered, including this one; indexed by merge_attempts. */
+    struct gms_merge_id recent[GMS_RECENT_MERGES];
     struct neap_peer *requester;      /* Owned; the member to respond to, or the leader itself. */
     struct gms_candidate *candidates; /* The first is this member. */
     uint32_t count, capacity;

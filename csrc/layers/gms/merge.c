@@ -187,7 +187,7 @@ void gms_begin_merge(
   g->merge.requester = neap_peer_ref(requester);
   g->merge.started_at = neap_now(&g->layer);
   g->merge.responded = false;
-  g->merge_attempts++;
+  g->merge.recent[g->merge_attempts++ % GMS_RECENT_MERGES] = id;
   gms_add_candidate(g, gms_self(g), gms_view(g));
   neap_timer_start(&g->layer, &g->merge.timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
   neap_query_down(&g->layer, &NEAP_EVENT(get_merge_priority));
@@ -305,14 +305,25 @@ void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event 
   advance(g);
 }
 
-/* Returns true if this member is free for the merge that `hdr` names. A member never takes part in
- * a merge twice, because the leader might use the first response. */
+/* True if this member has recently entered the merge `id`, or one that its leader started later. */
+static bool is_stale(const struct gms *g, struct gms_merge_id id)
+{
+  for (unsigned i = 0; i < GMS_RECENT_MERGES; i++) {
+    const struct gms_merge_id *recent = &g->merge.recent[i];
+    uint32_t merges_since = recent->number - id.number; /* Wraps around if `id` is newer. */
+    if (neap_addr_equal(&recent->leader, &id.leader) && merges_since < STALE_MERGES) return true;
+  }
+  return false;
+}
+
+/* Returns true if this member is free for the merge that `hdr` names. It must not enter a merge
+ * twice: the leader might use the first response, although the member has since changed its view
+ * and purged multicasts. */
 static bool accept_merge(struct gms *g, const struct neap_gms_hdr *hdr)
 {
-  if (g->state != GMS_MEMBER) return false;
+  if (g->state != GMS_MEMBER || is_stale(g, id_of(hdr))) return false;
   if (neap_addr_equal(&hdr->initiator, &gms_self(g)->addr)) return false;
   if (neap_addr_equal(&hdr->initiator, &g->merge.id.leader)) {
-    if (g->merge.id.number - (uint32_t)hdr->merge < STALE_MERGES) return false;
     /* The view of the current merge may still be on its way. Abandoning it could repeat for ever on
      * a slow path. A Neap leader reports the outcome when this member repeats its response. */
     if (!neap_addr_generation(&hdr->initiator))

@@ -7,6 +7,7 @@ local payload = require "neap.wire.payload"
 
 local VIEW, MERGE_REQ, MERGE_RSP, INSTALL_MERGE, VIEW_ACK, GET_DIGEST, DIGEST_RSP =
   5, 6, 7, 8, 10, 13, 14
+local CANCEL_MERGE = 9
 local GMS, HAS_ID, REJECTED = 12, 4, 16
 
 -- Returns the header fields and payload of the first recorded gms message of a type.
@@ -81,6 +82,18 @@ describe("gms merge with JGroups", function()
       assert.equal("1 2 3 41", g:received(name))
     end
     assert.same({}, fay.unknown)
+  end)
+
+  it("refuses a late request for a merge that it has left, even after another leader's", function()
+    local g, fay, send = start()
+    fay:start()
+    for _, leader in ipairs { fay.address, "7e" .. fay.address:sub(3) } do
+      send(g.ann, { type = MERGE_REQ, merge = 1, initiator = leader }, "addrs", { g.ann.address })
+      send(g.ann, { type = CANCEL_MERGE, merge = 1, initiator = leader })
+    end
+    assert.equal(2, g.ann.gms.merges_cancelled)
+    send(g.ann, { type = MERGE_REQ, merge = 1 }, "addrs", { g.ann.address })
+    assert.equal(HAS_ID + REJECTED, fay.inbox[MERGE_RSP].fields.bits)
   end)
 
   it("reports its seqno to a subgroup coordinator, and refuses a view with a lower one", function()
