@@ -272,6 +272,8 @@ static void cancel_futile_merge(struct gms *g)
   while (c < end && c->part == 0) c++;
   if (c == end) {
     gms_cancel_merge(g, "all members already have the same view");
+  } else if (!c->answered && c->delegate == c->peer && !gms_merge_awaits(g, c)) {
+    gms_cancel_merge(g, "%s is suspected and has not answered", neap_peer_text(c->peer, name));
   } else if (!c->answered) {
     gms_cancel_merge(
       g, "%s did not answer within gms.merge_timeout", neap_peer_text(c->peer, name));

@@ -115,6 +115,14 @@ describe("gms merge with JGroups", function()
     assert.same({}, fay.unknown)
   end)
 
+  -- Sends an INFO and a VIEW_RSP with `view` from fay.
+  local function announce(g, fay, view)
+    fay:unreliable(nil, { foreign.header("merge", { type = 0, view = view }) })
+    fay:unreliable(g.ann.address, { foreign.header("merge", { type = 2 }) },
+      payload.write("view_rsp", view))
+    g.sim:run "100ms"
+  end
+
   -- Excludes fay, which announces its view until ann starts a merge. Returns the request and view.
   local function exclude_and_merge(g, fay)
     fay:join(g.ann.address)
@@ -122,10 +130,7 @@ describe("gms merge with JGroups", function()
     local view = fay.view
     g.ann.gms:suspect "fay"
     for _ = 1, 50 do
-      fay:unreliable(nil, { foreign.header("merge", { type = 0, view = view }) })
-      fay:unreliable(g.ann.address, { foreign.header("merge", { type = 2 }) },
-        payload.write("view_rsp", view))
-      g.sim:run "100ms"
+      announce(g, fay, view)
       if fay.inbox[MERGE_REQ] then break end
     end
     return fay.inbox[MERGE_REQ], view
@@ -168,5 +173,23 @@ describe("gms merge with JGroups", function()
     assert.same({ fay.address }, merged.merge_view.parts[2].members)
     assert.same({ entry(3), entry(7) }, { unpack(merged.pairs, 2) })
     assert.same({}, fay.unknown)
+  end)
+
+  it("does not report a timeout if it gives up on a suspected member", function()
+    local g, fay = start()
+    -- The wait for bob's ack delays the view without the suspect, which would end the merge.
+    g.ann.gms.view_ack_collection_timeout = "20s"
+    g.sim:drop { layer = "gms", type = "view_ack", from = "bob" }
+    fay:join(g.ann.address)
+    g.sim:run "1s"
+    local view = { creator = fay.address, number = 9, members = { fay.address } }
+    repeat announce(g, fay, view) until fay.inbox[MERGE_REQ] or g.sim:now() > 30e9
+    g.ann.gms:suspect "fay"
+    g.sim:run "300ms"
+    local reasons = {}
+    for _, decision in ipairs(g.ann.gms:decisions()) do
+      if decision.action == "merge_cancelled" then table.insert(reasons, decision.reason) end
+    end
+    assert.same({ "fay is suspected and has not answered" }, reasons)
   end)
 end)
