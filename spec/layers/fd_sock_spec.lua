@@ -323,7 +323,8 @@ describe("a connection of fd_sock", function()
     local raw = raw_streams(group, "eve")
     for n, text in ipairs { hex "GET / HTTP/1.1", "62656c612946ffff" .. ("00"):rep(300),
       "62656c612946000105", GREETING .. "7fffffff", GREETING .. "80000000", GREETING .. "00000000",
-      GREETING .. "000000050000000000", GREETING .. CONNECT:gsub("5d03", "5d01") } do
+      GREETING .. "000000050000000000", GREETING .. "000000fd",
+      GREETING .. CONNECT:gsub("5d03", "5d01") } do
       assert.not_equal("open", raw:status(send(group, raw, text)).state)
       assert.equal(n, fd_sock(group, "ann").malformed)
     end

@@ -11,8 +11,9 @@
  * It stays open until JGroups closes it or the table is full. If a partition hid Neap's close,
  * JGroups would refuse new connections after the merge, and suspect Neap when it used the old one.
  *
- * Anyone can connect. The number of connections, the size of a frame and the lifetime of a
- * connection from a non-member are therefore limited. */
+ * Anyone can connect, so the number of connections and the size of a frame are limited. A
+ * connection is closed after connect_timeout unless its frames carry the address of a member. That
+ * address is not authenticated: a host that knows one can keep connections open, and evict others. */
 
 #include "layers/fd_sock/fd_sock.h"
 
@@ -197,7 +198,7 @@ static enum input_result read_frame(
   struct neap_decode_info info;
   uint32_t len = neap_read_u32(r);
   if (len == CLOSE_FRAME) return INPUT_CLOSE;
-  if (len > FD_SOCK_MAX_FRAME) return INPUT_MALFORMED;
+  if (len > FD_SOCK_MAX_FRAME - sizeof len) return INPUT_MALFORMED;
   struct neap_slice bytes = neap_read_slice(r, len);
   if (r->fault) return INPUT_INCOMPLETE;
   struct neap_msg *m = neap_msg_new(f->layer.stack);
