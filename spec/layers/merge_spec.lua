@@ -1,5 +1,6 @@
 -- The merge layer: how soon subgroups are found, which member leads, and when a merge must wait.
 
+local foreign = require "fixtures.jgroups_member"
 local membership = require "support.membership"
 local neap = require "neap"
 local seeds = require "support.seeds"
@@ -152,6 +153,23 @@ describe("merge", function()
     group:run "61s"
     flap(0)
     flap(10)
+    group:close()
+  end)
+
+  it("warns of a full subgroup although it has warned of another protocol version", function()
+    local group = membership.group { latency = "1ms", with = { gms = { max_members = 1 } } }
+    group.sim:partition({ "ann", "eve" }, { "bob" })
+    group:form { "ann", "bob" }
+    local warnings, eve = {}, foreign.new(group.sim, "eve", "chat")
+    group.channels.ann:on("warning", function(w) table.insert(warnings, w.text) end)
+    eve.address = "6e656170-0300-0000-0000-000000000001"
+    eve:unreliable(nil,
+      { foreign.header("merge", { type = 0, view = { creator = eve.address, number = 1 } }) })
+    group:run("10ms").sim:heal()
+    group:run "20s"
+    assert.equal(2, #warnings)
+    assert.matches("protocol version 3", warnings[1])
+    assert.matches("would exceed gms.max_members", warnings[2])
     group:close()
   end)
 end)

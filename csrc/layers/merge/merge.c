@@ -212,11 +212,11 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
   }
   if (hdr->name.len) neap_peer_set_name(m->from, (const char *)hdr->name.at, hdr->name.len);
   if (m->from->generation && m->from->generation != NEAP_GENERATION) {
-    if (!mg->warned)
+    if (!mg->warned.version)
       neap_warn(&mg->layer, m->from,
         "cannot merge with %.32s: it has Neap protocol version %u, not %u", m->from->name,
         m->from->generation, NEAP_GENERATION);
-    mg->warned = true;
+    mg->warned.version = true;
     return;
   }
   if (hdr->physical_addr.kind == NEAP_ADDR_IP)
@@ -415,7 +415,7 @@ static void on_view(struct merge *mg, const struct neap_view *view)
   }
   for (uint32_t i = 0; i < view->reunited_count; i++)
     hold_peer(mg, view->reunited[i])->probation_until = neap_now(&mg->layer) + mg->max_backoff;
-  mg->warned = false;
+  mg->warned = (struct merge_warned){0};
   if (mg->leaving) return;
 
   bool is_first = !mg->info_timer.armed;

@@ -50,7 +50,11 @@ struct merge {
 
   uint32_t known_members; /* Members with a known view id, as of this member's latest INFO. */
   uint64_t max_members;   /* The membership layer's limit, as of the latest check. */
-  bool warned;            /* An obstacle to merging was reported in the current view. */
+
+  /* Each kind of warning is raised once per view. */
+  struct merge_warned {
+    bool version, too_large, backoff;
+  } warned;
 
   bool collecting; /* VIEW_REQs were sent, and check_timer ends the wait for responses. */
   struct neap_timer check_timer;

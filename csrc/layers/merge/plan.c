@@ -186,17 +186,17 @@ static void try_add(const struct merge *mg, struct neap_member_list *plan, struc
 static void warn_of(struct merge *mg, struct neap_peer *head, struct obstacle obstacle)
 {
   char name[NEAP_ADDR_TEXT];
-  if (!strcmp(obstacle.kind, "too_large")) {
+  if (!strcmp(obstacle.kind, "too_large") && !mg->warned.too_large) {
     neap_warn(&mg->layer, head, "merging with the subgroup of %.36s would exceed gms.max_members",
       neap_peer_text(head, name));
-    mg->warned = true;
-  } else if (!strcmp(obstacle.kind, "backoff")) {
+    mg->warned.too_large = true;
+  } else if (!strcmp(obstacle.kind, "backoff") && !mg->warned.backoff) {
     neap_warn(&mg->layer, head,
       "the merge with %.36s is delayed by %u s, because the previous one did not last "
       "(merge.max_backoff)",
       neap_peer_text(head, name),
       (unsigned)((obstacle.until - neap_now(&mg->layer)) / NEAP_S(1) + 1));
-    mg->warned = true;
+    mg->warned.backoff = true;
   }
 }
 
@@ -210,7 +210,7 @@ struct neap_member_list *merge_plan(struct merge *mg)
     if (!is_leader || !is_other_head(mg, p)) continue;
     struct neap_view *other = new_subgroup(mg, p->view);
     struct obstacle obstacle = find_obstacle(mg, own, other);
-    if (obstacle.kind && !mg->warned) warn_of(mg, p->peer, obstacle);
+    if (obstacle.kind) warn_of(mg, p->peer, obstacle);
     if (!obstacle.kind) {
       is_leader = !precedes_self(mg, p);
       if (!plan) {
