@@ -1,7 +1,8 @@
 /* Failure detection by multicast heartbeats.
  *
  * A timer ticks once per `interval`. At each tick a member multicasts a heartbeat, unless it has
- * sent another multicast since the previous tick. Any message counts as a heartbeat.
+ * sent another multicast since the previous tick. Any message counts as a heartbeat, except
+ * for the link messages below, which show only that the sender was alive; see record_alive().
  *
  * At each tick a member also suspects those that have been silent for `timeout`. A crash is thus
  * detected between timeout and timeout + interval after the last message. This can take a few
@@ -165,7 +166,7 @@ static const struct neap_attr fd_all_attrs[] = {
 static const struct neap_constraint fd_all_constraints[] = {
   {.lower = "interval",
     .upper = "timeout",
-    .reason = "the timeout would end before the next heartbeat is due"},
+    .reason = "the interval would be cut to a quarter of the timeout"},
   {0},
 };
 
@@ -393,7 +394,8 @@ static void probe_if_overdue(struct fd_all *f, struct fd_peer *p)
   if (was_bad || !is_bad(p)) return;
   f->bad_links++;
   f->report_allowed_at = 0;
-  neap_warn(&f->layer, p->peer, "no %s from %.32s, which is alive; the link with it is bad",
+  neap_warn(&f->layer, p->peer,
+    "no %s from %.32s, which is alive; one end of this link will be excluded",
     missing_traffic(f, p), p->peer->name);
 }
 

@@ -12,7 +12,8 @@ describe("a lasting one-way partition", function()
       for n = 1, 40 do g.cho:send(n) end
     end)
     g.sim:run "80s"
-    assert.same({ "fd_all: no traffic from cho, which is alive; the link with it is bad" }, log)
+    assert.same(
+      { "fd_all: no traffic from cho, which is alive; one end of this link will be excluded" }, log)
     assert.same({ "ann", "bob" }, g.bob:view().members)
     assert.equal(group.sequence(40), g:received "cho")
   end)
