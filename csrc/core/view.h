@@ -77,6 +77,12 @@ static inline bool neap_in_view(const struct neap_view *view, const struct neap_
  * negative value, zero or a positive value, like strcmp(). */
 int neap_view_compare(const struct neap_view *a, uint64_t number, const struct neap_addr *creator);
 
+/* Returns true if the two views have the same id. */
+static inline bool neap_view_same_id(const struct neap_view *a, const struct neap_view *b)
+{
+  return neap_view_compare(a, b->number, &b->creator) == 0;
+}
+
 /* Returns true if every member runs Neap, so that multicasts may carry Neap's extension headers. */
 bool neap_view_all_neap(const struct neap_view *view);
 

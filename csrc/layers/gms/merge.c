@@ -603,7 +603,7 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
       g->founding = gms_founding_of(g, ext);
     gms_install_merge_view(g, view, digest, body);
   }
-  if (neap_view_compare(gms_view(g), view->number, &view->creator) == 0) {
+  if (neap_view_same_id(gms_view(g), view)) {
     if (!m->from->generation && neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
       gms_send_ack(g, m->from);
   } else if (neap_in_view(view, gms_self(g))) {

@@ -35,11 +35,6 @@ struct part {
 
 /* ---- Requests and responses ---- */
 
-static bool have_same_id(const struct neap_view *a, const struct neap_view *b)
-{
-  return neap_view_compare(a, b->number, &b->creator) == 0;
-}
-
 /* Adds `peer` as a candidate that presumably has `view`. JGroups members multicast the merge view
  * when they get it from the leader, so one of them acts for all that have the same view. */
 static void add_candidate(struct gms *g, struct neap_peer *peer, struct neap_view *view)
@@ -47,7 +42,7 @@ static void add_candidate(struct gms *g, struct neap_peer *peer, struct neap_vie
   struct gms_candidate *c = neap_in_view(view, peer) ? gms_add_candidate(g, peer, view) : NULL;
   if (!c || peer->generation) return;
   for (const struct gms_candidate *other = g->merge.candidates + 1; other < c; other++)
-    if (!other->peer->generation && !other->asked && have_same_id(other->view, view))
+    if (!other->peer->generation && !other->asked && neap_view_same_id(other->view, view))
       c->delegate = other->delegate;
 }
 
@@ -100,7 +95,7 @@ static void record_response(
     c->answered = true;
     c->entry = *entry;
     /* A JGroups response omits the members that were not requested, so prefer the reported view. */
-    if (m->from->generation || !have_same_id(c->view, view)) {
+    if (m->from->generation || !neap_view_same_id(c->view, view)) {
       neap_view_unref(c->view);
       c->view = neap_view_ref(view);
     }
@@ -129,7 +124,7 @@ void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   struct neap_digest *digest = view ? gms_read_digest(g, &payload, view) : NULL;
   if (digest) {
     /* Members may have joined the subgroup since it reported its view. */
-    bool has_changed = !have_same_id(c->view, view);
+    bool has_changed = !neap_view_same_id(c->view, view);
     record_response(g, m, view, digest);
     for (uint32_t i = 0; has_changed && i < view->count; i++)
       add_candidate(g, view->members[i], view);
@@ -166,7 +161,7 @@ static void combine_parts(struct gms *g, bool same_view)
   const struct gms_candidate *c = g->merge.candidates;
   for (uint32_t from = 1; from < g->merge.count; from++)
     for (uint32_t to = 0; to < from && c[from].part == from; to++)
-      if (c[to].part == to && (!same_view || have_same_id(c[to].view, c[from].view)))
+      if (c[to].part == to && (!same_view || neap_view_same_id(c[to].view, c[from].view)))
         try_to_combine(g, to, from);
 }
 
@@ -299,7 +294,7 @@ void gms_complete_merge(struct gms *g)
   for (uint32_t i = 0; i < count; i++) {
     const struct gms_candidate *c = gms_find_candidate(g, members[i]);
     neap_digest_add(digest, c->entry);
-    if (!have_same_id(c->view, gms_view(g))) views_differ = true;
+    if (!neap_view_same_id(c->view, gms_view(g))) views_differ = true;
   }
   if (views_differ) {
     uint8_t bytes[NEAP_SLAB_BYTES];

@@ -321,7 +321,7 @@ static void on_newer_view(
 static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *view)
 {
   const struct neap_view *current = gms_view(g);
-  if (neap_view_compare(current, view->number, &view->creator) == 0) return;
+  if (neap_view_same_id(current, view)) return;
   g->stale++;
   /* The sender also created the current view, so its older view is no sign of a conflict. */
   if (created_by(current, m->from)) return;

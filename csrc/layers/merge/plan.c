@@ -41,7 +41,7 @@ static bool is_view_id_known(const struct merge *mg, const struct neap_peer *pee
 bool merge_has_other_view(
   const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view)
 {
-  if (peer->self) return neap_view_compare(mg->layer.view, view->number, &view->creator) != 0;
+  if (peer->self) return !neap_view_same_id(mg->layer.view, view);
   const struct merge_peer *p = state_of(mg, peer);
   return is_view_id_known(mg, peer) && neap_view_compare(view, p->number, &p->creator) != 0;
 }
