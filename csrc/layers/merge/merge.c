@@ -124,11 +124,11 @@ static void expire_peers(struct merge *mg)
   uint64_t now = neap_now(&mg->layer);
   mg->known_members = 1;
   neap_each_peer (&mg->layer, p) {
-    mg->known_members += now < p->known_until;
-    if (now >= p->reported_until) forget_report(p);
+    mg->known_members += now < p->view_id_expires_at;
+    if (now >= p->report_expires_at) forget_report(p);
     /* The length of a backoff is needed after its end, because the next one doubles it. */
     bool needs_backoff = p->backoff && now < p->backoff_until + mg->max_backoff;
-    if (now >= p->known_until && !needs_backoff) neap_peer_release(&mg->layer, p->peer);
+    if (now >= p->view_id_expires_at && !needs_backoff) neap_peer_release(&mg->layer, p->peer);
   }
 }
 
@@ -137,13 +137,14 @@ static struct merge_peer *record_view_id(
 {
   struct merge_peer *p = hold_peer(mg, peer);
   uint64_t now = neap_now(&mg->layer);
-  if (now >= p->known_until || number != p->number || !neap_addr_equal(creator, &p->creator)) {
+  if (now >= p->view_id_expires_at || number != p->number ||
+      !neap_addr_equal(creator, &p->creator)) {
     forget_report(p);
     p->creator = *creator;
     p->number = number;
-    p->known_since = now;
+    p->view_id_seen_at = now;
   }
-  p->known_until =
+  p->view_id_expires_at =
     now + neap_max(VIEW_ID_INTERVALS * mg->max_interval, merge_evidence_lifetime(mg));
   return p;
 }
@@ -229,7 +230,7 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
   mg->infos_received += !is_ack;
   if (!merge_has_other_view(mg, m->from, mg->layer.view)) return;
   if (is_ack)
-    p->acked_until = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
+    p->ack_expires_at = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
   else if (m->from->generation)
     send_info(mg, m->from);
   schedule_early_info(mg);
@@ -255,7 +256,7 @@ static void send_view_rsp(struct merge *mg, struct neap_peer *to)
   const struct merge_peer *p;
   uint32_t count = 0;
   neap_each_peer (&mg->layer, p)
-    if (neap_now(&mg->layer) < p->acked_until && count < NEAP_MEMBERS_MAX)
+    if (neap_now(&mg->layer) < p->ack_expires_at && count < NEAP_MEMBERS_MAX)
       acked_by[count++] = p->peer;
   neap_write_u8(&w, 1); /* Presence flag. */
   neap_write_view(&w, mg->layer.view);
@@ -318,7 +319,7 @@ static void on_view_rsp(struct merge *mg, struct neap_msg *m)
   forget_report(p);
   p->view = view;
   if (ext && ext->type == NEAP_MERGE_LINKS) p->acked_by = read_acked_by(mg, ext->acked_by);
-  p->reported_until = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
+  p->report_expires_at = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
 }
 
 /* Sends VIEW_REQ to `peer`, at most once per check. */
@@ -386,7 +387,7 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void forget_evidence(struct merge_peer *p)
 {
   forget_report(p);
-  p->known_until = p->acked_until = 0;
+  p->view_id_expires_at = p->ack_expires_at = 0;
 }
 
 static void on_member_lost(struct merge *mg, struct merge_peer *p)
@@ -484,7 +485,8 @@ static void merge_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, &out);
 }
 
-static void merge_close(struct neap_layer *layer)
+/* Ends this member's part in merges, when it starts to leave or its stack closes. */
+static void deactivate(struct neap_layer *layer)
 {
   struct merge *mg = (struct merge *)layer;
   mg->leaving = true;
@@ -513,7 +515,7 @@ static enum neap_verdict merge_event(struct neap_layer *layer, struct neap_event
     return NEAP_ANSWER;
   }
   if (event->kind == NEAP_EVENT_VIEW) on_view(mg, event->view.view);
-  if (event->kind == NEAP_EVENT_DISCONNECT) merge_close(layer);
+  if (event->kind == NEAP_EVENT_DISCONNECT) deactivate(layer);
   return NEAP_PASS;
 }
 
@@ -570,6 +572,6 @@ const struct neap_class neap_merge = {
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = merge_event,
   .changed = merge_changed,
-  .close = merge_close,
+  .close = deactivate,
   .check = merge_check,
 };

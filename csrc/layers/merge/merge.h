@@ -12,21 +12,21 @@
 struct merge_peer {
   struct neap_peer *peer; /* Borrowed. */
 
-  /* The peer's view id according to its latest message. It is valid until known_until. */
+  /* The peer's view id according to its latest message. It is valid until view_id_expires_at. */
   struct neap_addr creator;
-  uint64_t number, known_until;
-  uint64_t known_since; /* When the peer first announced this view id. */
+  uint64_t number, view_id_expires_at;
+  uint64_t view_id_seen_at; /* When the peer first announced this view id. */
 
-  uint64_t acked_until; /* Expiry of the peer's latest ack of this member's INFO. */
+  uint64_t ack_expires_at; /* Expiry of the peer's latest ack of this member's INFO. */
 
   uint64_t asked_in_check; /* The number of the latest check that sent it VIEW_REQ, or 0. */
 
-  /* The peer's latest VIEW_RSP. It is valid until reported_until. */
+  /* The peer's latest VIEW_RSP. It is valid until report_expires_at. */
   struct neap_view *view; /* Owned, or NULL. */
   /* Owned, or NULL; the members that ack the peer's INFO. This is only a set, whose id is unused.
    * A view provides the constant-time lookup that testing every link needs. */
   struct neap_view *acked_by;
-  uint64_t reported_until;
+  uint64_t report_expires_at;
 
   /* If the peer leaves the view before this time, the latest merge with it did not last. */
   uint64_t probation_until;
@@ -60,15 +60,16 @@ struct merge {
   struct neap_timer check_timer;
 };
 
-/* Returns how long an ack or a VIEW_RSP is trusted. Both are repeated about once per min_interval,
- * and half of the attempts fail at 30% packet loss. A merge needs evidence for all links at once.
- * Twice the members have four times the links, and so need two more attempts. More than that would
- * make it likelier that a link has failed in the meantime. */
+/* Returns how long an ack or a VIEW_RSP is trusted. Each is renewed by a round trip (INFO and ack,
+ * or VIEW_REQ and VIEW_RSP) about once per min_interval, and half of the round trips fail at 30%
+ * packet loss. A merge needs evidence for all links at once. Twice the members have four times the
+ * links, so the evidence must outlast two more round trips. A longer lifetime would make it
+ * likelier that a link has failed in the meantime. */
 static inline uint64_t merge_evidence_lifetime(const struct merge *mg)
 {
-  uint64_t attempts = 5;
-  for (uint32_t members = 8; members <= mg->known_members; members *= 2) attempts += 2;
-  return attempts * mg->min_interval;
+  uint64_t round_trips = 5;
+  for (uint32_t members = 8; members <= mg->known_members; members *= 2) round_trips += 2;
+  return round_trips * mg->min_interval;
 }
 
 /* Returns true if `peer` is known to have a view with another id than `view`. */

@@ -14,9 +14,29 @@
 
 #include "layers/merge/merge.h"
 
+enum obstacle_kind {
+  OBSTACLE_NONE,
+  OBSTACLE_NO_RESPONSE,
+  OBSTACLE_BAD_LINK,
+  OBSTACLE_BACKOFF,
+  OBSTACLE_VIEW_CHANGE,
+  OBSTACLE_TOO_LARGE,
+  OBSTACLE_NOT_COORDINATOR,
+};
+
+/* As listed by the `subgroups` operation. */
+static const char *const obstacle_names[] = {
+  [OBSTACLE_NO_RESPONSE] = "no_response",
+  [OBSTACLE_BAD_LINK] = "bad_link",
+  [OBSTACLE_BACKOFF] = "backoff",
+  [OBSTACLE_VIEW_CHANGE] = "view_change",
+  [OBSTACLE_TOO_LARGE] = "too_large",
+  [OBSTACLE_NOT_COORDINATOR] = "not_coordinator",
+};
+
 /* The reason why two subgroups cannot merge yet. */
 struct obstacle {
-  const char *kind; /* As listed by the `subgroups` operation; NULL if there is no obstacle. */
+  enum obstacle_kind kind;
   const struct neap_peer *member, *other;
   uint64_t until; /* When the obstacle ends, or 0 if that is unknown. */
 };
@@ -28,14 +48,14 @@ static const struct merge_peer *state_of(const struct merge *mg, const struct ne
 
 static bool has_reported(const struct merge *mg, const struct merge_peer *p)
 {
-  return p && p->view && neap_now(&mg->layer) < p->reported_until;
+  return p && p->view && neap_now(&mg->layer) < p->report_expires_at;
 }
 
 /* True if the peer has announced its view id recently, or is this member. */
 static bool is_view_id_known(const struct merge *mg, const struct neap_peer *peer)
 {
   const struct merge_peer *p = state_of(mg, peer);
-  return peer->self || (p && neap_now(&mg->layer) < p->known_until);
+  return peer->self || (p && neap_now(&mg->layer) < p->view_id_expires_at);
 }
 
 bool merge_has_other_view(
@@ -48,7 +68,8 @@ bool merge_has_other_view(
 
 /* Finds the oldest member of `view` whose view id is known. Returns the view that it has
  * reported (borrowed), or NULL. */
-static const struct neap_view *view_of_oldest(const struct merge *mg, const struct neap_view *view)
+static const struct neap_view *oldest_member_view(
+  const struct merge *mg, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
@@ -63,7 +84,7 @@ static const struct neap_view *view_of_oldest(const struct merge *mg, const stru
  * if its first remaining member is a Neap member that the later view omits; that one takes over. */
 static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
 {
-  const struct neap_view *later = view_of_oldest(mg, view);
+  const struct neap_view *later = oldest_member_view(mg, view);
   if (!later || later->number <= view->number) return false;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
@@ -100,7 +121,7 @@ static struct neap_view *new_subgroup(const struct merge *mg, const struct neap_
 /* ---- Obstacles ---- */
 
 /* Finds a reason to leave `group` out of any merge. */
-static struct obstacle check_members(const struct merge *mg, const struct neap_view *group)
+static struct obstacle find_member_obstacle(const struct merge *mg, const struct neap_view *group)
 {
   uint64_t now = neap_now(&mg->layer);
   bool is_own = neap_in_view(group, neap_self(&mg->layer));
@@ -108,15 +129,16 @@ static struct obstacle check_members(const struct merge *mg, const struct neap_v
     const struct neap_peer *member = group->members[i];
     const struct merge_peer *p = state_of(mg, member);
     if (member->self) continue;
-    if (!has_reported(mg, p)) return (struct obstacle){"no_response", member, NULL, 0};
+    if (!has_reported(mg, p)) return (struct obstacle){OBSTACLE_NO_RESPONSE, member, NULL, 0};
     if (is_own) continue;
-    if (now < p->backoff_until) return (struct obstacle){"backoff", member, NULL, p->backoff_until};
+    if (now < p->backoff_until)
+      return (struct obstacle){OBSTACLE_BACKOFF, member, NULL, p->backoff_until};
     /* Members of one group have different views for a moment during every view change. */
-    uint64_t settled_at = p->known_since + merge_evidence_lifetime(mg);
+    uint64_t settled_at = p->view_id_seen_at + merge_evidence_lifetime(mg);
     bool is_mutual =
       neap_in_view(mg->layer.view, member) && neap_in_view(p->view, neap_self(&mg->layer));
     if (is_mutual && now < settled_at)
-      return (struct obstacle){"view_change", member, NULL, settled_at};
+      return (struct obstacle){OBSTACLE_VIEW_CHANGE, member, NULL, settled_at};
   }
   return (struct obstacle){0};
 }
@@ -125,12 +147,12 @@ static struct obstacle check_members(const struct merge *mg, const struct neap_v
 static bool has_acked(
   const struct merge *mg, const struct neap_peer *receiver, const struct neap_peer *sender)
 {
-  if (sender->self) return neap_now(&mg->layer) < state_of(mg, receiver)->acked_until;
+  if (sender->self) return neap_now(&mg->layer) < state_of(mg, receiver)->ack_expires_at;
   return neap_in_view(state_of(mg, sender)->acked_by, receiver);
 }
 
-/* Finds a bad link between two subgroups that have passed check_members(). */
-static struct obstacle check_links(
+/* Finds a bad link between two subgroups that have passed find_member_obstacle(). */
+static struct obstacle find_bad_link(
   const struct merge *mg, const struct neap_view *a, const struct neap_view *b)
 {
   for (uint32_t i = 0; i < a->count; i++) {
@@ -138,7 +160,7 @@ static struct obstacle check_links(
       const struct neap_peer *x = a->members[i], *y = b->members[k];
       if (!x->generation || !y->generation) continue; /* JGroups members send no acks. */
       if (!has_acked(mg, x, y) || !has_acked(mg, y, x))
-        return (struct obstacle){"bad_link", x, y, 0};
+        return (struct obstacle){OBSTACLE_BAD_LINK, x, y, 0};
     }
   }
   return (struct obstacle){0};
@@ -147,10 +169,11 @@ static struct obstacle check_links(
 static struct obstacle find_obstacle(
   const struct merge *mg, const struct neap_view *own, const struct neap_view *other)
 {
-  struct obstacle obstacle = check_members(mg, other);
-  if (!obstacle.kind) obstacle = check_members(mg, own);
-  if (!obstacle.kind) obstacle = check_links(mg, own, other);
-  if (!obstacle.kind && own->count + other->count > mg->max_members) obstacle.kind = "too_large";
+  struct obstacle obstacle = find_member_obstacle(mg, other);
+  if (!obstacle.kind) obstacle = find_member_obstacle(mg, own);
+  if (!obstacle.kind) obstacle = find_bad_link(mg, own, other);
+  if (!obstacle.kind && own->count + other->count > mg->max_members)
+    obstacle.kind = OBSTACLE_TOO_LARGE;
   return obstacle;
 }
 
@@ -178,7 +201,7 @@ static void try_add(const struct merge *mg, struct neap_member_list *plan, struc
   if (plan->count + group->count > mg->max_members) return;
   /* The members of a subgroup are adjacent in the plan, so this visits each subgroup once. */
   for (uint32_t i = 0; i < plan->count; i += plan->entries[i].view->count)
-    if (check_links(mg, plan->entries[i].view, group).kind) return;
+    if (find_bad_link(mg, plan->entries[i].view, group).kind) return;
   for (uint32_t i = 0; i < group->count; i++)
     neap_member_list_add(plan, (struct neap_member_info){.peer = group->members[i], .view = group});
 }
@@ -186,11 +209,11 @@ static void try_add(const struct merge *mg, struct neap_member_list *plan, struc
 static void warn_of(struct merge *mg, struct neap_peer *head, struct obstacle obstacle)
 {
   char name[NEAP_ADDR_TEXT];
-  if (!strcmp(obstacle.kind, "too_large") && !mg->warned.too_large) {
+  if (obstacle.kind == OBSTACLE_TOO_LARGE && !mg->warned.too_large) {
     neap_warn(&mg->layer, head, "merging with the subgroup of %.36s would exceed gms.max_members",
       neap_peer_text(head, name));
     mg->warned.too_large = true;
-  } else if (!strcmp(obstacle.kind, "backoff") && !mg->warned.backoff) {
+  } else if (obstacle.kind == OBSTACLE_BACKOFF && !mg->warned.backoff) {
     neap_warn(&mg->layer, head,
       "the merge with %.36s is delayed by %u s, because the previous one did not last "
       "(merge.max_backoff)",
@@ -207,12 +230,15 @@ struct neap_member_list *merge_plan(struct merge *mg)
   struct neap_member_list *plan = NULL;
   bool is_leader = own->members[0]->self;
   neap_each_peer (&mg->layer, p) {
-    if (!is_leader || !is_other_head(mg, p)) continue;
+    if (!is_leader) break;
+    if (!is_other_head(mg, p)) continue;
     struct neap_view *other = new_subgroup(mg, p->view);
     struct obstacle obstacle = find_obstacle(mg, own, other);
-    if (obstacle.kind) warn_of(mg, p->peer, obstacle);
-    if (!obstacle.kind) {
-      is_leader = !precedes_self(mg, p);
+    if (obstacle.kind) {
+      warn_of(mg, p->peer, obstacle);
+    } else if (precedes_self(mg, p)) {
+      is_leader = false;
+    } else {
       if (!plan) {
         plan = neap_member_list_new(NEAP_MEMBERS_MAX);
         try_add(mg, plan, own);
@@ -251,7 +277,7 @@ static const struct merge_peer *representative_of(
 static void describe_subgroup(const struct merge *mg, const struct neap_view *own,
   const struct merge_peer *p, struct neap_result *result)
 {
-  struct obstacle obstacle = {"no_response", p->peer, NULL, 0};
+  struct obstacle obstacle = {OBSTACLE_NO_RESPONSE, p->peer, NULL, 0};
   neap_result_record(result, NULL);
   neap_result_list(result, "members");
   if (has_reported(mg, p)) {
@@ -267,8 +293,8 @@ static void describe_subgroup(const struct merge *mg, const struct neap_view *ow
   }
   neap_result_end(result);
   if (!own->members[0]->self)
-    obstacle = (struct obstacle){"not_coordinator", own->members[0], NULL, 0};
-  if (obstacle.kind) neap_result_string(result, "obstacle", obstacle.kind);
+    obstacle = (struct obstacle){OBSTACLE_NOT_COORDINATOR, own->members[0], NULL, 0};
+  if (obstacle.kind) neap_result_string(result, "obstacle", obstacle_names[obstacle.kind]);
   if (obstacle.member) neap_result_peer(result, "member", obstacle.member);
   if (obstacle.other) neap_result_peer(result, "other", obstacle.other);
   if (obstacle.until)
