@@ -58,7 +58,7 @@ enum gms_view_ack { GMS_ACK_MESSAGE, GMS_ACK_RSVP };
 enum gms_merge_role {
   GMS_MERGE_NONE,
   GMS_MERGE_LEADER,
-  GMS_MERGE_DELEGATE,    /* Answers MERGE_REQ, for itself and the members that the request lists. */
+  GMS_MERGE_RESPONDER,   /* Answers MERGE_REQ; as a delegate, also for the members that it lists. */
   GMS_MERGE_PARTICIPANT, /* Answers the GET_DIGEST of a delegate. */
 };
 

@@ -60,9 +60,13 @@ static void cut_off(struct gms *g, struct neap_peer *peer, const struct neap_pee
   snprintf(reason, sizeof reason, "its link with %s is bad (%u of its %u links silent)",
     neap_peer_text(other, name), count_silent_links(g, peer), gms_view(g)->count - 1);
   gms_log_decision(g, peer, "cut_off", reason);
+  if (!peer->self) {
+    gms_peer_state(g, peer)->cut_off = true;
+    return;
+  }
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     struct neap_peer *member = gms_view(g)->members[i];
-    if (peer->self ? !member->self : member == peer) gms_peer_state(g, member)->cut_off = true;
+    if (!member->self) gms_peer_state(g, member)->cut_off = true;
   }
 }
 

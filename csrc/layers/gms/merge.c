@@ -75,11 +75,11 @@ struct neap_msg *gms_merge_msg_new(
 {
   /* Messages to a JGroups member, and those between a delegate and its subgroup, are sent once and
    * must be reliable. The merge timer repeats the others. */
-  bool is_relayed =
+  bool is_within_subgroup =
     type == NEAP_GMS_GET_DIGEST || type == NEAP_GMS_DIGEST_RSP || type == NEAP_GMS_VIEW;
-  bool is_repeated = to->generation && !is_relayed;
+  bool is_reliable = !to->generation || is_within_subgroup;
   struct neap_msg *m = neap_msg_new_internal(
-    &g->layer, to, NEAP_OOB | NEAP_NO_FC | (is_repeated ? NEAP_NO_RELIABILITY : 0));
+    &g->layer, to, NEAP_OOB | NEAP_NO_FC | (is_reliable ? 0 : NEAP_NO_RELIABILITY));
   *neap_gms_hdr_put(m, &g->layer) = (struct neap_gms_hdr){.type = (int8_t)type,
     .bits = NEAP_GMS_HAS_MERGE_ID,
     .member = type == NEAP_GMS_MERGE_REQ ? id.leader : (struct neap_addr){.kind = NEAP_ADDR_NONE},
@@ -224,7 +224,7 @@ void gms_cancel_merge(struct gms *g, const char *format, ...)
   va_end(list);
   g->merges_cancelled++;
   gms_log_decision(g, g->merge.requester, "merge_cancelled", g->merge.failure);
-  if (g->merge.role == GMS_MERGE_DELEGATE) send_rejection(g, g->merge.requester, g->merge.id);
+  if (g->merge.role == GMS_MERGE_RESPONDER) send_rejection(g, g->merge.requester, g->merge.id);
   for (uint32_t i = 1; i < g->merge.count; i++)
     gms_send(
       g, gms_merge_msg_new(g, g->merge.candidates[i].peer, NEAP_GMS_CANCEL_MERGE, g->merge.id));
@@ -247,8 +247,9 @@ bool gms_merge_awaits(const struct gms *g, const struct gms_candidate *c)
   return !c->answered && c->delegate == c->peer && !(p && p->suspected);
 }
 
-/* Responds, or as leader creates the merge view, if all seqnos have arrived or the time is up. */
-static void advance(struct gms *g)
+/* Responds, or as leader creates the merge view, if all seqnos have arrived or the time is up.
+ * Cancels a merge that has lasted for twice merge_timeout. */
+static void advance_merge(struct gms *g)
 {
   char name[NEAP_ADDR_TEXT];
   if (!g->merge.role) return;
@@ -274,9 +275,9 @@ void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   neap_timer_start(layer, timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
-  advance(g);
+  advance_merge(g);
   if (g->merge.role == GMS_MERGE_LEADER) gms_send_merge_reqs(g, true);
-  if (g->merge.role == GMS_MERGE_DELEGATE && g->merge.responded && g->merge.requester->generation)
+  if (g->merge.role == GMS_MERGE_RESPONDER && g->merge.responded && g->merge.requester->generation)
     send_response(g);
 }
 
@@ -302,7 +303,7 @@ void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event 
   own->lineage = g->lineage;
   own->founding = g->founding;
   own->priority = g->merge.priority;
-  advance(g);
+  advance_merge(g);
 }
 
 /* True if this member has recently entered the merge `id`, or one that its leader started later. */
@@ -340,10 +341,10 @@ static void on_merge_req(struct gms *g, struct neap_msg *m, const struct neap_gm
     if (g->merge.role != GMS_MERGE_PARTICIPANT) return;
     neap_peer_unref(g->merge.requester);
     g->merge.requester = neap_peer_ref(m->from);
-    g->merge.role = GMS_MERGE_DELEGATE;
+    g->merge.role = GMS_MERGE_RESPONDER;
     g->merge.responded = false;
   } else if (accept_merge(g, hdr)) {
-    gms_begin_merge(g, GMS_MERGE_DELEGATE, id_of(hdr), m->from);
+    gms_begin_merge(g, GMS_MERGE_RESPONDER, id_of(hdr), m->from);
   } else {
     send_rejection(g, m->from, id_of(hdr));
     return;
@@ -360,7 +361,7 @@ static void on_digest_rsp(struct gms *g, struct neap_msg *m, const struct neap_g
 {
   struct neap_view_digest payload;
   struct gms_candidate *c = gms_find_candidate(g, m->from);
-  if (g->merge.role != GMS_MERGE_DELEGATE || !c || c->answered) return;
+  if (g->merge.role != GMS_MERGE_RESPONDER || !c || c->answered) return;
   /* The response of a JGroups member has no merge id. */
   if (hdr->bits & NEAP_GMS_HAS_MERGE_ID && !is_current(g, hdr)) return;
   neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
@@ -552,7 +553,8 @@ void gms_install_merge_view(
   g->last_merge.digest = neap_digest_ref(digest);
   g->last_merge.id = g->merge.id;
   g->last_merge.number = g->first_view_number = view->number;
-  /* The random half of the creator's address makes this a hash of the view id. */
+  /* The random half of the creator's address makes this a hash of the view id. gms_install_view()
+   * resets it to 0 if the view has a JGroups member. */
   g->lineage = view->creator.words[1] + view->number;
   g->merge.failure[0] = '\0';
   g->merges++;
@@ -568,8 +570,9 @@ void gms_install_merge_view(
   end_merge(g);
 }
 
-/* Returns true if `m`, which carries `view` and `digest`, is the outcome of the current merge. */
-static bool is_awaited(
+/* Returns true if `m` is the outcome of the current merge, and its `view` and `digest` are complete
+ * and agree with this member's response. */
+static bool can_install(
   struct gms *g, struct neap_msg *m, const struct neap_view *view, const struct neap_digest *digest)
 {
   const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, &g->layer);
@@ -598,7 +601,7 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
   if (!view) return false;
   struct neap_digest *digest = gms_read_digest(g, &payload, view);
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
-  if (is_awaited(g, m, view, digest)) {
+  if (can_install(g, m, view, digest)) {
     if (ext && ext->type == NEAP_GMS_MERGE && gms_read_epochs(ext, digest))
       g->founding = gms_founding_of(g, ext);
     gms_install_merge_view(g, view, digest, body);
@@ -650,5 +653,5 @@ void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_g
       gms_cancel_merge(g, "%s cancelled the merge", neap_peer_text(m->from, name));
     break;
   }
-  advance(g);
+  advance_merge(g);
 }

@@ -25,7 +25,7 @@
 #include "base/minmax.h"
 
 struct part {
-  uint32_t label; /* The value of `part` in its candidates; 0 for the leader's own part. */
+  uint32_t id; /* The value of `part` in its candidates; 0 for the leader's own part. */
   uint32_t size;
   uint64_t priority;
   struct gms_founding founding;
@@ -170,14 +170,14 @@ static void list_members(const struct gms *g, const struct part *part, struct ne
 {
   for (uint32_t i = 0; i < part->view->count; i++) {
     const struct gms_candidate *c = gms_find_candidate(g, part->view->members[i]);
-    if (c && c->part == part->label) *members++ = c->peer;
+    if (c && c->part == part->id) *members++ = c->peer;
   }
 }
 
-static struct part describe_part(const struct gms *g, uint32_t label)
+static struct part describe_part(const struct gms *g, uint32_t id)
 {
-  const struct gms_candidate *head = &g->merge.candidates[label];
-  struct part part = {.label = label, .founding = head->founding, .view = head->view};
+  const struct gms_candidate *head = &g->merge.candidates[id];
+  struct part part = {.id = id, .founding = head->founding, .view = head->view};
   struct neap_peer *members[NEAP_MEMBERS_MAX] = {0};
   for (uint32_t i = 0; i < g->merge.count; i++) {
     const struct gms_candidate *c = &g->merge.candidates[i];
@@ -185,7 +185,7 @@ static struct part describe_part(const struct gms *g, uint32_t label)
     /* Estimates of one group's founding time differ slightly. All its parts use the earliest. */
     if (c->founding.id == part.founding.id && c->founding.at < part.founding.at)
       part.founding.at = c->founding.at;
-    if (c->part != label) continue;
+    if (c->part != id) continue;
     part.size++;
     part.priority = neap_max(part.priority, c->priority);
     if (c->view->number > part.view->number) part.view = c->view;
@@ -233,8 +233,9 @@ static uint32_t choose_parts(struct gms *g, struct part *parts)
   uint32_t size = parts[0].size;
   qsort(parts, count, sizeof *parts, compare_parts);
   for (uint32_t i = 0; i < count; i++) {
-    if (parts[i].label && size + parts[i].size > g->max_members) continue;
-    if (parts[i].label) size += parts[i].size;
+    bool is_own = parts[i].id == 0;
+    if (!is_own && size + parts[i].size > g->max_members) continue;
+    if (!is_own) size += parts[i].size;
     parts[chosen++] = parts[i];
   }
   return chosen;
