@@ -32,7 +32,8 @@ struct neap_member_info {
   struct neap_peer *peer; /* Owned by the list. */
   struct neap_view *view; /* Owned by the list; the view that the member reported (merge). */
 
-  /* The link has been silent for at least this long with both ends alive (silent_links). */
+  /* A bad link has been silent for at least this long with both ends alive. 0 for a link that is
+   * silent but not yet bad (silent_links). */
   uint64_t silent_for;
 
   /* Discovery results (members_found). */

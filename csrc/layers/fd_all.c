@@ -85,8 +85,11 @@ struct fd_peer {
   uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
   uint64_t last_unicast;   /* Time of its last link message since then, or 0. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
-  uint64_t probes;         /* Probes sent since the link last worked. */
-  uint64_t misses;         /* Consecutive unanswered probes sent while the peer seemed alive. */
+  /* Probes sent since the link last worked. They decide whether it is silent. */
+  uint64_t unanswered_probes;
+  /* The latest run of those that were sent while the peer seemed alive. It decides whether the link
+   * is bad. */
+  uint64_t unanswered_while_alive;
 };
 
 struct history_entry {
@@ -332,12 +335,12 @@ static bool seems_alive(const struct fd_all *f, const struct fd_peer *p)
  * Otherwise the probes are only the periodic test of unicasts, and a few may be lost. */
 static bool is_silent(const struct fd_all *f, const struct fd_peer *p)
 {
-  return p->probes > (is_overdue(f, p, p->last_multicast) ? 1 : PROBES_PER_REPORT);
+  return p->unanswered_probes > (is_overdue(f, p, p->last_multicast) ? 1 : PROBES_PER_REPORT);
 }
 
 static bool is_bad(const struct fd_peer *p)
 {
-  return p->misses > PROBES_PER_TIMEOUT;
+  return p->unanswered_while_alive > PROBES_PER_TIMEOUT;
 }
 
 /* Names what does not arrive over a silent link, for diagnostics. */
@@ -383,12 +386,12 @@ static void probe_if_overdue(struct fd_all *f, struct fd_peer *p)
   struct neap_link_hdr probe = {
     .type = NEAP_LINK_PROBE, .wants_heartbeat = is_overdue(f, p, p->last_multicast)};
   if (!probe.wants_heartbeat && !is_overdue(f, p, p->last_unicast)) {
-    p->probes = p->misses = 0;
+    p->unanswered_probes = p->unanswered_while_alive = 0;
     return;
   }
   bool was_bad = is_bad(p);
-  p->probes++;
-  p->misses = seems_alive(f, p) ? p->misses + 1 : 0;
+  p->unanswered_probes++;
+  p->unanswered_while_alive = seems_alive(f, p) ? p->unanswered_while_alive + 1 : 0;
   f->probes_sent++;
   send_link_message(f, p->peer, probe, NULL);
   if (was_bad || !is_bad(p)) return;
@@ -405,8 +408,9 @@ static void list_silent_links(const struct fd_all *f, struct neap_member_list *l
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     const struct fd_peer *p = link_with(f, f->layer.view->members[i]);
     if (!p || !is_silent(f, p) || is_bad(p) != bad) continue;
-    neap_member_list_add(list, (struct neap_member_info){.peer = p->peer,
-                                 .silent_for = bad ? p->misses * probe_interval(f) : 0});
+    neap_member_list_add(
+      list, (struct neap_member_info){.peer = p->peer,
+              .silent_for = bad ? p->unanswered_while_alive * probe_interval(f) : 0});
   }
 }
 
@@ -436,7 +440,7 @@ static void on_link_timer(struct neap_layer *layer, struct neap_timer *timer)
     struct fd_peer *p = link_with(f, layer->view->members[i]);
     if (!p) continue;
     probe_if_overdue(f, p);
-    is_probing |= p->probes > 0;
+    is_probing |= p->unanswered_probes > 0;
     must_report |= is_silent(f, p);
   }
   if (must_report && neap_now(layer) >= f->report_allowed_at) report_silent_links(f);
@@ -506,7 +510,7 @@ static void on_link_message(
     return;
   }
   /* The peer may have been paused, so the probes before a long gap say nothing about the link. */
-  if (neap_now(&f->layer) - p->last_unicast > f->timeout / 4) p->misses = 0;
+  if (neap_now(&f->layer) - p->last_unicast > f->timeout / 4) p->unanswered_while_alive = 0;
   p->last_unicast = neap_now(&f->layer);
   record_alive(f, p);
   if (hdr->type == NEAP_LINK_PROBE) on_probe(f, from, hdr);
@@ -726,7 +730,8 @@ static void fd_all_check(const struct neap_layer *layer)
   neap_each_peer (layer, p) {
     suspects += p->suspected;
     NEAP_ASSERT(p->last_heard <= neap_now(layer));
-    NEAP_ASSERT(p->alive_at <= neap_now(layer) && p->misses <= p->probes);
+    NEAP_ASSERT(
+      p->alive_at <= neap_now(layer) && p->unanswered_while_alive <= p->unanswered_probes);
     NEAP_ASSERT(!p->suspected || neap_in_view(layer->view, p->peer));
   }
   NEAP_ASSERT(suspects == f->suspects);
