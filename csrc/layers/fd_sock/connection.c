@@ -13,7 +13,8 @@
  *
  * Anyone can connect, so the number of connections and the size of a frame are limited. A
  * connection is closed after connect_timeout unless its frames carry the address of a member. That
- * address is not authenticated: a host that knows one can keep connections open, and evict others. */
+ * address is not authenticated: a host that knows one can keep connections open and evict
+ * those of members. */
 
 #include "layers/fd_sock/fd_sock.h"
 
@@ -92,39 +93,39 @@ static void close_connection(struct fd_sock *f, struct fd_sock_connection *c, bo
   neap_timer_stop(&c->idle_timer);
   c->stream = NULL;
   f->open_connections--;
-  if (c == f->watch) f->watch = NULL;
+  if (c == f->neighbor_conn) f->neighbor_conn = NULL;
 }
 
 /* True if this member or another member of the view monitors its neighbor through `c`. */
 static bool is_used(struct fd_sock *f, const struct fd_sock_connection *c)
 {
-  if (c == f->watch) return true;
-  const struct neap_peer *watcher = neap_peer_find(f->layer.stack, &c->watcher);
-  return watcher && neap_in_view(f->layer.view, watcher);
+  if (c == f->neighbor_conn) return true;
+  const struct neap_peer *monitor = neap_peer_find(f->layer.stack, &c->monitored_by);
+  return monitor && neap_in_view(f->layer.view, monitor);
 }
 
 static void update_shared(struct fd_sock *f, struct fd_sock_connection *c)
 {
   const struct neap_peer *member = neap_peer_find(f->layer.stack, &c->member);
-  c->shared |= member && !member->generation && neap_in_view(f->layer.view, member);
+  c->shared_with_jgroups |= member && !member->generation && neap_in_view(f->layer.view, member);
 }
 
 static void on_idle_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
   struct fd_sock_connection *c = NEAP_CONTAINER_OF(timer, struct fd_sock_connection, idle_timer);
-  if (!c->shared && !is_used(f, c)) close_connection(f, c, true);
+  if (!c->shared_with_jgroups && !is_used(f, c)) close_connection(f, c, true);
 }
 
 /* Returns a free entry. If necessary, closes the oldest connection, preferably an unused one. */
-static struct fd_sock_connection *free_entry(struct fd_sock *f)
+static struct fd_sock_connection *allocate_entry(struct fd_sock *f)
 {
   struct fd_sock_connection *oldest = NULL, *oldest_unused = NULL;
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
     if (!c->stream) return c;
     struct fd_sock_connection **best = is_used(f, c) ? &oldest : &oldest_unused;
-    if (c != f->watch && (!*best || c->opened_at < (*best)->opened_at)) *best = c;
+    if (c != f->neighbor_conn && (!*best || c->opened_at < (*best)->opened_at)) *best = c;
   }
   if (oldest_unused) oldest = oldest_unused;
   close_connection(f, oldest, true);
@@ -133,7 +134,7 @@ static struct fd_sock_connection *free_entry(struct fd_sock *f)
 
 static struct fd_sock_connection *add_connection(struct fd_sock *f, struct neap_stream *stream)
 {
-  struct fd_sock_connection *c = stream->context = free_entry(f);
+  struct fd_sock_connection *c = stream->context = allocate_entry(f);
   *c = (struct fd_sock_connection){.stream = stream, .opened_at = neap_now(&f->layer)};
   neap_timer_init_background(&f->layer, &c->idle_timer, on_idle_timer);
   f->open_connections++;
@@ -179,13 +180,14 @@ static enum input_result on_frame(struct fd_sock *f, struct fd_sock_connection *
   c->member = *from;
   update_shared(f, c);
   if (hdr->type == FD_SOCK_CONNECT) {
-    if (neap_addr_none(&c->watcher) && neap_addr_equal(&hdr->server, &neap_self(&f->layer)->addr))
-      c->watcher = *from;
+    if (neap_addr_none(&c->monitored_by) &&
+        neap_addr_equal(&hdr->server, &neap_self(&f->layer)->addr))
+      c->monitored_by = *from;
     send_frame(f, c, FD_SOCK_CONNECT_RSP);
     return INPUT_OK;
   }
   if (hdr->type != FD_SOCK_CONNECT_RSP) return INPUT_MALFORMED;
-  if (c != f->watch || f->connected) return INPUT_OK;
+  if (c != f->neighbor_conn || f->connected) return INPUT_OK;
   if (!neap_addr_equal(&hdr->server, &f->neighbor->addr)) return INPUT_WRONG_MEMBER;
   fd_sock_on_connected(f);
   return INPUT_OK;
@@ -212,9 +214,9 @@ static enum input_result read_frame(
 
 static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, bool announced)
 {
-  bool was_watch = c == f->watch;
+  bool was_neighbor_conn = c == f->neighbor_conn;
   close_connection(f, c, false);
-  if (was_watch) fd_sock_on_disconnected(f, announced);
+  if (was_neighbor_conn) fd_sock_on_disconnected(f, announced);
 }
 
 /* Appends `data` to the input buffer, and handles the greeting and all complete frames. Closes the
@@ -295,26 +297,26 @@ bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
   struct neap_error ignored = {""};
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
-    if (!c->stream || !c->shared) continue;
+    if (!c->stream || !c->shared_with_jgroups) continue;
     /* By default JGroups greets with the address of its host name, often a loopback address. */
     bool is_neighbor = neap_addr_equal(&c->member, &f->neighbor->addr);
     if (is_neighbor ? c->remote.port != to->port : !neap_addr_equal(&c->remote, to)) continue;
-    f->watch = c;
+    f->neighbor_conn = c;
     send_frame(f, c, FD_SOCK_CONNECT);
     return true;
   }
   if (world_of(f)->stream_connect(&f->layer, &f->local, to, on_stream, &stream, &ignored))
     return false;
-  f->watch = add_connection(f, stream);
-  f->watch->remote = *to;
+  f->neighbor_conn = add_connection(f, stream);
+  f->neighbor_conn->remote = *to;
   return true;
 }
 
 void fd_sock_disconnect(struct fd_sock *f)
 {
-  struct fd_sock_connection *c = f->watch;
-  f->watch = NULL;
-  if (c && !c->shared && !is_used(f, c)) close_connection(f, c, true);
+  struct fd_sock_connection *c = f->neighbor_conn;
+  f->neighbor_conn = NULL;
+  if (c && !c->shared_with_jgroups && !is_used(f, c)) close_connection(f, c, true);
 }
 
 void fd_sock_close_all(struct fd_sock *f, bool announce)

@@ -186,7 +186,7 @@ static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
   (void)timer;
-  if (f->watch)
+  if (f->neighbor_conn)
     try_next_port(f);
   else
     query_address(f, f->neighbor);
@@ -196,7 +196,8 @@ static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void on_neighbor_address(struct fd_sock *f, const struct neap_addr *addr)
 {
   struct ring_peer *p = peer_state(f, f->neighbor);
-  bool is_due = !f->watch && !f->ring_timer.armed; /* on_ring_timer() asked for the address. */
+  bool is_due =
+    !f->neighbor_conn && !f->ring_timer.armed; /* on_ring_timer() asked for the address. */
   bool has_tried = p->failures || !neap_addr_none(&f->neighbor_addr);
   bool has_moved = has_tried && !neap_addr_equal(addr, &f->neighbor_addr);
   if (!is_due && !has_moved) return;
@@ -496,8 +497,8 @@ static void fd_sock_check(const struct neap_layer *layer)
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) open += f->connections[i].stream != NULL;
   NEAP_ASSERT(suspects == f->suspects && open == f->open_connections);
   NEAP_ASSERT(f->suspect_timer.armed == (suspects > 0));
-  NEAP_ASSERT(!f->connected || f->watch);
-  NEAP_ASSERT(!f->watch || (f->neighbor && f->watch->stream));
+  NEAP_ASSERT(!f->connected || f->neighbor_conn);
+  NEAP_ASSERT(!f->neighbor_conn || (f->neighbor && f->neighbor_conn->stream));
   if (layer->stack->pending) return; /* A query for an address may be unanswered. */
   NEAP_ASSERT(f->ring_timer.armed == (f->neighbor && !f->connected));
   NEAP_ASSERT(f->listen_timer.armed == !f->listener);

@@ -50,9 +50,9 @@ NEAP_HEADER_ACCESSORS(neap_fd_sock_hdr, 0);
 struct fd_sock_connection {
   struct neap_stream *stream; /* Owned. NULL if this entry is free. */
   struct neap_addr remote;    /* The other side's listening address; null until it has greeted. */
-  struct neap_addr watcher;   /* The member that monitors this one through it, or null. */
-  struct neap_addr member;    /* The member at the other side; null until it has sent a frame. */
-  bool shared;                /* That member runs JGroups, and is or was in the view. */
+  struct neap_addr monitored_by; /* The member that monitors this one through it, or null. */
+  struct neap_addr member;       /* The member at the other side; null until it has sent a frame. */
+  bool shared_with_jgroups;      /* That member runs JGroups, and is or was in the view. */
   uint64_t opened_at;
   struct neap_timer idle_timer; /* Closes the connection unless a member uses it by then. */
   uint32_t len;                 /* Bytes in `input`. */
@@ -76,11 +76,12 @@ struct fd_sock {
   struct neap_timer listen_timer;
   struct fd_sock_connection connections[FD_SOCK_MAX_CONNECTIONS];
 
-  struct neap_peer *neighbor;       /* Owned reference, or NULL. */
-  struct neap_addr neighbor_addr;   /* Its physical address; null if unknown. */
-  struct fd_sock_connection *watch; /* The connection to it, or the current attempt, or NULL. */
-  uint32_t next_port;               /* Index of the next candidate port to try. */
-  struct neap_timer ring_timer;     /* Ends the current attempt, or starts the next round. */
+  struct neap_peer *neighbor;     /* Owned reference, or NULL. */
+  struct neap_addr neighbor_addr; /* Its physical address; null if unknown. */
+  /* The connection to it, or the current attempt, or NULL. */
+  struct fd_sock_connection *neighbor_conn;
+  uint32_t next_port;           /* Index of the next candidate port to try. */
+  struct neap_timer ring_timer; /* Ends the current attempt, or starts the next round. */
 
   uint64_t suspect_delay; /* Current interval of suspect_timer. */
   struct neap_timer suspect_timer;
@@ -106,10 +107,10 @@ static inline struct neap_fd_sock_hdr *fd_sock_put_header(
 
 /* ---- fd_sock.c ---- */
 
-/* Called when the neighbor has identified itself on f->watch. */
+/* Called when the neighbor has identified itself on f->neighbor_conn. */
 void fd_sock_on_connected(struct fd_sock *f);
 
-/* Called when f->watch has ended or leads to the wrong member, after it was set to NULL.
+/* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL.
  * `announced` is false if the connection ended without a close frame. */
 void fd_sock_on_disconnected(struct fd_sock *f, bool announced);
 
@@ -121,11 +122,11 @@ struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr add
 /* Listens on the first free candidate port. If there is none, warns and retries with backoff. */
 void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Starts asking the listener at `to` whether it is the neighbor, and sets f->watch. Returns false
- * if the attempt fails immediately. */
+/* Starts asking the listener at `to` whether it is the neighbor, and sets f->neighbor_conn.
+ * Returns false if the attempt fails immediately. */
 bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to);
 
-/* Clears f->watch, if set, and closes that connection unless the other side may use it too. */
+/* Clears f->neighbor_conn, if set, and closes it unless the other side may use it too. */
 void fd_sock_disconnect(struct fd_sock *f);
 
 /* Closes, after connect_timeout, the connections that no member of the view uses. */
