@@ -156,6 +156,37 @@ describe("merge", function()
     group:close()
   end)
 
+  -- Returns a group in which cho is apart from ann and bob, and the warnings of ann.
+  local function two_subgroups()
+    local group, warnings = membership.group { latency = "1ms" }, {}
+    group.sim:partition({ "ann", "bob" }, { "cho" })
+    group:form { "ann", "bob" }:join "cho":run("2s").sim:heal()
+    group.channels.ann:on("warning", function(w) table.insert(warnings, w.text) end)
+    return group, warnings
+  end
+
+  for _, name in ipairs { "ann", "bob" } do
+    it(("warns once if a subgroup stays apart because it cannot hear %s"):format(name), function()
+      local group, warnings = two_subgroups()
+      group.sim:cut { from = name, to = "cho" }
+      group:run "2min"
+      assert.equal(1, #warnings)
+      assert.matches("cannot merge with cho: the link between", warnings[1])
+      assert.matches(name, warnings[1])
+      group:close()
+    end)
+  end
+
+  it("does not blame the network if the other subgroup has stopped", function()
+    local group, warnings = two_subgroups()
+    group.sim:cut { from = "ann", to = "cho" }
+    assert(group.sim:run_until(function() return merge(group, "ann").checks > 0 end, "20s"))
+    group.sim:kill "cho"
+    group:run "2min"
+    assert.same({}, warnings)
+    group:close()
+  end)
+
   it("warns of a full subgroup although it has warned of another protocol version", function()
     local group = membership.group { latency = "1ms", with = { gms = { max_members = 1 } } }
     group.sim:partition({ "ann", "eve" }, { "bob" })

@@ -143,7 +143,9 @@ static struct merge_peer *record_view_id(
     p->creator = *creator;
     p->number = number;
     p->view_id_seen_at = now;
+    p->unreachable_since = 0;
   }
+  p->view_id_renewed_at = now;
   p->view_id_expires_at =
     now + neap_max(VIEW_ID_INTERVALS * mg->max_interval, merge_evidence_lifetime(mg));
   return p;

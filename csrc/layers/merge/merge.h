@@ -15,7 +15,10 @@ struct merge_peer {
   /* The peer's view id according to its latest message. It is valid until view_id_expires_at. */
   struct neap_addr creator;
   uint64_t number, view_id_expires_at;
-  uint64_t view_id_seen_at; /* When the peer first announced this view id. */
+  uint64_t view_id_seen_at;    /* When the peer first announced this view id. */
+  uint64_t view_id_renewed_at; /* When it last did. */
+  /* Since when a lost response or a bad link has kept the peer's subgroup apart, or 0. */
+  uint64_t unreachable_since;
 
   uint64_t ack_expires_at; /* Expiry of the peer's latest ack of this member's INFO. */
 
@@ -53,7 +56,7 @@ struct merge {
 
   /* Each kind of warning is raised once per view. */
   struct merge_warned {
-    bool version, too_large, backoff;
+    bool version, too_large, backoff, network;
   } warned;
 
   bool collecting; /* VIEW_REQs were sent, and check_timer ends the wait for responses. */
@@ -81,7 +84,7 @@ struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *
 
 /* Returns the members and views for a `merge` event, owned by the caller. Returns NULL if this
  * member's subgroup can merge with no other, or if another member should lead. Warns once per
- * view if a parameter, and not the network, keeps subgroups apart. */
+ * view if a parameter or a lasting network fault keeps subgroups apart. */
 struct neap_member_list *merge_plan(struct merge *mg);
 
 /* Implements the `subgroups` operation. */

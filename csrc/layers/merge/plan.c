@@ -206,6 +206,26 @@ static void try_add(const struct merge *mg, struct neap_member_list *plan, struc
     neap_member_list_add(plan, (struct neap_member_info){.peer = group->members[i], .view = group});
 }
 
+/* Warns if the network has kept `p` apart for longer than packet loss explains, and `p` was still
+ * announcing its view after that time. A peer that has fallen silent may simply have stopped. */
+static void warn_if_unreachable(struct merge *mg, struct merge_peer *p, struct obstacle obstacle)
+{
+  char a[NEAP_ADDR_TEXT], b[NEAP_ADDR_TEXT], name[NEAP_ADDR_TEXT];
+  if (obstacle.kind != OBSTACLE_NO_RESPONSE && obstacle.kind != OBSTACLE_BAD_LINK) {
+    p->unreachable_since = 0;
+    return;
+  }
+  if (!p->unreachable_since) p->unreachable_since = neap_now(&mg->layer);
+  uint64_t deadline = p->unreachable_since + 2 * merge_evidence_lifetime(mg);
+  if (mg->warned.network || p->view_id_renewed_at < deadline) return;
+  neap_warn(&mg->layer, p->peer,
+    "cannot merge with %.24s: the link between %.24s and %.24s fails in at least one direction; "
+    "check firewalls",
+    neap_peer_text(p->peer, name), neap_peer_text(obstacle.member, a),
+    neap_peer_text(obstacle.other ? obstacle.other : neap_self(&mg->layer), b));
+  mg->warned.network = true;
+}
+
 static void warn_of(struct merge *mg, struct neap_peer *head, struct obstacle obstacle)
 {
   char name[NEAP_ADDR_TEXT];
@@ -225,15 +245,21 @@ static void warn_of(struct merge *mg, struct neap_peer *head, struct obstacle ob
 
 struct neap_member_list *merge_plan(struct merge *mg)
 {
-  const struct merge_peer *p;
+  struct merge_peer *p;
   struct neap_view *own = new_subgroup(mg, mg->layer.view);
   struct neap_member_list *plan = NULL;
   bool is_leader = own->members[0]->self;
   neap_each_peer (&mg->layer, p) {
     if (!is_leader) break;
-    if (!is_other_head(mg, p)) continue;
+    if (!is_other_head(mg, p)) {
+      bool is_silent = !has_reported(mg, p) && merge_has_other_view(mg, p->peer, own);
+      warn_if_unreachable(mg, p,
+        (struct obstacle){is_silent ? OBSTACLE_NO_RESPONSE : OBSTACLE_NONE, p->peer, NULL, 0});
+      continue;
+    }
     struct neap_view *other = new_subgroup(mg, p->view);
     struct obstacle obstacle = find_obstacle(mg, own, other);
+    warn_if_unreachable(mg, p, obstacle);
     if (obstacle.kind) {
       warn_of(mg, p->peer, obstacle);
     } else if (precedes_self(mg, p)) {
