@@ -9,8 +9,8 @@
  *
  * A check starts some time after large packets were sent, and sooner if they were retransmissions.
  * It succeeds as soon as the largest size sent of each kind has arrived, so a working path needs no
- * PADDING packets. Otherwise each round sends two of the unconfirmed kind: one of that size, and one
- * that fills the next common MTU above the reported size. After MAX_ROUNDS answered rounds, the
+ * PADDING packets. Otherwise each round sends two of the unconfirmed kind: one of that size, and
+ * one that fills the next common MTU above the reported size. After MAX_ROUNDS answered rounds, the
  * reported size becomes the path's limit. Unanswered rounds do not count, so an outage lowers no
  * limit. The transport uses the lowest limit for all destinations, and segment.c splits the packets
  * that no longer fit. Every RAISE_INTERVAL, a check tries the full size again.
@@ -37,9 +37,12 @@ enum {
   TIMEOUT_TICKS = 80,     /* A check is abandoned after this many ticks without a report. */
 };
 #define TICK NEAP_MS(25)
-/* Time from a large packet to its check. These also limit the rate of checks. Both are guesses. */
+/* Time from a large packet to its check. Both are guesses. */
 #define CHECK_DELAY NEAP_S(30)
 #define CHECK_DELAY_AFTER_XMIT NEAP_MS(500)
+/* Minimum time between checks, per member. On a congested network all members retransmit, and their
+ * checks of all paths must not add much to the load. */
+#define CHECK_INTERVAL_PER_MEMBER NEAP_MS(250)
 #define RAISE_INTERVAL NEAP_S(600) /* PMTU_RAISE_TIMER in RFC 8899. */
 /* Longer than a healthy member goes without a multicast at the default heartbeat interval. */
 #define MULTICAST_SILENCE NEAP_S(20)
@@ -151,6 +154,8 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_each_peer (layer, p)
     if (p->known && p->peer->generation && !p->path.check.running) check_sizes(t, p);
   t->largest_multicast = 0;
+  t->check_allowed_at =
+    neap_now(layer) + (layer->view ? layer->view->count : 0) * CHECK_INTERVAL_PER_MEMBER;
   update_limit(t);
 }
 
@@ -232,9 +237,10 @@ void neap_transport_path_sent(
 {
   uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
   if (len > *largest) *largest = len;
-  if (retransmission || !t->check_timer.armed)
-    neap_timer_reduce(
-      &t->layer, &t->check_timer, retransmission ? CHECK_DELAY_AFTER_XMIT : CHECK_DELAY);
+  if (!retransmission && t->check_timer.armed) return;
+  uint64_t now = neap_now(&t->layer);
+  uint64_t due = now + (retransmission ? CHECK_DELAY_AFTER_XMIT : CHECK_DELAY);
+  neap_timer_reduce(&t->layer, &t->check_timer, neap_max(due, t->check_allowed_at) - now);
 }
 
 void neap_transport_path_received(
