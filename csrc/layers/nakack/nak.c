@@ -34,6 +34,10 @@
  * can raise the delay further. The value is a guess. */
 #define MAX_JITTER NEAP_MS(10)
 
+/* Reordering may have ended, so the delays learned from it are forgotten this long after the last
+ * needless retransmission. Learning them again costs a few more. The value is a guess. */
+#define REORDER_MEMORY NEAP_S(60)
+
 /* Failure detection treats a retransmission by a third member as traffic from the original sender.
  * Stop asking third members once the stream has not advanced for this long; otherwise a crashed
  * sender would never be suspected. */
@@ -158,8 +162,10 @@ static uint64_t nak_jitter(struct nakack *n, const struct stream *s)
   return max * slot / slots + neap_layer_random(&n->layer, max / slots + 1);
 }
 
-static uint64_t first_nak_delay(struct nakack *n, const struct stream *s, bool urgent)
+static uint64_t first_nak_delay(struct nakack *n, struct stream *s, bool urgent)
 {
+  if (neap_now(&n->layer) - s->nak.spurious_at > REORDER_MEMORY)
+    s->nak.reorder_delay = s->nak.gap_backoff = 0;
   uint64_t delay = neap_min(n->config.gap_delay << s->nak.gap_backoff,
     neap_max(n->config.gap_delay, n->config.xmit_interval));
   return neap_max(urgent ? 0 : delay, s->nak.reorder_delay) + nak_jitter(n, s);
@@ -521,6 +527,7 @@ void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, boo
    * in that case, wait longer before the first NAK for future gaps. */
   if (is_xmit == was_repaired) return;
   n->stats.spurious_xmits++;
+  s->nak.spurious_at = neap_now(&n->layer);
   if (is_xmit && seqno == s->nak.late_seqno)
     s->nak.reorder_delay = neap_min(s->nak.lateness + s->nak.lateness / 4, n->config.xmit_interval);
   s->nak.gap_successes = 0;

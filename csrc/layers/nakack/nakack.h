@@ -132,6 +132,7 @@ struct nak_state {
   /* Minimum delay before a first NAK. It is learned from late messages that were requested in vain,
    * and halved by each real repair. */
   uint64_t reorder_delay;
+  uint64_t spurious_at; /* When a message was last found to have been requested in vain. */
   /* The sender's highest known seqno when the last NAK was sent. While it keeps advancing, the
    * sender is known to be alive. Only then does xmit_from_random_member send NAKs to other
    * members. */
