@@ -126,6 +126,9 @@ static bool near_send_limit(const struct nakack *n)
  * themselves. JGroups' NAKACK2 does not ack, so in a mixed view the sender learns this from the
  * next stability round.
  *
+ * Every member answers a request for acks. Unless a mode or a send limit depends on the acks, the
+ * first announcements in a large group therefore request none; see may_request_acks().
+ *
  * With resend_last_seqno_max_times, a sender that needs no acks solicits none, and announces that
  * many times, once per xmit_interval.
  *
@@ -140,6 +143,9 @@ static bool near_send_limit(const struct nakack *n)
 /* Sends that are further apart than this do not form a burst, and each is announced. This limits
  * both the repair time within a burst and the rate of announcements outside one. */
 #define MAX_BURST_GAP NEAP_MS(10)
+/* The group as a whole sends about one ack per this time in answer to requests that can wait. At
+ * 100 bytes each, that is under a tenth of a 10 Mbit/s link. */
+#define GROUP_ACK_INTERVAL NEAP_MS(1)
 enum {
   /* Maximum number of times that the announcement interval is doubled; prevents an integer
    * overflow. */
@@ -147,6 +153,8 @@ enum {
   /* Longest interval between announcements of the highest sent seqno, as a multiple of
    * xmit_interval. The value is a guess. */
   MAX_INTERVAL_FACTOR = 16,
+  /* This many acks cost no more than the further announcements that they make unnecessary. */
+  SMALL_GROUP_RECEIVERS = 4,
 };
 
 bool nakack_solicits_acks(const struct nakack *n)
@@ -162,10 +170,21 @@ static bool announces_until_received(const struct nakack *n)
   return n->config.resend_last_seqno && !n->config.resend_last_seqno_max_times;
 }
 
-/* Returns true if receivers are asked to answer an announcement with an ack. */
+/* Returns true if receivers are asked, sooner or later, to answer an announcement with an ack. */
 static bool announcement_is_acked(const struct nakack *n)
 {
   return nakack_solicits_acks(n) || (n->all_neap && announces_until_received(n));
+}
+
+/* Returns true if the next announcement may request acks. All members may be sending, and each
+ * request is answered by all, so the wait grows with the square of the group size. */
+static bool may_request_acks(const struct nakack *n)
+{
+  if (n->sender.mode == NAKACK_ACK || n->mode_change.seqno || near_send_limit(n)) return true;
+  uint64_t others = n->layer.view ? n->layer.view->count - 1 : 0;
+  uint64_t since = neap_max(n->announce.last_send_time, n->announce.last_request_time);
+  return others <= SMALL_GROUP_RECEIVERS ||
+         neap_now(&n->layer) - since >= others * others * GROUP_ACK_INTERVAL;
 }
 
 bool nakack_announcement_needed(const struct nakack *n)
@@ -226,7 +245,9 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
 
 void nakack_announce(struct nakack *n)
 {
-  neap_pass_down_msg(&n->layer, new_announcement(n, announcement_is_acked(n)));
+  bool requests_acks = announcement_is_acked(n) && may_request_acks(n);
+  if (requests_acks) n->announce.last_request_time = neap_now(&n->layer);
+  neap_pass_down_msg(&n->layer, new_announcement(n, requests_acks));
   if (n->sender.mode == NAKACK_ACK || !near_send_limit(n)) return;
   n->stats.stability_requests++;
   neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
