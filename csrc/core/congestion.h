@@ -18,8 +18,8 @@
  * the window. In both modes, a loss of over 75 % counts as an outage and restarts slow start.
  *
  * A short or moderate delay does not shrink the window, because a busy host looks the same as a
- * queue. If the RTT has been raised for seconds and by hundreds of milliseconds, the window falls to
- * the capacity, before a deep queue delays the membership protocols. The minimum RTT is then
+ * queue. If the RTT has been raised for seconds and by hundreds of milliseconds, the window falls
+ * to the capacity, before a deep queue delays the membership protocols. The minimum RTT is then
  * measured again, because the route may have changed (compare ProbeRTT in BBR).
  *
  * Many senders can overflow a queue with a few packets each. The window can then fall below

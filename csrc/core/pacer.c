@@ -64,20 +64,20 @@ static uint64_t packet_size(const struct neap_pacer *p)
 
 /* ---- Paths ---- */
 
-static uint64_t min_flight(const struct neap_pacer *p)
-{
-  return NEAP_MIN_FLIGHT_PACKETS * packet_size(p);
-}
-
-static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
-{
-  if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
-  return neap_min(neap_max(path->congestion.window, min_flight(p)), p->max_window);
-}
-
 static uint64_t preferred_probe_step(const struct neap_pacer *p)
 {
   return PACKETS_PER_REPORT * packet_size(p) * p->path_count;
+}
+
+/* Returns the bytes that may be in flight on `path`. If that is more than its congestion window,
+ * only the pacing rate enforces the latter. A smaller amount would need so many probes that, in a
+ * large group, the reports would outweigh the data. */
+static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
+{
+  if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
+  uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * packet_size(p);
+  if (path->recent_rtt > BURST_TIME) min_flight = neap_max(min_flight, preferred_probe_step(p));
+  return neap_min(neap_max(path->congestion.window, min_flight), p->max_window);
 }
 
 /* True if the receiver has left probes unanswered for so long that it may be dead. */

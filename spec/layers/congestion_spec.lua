@@ -285,6 +285,66 @@ describe("congestion control", function()
     at_most(received.ann / 1000, members.ann.nakack.acks_received - acks)
   end)
 
+  -- Forms a group of `count` members whose packets all cross one link, and returns their names.
+  local function form_on_one_link(count)
+    local names = { "ann", "bob", "cho" }
+    for i = 4, count do names[i] = "m" .. i end
+    form({ mbits = 10, rtt_ms = 10, queue = "64kB" }, { names = names })
+    sim:set { bottleneck = 1 }
+    return names
+  end
+
+  local function total(counts)
+    local sum = 0
+    for _, count in pairs(counts) do sum = sum + count end
+    return sum
+  end
+
+  it("does not drown the occasional multicasts of 48 members in acks", function()
+    for index, name in ipairs(form_on_one_link(48)) do
+      sim:spawn(function()
+        neap.sleep(4 * index .. "ms")
+        for _ = 1, 25 do
+          assert(members[name]:send(("x"):rep(1000)))
+          neap.sleep "200ms"
+        end
+      end)
+    end
+    sim:run "5500ms"
+    assert.equal(48 * 25 * 1000, total(received))
+    sim:run "1min"
+    local announcements = members.ann.nakack.announcements_sent
+    sim:run "1min"
+    assert.equal(announcements, members.ann.nakack.announcements_sent)
+  end)
+
+  it("keeps reports and path checks from displacing the data of 16 senders", function()
+    for _, name in ipairs(form_on_one_link(16)) do flood(name) end
+    sim:run "15s"
+    local bytes, checks = total(received), members.ann.udp.path_checks
+    sim:run "15s"
+    at_least(0.5, (total(received) - bytes) / 15 / rate)
+    at_most(75, members.ann.udp.path_checks - checks)
+  end)
+
+  it("repairs promptly again once multicasts have stopped being late", function()
+    form(SLOW)
+    local rules = {}
+    for index, kind in ipairs { "msg", "xmit_rsp" } do
+      rules[index] = sim:delay { from = "ann", layer = "nakack", type = kind, by = "200ms" }
+    end
+    for _ = 1, 10 do
+      assert(members.ann:send "x")
+      sim:run "500ms"
+    end
+    for _, rule in ipairs(rules) do sim:clear(rule) end
+    sim:run "2min"
+    sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", times = 1 }
+    assert(members.ann:send "x")
+    sim:run "50ms"
+    assert.equal(11, received.ann)
+  end)
+
   it("stops requesting multicasts that are only late", function()
     form(SLOW)
     sim:delay { from = "ann", layer = "nakack", type = "msg", by = "200ms" }
