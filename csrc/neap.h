@@ -23,7 +23,8 @@
  * thread, inside neap_step(). They may call any function except neap_step() and neap_free().
  *
  * **Errors.** A function that fails returns NULL or a negative `enum neap_status`.
- * neap_last_error() then returns a description.
+ * neap_last_error() then returns a description. Warnings, such as a network outage, are printed to
+ * standard error.
  *
  * **Memory.** Arguments are copied before a function returns. Strings, arrays and messages that are
  * passed to a callback are valid until the callback returns.

@@ -41,7 +41,6 @@ local function handlers(id)
     message = function(msg) notify(id, "message", msg.from, msg.to, msg.body, msg.oob) end,
     view = function(view) notify(id, "view", view.id, view.members) end,
     writable = function() notify(id, "writable") end,
-    warning = function() end, -- The C API has no warning callback.
   }
 end
 

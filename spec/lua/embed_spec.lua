@@ -13,6 +13,20 @@ describe("libneap", function()
     assert.same({ { 1, "closed", "left" } }, calls)
   end)
 
+  it("prints warnings to standard error #real", function()
+    assert.equal("neap: ann: noisy: look\n", (require("support.build").script("warn.lua", [[
+      local neap, embed = require "neap", require "neap.embed"
+      local noisy = neap.layer "noisy" { doc = "Warns.",
+        each_down = function(self, m) self:warn "look" self:pass_down(m) end }
+      embed.start(function() end)
+      assert(embed.join(1, "noisy", neap.stack(function(s)
+        return s.extend("bare", { s.before("udp", noisy {}) })
+      end), "ann"))
+      embed.send(1, nil, "x", 0)
+      for _ = 1, 3 do embed.step(10) end
+      embed.finish()]])))
+  end)
+
   it("closes a member whose Lua layer fails and reports the error #real", function()
     local neap, reason = require "neap", nil
     local layer = neap.layer "failing" { doc = "Fails.", each_down = function() error "boom" end }

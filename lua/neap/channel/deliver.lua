@@ -57,14 +57,16 @@ function Dispatcher:call(handler, value)
   if not ok then self:report(text) end
 end
 
---- Passes a warning to the channel's "warning" handler and to the debugging tools.
+--- Passes a warning to the debugging tools and to the channel's "warning" handler. Without that
+--- handler, prints it as one line, unless this is a simulation.
 ---@param warning table `{ text, peer }`
 function Dispatcher:warn(warning)
   local world, handler = self.world, self.handlers.warning
   self.private.last_warning = warning
   if world.collector then world.collector:on_warning(self.channel, warning.text) end
   if world.repl_server then world.repl_server:warning(self.channel, warning.text) end
-  if handler then world:start(function() self:call(handler, warning) end) end
+  if handler then return world:start(function() self:call(handler, warning) end) end
+  world:print_diagnostic((("%s: %s"):format(self.channel.name, warning.text):gsub("%c", " ")))
 end
 
 -- ---- Workers ------------------------------------------------------------------------------------

@@ -273,16 +273,11 @@ end
 ---@param symptom string the start of the warning
 function Sender:warn_no_handler(symptom)
   local private = self.private
-  local handlers = private.handlers
   if has_handler(self) or private.warned_no_handler or private.pointer.rx_bytes == 0 then return end
   private.warned_no_handler = true
   local text = ("%s, and messages at %s are waiting for a handler: set one with "
     .. "channel:on(\"message\", f)"):format(symptom, self.channel.name)
-  if handlers.warning then
-    self.world:start(function() handlers.warning { text = text } end)
-  elseif not self.world.is_sim then
-    io.stderr:write("neap: ", text, "\n")
-  end
+  private.dispatcher:warn { text = text }
 end
 
 -- Returns the timeout of a synchronous send in nanoseconds, or nil if there is none.

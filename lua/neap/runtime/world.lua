@@ -236,8 +236,18 @@ end
 
 -- ---- Errors -------------------------------------------------------------------------------------
 
---- Stores an unhandled error for World:raise_errors. Also prints it, through the `print_error` hook
---- if a REPL has set one, or else to stderr unless this is a simulation.
+--- Prints an error or warning that has no handler: through the `print_error` hook if a REPL has set
+--- one, or else to stderr unless this is a simulation.
+---@param text string
+function World:print_diagnostic(text)
+  if self.print_error then
+    self.print_error("neap: " .. text)
+  elseif not self.is_sim then
+    io.stderr:write("neap: " .. errors.trimmed(text) .. "\n")
+  end
+end
+
+--- Prints an unhandled error and stores it for World:raise_errors.
 ---@param text string
 function World:report_error(text)
   if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
@@ -245,11 +255,7 @@ function World:report_error(text)
   if self.unhandled_count == 1 then self.first_error_time = self:now() end
   if #self.unhandled >= UNHANDLED_MAX then return end
   self.unhandled[#self.unhandled + 1] = text
-  if self.print_error then
-    self.print_error("neap: " .. text)
-  elseif not self.is_sim then
-    io.stderr:write("neap: ", errors.trimmed(text), "\n")
-  end
+  self:print_diagnostic(text)
 end
 
 -- Reports the errors that Lua layers have raised. C has already paused their protocol stacks.

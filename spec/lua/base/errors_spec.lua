@@ -36,6 +36,27 @@ describe("diagnostics", function()
     has(warnings[1], 'at ann are waiting for a handler: set one with channel:on("message", f)')
   end)
 
+  it("print a warning that has no handler, except in a simulation #real", function()
+    assert.equal("neap: ann: noisy: first second\n", output_of("run", [[
+      local neap = require "neap"
+      local noisy = neap.layer "noisy" { doc = "Warns.",
+        each_down = function(self, m) self:warn "first\nsecond" self:pass_down(m) end }
+      local stack = neap.stack(function(s)
+        return s.extend("bare", { s.before("udp", noisy {}) })
+      end)
+      local function warn(name, handler)
+        local channel = neap.join("noisy", { stack = stack, name = name })
+        channel:on("warning", handler)
+        channel:send "x"
+        neap.sleep "20ms"
+        channel:close()
+      end
+      neap.run(function() warn "ann" warn("bob", function() end) end)
+      local sim = neap.sim {}
+      sim:spawn(function() warn "cho" end)
+      sim:run "1s"]]))
+  end)
+
   it("reject a layer below the transport", function()
     local problems = require("neap.stack").problems(function(s)
       return s.extend("lan", { s.after("udp", s.discard { up = 0.5 }) })
