@@ -84,7 +84,7 @@ describe("full send buffers #real", function()
       end
       -- The kernel reports drops only with the next packet that it delivers.
       assert(ann:send("end", { to = "bob" }))
-      neap.sleep "1100ms"
+      neap.sleep "2100ms" -- The second warning is delayed by 2 s.
       lost = ann.udp.send_dropped + bob.udp.receive_overflow
       ann:close()
       bob:close()

@@ -16,6 +16,7 @@
  *
  * Source: UDP in JGroups, with the same wire format. */
 
+#include "base/minmax.h"
 #include "debug/capture.h"
 #include "layers/transport/transport.h"
 
@@ -28,6 +29,11 @@ enum { INTERFACE_NAME = sizeof((struct neap_port_spec *)0)->interface };
 enum { LOOPBACK_PACKETS = 4 };
 #define LOOPBACK_TIMEOUT NEAP_S(1)
 
+/* Lost packets are reported after a delay. It doubles with each warning, so that a lasting fault
+ * does not flood the log, and starts over after MAX_WARNING_DELAY without losses. */
+#define MIN_WARNING_DELAY NEAP_S(1)
+#define MAX_WARNING_DELAY NEAP_S(60)
+
 struct udp {
   struct neap_transport t;
   char *group, *bind_addr, *interface, *version; /* params */
@@ -38,6 +44,7 @@ struct udp {
   /* Copy of `counts` at the last packet loss warning. The next warning reports the increase since
    * then. */
   struct neap_port_counts warned;
+  uint64_t warned_at, warning_delay; /* The time of that warning, and the delay of the next. */
   /* The unicast and multicast sockets, real or simulated. Owned. */
   struct neap_port *port;
   struct neap_timer warning_timer, port_timer, loopback_timer;
@@ -163,7 +170,7 @@ static uint64_t local_losses(const struct neap_port_counts *c)
   return c->send_dropped + c->send_refused + c->send_errors + c->receive_overflow;
 }
 
-/* Warns about the packets lost on this host since the last warning, at most once per second. */
+/* Warns about the packets lost on this host since the last warning. */
 static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct udp *u = (struct udp *)layer;
@@ -173,7 +180,11 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
   u->warned = u->counts = u->port->counts;
   unsigned long long overflow = u->warned.receive_overflow - before.receive_overflow;
   unsigned long long unsent = local_losses(&u->warned) - local_losses(&before) - overflow;
-  if (unsent && !*u->outage.text)
+  if (*u->outage.text) unsent = 0; /* The outage explains these losses. */
+  if (!unsent && !overflow) return;
+  u->warned_at = neap_now(layer);
+  u->warning_delay = neap_min(2 * u->warning_delay, MAX_WARNING_DELAY);
+  if (unsent)
     neap_warn(layer, NULL, "packets lost on this host: %llu not sent, the last to %s: %s", unsent,
       neap_addr_text(&u->port->send_failed_to, text), strerror(u->port->send_errno));
   if (overflow)
@@ -229,8 +240,10 @@ static void on_port_changed(struct neap_layer *layer)
 static void update_counters(struct udp *u)
 {
   u->counts = u->port->counts;
-  if (local_losses(&u->counts) != local_losses(&u->warned) && !u->warning_timer.armed)
-    neap_timer_start(&u->t.layer, &u->warning_timer, NEAP_S(1));
+  if (local_losses(&u->counts) == local_losses(&u->warned) || u->warning_timer.armed) return;
+  if (!u->warned_at || neap_now(&u->t.layer) - u->warned_at > MAX_WARNING_DELAY)
+    u->warning_delay = MIN_WARNING_DELAY;
+  neap_timer_start(&u->t.layer, &u->warning_timer, u->warning_delay);
 }
 
 static void send_packet(struct neap_transport *t, const struct neap_addr *to,

@@ -233,6 +233,33 @@ describe("udp packet validation", function()
   end)
 end)
 
+describe("udp's warning about lost packets", function()
+  it("backs off while the losses continue, and starts over after a quiet minute", function()
+    local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, "bare",
+      { udp = { receive_buffer = "20KB" } })
+    local counts = {}
+    m.bob:on("warning", function(warning) table.insert(counts, warning.text:match "%d+") end)
+    local function overflow(seconds)
+      for _ = 1, seconds do
+        sim:pause "bob"
+        send_all(sim, m.ann, payloads(100, 1000))
+        sim:resume "bob"
+        sim:run "1s"
+      end
+    end
+    overflow(45)
+    assert.equal(5, #counts)
+    sim:run "2min"
+    overflow(2)
+    assert.equal(7, #counts)
+    sim:run "5s"
+    local sum = 0
+    for _, count in ipairs(counts) do sum = sum + count end
+    assert.equal(m.bob.udp.receive_overflow, sum)
+    sim:close()
+  end)
+end)
+
 describe("udp close", function()
   it("cancels a pending packet loss warning", function()
     local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, "bare",
