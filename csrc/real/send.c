@@ -84,10 +84,16 @@ static unsigned build_batch(struct real_port *p, uint32_t first, struct send_bat
   return hdr_count;
 }
 
+/* Counts the local copies that the BPF filter drops when `count` packets are sent as one run. */
+static void count_filtered(struct real_port *p, uint32_t first, uint32_t count)
+{
+  if (p->queue[first].group && p->filtering) p->filtered += p->use_gro ? 1 : count;
+}
+
 static void count_sent(struct real_port *p, uint32_t first, uint32_t count)
 {
   p->port.counts.packets_sent += count;
-  if (p->queue[first].group && p->filtering) p->filtered += p->use_gro ? 1 : count;
+  count_filtered(p, first, count);
   for (uint32_t i = 0; i < count; i++) p->port.counts.bytes_sent += p->queue[first + i].len;
 }
 
@@ -147,9 +153,14 @@ void neap_real_port_flush(struct neap_port *port)
   struct real_port *p = (struct real_port *)port;
   struct send_batch s;
   uint32_t done = 0;
+  bool is_retry = false; /* The previous sendmmsg call failed at queue[done]. */
   while (done < p->queued && !p->awaiting_writable) {
     unsigned hdr_count = build_batch(p, done, &s);
     int sent = sendmmsg(p->unicast.fd, s.hdrs, hdr_count, MSG_DONTWAIT);
+    /* sendmmsg does not report why it stopped early. Unless the retry shows another error, assume
+     * that the interface dropped the packet, which happens after a multicast is looped back. */
+    if (is_retry && (sent > 0 || errno == ENOBUFS)) count_filtered(p, done, s.runs[0]);
+    is_retry = sent > 0 && (unsigned)sent < hdr_count;
     for (int i = 0; i < sent; i++) {
       count_sent(p, done, s.runs[i]);
       done += s.runs[i];

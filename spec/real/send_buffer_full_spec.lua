@@ -1,7 +1,9 @@
 -- Overloads real socket buffers (hazard H35 in spec/catalogue.md). Accepted reliable messages must
 -- arrive once and in order, and dropped unreliable messages must be counted.
 
+local build = require "support.build"
 local neap = require "neap"
+local netns = require "support.netns"
 
 -- A unique cluster name isolates concurrent runs of this spec on one host.
 local GROUP = "full " .. tostring({})
@@ -97,5 +99,31 @@ describe("full send buffers #real", function()
       sum = sum + tonumber(text:match "(%d+) receive buffer full")
     end
     assert.equal(lost, sum)
+  end)
+
+  it("in the interface's queue are not counted as receive overflows", function()
+    if netns.unavailable() then pending(netns.unavailable()) return end
+    local program = build.write("queue_full.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        local function join()
+          return assert(neap.join("full", { stack = "bare", on = { message = function() end },
+            with = { udp = { interface = "eth0", offload = false } } }))
+        end
+        local ann, bob = join(), join()
+        for _ = 1, 20 do
+          for _ = 1, 20 do ann:send(("x"):rep(1000)) end
+          neap.sleep "50ms"
+        end
+        bob:send "The kernel reports ann's drops with this packet."
+        neap.sleep "50ms"
+        print("overflows: " .. ann.udp.receive_overflow)
+        ann:close()
+        bob:close()
+      end)]])
+    netns.with({ "host" }, function(net)
+      net:run("host", "tc qdisc add dev eth0 root tbf rate 1mbit burst 4kb limit 4kb")
+      assert.equal("overflows: 0\n", net:run("host", build.neap .. " run " .. program))
+    end)
   end)
 end)

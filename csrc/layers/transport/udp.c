@@ -160,8 +160,8 @@ static const struct neap_attr udp_attrs[] = {
   {NEAP_COUNTER, "receive_errors", AT(counts.receive_errors), "errors",
     .doc = "Number of socket read errors."},
   {NEAP_COUNTER, "receive_overflow", AT(counts.receive_overflow), "packets",
-    .doc = "Number of packets dropped by the kernel because the receive buffer was full. Packets "
-           "coalesced by receive offload count as one."},
+    .doc = "Number of packets dropped by the kernel because the receive buffer was full or, "
+           "rarely, a checksum was wrong. Packets coalesced by receive offload count as one."},
   {NEAP_END},
 };
 
