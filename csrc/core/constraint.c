@@ -48,8 +48,19 @@ static struct operand read_operand(const struct neap_layer_config *layers, unsig
   return operand;
 }
 
-unsigned neap_constraints_check(
-  const struct neap_layer_config *layers, unsigned count, neap_problem_fn *problem, void *context)
+/* Returns the line of `spec` that sets an operand, or 0 if the operand has its default value. */
+static uint32_t line_of(const struct neap_stack_spec *spec, const struct neap_layer_config *layers,
+  const struct operand *operand)
+{
+  if (!spec || !operand->layer) return 0;
+  const struct neap_layer_spec *layer = &spec->layers[operand->layer - layers];
+  for (uint32_t s = layer->setting_count; s-- > 0;)
+    if (!strcmp(layer->settings[s].attr, operand->name)) return layer->settings[s].line;
+  return 0;
+}
+
+unsigned neap_constraints_check(const struct neap_layer_config *layers, unsigned count,
+  const struct neap_stack_spec *spec, neap_problem_fn *problem, void *context)
 {
   unsigned problems = 0;
   for (const struct neap_layer_config *layer = layers; layer < layers + count; layer++) {
@@ -58,7 +69,13 @@ unsigned neap_constraints_check(
       struct operand upper = read_operand(layers, count, layer, c->upper);
       char buffer[PROBLEM_TEXT];
       struct neap_text text = neap_text_of(buffer, sizeof buffer);
-      if (*layer->where) neap_text_add(&text, "%s: ", layer->where);
+      uint32_t first = line_of(spec, layers, &lower), second = line_of(spec, layers, &upper);
+      if (first && second && first != second)
+        neap_text_add(&text, "%s:%u and %s:%u: ", spec->file, first, spec->file, second);
+      else if (first || second)
+        neap_text_add(&text, "%s:%u: ", spec->file, first ? first : second);
+      else if (*layer->where)
+        neap_text_add(&text, "%s: ", layer->where);
       if (lower.is_unknown || upper.is_unknown)
         neap_text_add(&text, "%s declares a constraint on '%s', which is not an integer parameter",
           layer->name, lower.is_unknown ? c->lower : c->upper);

@@ -21,8 +21,9 @@ struct neap_constraint {
 };
 
 /* Checks the constraints of all `layers`. Calls `problem` for each one that is violated or names an
- * unknown parameter, and returns the number of problems. */
-unsigned neap_constraints_check(
-  const struct neap_layer_config *layers, unsigned count, neap_problem_fn *problem, void *context);
+ * unknown parameter, and returns the number of problems. A message starts with the lines of `spec`
+ * that set the two values; `spec` is NULL for a run-time change. */
+unsigned neap_constraints_check(const struct neap_layer_config *layers, unsigned count,
+  const struct neap_stack_spec *spec, neap_problem_fn *problem, void *context);
 
 #endif

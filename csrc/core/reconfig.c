@@ -108,7 +108,7 @@ int neap_stack_validate_set(
   unsigned count = build_configs(stack, set, plans, layers);
   unsigned problems =
     neap_guarantees_check(layers, count, stack->world->known_classes, add_problem, &reason);
-  problems += neap_constraints_check(layers, count, add_problem, &reason);
+  problems += neap_constraints_check(layers, count, NULL, add_problem, &reason);
   if (problems && !code) code = NEAP_REFUSED;
   return code;
 }

@@ -173,7 +173,8 @@ static void check_requirements(const struct neap_stack_spec *spec,
   build_configs(spec, values, locations, layers);
   report->count +=
     neap_guarantees_check(layers, spec->count, known_classes, report->problem, report->context);
-  report->count += neap_constraints_check(layers, spec->count, report->problem, report->context);
+  report->count +=
+    neap_constraints_check(layers, spec->count, spec, report->problem, report->context);
   free(values);
   free(locations);
 }

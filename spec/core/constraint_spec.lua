@@ -1,5 +1,6 @@
 -- Constraints between parameters: contradictory values are rejected at load and on change.
 
+local build = require "support.build"
 local neap = require "neap"
 local reference = require "neap.doc.reference"
 
@@ -58,6 +59,17 @@ describe("a constraint between parameters", function()
       assert.is_nil(refusal(ann, settings(large)))
     end)
   end
+
+  it("is reported at the lines that set the values", function()
+    local function location(settings)
+      local path = build.write("t.lua", ("\nreturn extend('state', { %s })"):format(settings))
+      local problem = require("neap.stack").problems(path)[1]
+      return (problem:match "^(.-): %S+ %b() must not exceed":gsub("%S*/", ""))
+    end
+    assert.equal("t.lua:2", location "fd_all { timeout = '5s', interval = '8s' }")
+    assert.equal("t.lua:2", location "stable { hold_timeout = '1s' }") -- gms has the constraint.
+    assert.matches("^t.lua:2 and lan.lua:%d+$", location "fd_all { interval = '50s' }")
+  end)
 
   it("refuses a group-wide change that contradicts one member's own value", function()
     local ann = join "ann"

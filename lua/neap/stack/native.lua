@@ -56,9 +56,11 @@ end
 ---@return table anchors the memory that `spec` points to; keep it for as long as `spec`
 function native.build(description, report)
   local spec, locations, anchors = ffi.new "struct neap_stack_spec", {}, {}
+  local lines = {} -- by location, so that equal locations get the same line number
   local function add_location(at)
-    locations[#locations + 1] = at
-    return #locations
+    lines[at] = lines[at] or #locations + 1
+    locations[lines[at]] = at
+    return lines[at]
   end
   spec.name, spec.file = description.name, LOCATION_MARK
   spec.count = #description.layers
