@@ -97,14 +97,14 @@ function showChecks() {
   }
 }
 
-// Returns the timeline entries. Consecutive installations of the same view share an entry. Dropped
-// messages are too numerous to list, so they appear only in the diagram.
+// Returns the timeline entries. Installations of the same view share an entry. Dropped messages
+// are too numerous to list, so they appear only in the diagram.
 function timelineEntries() {
   const lines = [];
   for (const mark of marks.filter((item) => item.kind !== "dropped")) {
-    const previous = lines.findLast((line) => line.kind === "view");
+    const previous = lines.findLast((line) => line.kind === "view" && line.text === mark.text);
     const name = mark.lane >= 0 ? run.lanes[mark.lane] : "all";
-    if (mark.kind === "view" && previous && previous.text === mark.text) previous.names.push(name);
+    if (mark.kind === "view" && previous) previous.names.push(name);
     else lines.push({ ...mark, names: [name] });
   }
   return lines;

@@ -58,6 +58,16 @@ describe("the report page #real", function()
     assert(page:value "document.documentElement.scrollWidth <= innerWidth", "wider than the window")
   end)
 
+  it("lists each view once in the timeline, even if two sides install theirs in turns", function()
+    if missing then pending(missing) end
+    local path = build.write("merge.html", "")
+    build.run(("%s run examples/18-report-merge.lua %s"):format(build.neap, path))
+    page = page or chromium.start { width = 1280, height = 900 }
+    page:visit(path)
+    local timeline = page:value 'document.getElementById("marks").innerText'
+    assert.equal(1, select(2, timeline:gsub("view ann|4", "")), timeline)
+  end)
+
   it("draws 20,000 packets quickly and filters them", function()
     if missing then pending(missing) end
     local sim, members = group(options { report = true, loss = 0.02 },
