@@ -80,6 +80,8 @@ local Channel = {}
 ---  `abort(reason)`. All of these may yield.
 local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
   "state_request", "membership", "decision" }
+
+local MAX_VIEW_HISTORY = 16 -- Number of views that `why` can look back. A guess.
 local OPTIONS = { stack = "any", name = "string", with = "any", on = "table" }
 
 -- ---- Opening ------------------------------------------------------------------------------------
@@ -152,6 +154,7 @@ function Channel.open(world, cluster, options)
     label = recorded and recorded[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     views = {}, -- views not yet passed to the view handler
+    view_history = {}, -- `{ view, installed_at }` for the latest views, newest first, for `why`
     -- Members of the current view. `peers` maps a name to a list, as names need not be unique.
     peers = {}, by_address = {},
     pending_sends = {}, -- synchronous sends, by request id
@@ -409,6 +412,8 @@ local on_event = {}
 function on_event.view(channel, payload, event)
   local private = channel[PRIVATE]
   private.view = view_of(payload.view)
+  table.insert(private.view_history, 1, { view = private.view, installed_at = private.world:now() })
+  private.view_history[MAX_VIEW_HISTORY + 1] = nil
   index_peers(channel, payload.view)
   C.neap_bind_retain_view(private.pointer, event)
   -- Take the local address from the view, not from the stack: the member may have rejoined under a

@@ -13,6 +13,7 @@ local Snapshot = require "neap.why.snapshot"
 local errors = require "neap.base.errors"
 local join = require "neap.why.join"
 local member = require "neap.why.member"
+local merge = require "neap.why.merge"
 local message = require "neap.why.message"
 local purge = require "neap.why.purge"
 local send = require "neap.why.send"
@@ -142,6 +143,7 @@ local function add_faults(answer, snapshot, channel)
   if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
   local is_active = not snapshot:stopped(channel.name) and channel:view()
   if is_active and not join.is_complete(snapshot, channel) then
+    if merge.is_pending(snapshot, channel) then merge.explain(answer, snapshot, channel) end
     answer:add("%s", join.explain(snapshot, channel).summary)
     answer:suggest("why.not_joined(%s)", channel.name)
   end
@@ -175,7 +177,11 @@ local function explain_world(snapshot)
   for _, violation in ipairs(snapshot.sim and snapshot.sim:violations() or {}) do
     answer:add("guarantee violated: %s", violation):suggest "ladder()"
   end
-  return summarize(answer) or Answer.ok "nothing is stuck"
+  answer = summarize(answer) or Answer.ok "nothing is stuck"
+  for _, channel in ipairs(snapshot.channels) do
+    answer:add_findings(member.missing_connections(snapshot, channel))
+  end
+  return answer
 end
 
 --- Explains what a send, a member or the whole group is waiting for.

@@ -24,6 +24,7 @@ local member = {}
 local SLOW_CALLBACK_NS = 100e6 -- A message callback is reported as slow after this long.
 local HIGH_LOSS = 0.3 -- From this loss probability on, retransmission causes noticeable delay.
 local EXCLUSION_MARGIN = 1.2 -- Adds 20 % to the failure detection time for the view change.
+local RECENT_JOIN_NS = 60e9 -- For this long after its join, a member may be fetching the state.
 
 -- Appends an observation about a member to `findings`. If a suggested remedy is given, the
 -- observation counts as a fault; otherwise it is only informative.
@@ -58,6 +59,20 @@ local function check_paths(findings, snapshot, channel, name)
         "%s receives unicasts from %s, but no multicasts", channel.name, path.member)
     end
   end
+end
+
+--- Reports the members to which the observer's fd_sock layer cannot connect.
+---@param name? string considers only this member
+---@return Finding[] findings
+function member.missing_connections(snapshot, observer, name)
+  local findings = {}
+  for _, entry in ipairs(snapshot:inspect(observer, "fd_sock", "ring")) do
+    if entry.state == "unreachable" and entry.member == (name or entry.member) then
+      add(findings, nil, "at %s: no TCP connection to %s (fd_sock), so a crash is detected late",
+        observer.name, entry.member)
+    end
+  end
+  return findings
 end
 
 --- Describes when the observer's failure detector last heard from a member (name or address).
@@ -223,14 +238,38 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   if not snapshot:layer_name(observer, "state_transfer") then return end
   local provider = channel and snapshot:inspect(channel, "state_transfer", "status").provider
     or snapshot:inspect(observer, "state_transfer", "status").requester == name and observer.name
-  local view = observer:view()
+  local view, age = snapshot:view_change(observer, "joined", name)
+  -- The coordinator is the default provider, so it would know of a transfer.
+  local may_be_fetching = not channel and view and not view.merged and age < RECENT_JOIN_NS
+    and view.members[#view.members] == name and view.coordinator ~= observer.name
   if provider then
     add(findings, "wait for the transfer, or give synchronous sends a longer timeout",
       "%s is fetching the state from %s and delivers no multicasts until it has it", name, provider)
-  elseif not channel and view and not view.merged and view.members[#view.members] == name then
-    add(findings, nil, "%s joined last; if it is still fetching the state, its acks wait for that",
-      name)
+  elseif may_be_fetching then
+    add(findings, nil,
+      "%s joined recently; if it is still fetching the state, its acks wait for that", name)
   end
+end
+
+-- Returns true if the sender's multicasts are queued for congestion control, and both the slowest
+-- receiver and the given one (a name or address) answer its probes, so that the queue is draining.
+local function is_transmitting(snapshot, sender, receiver)
+  local target = snapshot:window(sender, receiver)
+  if not target or not target.congestion or target.congestion.silent_for then return false end
+  for _, window in ipairs(snapshot:inspect(sender, "nakack", "windows")) do
+    local path = window.congestion
+    if path and path.waiting then return not path.silent_for end
+  end
+  return false
+end
+
+--- Describes how far a receiver has acknowledged the multicasts of a sender.
+---@param window table the receiver's record in the sender's nakack:windows()
+---@return string text
+function member.ack_progress(snapshot, sender, window)
+  local line = ("%s has acknowledged up to #%d"):format(window.member, window.acked)
+  if is_transmitting(snapshot, sender, window.member_address) then return line end
+  return ("%s, with no progress for %s"):format(line, text.elapsed(window.stalled_for or 0))
 end
 
 local function check_view(findings, observer, channel)
@@ -309,6 +348,13 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
   if snapshot:stopped(name) == "killed" then return findings end
 
   if expected_seqno then check_state_transfer(findings, snapshot, observer, name, channel) end
+  if expected_seqno and is_transmitting(snapshot, observer, address or name) then
+    add(findings, ("wait, or check the bandwidth of the links from %s"):format(observer.name),
+      "%s is still transmitting; a large message is acknowledged only when all of it has arrived",
+      observer.name)
+    findings[#findings].is_fault = false
+    if not channel then return findings end -- There is no reason to inspect the remote member.
+  end
   if channel then
     member.local_findings(snapshot, channel, findings)
     if expected_seqno then

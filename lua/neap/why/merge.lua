@@ -24,7 +24,7 @@ function merge.is_pending(snapshot, channel)
 end
 
 local function add_subgroup(answer, snapshot, channel, subgroup)
-  local line = "it has not merged with " .. text.names(subgroup.members)
+  local line = ("%s has not merged with %s"):format(channel.name, text.names(subgroup.members))
   if subgroup.obstacle then
     line = line .. ": " .. OBSTACLES[subgroup.obstacle]:gsub("{(%a+)}", subgroup)
   end

@@ -60,7 +60,7 @@ local function explain_receiver(answer, snapshot, channel, own, window)
   if own.mode == "ack" or is_remote or is_behind or #findings > 0 then
     answer:blame(window.member)
   end
-  answer:add("%s%s", text.ack_progress(window),
+  answer:add("%s%s", member.ack_progress(snapshot, channel, window),
     actual and not is_behind and "; it has applied everything" or "")
   answer:add_findings(findings)
 end

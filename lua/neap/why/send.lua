@@ -128,7 +128,7 @@ local function explain_multicast_window(answer, snapshot, channel)
   explain_congestion(answer, snapshot, channel, "nakack")
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
     if window.unacked then
-      answer:blame(window.member):add("%s", text.ack_progress(window))
+      answer:blame(window.member):add("%s", member.ack_progress(snapshot, channel, window))
       answer:add_findings(member.findings(snapshot, channel, window.member, own.received,
         window.member_address))
     end

@@ -11,6 +11,7 @@ local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local result = require "neap.runtime.result"
@@ -142,6 +143,18 @@ function Snapshot:decisions(channel, name)
     if decision.member == name then list[#list + 1] = decision end
   end
   return list
+end
+
+--- Finds the latest of the channel's recent views in which the named member joined or left.
+---@param change "joined"|"left"
+---@return neap.View|nil view
+---@return number|nil age nanoseconds since the view was installed
+function Snapshot:view_change(channel, change, name)
+  for _, entry in ipairs(channel[PRIVATE].view_history) do
+    if keys.set(entry.view[change])[name] then
+      return entry.view, self.world:now() - entry.installed_at
+    end
+  end
 end
 
 --- Returns how many more bytes and messages each layer lets the channel send before sends block.

@@ -2,6 +2,7 @@
 -- membership decisions of the other members.
 
 local Answer = require "neap.why.answer"
+local keys = require "neap.base.keys"
 local member = require "neap.why.member"
 local text = require "neap.why.text"
 
@@ -43,18 +44,16 @@ local function add_connections(answer, snapshot, observers, name)
     for _, entry in ipairs(snapshot:inspect(observer, "fd_sock", "ring")) do
       if entry.member == name and entry.state == "suspected" then
         suspecting[#suspecting + 1], reason = observer.name, entry.reason
-      elseif entry.member == name and entry.state == "unreachable" then
-        answer:add("at %s: no TCP connection to %s, so a crash is detected late", observer.name,
-          name)
       end
     end
+    answer:add_findings(member.missing_connections(snapshot, observer, name))
   end
   return suspecting, reason
 end
 
 -- Adds evidence to `answer`: the recent membership decisions, such as suspicions, that the channels
 -- in `observers` made about member `name`. Returns the most likely reason why that member is
--- missing from their views.
+-- missing from their views, or nil if they made no decision that removes a member.
 local function add_decisions(answer, snapshot, observers, name)
   local suspicion, latest
   for _, observer in ipairs(observers) do
@@ -62,7 +61,8 @@ local function add_decisions(answer, snapshot, observers, name)
     for index = math.max(1, #decisions - MAX_DECISIONS + 1), #decisions do
       local decision = decisions[index]
       answer:add("%s", text.decision(observer.name, decision))
-      latest = ("%s (%s)"):format(decision.action, decision.reason)
+      latest = decision.action ~= "admitted"
+        and ("%s (%s)"):format(decision.action, decision.reason)
       if decision.action == "suspected" or decision.action == "cut_off" then
         suspicion = decision.reason
       end
@@ -75,7 +75,26 @@ local function add_decisions(answer, snapshot, observers, name)
     answer:add("%s", text.decision(name, last))
     suspicion = last.reason
   end
-  return suspicion or latest or "it left or never joined"
+  return suspicion or latest or nil
+end
+
+-- Adds to `answer` what `observer` knows about member `name`, which is not in its view. `reason` is
+-- the result of add_decisions. Returns the explanation for the summary.
+local function add_absence(answer, snapshot, observer, name, reason)
+  for _, subgroup in ipairs(snapshot:inspect(observer, "merge", "subgroups")) do
+    if keys.set(subgroup.members)[name] then
+      answer:add("%s hears of %s in another subgroup", observer.name, name)
+      answer:suggest("why.not_joined(%s)", observer.name)
+    end
+  end
+  if reason then return reason end
+  local view, age = snapshot:view_change(observer, "left", name)
+  if not view then return "no recent view or decision mentions it" end
+  if not snapshot:member(view.coordinator, observer.cluster) then
+    answer:suggest("run why.suspected %q at %s, the coordinator of that view, for the reason", name,
+      view.coordinator)
+  end
+  return ("it was removed %s ago, in view %s"):format(text.elapsed(age), view.id)
 end
 
 local function is_absent_everywhere(observers, name)
@@ -111,7 +130,9 @@ function suspect.explain(snapshot, cluster, name)
   elseif evidence then
     answer.summary = ("%s is suspected by %s: %s"):format(name, text.names(disconnected), evidence)
   elseif is_absent_everywhere(observers, name) then
-    answer.summary = ("%s is not in any member's view: %s"):format(name, reason)
+    answer.summary = ("%s is not in %s: %s"):format(name,
+      snapshot.sim and "any member's view" or "the view of " .. observers[1].name,
+      add_absence(answer, snapshot, observers[1], name, reason))
   else
     answer.summary, answer.stuck = name .. " is not suspected", member.has_fault(findings)
   end

@@ -42,14 +42,6 @@ function text.view(view)
   return ("view %s { %s }"):format(view.id, table.concat(view.members, " "))
 end
 
---- Describes how far a receiver has acknowledged the multicasts of a sender.
----@param window table the receiver's record in the sender's nakack:windows()
----@return string text
-function text.ack_progress(window)
-  return ("%s has acknowledged up to #%d, with no progress for %s"):format(window.member,
-    window.acked, text.elapsed(window.stalled_for or 0))
-end
-
 --- Describes a decision of gms about a member, such as admitting or excluding it.
 ---@param decider string name of the member that made it
 ---@param decision table a record of gms:decisions()

@@ -245,6 +245,7 @@ describe("why.not_joined", function()
     has(why.not_joined(g.ann),
       "has not merged with cho: the link between bob and cho fails in at least one direction")
     has(why.not_joined(g.cho), "has not merged with ann and bob")
+    has(why(nil, g.ann).summary, "ann has not merged with cho: the link between bob and cho")
   end)
 
   it("detects two clusters on one multicast address", function()
@@ -315,6 +316,49 @@ describe("why, with the other members in other processes,", function()
     local answer = suspect.explain(seen_by(g, g.ann), "chat", "cho")
     assert.matches("cho excluded %b(), 30%.%d s ago", tostring(answer))
     assert.same({ "restart cho if it has stopped; otherwise check its network" }, answer.try)
+  end)
+
+  it("names the view that removed a member, if the reason is known only elsewhere", function()
+    local g = group.new {}
+    g.sim:cut { from = "cho", to = "ann" }
+    g.ann.gms:suspect "cho"
+    g.sim:run "20s"
+    local answer = suspect.explain(seen_by(g, g.bob), "chat", "cho")
+    assert.matches("^cho is not in the view of bob: it was removed [%d.]+ s ago, in view ann|3$",
+      answer.summary)
+    has(answer, "bob hears of cho in another subgroup", 'run why.suspected "cho" at ann')
+    assert.equal("zoe is not in the view of bob: no recent view or decision mentions it",
+      suspect.explain(seen_by(g, g.bob), "chat", "zoe").summary)
+  end)
+
+  it("reports a draining queue instead of blaming the receivers of a large message", function()
+    local g = group.new { mtu = "1472B", capacity = "32kB", queue = "16kB" }
+    local handle = g.ann:send(("x"):rep(2e6), { rsvp = true, wait = false, timeout = "5min" })
+    g.sim:run "20s"
+    local function diagnosis()
+      local snapshot = seen_by(g, g.ann)
+      return ("%s\n%s\n%s"):format(send.explain_handle(snapshot, handle),
+        send.blocked(snapshot, g.ann), require("neap.why.purge").explain(snapshot, g.ann))
+    end
+    has(diagnosis(), "ann is still transmitting", "bob has acknowledged up to #")
+    assert.not_matches("no progress", diagnosis())
+    assert.not_matches('"why"', diagnosis())
+    g.sim:pause "bob"
+    g.sim:run "20s"
+    assert.matches("bob has acknowledged up to #%d+, with no progress", diagnosis())
+  end)
+
+  it("suspects a state transfer only after a recent join, and not at the provider", function()
+    local g = group.new { stack = "state" }
+    g.cho:on("message", function() neap.sleep "1h" end)
+    local function diagnosis(channel)
+      local handle = channel:send("now", { rsvp = true, wait = false })
+      g.sim:run "1s"
+      return tostring(send.explain_handle(seen_by(g, channel), handle))
+    end
+    assert.not_matches("fetching the state", diagnosis(g.ann))
+    g.sim:run "5min"
+    assert.not_matches("fetching the state", diagnosis(g.bob))
   end)
 
   it("names the state transfer that delays a synchronous send", function()
@@ -462,6 +506,15 @@ describe("why", function()
       return g.sim:hash()
     end
     assert.equal(run(false), run(true))
+  end)
+
+  it("mentions a blocked fd_sock port without calling the group stuck", function()
+    local g = group.new { names = { "ann" } }
+    g.sim:set { firewall = "drop_tcp" }
+    g.sim:join("chat", { stack = "lan", name = "bob" })
+    g.sim:run "1min"
+    has(why(nil, g.ann), "nothing is stuck", "at ann: no TCP connection to bob")
+    assert.is_false(why(nil, g.ann).stuck)
   end)
 
   it("rejects invalid arguments and reports a closed channel", function()
