@@ -249,6 +249,9 @@ end
 --- message or left. At most rsvp.max_pending such sends can be in progress. In a message callback,
 --- waiting for delivery is refused if it has no timeout, or if the callback would wait for itself.
 ---
+--- A timeout does not cancel a message that has been sent, so it may still be delivered. If the
+--- send was still blocked when it timed out, `detail.sent` is false and the message is never sent.
+---
 ---     ann:send("hello", { to = "bob", rsvp = true, timeout = "2s" })
 ---@api channel:send
 ---@param body string|nil
