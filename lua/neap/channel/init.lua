@@ -66,7 +66,8 @@ local Channel = {}
 ---@field writable? function `f(to)` once after sends failed with "would block", when there is
 ---  capacity again or the destination has left. `to` is nil for multicasts.
 ---@field decision? function `f { peer, text }` when this member makes a membership decision, such
----  as admitting, suspecting or excluding a member. The text includes the reason.
+---  as admitting, suspecting or excluding a member. `peer` is that member. The text gives the
+---  action and the reason, but not the name, so log both.
 ---@field membership? function `f(change)` gets the proposed neap.View and returns its members, by
 ---  name or address, in the desired order; the first becomes coordinator. It runs only at the
 ---  coordinator, so register it at every member. It must not yield. An invalid result goes to
