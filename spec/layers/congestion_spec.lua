@@ -249,6 +249,29 @@ describe("congestion control", function()
     assert.equal(retransmissions_after(3), retransmissions_after(10))
   end)
 
+  it("stops retransmitting unicasts on a path that is longer than xmit_interval", function()
+    form { mbits = 10, rtt_ms = 700, queue = "64kB" }
+    local function retransmissions_after(count)
+      for _ = 1, count do
+        assert(members.bob:send("x", { to = "cho" }))
+        sim:run "2s"
+      end
+      return members.bob.unicast.tail_xmits
+    end
+    assert.equal(retransmissions_after(3), retransmissions_after(10))
+  end)
+
+  it("completes a state transfer at 24 kbit/s", function()
+    form({ mbits = 0.024, rtt_ms = 2, queue = "8kB" }, { stack = "state" })
+    members.ann:on("state_request", function() return ("x"):rep(300000) end)
+    members.cho:on("state", function() end)
+    local result
+    sim:spawn(function() result = { members.cho:get_state { from = "ann" } } end)
+    assert(sim:run_until(function() return result end, "5min"))
+    assert(result[1], result[3])
+    at_most(500000, bytes_sent())
+  end)
+
   it("applies to a state transfer", function()
     form(SLOW, { stack = "state" })
     members.ann:on("state_request", function(out) out:write(("x"):rep(2e6)) end)

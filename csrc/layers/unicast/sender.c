@@ -336,13 +336,17 @@ void neap_unicast_send_status(
   neap_pass_down_msg(&u->layer, m);
 }
 
-/* Returns the initial retransmission timeout. It is the sum of the RTT, a margin for RTT variation
- * and the peer's ack delay, which is assumed to equal ours. The sum is capped at xmit_interval,
- * because a slow application inflates the RTT. */
-static uint64_t initial_timeout(const struct unicast *u, const struct peer *p)
+/* Returns the retransmission timeout. Before backoff, it is the sum of the RTT, a margin for RTT
+ * variation and the peer's ack delay, which is assumed to equal ours.
+ *
+ * It is capped at xmit_interval, because a slow application inflates the RTT. Probes do not wait
+ * for the application, so the cap is raised if they confirm that the path itself is slower. */
+static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
-  uint64_t timeout = u->ack_delay + neap_unicast_reply_timeout(p);
-  return neap_min(neap_max(timeout, u->tail_delay), u->xmit_interval);
+  uint64_t estimate = u->ack_delay + neap_unicast_reply_timeout(p);
+  uint64_t confirmed = neap_min(estimate, 2 * p->pacer.rtt);
+  uint64_t timeout = neap_max(neap_max(estimate, u->tail_delay), p->out.backoff);
+  return neap_min(timeout, neap_max(u->xmit_interval, confirmed));
 }
 
 static bool needs_tail_timer(const struct unicast *u, const struct peer *p)
@@ -355,8 +359,7 @@ void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
   if (!needs_tail_timer(u, p) || p->peer->self) return;
-  out->backoff = neap_min(out->backoff, u->xmit_interval);
-  arm_timer(&u->layer, &out->tail_timer, out->backoff ? out->backoff : initial_timeout(u, p));
+  arm_timer(&u->layer, &out->tail_timer, tail_timeout(u, p));
 }
 
 void neap_unicast_resend_tail(struct unicast *u, struct peer *p)
@@ -393,12 +396,11 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   if (out->syncing && now >= out->sync_deadline) out->syncing = false;
   if (!needs_tail_timer(u, p)) return;
 
-  uint64_t backoff = out->backoff ? out->backoff : initial_timeout(u, p),
-           idle = now - out->last_progress;
+  uint64_t timeout = tail_timeout(u, p), idle = now - out->last_progress;
   /* If a message was sent or acked since the timer started, the timeout counts from then. Wait for
    * the remainder. */
-  if (idle < backoff) {
-    neap_timer_start(layer, timer, backoff - idle);
+  if (idle < timeout) {
+    neap_timer_start(layer, timer, timeout - idle);
     return;
   }
   if (out->syncing)
@@ -406,9 +408,9 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   else
     neap_unicast_resend_tail(u, p);
   if (++out->timeouts % TIMEOUTS_PER_PROBE == 0) neap_pacer_probe(&p->pacer);
-  out->backoff = neap_min(2 * backoff, u->xmit_interval);
+  out->backoff = 2 * timeout;
   out->last_progress = now;
-  neap_timer_start(layer, timer, out->backoff);
+  neap_timer_start(layer, timer, tail_timeout(u, p));
 }
 
 /* ---- Requests from the receiver ---- */

@@ -94,14 +94,15 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
-           "last unacked message."},
+           "last unacked message. The latter are up to two round trips apart if congestion probes "
+           "show that this is longer."},
   {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
            "request. 0 sends it immediately."},
   {NEAP_PARAM, "tail_delay", AT(tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
-           "timeout grows with the round-trip time, up to `xmit_interval`."},
+           "timeout grows with the round-trip time; see `xmit_interval` for its maximum."},
   {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
            "disables the delay. In nak mode, a pause of this length prompts an ack."},
