@@ -11,7 +11,8 @@
  *
  * The receiver requests the messages in a gap, but cannot notice the loss of the last messages
  * (the tail). When neither end of the window has moved for a timeout, the sender therefore
- * retransmits the last message, with exponential backoff. During a sync handshake, the same timer
+ * retransmits the last message, with exponential backoff. The backoff also applies to later
+ * messages, until one is acked without a retransmission. During a sync handshake, the same timer
  * retransmits SYNC_OK instead.
  *
  * Invariant: `charged` and `freed` are the totals of bytes and messages that have entered and left
@@ -117,7 +118,6 @@ static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg 
     .first = is_new || out->mark_next_first};
   if (is_new) neap_unicast_put_epoch(u, p, m);
   out->mark_next_first = false;
-  out->backoff = 0;
   out->xmit_deadline = out->last_used + u->max_retransmit_time;
   if (!out->rtt_seqno || out->mode == NEAP_UNI_NAK_MODE) {
     /* In nak mode, only the last message of a burst is acked promptly. */
@@ -256,13 +256,19 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   if (out->rtt_seqno && !neap_seqno_after(out->rtt_seqno, seqno)) {
     /* The measured time includes the peer's delay before acking, which is subtracted below. */
     uint64_t sample = now - out->rtt_start;
-    neap_rtt_sample(&p->rtt, sample > u->ack_delay ? sample - u->ack_delay : sample);
+    if (sample > u->ack_delay) sample -= u->ack_delay;
+    neap_rtt_sample(&p->rtt, sample);
+    /* Only a valid sample undoes the backoff (Karn's algorithm), and only as far as it justifies.
+     * The estimate can stay too low, because it rises slowly and probes may be faster than data. */
+    out->backoff = neap_min(out->backoff, u->ack_delay + 2 * sample);
     out->rtt_seqno = out->timeouts = 0;
   }
   neap_unicast_purge(u, p, seqno);
   out->last_progress = now;
-  out->backoff = 0;
-  if (!neap_unicast_has_unacked(out)) neap_timer_stop(&out->tail_timer);
+  if (neap_unicast_has_unacked(out))
+    neap_unicast_arm_tail_timer(u, p); /* The timeout may have become shorter. */
+  else
+    neap_timer_stop(&out->tail_timer);
   neap_unicast_update_gate(u, p);
   if (!out->mode_seqno || neap_seqno_after(out->mode_seqno, seqno)) return;
   out->mode_seqno = out->unacked_modes = 0;

@@ -460,8 +460,8 @@ void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno);
  * ones, records it and returns true. Otherwise counts the message as stale and returns false. */
 bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp);
 /* Frees the sent messages up to `seqno`, which the peer has acked, and lets blocked sends resume.
- * Also updates the round-trip estimate and resets the retransmission timeout. The caller must have
- * checked that the ack belongs to the open connection. */
+ * Also updates the round-trip estimate and restarts the retransmission timeout. The caller must
+ * have checked that the ack belongs to the open connection. */
 void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
 /* Validates an ack from the peer, frees the sent messages up to `seqno` and returns true. Ignores
  * the ack and returns false if `conn` is not the open connection, `seqno` was never sent, or the

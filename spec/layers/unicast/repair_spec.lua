@@ -99,6 +99,26 @@ describe("unicast", function()
     g.sim:clear(rule)
   end))
 
+  it("stops retransmitting messages that are only late, and recovers when they no longer are",
+    group.modes(function(mode)
+    local g = new_group(mode)
+    local data = { from = "ann", to = "bob", layer = "unicast", type = "data", by = "200ms" }
+    local function retransmissions_after(count)
+      for i = 1, count do
+        send(g, "ann", "bob", i, i)
+        g.sim:run "1s"
+      end
+      return unicast(g, "ann").tail_xmits
+    end
+    local rule = g.sim:delay(data)
+    assert.equal(retransmissions_after(2), retransmissions_after(10))
+    g.sim:clear(rule)
+    retransmissions_after(10)
+    g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", times = 1 }
+    send(g, "ann", "bob", 1, 1)
+    assert.is_true(await_count(g, "bob", 23) < 70)
+  end))
+
   it("sends a single ack for a burst of duplicates in either mode", function()
     for _, mode in ipairs(MODES) do
       local g = new_group(mode)
