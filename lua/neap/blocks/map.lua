@@ -144,7 +144,8 @@ function Map:refresh(progress)
 end
 
 --- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing
---- over entries that others lack, for example just after a merge.
+--- over entries that others lack, for example just after a merge. If the handover makes no progress
+--- for a few seconds, leaves anyway, with a warning that names the member.
 ---@api map:leave
 ---@param options? table as for channel:leave
 ---@return any ... the results of channel:leave

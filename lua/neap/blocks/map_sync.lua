@@ -7,8 +7,8 @@
 -- after every view, and whenever it learns of an entry that was not written in the current view.
 --
 -- A member need not have a map: it may be a monitoring tool. A neighbor is "mute" if it has never
--- answered, after MUTE_TIMEOUT. If the coordinator is mute, the next member of the view takes its
--- role as well, and so on, until an older one does answer.
+-- answered, and a request has made no progress for MUTE_TIMEOUT. If the coordinator is mute, the
+-- next member of the view takes its role as well, and so on, until an older one does answer.
 --
 -- A push descends the hash tree of map_store.lua where the replicas differ, so equal replicas
 -- exchange one hash:
@@ -19,7 +19,9 @@
 --     "add"              complete entries          nothing
 --
 -- Requests are idempotent and are repeated until they are answered, because a connection reset
--- loses unicasts. The neighbor keeps no state, so any member may fail at any step.
+-- loses unicasts. The neighbor keeps no state, so any member may fail at any step. A request can
+-- take arbitrarily long to transmit, so timeouts follow the progress of the unicast layer, and a
+-- request is not repeated while that layer still holds it.
 --
 -- Invariant: for each entry of an earlier view, each neighbor has it or a newer one, or a push to
 -- that neighbor is running or due. Once views stop changing, all replicas therefore become equal.
@@ -36,10 +38,10 @@ Sync.__index = Sync
 local BATCH_BYTES = 48000 -- Size limit of a request with several items; fits a datagram.
 -- Limits (ns) of the time until a request is repeated. Both are guesses.
 local MIN_RETRY, MAX_RETRY = 250e6, 30e9
-local RETRY_ROUND_TRIPS = 4 -- Within those limits, a request is repeated after this many RTTs.
+local STALL_ROUND_TRIPS = 4 -- Added to each timeout for lack of progress. A guess.
 local REQUEST_IDS = 16 ^ 6 -- A request id has six hexadecimal digits.
-local DRAIN_TIMEOUT = 2e9 -- A leaving member gives up after this time (ns) without a reply.
-local MUTE_TIMEOUT = 1.5e9 -- Time (ns) to wait for a first reply. Early expiry only adds pushes.
+local DRAIN_TIMEOUT = 2e9 -- A leaving member gives up after this time (ns) without progress.
+local MUTE_TIMEOUT = 1.5e9 -- Time (ns) without progress to wait for a first reply.
 
 --- Creates the protocol's state. The caller sets the field `channel` once it has joined.
 ---@return table sync
@@ -71,25 +73,71 @@ local function is_active(self, neighbor)
   return self.neighbors[neighbor.address] == neighbor and self.channel:is_open()
 end
 
+local function set_mute(self, neighbor, is_mute)
+  if is_mute == neighbor.is_mute or not is_active(self, neighbor) then return end
+  neighbor.is_mute = is_mute
+  self:choose_neighbors()
+end
+
+-- Returns the state of the unicast connections with a neighbor: the highest seqnos `acked` and
+-- `sent`, the numbers of messages `waiting` for the congestion window and `received`, and `rtt`.
+local function read_connection(self, neighbor)
+  local unicast = is_active(self, neighbor) and self.channel:view() and self.channel.unicast
+  local window = unicast and unicast:windows():get(neighbor.address) or {}
+  local send, receive, congestion = window.send or {}, window.receive, window.congestion or {}
+  local rtt = congestion.rtt or window.rtt
+  return {
+    acked = send.low or 0, sent = send.high or 0, waiting = congestion.waiting or 0,
+    received = receive and receive.received - receive.missing or 0, rtt = rtt and rtt.ns or 0,
+  }
+end
+
+-- Checks the progress of the current request. Returns whether the unicast layer still holds it, and
+-- the time without progress, less a few round trips.
+local function poll(self, neighbor)
+  local now, before, after = self.world:now(), neighbor.connection, read_connection(self, neighbor)
+  local in_transit = after.acked < math.min(neighbor.last_seqno, after.sent + after.waiting)
+  local has_progressed
+  if in_transit then -- Acks alone would not do: no fragment is acked until all have arrived.
+    has_progressed = after.acked ~= before.acked or after.waiting ~= before.waiting
+      or after.sent ~= before.sent and before.sent < neighbor.last_seqno
+  else -- The reply may be queued behind the neighbor's own requests.
+    has_progressed = after.received ~= before.received
+  end
+  if has_progressed then neighbor.progress_at = now end
+  neighbor.connection = after
+  return in_transit, now - neighbor.progress_at - STALL_ROUND_TRIPS * after.rtt
+end
+
 -- Sends a request and yields until it is answered. Returns the reply, which is empty if the member
 -- has ceased to be a neighbor.
 local function request(self, neighbor, kind, text)
-  local world, start = self.world, self.world:now()
+  local world, retry, is_due, pending_at = self.world, MIN_RETRY, true, nil
   self.last_request_id = (self.last_request_id + 1) % REQUEST_IDS
-  neighbor.request_id = self.last_request_id
+  neighbor.request_id, neighbor.reply = self.last_request_id, nil
   while is_active(self, neighbor) do
     neighbor.waiter = world:waiter()
-    self.channel:send(message(kind, neighbor.request_id, text), { to = neighbor.address })
-    local reply = world:wait(neighbor.waiter, neighbor.retry)
-    local retry = reply and RETRY_ROUND_TRIPS * (world:now() - start) or 2 * neighbor.retry
-    neighbor.retry = math.min(math.max(retry, MIN_RETRY), MAX_RETRY)
-    neighbor.has_answered = neighbor.has_answered or type(reply) == "string"
-    local is_mute = not neighbor.has_answered and world:now() - start >= MUTE_TIMEOUT
-    if is_mute ~= neighbor.is_mute and is_active(self, neighbor) then
-      neighbor.is_mute = is_mute
-      self:choose_neighbors()
+    if is_due then
+      neighbor.last_seqno = math.huge
+      self.channel:send(message(kind, neighbor.request_id, text), { to = neighbor.address })
+      if not pending_at then neighbor.progress_at = world:now() end -- A repeat is no progress.
+      pending_at = world:now()
     end
-    if reply then return reply end
+    world:wait(neighbor.waiter, retry)
+    if neighbor.reply then
+      neighbor.has_answered = true
+      set_mute(self, neighbor, false)
+      return neighbor.reply
+    end
+    local in_transit, idle = poll(self, neighbor)
+    local connection = neighbor.connection
+    neighbor.last_seqno = math.min(neighbor.last_seqno, connection.sent + connection.waiting)
+    if in_transit then pending_at = world:now() end
+    -- Unrelated unicasts from the neighbor look like progress, so their effect must be limited.
+    if world:now() - pending_at >= MAX_RETRY then idle = math.huge end
+    if not neighbor.has_answered and idle >= MUTE_TIMEOUT then set_mute(self, neighbor, true) end
+    is_due = not in_transit and idle > 0
+    if idle > 0 then retry = math.min(2 * retry, MAX_RETRY) end
   end
   return ""
 end
@@ -219,7 +267,8 @@ end
 local function on_reply(self, id, text, from)
   local neighbor = self.neighbors[from]
   if not neighbor or neighbor.request_id ~= id then return end
-  neighbor.waiter.wake(text)
+  neighbor.reply = text
+  neighbor.waiter.wake()
   if self.drain_waiter then self.drain_waiter.wake(true) end
 end
 
@@ -246,7 +295,11 @@ local function set_neighbors(self, addresses)
   local previous, previous_list = self.neighbors, self.neighbor_list
   self.neighbors, self.neighbor_list = {}, {}
   for index, address in ipairs(addresses) do
-    local neighbor = previous[address] or { address = address, retry = MIN_RETRY, is_mute = false }
+    local neighbor = previous[address] or {
+      address = address, is_mute = false,
+      connection = {}, progress_at = self.world:now(), -- as of the last poll
+      last_seqno = math.huge, -- upper bound on the unicast seqnos of the current request
+    }
     self.neighbors[address], self.neighbor_list[index] = neighbor, neighbor
   end
   for _, neighbor in ipairs(previous_list) do
@@ -293,12 +346,37 @@ function Sync:start()
   for _, from in ipairs(keys.sorted(deferred)) do self:on_message(deferred[from], from) end
 end
 
---- Yields until all pushes have finished or stalled. Returns at once if the caller cannot yield.
+local function is_progressing(self)
+  for _, neighbor in ipairs(self.neighbor_list) do
+    if neighbor.pushing and not neighbor.is_mute then
+      local _, idle = poll(self, neighbor)
+      if idle < DRAIN_TIMEOUT then return true end
+    end
+  end
+  return false
+end
+
+local function warn_unfinished(self)
+  for _, neighbor in ipairs(self.neighbor_list) do
+    -- A mute neighbor that has acked the request has no map. Without an ack, it may have one.
+    if neighbor.pushing and (not neighbor.is_mute or poll(self, neighbor)) then
+      local name = self.members[neighbor.address]
+      self.channel[PRIVATE].dispatcher:warn { peer = name,
+        text = ("map: leaving before the handover to %s is complete; entries that only this "
+          .. "member has may be lost"):format(name) }
+    end
+  end
+end
+
+--- Yields until all pushes have finished or stalled, and warns about those that have not finished.
+--- Does not wait if the caller cannot yield.
 function Sync:drain()
   while self.world:can_wait() and is_pushing(self) do
     self.drain_waiter = self.world:waiter()
-    if not self.world:wait(self.drain_waiter, DRAIN_TIMEOUT) then return end
+    local is_woken = self.world:wait(self.drain_waiter, DRAIN_TIMEOUT)
+    if not is_woken and not is_progressing(self) then break end
   end
+  warn_unfinished(self)
 end
 
 --- Ends all pushes.

@@ -22,6 +22,7 @@ function Group:join(name)
   self.sim:spawn(function()
     self.maps[name] = neap.map("prices", { stack = "state", name = name, with = WITH, on = {
       warning = function(warning) self.warning = warning.text:match "^map: .*" or self.warning end,
+      view = function() if self.on_view then self.on_view(name) end end,
     } })
     self.joining[name] = nil
   end)
@@ -84,8 +85,8 @@ function Group:cost(f)
   return total() - before
 end
 
-local function new(seed, count)
-  local g = setmetatable({ sim = neap.sim { seed = seed, latency = "1ms" }, maps = {},
+local function new(seed, count, mtu)
+  local g = setmetatable({ sim = neap.sim { seed = seed, latency = "1ms", mtu = mtu }, maps = {},
     joining = {} }, Group)
   for index = 1, count do
     g:join(NAMES[index])
@@ -176,6 +177,7 @@ describe("neap.map after a merge", function()
     g.sim:spawn(function() g.maps.ann:leave() end)
     g.sim:run "100ms"
     assert.same({ "bob", "one" }, g.maps.bob.channel:view().members)
+    assert.is_nil(g.warning)
   end)
 
   it("keeps the entries of a lone holder that meets newcomers and leaves at once", function()
@@ -279,6 +281,105 @@ describe("neap.map after a merge", function()
       g.sim:run "10s"
       for _, map in ipairs(g:live()) do assert.equal(returned, map:size()) end
       assert.equal(returned > 0, g.warning ~= nil)
+    end)
+  end
+end)
+
+describe("neap.map after a merge over a slow link", function()
+  local LARGE = ("x"):rep(1000000) -- Takes over 8 s to transmit.
+  local g
+
+  -- Merges ann, bob and cho after each of `writers` has put three large values.
+  local function merge_large(writers)
+    g = new(1, 3, "1472B")
+    g:split({ "ann", "cho" }, { "bob" })
+    for _, name in ipairs(writers) do
+      g.sim:spawn(function()
+        for n = 1, 3 do assert(g.maps[name]:put(name .. n, LARGE)) end
+      end)
+    end
+    g.sim:run "10s"
+    g.sim:set { capacity = "125kB", queue = "64kB" }
+    g:merge()
+  end
+
+  local function leave(name, limit)
+    local has_left
+    g.sim:spawn(function() has_left = g.maps[name]:leave() end)
+    assert(g.sim:run_until(function() return has_left end, limit), "leave has not returned")
+  end
+
+  after_each(function() g.sim:close() end)
+
+  for _, writers in ipairs { { "bob" }, { "ann", "bob" } } do
+    local of_writers = " the values of " .. table.concat(writers, " and ")
+
+    it("sends" .. of_writers .. " only once", function()
+      merge_large(writers)
+      local udp = g.maps.bob.channel.udp
+      local before = udp.bytes_sent
+      g.sim:run "1min"
+      assert.equal(3 * #writers, g.maps.ann:size())
+      local ratio = (udp.bytes_sent - before) / (3 * #LARGE)
+      assert(ratio < 1.3, ratio .. " bytes sent per byte")
+    end)
+
+    it("delays a leave during the exchange of" .. of_writers, function()
+      merge_large(writers)
+      leave("bob", "1min")
+      assert.equal(3 * #writers, g.maps.ann:size())
+      assert.is_nil(g.warning)
+    end)
+  end
+
+  it("does not take a member for one without a map while a request is queued", function()
+    g = new(1, 2, "1472B")
+    g:split({ "ann" }, { "bob" })
+    g:fill("bob", 1, "new")
+    g.sim:set { capacity = "10kB", queue = "8kB" }
+    -- This handler runs before the push starts, so the first request waits behind its message.
+    g.on_view = function(name)
+      if name == "bob" then g.maps.bob.channel:send(("x"):rep(50000), { to = "ann" }) end
+    end
+    g:merge()
+    g.sim:run "2s"
+    leave("bob", "1min")
+    assert.equal("new", g.maps.ann:get "k1")
+  end)
+
+  it("repeats a request that a connection reset has lost", function()
+    merge_large { "bob" }
+    g.sim:run "1s"
+    g.maps.bob.channel.unicast:close "ann"
+    g.sim:run "40s"
+    assert.equal(3, g.maps.ann:size())
+  end)
+
+  it("repeats a request whose reply was lost, although other unicasts keep flowing", function()
+    merge_large { "bob" }
+    local ann, bob = g.maps.ann.channel, g.maps.bob.channel
+    g.sim:run "1s"
+    local rule = g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data" }
+    assert(g.sim:run_until(function() return g.maps.ann:size() == 1 end, "20s"))
+    g.sim:run "10ms"
+    ann.unicast:close "bob"
+    g.sim:clear(rule)
+    for _ = 1, 900 do
+      ann:send("x", { to = "bob" })
+      bob:send("x", { to = "ann" })
+      g.sim:run "100ms"
+    end
+    assert.equal(3, g.maps.ann:size())
+  end)
+
+  for _, delay in ipairs { "0ms", "1s" } do
+    it("warns if a leave abandons a handover that stalled after " .. delay, function()
+      merge_large { "bob" }
+      g.sim:run(delay)
+      g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "data" }
+      g.sim:spawn(function() g.maps.bob:leave() end)
+      g.sim:run "1min"
+      assert.matches("leaving before the handover to ann", g.warning)
     end)
   end
 end)
