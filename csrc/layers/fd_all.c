@@ -692,6 +692,10 @@ static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_even
 {
   struct fd_all *f = (struct fd_all *)layer;
   if (up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_GET_DETECTION_TIME && event->query) {
+    event->get_detection_time.time = WARN_AFTER_TIMEOUTS * f->timeout;
+    return NEAP_ANSWER;
+  }
   if (event->kind == NEAP_EVENT_VIEW) on_view(f, event->view.view);
   if (event->kind == NEAP_EVENT_UNSUSPECT) {
     struct fd_peer *p = neap_peer_state_find(layer, event->unsuspect.peer);

@@ -141,12 +141,37 @@ describe("a limit", function()
   end))
 end)
 
+describe("a long failure detection time", function()
+  for _, timeout in ipairs { "1min", "10min" } do
+    it("does not make a crash exclude a joiner: " .. timeout, group.seeds(function()
+      local options = { with = { fd_all = { timeout = timeout } } }
+      local g = group.new(options)
+      g.sim:kill("cho", { silent = true })
+      g:join("dan", options)
+      g.sim:run "15min"
+      assert.same({ "ann", "bob", "dan" }, g.dan:view().members)
+      assert.same({ 0, 0, 0 },
+        { g.ann.gms.hold_timeouts, g.ann.stable.hold_timeouts, g.ann.gms.holds })
+    end))
+  end
+end)
+
 describe("a warning reports", function()
   local function warnings_of(channel)
     local texts = {}
     channel:on("warning", function(warning) table.insert(texts, warning.text) end)
     return texts
   end
+
+  it("a join that is cancelled because a live member never acks the view", function()
+    local g = group.new {}
+    local warnings = warnings_of(g.ann)
+    g.sim:drop { layer = "gms", type = "view_ack", from = "bob" }
+    g:join "dan"
+    g.sim:run "125s"
+    assert.equal(1, g.ann.gms.hold_timeouts)
+    assert.matches("join of dan is cancelled: bob did not ack the view", table.concat(warnings))
+  end)
 
   it("a sender with a lower first_seqno", function()
     local g = group.new { names = { "ann" }, with = { nakack = { first_seqno = 1000 } } }

@@ -492,10 +492,10 @@ return {
       doc = "A hold is released before the members have acked the view.",
       from = [[for (uint32_t i = 0; i < view->count; i++) { const struct gms_peer *p =
         gms_peer_state(g, view->members[i]); if (!view->members[i]->self && p->acked < number &&
-        p->joined_in <= number) return false;]],
+        p->joined_in <= number) return p->peer;]],
       to = [[for (uint32_t i = 0; i < view->count && false; i++) { const struct gms_peer *p =
         gms_peer_state(g, view->members[i]); if (!view->members[i]->self && p->acked < number &&
-        p->joined_in <= number) return false;]] },
+        p->joined_in <= number) return p->peer;]] },
     { id = 502, specs = { "layers/gms/messages_spec" },
       doc = "The join digest is requested without placing a hold first.",
       from = "send_hold(g, NULL);",

@@ -11,7 +11,8 @@
  * Holds. A joiner needs every multicast above its join digest, but a sender that has not installed
  * the new view does not know that and could purge them. The coordinator prevents this by holding
  * its own acks and stability votes at the digest until every member has acked that view or a later
- * one. If this takes longer than hold_timeout, the joiners are excluded.
+ * one. If this takes longer than hold_timeout, the joiners are excluded. A crashed member never
+ * acks, so the hold is first renewed until failure detection has had time to remove such a member.
  *
  * Member order. By default the remaining members keep their order and joiners are appended, so the
  * oldest member is the coordinator. A membership policy receives that order in an order_view event
@@ -73,8 +74,11 @@ void gms_free_holds(struct gms *g)
 
 /* Marks a joiner for exclusion from the next view. Called when multicasts are no longer retained
  * for the joiner, which might therefore be unable to get some of them retransmitted. */
-static void cancel_join(struct gms *g, struct gms_peer *p)
+static void cancel_join(struct gms *g, struct gms_peer *p, const char *reason)
 {
+  char name[NEAP_ADDR_TEXT];
+  neap_warn(&g->layer, p->peer, "the join of %.36s is cancelled: %s", neap_peer_text(p->peer, name),
+    reason);
   p->join_cancelled = true;
   g->hold_timeouts++;
   gms_log_decision(g, p->peer, "join_cancelled", "its join digest is no longer held");
@@ -91,36 +95,65 @@ static void update_hold_timer(struct gms *g)
     neap_timer_start(&g->layer, &g->hold_timer, first > now ? first - now : 0);
 }
 
+/* Returns another member that has yet to ack view `number` or a later one, or NULL if there is
+ * none. Members that joined after that view do not count. */
+static struct neap_peer *find_missing_ack(struct gms *g, uint64_t number)
+{
+  const struct neap_view *view = gms_view(g);
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct gms_peer *p = gms_peer_state(g, view->members[i]);
+    if (!view->members[i]->self && p->acked < number && p->joined_in <= number) return p->peer;
+  }
+  return NULL;
+}
+
+/* The lower layers keep a hold for at least hold_timeout, so it is renewed after half that time. */
+static void set_hold_deadline(struct gms *g, struct gms_hold *hold)
+{
+  hold->deadline = neap_now(&g->layer) + g->hold_timeout / 2;
+  neap_query_down(&g->layer, &NEAP_EVENT(get_detection_time));
+}
+
+static bool can_renew(const struct gms *g, const struct gms_hold *hold)
+{
+  uint64_t now = neap_now(&g->layer);
+  /* After a pause of this process, the hold may already have expired in the lower layers. */
+  if (now - hold->deadline >= g->hold_timeout / 2) return false;
+  return now - hold->started_at < neap_max(g->hold_timeout, g->detection_time);
+}
+
+static void cancel_joins(struct gms *g, const struct gms_hold *hold)
+{
+  char reason[GMS_TEXT_SIZE], name[NEAP_ADDR_TEXT];
+  const struct neap_peer *late = find_missing_ack(g, hold->view);
+  struct gms_peer *p;
+  if (!late) return;
+  snprintf(reason, sizeof reason, "%.36s did not ack the view within gms.hold_timeout",
+    neap_peer_text(late, name));
+  neap_each_peer (&g->layer, p)
+    if (p->joined_in == hold->view && neap_in_view(gms_view(g), p->peer)) cancel_join(g, p, reason);
+}
+
 void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   (void)timer;
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
     struct gms_hold *hold = &g->holds[i];
-    struct gms_peer *p;
     if (!hold->id || hold->deadline > neap_now(layer)) continue;
-    neap_each_peer (layer, p) {
-      if (p->joined_in != hold->view || !neap_in_view(gms_view(g), p->peer)) continue;
-      cancel_join(g, p);
+    if (can_renew(g, hold)) {
+      neap_event_down(layer, &NEAP_EVENT(renew_hold, .hold_id = hold->id));
+      set_hold_deadline(g, hold);
+    } else {
+      cancel_joins(g, hold);
+      release_hold(g, hold);
     }
-    release_hold(g, hold);
   }
   update_hold_timer(g);
   gms_schedule_view_change(g);
 }
 
 /* ---- View acks ---- */
-
-/* True if every other member has acked view `number` or a later one, or joined after it. */
-static bool all_acked(struct gms *g, uint64_t number)
-{
-  const struct neap_view *view = gms_view(g);
-  for (uint32_t i = 0; i < view->count; i++) {
-    const struct gms_peer *p = gms_peer_state(g, view->members[i]);
-    if (!view->members[i]->self && p->acked < number && p->joined_in <= number) return false;
-  }
-  return true;
-}
 
 static bool any_departing(struct gms *g)
 {
@@ -134,7 +167,8 @@ void gms_check_acks(struct gms *g)
   const struct neap_view *view = gms_view(g);
   uint64_t min_acked = UINT64_MAX;
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
-    if (g->holds[i].id && g->holds[i].view != VIEW_PENDING && all_acked(g, g->holds[i].view))
+    if (g->holds[i].id && g->holds[i].view != VIEW_PENDING &&
+        !find_missing_ack(g, g->holds[i].view))
       release_hold(g, &g->holds[i]);
   update_hold_timer(g);
   /* The synchronous send waits for departing members too, and only the next view can release it. */
@@ -555,7 +589,7 @@ static void resend_join_rsps(struct gms *g)
     for (unsigned k = 0; k < GMS_MAX_HOLDS; k++)
       if (g->holds[k].digest && g->holds[k].view == p->joined_in) digest = g->holds[k].digest;
     if (!digest) {
-      cancel_join(g, p);
+      cancel_join(g, p, "its join response was lost and cannot be repeated");
       continue;
     }
     struct neap_digest *ordered = digest_for_view(view, digest);
@@ -611,8 +645,9 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   if (!gms_is_acting_coordinator(g)) gms_clear_joiners(g);
   if (hold) {
     hold->view = number;
-    hold->deadline = neap_now(&g->layer) + g->hold_timeout;
+    hold->started_at = neap_now(&g->layer);
     hold->digest = neap_digest_ref(digest);
+    set_hold_deadline(g, hold);
   }
   g->sync_id = 0;
   if (g->view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);

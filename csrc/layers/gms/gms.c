@@ -79,10 +79,10 @@ static const struct neap_attr gms_attrs[] = {
            "to the next view."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(60), NEAP_MS(100), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Maximum time that the coordinator keeps multicasts available for retransmission to a "
-           "joiner while it waits for all members to ack the new view. On timeout, the joiner is "
-           "excluded. Set this higher than the failure detection time, or one "
-           "crashed member can make a join fail."},
+    .doc = "Time that the coordinator keeps multicasts available for retransmission to a joiner "
+           "while it waits for all members to ack the new view. The wait is extended until failure "
+           "detection has had time to remove a crashed member (three times fd_all.timeout). The "
+           "joiner is then excluded, with a warning."},
   {NEAP_PARAM, "policy_timeout", AT(policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Time a view change waits for the application's membership policy, a callback that "
@@ -607,6 +607,10 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   struct gms *g = (struct gms *)layer;
   if (event->kind == NEAP_EVENT_GET_DIGEST && event->answered) {
     gms_on_digest(g, event->unhandled ? NULL : event->get_digest.digest);
+    return NEAP_STOP;
+  }
+  if (event->kind == NEAP_EVENT_GET_DETECTION_TIME && event->answered) {
+    g->detection_time = event->get_detection_time.time;
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_GET_MERGE_PRIORITY && event->answered) {

@@ -129,9 +129,10 @@ struct gms_hold {
   /* Identifies this entry in the events that tell the lower layers to start (HOLD) and stop
    * (RELEASE) retaining multicasts. The value 0 marks an unused entry. */
   uint64_t id;
-  uint64_t view; /* Number of the view that admitted the joiners. */
-  /* If view acks are still missing at this time, the coordinator stops retaining multicasts for the
-   * joiners and excludes those joiners. */
+  uint64_t view;       /* Number of the view that admitted the joiners. */
+  uint64_t started_at; /* When that view was created. */
+  /* If view acks are still missing at this time, the coordinator either renews the hold, or stops
+   * retaining multicasts for the joiners and excludes them. */
   uint64_t deadline;
   /* The digest that was sent to the joiners in JOIN_RSP (owned). Multicasts with higher seqnos are
    * retained. It is NULL until the view that admits the joiners has been created. */
@@ -241,6 +242,7 @@ struct gms {
    * lists only the members that joined or left. */
   bool can_send_delta;
   uint64_t last_hold_id;
+  uint64_t detection_time; /* The last answer to get_detection_time; 0 if no layer answers. */
   struct gms_hold holds[GMS_MAX_HOLDS];
   struct neap_timer change_timer, ack_timer, hold_timer;
 
@@ -447,9 +449,10 @@ void gms_check_acks(struct gms *g);
  * has not acked it, unless that member is leaving or being excluded. */
 void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Timer callback for joins that are still incomplete after hold_timeout, because some member has
- * not acked the new view. Stops retaining multicasts for the joiners. Schedules a view that
- * excludes them, since they might never receive those multicasts. */
+/* Timer callback for joins that are still incomplete because some member has not acked the new
+ * view. Renews the hold until both hold_timeout and the failure detection time have passed. After
+ * that, stops retaining multicasts for the joiners and schedules a view that excludes them, since
+ * they might never receive those multicasts. */
 void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Frees the digests that record which multicasts must be retained for joiners. The lower layers are

@@ -89,7 +89,7 @@ end)
 describe("gms hold on a join digest", function()
   it("expires after hold_timeout, which excludes the joiner until it merges", function()
     local group = membership.group {
-      latency = "1ms", with = { gms = { hold_timeout = "3s" } },
+      latency = "1ms", with = { gms = { hold_timeout = "3s" }, fd_all = { timeout = "1s" } },
     }
     group:form { "ann", "bob" }
     local rule = group.sim:drop { layer = "gms", type = "view_ack", from = "bob" }
