@@ -79,7 +79,7 @@ static const struct neap_attr state_transfer_attrs[] = {
            "change applies to the next transfer."},
   {NEAP_PARAM, "chunk_size", AT(chunk_size), "bytes", 16000, 100, 1000000, .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent in one message. Capped at the largest payload that the "
-           "stack can send."},
+           "stack can send, and at 64 KiB so that a slow transfer does not appear stalled."},
   {NEAP_GAUGE, "fetching", AT(fetching), "", .type = NEAP_BOOL,
     .doc = "True while this member is fetching the state."},
   {NEAP_GAUGE, "providing", AT(providing), "", .type = NEAP_BOOL,

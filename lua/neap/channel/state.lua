@@ -94,10 +94,14 @@ local function write_chunk(self, session, chunk)
   return true
 end
 
+-- Only complete chunks count as progress, so a chunk must arrive within stall_timeout. With the
+-- default timeout, one of this size needs about 10 kbit/s.
+local MAX_CHUNK_BYTES = 65536
+
 local function write(self, session, text)
   if session.stopped or not self.channel:is_open() then return nil, "closed" end
   local size = math.min(tonumber(self.channel.state_transfer.chunk_size.bytes),
-    tonumber(self.private.pointer.stack.max_body))
+    tonumber(self.private.pointer.stack.max_body), MAX_CHUNK_BYTES)
   for at = 1, #text, size do
     local ok, code = write_chunk(self, session, text:sub(at, at + size - 1))
     if not ok then return nil, code end

@@ -86,6 +86,20 @@ for _, mode in ipairs { "applied", "barrier" } do
   end)
 end
 
+describe("a state transfer over a slow link", function()
+  it("does not count as stalled with the largest chunk_size", function()
+    local g = state_group.new { names = { "ann", "bob" }, mtu = "1472B" }
+    local state = ("s"):rep(1200000)
+    g.ann.state_transfer.chunk_size = "1MB"
+    g.ann:on("state_request", function() return state end)
+    g.sim:set { capacity = "16kB", queue = "16kB" }
+    local result = state_group.get(g, "bob")
+    g.sim:run "3min"
+    assert(result.ok, result.detail)
+    assert.is_true(g.received_state == state)
+  end)
+end)
+
 describe("the barrier of a state transfer", function()
   it("cannot be opened by the application", function()
     local g = state_group.new { with = { state_transfer = { mode = "barrier" } } }
