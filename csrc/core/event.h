@@ -72,6 +72,15 @@ void neap_member_list_add(struct neap_member_list *list, struct neap_member_info
 /* Drops one reference, and frees the list with the last one. Accepts NULL. */
 void neap_member_list_unref(struct neap_member_list *list);
 
+/* Returns true if `list` has an entry for `peer`. */
+static inline bool neap_member_list_contains(
+  const struct neap_member_list *list, const struct neap_peer *peer)
+{
+  for (uint32_t i = 0; i < list->count; i++)
+    if (list->entries[i].peer == peer) return true;
+  return false;
+}
+
 /* ---- Event definitions ---- */
 
 enum {

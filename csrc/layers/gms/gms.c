@@ -652,7 +652,7 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
     return NEAP_PASS;
   case NEAP_EVENT_SILENT_LINKS:
     gms_on_silent_links(g, &event->silent_links);
-    return NEAP_STOP;
+    return NEAP_PASS;
   case NEAP_EVENT_PEER_RESOLVED:
     gms_on_peer_resolved(g, event->peer_resolved.peer);
     return NEAP_PASS;

@@ -26,18 +26,12 @@ static bool stays_in_view(const struct gms *g, const struct neap_peer *peer)
   return neap_in_view(gms_view(g), peer) && !gms_peer_is_departing(g, peer);
 }
 
-static bool list_contains(const struct neap_member_list *list, const struct neap_peer *peer)
-{
-  for (uint32_t i = 0; i < list->count; i++)
-    if (list->entries[i].peer == peer) return true;
-  return false;
-}
-
 static bool reports_silent(
   const struct gms *g, const struct neap_peer *reporter, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, reporter);
-  return p && neap_now(&g->layer) < p->silent_links_until && list_contains(p->silent_links, peer);
+  return p && neap_now(&g->layer) < p->silent_links_until &&
+         neap_member_list_contains(p->silent_links, peer);
 }
 
 /* Counts the members that stay and whose link with `peer` is silent according to either end. */
@@ -89,7 +83,7 @@ static void mark_unreachable_older_members(
   int rank = neap_rank(view, gms_self(g));
   for (int i = 0; i < rank; i++)
     gms_peer_state(g, view->members[i])->cut_off &=
-      list_contains(report->members, view->members[i]);
+      neap_member_list_contains(report->members, view->members[i]);
   for (uint32_t i = 0; i < report->members->count; i++) {
     const struct neap_member_info *link = &report->members->entries[i];
     bool is_overdue = link->silent_for >= report->timeout + report->timeout / 2;

@@ -16,6 +16,9 @@
  * candidate. The transfer fails when none is left, unless the last one refused only temporarily.
  * The application can cancel at any step.
  *
+ * A provider is also skipped if its link with the requester falls silent. Unless that link
+ * recovers, gms excludes one of its ends. If that is the requester, an unfinished transfer fails.
+ *
  * Invariants: `provider` is set in all steps but IDLE; `rewound` is set exactly in READING and
  * INSTALLING; multicasts are buffered only while `rewound` is set. */
 
@@ -31,6 +34,7 @@
 enum { CONNECTION_RESETS_MAX = 8 };
 
 static void send_request(struct state_transfer *s);
+static struct neap_peer *choose_provider(struct state_transfer *s);
 
 /* ---- Multicasts during and after a transfer ----
  *
@@ -262,12 +266,17 @@ static void fail(struct state_transfer *s, int code, const char *reason)
 }
 
 /* Aborts the current attempt because of `reason` and requests the state again. If the application
- * chose the provider and that member has left, the transfer fails with the error `code` instead. */
+ * chose the provider and that member has left, the transfer fails with the error `code` instead. It
+ * also fails if no member is left to ask. */
 static void restart(struct state_transfer *s, const char *reason, int code)
 {
   struct neap_peer *last = neap_peer_ref(s->provider);
   if (s->fixed_provider && !neap_in_view(s->layer.view, last)) {
     fail(s, code, reason);
+  } else if (!choose_provider(s)) {
+    char text[NEAP_EVENT_TEXT];
+    snprintf(text, sizeof text, "%.100s, and no other Neap member is in the view", reason);
+    fail(s, NEAP_NO_ANSWER, text);
   } else {
     bool fixed_provider = s->fixed_provider;
     abort_attempt(s, reason);
@@ -280,16 +289,19 @@ static void restart(struct state_transfer *s, const char *reason, int code)
 
 /* ---- Request ---- */
 
-/* Returns the first member of the view that can be asked for the state, or NULL. Skips this member,
- * JGroups members, and members that have already refused. */
+/* True if `peer` is another Neap member and has not refused to provide the state. */
+static bool is_candidate(const struct state_transfer *s, const struct neap_peer *peer)
+{
+  const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
+  return !peer->self && peer->generation && !(p && p->declined);
+}
+
+/* Returns the first member of the view that can be asked for the state, or NULL. */
 static struct neap_peer *first_candidate(const struct state_transfer *s)
 {
   const struct neap_view *view = s->layer.view;
-  for (uint32_t i = 0; i < view->count; i++) {
-    struct neap_peer *peer = view->members[i];
-    const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
-    if (!peer->self && peer->generation && !(p && p->declined)) return peer;
-  }
+  for (uint32_t i = 0; i < view->count; i++)
+    if (is_candidate(s, view->members[i])) return view->members[i];
   return NULL;
 }
 
@@ -318,6 +330,7 @@ static void send_request(struct state_transfer *s)
   s->fetch_step = FETCH_REQUESTED;
   p->last_request_sent = ++s->number;
   s->requests_sent++;
+  s->progress_at = neap_now(&s->layer);
   neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
   neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider,
                                   (struct neap_state_ext_hdr){.type = NEAP_STATE_REQUEST,
@@ -341,6 +354,7 @@ static void fail_over(struct state_transfer *s, int code, const char *reason)
 /* Restarts every timeout that limits the transfer at this member. */
 static void record_progress(struct state_transfer *s)
 {
+  s->progress_at = neap_now(&s->layer);
   neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
   if (s->backpressure)
     neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = STATE_BACKPRESSURE_HOLD));
@@ -375,6 +389,33 @@ void state_on_progress_timeout(struct neap_layer *layer, struct neap_timer *time
   else
     on_provider_stalled(s);
   s->fetching = state_is_fetching(s);
+}
+
+/* True if `report` lists the link between this member and `peer`. Either end may report it. */
+static bool lists_link(const struct state_transfer *s, const struct neap_silent_links_event *report,
+  const struct neap_peer *peer)
+{
+  if (report->peer->self) return neap_member_list_contains(report->members, peer);
+  return report->peer == peer && neap_member_list_contains(report->members, neap_self(&s->layer));
+}
+
+void state_fetch_on_silent_links(
+  struct state_transfer *s, const struct neap_silent_links_event *report)
+{
+  const struct neap_view *view = s->layer.view;
+  uint64_t now = neap_now(&s->layer);
+  if (!state_is_fetching(s)) return;
+  /* Reports are repeated several times within this period. */
+  if (report->peer->self ? report->members->count > 0 : lists_link(s, report, report->peer))
+    s->silent_link_until = now + report->timeout / 2;
+  if (s->fixed_provider || awaits_application(s) || !lists_link(s, report, s->provider)) return;
+  /* A congested link can lose probes and still carry the state. The fraction is a guess. */
+  if (now - s->progress_at < report->timeout / 4) return;
+  for (uint32_t i = 0; i < view->count; i++) {
+    if (!is_candidate(s, view->members[i]) || lists_link(s, report, view->members[i])) continue;
+    fail_over(s, NEAP_TIMEOUT, "the link with the state provider is silent");
+    return;
+  }
 }
 
 /* Returns an error message if this member cannot fetch a state now, or NULL if it can. `provider`
@@ -629,7 +670,11 @@ void state_fetch_on_view(struct state_transfer *s)
   if (!state_is_fetching(s) || s->fetch_step == FETCH_INSTALLING) return;
   bool early = s->fetch_step > FETCH_REQUESTED && s->fetch_step < FETCH_READING;
   if (!neap_in_view(view, s->provider))
-    restart(s, "the state provider left the group", NEAP_LEFT);
+    restart(s,
+      neap_now(&s->layer) < s->silent_link_until
+        ? "a failed link or a crash separated this member from the state provider"
+        : "the state provider left the group",
+      NEAP_LEFT);
   else if (view->merged)
     restart(s, "groups merged during the state transfer", NEAP_RESET);
   else if (s->fetch_step == FETCH_READING && !s->caught_up && view->left_count)

@@ -305,6 +305,10 @@ static enum neap_verdict state_transfer_event(
     state_fetch_on_connection(s, event->connection_opened.peer);
     verdict = NEAP_PASS;
     break;
+  case NEAP_EVENT_SILENT_LINKS:
+    state_fetch_on_silent_links(s, &event->silent_links);
+    verdict = NEAP_PASS;
+    break;
   case NEAP_EVENT_SKIPPED:
     state_fetch_on_skipped(s, &event->skipped);
     return NEAP_PASS;

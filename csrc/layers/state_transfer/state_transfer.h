@@ -135,7 +135,9 @@ struct state_transfer {
    * the application when the transfer reaches FETCH_READING. */
   struct neap_batch early_chunks;
   struct neap_timer progress_timer; /* Fires after stall_timeout without progress. */
-  uint64_t renewed_at;              /* When the digest arrived or RENEW was last sent. */
+  uint64_t silent_link_until;       /* Until then, one of this member's links counts as silent. */
+  uint64_t progress_at; /* When progress_timer was last restarted because of progress. */
+  uint64_t renewed_at;  /* When the digest arrived or RENEW was last sent. */
 
   /* Requester: multicasts buffered during a transfer */
   /* Multicasts that first arrived during the transfer. They wait here until the transfer ends. */
@@ -294,6 +296,11 @@ void state_fetch_on_caught_up(struct state_transfer *s, int code);
 /* Called when nakack has refetched some of the multicasts that the provider's state lacks. Asks the
  * provider to renew its hold. */
 void state_fetch_on_replay_progress(struct state_transfer *s);
+
+/* Turns to another provider if the transfer is stuck and the link with the current one is
+ * reported as silent. */
+void state_fetch_on_silent_links(
+  struct state_transfer *s, const struct neap_silent_links_event *report);
 
 /* Gives up on a provider that has kept this member waiting for stall_timeout. */
 neap_timer_fn state_on_progress_timeout;

@@ -289,6 +289,10 @@ end
 --- If the provider fails, or makes no progress for state_transfer.stall_timeout, `abort` is called
 --- and the transfer restarts with another member. It fails if `from` was given or no member is
 --- left to try. A provider serves one requester at a time; waiting for a turn is not a stall.
+---
+--- If the link with the provider fails, the transfer turns to another member after about half of
+--- fd_all.timeout. One end of the link is excluded one to two timeouts after the failure. If that
+--- is this member, an unfinished transfer fails; call get_state again after the merge.
 ---@api channel:get_state
 ---@param options? neap.StateOptions
 ---@return true|nil ok

@@ -86,6 +86,45 @@ for _, mode in ipairs { "applied", "barrier" } do
   end)
 end
 
+describe("a state transfer whose link to the provider fails", function()
+  local function interrupt(cut, options)
+    local g = state_group.new {}
+    serve_slowly(g.ann, "1s")
+    local result = state_group.get(g, "cho", options)
+    g.sim:run "5s"
+    g.sim:cut(cut)
+    return g, result
+  end
+
+  for _, cut in ipairs { { from = "ann", to = "cho" }, { from = "cho", to = "ann" } } do
+    it("turns to the next provider before an exclusion: cut from " .. cut.from, function()
+      local g, result = interrupt(cut)
+      g.sim:run "35s"
+      assert(result.ok, result.code)
+      assert.equal("bob", result.code.from)
+      assert.is_true(g.received_state == state_group.STATE)
+    end)
+  end
+
+  it("names the link as the cause if the requester is excluded first", function()
+    local g, result = interrupt { from = "ann", to = "cho" }
+    serve_slowly(g.bob, "10s")
+    g.sim:run "2min"
+    assert.same({ "cho" }, g.cho:view().members)
+    assert.equal("a failed link or a crash separated this member from the state provider, "
+      .. "and no other Neap member is in the view", result.detail)
+  end)
+
+  it("keeps a provider that the application chose", function()
+    local g, result = interrupt({ from = "ann", to = "cho" }, { from = "ann" })
+    g.sim:run "33s"
+    g.sim:heal()
+    g.sim:run "1min"
+    state_group.assert_transferred(g, result)
+    assert.equal(0, g.cho.state_transfer.restarts)
+  end)
+end)
+
 describe("a state transfer over a slow link", function()
   it("does not count as stalled with the largest chunk_size", function()
     local g = state_group.new { names = { "ann", "bob" }, mtu = "1472B" }
