@@ -114,6 +114,17 @@ describe("a limit", function()
     assert.equal(0, views)
   end))
 
+  it("on the address cache does not delay a merge", group.seeds(function()
+    local g = group.new { names = { "ann", "bob", "cho", "dan", "eve", "fay" },
+      with = { udp = { logical_addr_cache_max_size = 1 } } }
+    g.sim:partition({ "ann", "bob", "cho" }, { "dan", "eve", "fay" })
+    g.sim:run "3min"
+    assert.equal(3, g.ann.udp.cached_addresses)
+    g.sim:heal()
+    g.sim:run "25s"
+    assert.equal(6, #g.ann:view().members)
+  end))
+
   it("on blocking cannot be disabled, because differing credits depend on it", function()
     assert.error_matches(function() group.new { with = { mfc = { max_block_time = 0 } } } end,
       "max_block_time: .* is outside")

@@ -6,9 +6,10 @@
  * multicast from an unexpected source starts a lookup too, because its sender may have moved.
  *
  * An address is needed before its member joins and after it leaves, so each entry keeps its struct
- * neap_peer alive. Once a minute, the expired entries of non-members are evicted. Beyond
- * logical_addr_cache_max_size, the least recently used are evicted immediately, to leave space in
- * the peer table for joiners.
+ * neap_peer alive. Once a minute, the expired entries of non-members are evicted, and so are the
+ * least recently used beyond logical_addr_cache_max_size. Entries used within that minute stay,
+ * because a merge needs the addresses of a whole subgroup at once. Beyond NEAP_NONMEMBERS_MAX,
+ * entries are evicted immediately, to leave space in the peer table for joiners.
  *
  * Invariant: cached_addresses is the number of entries with `known` set. */
 
@@ -89,15 +90,17 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p;
-  uint64_t now = neap_now(layer), non_members = 0;
+  uint64_t now = neap_now(layer), non_members = 0, idle = 0;
   neap_each_peer (layer, p) {
     if (!is_non_member(t, p)) continue;
-    if (now - p->last_used >= t->cache_expiration)
+    if (now - p->last_used >= t->cache_expiration) {
       evict(t, p);
-    else
-      non_members++;
+      continue;
+    }
+    non_members++;
+    idle += now - p->last_used >= REAP_INTERVAL;
   }
-  for (; non_members > t->cache_max_size; non_members--) evict_oldest(t);
+  for (; idle && non_members > t->cache_max_size; idle--, non_members--) evict_oldest(t);
   neap_transport_discard_segments(t);
   neap_timer_start(layer, timer, REAP_INTERVAL);
 }
@@ -110,7 +113,7 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
     if (!event->add_physical_addr.peer->self)
       add_address(t, event->add_physical_addr.peer, &event->add_physical_addr.addr);
-    while (t->cached_addresses > t->cache_max_size + (layer->view ? layer->view->count : 0))
+    while (t->cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
       evict_oldest(t);
     return NEAP_STOP;
   }

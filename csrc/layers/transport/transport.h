@@ -195,7 +195,8 @@ extern const struct neap_header neap_transport_headers[];
     {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(cache_max_size), "members",      \
       NEAP_NONMEMBERS_MAX, 1, NEAP_NONMEMBERS_MAX, .live = NEAP_TICK,                              \
       .doc = "Maximum number of cached physical addresses of non-members. Excess addresses are "   \
-             "evicted least recently used first. A change applies within a minute."},              \
+             "evicted once a minute, least recently used first, unless they were used in that "    \
+             "minute."},                                                                           \
     {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(cache_expiration), "ns",       \
       NEAP_S(360), NEAP_S(1), NEAP_S(86400), .live = NEAP_TICK,                                    \
       .doc = "Time after which the unused physical address of a non-member is evicted from the "   \
