@@ -184,6 +184,19 @@ describe("a warning reports", function()
     assert.matches("join of dan is cancelled: bob did not ack the view", table.concat(warnings))
   end)
 
+  it("merges that keep failing, with the reason and less and less often", function()
+    local g = group.new { names = { "ann", "bob" }, with = { gms = { merge_timeout = "50ms" } } }
+    g.sim:partition({ "ann" }, { "bob" })
+    await_view(g, 1)
+    local ann, bob = warnings_of(g.ann), warnings_of(g.bob)
+    g.sim:set { latency = "100ms" }
+    g.sim:heal()
+    g.sim:run "15min"
+    assert.matches("4 merges in a row were cancelled; the last because %a+ did not answer within "
+      .. "gms.merge_timeout", table.concat(ann) .. table.concat(bob))
+    assert.is_true(#ann <= math.log(g.ann.gms.merges_cancelled, 2))
+  end)
+
   it("a sender with a lower first_seqno", function()
     local g = group.new { names = { "ann" }, with = { nakack = { first_seqno = 1000 } } }
     local warnings = warnings_of(g.ann)

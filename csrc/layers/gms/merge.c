@@ -49,6 +49,10 @@ enum { RETRIES_PER_TIMEOUT = 25 };
  * that one corrupt id cannot lock the leader out for long. */
 enum { STALE_MERGES = 4 };
 
+/* A warning is raised when this many merges in a row have been cancelled, and whenever that number
+ * has doubled. Fewer are normal while several leaders compete. Must be a power of two; a guess. */
+enum { WARN_AFTER_CANCELLED = 4 };
+
 /* Keeps the ids of merge holds apart from those of join holds, which count from 1. */
 #define FIRST_HOLD_ID (UINT64_C(1) << 40)
 
@@ -223,6 +227,10 @@ void gms_cancel_merge(struct gms *g, const char *format, ...)
   vsnprintf(g->merge.failure, sizeof g->merge.failure, format, list);
   va_end(list);
   g->merges_cancelled++;
+  uint32_t count = ++g->merge.cancelled_in_a_row;
+  if (count >= WARN_AFTER_CANCELLED && !(count & (count - 1)))
+    neap_warn(&g->layer, NULL, "%u merges in a row were cancelled; the last because %s", count,
+      g->merge.failure);
   gms_log_decision(g, g->merge.requester, "merge_cancelled", g->merge.failure);
   if (g->merge.role == GMS_MERGE_RESPONDER) send_rejection(g, g->merge.requester, g->merge.id);
   for (uint32_t i = 1; i < g->merge.count; i++)
@@ -557,6 +565,7 @@ void gms_install_merge_view(
    * resets it to 0 if the view has a JGroups member. */
   g->lineage = view->creator.words[1] + view->number;
   g->merge.failure[0] = '\0';
+  g->merge.cancelled_in_a_row = 0;
   g->merges++;
   snprintf(reason, sizeof reason, "%u members from %u subgroup%s", view->count, view->part_count,
     view->part_count == 1 ? "" : "s");
