@@ -63,9 +63,6 @@ struct barrier {
   /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
    * stability votes then stop advancing, so senders block when their windows fill. */
   bool backpressure;
-  /* True if closing the barrier also paused the messages already queued for the application.
-   * Opening the barrier must then send a resume_delivery event to release them. */
-  bool delivery_suspended;
   struct neap_timer drain_timer, max_close_timer;
 };
 
@@ -182,14 +179,13 @@ static void close_barrier(struct barrier *b, const struct neap_close_barrier_eve
   uint64_t timeout = close->timeout ? close->timeout : b->drain_timeout;
   b->barrier_id = close->barrier_id;
   b->exempt_peer = neap_peer_ref(close->peer);
-  b->delivery_suspended = close->suspend_delivery;
   b->closed = true;
   b->drained = false;
   b->closes++;
   if (timeout) neap_timer_start(&b->layer, &b->drain_timer, timeout);
   if (b->max_close_time) neap_timer_start(&b->layer, &b->max_close_timer, b->max_close_time);
   neap_event_up(&b->layer,
-    &NEAP_EVENT(drain, .barrier_id = b->barrier_id, .suspend_delivery = b->delivery_suspended));
+    &NEAP_EVENT(drain, .barrier_id = b->barrier_id, .suspend_delivery = close->suspend_delivery));
 }
 
 static void renew_barrier(struct barrier *b)
@@ -219,11 +215,7 @@ static void open_barrier(struct barrier *b)
   if (b->caught_up_pending) neap_event_up(&b->layer, &NEAP_EVENT(replay_caught_up));
   if (b->replay_end_pending) neap_event_up(&b->layer, &NEAP_EVENT(replay_end));
   b->caught_up_pending = b->replay_end_pending = false;
-  if (b->delivery_suspended) {
-    struct neap_event event = NEAP_EVENT(resume_delivery);
-    b->delivery_suspended = false;
-    neap_event_up(&b->layer, &event);
-  }
+  neap_event_up(&b->layer, &NEAP_EVENT(resume_delivery));
   set_backpressure(b, false);
 }
 
@@ -355,8 +347,7 @@ static void barrier_check(const struct neap_layer *layer)
   for (const struct neap_msg *m = b->replayed_msgs.first; m; m = m->next) buffered += m->len;
   NEAP_ASSERT(
     buffered == b->buffered_bytes && b->buffered == b->new_msgs.count + b->replayed_msgs.count);
-  NEAP_ASSERT(b->closed || (!b->buffered && !b->exempt_peer && !b->drained && !b->backpressure &&
-                             !b->delivery_suspended));
+  NEAP_ASSERT(b->closed || (!b->buffered && !b->exempt_peer && !b->drained && !b->backpressure));
   NEAP_ASSERT(b->closed || (!b->caught_up_pending && !b->replay_end_pending));
 }
 

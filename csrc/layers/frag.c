@@ -17,6 +17,7 @@
  *
  * When a sender leaves the view, its partial multicasts are discarded. Its partial unicasts are
  * kept until their connection expires, because it continues if the sender returns.
+ * Views overtake the messages that a closed barrier holds, so nothing is discarded until it opens.
  * Fragments replayed for a state transfer are reassembled separately from the originals.
  *
  * Reassembly does not depend on the order of arrival. FIFO order is required only to detect that a
@@ -105,6 +106,8 @@ struct peer {
   struct neap_peer *sender;
   /* Time at which the sender was first found to be outside the view, or 0. */
   uint64_t nonmember_since;
+  /* A merge has cut off the sender's multicasts up to this seqno. 0 once they are discarded. */
+  uint64_t skipped_to;
 };
 
 struct frag {
@@ -117,6 +120,7 @@ struct frag {
    * limited to one per second. */
   uint64_t next_warning_time;
   uint64_t next_id;
+  bool barrier_closed;     /* A barrier below may be holding the rest of a partial message. */
   struct neap_link in_use; /* Owned list of all partial messages, oldest first. */
   uint64_t entries;        /* Length of in_use. */
   /* Enforces NONMEMBER_TIMEOUT. */
@@ -323,19 +327,31 @@ static void abandon_unconnected(struct frag *f, struct peer *p)
   }
 }
 
-static void on_view(struct frag *f)
+/* True if a merge has cut off the multicast `t`. A later one is kept: if the views overlapped, its
+ * sender may have sent it after it installed the merge view. */
+static bool is_skipped(const struct partial *t)
+{
+  uint64_t seqno = t->frags ? t->frags->seqno : t->seqno;
+  return t->peer->skipped_to && (t->kind & ~KIND_OOB) == KIND_MCAST &&
+         !neap_seqno_after(seqno, t->peer->skipped_to);
+}
+
+/* Discards the partial multicasts that their sender's departure or a merge has cut off. */
+static void abandon_cut_off(struct frag *f)
 {
   struct peer *p;
+  if (f->barrier_closed) return;
   neap_each_peer (&f->layer, p) {
-    if (!p->first || neap_in_view(f->layer.view, p->sender)) {
-      p->nonmember_since = 0;
-      continue;
-    }
+    bool has_left = p->first && !neap_in_view(f->layer.view, p->sender);
     for (struct partial *t = p->first, *next; t; t = next) {
       next = t->next;
-      if (t->kind & KIND_MCAST) abandon(f, t);
+      if (has_left ? t->kind & KIND_MCAST : is_skipped(t)) abandon(f, t);
     }
-    if (p->first) schedule_expiry(f, p);
+    p->skipped_to = 0;
+    if (has_left && p->first)
+      schedule_expiry(f, p);
+    else
+      p->nonmember_since = 0;
   }
 }
 
@@ -350,17 +366,11 @@ static void on_connection_ended(struct frag *f, struct neap_peer *peer)
   }
 }
 
-/* Discards the partial multicasts that a merge has cut off. Later ones are kept: if the views
- * overlapped, their sender may have sent them after it installed the merge view. */
 static void on_skipped(struct frag *f, const struct neap_skipped_event *event)
 {
-  struct peer *p = neap_peer_state_find(&f->layer, event->peer);
-  for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
-    next = t->next;
-    uint64_t seqno = t->frags ? t->frags->seqno : t->seqno;
-    if ((t->kind & ~KIND_OOB) == KIND_MCAST && !neap_seqno_after(seqno, event->seqno))
-      abandon(f, t);
-  }
+  struct peer *p = neap_peer_state(&f->layer, event->peer);
+  p->skipped_to = event->seqno;
+  abandon_cut_off(f);
 }
 
 /* Called when nakack stops redelivering old multicasts for a state transfer. Discards the
@@ -380,6 +390,7 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct frag *f = (struct frag *)layer;
   struct peer *p;
+  if (f->barrier_closed) return; /* abandon_cut_off() restarts the timer. */
   neap_each_peer (layer, p) {
     if (!p->nonmember_since) continue;
     uint64_t age = neap_now(layer) - p->nonmember_since;
@@ -650,7 +661,10 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
 {
   struct frag *f = (struct frag *)layer;
   (void)up;
-  if (event->kind == NEAP_EVENT_VIEW) on_view(f);
+  if (event->kind == NEAP_EVENT_DRAIN) f->barrier_closed = true;
+  if (event->kind == NEAP_EVENT_RESUME_DELIVERY) f->barrier_closed = false;
+  if (event->kind == NEAP_EVENT_VIEW || event->kind == NEAP_EVENT_RESUME_DELIVERY)
+    abandon_cut_off(f);
   if (event->kind == NEAP_EVENT_PACKET_SIZE_CHANGED) update_frag_size(f);
   if (event->kind == NEAP_EVENT_SKIPPED) on_skipped(f, &event->skipped);
   if (event->kind == NEAP_EVENT_REPLAY_END) on_replay_end(f);

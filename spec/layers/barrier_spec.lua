@@ -39,6 +39,54 @@ describe("barrier", function()
     end)
   end)
 
+  local LARGE = group.sequence(5000)
+
+  -- Closes bob's barrier between the fragments of a multicast from cho, which then sends another.
+  local function close_within_message()
+    local g = members { mtu = "1472B", with = { barrier = { max_close_time = "10min" } } }
+    g.sim:set { from = "cho", to = "bob", capacity = "100kB" }
+    g.cho:send(LARGE)
+    g.cho:send "next"
+    assert(g.sim:run_until(function() return g.bob.frag.partials == 1 end, "1s"))
+    g.bob.barrier:close()
+    g.sim:run "1s"
+    return g
+  end
+
+  it("completes a fragmented multicast whose sender leaves while it is closed", function()
+    local g = close_within_message()
+    assert(g:call(function() return g.cho:leave() end))
+    g.sim:run "5min"
+    g.bob.barrier:open()
+    g.sim:run "1s"
+    assert.same({ LARGE, "next" }, g.bodies.bob)
+  end)
+
+  it("completes a fragmented multicast whose sender merges while it is closed", function()
+    local g = close_within_message()
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g.sim:run "2min"
+    g.cho:send "apart"
+    g.sim:heal()
+    g.sim:run "30s"
+    g.cho:send "merged"
+    g.bob.barrier:open()
+    g.sim:run "1s"
+    assert.same({ LARGE, "next", "merged" }, g.bodies.bob)
+  end)
+
+  it("discards the fragments that a crashed sender leaves behind, once it opens", function()
+    local g = members { mtu = "1472B" }
+    g.cho:send(LARGE)
+    assert(g.sim:run_until(function() return g.bob.frag.partials == 1 end, "1s"))
+    g.bob.barrier:close()
+    g.sim:kill "cho"
+    g.sim:run "1s"
+    g.bob.barrier:open()
+    g.sim:run "1ms"
+    assert.equal(0, g.bob.frag.partials)
+  end)
+
   it("lets OOB unicasts pass, but not OOB multicasts", group.seeds(function()
     local g = members()
     g.bob.barrier:close()
