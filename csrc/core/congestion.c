@@ -22,6 +22,8 @@ enum { LARGE_LOSS_DIVISOR = 32, CAUTIOUS_ROUNDS = 12 };
 #define SLOW_START_DELAY NEAP_MS(10)
 /* A queue is drained when its delay reaches this value, which is below the membership timeouts. */
 #define MAX_QUEUE_DELAY NEAP_MS(400)
+/* The delay must last this long, which a single stall of the receiver does not. A guess. */
+#define MAX_DELAYED_TIME NEAP_S(1)
 /* A minimum RTT that stays unconfirmed for this long may belong to an earlier route. A guess. */
 #define MIN_RTT_LIFETIME NEAP_S(3)
 
@@ -79,11 +81,15 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   bool is_slight = round->lost < neap_min(limits->packet_size / 2, sent / LARGE_LOSS_DIVISOR);
   if (!is_slight) c->is_congested = has_queue || round->lost > sent / HEAVY_LOSS_DIVISOR;
 
-  bool is_min_rtt_stale = round->now - c->min_rtt_at > MIN_RTT_LIFETIME;
-  if (is_min_rtt_stale && !round->lost && round->rtt > c->min_rtt + MAX_QUEUE_DELAY) {
+  if (round->rtt <= c->min_rtt + MAX_QUEUE_DELAY)
+    c->delayed_since = 0;
+  else if (!c->delayed_since)
+    c->delayed_since = round->now;
+
+  if (!round->lost && c->delayed_since && round->now - c->delayed_since > MAX_DELAYED_TIME) {
     /* A deep queue, or a much longer route. Draining the queue finds out which: the minimum RTT
      * falls again only in the first case. */
-    c->threshold = window = scale(window, c->min_rtt, round->rtt);
+    c->threshold = window = scale(window, neap_max(c->min_rtt, HOST_DELAY), round->rtt);
     c->cautious_rounds = CAUTIOUS_ROUNDS;
     c->min_rtt = round->rtt;
     c->min_rtt_at = round->now;
@@ -103,7 +109,7 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
     /* A queue has overflowed. */
     if (round->lost > sent / LARGE_LOSS_DIVISOR + 2 * limits->packet_size)
       c->cautious_rounds = CAUTIOUS_ROUNDS;
-    if (is_min_rtt_stale) {
+    if (round->now - c->min_rtt_at > MIN_RTT_LIFETIME) {
       c->min_rtt = round->rtt;
       c->min_rtt_at = round->now;
       capacity = 0; /* Halve, so that the new minimum is not measured on a full queue. */

@@ -18,7 +18,7 @@
  * the window. In both modes, a loss of over 75 % counts as an outage and restarts slow start.
  *
  * A short or moderate delay does not shrink the window, because a busy host looks the same as a
- * queue. If the RTT has been raised for seconds and by hundreds of milliseconds, the window falls
+ * queue. If the RTT stays raised by hundreds of milliseconds for a second, the window falls
  * to the capacity, before a deep queue delays the membership protocols. The minimum RTT is then
  * measured again, because the route may have changed (compare ProbeRTT in BBR).
  *
@@ -48,6 +48,7 @@ struct neap_congestion {
   uint64_t previous_window;
   uint64_t threshold;           /* Below this size the window doubles (slow start). */
   uint64_t min_rtt, min_rtt_at; /* The lowest RTT, or 0, and when it was last confirmed. */
+  uint64_t delayed_since;       /* Since when the RTT has been far above the minimum, or 0. */
   uint32_t cautious_rounds;     /* Rounds for which the window grows by only one packet. */
   bool is_congested;            /* The latest loss was probably an overflow. */
 };

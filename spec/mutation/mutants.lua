@@ -66,8 +66,8 @@ return {
   },
   ["csrc/core/congestion.c"] = {
     { id = 1751, doc = "The window fills a deep queue", specs = { "layers/congestion_spec" },
-      from = "round->rtt > c->min_rtt + MAX_QUEUE_DELAY",
-      to = "false" },
+      from = "round->rtt <= c->min_rtt + MAX_QUEUE_DELAY",
+      to = "true" },
     { id = 1752, doc = "Overflows are repaired by unicast", specs = { "layers/congestion_spec" },
       from = "if (!is_slight) c->is_congested",
       to = "if (false) c->is_congested" },

@@ -89,12 +89,15 @@ void test_congestion(void)
   NEAP_ASSERT(run_round(&f, BASE_MS, 100) == 4000);
   NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 8000);
 
-  f = steady(NEAP_CONGESTION_AUTO); /* A deep queue is drained after three seconds. */
-  for (int i = 0; i < 6; i++) run_round(&f, 10 * BASE_MS, 0);
-  NEAP_ASSERT(f.c.window == 106000);
-  NEAP_ASSERT(run_round(&f, 10 * BASE_MS, 0) == 10600);
+  f = steady(NEAP_CONGESTION_AUTO); /* A deep queue is drained after a second. */
+  for (int i = 0; i < 3; i++) run_round(&f, 10 * BASE_MS, 0);
+  NEAP_ASSERT(f.c.window == 103000);
+  NEAP_ASSERT(run_round(&f, 10 * BASE_MS, 0) == 10300);
   run_round(&f, BASE_MS, 0);
   NEAP_ASSERT(f.c.min_rtt == NEAP_MS(BASE_MS));
+
+  f = steady(NEAP_CONGESTION_AUTO); /* One stall is not taken for a deep queue. */
+  NEAP_ASSERT(run_round(&f, 5000, 0) == WINDOW + PACKET);
 
   f = steady(NEAP_CONGESTION_AUTO); /* A longer route is not mistaken for a queue for ever. */
   for (int i = 0; i < 60; i++) run_round(&f, 200, 1);
