@@ -82,16 +82,25 @@ static void send_padding(struct neap_transport *t, struct neap_addr_entry *to, u
   t->flush(t);
 }
 
-/* Tests the sizes that the check of the path to `p` has not confirmed yet. */
-static void send_paddings(struct neap_transport *t, struct neap_addr_entry *p)
+/* The two sizes that one round tests. `next` is below `full`, or is not sent. */
+struct padding_sizes {
+  uint32_t full, next;
+};
+
+/* Tests the sizes that the check of the path to `p` has not confirmed yet. A multicast serves all
+ * paths, so it is omitted if `multicast` shows that it has just been sent for another one. */
+static void send_paddings(
+  struct neap_transport *t, struct neap_addr_entry *p, struct padding_sizes *multicast)
 {
   const struct neap_path_check *c = &p->path.check;
   for (int kind = 0; kind < NEAP_KINDS; kind++) {
     if (c->reported[kind] >= c->size[kind]) continue;
+    struct padding_sizes sizes = {c->size[kind], next_common_size(t, c->reported[kind])};
     struct neap_addr_entry *to = kind == NEAP_KIND_UNICAST ? p : NULL;
-    uint32_t next = next_common_size(t, c->reported[kind]);
-    send_padding(t, to, c->size[kind]);
-    if (next < c->size[kind]) send_padding(t, to, next);
+    if (!to && sizes.full == multicast->full && sizes.next == multicast->next) continue;
+    if (!to) *multicast = sizes;
+    send_padding(t, to, sizes.full);
+    if (sizes.next < sizes.full) send_padding(t, to, sizes.next);
   }
 }
 
@@ -117,11 +126,15 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p;
+  struct padding_sizes multicast = {0};
   neap_each_peer (layer, p) {
     struct neap_path_check *c = &p->path.check;
     if (!p->known || c->ticks == TIMEOUT_TICKS) c->running = false;
     if (!c->running) continue;
-    if (c->round && !c->ticks) send_paddings(t, p);
+    /* A JGroups member may have joined since the check began. */
+    if (c->size[NEAP_KIND_MULTICAST] && !neap_view_all_neap(layer->view))
+      c->size[NEAP_KIND_MULTICAST] = 0;
+    if (c->round && !c->ticks) send_paddings(t, p, &multicast);
     if (c->ticks++ % (c->round ? QUERY_TICKS : FIRST_QUERY_TICKS) == 0) send_query(t, p);
     neap_timer_reduce(layer, timer, TICK);
   }
@@ -166,7 +179,8 @@ static void on_size_check_failed(struct neap_transport *t, struct neap_addr_entr
   const struct neap_path_check *c = &p->path.check;
   int kind = c->reported[NEAP_KIND_UNICAST] < c->size[NEAP_KIND_UNICAST] ? NEAP_KIND_UNICAST
                                                                          : NEAP_KIND_MULTICAST;
-  /* If not even small multicasts arrive, their size is not the cause. The peer reports that. */
+  /* If not even small multicasts arrive, their size is not the cause. The peer's own check for
+   * multicasts warns about that case. */
   if (!c->reported[kind]) return;
   uint32_t limit = (uint32_t)neap_max(c->reported[kind], NEAP_PACKET_MIN);
   if (!t->path_limit || limit < t->path_limit)
