@@ -561,7 +561,8 @@ static void add_if_lagging(
   uint64_t since = neap_max(s->remote.acked_at, n->announce.unacked_since);
   struct neap_member_info info = {
     .peer = s->peer,
-    .is_exact = own || nakack_solicits_acks(n) || n->pacer.probe_timer.armed,
+    .is_exact =
+      own || (nakack_solicits_acks(n) && nakack_may_request_acks(n)) || n->pacer.probe_timer.armed,
     .seqno = acked,
     .stalled_for = neap_now(&n->layer) - since,
   };

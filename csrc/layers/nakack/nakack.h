@@ -483,6 +483,9 @@ void nakack_sender_on_view(struct nakack *n);
  * It always does in ack mode. In nak mode it does so only when needed, as during a mode change. */
 bool nakack_solicits_acks(const struct nakack *n);
 
+/* Returns false while a request for acks would come too soon for the size of the group. */
+bool nakack_may_request_acks(const struct nakack *n);
+
 /* Returns true if there is reason to announce the highest sent seqno, because another member has
  * not acked it yet. Returns false if xmit_interval is 0, which disables timed announcements. */
 bool nakack_announcement_needed(const struct nakack *n);

@@ -127,7 +127,7 @@ static bool near_send_limit(const struct nakack *n)
  * next stability round.
  *
  * Every member answers a request for acks. Unless a mode or a send limit depends on the acks, the
- * first announcements in a large group therefore request none; see may_request_acks().
+ * first announcements in a large group therefore request none; see nakack_may_request_acks().
  *
  * With resend_last_seqno_max_times, a sender that needs no acks solicits none, and announces that
  * many times, once per xmit_interval.
@@ -176,9 +176,9 @@ static bool announcement_is_acked(const struct nakack *n)
   return nakack_solicits_acks(n) || (n->all_neap && announces_until_received(n));
 }
 
-/* Returns true if the next announcement may request acks. All members may be sending, and each
- * request is answered by all, so the wait grows with the square of the group size. */
-static bool may_request_acks(const struct nakack *n)
+/* All members may be sending, and each request is answered by all, so the wait grows with the
+ * square of the group size. */
+bool nakack_may_request_acks(const struct nakack *n)
 {
   if (n->sender.mode == NAKACK_ACK || n->mode_change.seqno || near_send_limit(n)) return true;
   uint64_t others = n->layer.view ? n->layer.view->count - 1 : 0;
@@ -245,7 +245,7 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
 
 void nakack_announce(struct nakack *n)
 {
-  bool requests_acks = announcement_is_acked(n) && may_request_acks(n);
+  bool requests_acks = announcement_is_acked(n) && nakack_may_request_acks(n);
   if (requests_acks) n->announce.last_request_time = neap_now(&n->layer);
   neap_pass_down_msg(&n->layer, new_announcement(n, requests_acks));
   if (n->sender.mode == NAKACK_ACK || !near_send_limit(n)) return;
