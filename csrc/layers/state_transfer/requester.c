@@ -405,14 +405,18 @@ void state_fetch_on_silent_links(
   const struct neap_view *view = s->layer.view;
   uint64_t now = neap_now(&s->layer);
   if (!state_is_fetching(s)) return;
+  bool involves_self = report->peer->self
+                         ? report->members->count > 0
+                         : neap_member_list_contains(report->members, neap_self(&s->layer));
   /* Reports are repeated several times within this period. */
-  if (report->peer->self ? report->members->count > 0 : lists_link(s, report, report->peer))
-    s->silent_link_until = now + report->timeout / 2;
+  if (involves_self) s->silent_link_until = now + report->timeout / 2;
   if (s->fixed_provider || awaits_application(s) || !lists_link(s, report, s->provider)) return;
   /* A congested link can lose probes and still carry the state. The fraction is a guess. */
   if (now - s->progress_at < report->timeout / 4) return;
   for (uint32_t i = 0; i < view->count; i++) {
     if (!is_candidate(s, view->members[i]) || lists_link(s, report, view->members[i])) continue;
+    for (uint32_t k = 0; k < i; k++) /* Skip the older candidates, whose links are silent too. */
+      ((struct state_peer *)neap_peer_state(&s->layer, view->members[k]))->declined = true;
     fail_over(s, NEAP_TIMEOUT, "the link with the state provider is silent");
     return;
   }

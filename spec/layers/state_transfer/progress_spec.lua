@@ -106,6 +106,17 @@ describe("a state transfer whose link to the provider fails", function()
     end)
   end
 
+  it("skips other members whose links have failed too", function()
+    local g = state_group.new { names = { "ann", "bob", "cho", "dee" } }
+    serve_slowly(g.ann, "1s")
+    local result = state_group.get(g, "dee")
+    g.sim:run "5s"
+    for _, name in ipairs { "ann", "bob" } do g.sim:cut { from = name, to = "dee" } end
+    g.sim:run "38s"
+    assert.equal("cho", result.code.from)
+    assert.equal(2, g.dee.state_transfer.requests_sent)
+  end)
+
   it("names the link as the cause if the requester is excluded first", function()
     local g, result = interrupt { from = "ann", to = "cho" }
     serve_slowly(g.bob, "10s")
