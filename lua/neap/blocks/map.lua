@@ -145,7 +145,8 @@ end
 
 --- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing
 --- over entries that others lack, for example just after a merge. If the handover makes no progress
---- for a few seconds, leaves anyway, with a warning that names the member.
+--- for a few seconds, leaves anyway, with a warning that names the member. Other unicasts from that
+--- member can extend this to about half a minute.
 ---@api map:leave
 ---@param options? table as for channel:leave
 ---@return any ... the results of channel:leave

@@ -101,27 +101,30 @@ local function poll(self, neighbor)
   if in_transit then -- Acks alone would not do: no fragment is acked until all have arrived.
     has_progressed = after.acked ~= before.acked or after.waiting ~= before.waiting
       or after.sent ~= before.sent and before.sent < neighbor.last_seqno
-  else -- The reply may be queued behind the neighbor's own requests.
+  elseif neighbor.attempts == 1 then -- The reply may be queued behind the neighbor's own requests.
     has_progressed = after.received ~= before.received
   end
   if has_progressed then neighbor.progress_at = now end
+  if in_transit then neighbor.in_transit_at = now end
   neighbor.connection = after
+  -- Unrelated unicasts from the neighbor look like progress, so their effect must be limited.
+  if now - neighbor.in_transit_at >= MAX_RETRY then return false, math.huge end
   return in_transit, now - neighbor.progress_at - STALL_ROUND_TRIPS * after.rtt
 end
 
 -- Sends a request and yields until it is answered. Returns the reply, which is empty if the member
 -- has ceased to be a neighbor.
 local function request(self, neighbor, kind, text)
-  local world, retry, is_due, pending_at = self.world, MIN_RETRY, true, nil
+  local world, retry, must_send = self.world, MIN_RETRY, true
   self.last_request_id = (self.last_request_id + 1) % REQUEST_IDS
-  neighbor.request_id, neighbor.reply = self.last_request_id, nil
+  neighbor.request_id, neighbor.reply, neighbor.attempts = self.last_request_id, nil, 0
   while is_active(self, neighbor) do
     neighbor.waiter = world:waiter()
-    if is_due then
+    if must_send then
       neighbor.last_seqno = math.huge
       self.channel:send(message(kind, neighbor.request_id, text), { to = neighbor.address })
-      if not pending_at then neighbor.progress_at = world:now() end -- A repeat is no progress.
-      pending_at = world:now()
+      neighbor.in_transit_at, neighbor.attempts = world:now(), neighbor.attempts + 1
+      if neighbor.attempts == 1 then neighbor.progress_at = world:now() end
     end
     world:wait(neighbor.waiter, retry)
     if neighbor.reply then
@@ -132,11 +135,8 @@ local function request(self, neighbor, kind, text)
     local in_transit, idle = poll(self, neighbor)
     local connection = neighbor.connection
     neighbor.last_seqno = math.min(neighbor.last_seqno, connection.sent + connection.waiting)
-    if in_transit then pending_at = world:now() end
-    -- Unrelated unicasts from the neighbor look like progress, so their effect must be limited.
-    if world:now() - pending_at >= MAX_RETRY then idle = math.huge end
     if not neighbor.has_answered and idle >= MUTE_TIMEOUT then set_mute(self, neighbor, true) end
-    is_due = not in_transit and idle > 0
+    must_send = not in_transit and idle > 0
     if idle > 0 then retry = math.min(2 * retry, MAX_RETRY) end
   end
   return ""
@@ -298,6 +298,7 @@ local function set_neighbors(self, addresses)
     local neighbor = previous[address] or {
       address = address, is_mute = false,
       connection = {}, progress_at = self.world:now(), -- as of the last poll
+      in_transit_at = self.world:now(), -- when the unicast layer last held the current request
       last_seqno = math.huge, -- upper bound on the unicast seqnos of the current request
     }
     self.neighbors[address], self.neighbor_list[index] = neighbor, neighbor
@@ -358,8 +359,9 @@ end
 
 local function warn_unfinished(self)
   for _, neighbor in ipairs(self.neighbor_list) do
-    -- A mute neighbor that has acked the request has no map. Without an ack, it may have one.
-    if neighbor.pushing and (not neighbor.is_mute or poll(self, neighbor)) then
+    -- A mute neighbor that has acked the request has no map, or is still fetching it.
+    local in_transit = neighbor.pushing and poll(self, neighbor)
+    if in_transit or neighbor.pushing and not neighbor.is_mute then
       local name = self.members[neighbor.address]
       self.channel[PRIVATE].dispatcher:warn { peer = name,
         text = ("map: leaving before the handover to %s is complete; entries that only this "

@@ -372,6 +372,18 @@ describe("neap.map after a merge over a slow link", function()
     assert.equal(3, g.maps.ann:size())
   end)
 
+  it("lets a member leave although its neighbor only sends unrelated unicasts", function()
+    merge_large { "bob" }
+    local ann = g.maps.ann.channel
+    g.sim:run "1s"
+    ann:on("message", function() end)
+    g.sim:spawn(function()
+      while ann:send("x", { to = "bob" }) do neap.sleep "100ms" end
+    end)
+    leave("bob", "2min")
+    assert.matches("leaving before the handover to ann", g.warning)
+  end)
+
   for _, delay in ipairs { "0ms", "1s" } do
     it("warns if a leave abandons a handover that stalled after " .. delay, function()
       merge_large { "bob" }
