@@ -280,10 +280,18 @@ function Scenario:send_burst(name)
   end)
 end
 
+-- Tests whether an open channel has the layer. Some layers are only in the channels of the maps.
+local function is_in_use(sim, layer)
+  for _, channel in ipairs(sim.world:list_channels()) do
+    if keys.set(channel.stack:layers())[layer] then return true end
+  end
+  return false
+end
+
 --- Calls f(name) whenever a member is about to send or, by a random choice, to receive a message of
 --- the given layer and type. Returns the id of the breakpoint.
 function Scenario:set_breakpoint(layer, kind, f)
-  local on_send = self.rng:chance(0.5)
+  local on_send = self.rng:chance(0.5) or not is_in_use(self.sim, layer)
   local id = self.sim:stop_when { header = layer, type = kind,
     layer = on_send and "udp" or layer, direction = on_send and "down" or "up" }
   self.breakpoints[id] = f
