@@ -51,10 +51,10 @@ enum {
   MIN_TICKS_PER_TIMEOUT = 4,
   /* Heartbeat intervals per `timeout` if `interval` is auto, as in the defaults of JGroups. */
   AUTO_TICKS_PER_TIMEOUT = 5,
-  /* A warning is raised if a suspect is still in the view after being silent for this multiple of
-   * `timeout`. The coordinator may legitimately take 2.5 times `timeout` to suspect a member (see
-   * effective_timeout()), so a smaller multiple would cause false warnings. */
-  WARN_AFTER_TIMEOUTS = 3,
+  /* A failed member is out of the view within this multiple of `timeout`; the coordinator may take
+   * 2.5 times `timeout` to suspect it (see effective_timeout()). This is the answer to
+   * get_detection_time, and the time after which a remaining suspect causes a warning. */
+  MAX_DETECTION_TIMEOUTS = 3,
   /* Probes sent over a silent link per `timeout`. At 50% packet loss, the probability that all of
    * them fail is 1 in 10,000. */
   PROBES_PER_TIMEOUT = 32,
@@ -213,7 +213,8 @@ static void suspect(struct fd_all *f, struct fd_peer *p)
  * Link monitoring resolves this among Neap members, but not with JGroups members. */
 static void warn_if_not_removed(struct fd_all *f, struct fd_peer *p)
 {
-  if (p->warned || neap_now(&f->layer) - p->last_heard < WARN_AFTER_TIMEOUTS * f->timeout) return;
+  if (p->warned || neap_now(&f->layer) - p->last_heard < MAX_DETECTION_TIMEOUTS * f->timeout)
+    return;
   p->warned = true;
   neap_warn(&f->layer, p->peer,
     "no traffic from %.32s, which is still in the view; the link from it may be down",
@@ -693,7 +694,7 @@ static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_even
   struct fd_all *f = (struct fd_all *)layer;
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_GET_DETECTION_TIME && event->query) {
-    event->get_detection_time.time = WARN_AFTER_TIMEOUTS * f->timeout;
+    event->get_detection_time.time = MAX_DETECTION_TIMEOUTS * f->timeout;
     return NEAP_ANSWER;
   }
   if (event->kind == NEAP_EVENT_VIEW) on_view(f, event->view.view);

@@ -209,8 +209,8 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
     .live = NEAP_NOW,
     .doc = "Maximum time that a join or state transfer may keep messages from becoming stable "
-           "and being purged. Purging then resumes with a warning. A change applies to later "
-           "joins and transfers."},
+           "and being purged, without renewing its hold. Purging then resumes with a warning. A "
+           "change applies to later joins and transfers."},
   {NEAP_PARAM, "max_suspend_time", AT(max_suspend_time), "ns", NEAP_S(200), NEAP_MS(1),
     NEAP_S(86400), .live = NEAP_NOW,
     .doc = "Time after which stability rounds resume, with a warning, if a layer or the `suspend` "

@@ -128,7 +128,7 @@ static void cancel_joins(struct gms *g, const struct gms_hold *hold)
   const struct neap_peer *late = find_missing_ack(g, hold->view);
   struct gms_peer *p;
   if (!late) return;
-  snprintf(reason, sizeof reason, "%.36s did not ack the view within gms.hold_timeout",
+  snprintf(reason, sizeof reason, "%.36s did not ack the view in time (see gms.hold_timeout)",
     neap_peer_text(late, name));
   neap_each_peer (&g->layer, p)
     if (p->joined_in == hold->view && neap_in_view(gms_view(g), p->peer)) cancel_join(g, p, reason);

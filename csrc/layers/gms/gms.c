@@ -187,8 +187,8 @@ static const struct neap_attr gms_attrs[] = {
            "also acts as coordinator, or another member requested that this member leave."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "members",
     .doc = "Number of joiners excluded because multicasts that they needed may have been purged. "
-           "Either the join took longer than `hold_timeout`, or the join response was lost and "
-           "the coordinator then changed."},
+           "Either the join took too long (see `hold_timeout`), or the join response was lost "
+           "and the coordinator then changed."},
   {NEAP_COUNTER, "exclusion_notices_sent", AT(exclusion_notices_sent), "messages",
     .doc = "Number of notices sent to former members to inform them of their exclusion."},
   {NEAP_COUNTER, "name_timeouts", AT(name_timeouts), "members",

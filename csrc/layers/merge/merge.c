@@ -309,7 +309,7 @@ static struct neap_view *read_acked_by(struct merge *mg, struct neap_slice encod
 static void on_view_rsp(struct merge *mg, struct neap_msg *m)
 {
   const struct merge_peer *sender = neap_peer_state_find(&mg->layer, m->from);
-  if (!mg->check_timer.armed || !sender || !sender->asked_in_check) return;
+  if (!mg->check_timer.armed || !sender || !sender->last_request_check) return;
   struct neap_view *view = read_view(mg, m);
   if (!neap_in_view(view, m->from)) {
     neap_view_unref(view);
@@ -329,8 +329,8 @@ static void request_view(struct merge *mg, struct neap_peer *peer)
 {
   if (peer->self) return;
   struct merge_peer *p = hold_peer(mg, peer);
-  if (p->asked_in_check == mg->checks) return;
-  p->asked_in_check = mg->checks;
+  if (p->last_request_check == mg->checks) return;
+  p->last_request_check = mg->checks;
   neap_pass_down_msg(&mg->layer, new_message(mg, peer, NEAP_MERGE_VIEW_REQ));
 }
 

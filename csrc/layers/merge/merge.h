@@ -22,7 +22,7 @@ struct merge_peer {
 
   uint64_t ack_expires_at; /* Expiry of the peer's latest ack of this member's INFO. */
 
-  uint64_t asked_in_check; /* The number of the latest check that sent it VIEW_REQ, or 0. */
+  uint64_t last_request_check; /* The number of the latest check that sent it VIEW_REQ, or 0. */
 
   /* The peer's latest VIEW_RSP. It is valid until report_expires_at. */
   struct neap_view *view; /* Owned, or NULL. */

@@ -219,8 +219,7 @@ static void warn_if_unreachable(struct merge *mg, struct merge_peer *p, struct o
   uint64_t deadline = p->unreachable_since + 2 * merge_evidence_lifetime(mg);
   if (mg->warned.network || p->view_id_renewed_at < deadline) return;
   neap_warn(&mg->layer, p->peer,
-    "cannot merge with %.24s: the link between %.24s and %.24s fails in at least one direction; "
-    "check firewalls",
+    "cannot merge with %.24s: the link between %.24s and %.24s fails; check firewalls",
     neap_peer_text(p->peer, name), neap_peer_text(obstacle.member, a),
     neap_peer_text(obstacle.other ? obstacle.other : neap_self(&mg->layer), b));
   mg->warned.network = true;
@@ -252,9 +251,9 @@ struct neap_member_list *merge_plan(struct merge *mg)
   neap_each_peer (&mg->layer, p) {
     if (!is_leader) break;
     if (!is_other_head(mg, p)) {
-      bool is_silent = !has_reported(mg, p) && merge_has_other_view(mg, p->peer, own);
+      bool lacks_response = !has_reported(mg, p) && merge_has_other_view(mg, p->peer, own);
       warn_if_unreachable(mg, p,
-        (struct obstacle){is_silent ? OBSTACLE_NO_RESPONSE : OBSTACLE_NONE, p->peer, NULL, 0});
+        (struct obstacle){lacks_response ? OBSTACLE_NO_RESPONSE : OBSTACLE_NONE, p->peer, NULL, 0});
       continue;
     }
     struct neap_view *other = new_subgroup(mg, p->view);

@@ -63,7 +63,7 @@ end
 ---@field choices? string The allowed values, separated by spaces.
 ---@field words? string Named values that are exempt from the range, such as "auto=0".
 ---@field live? string When a run-time change takes effect: "now" (at the next use), "tick" (in the
----  next periodic round) or "timer" (the layer restarts its timer in `changed`). With "no", the
+---  next periodic round) or "timer" (the layer adjusts its timer in `changed`). With "no", the
 ---  default, the parameter cannot be changed at run time.
 
 --- Declares a parameter in a layer's `attrs`. The layer reads its value as `self.NAME`.

@@ -16,7 +16,7 @@ attribute.LAYER = {}
 --- Phrases that tell the user when a change to a parameter takes effect. The key is the `live`
 --- field of the parameter's declaration.
 attribute.TAKES_EFFECT = { now = "applies at its next use", tick = "applies from the next round",
-  timer = "restarts its timer immediately", no = "set in the stack file only" }
+  timer = "reschedules its timer immediately", no = "set in the stack file only" }
 
 local reading, error_text = ffi.new "struct neap_reading", ffi.new "char[512]"
 

@@ -178,7 +178,7 @@ describe("stack:set", function()
     assert.same({
       "announce_delay 20ms: applies at its next use",
       "resend_last_seqno_max_times 3: applies from the next round",
-      "interval 5s: restarts its timer immediately",
+      "interval 5s: reschedules its timer immediately",
     }, effects)
     assert.equal(20e9, entry[3].from.ns)
     assert.equal("ann", entry.by)

@@ -164,7 +164,7 @@ describe("the REPL at a terminal #real", function()
 
   it("undoes local and group-wide changes", function()
     has(t:eval "bob.stable.interval = '5s'",
-      " bob: stable.interval 20s -> 5s (restarts its timer immediately)\n")
+      " bob: stable.interval 20s -> 5s (reschedules its timer immediately)\n")
     has(t:eval "undo()", "bob, undo: stable.interval 5s -> 20s")
     t:eval "set { stable = { interval = '7s' } }"
     t:eval "run '100ms'"
