@@ -168,7 +168,7 @@ static void round_trip(bool json, const char *row, unsigned cores)
   for (int i = 0; i < RUNS; i++) {
     struct bench_result raw = bench_measure(&load, bench_raw_udp_echo);
     struct bench_result group = bench_measure(&load, bench_group_echo);
-    if (raw.ok) add(&baseline, raw.p50 * 1e6);
+    if (raw.ok && raw.p50 > 0) add(&baseline, raw.p50 * 1e6);
     if (group.ok) add(&measured, group.p50 * 1e6);
     if (group.ok) add(&p99, group.p99 * 1e6);
   }
