@@ -663,7 +663,7 @@ void gms_send_merge_reqs(struct gms *g, bool repeat);
 void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
 
 /* Creates and installs the merge view of the candidates that have answered. Cancels the merge if
- * there is nobody to merge with. */
+ * no other subgroup has answered. */
 void gms_complete_merge(struct gms *g);
 
 /* ---- links.c ---- */

@@ -4,7 +4,7 @@
  *   leader                      each member
  *     | MERGE_REQ ------------------>|   stops purging its own multicasts
  *     |<------------------ MERGE_RSP |   its view and its highest sent seqno
- *     | INSTALL_MERGE -------------->|   the merge view and everybody's seqnos
+ *     | INSTALL_MERGE -------------->|   the merge view and all members' seqnos
  *     |                              |   installs the view and confirms that to all members
  *
  * A Neap leader addresses every Neap member directly. Their messages bypass the reliable layers and

@@ -9,7 +9,7 @@
  *   - If another coordinator multicasts a view whose number is too low, it is sent the current
  *     view, so that it can create one that supersedes both.
  *   - If the view omits this member, the group has split. The members of that view are removed from
- *     the local view. Everybody keeps their address, and the two sides can merge later.
+ *     the local view. All members keep their addresses, and the two sides can merge later.
  *   - A view from a non-member is dropped. If it lists this member, the creator gets a LEAVE_REQ.
  *
  * Only a merge view (see merge.c) can reunite members, because only its digest tells them where to

@@ -439,7 +439,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   s->nak.unrecoverable = false;
   nakack_schedule_nak(n, s, false);
   if (s->remote.in_view && !neap_is_reunited(n->layer.view, peer)) return false;
-  neap_pacer_set_path(&n->pacer, &s->path, NULL); /* The member counts received bytes anew. */
+  neap_pacer_set_path(&n->pacer, &s->path, NULL); /* The member restarts its byte count. */
   s->remote.has_acked = false;
   s->remote.in_view = true;
   s->remote.highest_received =
