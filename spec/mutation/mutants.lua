@@ -809,7 +809,7 @@ return {
       to = [[return n->announce.count < n->config.resend_last_seqno_max_times; if
         (nakack_solicits_acks(n) || near_send_limit(n)) return true;]] },
     { id = 321, specs = { "layers/nakack/pacing_spec" },
-      doc = "The in-flight limit uses applied seqnos instead of received seqnos.",
+      doc = "Announcements continue until the last message is applied, not just received.",
       from = [[received = neap_min(received, neap_max(s->remote.highest_received,
         s->remote.highest_acked));]],
       to = [[received = neap_min(received, true ? s->remote.highest_acked :

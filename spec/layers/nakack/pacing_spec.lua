@@ -73,6 +73,19 @@ describe("nakack pacing", function()
     end)
   end
 
+  it("stops announcing once the last message has reached a receiver with a gap", function()
+    local g = new { with = { nakack = { retransmission = "nak" } } }
+    g.sim:drop { to = "cho", layer = "nakack", seqno = nakack(g, "ann").current_seqno + 1 }
+    local before = nakack(g, "ann").announcements_sent
+    start_sender(g, 2)
+    g.sim:run "1s"
+    local announcements = nakack(g, "ann").announcements_sent
+    assert(announcements > before)
+    g.sim:run "10s"
+    assert.equal(0, #g.bodies.cho)
+    assert.equal(announcements, nakack(g, "ann").announcements_sent)
+  end)
+
   it("is capped by the window and applies a new max_in_flight_bytes immediately", function()
     local g = new { with = { nakack = { window_bytes = "1MB" } } }
     assert(nakack(g, "ann").in_flight_limit.bytes <= 1000000)
