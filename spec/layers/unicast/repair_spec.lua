@@ -74,6 +74,18 @@ describe("unicast", function()
     end)
   end
 
+  it("acks only the first message of a connection without delay in nak mode", function()
+    local g = new_group("nak", { with = { unicast = { ack_delay = "40ms" } } })
+    unicast(g, "ann"):close "bob"
+    g.sim:settle()
+    for i, unacked in ipairs { 0, 1 } do
+      send(g, "ann", "bob", i, i)
+      g.sim:run "4ms"
+      assert.equal(group.sequence(i), g:received "bob")
+      assert.equal(unacked, unicast(g, "ann").unacked)
+    end
+  end)
+
   it("retransmits the last message only after both sends and acks have stopped",
     group.modes(function(mode)
     local g = new_group(mode)
