@@ -99,6 +99,25 @@ describe("gms", function()
     end)
   end)
 
+  it("starts a joiner at each member's next multicast", function()
+    local group, received = membership.group { latency = "1ms" }, {}
+    local function send(body)
+      for _, name in ipairs { "ann", "bob" } do
+        assert(group.channels[name]:send(name .. " " .. body))
+        group:run "1s"
+      end
+    end
+    group:form { "ann", "bob" }
+    -- The digest covers only the multicasts that a callback has processed.
+    for _, name in ipairs { "ann", "bob" } do group.channels[name]:on("message", function() end) end
+    send "before"
+    group:join("cho", { message = function(msg) table.insert(received, msg.body) end })
+    group:wait({ "ann", "bob", "cho" }, 1e9)
+    send "after"
+    assert.same({ "ann after", "bob after" }, received)
+    group:close()
+  end)
+
   it("includes each stream's retransmission mode in the join response", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
