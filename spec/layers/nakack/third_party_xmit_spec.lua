@@ -99,6 +99,21 @@ describe("nakack with xmit_from_random_member", function()
     end)
   end)
 
+  it("stops asking other members once the stream no longer advances", function()
+    group.each_seed(20, function(seed)
+      local g = new { seed = seed }
+      g.sim:drop { to = "ann", layer = "nakack", body = "1" }
+      send(g, "eve", 1, 2)
+      g.sim:run "6s" -- Longer than THIRD_PARTY_XMIT_TIMEOUT.
+      local answers, naks = sum(g, "xmit_rsps_third_party"), nakack(g, "ann").xmit_reqs_sent
+      assert(answers > 0)
+      g.sim:run "10s"
+      assert(nakack(g, "ann").xmit_reqs_sent > naks)
+      assert.equal(answers, sum(g, "xmit_rsps_third_party"))
+      g.sim:close()
+    end)
+  end)
+
   it("retains at most one window of copies per sender between stability rounds", function()
     local g = new({ stable = { interval = "1h", max_bytes = 0 } },
       { retransmission = "ack", window_messages = 16 })
