@@ -210,6 +210,19 @@ describe("gms merge view", function()
     group:close()
   end))
 
+  it("is undone for an unconfirmed member even if no link counts as bad", seeded(function(seed)
+    local group = merging.group { seed = seed, with = { fd_all = { timeout = "1h" } } }
+    group.sim:partition({ "ann" }, { "bob" })
+    for _, name in ipairs { "ann", "bob" } do merging.join(group, name) end
+    local leader, rule = merging.stall(group)
+    group.sim:drop { layer = "gms", from = leader }
+    group.sim:clear(rule)
+    merging.await(group, function() return group.channels[leader]:view().merged end)
+    group:wait({ leader }, 11e9)
+    assert.matches("member of a competing view", tostring(group:gms(leader):decisions()))
+    group:close()
+  end))
+
   it("separates members whose views list each other if one missed a merge", function()
     local group = merging.group { "ann", "bob", "cho" }
     group.sim:drop { layer = "gms", type = "excluded" }
