@@ -343,6 +343,25 @@ describe("a state transfer across a merge", function()
     assert.matches("callbacks did not return in time", detail)
   end))
 
+  it("ignores a request from before the merge that arrives after it", group.modes(function()
+    local g, requests = new_group { names = { "ann", "bob" }, stack = "state", timeout = "1h" }, 0
+    g.ann:on("state_request", function()
+      requests = requests + 1
+      return "state"
+    end)
+    g.bob:on("state", function() end)
+    g.sim:partition({ "ann" }, { "bob" })
+    g.sim:drop { layer = "gms", type = "excluded" }
+    g.sim:inject_view("ann", { "ann" })
+    local loss, ok = g.sim:drop { from = "bob", layer = "state_transfer" }, nil
+    g.sim:spawn(function() ok = g.bob:get_state() end)
+    g.sim:run "10ms"
+    heal(g)
+    g.sim:clear(loss)
+    g:quiesce()
+    assert.same({ true, 1 }, { ok, requests })
+  end))
+
   it("restarts if the provider had removed the requester", group.modes(function()
     local g, state = new_group { names = { "ann", "bob" }, stack = "state", timeout = "1h" }, nil
     local requests = 0
