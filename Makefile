@@ -17,6 +17,9 @@ COMPILE = $(CC) $(LANGUAGE) $(WARNINGS) $(if $(WERROR),-Werror) $(CPPFLAGS) $(AL
 LINK = $(CC) $(ALL_CFLAGS) $(LDFLAGS)
 LIBS = $(call pkg,--libs libuv libedit) -ldl -lm $(LDLIBS)
 
+# The version that the metric neap_build_info reports.
+LANGUAGE += -DNEAP_BUILD_VERSION=\"$(VERSION)\"
+
 # Prints "CC file" instead of the whole command, unless V=1. Prints nothing under `make -s`.
 ifneq ($(V),1)
 SILENT = $(findstring s,$(filter-out --%,$(firstword -$(MAKEFLAGS))))

@@ -11,6 +11,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 /* Default limit on the received bytes that wait for the application. It exceeds one sender's
  * default send window. Above the limit, new messages are dropped. */
@@ -138,6 +139,19 @@ static const struct neap_stack_owner_ops owner_ops = {
 
 /* ---- Opening and closing the channel ---- */
 
+/* Returns true if an open channel has the same cluster, name and `duplicate` number. */
+static bool has_twin(const struct neap_channel *channel)
+{
+  const struct neap_link *channels = &channel->world->channels;
+  for (const struct neap_link *l = channels->next; l != channels; l = l->next) {
+    const struct neap_channel *other = NEAP_CONTAINER_OF(l, struct neap_channel, link);
+    if (other->state != NEAP_CHANNEL_CLOSED && other->duplicate == channel->duplicate &&
+        !strcmp(other->name, channel->name) && !strcmp(other->cluster, channel->cluster))
+      return true;
+  }
+  return false;
+}
+
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
   const char *cluster, const char *name, struct neap_error *error)
 {
@@ -150,6 +164,8 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   channel->reopen = (struct neap_timer){.world = world, .fire = reopen};
   snprintf(channel->name, sizeof channel->name, "%s", name);
   snprintf(channel->cluster, sizeof channel->cluster, "%s", cluster);
+  while (has_twin(channel)) channel->duplicate++;
+  neap_link_insert_before(&world->channels, &channel->link);
   neap_stack_spec_copy(&channel->spec, spec);
   if (open_stack(channel, error) == 0) return channel;
   channel->state = NEAP_CHANNEL_CLOSED;
@@ -187,6 +203,7 @@ void neap_channel_free(struct neap_channel *channel)
   while (neap_channel_next(channel, &entry))
     if (entry.event) neap_channel_free_event(entry.event);
   neap_link_remove(&channel->busy);
+  neap_link_remove(&channel->link);
   neap_stack_spec_free(&channel->spec);
   neap_journal_free(&channel->journal);
   free(channel->spare);

@@ -56,10 +56,14 @@ struct neap_channel {
   struct neap_stack_owner owner; /* Receives the callbacks of the stack. */
   /* Link in world->busy, the list of channels whose delivery queue must be polled. */
   struct neap_link busy;
+  struct neap_link link; /* Link in world->channels. */
   struct neap_world *world;
   struct neap_stack *stack; /* Owned. NULL when closed, and between attempts to rejoin. */
   uint8_t state;            /* enum neap_channel_state */
   char name[NEAP_NAME_MAX], cluster[NEAP_NAME_MAX];
+  /* Distinguishes the metrics of open channels that have the same world, cluster and name. It is
+   * the lowest number that was free when the channel opened, and thus normally 0. */
+  uint32_t duplicate;
   struct neap_journal journal; /* Parameter changes; local ones are reapplied after a rejoin. */
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 

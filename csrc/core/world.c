@@ -26,6 +26,7 @@ void neap_world_init(struct neap_world *world, const struct neap_world_class *cl
   neap_link_init(&world->ready);
   neap_link_init(&world->stacks);
   neap_link_init(&world->busy);
+  neap_link_init(&world->channels);
 }
 
 void neap_world_deinit(struct neap_world *world)

@@ -224,7 +224,8 @@ struct neap_world {
    * because it needs a layer that the stack lacks, the error message suggests a layer from this
    * list. */
   const struct neap_class *const *known_classes;
-  void *host; /* User data of the language binding. */
+  void *host;                /* User data of the language binding. */
+  struct neap_link channels; /* All channels that have not been freed, oldest first. */
 };
 
 /* Initializes the common part of a world. `observer` may be NULL. */

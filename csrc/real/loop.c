@@ -287,6 +287,7 @@ static void real_free(struct neap_world *world)
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   while (!neap_list_empty(&real->watches))
     neap_real_unwatch(NEAP_CONTAINER_OF(real->watches.next, struct neap_watch, link));
+  neap_real_close_metrics_servers(real);
   NEAP_ASSERT(neap_list_empty(&real->ports)); /* Closing the stacks closed their ports. */
   real->closing++;
   uv_close((uv_handle_t *)&real->clock, on_timerfd_closed);
@@ -325,6 +326,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
   neap_world_init(&real->world, &real_class, &neap_debug_observer, seed);
   neap_link_init(&real->ports);
   neap_link_init(&real->watches);
+  neap_link_init(&real->metrics_servers);
   real->clock_fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);
   if (real->clock_fd < 0 || uv_poll_init(&real->loop, &real->clock, real->clock_fd)) {
     neap_real_error(err, errno, "cannot create timerfd");

@@ -56,6 +56,7 @@ struct real {
    * The step then returns to the application. */
   bool watcher_called;
   struct neap_real_counts counts;
+  struct neap_link metrics_servers;
 };
 
 /* A packet in the send queue of a port. */
@@ -173,6 +174,11 @@ void neap_real_trace_packet(
   struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len);
 /* Flushes the send queue, then drops and counts the packets that could not be sent. */
 void neap_real_queue_drop(struct real_port *p);
+
+/* ---- metrics_server.c ---- */
+
+/* Closes the world's metrics servers. */
+void neap_real_close_metrics_servers(struct real *real);
 
 /* ---- stream.c ---- */
 

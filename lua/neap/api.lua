@@ -13,6 +13,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local layer = require "neap.layer"
 local map = require "neap.blocks.map"
+local metrics = require "neap.runtime.metrics"
 local quantity = require "neap.base.quantity"
 local stack = require "neap.stack"
 local stdin = require "neap.runtime.stdin"
@@ -170,6 +171,36 @@ end
 ---@return string|nil line without the newline; nil at the end of the input
 function neap.read_line()
   return stdin.read_line(world_for "read_line")
+end
+
+neap.metrics = {}
+
+--- Returns metrics and current parameter values in the Prometheus text format.
+--- Without an argument, it covers all open channels of the caller's event loop or simulation.
+--- Does not yield. The content type for HTTP is `text/plain; version=0.0.4; charset=utf-8`.
+---@api neap.metrics.text
+---@param channel? neap.Channel selects one channel, which must be open
+---@return string text
+function neap.metrics.text(channel)
+  if channel == nil then return core.metrics_text(world_for("metrics.text").handle) end
+  local private = type(channel) == "table" and channel[PRIVATE]
+  if not (private and private.world) then
+    errors.raise("metrics.text: expected a channel, got %s", type(channel))
+  end
+  if not channel:is_open() then errors.raise("metrics.text: %s is closed", channel.name) end
+  return core.metrics_text(private.world.handle, private.id)
+end
+
+--- Serves neap.metrics.text() over HTTP at the path /metrics, without authentication.
+--- The endpoint does not keep neap.run from returning, and is closed when it returns. Does not
+--- yield. Raises an error in a simulation.
+---@api neap.metrics.serve
+---@param options? neap.MetricsOptions
+---@return neap.MetricsServer|nil server
+---@return string? code "address" (in use, or not an address of this host) or "system"
+---@return string? detail
+function neap.metrics.serve(options)
+  return metrics.serve(world_for "metrics.serve", options)
 end
 
 neap.sim = Sim.new

@@ -14,6 +14,7 @@ local Options = require "neap.base.options"
 local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
+local metrics = require "neap.runtime.metrics"
 local neap = require "neap.api"
 local quantity = require "neap.base.quantity"
 local real = require "neap.runtime.real"
@@ -56,6 +57,7 @@ function neap.run(f, options)
   local repl = repl_setting(options)
   if World.current() then errors.raise "run: cannot be called inside neap.run or a simulation" end
   local world = real.new()
+  metrics.serve_if_requested(world)
   local server = repl and require("neap.repl.server").open(world, repl)
   local ended, problem, raised = false, nil, false
   world:spawn(function()

@@ -45,9 +45,10 @@ function run.script(path, arguments)
 end
 
 --- Implements `neap run`. With `repl`, a REPL may attach to the process while the script runs.
----@param args { file: string, args: string[], repl: boolean? }
+---@param args { file: string, args: string[], repl: boolean?, metrics: string? }
 ---@return integer status
 function run.main(args)
+  require("neap.runtime.metrics").endpoint_flag = args.metrics
   if args.repl then require("neap.repl.server").enabled_by_flag = true end
   return run.script(args.file, args.args) and 0 or 1
 end

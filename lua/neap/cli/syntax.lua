@@ -41,6 +41,8 @@ end
 local run = add_command("run", "Run a Lua script that uses Neap.")
 run:flag("--repl", "Allow `neap repl --attach` while the script is in neap.run(). Equivalent to "
   .. "setting NEAP_REPL=1.")
+run:option("--metrics", "Serve Prometheus metrics over HTTP while the script is in neap.run(). The "
+  .. "default address is 127.0.0.1. Equivalent to setting NEAP_METRICS."):argname "<[address:]port>"
 run:argument("file", "The script.")
 run:argument("args", "Passed to the script in `arg` and `...`."):args "*"
 

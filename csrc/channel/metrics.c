@@ -1,0 +1,396 @@
+#include "channel/metrics.h"
+
+#include "base/array.h"
+#include "base/text.h"
+#include "core/layer.h"
+
+#include <locale.h>
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* Buffer sizes for a metric name and for an alternative of a choice. Longer ones are truncated. */
+enum { NAME_SIZE = 256, CHOICE_SIZE = 128 };
+
+/* ---- Names ---- */
+
+/* Prometheus reserves the following words for metric types, and for units other than its base
+ * units. The built-in layers avoid them, but plug-ins and Lua layers may not. */
+static const char RESERVED_WORDS[] =
+  "counter gauge histogram summary s ms us ns sec m h d b kb mb gb tb pb";
+static const char BASE_UNITS[] =
+  "amperes bytes celsius grams joules kelvin meters metres seconds volts";
+static const char OTHER_UNITS[] = "minutes hours days weeks bits kelvins fahrenheit rankine inches "
+                                  "yards miles calories pounds ounces";
+static const char UNIT_PREFIXES[] = "pico nano micro milli centi deci deca hecto kilo kibi mega "
+                                    "mebi mibi giga gibi tera tebi peta pebi";
+/* These are reserved only at the end of a name, for counters, histograms and summaries. */
+static const char RESERVED_SUFFIXES[] = "total count sum bucket";
+
+/* Returns true if `word` is an item of `list`, whose items are separated by `separator`. */
+static bool has_word(const char *list, char separator, const char *word)
+{
+  size_t len = strlen(word);
+  for (const char *at = list; (at = strstr(at, word)); at++)
+    if ((at == list || at[-1] == separator) && (!at[len] || at[len] == separator)) return true;
+  return false;
+}
+
+static bool is_reserved(const char *word)
+{
+  for (const char *prefix = UNIT_PREFIXES; *prefix; prefix += strspn(prefix, " ")) {
+    size_t len = strcspn(prefix, " ");
+    if (!strncmp(word, prefix, len) && word[len])
+      return has_word(BASE_UNITS, ' ', word + len) || has_word(OTHER_UNITS, ' ', word + len);
+    prefix += len;
+  }
+  return has_word(RESERVED_WORDS, ' ', word) || has_word(OTHER_UNITS, ' ', word);
+}
+
+static bool is_upper(char c)
+{
+  return c >= 'A' && c <= 'Z';
+}
+
+static bool is_lower_or_digit(char c)
+{
+  return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9');
+}
+
+/* Copies the next word of a snake_case or camelCase identifier to `word`, in lower case, and
+ * advances *at. Returns false if no word is left. */
+static bool next_word(const char **at, char word[NAME_SIZE])
+{
+  const char *p = *at;
+  size_t len = 0;
+  while (*p && !is_upper(*p) && !is_lower_or_digit(*p)) p++;
+  for (; is_upper(*p) && len < NAME_SIZE - 1; p++) word[len++] = (char)(*p - 'A' + 'a');
+  for (; is_lower_or_digit(*p) && len < NAME_SIZE - 1; p++) word[len++] = *p;
+  word[len] = 0;
+  *at = p;
+  return len > 0;
+}
+
+/* Appends the words of `identifier`, except for `omitted`. A reserved word is joined to the one
+ * before it, or to "layer" if that would be the prefix: "neap_layercounter_delayms". */
+static void add_words(struct neap_text *name, const char *identifier, const char *omitted)
+{
+  char word[NAME_SIZE];
+  while (next_word(&identifier, word)) {
+    if (!strcmp(word, omitted)) continue;
+    const char *separator = "_";
+    if (is_reserved(word)) separator = strchr(name->at, '_') ? "" : "_layer";
+    neap_text_add(name, "%s%s", separator, word);
+  }
+}
+
+static bool has_unit(const struct neap_attr *attr, const char *unit)
+{
+  return attr->unit && !strcmp(attr->unit, unit);
+}
+
+static void format_name(const char *class, const struct neap_attr *attr, char buffer[NAME_SIZE])
+{
+  struct neap_text name = neap_text_of(buffer, NAME_SIZE - sizeof "_seconds_total");
+  bool is_counter = attr->kind == NEAP_COUNTER, is_duration = has_unit(attr, "ns");
+  neap_text_add(&name, "neap");
+  add_words(&name, class, "");
+  size_t prefix_len = name.len;
+  add_words(&name, attr->name, is_duration ? "ns" : "");
+  name.size = NAME_SIZE; /* The suffixes fit even if the words were truncated. */
+  if (is_counter && name.len > prefix_len && !strcmp(strrchr(buffer, '_'), "_total"))
+    buffer[name.len -= strlen("_total")] = 0;
+
+  const char *unit = is_duration ? "seconds" : has_unit(attr, "bytes") ? "bytes" : NULL;
+  if (unit && !has_word(buffer + prefix_len, '_', unit)) neap_text_add(&name, "_%s", unit);
+  const char *last = strrchr(buffer, '_');
+  if (is_counter)
+    neap_text_add(&name, "_total");
+  else if (attr->type == NEAP_TEXT)
+    neap_text_add(&name, "_info");
+  else if (!last || has_word(RESERVED_SUFFIXES, ' ', last + 1))
+    neap_text_add(&name, "_value");
+}
+
+/* ---- Samples ---- */
+
+struct visitor {
+  neap_sample_fn *visit;
+  void *context;
+};
+
+static double number_of(const struct neap_attr *attr, const struct neap_value *value)
+{
+  char text[CHOICE_SIZE];
+  if (attr->words && neap_attr_text(attr, value, text, sizeof text)[0] > '9') return NAN;
+  double number = attr->type == NEAP_REAL ? value->real : (double)value->number;
+  return has_unit(attr, "ns") ? number / 1e9 : number;
+}
+
+/* Reports the samples of an attribute of `layer`, or of the channel if `layer` is NULL. */
+static void visit_attr(const struct visitor *visitor, const struct neap_layer *layer,
+  const struct neap_attr *attr, struct neap_value value)
+{
+  if (attr->type == NEAP_TEXT && attr->kind != NEAP_PARAM) return;
+  char name[NAME_SIZE], choice[CHOICE_SIZE];
+  format_name(layer ? layer->class->name : "channel", attr, name);
+  struct neap_sample sample = {.name = name,
+    .help = attr->doc && attr->doc[strspn(attr->doc, " \t")] ? attr->doc : name,
+    .layer = layer ? layer->name : NULL,
+    .attr = attr->name,
+    .kind = attr->kind};
+  if (attr->type != NEAP_CHOICE) {
+    if (attr->type == NEAP_TEXT) sample.text = value.text ? value.text : "";
+    sample.value = sample.text ? 1 : number_of(attr, &value);
+    visitor->visit(visitor->context, &sample);
+    return;
+  }
+  sample.text = choice;
+  const char *at = attr->choices;
+  for (uint64_t index = 0; *(at += strspn(at, " ")); index++) {
+    size_t len = strcspn(at, " ");
+    snprintf(choice, sizeof choice, "%.*s", (int)len, at);
+    sample.value = index == value.number;
+    visitor->visit(visitor->context, &sample);
+    at += len;
+  }
+}
+
+static void visit_channel(const struct visitor *visitor, const struct neap_channel *channel)
+{
+  const struct neap_stack *stack = channel->stack;
+  const struct neap_view *view = stack ? stack->view : NULL;
+  const struct {
+    uint8_t kind;
+    const char *name;
+    uint64_t value;
+    const char *doc;
+  } metrics[] = {
+    {NEAP_GAUGE, "joined", channel->state == NEAP_CHANNEL_JOINED,
+      "1 if this member has joined its group; 0 while it is joining, rejoining or leaving."},
+    {NEAP_GAUGE, "view_members", view ? view->count : 0,
+      "Number of members in the current view; 0 if there is no view."},
+    {NEAP_GAUGE, "view_number", view ? view->number : 0,
+      "Number of the current view, which increases with every change of membership."},
+    {NEAP_GAUGE, "is_coordinator", view && view->members[0] == stack->self,
+      "1 if this member is the coordinator of its view, otherwise 0."},
+    {NEAP_GAUGE, "undelivered_bytes", channel->rx_bytes,
+      "Size of the received messages that wait for the application, including overhead."},
+    {NEAP_GAUGE, "undelivered_limit_bytes", channel->rx_limit,
+      "Size of the undelivered messages above which further ones are dropped."},
+    {NEAP_COUNTER, "dropped_messages", channel->rx_dropped,
+      "Number of unreliable messages dropped because the application was not keeping up."},
+    {NEAP_COUNTER, "stray_messages", stack ? stack->strays : 0,
+      "Number of messages dropped for having the header of a protocol that the stack lacks."},
+  };
+  for (size_t i = 0; i < sizeof metrics / sizeof *metrics; i++) {
+    struct neap_attr attr = {metrics[i].kind, metrics[i].name, .doc = metrics[i].doc};
+    visit_attr(visitor, NULL, &attr, (struct neap_value){.number = metrics[i].value});
+  }
+}
+
+void neap_metrics_visit(const struct neap_channel *channel, neap_sample_fn *visit, void *context)
+{
+  struct visitor visitor = {visit, context};
+  visit_channel(&visitor, channel);
+  for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {
+    const struct neap_layer *layer = channel->stack->layers[i];
+    for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++)
+      visit_attr(&visitor, layer, attr, neap_attr_get(layer, attr));
+  }
+}
+
+/* ---- The text format ---- */
+
+/* A growable string. It is not terminated unless a NUL is appended. */
+struct buffer {
+  char *at; /* Owned. */
+  uint32_t len, capacity;
+};
+
+/* A sample that waits to be sorted, because the lines of a metric must be adjacent. The strings are
+ * offsets in collection.strings. */
+struct series {
+  uint32_t name, labels, help;
+  bool is_counter;
+  double value;
+};
+
+struct collection {
+  const struct neap_channel *channel; /* The channel that is being visited. */
+  struct buffer strings;
+  struct series *series; /* Owned. */
+  uint32_t count, capacity;
+};
+
+static void add_bytes(struct buffer *buffer, const char *bytes, size_t len)
+{
+  NEAP_ARRAY_RESERVE(buffer->at, buffer->capacity, buffer->len + (uint32_t)len + 1);
+  memcpy(buffer->at + buffer->len, bytes, len);
+  buffer->len += (uint32_t)len;
+}
+
+static void add(struct buffer *buffer, const char *text)
+{
+  add_bytes(buffer, text, strlen(text));
+}
+
+/* Returns the length of the UTF-8 sequence at `text`, or 0 if it is invalid (RFC 3629). */
+static size_t utf8_length(const char *text)
+{
+  static const uint32_t min_code[] = {0, 0, 0x80, 0x800, 0x10000};
+  const uint8_t *at = (const uint8_t *)text;
+  if (at[0] < 0x80) return 1;
+  if (at[0] < 0xc0 || at[0] >= 0xf8) return 0;
+  size_t len = at[0] < 0xe0 ? 2 : at[0] < 0xf0 ? 3 : 4;
+  uint32_t code = at[0] & (0x7fu >> len);
+  for (size_t i = 1; i < len; i++) {
+    if ((at[i] & 0xc0) != 0x80) return 0;
+    code = code << 6 | (at[i] & 0x3fu);
+  }
+  bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
+  return code >= min_code[len] && code <= 0x10ffff && !is_surrogate ? len : 0;
+}
+
+/* Appends a label value or a help text. Prometheus rejects the whole text if it is not UTF-8, so an
+ * invalid byte is written as in a URL, for example "%FF". */
+static void add_escaped(struct buffer *buffer, const char *text, bool is_label)
+{
+  while (*text) {
+    size_t len = utf8_length(text);
+    char hex[sizeof "%FF"];
+    if (!len) {
+      snprintf(hex, sizeof hex, "%%%02X", (uint8_t)*text);
+      add(buffer, hex);
+    } else if (*text == '\n') {
+      add(buffer, "\\n");
+    } else {
+      if (*text == '\\' || (*text == '"' && is_label)) add(buffer, "\\");
+      add_bytes(buffer, text, len);
+    }
+    text += len ? len : 1;
+  }
+}
+
+static void add_label(struct buffer *buffer, const char *prefix, const char *value)
+{
+  add(buffer, prefix);
+  add(buffer, "=\"");
+  add_escaped(buffer, value, true);
+  add(buffer, "\"");
+}
+
+static void add_labels(
+  struct buffer *buffer, const struct neap_channel *channel, const struct neap_sample *sample)
+{
+  add_label(buffer, "{group", channel->cluster);
+  add_label(buffer, ",member", channel->name);
+  if (channel->duplicate) {
+    char number[16];
+    snprintf(number, sizeof number, "%u", (unsigned)channel->duplicate);
+    add_label(buffer, ",duplicate", number);
+  }
+  if (sample->layer &&
+      strcmp(sample->layer, neap_stack_layer(channel->stack, sample->layer)->class->name))
+    add_label(buffer, ",layer", sample->layer);
+  if (sample->text) add_label(buffer, ",value", sample->text);
+  add(buffer, "}");
+}
+
+/* Terminates the current string and returns the offset of the next one. */
+static uint32_t next_string(struct buffer *strings)
+{
+  add_bytes(strings, "", 1);
+  return strings->len;
+}
+
+static void collect(void *context, const struct neap_sample *sample)
+{
+  struct collection *c = context;
+  struct series series = {
+    .name = c->strings.len, .is_counter = sample->kind == NEAP_COUNTER, .value = sample->value};
+  add(&c->strings, sample->name);
+  series.labels = next_string(&c->strings);
+  add_labels(&c->strings, c->channel, sample);
+  series.help = next_string(&c->strings);
+  add(&c->strings, sample->help);
+  next_string(&c->strings);
+  NEAP_ARRAY_RESERVE(c->series, c->capacity, c->count + 1);
+  c->series[c->count++] = series;
+}
+
+/* Orders by name, then by labels, and then in the order of collection. */
+static int compare_series(const void *left, const void *right, void *context)
+{
+  const struct series *a = left, *b = right;
+  const char *strings = context;
+  int order = strcmp(strings + a->name, strings + b->name);
+  if (!order) order = strcmp(strings + a->labels, strings + b->labels);
+  return order ? order : (a->name > b->name) - (a->name < b->name);
+}
+
+static void add_header(struct buffer *out, const char *name, const char *help, bool is_counter)
+{
+  add(out, "# HELP ");
+  add(out, name);
+  add(out, " ");
+  add_escaped(out, help, false);
+  add(out, "\n# TYPE ");
+  add(out, name);
+  add(out, is_counter ? " counter\n" : " gauge\n");
+}
+
+static void add_value(struct buffer *out, double value)
+{
+  char text[32];
+  bool is_integer = value >= 0 && value <= 0x1p64 && value == floor(value);
+  snprintf(text, sizeof text, is_integer ? " %.0f\n" : " %.15g\n", value);
+  add(out, isnan(value) ? " NaN\n" : text);
+}
+
+static void add_sorted(struct buffer *out, const struct collection *c)
+{
+  const char *previous_name = "", *previous_labels = "";
+  for (const struct series *s = c->series; s < c->series + c->count; s++) {
+    const char *name = c->strings.at + s->name, *labels = c->strings.at + s->labels;
+    if (strcmp(name, previous_name))
+      add_header(out, name, c->strings.at + s->help, s->is_counter);
+    else if (!strcmp(labels, previous_labels))
+      continue;
+    add(out, name);
+    add(out, labels);
+    add_value(out, s->value);
+    previous_name = name;
+    previous_labels = labels;
+  }
+}
+
+char *neap_metrics_text(const struct neap_world *world, const struct neap_channel *only)
+{
+  /* The application's locale may have a decimal comma. */
+  locale_t c_locale = newlocale(LC_ALL_MASK, "C", (locale_t)0);
+  NEAP_ASSERT(c_locale);
+  locale_t previous_locale = uselocale(c_locale);
+
+  struct collection c = {0};
+  for (const struct neap_link *l = world->channels.next; l != &world->channels; l = l->next) {
+    c.channel = NEAP_CONTAINER_OF(l, struct neap_channel, link);
+    if (c.channel->state != NEAP_CHANNEL_CLOSED && (!only || c.channel == only))
+      neap_metrics_visit(c.channel, collect, &c);
+  }
+
+  struct buffer out = {0};
+  add_header(&out, "neap_build_info", "The version of Neap. The value is always 1.", false);
+  add(&out, "neap_build_info{version=\"" NEAP_BUILD_VERSION "\"} 1\n");
+  if (c.count) {
+    qsort_r(c.series, c.count, sizeof *c.series, compare_series, c.strings.at);
+    add_sorted(&out, &c);
+  }
+  next_string(&out);
+  free(c.series);
+  free(c.strings.at);
+  uselocale(previous_locale);
+  freelocale(c_locale);
+  return out.at;
+}
