@@ -187,6 +187,8 @@ struct neap_bind_layer {
   X(void, neap_bind_set_policy, (struct neap_channel * channel, bool on))                          \
   X(int, neap_bind_order_view,                                                                     \
     (struct neap_channel * channel, uint64_t number, const uint16_t *ranks, int count))            \
+  X(struct neap_peer *, neap_bind_find_member, (struct neap_channel * channel, const char *name))  \
+  X(bool, neap_bind_peer_is_newer, (const struct neap_peer *a, const struct neap_peer *b))         \
   X(double, neap_bind_send, (struct neap_channel * channel, const struct neap_send *send))         \
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \

@@ -133,6 +133,16 @@ void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *even
   if (previous) neap_channel_free_event(previous);
 }
 
+struct neap_peer *neap_bind_find_member(struct neap_channel *channel, const char *name)
+{
+  return neap_channel_find_member(channel, name);
+}
+
+bool neap_bind_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b)
+{
+  return neap_peer_is_newer(a, b);
+}
+
 double neap_bind_send(struct neap_channel *channel, const struct neap_send *send)
 {
   return (double)neap_channel_send(channel, send);

@@ -6,6 +6,7 @@
 #include "channel/channel.h"
 
 #include "channel/delivery.h"
+#include "channel/private.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 
@@ -40,6 +41,7 @@ static int open_stack(struct neap_channel *channel, struct neap_error *error)
   /* Without a membership layer, the only view is one that contains just this member. */
   struct neap_stack *stack = channel->stack;
   stack->view = neap_view_new(stack, &stack->self->addr, 0, &stack->self, 1, NULL);
+  neap_names_on_view(channel);
   channel->state = NEAP_CHANNEL_JOINED;
   neap_delivery_add_event(channel, &NEAP_EVENT(view, .view = stack->view));
   return 0;
@@ -91,6 +93,7 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (kind == NEAP_EVENT_DRAIN) channel->suspended = event->drain.suspend_delivery;
   if (kind == NEAP_EVENT_RESUME_DELIVERY) channel->suspended = false;
   if (neap_event_describe(kind)->flags & NEAP_EVF_APP) neap_delivery_add_event(channel, event);
+  if (kind == NEAP_EVENT_VIEW) neap_names_on_view(channel);
   if (kind == NEAP_EVENT_CONNECT_FAILED || kind == NEAP_EVENT_DISCONNECTED)
     neap_channel_close(channel);
   if (kind != NEAP_EVENT_REJOIN) return;
@@ -118,6 +121,7 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
    * prevent that, because the caller still uses the stack. */
   stack->holders++;
   neap_delivery_free_inboxes(channel);
+  neap_names_clear(channel);
   stack->holders--;
   channel->stack = NULL;
   if (channel->rejoining) {
@@ -162,6 +166,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
   channel->reopen = (struct neap_timer){.world = world, .fire = reopen};
+  neap_names_init(channel);
   snprintf(channel->name, sizeof channel->name, "%s", name);
   snprintf(channel->cluster, sizeof channel->cluster, "%s", cluster);
   while (has_twin(channel)) channel->duplicate++;

@@ -52,6 +52,16 @@ struct neap_delivery {
   uint32_t count;
 };
 
+/* The members of the current view, by name. */
+struct neap_names {
+  /* Hash table with linear probing, at most half full; NULL without a view. The peers are borrowed
+   * from the view. */
+  struct neap_peer **buckets;
+  uint32_t mask;           /* The number of buckets minus 1. */
+  uint32_t unnamed;        /* Members that are not in the table because their name is unknown. */
+  struct neap_timer timer; /* Checks whether members that share a name are alive. */
+};
+
 struct neap_channel {
   struct neap_stack_owner owner; /* Receives the callbacks of the stack. */
   /* Link in world->busy, the list of channels whose delivery queue must be polled. */
@@ -77,6 +87,8 @@ struct neap_channel {
    * later. */
   uint64_t rx_limit;
   uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
+
+  struct neap_names names;
 
   uint32_t last_request_id;
   bool has_membership; /* The stack provides views, so a destination must be a member. */
@@ -115,6 +127,14 @@ static inline struct neap_channel *neap_channel_of(const struct neap_stack *stac
 {
   return stack->owner ? NEAP_CONTAINER_OF(stack->owner, struct neap_channel, owner) : NULL;
 }
+
+/* ---- Members ---- */
+
+/* Returns the member of the current view that has this name or address, or NULL if there is none or
+ * the channel has no view. A name that several members have means the newest; see
+ * neap_peer_is_newer. The result is borrowed, and valid until the stack next runs. */
+struct neap_peer *neap_channel_find_member(
+  struct neap_channel *channel, const char *name_or_address);
 
 /* ---- Sending ---- */
 

@@ -78,6 +78,7 @@ static void dispatch_event(struct neap_layer *layer, struct neap_event *event, b
   if (event->kind == NEAP_EVENT_VIEW && layer->view != event->view.view) {
     struct neap_view *previous = layer->view;
     layer->view = neap_view_ref(event->view.view);
+    neap_view_note_arrivals(layer->view);
     if (previous) neap_view_unref(previous);
     layer->stack->collect_due = true;
   }

@@ -111,6 +111,14 @@ void neap_peer_unref(struct neap_peer *peer)
   if (!--peer->refs) peer->stack->collect_due = true;
 }
 
+bool neap_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b)
+{
+  if (a->was_admitted != b->was_admitted) return a->was_admitted;
+  if (!a->was_admitted && !a->heard_at != !b->heard_at) return a->heard_at != 0;
+  if (a->arrival != b->arrival) return a->arrival > b->arrival;
+  return neap_addr_compare(&a->addr, &b->addr) > 0;
+}
+
 const char *neap_peer_text(const struct neap_peer *peer, char *text)
 {
   if (!peer->name[0]) return neap_addr_text(&peer->addr, text);

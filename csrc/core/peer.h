@@ -37,7 +37,27 @@ struct neap_peer {
   /* Version of Neap's protocol extensions that the peer supports; 0 for a JGroups member. */
   uint8_t generation;
   bool self; /* True for the local member. */
+  /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
+  bool was_admitted;
+  uint64_t arrival;
+  uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
+
+  /* The remaining fields belong to the channel. */
+  uint64_t shadowed_at; /* Since when the peer's name means another member, or 0. */
+  bool name_reported;   /* A warning has said so. */
 };
+
+/* Returns true if `a` is a newer incarnation than `b`, for two members that have the same name.
+ *
+ * Members have no common clock, and a membership policy or a merge can reorder a view, so the
+ * answer rests on what this member has seen. In order of precedence:
+ *
+ *   1. A member that it saw join is newer than those that were there before.
+ *   2. A member that it has heard from is newer than one that has always been silent. This is how
+ *      a joiner recognizes a crashed predecessor in its first view.
+ *   3. In the first view, a later rank is newer. A member that came with a merge is older.
+ *   4. The higher address is newer. */
+bool neap_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b);
 
 /* Returns the peer with this address, creating it if necessary. Returns NULL if the table is full
  * or the address is not a UUID. The result is borrowed: take a reference to keep it after the stack

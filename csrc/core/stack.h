@@ -215,7 +215,8 @@ struct neap_stack {
   struct neap_sweep sweep;
   struct neap_delayed_msg *delayed; /* Messages that the user delayed at a breakpoint. */
 
-  bool collect_due; /* Free departed peers once the stack has processed its queued work. */
+  uint64_t arrivals; /* The highest neap_peer.arrival so far. */
+  bool collect_due;  /* Free departed peers once the stack has processed its queued work. */
   /* Number of messages dropped for having the header of a protocol that this stack lacks. */
   uint64_t strays;
   uint64_t turns;

@@ -2,6 +2,8 @@
 
 #include "core/view.h"
 
+#include "core/stack.h"
+
 #include "base/assert.h"
 #include "base/text.h"
 
@@ -70,6 +72,18 @@ void neap_view_add_part(struct neap_view *view, struct neap_peer *const *members
   struct neap_view_part *part = &view->parts[view->part_count++];
   *part = (struct neap_view_part){view->reunited + view->count + used, count};
   for (uint32_t i = 0; i < count; i++) part->members[i] = members[i];
+}
+
+void neap_view_note_arrivals(const struct neap_view *view)
+{
+  struct neap_stack *stack = view->stack;
+  bool is_first = !stack->arrivals;
+  for (uint32_t i = 0; !view->merged && i < view->joined_count; i++) {
+    struct neap_peer *peer = view->joined[i];
+    if (peer->arrival) continue;
+    peer->arrival = ++stack->arrivals;
+    peer->was_admitted = !is_first || peer->self;
+  }
 }
 
 bool neap_is_reunited(const struct neap_view *view, const struct neap_peer *peer)

@@ -52,6 +52,10 @@ void neap_view_set_merged(struct neap_view *view);
  * and in no other part. Does nothing if `count` is 0. */
 void neap_view_add_part(struct neap_view *view, struct neap_peer *const *members, uint32_t count);
 
+/* Records the order in which the new members of an installed view arrived, for neap_peer_is_newer.
+ * A merge says nothing about their age, and leaves them without a number. Idempotent. */
+void neap_view_note_arrivals(const struct neap_view *view);
+
 /* Returns true if `peer` is in view->reunited. `view` may be NULL. */
 bool neap_is_reunited(const struct neap_view *view, const struct neap_peer *peer);
 

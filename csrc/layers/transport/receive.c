@@ -27,16 +27,19 @@ const struct neap_header neap_transport_headers[] = {
   {0},
 };
 
-/* Returns the peer for `src` (borrowed), or NULL if the address is null or the peer table is
- * full. */
+/* Returns the peer for `src` (borrowed) and notes that it was heard. Returns NULL if the address is
+ * null or the peer table is full. */
 static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_addr *src)
 {
-  if (t->sender && neap_addr_equal(&t->sender->addr, src)) return t->sender;
-  struct neap_peer *peer = neap_peer_intern(t->layer.stack, src);
-  if (!peer) return NULL;
-  neap_peer_ref(peer);
-  neap_peer_unref(t->sender);
-  return t->sender = peer;
+  if (!t->sender || !neap_addr_equal(&t->sender->addr, src)) {
+    struct neap_peer *peer = neap_peer_intern(t->layer.stack, src);
+    if (!peer) return NULL;
+    neap_peer_ref(peer);
+    neap_peer_unref(t->sender);
+    t->sender = peer;
+  }
+  t->sender->heard_at = neap_now(&t->layer);
+  return t->sender;
 }
 
 static bool is_other_cluster(const struct neap_transport *t, struct neap_slice cluster)

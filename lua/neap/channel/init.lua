@@ -456,7 +456,11 @@ end
 
 function on_event.rsvp_ack(channel, payload)
   local handle = channel[PRIVATE].pending_sends[payload.request_id]
-  if handle then handle:on_acked(message.name(payload.peer), tonumber(payload.elapsed)) end
+  if not handle then return end
+  local peer, name = payload.peer, message.name(payload.peer)
+  local namesakes = channel[PRIVATE].peers[name]
+  local is_newest = not namesakes or message.newest(namesakes) == peer
+  handle:on_acked(name, tonumber(payload.elapsed), is_newest and name or message.address(peer))
 end
 
 function on_event.rsvp_done(channel, payload)

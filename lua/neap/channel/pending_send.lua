@@ -17,23 +17,25 @@ local quantity = require "neap.base.quantity"
 --- The handle of a synchronous send made with `wait = false`.
 ---@class neap.PendingSend
 ---@field missing string[] Names of the targets that have not acknowledged yet.
----@field acked table The time each acknowledgement took, by member name.
+---@field acked table The time each acknowledgement took, by member name. A member whose name
+---  means a newer incarnation is listed by address.
 local PendingSend = {}
 PendingSend.__index = PendingSend
 
+-- Returns a copy of `list` without one occurrence of `name`, which several members may have.
 local function without(list, name)
   local rest = {}
   for _, other in ipairs(list) do
-    if other ~= name then rest[#rest + 1] = other end
+    if other == name then name = nil else rest[#rest + 1] = other end
   end
   return rest
 end
 
 --- Converts the C list that says how a request, such as a synchronous send, ended at each member.
 ---@param list ffi.cdata* may be NULL
----@return table[] outcomes Each has the member's `name` and three flags: `left` (it left before it
----  acked), `split` (it is in another partition) and `ignored_ack_on` (its own configuration, not
----  the sender, decided when it acked).
+---@return table[] outcomes Each has the member's `name`, `address` and three flags: `left` (it
+---  left before it acked), `split` (it is in another partition) and `ignored_ack_on` (its own
+---  configuration, not the sender, decided when it acked).
 ---@package
 function PendingSend.read_outcomes(list)
   local outcomes = {}
@@ -42,6 +44,7 @@ function PendingSend.read_outcomes(list)
     local outcome = list.entries[index - 1]
     outcomes[index] = {
       name = message.name(outcome.peer),
+      address = message.address(outcome.peer),
       left = outcome.left,
       split = outcome.split,
       ignored_ack_on = outcome.ignored_ack_on,
@@ -62,9 +65,10 @@ end
 --- Records an acknowledgement.
 ---@param name string the member that sent it
 ---@param time number nanoseconds since the send
+---@param key string the member's key in `acked`
 ---@package
-function PendingSend:on_acked(name, time)
-  self.acked[name] = quantity.time(time)
+function PendingSend:on_acked(name, time, key)
+  self.acked[key] = quantity.time(time)
   self.missing = without(self.missing, name)
 end
 
@@ -83,11 +87,15 @@ end
 ---@package
 function PendingSend:on_done(code, outcomes)
   local result = { left = {}, split = {}, ignored_ack_on = {}, missing = {} }
+  self.missing_addresses = {} -- for `why`
   for _, outcome in ipairs(outcomes) do
     if outcome.ignored_ack_on then
       table.insert(result.ignored_ack_on, outcome.name)
+    elseif outcome.left or outcome.split then
+      table.insert(result.left, outcome.name)
     else
-      table.insert((outcome.left or outcome.split) and result.left or result.missing, outcome.name)
+      table.insert(result.missing, outcome.name)
+      table.insert(self.missing_addresses, outcome.address)
     end
     if outcome.split then table.insert(result.split, outcome.name) end
   end

@@ -77,9 +77,12 @@ end
 -- Metatable that lets a list of results be indexed by member name.
 local Results = {}
 
+-- The results of members whose name means a newer incarnation.
+local superseded = setmetatable({}, { __mode = "k" })
+
 function Results.__index(results, name)
   for _, result in ipairs(results) do
-    if result.member == name then return result end
+    if result.member == name and not superseded[result] then return result end
   end
 end
 
@@ -125,7 +128,9 @@ local function targets(self, to, loopback)
   if self.private.closed then return nil, "closed" elseif not view then return nil, "not joined" end
   for index, name in ipairs(view.members) do
     if loopback ~= false or view.addresses[index] ~= self.channel.address then
-      add(name, view.addresses[index])
+      local address, newest = view.addresses[index], self.private.sender:peer(name)
+      add(name, address)
+      superseded[by_address[address]] = newest ~= self.private.by_address[address] or nil
     end
   end
   return results, by_address

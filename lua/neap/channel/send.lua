@@ -71,7 +71,7 @@ local function text_of(body)
   errors.raise("send: body must be a string or nil, got %s", type(body))
 end
 
---- Finds a member of the current view. Raises an error if several members have the name.
+--- Finds a member of the current view. A name that several members have means the newest.
 ---@param to string|neap.Channel name, address or channel
 ---@return ffi.cdata*|nil peer valid until the next view
 ---@return string? code "closed", "not joined" or "not a member"
@@ -89,11 +89,7 @@ function Sender:peer(to)
     if not self.private.view then return nil, "not joined" end
     return nil, "not a member", ("'%s' is not in view %s"):format(to, self.private.view.id)
   end
-  if #found == 1 then return found[1] end
-  local addresses = {}
-  for index, one in ipairs(found) do addresses[index] = message.address(one) end
-  errors.raise("the name '%s' is ambiguous; use one of these addresses: %s", to,
-    table.concat(addresses, " "))
+  return found[2] and message.newest(found) or found[1]
 end
 
 -- Converts the `rsvp` option of a send to the point at which receivers must ack, such as delivery.

@@ -246,7 +246,7 @@ end
 
 -- ---- Member lookup ----
 
--- Returns the peers of the layer's view by name and by address; an ambiguous name maps to false.
+-- Returns the peers of the layer's view as lists, by name and by address.
 -- The table is cached until the view id (creator and number) changes.
 local function view_members(instance)
   local view, cache = instance.c.layer.view, instance.member_cache
@@ -260,8 +260,9 @@ local function view_members(instance)
   for index = 1, view.count do
     local peer = view.members[index - 1]
     local name = message.name(peer)
-    peers[message.address(peer)] = peer
-    if peers[name] == nil then peers[name] = peer else peers[name] = false end
+    peers[name] = peers[name] or {}
+    table.insert(peers[name], peer)
+    peers[message.address(peer)] = { peer }
   end
   instance.member_cache =
     { peers = peers, number = view.number, creator0 = creator[0], creator1 = creator[1] }
@@ -273,12 +274,9 @@ end
 local function find_peer(instance, to, lenient)
   if to == nil then return nil end
   if type(to) == "cdata" then return unbox(to).from end
-  local peer = view_members(instance)[to]
-  if peer then return peer end
-  if peer == false then
-    errors.raise("member name '%s' is ambiguous; use the member's address", tostring(to))
-  end
-  peer = C.neap_bind_peer_find(pointer(instance), tostring(to))
+  local found = view_members(instance)[to]
+  if found then return message.newest(found) end
+  local peer = C.neap_bind_peer_find(pointer(instance), tostring(to))
   if peer ~= nil then return peer end
   -- Also search the members for which the layer has state: a stack without gms has no views.
   for slot = 0, instance.max_slot do

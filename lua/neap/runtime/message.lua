@@ -36,6 +36,17 @@ function message.name(peer)
   return ffi.string(peer.name)
 end
 
+--- Returns the newest incarnation among members that have the same name.
+---@param peers ffi.cdata*[] at least one struct neap_peer
+---@return ffi.cdata* peer
+function message.newest(peers)
+  local newest = peers[1]
+  for index = 2, #peers do
+    if C.neap_bind_peer_is_newer(peers[index], newest) then newest = peers[index] end
+  end
+  return newest
+end
+
 local address, name = message.address, message.name
 
 --- A message. It is read-only and valid only until the callback that received it returns.

@@ -328,11 +328,13 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
   local findings = {}
   local channel = not address and name == observer.name and observer:is_open() and observer
     or snapshot:member(name, observer.cluster, address)
-  if not channel and snapshot:member(name, observer.cluster) then
+  local is_replaced = address and (snapshot:address_of(observer, name) or address) ~= address
+  if not channel and (is_replaced or snapshot:member(name, observer.cluster)) then
     add(findings, suggest_exclusion(snapshot, observer),
       "%s (%s) is not the running member of that name; it has probably restarted", name, address)
     return findings
   end
+  if is_replaced then add(findings, nil, "%s (%s) has a newer incarnation", name, address) end
   check_process(findings, snapshot, observer, name)
   check_paths(findings, snapshot, observer, name)
   if channel and channel ~= observer then

@@ -89,8 +89,9 @@ function send.explain_handle(snapshot, handle)
   if handle.result[1] then return Answer.ok "the send completed successfully" end
   local answer = Answer.ok("the send failed: %s%s", handle.result[2],
     #handle.missing > 0 and "; no ack from " .. text.names(handle.missing) or "")
-  for _, name in ipairs(handle.missing) do
-    answer:blame(name):add_findings(member.findings(snapshot, channel, name))
+  for index, name in ipairs(handle.missing) do
+    local address = handle.missing_addresses and handle.missing_addresses[index]
+    answer:blame(name):add_findings(member.findings(snapshot, channel, name, nil, address))
   end
   return answer
 end

@@ -13,6 +13,7 @@ local core = require "neap.core"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
+local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local result = require "neap.runtime.result"
 
@@ -34,8 +35,7 @@ function Snapshot.of(world)
   for _, channel in ipairs(world:list_channels()) do
     if Snapshot.is_running(channel) then
       table.insert(self.channels, channel)
-      local key = channel.cluster .. "\0" .. channel.name
-      self.by_name[key] = self.by_name[key] or channel
+      self.by_name[channel.cluster .. "\0" .. channel.name] = channel -- The newest wins.
       self.by_address[channel.address] = channel
     end
   end
@@ -47,6 +47,13 @@ end
 function Snapshot:member(name, cluster, address)
   if address then return self.by_address[address] end
   return self.by_name[cluster .. "\0" .. name]
+end
+
+--- Returns the address that a name means in the channel's view, or nil if no member has it.
+function Snapshot.address_of(_, channel, name)
+  local pointer = channel[PRIVATE].pointer
+  local peer = pointer and C.neap_bind_find_member(pointer, name)
+  return peer ~= nil and message.address(peer) or nil
 end
 
 -- Iterates over the `struct neap_layer` pointers of a channel.
@@ -114,7 +121,7 @@ end
 
 --- Returns the channel's nakack window for a sender (name or address), or nil if it has none.
 function Snapshot:window(channel, sender)
-  return self:inspect(channel, "nakack", "windows"):get(sender)
+  return self:inspect(channel, "nakack", "windows"):get(self:address_of(channel, sender) or sender)
 end
 
 --- Returns the channel's synchronous sends that await acks, oldest first.

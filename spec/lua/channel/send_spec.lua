@@ -172,16 +172,6 @@ describe("send", function()
     assert.same({ nil, "not a member" }, { (m.ann:send("x", { to = "bob" })),
       (select(2, m.ann:send("x", { to = "bob" }))) })
   end)
-
-  it("raises if the destination name is ambiguous", function()
-    local sim2 = neap.sim { seed = 4 }
-    local m2 = members.join(sim2, { "ann" }, members.grouped())
-    for _ = 1, 2 do sim2:join("spec", { stack = members.grouped(), name = "twin" }) end
-    sim2:run "10s"
-    local view = m2.ann:view()
-    if not view or #view.members < 3 then pending "the simulator has only one host per name" end
-    fails("the name 'twin' is ambiguous", m2.ann.send, m2.ann, "x", { to = "twin" })
-  end)
 end)
 
 describe("a synchronous send", function()

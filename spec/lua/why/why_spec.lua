@@ -572,6 +572,22 @@ describe("why, when a restarted member is in the view twice,", function()
     assert.same({ "ann", "cho", "bob" }, g.ann:view().members)
   end)
 
+  it("blames the old incarnation after the send has timed out", function()
+    local g = restart_bob()
+    local handle = g.ann:send("x", { rsvp = true, wait = false, timeout = "200ms" })
+    g.sim:run "300ms"
+    has(why(handle), ("bob (%s) is not the running member of that name"):format(g.bob.address))
+  end)
+
+  it("recognizes the old incarnation if both ran in other processes", function()
+    local g, new = restart_bob()
+    local handle = start_sync_send(g)
+    local snapshot = Snapshot.of(g.sim.world)
+    snapshot.by_address[new.address], snapshot.by_name["chat\0bob"] = nil, nil
+    has(send.explain_handle(snapshot, handle),
+      ("bob (%s) is not the running member of that name"):format(g.bob.address))
+  end)
+
   it("describes the new incarnation if a send waits for that one", function()
     local g, new = restart_bob()
     new:on("message", function() neap.sleep "30s" end)
