@@ -78,6 +78,7 @@ NEAP_EXPORT int luaopen_neap_core(lua_State *L)
   lua_newtable(L);
   luaL_setfuncs(L, functions, 0);
   luaL_setfuncs(L, neap_bind_world_functions, 0);
+  luaL_setfuncs(L, neap_bind_logger_functions, 0);
   luaL_setfuncs(L, neap_bind_sim_functions, 0);
   luaL_setfuncs(L, neap_bind_breakpoint_functions, 0);
   luaL_setfuncs(L, neap_bind_trace_functions, 0);

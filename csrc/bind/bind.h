@@ -353,6 +353,7 @@ int neap_bind_register_world_type(lua_State *L);
 
 /* The functions of `neap.core`, grouped by topic. */
 extern const luaL_Reg neap_bind_world_functions[];
+extern const luaL_Reg neap_bind_logger_functions[];
 extern const luaL_Reg neap_bind_sim_functions[];
 extern const luaL_Reg neap_bind_breakpoint_functions[];
 extern const luaL_Reg neap_bind_trace_functions[];

@@ -6,6 +6,7 @@
 #include "channel/delivery.h"
 
 #include "base/array.h"
+#include "channel/event_log.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -69,6 +70,7 @@ void neap_delivery_add_event(struct neap_channel *channel, const struct neap_eve
   queued->stack = channel->stack;
   if (queued->stack) queued->stack->holders++;
   append_entry(channel)->event = &queued->event;
+  neap_channel_log_event(channel, event);
 }
 
 void neap_channel_free_event(struct neap_event *event)

@@ -263,6 +263,7 @@ bool neap_stack_turn(struct neap_stack *stack)
     stack->world->background = stack->in_turn = stack->foreground = false;
     return stack->suspended = true;
   }
+  if (stack->world->now >= stack->malformed_due) neap_log_malformed(stack);
   return finish_turn(stack, work_left);
 }
 

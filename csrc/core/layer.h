@@ -17,6 +17,7 @@
 #include "core/constraint.h"
 #include "core/event.h"
 #include "core/gate.h"
+#include "core/log.h"
 #include "core/receipt.h"
 #include "core/registry.h"
 #include "core/result.h"
@@ -25,7 +26,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 4 };
+enum { NEAP_ABI = 5 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */

@@ -37,6 +37,8 @@ struct neap_peer {
   /* Version of Neap's protocol extensions that the peer supports; 0 for a JGroups member. */
   uint8_t generation;
   bool self; /* True for the local member. */
+  /* For the log: why the peer is expected to leave the view. Empty if no reason is known. */
+  char departure[160];
   /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
   bool was_admitted;
   uint64_t arrival;

@@ -113,6 +113,16 @@ int neap_stack_validate_set(
   return code;
 }
 
+static void log_change(const struct neap_layer *layer, const struct neap_journal_entry *entry)
+{
+  char text[3 * TEXT_SIZE];
+  snprintf(text, sizeof text, "%s.%s changed from %s to %s", entry->layer, entry->attr, entry->from,
+    entry->to);
+  neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_INFO, "setting", text,
+                          .fields = {{"by", entry->by}, {"scope", entry->epoch ? "group" : "local"},
+                            {"parameter", entry->attr}, {"old", entry->from}, {"new", entry->to}}});
+}
+
 /* Records parameter changes in the journal. Must be called before they are applied, while the old
  * values are readable. */
 static void journal_set(struct neap_stack *stack, const struct neap_set *set)
@@ -138,6 +148,7 @@ static void journal_set(struct neap_stack *stack, const struct neap_set *set)
                                 .was_local = change->is_local,
                                 .undo = set->undo,
                               });
+    log_change(change->layer, neap_journal_at(journal, journal->written - 1));
   }
 }
 

@@ -219,6 +219,8 @@ struct neap_stack {
   bool collect_due;  /* Free departed peers once the stack has processed its queued work. */
   /* Number of messages dropped for having the header of a protocol that this stack lacks. */
   uint64_t strays;
+  /* The time of the next neap_log_malformed(), and each layer's count at the last one. */
+  uint64_t malformed_due, malformed_logged[NEAP_LAYERS_MAX];
   uint64_t turns;
   uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */
   uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the channel. */

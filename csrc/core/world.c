@@ -34,6 +34,10 @@ void neap_world_deinit(struct neap_world *world)
   while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   if (world->observer) world->observer->world_closing(world);
+  if (world->logger) {
+    neap_logger_report_suppressed(world->logger, true);
+    if (world->logger->virtual_time == &world->now) world->logger->virtual_time = NULL;
+  }
   /* A buffer (slab) still in use means that a message or packet leaked. */
   NEAP_ASSERT(!world->slabs_in_use);
   while (world->slabs) {

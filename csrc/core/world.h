@@ -15,6 +15,7 @@
 #include "base/addr.h"
 #include "base/error.h"
 #include "base/list.h"
+#include "base/logger.h"
 #include "base/random.h"
 #include "core/msg.h"
 #include "core/observer.h"
@@ -224,8 +225,9 @@ struct neap_world {
    * because it needs a layer that the stack lacks, the error message suggests a layer from this
    * list. */
   const struct neap_class *const *known_classes;
-  void *host;                /* User data of the language binding. */
-  struct neap_link channels; /* All channels that have not been freed, oldest first. */
+  void *host;                 /* User data of the language binding. */
+  struct neap_link channels;  /* All channels that have not been freed, oldest first. */
+  struct neap_logger *logger; /* Borrowed; must outlive the world. NULL disables logging. */
 };
 
 /* Initializes the common part of a world. `observer` may be NULL. */

@@ -195,6 +195,7 @@ static void raise_suspect_event(struct fd_all *f, struct fd_peer *p)
   char time[32];
   snprintf(event.suspect.reason, sizeof event.suspect.reason, "silent for %s",
     neap_quantity_text(silent - silent % NEAP_MS(1), "ns", time, sizeof time));
+  if (!*p->peer->departure) neap_log_suspicion(&f->layer, p->peer, event.suspect.reason);
   neap_event_up(&f->layer, &event);
 }
 
@@ -233,6 +234,7 @@ static void raise_unsuspect_event(struct fd_all *f, struct neap_peer *peer, cons
 {
   struct neap_event event = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
   snprintf(event.unsuspect.reason, sizeof event.unsuspect.reason, "%s", reason);
+  if (neap_in_view(f->layer.view, peer)) neap_log_retraction(&f->layer, peer, reason);
   neap_event_up(&f->layer, &event);
 }
 

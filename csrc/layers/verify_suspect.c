@@ -220,6 +220,7 @@ static void on_response(struct verify_suspect *v, struct neap_peer *peer)
   struct neap_event down = NEAP_EVENT(unsuspect, .peer = neap_peer_ref(peer));
   snprintf(up.unsuspect.reason, sizeof up.unsuspect.reason, "responded to verification");
   snprintf(down.unsuspect.reason, sizeof down.unsuspect.reason, "responded to verification");
+  neap_log_retraction(&v->layer, peer, up.unsuspect.reason);
   neap_event_up(&v->layer, &up);
   neap_event_down(&v->layer, &down);
 }

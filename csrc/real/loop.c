@@ -244,7 +244,7 @@ static int real_step(struct neap_world *world, uint64_t until)
     neap_world_fire(world);
     neap_world_turns(world, MAX_TURNS_PER_ITERATION);
     if (call_file_watcher(real) || real->watcher_called || world->tap_pending ||
-        !neap_list_empty(&world->busy))
+        neap_logger_poll(world->logger) || !neap_list_empty(&world->busy))
       return NEAP_STEP_WORK;
     if (world->now >= until) return NEAP_STEP_TIME;
     if (until == UINT64_MAX && nothing_open(real)) return NEAP_STEP_IDLE;

@@ -12,6 +12,7 @@ local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local layer = require "neap.layer"
+local log = require "neap.runtime.log"
 local map = require "neap.blocks.map"
 local metrics = require "neap.runtime.metrics"
 local quantity = require "neap.base.quantity"
@@ -203,6 +204,7 @@ function neap.metrics.serve(options)
   return metrics.serve(world_for "metrics.serve", options)
 end
 
+neap.log = log
 neap.sim = Sim.new
 neap.stack = stack.describe
 neap.layer = layer.define

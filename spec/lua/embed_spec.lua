@@ -14,8 +14,10 @@ describe("libneap", function()
   end)
 
   it("prints warnings to standard error #real", function()
-    assert.equal("neap: ann: noisy: look\n", (require("support.build").script("warn.lua", [[
+    local expected = "^%S+ warning noisy/ann warning: noisy: look\n$"
+    assert.matches(expected, (require("support.build").script("warn.lua", [[
       local neap, embed = require "neap", require "neap.embed"
+      neap.log.configure { level = "warning" }
       local noisy = neap.layer "noisy" { doc = "Warns.",
         each_down = function(self, m) self:warn "look" self:pass_down(m) end }
       embed.start(function() end)

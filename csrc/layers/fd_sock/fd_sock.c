@@ -261,6 +261,7 @@ static void suspect(struct fd_sock *f, struct ring_peer *p, const char *reason)
 {
   if (p->suspicion) return;
   p->suspicion = reason;
+  neap_log_suspicion(&f->layer, p->peer, reason);
   f->suspects++;
   f->suspected++;
   f->suspect_delay = FIRST_SUSPECT_DELAY;
@@ -301,6 +302,7 @@ static void clear_suspicion(struct fd_sock *f, struct ring_peer *p)
 static void unsuspect(struct fd_sock *f, struct ring_peer *p)
 {
   clear_suspicion(f, p);
+  neap_log_retraction(&f->layer, p->peer, "another member has verified that it is alive");
   f->unsuspected++;
   update_neighbor(f, neap_max(RECONNECT_DELAY, fd_sock_backoff(p->failures)));
 }

@@ -276,6 +276,8 @@ void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action,
   decision->action = action;
   decision->made_at = neap_now(&g->layer);
   snprintf(event.decision.text, sizeof event.decision.text, "%s: %s", action, reason);
+  neap_layer_log(&g->layer, &(struct neap_record){NEAP_LEVEL_INFO, "decision", event.decision.text,
+                              .fields = {{"peer", name}, {"action", action}}});
   neap_event_up(&g->layer, &event);
 }
 
@@ -296,6 +298,7 @@ static void suspect(struct gms *g, struct neap_peer *peer, const char *reason)
   if (!gms_view(g) || peer->self || !neap_in_view(gms_view(g), peer)) return;
   struct gms_peer *p = gms_peer_state(g, peer);
   if (!p->suspected) gms_log_decision(g, peer, "suspected", reason);
+  if (!*peer->departure) neap_log_suspicion(&g->layer, peer, reason);
   p->suspected = true;
   gms_on_departure(g);
 }
@@ -306,6 +309,7 @@ static void unsuspect(struct gms *g, struct neap_peer *peer, const char *reason)
   if (!gms_view(g)) return;
   if (p && neap_in_view(gms_view(g), peer)) {
     if (p->suspected) gms_log_decision(g, peer, "unsuspected", reason);
+    neap_log_retraction(&g->layer, peer, reason);
     p->suspected = false;
     gms_update_view_poll(g);
   } else if (g->state == GMS_MEMBER) {

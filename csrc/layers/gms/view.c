@@ -511,6 +511,18 @@ static void reconcile_acks(struct gms *g)
   }
 }
 
+/* Stores for the log why members are missing from `view`. A failure detector's reason is kept,
+ * unless the member asked to leave. */
+static void explain_departures(const struct gms *g, const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    struct neap_peer *peer = view->left[i];
+    const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
+    if (gms_is_departing(p) && (p->leaving || !*peer->departure))
+      snprintf(peer->departure, sizeof peer->departure, "%s", gms_departure_reason(p));
+  }
+}
+
 void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest *digest)
 {
   struct neap_view *previous = gms_view(g);
@@ -524,6 +536,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
         : NEAP_EVENT(set_digest, .digest = neap_digest_ref(digest));
     neap_event_down(&g->layer, &set);
   }
+  explain_departures(g, view);
   gms_cancel_proposal(g);
   if (view->merged)
     gms_clear_exclusion(g);

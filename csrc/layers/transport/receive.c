@@ -21,6 +21,9 @@ enum { HEADER_RESERVE = 160 };
  * is a guess; it allows NEAP_MISMATCHES warnings per period. */
 #define MISMATCH_TIMEOUT NEAP_S(600)
 
+/* Minimum time between log records about bad packets with the same fault. A guess. */
+#define BAD_LOG_INTERVAL NEAP_S(10)
+
 const struct neap_header neap_transport_headers[] = {
   NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "cluster name; present on every message"),
   NEAP_HEADER_DEF("path", NEAP_EXT_TP, NEAP_EXT_TP, neap_tp_ext_hdr, "path checks and segments"),
@@ -85,6 +88,22 @@ static inline void accept_msg(
   neap_batch_push(batch, m);
 }
 
+void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault)
+{
+  /* Groups may share a port, and a restarted member receives its predecessor's packets. */
+  bool is_normal = fault == NEAP_FAULT_CLUSTER || fault == NEAP_FAULT_TARGET;
+  char from[NEAP_ADDR_TEXT], total[24];
+  t->bad[fault]++;
+  if (neap_now(&t->layer) < t->bad_log_due[fault]) return;
+  t->bad_log_due[fault] = neap_now(&t->layer) + BAD_LOG_INTERVAL;
+  snprintf(total, sizeof total, "%llu", (unsigned long long)t->bad[fault]);
+  struct neap_record record = {is_normal ? NEAP_LEVEL_DEBUG : NEAP_LEVEL_WARNING, "bad_packet",
+    "dropped a packet",
+    .fields = {{"reason", neap_fault_text(fault)}, {"from", neap_addr_text(t->source, from)},
+      {"total", total, true}}};
+  neap_layer_log(&t->layer, &record);
+}
+
 /* Handles and frees a message from the transport of another member. */
 static void on_control(struct neap_transport *t, struct neap_msg *m)
 {
@@ -96,7 +115,8 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
   /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
   if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
     t->reassembled = neap_transport_add_segment(t, hdr, (struct neap_slice){m->body, m->len});
-  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_REFUSAL) t->bad[NEAP_FAULT_VALUE]++;
+  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_REFUSAL)
+    neap_transport_count_bad(t, NEAP_FAULT_VALUE);
   neap_msg_free(m);
 }
 
@@ -112,13 +132,16 @@ static bool read_next(
     /* Decoding may have cached the headers of this invalid message. Clear the cache, because the
      * fast path accepts messages with matching headers without validating them. */
     neap_fastpath_reset(&t->rx_fastpath);
-    drop(m, &t->bad[fault]);
+    neap_transport_count_bad(t, fault);
+    neap_msg_free(m);
     return false;
   }
   struct neap_peer *from = sender_of(t, &arrival.src);
-  if (!from) {
-    bool no_source = neap_addr_none(&arrival.src);
-    drop(m, no_source ? &t->bad[NEAP_FAULT_ADDRESS] : &t->dropped_peer_limit);
+  if (!from && neap_addr_none(&arrival.src)) {
+    neap_transport_count_bad(t, NEAP_FAULT_ADDRESS);
+    neap_msg_free(m);
+  } else if (!from) {
+    drop(m, &t->dropped_peer_limit);
   } else if (from->self) {
     /* Another member retransmitted a message that this member sent and therefore already has. */
     drop(m, &t->dropped_own);
@@ -164,7 +187,8 @@ static void read_all(struct neap_transport *t, struct neap_packet *p, struct nea
     struct neap_msg *m = neap_msg_new_received(from ? from : self, list.to, slab);
     if (!read_next(t, p, &batch, m)) break;
   }
-  if (!p->left && !p->r.fault && neap_reader_remaining(&p->r)) t->bad[NEAP_FAULT_TRAILING]++;
+  if (!p->left && !p->r.fault && neap_reader_remaining(&p->r))
+    neap_transport_count_bad(t, NEAP_FAULT_TRAILING);
   pass_batch_up(t, &batch, slab);
 }
 
@@ -181,7 +205,7 @@ static bool open_packet(
     fault = NEAP_FAULT_CLUSTER;
   else if (is_other_target(t, &p->dest))
     fault = NEAP_FAULT_TARGET;
-  if (fault) t->bad[fault]++;
+  if (fault) neap_transport_count_bad(t, fault);
   return !fault;
 }
 
@@ -233,6 +257,7 @@ void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
     t->dropped_own++;
     return;
   }
+  t->source = from;
   if (!open_packet(t, &p, at, len)) {
     if (p.r.fault == NEAP_FAULT_VERSION)
       warn_version(t, p.version, (struct neap_slice){at, len}, from);

@@ -60,7 +60,7 @@ struct neap_slab *neap_transport_add_segment(
 {
   uint32_t step = hdr->count ? divide_up(hdr->size, hdr->count) : 0, offset = hdr->index * step;
   if (!step || offset >= hdr->size || body.len != neap_min(step, hdr->size - offset)) {
-    t->bad[NEAP_FAULT_LENGTH]++;
+    neap_transport_count_bad(t, NEAP_FAULT_LENGTH);
     return NULL;
   }
   struct neap_segments *s = &t->segments[hdr->id % NEAP_SEGMENT_SLOTS];
@@ -78,7 +78,7 @@ struct neap_slab *neap_transport_add_segment(
   if (++s->received < s->count) return NULL;
   struct neap_slab *packet = s->slab;
   if (packet_id(packet->at, packet->used) != s->id) {
-    t->bad[NEAP_FAULT_VALUE]++;
+    neap_transport_count_bad(t, NEAP_FAULT_VALUE);
     clear_slot(t, s);
     return NULL;
   }

@@ -135,6 +135,9 @@ struct neap_transport {
     probes_ignored, path_checks, segmented;
   uint64_t bad[NEAP_FAULTS];
 
+  uint64_t bad_log_due[NEAP_FAULTS]; /* Earliest time at which each fault is logged again. */
+  const struct neap_addr *source;    /* Borrowed; valid only while a packet is being decoded. */
+
   struct neap_addr physical_addr; /* This member's own address. */
   uint16_t version;
   /* True if the transport delivers this member's own multicasts locally. It does so only if the
@@ -269,6 +272,9 @@ void neap_transport_update_max_packet(struct neap_transport *t);
 
 /* Converts a JGroups version such as "5.5.6" to its wire form. Returns false if it is invalid. */
 bool neap_transport_parse_version(const char *text, uint16_t *version);
+
+/* Counts a fault in the packet that is being decoded, and logs it at a limited rate. */
+void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault);
 
 /* Decodes the packet of `len` bytes at `at`, received from the physical address `from`, and passes
  * its messages up. Each message takes its own reference to `slab`, which contains the packet. */

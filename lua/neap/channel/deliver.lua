@@ -44,9 +44,9 @@ end
 function Dispatcher:report(text)
   self.errors = self.errors + 1
   local handler = self.handlers.error
-  if not handler then return self.world:report_error(text) end
+  if not handler then return self.world:report_error(text, self.channel) end
   local ok, problem = xpcall(handler, errors.traceback, text)
-  if not ok then self.world:report_error(problem) end
+  if not ok then self.world:report_error(problem, self.channel) end
 end
 
 --- Calls an application handler and reports any error that it raises.
@@ -57,16 +57,21 @@ function Dispatcher:call(handler, value)
   if not ok then self:report(text) end
 end
 
---- Passes a warning to the debugging tools and to the channel's "warning" handler. Without that
---- handler, prints it as one line, unless this is a simulation.
+--- Logs a warning that originates in Lua, and passes it on like Dispatcher:on_warning.
 ---@param warning table `{ text, peer }`
 function Dispatcher:warn(warning)
+  self.world.logger:write("warning", "warning", warning.text, self.channel, { peer = warning.peer })
+  self:on_warning(warning)
+end
+
+--- Passes a warning that is already logged to the debugging tools and to the "warning" handler.
+---@param warning table `{ text, peer }`
+function Dispatcher:on_warning(warning)
   local world, handler = self.world, self.handlers.warning
   self.private.last_warning = warning
   if world.collector then world.collector:on_warning(self.channel, warning.text) end
   if world.repl_server then world.repl_server:warning(self.channel, warning.text) end
-  if handler then return world:start(function() self:call(handler, warning) end) end
-  world:print_diagnostic((("%s: %s"):format(self.channel.name, warning.text):gsub("%c", " ")))
+  if handler then world:start(function() self:call(handler, warning) end) end
 end
 
 -- ---- Workers ------------------------------------------------------------------------------------

@@ -486,7 +486,7 @@ end
 function on_event.warning(channel, payload)
   local warning = { text = ffi.string(payload.text) }
   if payload.peer ~= nil then warning.peer = message.name(payload.peer) end
-  channel[PRIVATE].dispatcher:warn(warning)
+  channel[PRIVATE].dispatcher:on_warning(warning)
 end
 
 function on_event.decision(channel, payload)

@@ -47,8 +47,11 @@ end
 --- Implements `neap run`. With `repl`, a REPL may attach to the process while the script runs.
 ---@param args { file: string, args: string[], repl: boolean?, metrics: string? }
 ---@return integer status
+---@return string? error
 function run.main(args)
   require("neap.runtime.metrics").endpoint_flag = args.metrics
+  local ok, problem = pcall(require("neap.runtime.logger").configure, { default_level = "info" })
+  if not ok then return 2, problem end
   if args.repl then require("neap.repl.server").enabled_by_flag = true end
   return run.script(args.file, args.args) and 0 or 1
 end

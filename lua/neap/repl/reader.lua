@@ -9,16 +9,16 @@ local session = require "neap.repl.session"
 
 local reader = {}
 
--- Redirects print, io.write and unhandled errors of the whole process to the session, so that they
+-- Redirects print, io.write and the log of the whole process to the session, so that they
 -- appear above the line being edited. Returns a function that undoes this.
 local function redirect_output(self)
   local saved_print, saved_write = print, io.write
-  local world = self.world
-  if world and not world.is_sim then world.print_error = self.print end
+  local logger = self.world and self.world.logger
+  if logger then logger:redirect(self.print) end
   rawset(_G, "print", self.builtins.print)
   rawset(io, "write", self.write)
   return function()
-    if world then world.print_error = nil end
+    if logger then logger:redirect(nil) end
     rawset(_G, "print", saved_print)
     rawset(io, "write", saved_write)
   end

@@ -14,6 +14,7 @@
 -- coroutines are not woken until that step has completed, so halting does not change the run.
 
 local C = require "neap.base.cdef"
+local Logger = require "neap.runtime.logger"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -47,11 +48,13 @@ end
 --- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
 ---@param env table receives the functions that C calls when a Lua layer raises an error
+---@param is_sim? boolean
 ---@return table world
-function World.new(handle, env)
+function World.new(handle, env, is_sim)
   local world = setmetatable({
     handle = handle,
     pointer = ffi.cast("struct neap_world *", core.pointer(handle)),
+    logger = Logger.attach(handle, is_sim),
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
     last_id = nil, -- id of the newest channel
@@ -99,6 +102,7 @@ function World:finish()
   if lost then io.stderr:write("neap: ", lost, "\n") end
   core.finish(self.handle)
   self.pointer = nil
+  self.logger:flush()
 end
 
 --- Returns the world's time, which stops advancing when the world is finished.
@@ -236,26 +240,16 @@ end
 
 -- ---- Errors -------------------------------------------------------------------------------------
 
---- Prints an error or warning that has no handler: through the `print_error` hook if a REPL has set
---- one, or else to stderr unless this is a simulation.
+--- Logs an unhandled error and stores it for World:raise_errors.
 ---@param text string
-function World:print_diagnostic(text)
-  if self.print_error then
-    self.print_error("neap: " .. text)
-  elseif not self.is_sim then
-    io.stderr:write("neap: " .. errors.trimmed(text) .. "\n")
-  end
-end
-
---- Prints an unhandled error and stores it for World:raise_errors.
----@param text string
-function World:report_error(text)
+---@param channel? neap.Channel the channel whose callback or layer raised the error
+function World:report_error(text, channel)
   if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
   self.unhandled_count = self.unhandled_count + 1
   if self.unhandled_count == 1 then self.first_error_time = self:now() end
-  if #self.unhandled >= UNHANDLED_MAX then return end
-  self.unhandled[#self.unhandled + 1] = text
-  self:print_diagnostic(text)
+  if #self.unhandled < UNHANDLED_MAX then self.unhandled[#self.unhandled + 1] = text end
+  self.logger:write("error", "unhandled_error", errors.trimmed(text), channel)
+  self.logger:flush()
 end
 
 -- Reports the errors that Lua layers have raised. C has already paused their protocol stacks.
@@ -265,6 +259,9 @@ local function report_layer_failures(world)
     local channel = world.channels[failure.channel]
     local text = ("layer %s stopped its stack: %s"):format(failure.layer, failure.text)
     world.has_failed_layer = true
+    world.logger:write("error", "layer_failed", text:match "[^\n]*", channel,
+      { layer = failure.layer })
+    world.logger:flush()
     if channel then channel:on_layer_failure(text, failure.layer) else world:report_error(text) end
   end
 end
@@ -383,6 +380,7 @@ local function run_engine(world, limit, settle, stepping)
     and core.run(world.handle, limit, settle, stepping.once, stepping.steps, stepping.items)
     or core.step(world.handle, limit, settle)
   world.suspended = outcome == "stop"
+  world.logger:flush()
   local traces = world.traces
   for index = #traces, 1, -1 do traces[index]:flush() end
   return outcome

@@ -161,7 +161,7 @@ function Sim.new(options)
     if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
   local handle, env = core.sim(seed, log)
-  local world = World.new(handle, env)
+  local world = World.new(handle, env, true)
   world.is_sim, world.seed, world.log_size = true, seed, log
   world.pointer.checking = options.checking ~= false
   world.pointer.direct = options.direct == true

@@ -36,8 +36,8 @@ describe("diagnostics", function()
     has(warnings[1], 'at ann are waiting for a handler: set one with channel:on("message", f)')
   end)
 
-  it("print a warning that has no handler, except in a simulation #real", function()
-    assert.equal("neap: ann: noisy: first second\n", output_of("run", [[
+  it("log a warning with or without a handler, except in a simulation #real", function()
+    local path = build.write("warn.lua", [[
       local neap = require "neap"
       local noisy = neap.layer "noisy" { doc = "Warns.",
         each_down = function(self, m) self:warn "first\nsecond" self:pass_down(m) end }
@@ -54,7 +54,10 @@ describe("diagnostics", function()
       neap.run(function() warn "ann" warn("bob", function() end) end)
       local sim = neap.sim {}
       sim:spawn(function() warn "cho" end)
-      sim:run "1s"]]))
+      sim:run "1s"]])
+    local text = build.run(("NEAP_LOG=warning,off %s run %s"):format(build.neap, path))
+    assert.equal("warning noisy/ann warning: noisy: first\\nsecond\n"
+      .. "warning noisy/bob warning: noisy: first\\nsecond\n", (text:gsub("%S+Z ", "")))
   end)
 
   it("reject a layer below the transport", function()

@@ -1,0 +1,151 @@
+#include "channel/event_log.h"
+
+#include "base/text.h"
+#include "core/layer.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+
+/* Size of a list of members. It is above the limit of a line's field, which marks the cut. */
+enum { LIST_SIZE = 1100 };
+
+static void log_record(const struct neap_channel *channel, struct neap_record *record)
+{
+  record->member = channel->name;
+  record->group = channel->cluster;
+  neap_logger_write(channel->world->logger, record);
+}
+
+/* `peer` may be NULL. */
+static void log_text(const struct neap_channel *channel, enum neap_level level, const char *event,
+  const char *text, const struct neap_peer *peer)
+{
+  char name[NEAP_ADDR_TEXT];
+  if (!neap_logger_enabled(channel->world->logger, level)) return;
+  log_record(channel, &(struct neap_record){level, event, text,
+                        .fields = {{"peer", peer ? neap_peer_text(peer, name) : NULL}}});
+}
+
+/* ---- Views ---- */
+
+static void add_names(struct neap_text *text, struct neap_peer *const *peers, uint32_t count)
+{
+  char name[NEAP_ADDR_TEXT];
+  for (uint32_t i = 0; i < count; i++)
+    neap_text_add(text, "%s%s", i ? "," : "", neap_peer_text(peers[i], name));
+}
+
+/* Returns the names of `peers` in `list`, or NULL if there are none. */
+static const char *list_names(char list[LIST_SIZE], struct neap_peer *const *peers, uint32_t count)
+{
+  struct neap_text text = neap_text_of(list, LIST_SIZE);
+  add_names(&text, peers, count);
+  return count ? list : NULL;
+}
+
+static void describe_change(struct neap_text *text, const struct neap_view *view)
+{
+  char name[NEAP_ADDR_TEXT];
+  if (view->merged) {
+    neap_text_add(text, "merged");
+    for (uint32_t i = 0; i < view->part_count; i++) {
+      neap_text_add(text, " [");
+      add_names(text, view->parts[i].members, view->parts[i].count);
+      neap_text_add(text, "]");
+    }
+  } else if (view->joined_count) {
+    add_names(text, view->joined, view->joined_count);
+    neap_text_add(text, " joined");
+  }
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    const struct neap_peer *peer = view->left[i];
+    neap_text_add(text, "%s%s left (%s)", text->len ? "; " : "", neap_peer_text(peer, name),
+      *peer->departure ? peer->departure : "removed by the coordinator, not suspected here");
+  }
+  if (!text->len) neap_text_add(text, "the members are the same");
+}
+
+static bool is_first_view(const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->joined_count; i++)
+    if (view->joined[i]->self) return true;
+  return false;
+}
+
+static void log_view(const struct neap_channel *channel, const struct neap_view *view)
+{
+  char buffer[NEAP_LINE_SIZE], id[2 * NEAP_ADDR_TEXT], address[NEAP_ADDR_TEXT], size[16];
+  char members[LIST_SIZE], joined[LIST_SIZE], left[LIST_SIZE];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  snprintf(size, sizeof size, "%" PRIu32, view->count);
+  struct neap_record record = {NEAP_LEVEL_INFO, view->merged ? "merge" : "view", buffer,
+    .fields = {{"view", neap_view_text(view, id, sizeof id)}, {"size", size, true},
+      {"members", list_names(members, view->members, view->count)}}};
+  struct neap_record_field *more = &record.fields[3];
+  if (is_first_view(view)) {
+    record.event = "join";
+    record.text = view->count > 1 ? "joined the group" : "joined the group as its only member";
+    *more =
+      (struct neap_record_field){"address", neap_addr_text(&view->stack->self->addr, address)};
+  } else {
+    describe_change(&text, view);
+    *more++ =
+      (struct neap_record_field){"joined", list_names(joined, view->joined, view->joined_count)};
+    *more = (struct neap_record_field){"left", list_names(left, view->left, view->left_count)};
+  }
+  log_record(channel, &record);
+}
+
+/* A member that returns must not keep the reason for its earlier departure. */
+static void clear_departures(const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->joined_count; i++) *view->joined[i]->departure = 0;
+  for (uint32_t i = 0; i < view->reunited_count; i++) *view->reunited[i]->departure = 0;
+}
+
+/* ---- Events ---- */
+
+void neap_channel_log_event(const struct neap_channel *channel, const struct neap_event *event)
+{
+  switch (event->kind) {
+  case NEAP_EVENT_VIEW:
+    if (neap_logger_enabled(channel->world->logger, NEAP_LEVEL_INFO))
+      log_view(channel, event->view.view);
+    clear_departures(event->view.view);
+    break;
+  case NEAP_EVENT_CONNECT_FAILED:
+    log_text(channel, NEAP_LEVEL_ERROR, "join_failed", event->connect_failed.reason, NULL);
+    break;
+  case NEAP_EVENT_REJOIN:
+    log_text(channel, NEAP_LEVEL_WARNING, "rejoin", event->rejoin.reason, NULL);
+    break;
+  case NEAP_EVENT_DISCONNECTED:
+    log_text(channel, NEAP_LEVEL_INFO, "leave", "left the group", NULL);
+    break;
+  case NEAP_EVENT_CLOSED:
+    log_text(channel, NEAP_LEVEL_INFO, "close", "the channel is closed", NULL);
+    break;
+  case NEAP_EVENT_WARNING:
+    log_text(channel, NEAP_LEVEL_WARNING, "warning", event->warning.text, event->warning.peer);
+    break;
+  case NEAP_EVENT_STATE_REQUEST:
+    log_text(channel, NEAP_LEVEL_INFO, "state_request", "a member requests the state",
+      event->state_request.peer);
+    break;
+  case NEAP_EVENT_STATE_BEGIN:
+    log_text(
+      channel, NEAP_LEVEL_INFO, "state_begin", "receiving the state", event->state_begin.peer);
+    break;
+  case NEAP_EVENT_STATE_END:
+    log_text(channel, NEAP_LEVEL_INFO, "state_end", "received the state", NULL);
+    break;
+  case NEAP_EVENT_STATE_ABORTED:
+    log_text(channel, NEAP_LEVEL_INFO, "state_aborted", event->state_aborted.reason, NULL);
+    break;
+  case NEAP_EVENT_STATE_FAILED:
+    log_text(channel, NEAP_LEVEL_WARNING, "state_failed", event->state_failed.reason, NULL);
+    break;
+  default:
+    break;
+  }
+}

@@ -1,0 +1,138 @@
+-- The Lua side of the loggers in csrc/base/logger.h; log.lua has the public functions.
+--
+-- One logger serves the real network and all code outside a world. Each simulation has its own,
+-- which uses virtual time. All of them share the same settings.
+
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
+
+local Logger = {}
+Logger.__index = Logger
+
+Logger.CONSTANTS = core.log_constants()
+local LEVELS = Logger.CONSTANTS.level
+
+local settings = {} -- as for core.log_configure
+local loggers = setmetatable({}, { __mode = "k" })
+local process_logger
+
+local function apply_settings(logger)
+  logger.sink = settings.sink or logger.print
+  local level, problem = core.log_configure(logger.handle,
+    setmetatable({ sink = logger.sink }, { __index = settings }))
+  if not level then error(problem, 0) end
+  logger.level = level
+end
+
+local function new(handle)
+  local logger = setmetatable({ handle = handle }, Logger)
+  apply_settings(logger)
+  loggers[logger] = true
+  return logger
+end
+
+--- Returns the logger that uses the wall clock. Raises if NEAP_LOG or NEAP_LOG_FORMAT is invalid.
+---@return table logger
+function Logger.of_process()
+  process_logger = process_logger or new(core.logger())
+  return process_logger
+end
+
+--- Gives a C world its logger. Raises like Logger.of_process.
+---@param handle userdata the world
+---@param is_sim boolean?
+---@return table logger
+function Logger.attach(handle, is_sim)
+  local logger = is_sim and new(core.logger(handle)) or Logger.of_process()
+  core.set_logger(handle, logger.handle)
+  return logger
+end
+
+--- Changes the settings of all present and future loggers.
+---@param changes table valid settings; false restores a default
+function Logger.configure(changes)
+  Logger.of_process():flush()
+  for name, value in pairs(changes) do settings[name] = value or nil end -- any order
+  for logger in pairs(loggers) do apply_settings(logger) end -- any order
+end
+
+--- Sends lines to a REPL instead of standard error, unless the application has set a sink.
+---@param f function|nil called with each line; nil restores standard error
+function Logger:redirect(f)
+  self:flush()
+  self.print = f and function(line) f(line) end
+  apply_settings(self)
+end
+
+--- Passes the queued records to the sink. Does nothing while a layer is running.
+function Logger:flush()
+  if self.sink and not core.in_layer() then core.log_flush(self.handle, self.sink) end
+end
+
+-- C strings end at a NUL. This byte is invalid in UTF-8, so a line shows a replacement character.
+local function without_nul(text) return (text:gsub("%z", "\255")) end
+
+-- Returns a field's value as text, and whether that is a JSON number or boolean.
+local function encode(value)
+  if type(value) ~= "number" or value ~= value or math.abs(value) == math.huge then
+    return without_nul(tostring(value)), type(value) == "boolean"
+  end
+  return (value % 1 == 0 and math.abs(value) <= 2 ^ 53 and "%.0f" or "%.14g"):format(value), true
+end
+
+--- Logs a record. The sink gets it with the next Logger:flush.
+---@param level string
+---@param event string
+---@param text string
+---@param origin? { name: string, cluster: string } the channel that the record concerns
+---@param fields? table<string, any> an entry named "event" is ignored
+function Logger:write(level, event, text, origin, fields)
+  if LEVELS[level] > self.level then return end
+  local list, count = {}, 0
+  for _, name in ipairs(fields and keys.sorted(fields) or list) do
+    if name ~= "event" then
+      list[count + 1], list[count + 2], list[count + 3] = name, encode(fields[name])
+      count = count + 3
+    end
+  end
+  core.log(self.handle, LEVELS[level], event, without_nul(text), origin and origin.name,
+    origin and origin.cluster, unpack(list, 1, count))
+end
+
+-- The keys that every record has, or that Neap fills in.
+local RESERVED = keys.set { "time", "level", "text", "member", "group" }
+
+local function check_fields(operation, fields)
+  if type(fields) ~= "table" then
+    errors.raise("%s: the fields must be a table, got %s", operation, type(fields))
+  end
+  local names = keys.sorted(fields)
+  if #names >= Logger.CONSTANTS.max_fields then
+    errors.raise("%s: a record has at most %d fields, got %d", operation,
+      Logger.CONSTANTS.max_fields - 1, #names)
+  end
+  for _, name in ipairs(names) do
+    if type(name) ~= "string" or not name:find "^[%w_.-]+$" then
+      errors.raise("%s: a field name must consist of letters, digits, '_', '.' and '-', got '%s'",
+        operation, tostring(name))
+    end
+    if RESERVED[name] then errors.raise("%s: the field name '%s' is reserved", operation, name) end
+  end
+  if fields.event ~= nil and type(fields.event) ~= "string" then
+    errors.raise("%s: the field 'event' must be a string, got %s", operation, type(fields.event))
+  end
+end
+
+--- Raises a usage error unless the arguments of a public logging function are valid.
+---@param operation string name of the function
+---@param text any
+---@param fields any
+function Logger.check_record(operation, text, fields)
+  if type(text) ~= "string" then
+    errors.raise("%s: the text must be a string, got %s", operation, type(text))
+  end
+  if fields ~= nil then check_fields(operation, fields) end
+end
+
+return Logger
