@@ -45,6 +45,7 @@ struct neap_in_flight {
   struct neap_bind *bind;
   struct neap_channel *channel;
   struct neap_batch batch;
+  uint64_t taken_at; /* World time at which the latest message was added to `batch`. */
 };
 
 /* The binding's state for a channel, stored in neap_channel.host. */

@@ -79,6 +79,10 @@ static const struct layout layouts[] = {
   FIELD(neap_batch, bytes, "uint32_t bytes")
   FIELD(neap_batch, hdr_mask, "uint64_t hdr_mask")
 
+  BEGIN(neap_in_flight)
+  FIELD(neap_in_flight, batch, "struct neap_batch batch")
+  FIELD(neap_in_flight, taken_at, "uint64_t taken_at")
+
   BEGIN(neap_view_part)
   FIELD(neap_view_part, members, "struct neap_peer **members")
   FIELD(neap_view_part, count, "uint32_t count")

@@ -54,7 +54,9 @@ struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int 
 {
   struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);
   struct neap_msg *m = inbox ? neap_inbox_take(in_flight->channel, inbox) : NULL;
-  if (m) neap_batch_push(&in_flight->batch, m);
+  if (!m) return NULL;
+  neap_batch_push(&in_flight->batch, m);
+  in_flight->taken_at = in_flight->channel->world->now;
   return m;
 }
 

@@ -7,13 +7,21 @@
 --
 -- If a callback raises an error, the error goes to the channel's "error" handler and delivery
 -- continues with the next message. Without that handler, sim:run or neap.run raises it.
+--
+-- LuaJIT compiles the delivery of a message, together with the callback, into one loop that
+-- allocates nothing. To keep it so, the functions on that path create no closures, and do not store
+-- the message object anywhere.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local is_rpc = require("neap.channel.rpc").is_rpc
-local message = require "neap.runtime.message"
+local new_box = require("neap.runtime.message").box
+local new_table = require "table.new"
+
+local release, take = C.neap_bind_in_flight_release, C.neap_bind_in_flight_take
+local traceback = errors.traceback
 
 local Dispatcher = {}
 Dispatcher.__index = Dispatcher
@@ -32,7 +40,7 @@ function Dispatcher.new(channel)
     workers = {}, max_slot = -1,
     -- The number of message callbacks that have started and not yet returned.
     busy = 0,
-    errors = 0, last_callback_id = 0, deliveries = 0,
+    errors = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
   }, Dispatcher)
 end
@@ -76,16 +84,8 @@ end
 
 -- ---- Workers ------------------------------------------------------------------------------------
 
--- Returns a new id for an invocation of the message callback. send.lua uses it to detect a callback
--- that would deadlock by waiting for the delivery of a message that it sent to its own member.
-local function next_callback_id(self)
-  self.last_callback_id = self.last_callback_id + 1
-  return self.last_callback_id
-end
-
--- Records that a callback has returned, and wakes the coroutines that wait for it in `drain`.
-local function mark_finished(worker)
-  worker.finished = worker.taken
+-- Wakes the coroutines that wait in `drain` for the callbacks that have returned by now.
+local function wake_watches(worker)
   for index = #worker.watches, 1, -1 do
     local watch = worker.watches[index]
     if worker.finished >= watch.target then
@@ -95,13 +95,12 @@ local function mark_finished(worker)
   end
 end
 
--- Counts the delivery of a message or batch that is about to start. If the simulation is being
+-- Counts the delivery of `count` messages that is about to start. If the simulation is being
 -- recorded, returns a token to pass to end_delivery.
-local function begin_delivery(self, worker)
-  local recorder = self.world.recorder
-  self.deliveries = self.deliveries + 1
-  worker.delivery = self.deliveries
-  return recorder and recorder:begin_delivery(self.private.label, self.deliveries)
+local function begin_delivery(self, worker, count)
+  local recorder, delivery = self.world.recorder, self.deliveries + 1
+  self.deliveries, worker.delivery, worker.taken = delivery, delivery, worker.taken + count
+  return recorder and recorder:begin_delivery(self.private.label, delivery)
 end
 
 -- Cleans up after a message callback: frees its messages and, unless `ok`, reports the error
@@ -109,8 +108,9 @@ end
 local function end_delivery(self, worker, token, ok, text)
   local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
   if token then recorder:callback_returned(token) end
-  C.neap_bind_in_flight_release(worker.in_flight)
-  mark_finished(worker)
+  release(worker.in_flight)
+  worker.finished = worker.taken
+  if worker.watches[1] then wake_watches(worker) end
   if player then player:after_delivery(self.private, delivery) end
   if not ok then self:report(text) end
   if token then recorder:end_delivery(token) end
@@ -126,19 +126,16 @@ end
 
 -- Delivers the sender's next message. Returns false if there is none.
 local function deliver_one(self, worker, handler)
-  local m = C.neap_bind_in_flight_take(worker.in_flight, worker.slot)
+  local m = take(worker.in_flight, worker.slot)
   if m == nil then return false end
-  worker.taken = worker.taken + 1
-  local token = begin_delivery(self, worker)
+  local token = begin_delivery(self, worker, 1)
   if is_rpc(m) then
     deliver_rpc(self, m)
     return end_delivery(self, worker, token, true)
   end
   if self.world.collector then self.world.collector:on_deliver(self.channel, m) end
-  local box = message.box(m)
-  worker.from_self, worker.callback_id = m.from.self, next_callback_id(self)
-  worker.box, worker.started_at = box, self.world:now()
-  local ok, text = xpcall(handler, errors.traceback, box)
+  local box = new_box(m, 0)
+  local ok, text = xpcall(handler, traceback, box)
   box.m = nil
   return end_delivery(self, worker, token, ok, text)
 end
@@ -146,30 +143,28 @@ end
 -- Delivers a batch of the sender's messages; returns false if there are none. The handler may
 -- modify `list`, so `boxes` keeps a second list of the message objects to invalidate afterwards.
 local function deliver_batch(self, worker, handler)
-  local boxes, list, rpc = {}, {}, nil
-  while #boxes < BATCH_MAX do
-    local m = C.neap_bind_in_flight_take(worker.in_flight, worker.slot)
+  local boxes, count, rpc = worker.boxes, 0, nil
+  while count < BATCH_MAX do
+    local m = take(worker.in_flight, worker.slot)
     if m == nil then break end
     if is_rpc(m) then
       rpc = m -- An RPC message ends the batch and is handled after it, to preserve the order.
       break
     end
-    worker.from_self = m.from.self
     if self.world.collector then self.world.collector:on_deliver(self.channel, m) end
-    local box = message.box(m)
-    boxes[#boxes + 1], list[#list + 1] = box, box
+    count = count + 1
+    boxes[count] = new_box(m, 0)
   end
-  worker.taken = worker.taken + #boxes + (rpc and 1 or 0)
-  if #boxes == 0 and not rpc then return false end
-  local token = begin_delivery(self, worker)
-  if #boxes == 0 then
+  if count == 0 and not rpc then return false end
+  local token = begin_delivery(self, worker, rpc and count + 1 or count)
+  if count == 0 then
     deliver_rpc(self, rpc)
     return end_delivery(self, worker, token, true)
   end
-  worker.callback_id = next_callback_id(self)
-  worker.box, worker.started_at = boxes[1], self.world:now()
-  local ok, text = xpcall(handler, errors.traceback, list)
-  for index = 1, #boxes do boxes[index].m = nil end
+  local list = new_table(count, 0)
+  for index = 1, count do list[index] = boxes[index] end
+  local ok, text = xpcall(handler, traceback, list)
+  for index = 1, count do boxes[index].m = nil end
   if rpc and not worker.retired then deliver_rpc(self, rpc) end
   return end_delivery(self, worker, token, ok, text)
 end
@@ -180,43 +175,41 @@ local function next_is_rpc(self, slot)
   return m ~= nil and is_rpc(m)
 end
 
+-- Delivers the sender's next message or batch. Returns false if there is nothing to deliver.
+local function deliver_next(self, worker)
+  local handlers = self.handlers
+  if worker.retired then return false end
+  if handlers.message then return deliver_one(self, worker, handlers.message) end
+  if handlers.batch then return deliver_batch(self, worker, handlers.batch) end
+  return next_is_rpc(self, worker.slot) and deliver_one(self, worker)
+end
+
 -- The main loop of the coroutine that delivers one sender's messages.
 local function work(self, worker)
-  local handlers = self.handlers
   while true do
-    local more = false
+    repeat until not deliver_next(self, worker)
+    worker.busy = false
+    self.busy = self.busy - 1
     if worker.retired then
-      more = false
-    elseif handlers.message then
-      more = deliver_one(self, worker, handlers.message)
-    elseif handlers.batch then
-      more = deliver_batch(self, worker, handlers.batch)
-    elseif next_is_rpc(self, worker.slot) then
-      more = deliver_one(self, worker)
+      C.neap_bind_in_flight_free(worker.in_flight)
+      return self.channel:destroy()
     end
-    if not more then
-      worker.busy = false
-      self.busy = self.busy - 1
-      if worker.retired then
-        C.neap_bind_in_flight_free(worker.in_flight)
-        return self.channel:destroy()
-      end
-      coroutine.yield()
-    end
+    coroutine.yield()
   end
 end
 
-local function worker_of(self, slot)
-  local worker = self.workers[slot]
-  if not worker then
-    worker = { slot = slot, in_flight = C.neap_bind_in_flight_new(self.private.pointer), taken = 0,
-      finished = 0, watches = {} }
-    worker.co = coroutine.create(function() return work(self, worker) end)
-    self.by_coroutine[worker.co] = worker
-    self.workers[slot], self.max_slot = worker, math.max(self.max_slot, slot)
-  end
+local function new_worker(self, slot)
+  local worker = { slot = slot, in_flight = C.neap_bind_in_flight_new(self.private.pointer),
+    taken = 0, finished = 0, -- messages passed to callbacks, and those whose callback has returned
+    delivery = 0, -- identifies the current invocation of the callback within the channel
+    watches = {}, boxes = {} }
+  worker.co = coroutine.create(function() return work(self, worker) end)
+  self.by_coroutine[worker.co] = worker
+  self.workers[slot], self.max_slot = worker, math.max(self.max_slot, slot)
   return worker
 end
+
+local function worker_of(self, slot) return self.workers[slot] or new_worker(self, slot) end
 
 --- Starts delivering a sender's messages, unless a callback for that sender is still running.
 ---@param slot integer the sender's index in the peer table
@@ -299,6 +292,7 @@ end
 --- delivers the messages of one sender.
 ---@return table|nil worker
 function Dispatcher:current()
+  if self.busy == 0 then return nil end
   local co = coroutine.running()
   return co and self.by_coroutine[co]
 end

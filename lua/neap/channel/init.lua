@@ -158,6 +158,7 @@ function Channel.open(world, cluster, options)
     view_history = {}, -- `{ view, installed_at }` for the latest views, newest first, for `why`
     -- Members of the current view. `peers` maps a name to a list, as names need not be unique.
     peers = {}, by_address = {},
+    addresses = {}, -- by peer slot; valid only for the peers above
     pending_sends = {}, -- synchronous sends, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
@@ -265,6 +266,21 @@ end
 ---@return neap.SendResult|string|nil detail
 function methods:send(body, options)
   return private_of(self, "send").sender:send(body, options)
+end
+
+--- Sends several messages with the same options, in order. Each is delivered as a separate message.
+--- This is faster than calling channel:send for each, and waits for capacity in the same way. It is
+--- not atomic: if it fails, the first `sent` messages have been sent and the others have not. Other
+--- sends may come in between while it waits. To await acknowledgement, call flush_sent afterwards.
+---@api channel:send_batch
+---@param bodies string[] must not be changed until the call returns
+---@param options? neap.SendOptions except `rsvp`, `timeout` and `wait`
+---@return true|nil ok
+---@return string? code an error code of channel:send
+---@return string? detail
+---@return integer? sent on failure, the number of messages that were sent
+function methods:send_batch(bodies, options)
+  return private_of(self, "send_batch").sender:send_batch(bodies, options)
 end
 
 --- Yields until all messages sent so far, multicast and unicast, have reached their destinations.
@@ -406,7 +422,7 @@ local function index_peers(channel, pointer)
   for index = 1, pointer.count do
     local peer = pointer.members[index - 1]
     local name, address = message.name(peer), message.address(peer)
-    private.by_address[address] = peer
+    private.by_address[address], private.addresses[peer.slot] = peer, address
     local known_peers = private.peers[name] or {}
     known_peers[#known_peers + 1] = peer
     private.peers[name] = known_peers

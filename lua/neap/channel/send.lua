@@ -9,6 +9,9 @@
 -- A synchronous send also needs one of the rsvp.max_pending slots. Its timeout runs from the call
 -- and includes the time spent in the queue.
 --
+-- A send that neither blocks nor is synchronous allocates nothing, and LuaJIT compiles it into the
+-- caller's loop. To keep it so, the functions on that path create no tables or closures.
+--
 -- Invariant: while a queue is not empty, no new send on that stream bypasses it.
 
 local C = require "neap.base.cdef"
@@ -35,8 +38,11 @@ local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = C.NEAP_ACK_ON_DEFAULT, bit.bnot(0ULL)
 local NO_HANDLER_DELAY = 1e9
 local SEND_OPTIONS = { to = "any", rsvp = "any", timeout = "any", wait = "boolean",
   oob = "boolean", loopback = "boolean", reliable = "boolean", block = "boolean" }
+local BATCH_OPTIONS = { to = "any", oob = "boolean", loopback = "boolean", reliable = "boolean",
+  block = "boolean" }
 local FLUSH_OPTIONS = { to = "any", timeout = "any" }
 local NONE = {}
+local OOB, NO_RELIABILITY, WOULD_BLOCK = C.NEAP_OOB, C.NEAP_NO_RELIABILITY, C.NEAP_WOULD_BLOCK
 
 --- Options of channel:send.
 ---@class neap.SendOptions
@@ -59,6 +65,7 @@ function Sender.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
+    plain = {}, -- the record that all asynchronous sends share; see Sender:entry
     used = {}, is_used = {}, -- unicast destinations since the last flush_sent, as list and set
   }, Sender)
 end
@@ -104,19 +111,23 @@ local function ack_on_of(value, rsvp)
   return number
 end
 
--- Validates the arguments of channel:send. Returns a record of the send, or nil, code, detail.
+-- Returns a record of a send, or nil, code, detail. The record of an asynchronous send is reused by
+-- the next call, so it must be copied to be kept.
 function Sender:entry(body, options)
-  local entry = { body = text_of(body), flags = 0, stream = "all" }
+  local entry = options.rsvp and {} or self.plain
+  entry.body, entry.to, entry.stream = body, nil, "all"
+  entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
+  entry.no_loopback = options.loopback == false
   if options == NONE then return entry end
-  Options.check("send", options, SEND_OPTIONS)
+  -- A channel can be without a protocol stack, for example between attempts to rejoin.
+  if not self.private.closed and self.private.pointer.stack == nil then
+    return nil, self.channel:is_open() and "not joined" or "closed"
+  end
   if options.to ~= nil then
     local peer, code, detail = self:peer(options.to)
     if not peer then return nil, code, detail end
-    entry.to, entry.stream = peer, message.address(peer)
+    entry.to, entry.stream = peer, self.private.addresses[peer.slot]
   end
-  if options.oob then entry.flags = entry.flags + C.NEAP_OOB end
-  if options.reliable == false then entry.flags = entry.flags + C.NEAP_NO_RELIABILITY end
-  entry.no_loopback = options.loopback == false
   if options.rsvp then
     local rsvp = not self.private.closed and self.channel.rsvp or nil
     local timeout = options.timeout or rsvp and rsvp.timeout
@@ -156,7 +167,8 @@ function Sender:deadlock_reason(entry, sent_in, limit)
   local worker = self.private.dispatcher:current()
   if not worker or not acks_on_delivery(self, entry) then return end
   local to_self = entry.to and entry.to.self or not entry.to and not entry.no_loopback
-  if worker.from_self and to_self and (not sent_in or sent_in == worker.callback_id) then
+  local from_self = worker.in_flight.batch.first ~= nil and worker.in_flight.batch.first.from.self
+  if from_self and to_self and (not sent_in or sent_in == worker.delivery) then
     return "the message callback would wait for itself; use neap.spawn or wait = false"
   end
   local timeout = entry.timeout or self.channel.rsvp and self.channel.rsvp.timeout
@@ -170,7 +182,7 @@ function Sender:handle(entry)
   local handle = PendingSend.new(self.world, self:targets(entry))
   handle.channel, handle.started_at = self.channel, self.world:now()
   local worker = self.private.dispatcher:current()
-  local sent_in = worker and worker.callback_id or 0
+  local sent_in = worker and worker.delivery or 0
   function handle.deadlock_reason(limit) return self:deadlock_reason(entry, sent_in, limit) end
   if entry.flush then handle.refusal_reason = "flush_sent is not supported by non-Neap members" end
   return handle
@@ -231,7 +243,7 @@ function Sender:outcome(entry, code)
     elseif name == "closed" then
       detail = self.private.layer_error
     elseif name == "refused" and entry.rsvp then
-      local is_unreliable = bit.band(entry.flags, C.NEAP_NO_RELIABILITY) ~= 0
+      local is_unreliable = bit.band(entry.flags, NO_RELIABILITY) ~= 0
       detail = is_unreliable and "rsvp needs a reliable message"
         or "the stack has no layer that provides rsvp"
     end
@@ -330,31 +342,65 @@ local function has_entries(queue) return queue and queue.first <= queue.last end
 -- and may yield; if `may_block` is false, fails with "would block" instead. Returns true, a
 -- neap.PendingSend for a synchronous send, or nil, code, detail.
 function Sender:push(entry, may_block)
-  local code = C.NEAP_WOULD_BLOCK
+  local code = WOULD_BLOCK
   if not has_entries(self.queues[entry.stream]) then code = self:try(entry) end
   if code == 0 then return true end
-  if code == C.NEAP_WOULD_BLOCK then return self:blocked(entry, may_block) end
+  if code == WOULD_BLOCK then return self:blocked(keys.copy(entry), may_block) end
   return self:outcome(entry, code)
 end
 
---- Implements channel:send, which documents the parameters and results.
-function Sender:send(body, options)
-  options = options or NONE
-  -- A channel can be without a protocol stack, for example between attempts to rejoin.
-  if not self.private.closed and self.private.pointer.stack == nil then
-    return nil, self.channel:is_open() and "not joined" or "closed"
-  end
-  local entry, code, detail = self:entry(body, options)
-  if not entry then return nil, code, detail end
-  if not entry.rsvp then return self:push(entry, options.block ~= false) end
+local function send_synchronously(self, entry, options)
   local waits = options.wait ~= false
   if waits then self.world:check_can_wait "a synchronous send" end
   local reason = waits and self:deadlock_reason(entry)
   if reason then return nil, "refused", reason end
-  local handle
-  handle, code, detail = self:push(entry, options.block ~= false)
+  local handle, code, detail = self:push(entry, options.block ~= false)
   if not handle or not waits then return handle, code, detail end
   return handle:wait()
+end
+
+--- Implements channel:send, which documents the parameters and results.
+function Sender:send(body, options)
+  options = options and Options.check("send", options, SEND_OPTIONS) or NONE
+  local entry, code, detail = self:entry(text_of(body), options)
+  if not entry then return nil, code, detail end
+  if entry.rsvp then return send_synchronously(self, entry, options) end
+  return self:push(entry, options.block ~= false)
+end
+
+local function check_bodies(bodies)
+  if type(bodies) ~= "table" then
+    errors.raise("send_batch: expected a list of strings, got %s", type(bodies))
+  end
+  for index = 1, #bodies do
+    if type(bodies[index]) ~= "string" then
+      errors.raise("send_batch: body %d must be a string, got %s", index, type(bodies[index]))
+    end
+  end
+end
+
+--- Implements channel:send_batch, which documents the parameters and results.
+function Sender:send_batch(bodies, options)
+  options = options and Options.check("send_batch", options, BATCH_OPTIONS) or NONE
+  check_bodies(bodies)
+  local sent, count = 0, #bodies
+  while sent < count do
+    -- Look up the destination again after each wait, because the view may have changed.
+    local entry, code, detail = self:entry(bodies[sent + 1], options)
+    if not entry then return nil, code, detail, sent end
+    if not has_entries(self.queues[entry.stream]) then
+      while self:try(entry) == 0 do
+        sent = sent + 1
+        if sent == count then return true end
+        entry.body = bodies[sent + 1]
+      end
+    end
+    local ok
+    ok, code, detail = self:push(entry, options.block ~= false)
+    if not ok then return nil, code, detail, sent end
+    sent = sent + 1
+  end
+  return true
 end
 
 -- ---- Backpressure -------------------------------------------------------------------------------
@@ -374,7 +420,7 @@ function Sender:send_queued(queue)
   while has_entries(queue) do
     local entry = queue[queue.first]
     local code = not entry.expired and self:try(entry)
-    if code == C.NEAP_WOULD_BLOCK then return end
+    if code == WOULD_BLOCK then return end
     queue[queue.first] = nil
     queue.first = queue.first + 1
     if entry.from_callback then queue.from_callbacks = queue.from_callbacks - 1 end

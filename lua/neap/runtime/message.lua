@@ -52,6 +52,8 @@ local address, name = message.address, message.name
 --- A message. It is read-only and valid only until the callback that received it returns.
 ---@class neap.Message
 ---@field body string|nil The payload; nil if the message has none.
+---@field data ffi.cdata*|nil The payload as a `const uint8_t *` to `len` bytes, without a copy; nil
+---  if the message has none. The pointer must not be used after the callback has returned.
 ---@field len integer Payload size in bytes.
 ---@field from string Name of the sender, or its address if the name is unknown.
 ---@field from_address string Address of the sender.
@@ -86,10 +88,13 @@ function fields.loopback(m) return bit.band(m.marks, C.NEAP_NO_LOOPBACK) == 0 en
 function fields.background(m) return bit.band(m.marks, C.NEAP_BACKGROUND) ~= 0 end
 function fields.to_address(m) if m.to ~= nil then return address(m.to) end end
 
-function fields.body(m)
-  if bit.band(m.marks, C.NEAP_NULL_BODY) ~= 0 or m.type == C.NEAP_TYPE_EMPTY then return nil end
-  return ffi.string(m.body, m.len)
-end
+local BYTES = ffi.typeof "const uint8_t *"
+local NULL_BODY, TYPE_EMPTY = C.NEAP_NULL_BODY, C.NEAP_TYPE_EMPTY
+
+local function has_body(m) return bit.band(m.marks, NULL_BODY) == 0 and m.type ~= TYPE_EMPTY end
+
+function fields.data(m) return has_body(m) and ffi.cast(BYTES, m.body) or nil end
+function fields.body(m) return has_body(m) and ffi.string(m.body, m.len) or nil end
 
 local function no_field(key)
   -- Detect the typo self.pass_up(m) for self:pass_up(m). The method then gets the message as
@@ -106,10 +111,11 @@ local Box = {}
 function Box.__index(box, key)
   local field = fields[key]
   if not field then no_field(key) end
-  if box.m == nil then
+  local m = box.m
+  if m == nil then
     errors.raise("this message is no longer valid: its callback has returned, or it was passed on")
   end
-  return field(box.m)
+  return field(m)
 end
 
 function Box.__newindex(_, key)

@@ -9,6 +9,7 @@
 local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local format_arguments = require("neap.base.format").arguments
+local new_box = require("neap.runtime.message").box
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
 
@@ -175,10 +176,11 @@ local function check_callbacks(findings, snapshot, channel)
   local dispatcher = channel[PRIVATE].dispatcher
   for slot = 0, dispatcher.max_slot do
     local worker = dispatcher.workers[slot]
-    local message = worker and worker.busy and worker.box
-    local age = message and message.m ~= nil and snapshot.world:now() - worker.started_at
+    local in_flight = worker and worker.busy and worker.in_flight
+    local age = in_flight and in_flight.batch.first ~= nil
+      and snapshot.world:now() - tonumber(in_flight.taken_at)
     if age and age >= SLOW_CALLBACK_NS then
-      local location = application_frame(worker.co)
+      local message, location = new_box(in_flight.batch.first), application_frame(worker.co)
       add(findings, ("move slow work out of %s's callback with neap.spawn"):format(channel.name),
         "%s's callback for %s has not returned for %s%s", channel.name, describe_message(message),
         text.elapsed(age), location and "; it is suspended at " .. location or "")

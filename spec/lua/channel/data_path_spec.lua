@@ -1,0 +1,110 @@
+-- Batch sends, access to a body without a copy, and the cost of the data path in Lua.
+
+local build = require "support.build"
+local fails = require("support.expect").fails
+local ffi = require "ffi"
+local members = require "support.members"
+
+local function numbered(count, size)
+  local bodies = {}
+  for index = 1, count do bodies[index] = ("%-8d"):format(index) .. ("x"):rep(size) end
+  return bodies
+end
+
+describe("send_batch", function()
+  local sim, m
+  before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
+  after_each(function() sim:close() end)
+
+  it("delivers each body as a message, in order with other sends", function()
+    m.ann:send "1"
+    assert.is_true(m.ann:send_batch { "2", "", "4" })
+    assert.is_true(m.ann:send_batch {})
+    m.ann:send "5"
+    sim:settle()
+    for _, channel in pairs(m) do assert.same({ "1", "2", "", "4", "5" }, channel.received) end
+  end)
+
+  it("applies its options to every message", function()
+    m.ann:send_batch({ "a", "b" }, { to = "bob" })
+    sim:settle()
+    m.ann:send_batch({ "c", "d" }, { loopback = false })
+    sim:settle()
+    assert.same({}, m.ann.received)
+    assert.same({ "a", "b", "c", "d" }, m.bob.received)
+    assert.same({ "c", "d" }, m.cho.received)
+  end)
+
+  it("yields until a batch that exceeds the send window has been accepted", function()
+    local bodies, result = numbered(400, 60000), nil
+    sim:spawn(function() result = m.ann:send_batch(bodies) end)
+    sim:run "30s"
+    assert.is_true(result)
+    assert.same(bodies, m.bob.received)
+  end)
+
+  it("reports how many messages were sent before it would block", function()
+    local bodies = numbered(400, 60000)
+    local ok, code, _, sent = m.ann:send_batch(bodies, { block = false })
+    assert.same({ nil, "would block" }, { ok, code })
+    assert.is_true(sent > 0)
+    sim:run "10s"
+    assert.same({ unpack(bodies, 1, sent) }, m.bob.received)
+  end)
+
+  it("does not overtake sends that are waiting", function()
+    sim:spawn(function() m.ann:send_batch(numbered(400, 60000)) end)
+    local result
+    sim:spawn(function() result = { m.ann:send_batch({ "" }, { block = false }) } end)
+    sim:run "30s"
+    assert.same({ nil, "would block", nil, 0 }, result)
+  end)
+
+  it("fails if the destination leaves while it waits", function()
+    local result
+    sim:pause "bob"
+    sim:spawn(function() result = { m.ann:send_batch(numbered(400, 60000), { to = "bob" }) } end)
+    sim:run "60s"
+    assert.equal("not a member", result[2])
+    assert.is_true(result[4] > 0 and result[4] < 400)
+  end)
+
+  it("sends nothing if an argument is invalid", function()
+    fails("send_batch: body 2 must be a string, got table", m.ann.send_batch, m.ann, { "a", {} })
+    fails("send_batch: expected a list of strings, got string", m.ann.send_batch, m.ann, "a")
+    fails("send_batch: unknown option 'rsvp'", m.ann.send_batch, m.ann, { "a" }, { rsvp = true })
+    sim:settle()
+    assert.same({}, m.bob.received)
+  end)
+end)
+
+describe("msg.data", function()
+  it("points to the unsigned bytes of the body, and is nil without a body", function()
+    local sim, m = members.group { "ann", "bob" }
+    local seen, kept = {}, nil
+    m.bob:on("message", function(msg)
+      kept = msg
+      seen[#seen + 1] = msg.data and { ffi.string(msg.data, msg.len), msg.len > 0 and msg.data[0] }
+        or "none"
+    end)
+    m.ann:send "\255\0z"
+    m.ann:send ""
+    m.ann:send(nil)
+    sim:settle()
+    assert.same({ { "\255\0z", 255 }, { "", false }, "none" }, seen)
+    fails("this message is no longer valid", function() return kept.data end)
+    sim:close()
+  end)
+end)
+
+-- A separate process keeps the other specs from filling the JIT compiler's blacklists and caches.
+describe("the Lua data path #real #once", function()
+  for _, mode in ipairs { "multicast", "unicast", "batch" } do
+    it(("allocates no Lua object per message (%s)"):format(mode), function()
+      local output = build.run(build.neap .. " run spec/fixtures/garbage_per_message.lua " .. mode)
+      -- The smallest object, a boxed pointer, has 24 bytes. The rest is the work per event loop
+      -- iteration.
+      assert.is_true(tonumber(output) < 8, output)
+    end)
+  end
+end)
