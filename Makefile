@@ -5,7 +5,7 @@ PREFIX ?= /usr/local
 OPT ?= -O2 -g
 PKG_CONFIG ?= pkg-config
 JOBS ?= $(shell nproc 2>/dev/null || echo 2)
-VERSION = 0.1
+VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | paste -sd.)
 
 # CPPFLAGS, CFLAGS and LDFLAGS belong to the user. They follow the required flags, so they win.
 pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
@@ -35,6 +35,8 @@ WITH_BUILD = NEAP_LIB=$(BUILD)/lib
 
 SRC = $(filter-out csrc/api/%,$(wildcard csrc/*/*.c csrc/layers/*/*.c))
 OBJ = $(SRC:csrc/%.c=$(BUILD)/obj/%.o)
+API_SRC = $(filter-out csrc/api/root.c,$(wildcard csrc/api/*.c))
+API_OBJ = $(API_SRC:csrc/%.c=$(BUILD)/obj/%.o)
 ENGINE_OBJ = $(filter-out $(BUILD)/obj/bind/%,$(OBJ))
 
 ## all: build the Lua module, the C library and the neap command into build/
@@ -53,9 +55,12 @@ $(BUILD)/lib/neap/core.so: $(OBJ)
 	@mkdir -p $(@D)
 	$(call brief,LD $@)$(LINK) -shared -o $@.new $^ $(LIBS) && mv $@.new $@
 
-# Both take: the output file, the directory that contains lua/, the one that contains neap/core.so.
-build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' -DNEAP_DEFAULT_LIB='"$(3)"' \
-  -shared -o "$(1)" csrc/api/neap.c $(call pkg,--libs luajit) -ldl $(LDLIBS)
+# libneap contains the objects of the Lua module, and links LuaJIT. Only api/root.c depends on where
+# the Lua modules are. Takes: the output file, and the directory that contains lua/.
+build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' -shared \
+  -Wl,-Bsymbolic-functions -o "$(1).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
+  $(call pkg,--libs luajit) $(LIBS) && mv "$(1).new" "$(1)"
+# Takes: the output file, the directory that contains lua/, the one that contains neap/core.so.
 write_launcher = relative() { realpath -m --relative-to="$$(dirname "$(1)")" "$$1"; }; \
   sed -e "s|@ROOT@|$$(relative "$(2)")|" -e "s|@LIB@|$$(relative "$(3)")|" \
   lua/neap/cli/neap.sh.in >"$(1)" && chmod 755 "$(1)"
@@ -65,9 +70,9 @@ $(BUILD)/source-dir: FORCE
 	@mkdir -p $(@D)
 	@echo "$(CURDIR)" | cmp -s - $@ || echo "$(CURDIR)" >$@
 
-$(BUILD)/lib/libneap.so: csrc/api/neap.c csrc/neap.h $(BUILD)/source-dir | check-libraries
+$(BUILD)/lib/libneap.so: csrc/api/root.c $(API_OBJ) $(OBJ) $(BUILD)/source-dir
 	@mkdir -p $(@D)
-	$(call brief,CC $<)$(call build_libneap,$@,$(CURDIR),$(abspath $(BUILD))/lib)
+	$(call brief,LD $@)$(call build_libneap,$@,$(CURDIR))
 
 $(BUILD)/neap: lua/neap/cli/neap.sh.in $(BUILD)/source-dir
 	@$(call write_launcher,$@,.,$(BUILD)/lib)
@@ -104,7 +109,7 @@ install: all
 	install -m 644 csrc/neap.h "$(DEST)/include/"
 	for f in $$(cd csrc && ls base/*.h schema/*.h core/*.h core/*.def wire/*.h debug/*.h \
 	  api/plugin.*); do install -D -m 644 csrc/$$f "$(DEST)/include/neap/$$f" || exit; done
-	$(call build_libneap,$(DEST)/lib/libneap.so,$(PREFIX)/share/neap,$(PREFIX)/lib/neap/lib)
+	$(call build_libneap,$(DEST)/lib/libneap.so,$(PREFIX)/share/neap)
 	$(call write_launcher,$(DEST)/bin/neap,$(DEST)/share/neap,$(DEST)/lib/neap/lib)
 	sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@VERSION@|$(VERSION)|' csrc/api/neap.pc.in \
 	  >"$(DEST)/lib/pkgconfig/neap.pc"
@@ -136,7 +141,7 @@ test-full: test built-with-sanitizers
 
 ## lint: check compiler warnings, C formatting and Lua style
 lint: built-for-tests
-	@$(COMPILE) -Werror -fsyntax-only -Ispec $(SRC) $(wildcard spec/bench/*.c)
+	@$(COMPILE) -Werror -fsyntax-only -Ispec $(SRC) $(API_SRC) $(wildcard spec/bench/*.c)
 	@clang-format --dry-run -Werror $(C_FILES)
 	@luacheck -q lua spec stacks examples
 
@@ -238,7 +243,7 @@ help:
 	@echo "CC, CFLAGS, CPPFLAGS, LDFLAGS and LDLIBS have their usual meaning. BUILD=dir builds in dir,"
 	@echo "JOBS=n sets the parallelism, SAN=1 enables sanitizers, and V=1 prints full commands."
 
--include $(wildcard $(sort $(OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
+-include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-net built built-for-tests built-with-sanitizers check-libraries clean deps \
   doc format fuzz fuzz-live fuzz-repl help install lint mutant mutants repl run shrink sim soak \

@@ -19,21 +19,43 @@
  * for the network. Call it regularly, or the other members will suspect this one and exclude it.
  * To use your own event loop, see neap_fd().
  *
- * **Threads.** Use a `struct neap` and its members from one thread only. Callbacks run on that
- * thread, inside neap_step(). They may call any function except neap_step() and neap_free().
+ * **Threads.** Use a `struct neap` and its members from one thread at a time; neap_wakeup() is the
+ * only exception. Callbacks run inside neap_step(). They may call any function except neap_step()
+ * and neap_free(). The library starts no threads and installs no signal handlers.
  *
  * **Errors.** A function that fails returns NULL or a negative `enum neap_status`.
- * neap_last_error() then returns a description. Warnings, such as a network outage, are printed to
- * standard error.
+ * neap_last_error() then returns a description. Passing NULL for a required pointer fails with
+ * `NEAP_E_INVALID`.
  *
  * **Memory.** Arguments are copied before a function returns. Strings, arrays and messages that are
  * passed to a callback are valid until the callback returns.
+ *
+ * **Compatibility.** Initialize the structs that you pass in with `{0}` or designated initializers.
+ * Zero selects the default of each field. Later versions put new fields in place of `reserved`,
+ * and append fields to the structs that the library passes to you.
+ *
+ * **Lua.** The library uses LuaJIT to read stack files and to run the REPL and layers written in
+ * Lua. Messages do not pass through it otherwise. All versions of Lua use the same symbol names, so
+ * neap_new() fails in a process that has loaded another one.
  *
  * **Plug-ins.** To write a protocol layer instead of an application, define `NEAP_LAYER` before
  * including this header. It then provides the layer API described in `api/plugin.h`. */
 
 #ifndef NEAP_H
 #define NEAP_H
+
+/** The major version of this header. */
+#define NEAP_VERSION_MAJOR 0
+/** The minor version of this header. */
+#define NEAP_VERSION_MINOR 1
+/** The patch level of this header. */
+#define NEAP_VERSION_PATCH 0
+
+#define NEAP_QUOTE_(text) #text
+#define NEAP_DOTTED_(a, b, c) NEAP_QUOTE_(a) "." NEAP_QUOTE_(b) "." NEAP_QUOTE_(c)
+
+/** The version of this header as a string literal, such as "1.2.3". See also neap_version(). */
+#define NEAP_VERSION NEAP_DOTTED_(NEAP_VERSION_MAJOR, NEAP_VERSION_MINOR, NEAP_VERSION_PATCH)
 
 #ifdef NEAP_LAYER
 #include "api/plugin.h"
@@ -48,33 +70,71 @@ extern "C" {
 
 #define NEAP_API __attribute__((visibility("default")))
 
-/** An instance of the library: an event loop that runs any number of members. It has a private Lua
- * state, in which it loads stack files and layers written in Lua. */
+/** The timeout of a request that has no time limit. */
+#define NEAP_NO_TIMEOUT (-1)
+
+/** An instance of the library: an event loop that runs any number of members. */
 struct neap;
 
 /** A member of one group, the equivalent of a JGroups channel. The library owns the handle and
  * frees it when the `closed` callback returns, or in neap_free(). */
 struct neap_member;
 
-/** Error codes. All are negative. */
+/** Error codes. All are negative. neap_strerror() returns their names. */
 enum neap_status {
   NEAP_E_TIMEOUT = -1,      /**< Not all members responded in time. */
-  NEAP_E_CLOSED = -2,       /**< The member is closed, or a member involved has left the group. */
+  NEAP_E_CLOSED = -2,       /**< The member is closed or is leaving. */
   NEAP_E_NOT_JOINED = -3,   /**< The member has not joined yet; wait for the `view` callback. */
   NEAP_E_NOT_A_MEMBER = -4, /**< The destination is not in the current view. */
-  NEAP_E_TOO_BIG = -5,      /**< The payload exceeds the maximum size that the stack can send. */
+  NEAP_E_TOO_BIG = -5,      /**< A payload is too large to send, or a result for its buffer. */
   NEAP_E_WOULD_BLOCK = -6,  /**< Flow control blocks the send; retry after `writable`. */
-  NEAP_E_REFUSED = -7,      /**< The request was rejected, or failed for another reason. */
-  NEAP_E_INVALID = -100,    /**< An argument or the configuration is invalid. */
+  NEAP_E_REFUSED = -7,      /**< The stack or another member rejected the request. */
+  NEAP_E_RESET = -8,        /**< The connection was reset, or this member had to rejoin. */
+  NEAP_E_LEFT = -9,         /**< The other member left the group before it responded. */
+  NEAP_E_SPLIT = -10,       /**< The other member is in another partition. */
+  NEAP_E_NO_ANSWER = -11,   /**< The other member did not answer. */
+  NEAP_E_ADDRESS = -12,     /**< A network address or interface cannot be used. */
+  NEAP_E_SYSTEM = -13,      /**< A system call failed, or the library cannot start. */
+  NEAP_E_MEMORY = -14,      /**< Memory is exhausted. */
+  NEAP_E_CONFIG = -15,      /**< A layer rejected its configuration. */
+  NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
 };
 
 /** A received message. Copy anything that you need after the `message` callback returns. */
 struct neap_message {
-  const char *from; /**< Name of the sender. */
-  const char *to;   /**< Name of the destination, or NULL for a multicast. */
-  const void *body; /**< Payload, or NULL if there is none. An empty payload is not NULL. */
-  size_t len;       /**< Size of the payload in bytes. */
-  int oob;          /**< Non-zero if the message was sent with NEAP_SEND_OOB. */
+  const char *from;         /**< Name of the sender, or its address if the name is unknown. */
+  const char *to;           /**< Name of the destination, or NULL for a multicast. */
+  const void *body;         /**< Payload, or NULL if there is none. An empty payload is not NULL. */
+  size_t len;               /**< Size of the payload in bytes. */
+  int oob;                  /**< Non-zero if the message was sent with NEAP_SEND_OOB. */
+  int replayed;             /**< Non-zero if the fetched state may already include its effect. */
+  const char *from_address; /**< Address of the sender. Unlike a name, it is unique. */
+  const char *to_address;   /**< Address of the destination, or NULL for a multicast. */
+  uint64_t seqno;           /**< Position in the sender's multicasts, or in its unicasts to us. */
+};
+
+/** A list of members. Both arrays have `count` elements, in the same order. */
+struct neap_member_set {
+  const char *const *names;     /**< Names; the address if a name is unknown. */
+  const char *const *addresses; /**< Addresses. A member that restarts gets a new one. */
+  unsigned count;
+};
+
+/** The membership of a group at one point in time; see neap_member_view(). */
+struct neap_view_info {
+  const char *id;                 /**< The coordinator and the number, for example "ann|3". */
+  uint64_t number;                /**< Sequence number of the view. */
+  struct neap_member_set members; /**< All members, starting with the coordinator. */
+  struct neap_member_set joined;  /**< Members that were not in the previous view. */
+  struct neap_member_set left;    /**< Members of the previous view that are not in this one. */
+  /** Members from which this one was separated until this merge. Their multicasts from that time
+   * are not delivered. */
+  struct neap_member_set reunited;
+  /** The `part_count` subgroups that merged. All members see the same list, in which the subgroup
+   * whose state should prevail is first. */
+  const struct neap_member_set *parts;
+  unsigned part_count;
+  int merged; /**< Non-zero if the view is the result of a merge. */
 };
 
 /** The callbacks of a member. Any of them may be NULL. `context` is the pointer that was passed to
@@ -85,23 +145,30 @@ struct neap_callbacks {
 
   /** Reports a new view, that is, a new membership list. The first call completes the join.
    * `id` identifies the view, for example "ann|3". `members` holds `count` names, starting with
-   * the coordinator. */
+   * the coordinator. neap_member_view() returns the details. */
   void (*view)(struct neap_member *member, const char *id, const char *const *members,
     unsigned count, void *context);
 
-  /** Reports that a send that failed with NEAP_E_WOULD_BLOCK can be retried. */
+  /** Reports that a send that failed with NEAP_E_WOULD_BLOCK can be retried. The retry may fail
+   * again, for example if it has another destination. */
   void (*writable)(struct neap_member *member, void *context);
 
-  /** Reports the outcome of neap_set_all(), or of neap_send() with NEAP_SEND_RSVP. `request_id` is
-   * the value that the call returned. `code` is 0 or an enum neap_status. `detail` is never NULL:
-   * it lists the members that did not respond, separated by spaces, or explains why a change was
-   * rejected, or is empty. */
+  /** Reports the outcome of a request: neap_set_all(), neap_flush(), neap_get_state(), or a send
+   * with NEAP_SEND_RSVP. It is called once for each `request_id` that these have returned, at the
+   * latest before `closed`. `code` is 0 or an enum neap_status. `detail` is never NULL: it lists
+   * the members that did not respond, separated by spaces, or explains a failure, or is empty. */
   void (*done)(
     struct neap_member *member, int request_id, int code, const char *detail, void *context);
 
   /** Reports that the member is closed. `reason` is the error message if the join or a Lua layer
    * failed, and otherwise "left". This is the last callback; `member` is freed when it returns. */
   void (*closed)(struct neap_member *member, const char *reason, void *context);
+
+  /** Reports a problem that may need an operator's attention, such as a network outage. `peer` is
+   * the name of the member concerned, or NULL. Without this callback, the warning is logged. */
+  void (*warning)(struct neap_member *member, const char *text, const char *peer, void *context);
+
+  void *reserved[8]; /**< Must be zero. */
 };
 
 /** Flags for neap_send(). */
@@ -112,23 +179,91 @@ enum neap_send_flags {
   NEAP_SEND_RSVP = 8,        /**< Request an ack from each receiver; `done` reports the outcome. */
 };
 
-/** Creates an instance of the library.
- *
- * The locations of Neap's Lua modules are compiled in. Two environment variables override them:
- * `NEAP_ROOT` is the directory that contains `lua/`, and `NEAP_LIB` the one that contains
- * `neap/core.so`.
- * @return The instance, to be freed with neap_free(). NULL if the modules cannot be loaded or the
- *   system is out of resources. */
-NEAP_API struct neap *neap_new(void);
+/** When a receiver acknowledges a message that was sent with NEAP_SEND_RSVP. */
+enum neap_ack_policy {
+  NEAP_ACK_DEFAULT,    /**< As the parameter rsvp.ack_on says. */
+  NEAP_ACK_RECEPTION,  /**< When it has buffered the message. */
+  NEAP_ACK_COMPLETION, /**< When it also has all earlier messages of the sender. */
+  NEAP_ACK_DELIVERY,   /**< When its callbacks for all of these have returned. */
+};
 
-/** Frees an instance and all its member handles. Members that are still open are closed without
- * notifying their groups. Must not be called from a callback.
- * @param neap The instance, or NULL to do nothing. */
-NEAP_API void neap_free(struct neap *neap);
+/** Options of neap_new_with(). */
+struct neap_options {
+  /** Non-zero to accept connections from `neap repl --attach`. Setting the environment variable
+   * `NEAP_REPL=1` has the same effect. */
+  int repl;
+  void *reserved[8]; /**< Must be zero. */
+};
+
+/** Options of neap_join_with(). Exactly one of `stack` and `stack_text` is required. */
+struct neap_join_options {
+  const char *stack;      /**< Name of a stack, such as "lan", or the path of a stack file. */
+  const char *stack_text; /**< The contents of a stack file. */
+  /** Parameters that replace those of the stack, such as "fd_all.timeout=2s". NULL ends the
+   * list. */
+  const char *const *overrides;
+  const char *name;                /**< Name of the member, or NULL to generate one. */
+  const struct neap_callbacks *on; /**< The callbacks, or NULL for none. */
+  void *context;                   /**< Passed to every callback. */
+  void *reserved[8];               /**< Must be zero. */
+};
+
+/** Options of neap_send_with(). */
+struct neap_send_options {
+  const char *to;           /**< Name or address of the destination, or NULL to multicast. */
+  unsigned flags;           /**< Bitwise OR of `enum neap_send_flags`. */
+  enum neap_ack_policy ack; /**< Requires NEAP_SEND_RSVP. */
+  /** Time limit in milliseconds, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout. Requires
+   * NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
+  int timeout_ms;
+  void *reserved[2]; /**< Must be zero. */
+};
+
+/** A counter or gauge of a layer; see neap_each_metric(). */
+struct neap_metric_info {
+  const char *layer; /**< Name of the layer, such as "udp". */
+  const char *name;  /**< Name of the metric, such as "packets_received". */
+  const char *unit;  /**< "ns", "bytes", a label such as "messages", or "". */
+  const char *help;  /**< Description. */
+  int is_counter;    /**< Non-zero if the value only grows until the member rejoins. */
+  double value;
+};
+
+/** Returns the version of the library that the program has loaded, in the format of NEAP_VERSION.
+ * @return A static string. */
+NEAP_API const char *neap_version(void);
+
+/** Returns the name of an error code, such as "would block". These are the codes of the Lua API.
+ * @param code 0 or an `enum neap_status`.
+ * @return A static string: "ok" for 0, and "unknown" for an undefined code. */
+NEAP_API const char *neap_strerror(int code);
 
 /** Describes the most recent failure on the calling thread. Successful calls do not reset it.
  * @return A string owned by the library and overwritten by the next failure. Never NULL. */
 NEAP_API const char *neap_last_error(void);
+
+/** Returns the code of the most recent failure on the calling thread. Use it after a function has
+ * returned NULL.
+ * @return An `enum neap_status`, or 0 if nothing has failed. */
+NEAP_API int neap_last_status(void);
+
+/** Creates an instance of the library.
+ *
+ * The location of Neap's Lua modules is compiled in. The environment variable `NEAP_ROOT`, a
+ * directory that contains `lua/`, overrides it.
+ * @return The instance, to be freed with neap_free(). NULL (`NEAP_E_SYSTEM`) if the modules cannot
+ *   be loaded, the process uses another version of Lua, or the system is out of resources. */
+NEAP_API struct neap *neap_new(void);
+
+/** Like neap_new(), with options.
+ * @param options The options, or NULL for the defaults. */
+NEAP_API struct neap *neap_new_with(const struct neap_options *options);
+
+/** Frees an instance and all its member handles. Members that are still open leave their groups
+ * first, for which the call waits at most one second. No member callback runs.
+ * @param neap The instance, or NULL to do nothing.
+ * @return 0, or `NEAP_E_INVALID` if called from a callback; nothing is freed then. */
+NEAP_API int neap_free(struct neap *neap);
 
 /** Creates a member and starts joining a group. The first member to join creates the group.
  *
@@ -144,12 +279,35 @@ NEAP_API const char *neap_last_error(void);
 NEAP_API struct neap_member *neap_join(struct neap *neap, const char *group, const char *stack,
   const char *name, const struct neap_callbacks *on, void *context);
 
+/** Like neap_join(), with options.
+ *
+ * @code
+ * const char *overrides[] = {"fd_all.timeout=5s", "fd_all.interval=1s", NULL};
+ * struct neap_join_options options = {.stack = "lan", .overrides = overrides, .on = &on};
+ * struct neap_member *member = neap_join_with(neap, "chat", &options);
+ * @endcode */
+NEAP_API struct neap_member *neap_join_with(
+  struct neap *neap, const char *group, const struct neap_join_options *options);
+
+/** Returns the name of a member. The string is valid as long as `member`. */
+NEAP_API const char *neap_member_name(const struct neap_member *member);
+
+/** Returns the address of a member. The string is valid as long as `member`. It changes if the
+ * member has to rejoin. */
+NEAP_API const char *neap_member_address(const struct neap_member *member);
+
+/** Returns the view that was last reported to the `view` callback.
+ * @return The view, which is valid until the next one is reported or `member` is freed. NULL
+ *   (`NEAP_E_NOT_JOINED`) before the first view. */
+NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member *member);
+
 /** Queues a message for one member or for the whole group. Never blocks.
  *
  * The stack determines the delivery guarantees. With "lan", messages are retransmitted when lost,
  * and the multicasts of each sender are delivered in the order in which they were sent.
  * @param member The sender.
- * @param to     Name of the destination, or NULL to multicast.
+ * @param to     Name or address of the destination, or NULL to multicast. If several members have
+ *   the name, it means the newest.
  * @param body   The payload, or NULL for none.
  * @param len    Size of the payload in bytes.
  * @param flags  Bitwise OR of `enum neap_send_flags`, or 0.
@@ -160,12 +318,32 @@ NEAP_API struct neap_member *neap_join(struct neap *neap, const char *group, con
 NEAP_API int neap_send(
   struct neap_member *member, const char *to, const void *body, size_t len, unsigned flags);
 
+/** Like neap_send(), with options.
+ *
+ * @code
+ * struct neap_send_options options = {
+ *   .to = "bob", .flags = NEAP_SEND_RSVP, .ack = NEAP_ACK_RECEPTION, .timeout_ms = 500};
+ * int request_id = neap_send_with(member, "hello", 5, &options);
+ * @endcode
+ * @param options The options, or NULL for a plain multicast. */
+NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t len,
+  const struct neap_send_options *options);
+
+/** Starts waiting until the messages sent so far have reached their destinations. The stack must
+ * contain the `rsvp` layer.
+ * @param member     The sender.
+ * @param to         Name or address of a member, to wait only for the unicasts to it. NULL waits
+ *   for all multicasts and unicasts.
+ * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout.
+ * @return A positive request id that is later passed to `done`, or an error of neap_send(). */
+NEAP_API int neap_flush(struct neap_member *member, const char *to, int timeout_ms);
+
 /** Changes a layer parameter of one running member.
  * @param member    The member to change.
  * @param attribute Layer and parameter, such as "stable.interval". `neap help LAYER` lists them.
  * @param value     The value as it is written in a stack file, such as "5s".
  * @return 0, or `NEAP_E_INVALID` if the parameter is unknown or cannot be changed at run time, or
- *   if the value is rejected. */
+ *   if the value is rejected. `NEAP_E_CLOSED` if the member is closed. */
 NEAP_API int neap_set(struct neap_member *member, const char *attribute, const char *value);
 
 /** Starts changing a layer parameter at every member of the group. If a member rejects the value,
@@ -179,28 +357,57 @@ NEAP_API int neap_set_all(struct neap_member *member, const char *attribute, con
 /** Reads a parameter or a metric of a layer as text.
  * @param member    The member to read from.
  * @param attribute Layer and attribute, such as "stable.interval" or "udp.packets_received".
- * @param value     Receives the NUL-terminated value, which is truncated if it does not fit.
+ * @param value     Receives the NUL-terminated value, as it is written in a stack file.
  * @param size      Size of `value` in bytes.
- * @return 0, or `NEAP_E_INVALID` if there is no such layer or attribute. */
+ * @return 0, `NEAP_E_TOO_BIG` if the value does not fit, `NEAP_E_INVALID` if there is no such layer
+ *   or attribute, or `NEAP_E_CLOSED`. */
 NEAP_API int neap_get(struct neap_member *member, const char *attribute, char *value, size_t size);
 
+/** Reads a parameter or a metric of a layer as a number.
+ * @param member    The member to read from.
+ * @param attribute Layer and attribute, as for neap_get().
+ * @param value     Receives the value. Times are in nanoseconds, sizes in bytes, and booleans 0
+ *   or 1.
+ * @return 0, `NEAP_E_INVALID` if the attribute is unknown or not a number, or `NEAP_E_CLOSED`. */
+NEAP_API int neap_get_number(struct neap_member *member, const char *attribute, double *value);
+
+/** Calls a function for each numeric metric of each layer of a member, from the top of the stack.
+ * @param member  The member to read from.
+ * @param visit   The function. `metric` is valid until it returns. It counts as a callback.
+ * @param context Passed to `visit`.
+ * @return 0, or `NEAP_E_CLOSED`. */
+NEAP_API int neap_each_metric(struct neap_member *member,
+  void (*visit)(const struct neap_metric_info *metric, void *context), void *context);
+
 /** Starts leaving the group gracefully, so that the others install a new view without waiting for
- * failure detection. Keep calling neap_step() until the `closed` callback has run.
- * @param member The member that leaves. */
-NEAP_API void neap_leave(struct neap_member *member);
+ * failure detection. The member first waits, up to gms.leave_timeout, for its messages to arrive.
+ * Keep calling neap_step() until the `closed` callback has run.
+ * @param member The member that leaves.
+ * @return 0, also if the member is already leaving or closed. */
+NEAP_API int neap_leave(struct neap_member *member);
 
 /** Closes a member immediately. To the rest of the group this looks like a crash. The `closed`
  * callback follows from neap_step(); until then, further calls to neap_close() have no effect.
- * @param member The member to close. */
-NEAP_API void neap_close(struct neap_member *member);
+ * @param member The member to close.
+ * @return 0, also if the member is already closed. */
+NEAP_API int neap_close(struct neap_member *member);
 
-/** Runs the event loop until the timeout expires or a member has an event, such as a message or a
- * view. Runs the callback for that event, if one is set. Must not be called from a callback.
+/** Runs the event loop until the timeout expires, neap_wakeup() is called, or a member has events,
+ * such as messages or a view. Runs the callbacks for those events. Must not be called from a
+ * callback.
  * @param neap       The instance.
- * @param timeout_ms Maximum time to wait, in milliseconds. 0 does the pending work without waiting.
- *   Must not be negative.
- * @return 1 if any member is open, 0 if none is, or `NEAP_E_INVALID` on error. */
+ * @param timeout_ms Maximum time to wait, in milliseconds, or NEAP_NO_TIMEOUT. 0 does the pending
+ *   work without waiting.
+ * @return 1 if there is a member whose `closed` callback has not run, 0 if there is none, or
+ *   `NEAP_E_INVALID`. */
 NEAP_API int neap_step(struct neap *neap, int timeout_ms);
+
+/** Makes the running or the next neap_step() return, and makes neap_fd() readable. It may be called
+ * from any thread and from a signal handler, until neap_free() is called. It preserves `errno` and
+ * does not set neap_last_error().
+ * @param neap The instance.
+ * @return 0, or `NEAP_E_INVALID` if `neap` is NULL. */
+NEAP_API int neap_wakeup(struct neap *neap);
 
 /** Returns a file descriptor for running Neap inside another event loop.
  *

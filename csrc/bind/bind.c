@@ -2,6 +2,7 @@
 
 #include "bind/bind.h"
 
+#include <dlfcn.h>
 #include <stdlib.h>
 
 struct neap_world *neap_bind_check_world(lua_State *L)
@@ -63,7 +64,19 @@ static int in_layer(lua_State *L)
   return 1;
 }
 
+/* core.library_path() -> path
+ * Returns the shared object that contains this module, for ffi.load: neap/core.so or libneap. */
+static int library_path(lua_State *L)
+{
+  static const char anchor = 0;
+  Dl_info object;
+  NEAP_ASSERT(dladdr(&anchor, &object));
+  lua_pushstring(L, object.dli_fname);
+  return 1;
+}
+
 static const luaL_Reg functions[] = {
+  {"library_path", library_path},
   {"in_layer", in_layer},
   {"cdef", neap_bind_cdef},
   {"struct_layouts", neap_bind_struct_layouts},
@@ -71,9 +84,7 @@ static const luaL_Reg functions[] = {
   {NULL, NULL},
 };
 
-/* Called by `require`. It is safe to load the module more than once in a Lua state. */
-NEAP_EXPORT int luaopen_neap_core(lua_State *L);
-NEAP_EXPORT int luaopen_neap_core(lua_State *L)
+int luaopen_neap_core(lua_State *L)
 {
   lua_newtable(L);
   luaL_setfuncs(L, functions, 0);

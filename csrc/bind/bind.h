@@ -55,6 +55,7 @@ struct neap_bind_channel {
   /* The last view event delivered to the application. Owned. It is kept so that Lua's pointers to
    * the view and its members stay valid. */
   struct neap_event *view;
+  struct neap_member *member; /* Borrowed. The handle of the C API, if that opened the channel. */
 };
 
 /* The Lua userdata that represents a world (an event loop or a simulation). neap_world.host points
@@ -348,6 +349,9 @@ int neap_bind_cdef(lua_State *L);
  * values per field: struct name, declaration, offset and size. An empty declaration denotes the
  * whole struct. */
 int neap_bind_struct_layouts(lua_State *L);
+
+/* The entry point of the module `neap.core`. It may be loaded more than once in a Lua state. */
+NEAP_EXPORT int luaopen_neap_core(lua_State *L);
 
 /* Creates the metatable of world objects, unless it exists. Returns 0. */
 int neap_bind_register_world_type(lua_State *L);

@@ -7,7 +7,6 @@
 #include "bind/bind.h"
 
 #include "debug/breakpoint.h"
-#include "neap.h"
 #include "schema/protocols.h"
 #include "sim/sim.h"
 #include "wire/object.h"

@@ -5,7 +5,7 @@ local source = require "lint.source"
 
 -- A directory may use itself and the directories on lower levels.
 local LEVEL = { base = 1, schema = 2, core = 3, wire = 4, channel = 5, debug = 6, layers = 7,
-  real = 7, sim = 7, api = 8, bind = 9 }
+  real = 7, sim = 7, public = 8, bind = 9, api = 10 }
 local LAYERS_USING_DEBUG = { check = true, fault = true, transport = true }
 
 -- The directories that may include each system header.
@@ -27,8 +27,11 @@ local function may_use(user, used)
   return user_dir == used_dir or LEVEL[used_dir] < LEVEL[user_dir]
 end
 
--- The public header is part of api/, although it is kept at the top of csrc/.
-local function module_path(path) return (path:gsub("^csrc/", ""):gsub("^neap%.h$", "api/%0")) end
+-- The public headers have a level of their own: bind/ uses them, and libneap (api/) uses bind/.
+local function module_path(path)
+  return (path:gsub("^csrc/", ""):gsub("^neap%.h$", "public/%0")
+    :gsub("^api/plugin%.", "public/plugin."))
+end
 
 describe("C dependencies #once", function()
   local files = source.files("csrc", "%.[ch]$")
@@ -47,7 +50,7 @@ describe("C dependencies #once", function()
     local defined_in, uses = {}, {}
     for _, path in ipairs(source.files("csrc", "%.c$")) do
       local file = module_path(path)
-      if not file:find "^api/" then -- libneap is linked separately.
+      if file ~= "api/root.c" then -- It is compiled when libneap is linked.
         local text, code = build.run(("nm -gP %s/obj/%so"):format(build.dir, file:sub(1, -2)))
         assert(code == 0, text)
         for symbol, kind in text:gmatch "(%S+) (%a)[^\n]*" do

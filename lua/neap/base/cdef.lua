@@ -10,4 +10,4 @@ if not pcall(ffi.typeof, "neap_is_declared") then
   ffi.cdef(core.cdef() .. "typedef int neap_is_declared;")
 end
 
-return ffi.load(assert(package.searchpath("neap.core", package.cpath)))
+return ffi.load(core.library_path())

@@ -628,6 +628,7 @@ end
 ---@package
 function Channel:destroy()
   local private = self[PRIVATE]
+  if private.has_c_handle then return end -- embed.release calls this again.
   if not private.closed or private.dispatcher.busy > 0 or not private.pointer then return end
   core.free(private.world.handle, private.id)
   private.world.channels[private.id] = nil

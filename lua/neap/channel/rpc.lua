@@ -43,6 +43,7 @@ local INSPECT = "neap.look"
 local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT
+Rpc.PREFIX = PREFIX
 
 --- Prefixes that identify the message bodies of remote inspection (debug/remote.lua). "@" marks an
 --- inspection request. Other requests ("?") and replies ("!") belong to inspection if their call id

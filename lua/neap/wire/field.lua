@@ -22,7 +22,7 @@ local ffi = require "ffi"
 local mutf8 = require "neap.wire.mutf8"
 local slice = require "neap.wire.slice"
 
-local lib = ffi.load(assert(package.searchpath("neap.core", package.cpath)))
+local lib = ffi.load(require("neap.core").library_path())
 if not pcall(ffi.typeof, "neap_wire_is_declared") then
   ffi.cdef "extern const char neap_wire_declarations[];"
   ffi.cdef(ffi.string(lib.neap_wire_declarations) .. "typedef int neap_wire_is_declared;")

@@ -1,0 +1,157 @@
+/* Parameters and metrics in libneap. They are read directly, and changed through Lua, which checks
+ * a change against the whole stack. */
+
+#include "api/private.h"
+
+#include <stdio.h>
+#include <string.h>
+
+/* Returns 0 if the member has a stack, or fails. */
+static int check_open(const struct neap_member *member, const char *function)
+{
+  int code = neap_api_check_member(member, function);
+  if (code < 0 || member->channel->stack) return code;
+  code = member->channel->state == NEAP_CHANNEL_CLOSED ? NEAP_E_CLOSED : NEAP_E_NOT_JOINED;
+  return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
+}
+
+/* ---- Changing ---- */
+
+/* Checks the arguments of a change and pushes them onto the Lua stack. */
+static int push_change(
+  struct neap_member *member, const char *attribute, const char *value, const char *function)
+{
+  int code = check_open(member, function);
+  if (code < 0) return code;
+  if (!attribute || !value) return neap_api_fail_null(function, value ? "attribute" : "value");
+  lua_pushinteger(member->neap->L, member->channel->id);
+  lua_pushstring(member->neap->L, attribute);
+  lua_pushstring(member->neap->L, value);
+  return 0;
+}
+
+int neap_set(struct neap_member *member, const char *attribute, const char *value)
+{
+  int code = push_change(member, attribute, value, __func__);
+  return code < 0 ? code : neap_api_call(member->neap, "set", 3, 0);
+}
+
+/* Returns the code that the Lua API calls `name`. */
+static int code_of(const char *name)
+{
+#define X(code, value, text)                                                                       \
+  if (!strcmp(name, text)) return value;
+  NEAP_CODES(X)
+#undef X
+  return NEAP_E_INVALID;
+}
+
+int neap_set_all(struct neap_member *member, const char *attribute, const char *value)
+{
+  int code = push_change(member, attribute, value, __func__);
+  if (code == 0) code = neap_api_call(member->neap, "set_all", 3, 2);
+  if (code < 0) return code;
+  lua_State *L = member->neap->L;
+  if (lua_isnumber(L, -2))
+    code = neap_api_add_request(member, (uint32_t)lua_tonumber(L, -2));
+  else
+    code = neap_api_fail(code_of(lua_tostring(L, -2)), "neap_set_all: %s", lua_tostring(L, -1));
+  lua_pop(L, 2);
+  return code;
+}
+
+/* ---- Reading ---- */
+
+/* Reads the attribute `path`, such as "udp.packets_received". Returns NULL on failure. */
+static const struct neap_attr *read_attribute(
+  struct neap_member *member, const char *path, struct neap_value *value, const char *function)
+{
+  if (check_open(member, function) < 0) return NULL;
+  if (!path) {
+    neap_api_fail_null(function, "attribute");
+    return NULL;
+  }
+  char layer_name[NEAP_NAME_MAX + 1];
+  size_t len = strcspn(path, ".");
+  snprintf(layer_name, sizeof layer_name, "%.*s", (int)len, path);
+  struct neap_layer *layer = neap_stack_layer(member->channel->stack, layer_name);
+  const struct neap_attr *attr =
+    layer && path[len] ? neap_attr_find(layer->class, path + len + 1) : NULL;
+  if (!attr) { /* Lua knows the former names of attributes, and otherwise explains the error. */
+    lua_State *L = member->neap->L;
+    lua_pushinteger(L, member->channel->id);
+    lua_pushstring(L, path);
+    if (neap_api_call(member->neap, "current_name", 2, 1) < 0) return NULL;
+    attr = layer ? neap_attr_find(layer->class, lua_tostring(L, -1)) : NULL;
+    lua_pop(L, 1);
+  }
+  if (attr)
+    *value = neap_attr_get(layer, attr);
+  else
+    neap_api_fail(NEAP_E_INVALID, "%s: %s is not a parameter or a metric", function, path);
+  return attr;
+}
+
+int neap_get(struct neap_member *member, const char *attribute, char *value, size_t size)
+{
+  if (!value) return neap_api_fail_null(__func__, "value");
+  if (size) value[0] = 0;
+  struct neap_value current;
+  const struct neap_attr *attr = read_attribute(member, attribute, &current, __func__);
+  if (!attr) return neap_last_status();
+  char buffer[128]; /* Enough for a number with its unit, or for the name of a choice. */
+  const char *text = attr->type == NEAP_TEXT && current.text
+                       ? current.text
+                       : neap_attr_text(attr, &current, buffer, sizeof buffer);
+  size_t needed = strlen(text) + 1;
+  if (needed > size)
+    return neap_api_fail(NEAP_E_TOO_BIG, "neap_get: the value of %s needs %zu bytes, got %zu",
+      attribute, needed, size);
+  memcpy(value, text, needed);
+  return 0;
+}
+
+/* Returns false if the value is not a number. */
+static bool to_number(const struct neap_value *value, double *number)
+{
+  if (value->type == NEAP_TEXT || value->type == NEAP_CHOICE) return false;
+  *number = value->type == NEAP_REAL ? value->real : (double)value->number;
+  return true;
+}
+
+int neap_get_number(struct neap_member *member, const char *attribute, double *value)
+{
+  if (!value) return neap_api_fail_null(__func__, "value");
+  struct neap_value current;
+  if (!read_attribute(member, attribute, &current, __func__)) return neap_last_status();
+  if (to_number(&current, value)) return 0;
+  return neap_api_fail(NEAP_E_INVALID, "neap_get_number: %s is not a number", attribute);
+}
+
+int neap_each_metric(struct neap_member *member,
+  void (*visit)(const struct neap_metric_info *metric, void *context), void *context)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  if (!visit) return neap_api_fail_null(__func__, "visit");
+  const struct neap_channel *channel = member->channel;
+  member->neap->callback_depth++;
+  /* `visit` may close the member, which frees the layers. */
+  for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {
+    const struct neap_layer *layer = channel->stack->layers[i];
+    char layer_name[NEAP_NAME_MAX];
+    snprintf(layer_name, sizeof layer_name, "%s", layer->name);
+    for (const struct neap_attr *attr = layer->class->attrs;
+         channel->stack && attr && attr->kind != NEAP_END; attr++) {
+      struct neap_value value = neap_attr_get(layer, attr);
+      struct neap_metric_info metric = {.layer = layer_name,
+        .name = attr->name,
+        .unit = attr->unit,
+        .help = attr->doc,
+        .is_counter = attr->kind == NEAP_COUNTER};
+      if (attr->kind != NEAP_PARAM && to_number(&value, &metric.value)) visit(&metric, context);
+    }
+  }
+  member->neap->callback_depth--;
+  return check_open(member, __func__);
+}

@@ -1,0 +1,300 @@
+/* Passes the messages and events in the delivery queues to the callbacks of libneap, or to Lua.
+ *
+ * A callback may close its member. The channel stays allocated until its closed event is handled
+ * here, but its stack and inboxes are gone at once. */
+
+#include "api/private.h"
+
+#include "base/array.h"
+#include "base/text.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* ---- Messages ---- */
+
+static const char *sender_address(struct neap_member *member, const struct neap_peer *peer)
+{
+  NEAP_ARRAY_RESERVE(member->senders, member->senders_capacity, peer->slot + 1);
+  struct neap_api_sender *sender = &member->senders[peer->slot];
+  if (!neap_addr_equal(&sender->addr, &peer->addr)) {
+    sender->addr = peer->addr;
+    neap_addr_text(&peer->addr, sender->address);
+  }
+  return sender->address;
+}
+
+static inline bool is_rpc(const struct neap *neap, const struct neap_msg *m)
+{
+  const struct neap_slice *prefix = &neap->rpc_prefix;
+  return m->len > prefix->len && m->body[0] == prefix->at[0] && m->body[1] == prefix->at[1] &&
+         !memcmp(m->body, prefix->at, prefix->len);
+}
+
+static void pass_rpc_to_lua(struct neap_member *member, struct neap_msg *m)
+{
+  member->lua_sends = true;
+  lua_pushinteger(member->neap->L, member->channel->id);
+  lua_pushlightuserdata(member->neap->L, m);
+  neap_api_notify(member->neap, "on_rpc", 2);
+}
+
+static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
+{
+  struct neap *neap = member->neap;
+  struct neap_channel *channel = member->channel;
+  /* Taking a message would confirm its delivery to the sender, although no callback has seen it. */
+  if (neap->is_freeing) return;
+  struct neap_message message = {.from_address = sender_address(member, inbox->peer)};
+  message.from = inbox->peer->name[0] ? inbox->peer->name : message.from_address;
+  const struct neap_stack *stack = channel->stack;
+  struct neap_msg *m;
+  while (channel->stack == stack && (m = neap_inbox_take(channel, inbox))) {
+    if (is_rpc(neap, m)) {
+      pass_rpc_to_lua(member, m);
+    } else {
+      bool has_body = !(m->marks & NEAP_NULL_BODY) && m->type != NEAP_TYPE_EMPTY;
+      message.body = !has_body ? NULL : m->body ? (const void *)m->body : "";
+      message.len = m->len;
+      message.to = m->to ? channel->name : NULL;
+      message.to_address = m->to ? member->address : NULL;
+      message.oob = m->flags & NEAP_OOB;
+      message.replayed = (m->marks & NEAP_REPLAYED) != 0;
+      message.seqno = m->seqno;
+      neap->step_done = true;
+      if (member->on.message) member->on.message(member, &message, member->context);
+    }
+    neap_msg_free(m);
+  }
+}
+
+/* Delivers the messages that were held back while delivery was suspended. */
+static void deliver_waiting(struct neap_member *member)
+{
+  uint32_t slot = 0;
+  for (struct neap_inbox *inbox; (inbox = neap_channel_next_inbox(member->channel, &slot));)
+    deliver_inbox(member, inbox);
+}
+
+/* ---- Views ---- */
+
+/* The unused space in the allocation of a struct neap_view_info. */
+struct view_space {
+  const char **pointers;
+  char (*texts)[NEAP_ADDR_TEXT];
+};
+
+static struct neap_member_set copy_members(
+  struct view_space *space, struct neap_peer *const *peers, uint32_t count)
+{
+  const char **names = space->pointers, **addresses = names + count;
+  space->pointers += 2 * count;
+  for (uint32_t i = 0; i < count; i++) {
+    names[i] = neap_peer_text(peers[i], *space->texts++);
+    addresses[i] = neap_addr_text(&peers[i]->addr, *space->texts++);
+  }
+  return (struct neap_member_set){names, addresses, count};
+}
+
+/* Returns a copy that does not refer to the stack, in one allocation. */
+static struct neap_view_info *copy_view(const struct neap_view *view)
+{
+  enum { ID_SIZE = NEAP_NAME_MAX + 24 };
+  size_t count = view->count + view->joined_count + view->left_count + view->reunited_count;
+  for (uint32_t i = 0; i < view->part_count; i++) count += view->parts[i].count;
+  struct neap_view_info *info = malloc(sizeof *info + view->part_count * sizeof *info->parts +
+                                       2 * count * (sizeof(char *) + NEAP_ADDR_TEXT) + ID_SIZE);
+  NEAP_ASSERT(info);
+  struct neap_member_set *parts = (struct neap_member_set *)(info + 1);
+  struct view_space space = {.pointers = (const char **)(parts + view->part_count)};
+  space.texts = (char(*)[NEAP_ADDR_TEXT])(space.pointers + 2 * count);
+  *info = (struct neap_view_info){
+    .number = view->number, .parts = parts, .part_count = view->part_count, .merged = view->merged};
+  info->members = copy_members(&space, view->members, view->count);
+  info->joined = copy_members(&space, view->joined, view->joined_count);
+  info->left = copy_members(&space, view->left, view->left_count);
+  info->reunited = copy_members(&space, view->reunited, view->reunited_count);
+  for (uint32_t i = 0; i < view->part_count; i++)
+    parts[i] = copy_members(&space, view->parts[i].members, view->parts[i].count);
+  info->id = neap_view_text(view, (char *)space.texts, ID_SIZE);
+  return info;
+}
+
+/* ---- Events ----
+ *
+ * The handlers take ownership of their event. */
+
+static void pass_to_lua(struct neap *neap, struct neap_channel *channel, struct neap_event *event)
+{
+  lua_pushinteger(neap->L, channel->id);
+  lua_pushlightuserdata(neap->L, event);
+  neap_api_notify(neap, "on_event", 2);
+}
+
+/* Disposes of an event that may concern a send of the Lua channel, such as an RPC reply. */
+static void pass_to_lua_sender(struct neap_member *member, struct neap_event *event)
+{
+  if (member->lua_sends)
+    pass_to_lua(member->neap, member->channel, event);
+  else
+    neap_channel_free_event(event);
+}
+
+static void report_writable(struct neap_member *member)
+{
+  member->neap->step_done = true;
+  if (member->on.writable) member->on.writable(member, member->context);
+}
+
+static void on_view(struct neap_member *member, struct neap_event *event)
+{
+  const struct neap_view *view = event->view.view;
+  free(member->view);
+  const struct neap_view_info *info = member->view = copy_view(view);
+  for (uint32_t i = 0; i < view->count; i++) /* The address changes when the member rejoins. */
+    if (view->members[i]->self) neap_addr_text(&view->members[i]->addr, member->address);
+  pass_to_lua(member->neap, member->channel, event);
+  bool was_blocked = member->was_blocked;
+  member->was_blocked = false;
+  member->neap->step_done = true;
+  if (member->on.view)
+    member->on.view(member, info->id, info->members.names, info->members.count, member->context);
+  if (was_blocked) report_writable(member); /* The destination of that send may have left. */
+}
+
+static void on_warning(struct neap_member *member, struct neap_event *event)
+{
+  char text[sizeof event->warning.text], name[NEAP_ADDR_TEXT];
+  const char *peer = event->warning.peer ? neap_peer_text(event->warning.peer, name) : NULL;
+  memcpy(text, event->warning.text, sizeof text);
+  pass_to_lua(member->neap, member->channel, event);
+  if (!member->on.warning) return;
+  member->neap->step_done = true;
+  member->on.warning(member, text, peer, member->context);
+}
+
+static void on_rsvp_done(struct neap_member *member, struct neap_event *event)
+{
+  const struct neap_member_list *list = event->rsvp_done.members;
+  char *missing = NULL, name[NEAP_ADDR_TEXT];
+  if (list && list->count && event->rsvp_done.code < 0) {
+    size_t size = list->count * sizeof name;
+    missing = malloc(size);
+    NEAP_ASSERT(missing);
+    struct neap_text text = neap_text_of(missing, size);
+    for (const struct neap_member_info *at = list->entries; at < list->entries + list->count; at++)
+      if (!at->ignored_ack_on && !at->left && !at->split)
+        neap_text_add(&text, "%s%s", text.len ? " " : "", neap_peer_text(at->peer, name));
+  }
+  if (neap_api_finish_request(
+        member, event->rsvp_done.request_id, event->rsvp_done.code, missing ? missing : ""))
+    neap_channel_free_event(event);
+  else
+    pass_to_lua_sender(member, event);
+  free(missing);
+}
+
+static void on_settings_done(struct neap_member *member, struct neap_event *event)
+{
+  const struct neap_msg *m = event->settings_done.detail;
+  uint32_t id = event->settings_done.request_id;
+  int code = event->settings_done.code < 0 ? event->settings_done.code : 0;
+  char *detail = code && m && m->len ? strndup((const char *)m->body, m->len) : strdup("");
+  NEAP_ASSERT(detail);
+  /* After a timeout, the detail has one line for each missing member. */
+  for (char *end; (end = strchr(detail, '\n'));) *end = end[1] ? ' ' : 0;
+  pass_to_lua(member->neap, member->channel, event);
+  neap_api_finish_request(member, id, code, detail);
+  free(detail);
+}
+
+/* Fails the requests of a stack that has closed, but not those that `done` makes meanwhile. */
+static void fail_requests(struct neap_member *member, int code)
+{
+  for (uint32_t count = member->request_count; count; count--)
+    neap_api_finish_request(member, member->requests[0], code, "");
+}
+
+static void on_closed(struct neap_member *member, struct neap_event *event)
+{
+  struct neap *neap = member->neap;
+  uint32_t id = member->channel->id;
+  pass_to_lua(neap, member->channel, event);
+  char reason[NEAP_ERROR_MAX] = "left";
+  lua_pushinteger(neap->L, id);
+  if (neap_api_call(neap, "failure", 1, 1) == 0) {
+    if (lua_isstring(neap->L, -1)) snprintf(reason, sizeof reason, "%s", lua_tostring(neap->L, -1));
+    lua_pop(neap->L, 1);
+  }
+  fail_requests(member, NEAP_CLOSED);
+  neap->step_done = true;
+  if (member->on.closed) member->on.closed(member, reason, member->context);
+  ((struct neap_bind_channel *)member->channel->host)->member = NULL;
+  neap_api_free_member(member);
+  lua_pushinteger(neap->L, id);
+  neap_api_notify(neap, "release", 1);
+}
+
+static void deliver_event(struct neap_member *member, struct neap_event *event)
+{
+  switch (event->kind) {
+  case NEAP_EVENT_VIEW:
+    on_view(member, event);
+    break;
+  case NEAP_EVENT_WARNING:
+    on_warning(member, event);
+    break;
+  case NEAP_EVENT_RSVP_ACK:
+    pass_to_lua_sender(member, event);
+    break;
+  case NEAP_EVENT_RSVP_DONE:
+    on_rsvp_done(member, event);
+    break;
+  case NEAP_EVENT_SETTINGS_DONE:
+    on_settings_done(member, event);
+    break;
+  case NEAP_EVENT_WRITABLE:
+    pass_to_lua_sender(member, event);
+    if (member->was_blocked) report_writable(member);
+    break;
+  case NEAP_EVENT_DRAIN: /* C callbacks cannot yield, so those for earlier messages are done. */
+    neap_channel_drained(
+      member->channel, event->drain.barrier_id, member->neap->is_freeing ? NEAP_CLOSED : 0);
+    neap_channel_free_event(event);
+    break;
+  case NEAP_EVENT_RESUME_DELIVERY:
+    neap_channel_free_event(event);
+    deliver_waiting(member);
+    break;
+  case NEAP_EVENT_REJOIN:
+    pass_to_lua(member->neap, member->channel, event);
+    fail_requests(member, NEAP_RESET);
+    break;
+  case NEAP_EVENT_CLOSED:
+    on_closed(member, event);
+    break;
+  default:
+    pass_to_lua(member->neap, member->channel, event);
+  }
+}
+
+void neap_api_deliver(struct neap *neap)
+{
+  struct neap_delivery entry;
+  for (struct neap_channel *channel; (channel = neap_bind_next_delivery(neap->world, &entry));) {
+    /* A channel that was opened from the REPL has no member. */
+    struct neap_member *member = ((struct neap_bind_channel *)channel->host)->member;
+    if (member && entry.inbox) {
+      deliver_inbox(member, entry.inbox);
+    } else if (member) {
+      deliver_event(member, entry.event);
+    } else if (entry.inbox) {
+      lua_pushinteger(neap->L, channel->id);
+      lua_pushinteger(neap->L, entry.inbox->peer->slot);
+      neap_api_notify(neap, "on_messages", 2);
+    } else {
+      pass_to_lua(neap, channel, entry.event);
+    }
+  }
+}

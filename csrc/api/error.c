@@ -1,0 +1,62 @@
+/* Error reporting and argument checks of libneap. */
+
+#include "api/private.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+
+/* The engine's codes are returned to the application unchanged. */
+#define X(name, value, text) _Static_assert(NEAP_E_##name == (value), "neap.h: NEAP_E_" #name);
+NEAP_CODES(X)
+#undef X
+
+/* Large enough for a stack file with a dozen problems. */
+static _Thread_local char last_error[2048];
+static _Thread_local int last_status;
+
+const char *neap_last_error(void)
+{
+  return last_error;
+}
+
+int neap_last_status(void)
+{
+  return last_status;
+}
+
+const char *neap_strerror(int code)
+{
+  return code == NEAP_E_INVALID ? "invalid" : neap_code_text(code);
+}
+
+int neap_api_fail(int code, const char *format, ...)
+{
+  va_list list;
+  va_start(list, format);
+  vsnprintf(last_error, sizeof last_error, format, list);
+  va_end(list);
+  return last_status = code;
+}
+
+int neap_api_fail_null(const char *function, const char *argument)
+{
+  return neap_api_fail(NEAP_E_INVALID, "%s: '%s' must not be NULL", function, argument);
+}
+
+int neap_api_check(const struct neap *neap, const char *function)
+{
+  if (!neap) return neap_api_fail_null(function, "neap");
+  if (!neap->is_busy) return 0;
+  return neap_api_fail(NEAP_E_INVALID, "%s: cannot be called from the log callback", function);
+}
+
+int neap_api_check_reserved(void *const *reserved, size_t count, const char *function)
+{
+  for (size_t i = 0; i < count; i++)
+    if (reserved[i])
+      return neap_api_fail(NEAP_E_INVALID,
+        "%s: 'reserved' must be zero; the struct is uninitialized, or needs a library newer than "
+        "version " NEAP_VERSION,
+        function);
+  return 0;
+}

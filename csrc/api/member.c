@@ -1,0 +1,271 @@
+/* Members of libneap: joining, sending and leaving. */
+
+#include "api/private.h"
+
+#include "base/array.h"
+#include "real/real.h"
+
+#include <limits.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* ---- Joining and leaving ---- */
+
+static int check_join(
+  const struct neap *neap, const char *group, const struct neap_join_options *options)
+{
+  int code = neap_api_check(neap, "neap_join");
+  if (code < 0) return code;
+  if (!group) return neap_api_fail_null("neap_join", "group");
+  if (!options) return neap_api_fail_null("neap_join", "options");
+  if (!options->stack && !options->stack_text) return neap_api_fail_null("neap_join", "stack");
+  if (options->stack && options->stack_text)
+    return neap_api_fail(
+      NEAP_E_INVALID, "neap_join: 'stack' and 'stack_text' are mutually exclusive");
+  code = NEAP_API_CHECK_RESERVED(options, "neap_join");
+  return code < 0 || !options->on ? code : NEAP_API_CHECK_RESERVED(options->on, "neap_join");
+}
+
+static void set_field(lua_State *L, const char *key, const char *text)
+{
+  lua_pushstring(L, text);
+  lua_setfield(L, -2, key);
+}
+
+/* Has Lua open a channel. Returns NULL on failure. */
+static struct neap_channel *open_channel(
+  struct neap *neap, const char *group, const struct neap_join_options *options)
+{
+  lua_State *L = neap->L;
+  lua_pushstring(L, group);
+  lua_newtable(L);
+  set_field(L, "stack", options->stack);
+  set_field(L, "stack_text", options->stack_text);
+  set_field(L, "name", options->name);
+  lua_pushboolean(L, options->on && options->on->warning);
+  lua_setfield(L, -2, "handles_warnings");
+  lua_newtable(L);
+  for (int i = 0; options->overrides && options->overrides[i]; i++) {
+    lua_pushstring(L, options->overrides[i]);
+    lua_rawseti(L, -2, i + 1);
+  }
+  lua_setfield(L, -2, "overrides");
+  neap->world->now = neap_real_clock(); /* Layers start timers when they open. */
+  if (neap_api_call(neap, "join", 2, 2) < 0) return NULL;
+  struct neap_channel *channel = NULL;
+  for (struct neap_bind_channel *c = neap->bind->channels; c; c = c->next)
+    if (c->channel->id == (uint32_t)lua_tointeger(L, -2)) channel = c->channel;
+  if (!channel) neap_api_fail(NEAP_E_SYSTEM, "neap_join: %s", lua_tostring(L, -1));
+  lua_pop(L, 2);
+  return channel;
+}
+
+struct neap_member *neap_join_with(
+  struct neap *neap, const char *group, const struct neap_join_options *options)
+{
+  if (check_join(neap, group, options) < 0) return NULL;
+  struct neap_channel *channel = open_channel(neap, group, options);
+  if (!channel) return NULL;
+  struct neap_member *member = calloc(1, sizeof *member);
+  NEAP_ASSERT(member);
+  member->neap = neap;
+  member->channel = channel;
+  if (options->on) member->on = *options->on;
+  member->context = options->context;
+  member->lua_sends = neap->has_repl;
+  neap_addr_text(&channel->stack->self->addr, member->address);
+  member->next = neap->members;
+  neap->members = member;
+  ((struct neap_bind_channel *)channel->host)->member = member;
+  return member;
+}
+
+struct neap_member *neap_join(struct neap *neap, const char *group, const char *stack,
+  const char *name, const struct neap_callbacks *on, void *context)
+{
+  struct neap_join_options options = {.stack = stack, .name = name, .on = on, .context = context};
+  return neap_join_with(neap, group, &options);
+}
+
+void neap_api_free_member(struct neap_member *member)
+{
+  struct neap_member **link = &member->neap->members;
+  while (*link != member) link = &(*link)->next;
+  *link = member->next;
+  free(member->view);
+  free(member->senders);
+  free(member->requests);
+  free(member);
+}
+
+int neap_leave(struct neap_member *member)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  member->lua_sends = true;
+  lua_pushinteger(member->neap->L, member->channel->id);
+  return neap_api_call(member->neap, "leave", 1, 0);
+}
+
+int neap_close(struct neap_member *member)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  neap_api_enter(member->neap);
+  neap_channel_close(member->channel);
+  neap_api_leave(member->neap);
+  return 0;
+}
+
+const char *neap_member_name(const struct neap_member *member)
+{
+  return neap_api_check_member(member, __func__) < 0 ? NULL : member->channel->name;
+}
+
+const char *neap_member_address(const struct neap_member *member)
+{
+  return neap_api_check_member(member, __func__) < 0 ? NULL : member->address;
+}
+
+const struct neap_view_info *neap_member_view(const struct neap_member *member)
+{
+  if (neap_api_check_member(member, __func__) < 0) return NULL;
+  if (!member->view) neap_api_fail(NEAP_E_NOT_JOINED, "neap_member_view: not joined");
+  return member->view;
+}
+
+/* ---- Requests ---- */
+
+/* The channel's ids use all 32 bits, but the API returns them as positive ints. */
+static int public_id(uint32_t id)
+{
+  return (int)((id - 1) % INT_MAX) + 1;
+}
+
+int neap_api_add_request(struct neap_member *member, uint32_t id)
+{
+  NEAP_ARRAY_RESERVE(member->requests, member->requests_capacity, member->request_count + 1);
+  member->requests[member->request_count++] = id;
+  return public_id(id);
+}
+
+bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, const char *detail)
+{
+  uint32_t at = 0;
+  while (at < member->request_count && member->requests[at] != id) at++;
+  if (at == member->request_count) return false;
+  member->request_count--;
+  memmove(&member->requests[at], &member->requests[at + 1],
+    (member->request_count - at) * sizeof *member->requests);
+  member->neap->step_done = true;
+  if (member->on.done) member->on.done(member, public_id(id), code, detail, member->context);
+  return true;
+}
+
+/* ---- Sending ---- */
+
+enum {
+  KNOWN_FLAGS = NEAP_SEND_OOB | NEAP_SEND_UNRELIABLE | NEAP_SEND_NO_LOOPBACK | NEAP_SEND_RSVP
+};
+
+int neap_api_find_peer(
+  struct neap_member *member, const char *name, struct neap_peer **peer, const char *function)
+{
+  struct neap_channel *channel = member->channel;
+  *peer = NULL;
+  for (uint32_t i = 0; channel->stack && channel->stack->view && i < channel->stack->view->count;
+       i++)
+    if (!strcmp(channel->stack->view->members[i]->name, name))
+      *peer = channel->stack->view->members[i];
+  if (*peer) return 0;
+  if (channel->state == NEAP_CHANNEL_JOINED)
+    return neap_api_fail(NEAP_E_NOT_A_MEMBER, "%s: '%s' is not in the view", function, name);
+  int code = channel->state == NEAP_CHANNEL_JOINING ? NEAP_E_NOT_JOINED : NEAP_E_CLOSED;
+  return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
+}
+
+/* Reports that the channel has rejected a send or flush with `code`. */
+static int fail_send(
+  struct neap_member *member, int code, size_t len, unsigned flags, const char *function)
+{
+  if (code == NEAP_WOULD_BLOCK) member->was_blocked = true;
+  if (code == NEAP_TOO_BIG)
+    return neap_api_fail(code, "%s: too big: %zu bytes; this stack carries at most %llu", function,
+      len, (unsigned long long)member->channel->stack->max_body);
+  if (code != NEAP_REFUSED) return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
+  return neap_api_fail(code, "%s: refused: %s", function,
+    flags & NEAP_SEND_UNRELIABLE ? "an RSVP message must be reliable"
+                                 : "the stack has no layer that provides rsvp");
+}
+
+/* Converts a valid timeout of the API to one of the channel. */
+static uint64_t request_timeout(int timeout_ms)
+{
+  if (timeout_ms == NEAP_NO_TIMEOUT) return 0;
+  return timeout_ms ? NEAP_MS((uint64_t)timeout_ms) : UINT64_MAX;
+}
+
+static inline int send_message(struct neap_member *member, const char *to, const void *body,
+  size_t len, unsigned flags, uint8_t ack_on, uint64_t timeout)
+{
+  int code = neap_api_check_member(member, "neap_send");
+  if (code < 0) return code;
+  if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_send: no body, but %zu bytes", len);
+  struct neap_send send = {.body = body,
+    .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
+    .null_body = !body,
+    .ack_on = ack_on,
+    .timeout = timeout};
+  if (flags) {
+    if (flags & ~(unsigned)KNOWN_FLAGS)
+      return neap_api_fail(NEAP_E_INVALID, "neap_send: unknown flags in %#x", flags);
+    if (flags & NEAP_SEND_OOB) send.flags |= NEAP_OOB;
+    if (flags & NEAP_SEND_UNRELIABLE) send.flags |= NEAP_NO_RELIABILITY;
+    send.no_loopback = flags & NEAP_SEND_NO_LOOPBACK;
+    send.rsvp = flags & NEAP_SEND_RSVP;
+  }
+  if (to && (code = neap_api_find_peer(member, to, &send.to, "neap_send")) < 0) return code;
+  int64_t result = neap_channel_send(member->channel, &send);
+  if (result == 0) return 0;
+  if (result > 0) return neap_api_add_request(member, (uint32_t)result);
+  return fail_send(member, (int)result, len, flags, "neap_send");
+}
+
+int neap_send(
+  struct neap_member *member, const char *to, const void *body, size_t len, unsigned flags)
+{
+  return send_message(member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, UINT64_MAX);
+}
+
+int neap_send_with(
+  struct neap_member *member, const void *body, size_t len, const struct neap_send_options *options)
+{
+  static const uint8_t ack_on[] = {[NEAP_ACK_DEFAULT] = NEAP_ACK_ON_DEFAULT,
+    [NEAP_ACK_RECEPTION] = NEAP_ACK_ON_RECEPTION,
+    [NEAP_ACK_COMPLETION] = NEAP_ACK_ON_COMPLETION,
+    [NEAP_ACK_DELIVERY] = NEAP_ACK_ON_DELIVERY};
+  if (!options) return neap_send(member, NULL, body, len, 0);
+  int code = NEAP_API_CHECK_RESERVED(options, "neap_send");
+  if (code < 0) return code;
+  if ((unsigned)options->ack >= sizeof ack_on)
+    return neap_api_fail(NEAP_E_INVALID, "neap_send: invalid ack policy %d", (int)options->ack);
+  if (options->timeout_ms < NEAP_NO_TIMEOUT)
+    return neap_api_fail(NEAP_E_INVALID, "neap_send: invalid timeout %d", options->timeout_ms);
+  if ((options->ack || options->timeout_ms) && !(options->flags & NEAP_SEND_RSVP))
+    return neap_api_fail(NEAP_E_INVALID, "neap_send: 'ack' and 'timeout_ms' need NEAP_SEND_RSVP");
+  return send_message(member, options->to, body, len, options->flags, ack_on[options->ack],
+    request_timeout(options->timeout_ms));
+}
+
+int neap_flush(struct neap_member *member, const char *to, int timeout_ms)
+{
+  struct neap_peer *peer = NULL;
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (timeout_ms < NEAP_NO_TIMEOUT)
+    return neap_api_fail(NEAP_E_INVALID, "neap_flush: invalid timeout %d", timeout_ms);
+  if (to && (code = neap_api_find_peer(member, to, &peer, __func__)) < 0) return code;
+  int64_t result = neap_channel_flush(member->channel, peer, request_timeout(timeout_ms));
+  if (result < 0) return fail_send(member, (int)result, 0, 0, __func__);
+  return neap_api_add_request(member, (uint32_t)result);
+}

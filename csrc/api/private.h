@@ -1,0 +1,140 @@
+/* libneap: the implementation of neap.h, where the public functions are documented.
+ *
+ * Sends and deliveries go directly to channel/. Each instance also has a private Lua state, which
+ * runs lua/neap/embed.lua. Lua opens the channels, because stack files are Lua programs, and keeps
+ * an ordinary neap.Channel for each, which serves the REPL and the RPCs of other members.
+ *
+ * neap_step() takes everything from the delivery queues, and passes on only what Lua needs:
+ *
+ *     engine -> delivery queue -> messages, completions, state transfer -> C callbacks
+ *                              -> views, warnings, closing              -> Lua, then C callbacks
+ *                              -> RPC messages                          -> Lua
+ *
+ * No Lua function and no layer is running while a member's callback runs. */
+
+#ifndef NEAP_API_PRIVATE_H
+#define NEAP_API_PRIVATE_H
+
+#include "bind/bind.h"
+#include "neap.h"
+
+struct neap {
+  lua_State *L;                 /* Owned. The module neap.embed is at index 1 of its stack. */
+  lua_State *layer_thread;      /* Runs Lua layers. The world's environment is at index 1. */
+  struct neap_bind *bind;       /* Owned by L. */
+  struct neap_world *world;     /* Owned by `bind`. */
+  struct neap_member *members;  /* Owned linked list. */
+  struct neap_slice rpc_prefix; /* Starts the body of each RPC message. Owned by L. */
+  uint64_t lua_due;             /* When (ns) embed.run must be called next; UINT64_MAX for never. */
+  bool has_repl;
+  int wakeup_fd;           /* An eventfd that the event loop watches. */
+  bool step_done;          /* A wakeup or an event for the application ends the current step. */
+  unsigned callback_depth; /* Non-zero while callbacks may run. */
+  bool is_busy;            /* Lua or the engine is running, so only the log callback can run. */
+  bool is_freeing;         /* The members are leaving in neap_free(), without callbacks. */
+};
+
+/* The address of a sender as text, which is too slow to format for every message. */
+struct neap_api_sender {
+  struct neap_addr addr;
+  char address[NEAP_ADDR_TEXT];
+};
+
+struct neap_member {
+  struct neap *neap;
+  struct neap_member *next;
+  struct neap_channel *channel; /* Owned by the Lua channel, which keeps it until embed.release. */
+  struct neap_callbacks on;
+  void *context;
+  char address[NEAP_ADDR_TEXT];
+  struct neap_view_info *view;     /* Owned; a single allocation. NULL before the first view. */
+  struct neap_api_sender *senders; /* Owned; indexed by peer slot. */
+  uint32_t senders_capacity;
+  /* Owned. The channel's ids of the requests that `done` has not reported, oldest first. The rsvp
+   * and settings layers bound their number. */
+  uint32_t *requests;
+  uint32_t request_count, requests_capacity;
+  bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
+  bool lua_sends;   /* The Lua channel may send too, so it needs the flow control events. */
+};
+
+/* The directory that contains lua/, unless NEAP_ROOT is set. */
+extern const char neap_api_default_root[];
+
+/* ---- Errors (error.c) ---- */
+
+/* Sets the results of neap_last_error() and neap_last_status(). Returns `code`. */
+int neap_api_fail(int code, const char *format, ...) __attribute__((format(printf, 2, 3), cold));
+
+/* Fails with NEAP_E_INVALID because `argument` of the public function `function` is NULL. */
+int neap_api_fail_null(const char *function, const char *argument) __attribute__((cold));
+
+/* Returns 0 if `neap` can be used now. Otherwise fails with NEAP_E_INVALID. */
+int neap_api_check(const struct neap *neap, const char *function);
+
+/* Like neap_api_check(), for a member. */
+static inline int neap_api_check_member(const struct neap_member *member, const char *function)
+{
+  if (member && !member->neap->is_busy) return 0;
+  if (member)
+    neap_api_check(member->neap, function);
+  else
+    neap_api_fail_null(function, "member");
+  return NEAP_E_INVALID;
+}
+
+/* Returns 0 if the `reserved` array of a public struct is zero, or fails with NEAP_E_INVALID. */
+#define NEAP_API_CHECK_RESERVED(object, function)                                                  \
+  neap_api_check_reserved((object)->reserved, sizeof(object)->reserved / sizeof(void *), function)
+int neap_api_check_reserved(void *const *reserved, size_t count, const char *function);
+
+/* ---- The Lua state (lua.c) ---- */
+
+/* Creates the Lua state and the world. Returns 0 or fails; call neap_api_close_lua() either way. */
+int neap_api_open_lua(struct neap *neap, bool repl);
+
+/* Closes all channels, and frees the world and the Lua state. */
+void neap_api_close_lua(struct neap *neap);
+
+/* Calls the function `name` of neap.embed with the `arguments` values on top of the Lua stack.
+ * Returns 0 and replaces them with `results` values. If the function raises an error, removes them
+ * and fails with NEAP_E_INVALID. */
+int neap_api_call(struct neap *neap, const char *name, int arguments, int results);
+
+/* Like neap_api_call() with no results, for calls that only fail because of a bug or exhausted
+ * memory. No caller is there to see such an error, so it is printed. */
+void neap_api_notify(struct neap *neap, const char *name, int arguments);
+
+/* Brackets a call into the engine that may run layers, which may be written in Lua. */
+static inline void neap_api_enter(struct neap *neap)
+{
+  neap->is_busy = true;
+  neap->bind->L = neap->layer_thread;
+  neap->bind->env = 1;
+}
+
+static inline void neap_api_leave(struct neap *neap)
+{
+  neap->bind->L = NULL;
+  neap->is_busy = false;
+}
+
+/* ---- Members (member.c, deliver.c) ---- */
+
+/* Unlinks and frees a handle, but not its channel. */
+void neap_api_free_member(struct neap_member *member);
+
+/* Looks up a member of the view by name or address. Returns 0, or fails. */
+int neap_api_find_peer(
+  struct neap_member *member, const char *name, struct neap_peer **peer, const char *function);
+
+/* Registers the channel's request `id` for the `done` callback. Returns the id for the API. */
+int neap_api_add_request(struct neap_member *member, uint32_t id);
+
+/* Calls `done` for the channel's request `id`. Returns false if that request is not registered. */
+bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, const char *detail);
+
+/* Empties the delivery queues of all channels and runs the callbacks. */
+void neap_api_deliver(struct neap *neap);
+
+#endif
