@@ -96,7 +96,7 @@ enum neap_status {
   NEAP_E_ADDRESS = -12,     /**< A network address or interface cannot be used. */
   NEAP_E_SYSTEM = -13,      /**< A system call failed, or the library cannot start. */
   NEAP_E_MEMORY = -14,      /**< Memory is exhausted. */
-  NEAP_E_CONFIG = -15,      /**< A layer rejected its configuration. */
+  NEAP_E_CONFIG = -15,      /**< A layer or the metrics endpoint rejected a setting. */
   NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
 };
 
@@ -219,14 +219,14 @@ struct neap_send_options {
   void *reserved[2]; /**< Must be zero. */
 };
 
-/** A counter or gauge of a layer; see neap_each_metric(). */
+/** A counter or gauge; see neap_each_metric(). */
 struct neap_metric_info {
-  const char *layer; /**< Name of the layer, such as "udp". */
-  const char *name;  /**< Name of the metric, such as "packets_received". */
-  const char *unit;  /**< "ns", "bytes", a label such as "messages", or "". */
-  const char *help;  /**< Description. */
-  int is_counter;    /**< Non-zero if the value only grows until the member rejoins. */
-  double value;
+  const char *name;  /**< The name in the Prometheus text, such as "neap_nakack_sent_total". */
+  const char *layer; /**< The layer, such as "nakack"; NULL for a metric of the member itself. */
+  const char *attribute; /**< The attribute of the layer, such as "sent". */
+  const char *help;      /**< Description. */
+  int is_counter;        /**< Non-zero if the value only grows, until the member rejoins. */
+  double value;          /**< Times are in seconds, and sizes in bytes. */
 };
 
 /** Returns the version of the library that the program has loaded, in the format of NEAP_VERSION.
@@ -366,18 +366,33 @@ NEAP_API int neap_get(struct neap_member *member, const char *attribute, char *v
 /** Reads a parameter or a metric of a layer as a number.
  * @param member    The member to read from.
  * @param attribute Layer and attribute, as for neap_get().
- * @param value     Receives the value. Times are in nanoseconds, sizes in bytes, and booleans 0
- *   or 1.
+ * @param value     Receives the value. Times are in seconds, sizes in bytes, and booleans 0 or 1.
  * @return 0, `NEAP_E_INVALID` if the attribute is unknown or not a number, or `NEAP_E_CLOSED`. */
 NEAP_API int neap_get_number(struct neap_member *member, const char *attribute, double *value);
 
-/** Calls a function for each numeric metric of each layer of a member, from the top of the stack.
+/** Calls a function for each counter and gauge of a member and its layers.
  * @param member  The member to read from.
- * @param visit   The function. `metric` is valid until it returns. It counts as a callback.
+ * @param visit   The function. `metric` is valid until it returns. It cannot use the instance
+ *   or its members.
  * @param context Passed to `visit`.
  * @return 0, or `NEAP_E_CLOSED`. */
 NEAP_API int neap_each_metric(struct neap_member *member,
   void (*visit)(const struct neap_metric_info *metric, void *context), void *context);
+
+/** Returns the metrics of all open members in the Prometheus text format.
+ * @param neap The instance.
+ * @return A string that the caller frees with free(). */
+NEAP_API char *neap_prometheus_text(struct neap *neap);
+
+/** Serves the text of neap_prometheus_text() over HTTP at `/metrics`, until neap_free(). Requests
+ * are answered in neap_step(). The environment variable `NEAP_METRICS=[ADDRESS:]PORT` makes
+ * neap_new() do the same.
+ * @param neap    The instance.
+ * @param address Numeric IPv4 or IPv6 address to listen on, or NULL for 127.0.0.1.
+ * @param port    TCP port, or 0 for any free port.
+ * @return The port. `NEAP_E_CONFIG` if the address is malformed, `NEAP_E_ADDRESS` if it is in use
+ *   or not local, `NEAP_E_SYSTEM` or `NEAP_E_INVALID`. */
+NEAP_API int neap_prometheus_serve(struct neap *neap, const char *address, int port);
 
 /** Starts leaving the group gracefully, so that the others install a new view without waiting for
  * failure detection. The member first waits, up to gms.leave_timeout, for its messages to arrive.

@@ -3,6 +3,9 @@
 
 #include "api/private.h"
 
+#include "channel/metrics.h"
+#include "real/metrics_server.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -111,21 +114,37 @@ int neap_get(struct neap_member *member, const char *attribute, char *value, siz
   return 0;
 }
 
-/* Returns false if the value is not a number. */
-static bool to_number(const struct neap_value *value, double *number)
-{
-  if (value->type == NEAP_TEXT || value->type == NEAP_CHOICE) return false;
-  *number = value->type == NEAP_REAL ? value->real : (double)value->number;
-  return true;
-}
-
 int neap_get_number(struct neap_member *member, const char *attribute, double *value)
 {
   if (!value) return neap_api_fail_null(__func__, "value");
   struct neap_value current;
-  if (!read_attribute(member, attribute, &current, __func__)) return neap_last_status();
-  if (to_number(&current, value)) return 0;
-  return neap_api_fail(NEAP_E_INVALID, "neap_get_number: %s is not a number", attribute);
+  const struct neap_attr *attr = read_attribute(member, attribute, &current, __func__);
+  if (!attr) return neap_last_status();
+  if (attr->type == NEAP_TEXT || attr->type == NEAP_CHOICE)
+    return neap_api_fail(NEAP_E_INVALID, "neap_get_number: %s is not a number", attribute);
+  *value = attr->type == NEAP_REAL ? current.real : (double)current.number;
+  if (attr->unit && !strcmp(attr->unit, "ns")) *value /= 1e9;
+  return 0;
+}
+
+/* ---- Metrics ---- */
+
+struct metric_visitor {
+  void (*visit)(const struct neap_metric_info *metric, void *context);
+  void *context;
+};
+
+static void visit_sample(void *context, const struct neap_sample *sample)
+{
+  const struct metric_visitor *visitor = context;
+  if (sample->kind == NEAP_PARAM || sample->text) return;
+  struct neap_metric_info metric = {.name = sample->name,
+    .layer = sample->layer,
+    .attribute = sample->attr,
+    .help = sample->help,
+    .is_counter = sample->kind == NEAP_COUNTER,
+    .value = sample->value};
+  visitor->visit(&metric, visitor->context);
 }
 
 int neap_each_metric(struct neap_member *member,
@@ -134,24 +153,26 @@ int neap_each_metric(struct neap_member *member,
   int code = check_open(member, __func__);
   if (code < 0) return code;
   if (!visit) return neap_api_fail_null(__func__, "visit");
-  const struct neap_channel *channel = member->channel;
-  member->neap->callback_depth++;
-  /* `visit` may close the member, which frees the layers. */
-  for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {
-    const struct neap_layer *layer = channel->stack->layers[i];
-    char layer_name[NEAP_NAME_MAX];
-    snprintf(layer_name, sizeof layer_name, "%s", layer->name);
-    for (const struct neap_attr *attr = layer->class->attrs;
-         channel->stack && attr && attr->kind != NEAP_END; attr++) {
-      struct neap_value value = neap_attr_get(layer, attr);
-      struct neap_metric_info metric = {.layer = layer_name,
-        .name = attr->name,
-        .unit = attr->unit,
-        .help = attr->doc,
-        .is_counter = attr->kind == NEAP_COUNTER};
-      if (attr->kind != NEAP_PARAM && to_number(&value, &metric.value)) visit(&metric, context);
-    }
-  }
-  member->neap->callback_depth--;
-  return check_open(member, __func__);
+  member->neap->is_busy = true;
+  neap_metrics_visit(member->channel, visit_sample, &(struct metric_visitor){visit, context});
+  member->neap->is_busy = false;
+  return 0;
+}
+
+char *neap_prometheus_text(struct neap *neap)
+{
+  return neap_api_check(neap, __func__) < 0 ? NULL : neap_metrics_text(neap->world, NULL);
+}
+
+int neap_prometheus_serve(struct neap *neap, const char *address, int port)
+{
+  int code = neap_api_check(neap, __func__);
+  if (code < 0) return code;
+  if (port < 0 || port > UINT16_MAX)
+    return neap_api_fail(NEAP_E_INVALID, "%s: invalid port %d", __func__, port);
+  struct neap_metrics_server *server;
+  struct neap_error error = {""};
+  code = neap_metrics_server_open(neap->world, address, (uint16_t)port, &server, &error);
+  if (code < 0) return neap_api_fail(code, "%s: %s", __func__, error.text);
+  return neap_metrics_server_port(server);
 }

@@ -47,7 +47,8 @@ int neap_api_check(const struct neap *neap, const char *function)
 {
   if (!neap) return neap_api_fail_null(function, "neap");
   if (!neap->is_busy) return 0;
-  return neap_api_fail(NEAP_E_INVALID, "%s: cannot be called from the log callback", function);
+  return neap_api_fail(
+    NEAP_E_INVALID, "%s: cannot be called from a log or metric callback", function);
 }
 
 int neap_api_check_reserved(void *const *reserved, size_t count, const char *function)

@@ -172,11 +172,7 @@ int neap_api_find_peer(
   struct neap_member *member, const char *name, struct neap_peer **peer, const char *function)
 {
   struct neap_channel *channel = member->channel;
-  *peer = NULL;
-  for (uint32_t i = 0; channel->stack && channel->stack->view && i < channel->stack->view->count;
-       i++)
-    if (!strcmp(channel->stack->view->members[i]->name, name))
-      *peer = channel->stack->view->members[i];
+  *peer = neap_channel_find_member(channel, name);
   if (*peer) return 0;
   if (channel->state == NEAP_CHANNEL_JOINED)
     return neap_api_fail(NEAP_E_NOT_A_MEMBER, "%s: '%s' is not in the view", function, name);

@@ -30,8 +30,9 @@ struct neap {
   int wakeup_fd;           /* An eventfd that the event loop watches. */
   bool step_done;          /* A wakeup or an event for the application ends the current step. */
   unsigned callback_depth; /* Non-zero while callbacks may run. */
-  bool is_busy;            /* Lua or the engine is running, so only the log callback can run. */
-  bool is_freeing;         /* The members are leaving in neap_free(), without callbacks. */
+  /* Lua or the engine is running. A log or metric callback must not call back into them. */
+  bool is_busy;
+  bool is_freeing; /* The members are leaving in neap_free(), without callbacks. */
 };
 
 /* The address of a sender as text, which is too slow to format for every message. */

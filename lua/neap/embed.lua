@@ -4,14 +4,15 @@
 -- Each `struct neap` has its own Lua state, so the state of an instance is kept in module locals.
 -- C identifies a channel by its id.
 
+local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
 local Rpc = require "neap.channel.rpc"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
-local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local metrics = require "neap.runtime.metrics"
 
 require "neap.debug.remote" -- Lets other members inspect the channels of this process.
 
@@ -28,6 +29,7 @@ local world
 ---@return string rpc_prefix
 function embed.start(repl)
   world = require("neap.runtime.real").new()
+  metrics.serve_if_requested(world)
   world.driving = true -- C runs the event loop, so code typed into the REPL must not.
   if repl or (aliases.getenv "NEAP_REPL" or "") ~= "" then
     require "neap" -- The REPL offers the whole module.
@@ -135,10 +137,12 @@ end
 ---@return string|nil error
 function embed.set_all(id, path, value)
   local channel = world.channels[id]
-  local ok, code, detail = channel.stack:set(add_change({}, path, value),
+  local ok, result, detail = channel.stack:set(add_change({}, path, value),
     { all = true, wait = false })
-  if not ok then return code, tostring(detail or code) end
-  return channel[PRIVATE].pointer.last_request_id
+  if not ok then return result, tostring(detail or result) end
+  for request_id, request in pairs(channel[PRIVATE].pending_changes) do -- any order
+    if request == result then return request_id end
+  end
 end
 
 --- Translates the former name of an attribute. Raises an error if the layer has no such field.
