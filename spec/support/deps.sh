@@ -52,6 +52,7 @@ probe() {
     # Only root can create network namespaces.
     [ "$(id -u)" != 0 ] || { program ip iproute2 && program nft nftables; }
     ;;
+  prometheus) program promtool prometheus ;;
   format) program clang-format clang-format ;;
   libfuzzer) need "clang with libFuzzer" "clang libclang-rt-14-dev" has_libfuzzer ;;
   chromium | clang | iperf3 | tshark | valgrind) program "$1" "$1" ;;
@@ -82,8 +83,27 @@ apt() {
   $sudo env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300 "$@" </dev/null
 }
 
+# Installing the package prometheus would start its server, so only promtool is copied from it.
+# Later Debian releases have that program in a package of its own.
+install_promtool() {
+  if apt-cache show promtool 2>/dev/null | grep -q '^Filename:'; then
+    apt install -y --no-install-recommends promtool >/dev/null
+    return
+  fi
+  directory=$(mktemp -d)
+  trap 'rm -rf "$directory"' EXIT
+  (cd "$directory" && apt-get -qq -o APT::Sandbox::User="$(id -un)" download prometheus) &&
+    dpkg-deb -x "$directory"/prometheus_*.deb "$directory/root" &&
+    $sudo install -D -m 755 "$directory/root/usr/bin/promtool" /usr/local/bin/promtool
+}
+
 echo "neap: installing$packages" | fold -s -w 100
 $sudo true || fail "dependencies are missing and sudo failed"
 apt update || echo "neap: apt-get update failed; using the existing package lists" >&2
+case "$packages " in *" prometheus "*)
+  install_promtool || fail "cannot install promtool"
+  packages=$(echo "$packages" | sed 's/ prometheus//g')
+  ;;
+esac
 # shellcheck disable=SC2086
 apt install -y --no-install-recommends $packages >/dev/null || fail "apt-get install failed"

@@ -132,7 +132,8 @@ local function protect_script_arguments(argv)
       or argv[index]:find "^%-%-seeds=")
   end
   for index = 2, #argv do
-    if is_seeds(index) or #script == 0 and argv[index]:find "^%-" then
+    local is_option = argv[index]:find "^%-" or argv[index - 1] == "--metrics"
+    if is_seeds(index) or #script == 0 and is_option then
       options[#options + 1] = aliases.resolve(aliases.flags, argv[index])
     else
       script[#script + 1] = argv[index]

@@ -228,6 +228,14 @@ describe("neap.metrics.text", function()
     assert.is_true(previous['neap_gms_merges_total{group="g",member="ann"}'] > 0)
   end)
 
+  it("has every metric that the guide names", function()
+    local guide = require("neap.base.fs").read_file "lua/README.md"
+    local _, types = prometheus.parse(neap.metrics.text(join "ann"))
+    for name in guide:match("\n## Exporting metrics\n(.-)\n## "):gmatch "neap_%l[%l_]+" do
+      assert(types[name], name)
+    end
+  end)
+
   it("rejects invalid arguments", function()
     local ann = join "ann"
     assert.error_matches(function() neap.metrics.text {} end, "expected a channel, got table")
