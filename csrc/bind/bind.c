@@ -3,6 +3,8 @@
 #include "bind/bind.h"
 
 #include <dlfcn.h>
+#include "real/real.h"
+
 #include <stdlib.h>
 
 struct neap_world *neap_bind_check_world(lua_State *L)
@@ -22,6 +24,7 @@ struct neap_bind *neap_bind_enter(lua_State *L)
   lua_insert(L, 2);
   bind->env = 2;
   bind->L = L;
+  neap_real_update_time(bind->world);
   return bind;
 }
 
@@ -99,6 +102,8 @@ int luaopen_neap_core(lua_State *L)
   luaL_setfuncs(L, neap_bind_metrics_functions, 0);
   luaL_setfuncs(L, neap_bind_inspect_functions, 0);
   luaL_setfuncs(L, neap_bind_loop_functions, 0);
+  luaL_setfuncs(L, neap_bind_luv_functions, 0);
+  luaL_setfuncs(L, neap_bind_signal_functions, 0);
   luaL_setfuncs(L, neap_bind_state_functions, 0);
   neap_bind_register_world_type(L);
   return 1;

@@ -27,6 +27,7 @@
 
 #include <lauxlib.h>
 #include <lua.h>
+#include <signal.h>
 
 #define NEAP_EXPORT __attribute__((visibility("default")))
 
@@ -34,6 +35,9 @@
  * The first adds a traceback to an error, and the second reports that a Lua layer has failed.
  * lua/neap/runtime/world.lua stores them. */
 enum { NEAP_ENV_TRACEBACK = 1, NEAP_ENV_LAYER_FAILED = 2 };
+
+/* SIGINT, under a name that cannot clash with the application's FFI declarations. */
+enum { NEAP_BIND_SIGINT = SIGINT };
 
 /* Buffer size for error messages that are returned to Lua. */
 enum { NEAP_BIND_ERROR_SIZE = 400 };
@@ -159,10 +163,14 @@ struct neap_bind_layer {
  *
  * Many only export a hidden or inline function and share its contract: neap_bind_msg_free() is
  * neap_msg_free(). The others are documented at their definitions in channel.c, layer.c,
- * layer_api.c, plugin.c and cdef.c.
+ * layer_api.c, plugin.c, signal.c, world.c and cdef.c.
  *
  * Do not return uint32_t: JIT-compiled code reads all 64 bits of the result register. */
 #define NEAP_BINDINGS(X)                                                                           \
+  X(double, neap_bind_now, (struct neap_world * world))                                            \
+  X(int, neap_bind_loop_arm, (struct neap_world * world, double deadline))                         \
+  X(void, neap_bind_loop_wake, (struct neap_world * world))                                        \
+  X(int, neap_bind_signal_caught, (void))                                                          \
   X(void, neap_bind_msg_free, (struct neap_msg * m))                                               \
   X(struct neap_msg *, neap_bind_msg_clone, (struct neap_msg * m))                                 \
   X(struct neap_msg *, neap_bind_msg_new_internal,                                                 \
@@ -368,6 +376,8 @@ extern const luaL_Reg neap_bind_unix_functions[];
 extern const luaL_Reg neap_bind_metrics_functions[];
 extern const luaL_Reg neap_bind_inspect_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];
+extern const luaL_Reg neap_bind_luv_functions[];
+extern const luaL_Reg neap_bind_signal_functions[];
 extern const luaL_Reg neap_bind_state_functions[];
 
 /* Returns the outcome of a layer's management operation to Lua. Pushes `code`, followed by the

@@ -14,6 +14,7 @@
  * that they can be inspected. Other stacks keep running. */
 
 #include "bind/bind.h"
+#include "real/real.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -329,6 +330,7 @@ void neap_bind_event_pass(struct neap_bind_layer *l)
 void neap_bind_timer_start(struct neap_bind_layer *l, int number, uint64_t delay, bool background)
 {
   l->timers[number].background = background;
+  neap_real_update_time(l->layer.stack->world); /* The handler may have run for a long time. */
   neap_timer_start(&l->layer, &l->timers[number], delay);
 }
 

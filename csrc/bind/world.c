@@ -228,6 +228,13 @@ static int world_real(lua_State *L)
   return 2;
 }
 
+/* Returns the world's time in nanoseconds. On a real network, reads the clock. */
+double neap_bind_now(struct neap_world *world)
+{
+  neap_real_update_time(world);
+  return (double)world->now;
+}
+
 /* core.wall_clock() -> number: returns the Unix time in seconds, with a fraction. */
 static int wall_clock(lua_State *L)
 {
@@ -366,6 +373,19 @@ static int loop_next(lua_State *L)
   neap_bind_leave(bind);
   lua_pushnumber(L, at == UINT64_MAX ? HUGE_VAL : (lua_Number)at);
   return 1;
+}
+
+/* Calls neap_real_arm(). `deadline` may be infinite. */
+int neap_bind_loop_arm(struct neap_world *world, double deadline)
+{
+  return neap_real_arm(world, isinf(deadline) ? UINT64_MAX : (uint64_t)deadline);
+}
+
+/* Makes the descriptor of core.loop_fd readable, if neap_bind_loop_arm() was called since the last
+ * step. */
+void neap_bind_loop_wake(struct neap_world *world)
+{
+  world->class->wake(world);
 }
 
 const luaL_Reg neap_bind_loop_functions[] = {

@@ -69,10 +69,10 @@ struct neap_watch {
   int fd;
   bool is_file; /* A regular file is always readable, and epoll rejects it. */
   bool closed;
+  bool background; /* See neap_real_watch_set_background(). */
   union {
     uv_handle_t handle;
     uv_poll_t poll;
-    uv_signal_t signal;
   };
 };
 
@@ -86,12 +86,6 @@ static void watch_readable(uv_poll_t *poll, int status, int events)
 {
   (void)status, (void)events; /* The callback sees any error when it reads the descriptor. */
   watch_call(poll->data);
-}
-
-static void watch_signalled(uv_signal_t *signal, int number)
-{
-  (void)number;
-  watch_call(signal->data);
 }
 
 static struct neap_watch *watch_new(
@@ -134,16 +128,9 @@ struct neap_watch *neap_real_watch(
   return watch;
 }
 
-struct neap_watch *neap_real_signal(
-  struct neap_world *world, int number, neap_real_ready *ready, void *context)
+void neap_real_watch_set_background(struct neap_watch *watch)
 {
-  struct neap_watch *watch = watch_new(world, number, ready, context);
-  if (!watch) return NULL;
-  uv_signal_init(&watch->real->loop, &watch->signal);
-  watch->handle.data = watch;
-  if (!uv_signal_start(&watch->signal, watch_signalled, number)) return watch;
-  neap_real_unwatch(watch);
-  return NULL;
+  watch->background = true;
 }
 
 void neap_real_unwatch(struct neap_watch *watch)
@@ -158,17 +145,15 @@ void neap_real_unwatch(struct neap_watch *watch)
     uv_close(&watch->handle, watch_free);
 }
 
-/* Runs the callback of the first watcher whose descriptor is a regular file, which is always
- * readable. Returns false if there is no such watcher. */
-static bool call_file_watcher(struct real *real)
+/* Returns the first watcher whose descriptor is a regular file, which is always readable, or NULL
+ * if there is none. */
+static struct neap_watch *find_file_watcher(struct real *real)
 {
   for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next) {
     struct neap_watch *watch = NEAP_CONTAINER_OF(l, struct neap_watch, link);
-    if (!watch->is_file) continue;
-    watch_call(watch);
-    return true;
+    if (watch->is_file) return watch;
   }
-  return false;
+  return NULL;
 }
 
 /* ---- Running the event loop ---- */
@@ -177,13 +162,22 @@ uint64_t neap_real_next(struct neap_world *world)
 {
   struct neap_timer *first = neap_timers_first(&world->timers);
   if (!neap_list_empty(&world->ready)) return world->now;
+  /* libuv adds descriptors to its epoll set, and closes handles, only when it next runs. */
+  if (uv_backend_timeout(&((struct real *)world)->loop) == 0) return world->now;
   return first ? first->at : UINT64_MAX;
 }
 
-static bool nothing_open(const struct real *real)
+static bool nothing_open(struct real *real)
 {
-  return neap_list_empty(&real->world.stacks) && neap_list_empty(&real->watches) &&
-         !real->world.timers.count;
+  if (!neap_list_empty(&real->world.stacks) || real->world.timers.count) return false;
+  for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next)
+    if (!NEAP_CONTAINER_OF(l, struct neap_watch, link)->background) return false;
+  return true;
+}
+
+static bool application_has_work(struct neap_world *world)
+{
+  return world->tap_pending || neap_logger_poll(world->logger) || !neap_list_empty(&world->busy);
 }
 
 /* Polls all sockets and watchers without blocking. */
@@ -234,7 +228,7 @@ static void wait_for_work(struct real *real, uint64_t until)
 static int real_step(struct neap_world *world, uint64_t until)
 {
   struct real *real = (struct real *)world;
-  real->watcher_called = false;
+  real->watcher_called = real->armed = false;
   /* Skip the poll if a stack has work, to reduce send latency. Poll every POLL_INTERVAL-th time
    * regardless, so that the sockets are not starved. */
   if (neap_list_empty(&world->ready) || ++real->steps_since_poll == POLL_INTERVAL) poll_all(real);
@@ -243,9 +237,9 @@ static int real_step(struct neap_world *world, uint64_t until)
     real->counts.rounds++;
     neap_world_fire(world);
     neap_world_turns(world, MAX_TURNS_PER_ITERATION);
-    if (call_file_watcher(real) || real->watcher_called || world->tap_pending ||
-        neap_logger_poll(world->logger) || !neap_list_empty(&world->busy))
-      return NEAP_STEP_WORK;
+    struct neap_watch *file = find_file_watcher(real);
+    if (file) watch_call(file);
+    if (real->watcher_called || application_has_work(world)) return NEAP_STEP_WORK;
     if (world->now >= until) return NEAP_STEP_TIME;
     if (until == UINT64_MAX && nothing_open(real)) return NEAP_STEP_IDLE;
     if (neap_real_next(world) <= world->now)
@@ -255,10 +249,34 @@ static int real_step(struct neap_world *world, uint64_t until)
   }
 }
 
-/* No wakeup is needed: only the loop's own thread can create work. */
+void neap_real_update_time(struct neap_world *world)
+{
+  if (world->class->step == real_step) world->now = neap_real_clock();
+}
+
+/* ---- Running inside another event loop ---- */
+
+int neap_real_arm(struct neap_world *world, uint64_t until)
+{
+  struct real *real = (struct real *)world;
+  uint64_t next = neap_real_next(world);
+  if (next > until) next = until;
+  real->armed = false;
+  if (next <= world->now || application_has_work(world) || find_file_watcher(real))
+    return NEAP_STEP_WORK;
+  if (next != UINT64_MAX) arm_timerfd(real, next);
+  real->armed = true;
+  return next == UINT64_MAX && nothing_open(real) ? NEAP_STEP_IDLE : NEAP_STEP_TIME;
+}
+
+/* Only the loop's own thread can create work, so a wakeup is needed only if that thread is about
+ * to block in another event loop. */
 static void real_wake(struct neap_world *world)
 {
-  (void)world;
+  struct real *real = (struct real *)world;
+  if (!real->armed) return;
+  real->armed = false;
+  arm_timerfd(real, 1); /* A time in the past. 0 would disarm the timerfd. */
 }
 
 int neap_real_fd(struct neap_world *world)

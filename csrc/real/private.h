@@ -52,9 +52,10 @@ struct real {
    * while, to save CPU. This counts down the blocking waits until long polling is allowed again. */
   uint32_t spin_backoff;
   bool saw_traffic; /* A packet has arrived since the loop last began busy polling. */
-  /* True if the callback for a watched descriptor or signal has run during the current real_step().
+  /* True if the callback for a watched descriptor has run during the current real_step().
    * The step then returns to the application. */
   bool watcher_called;
+  bool armed; /* Another event loop may be about to block; see neap_real_arm(). */
   struct neap_real_counts counts;
   struct neap_link metrics_servers;
 };

@@ -6,7 +6,7 @@
  *          ^                                               | yes: return
  *          +-----------------------------------------------+ no:  block if idle
  *
- * world->now is updated once per iteration. Other event sources, such as REPL input and signals,
+ * world->now is updated once per iteration. Other event sources, such as REPL input,
  * can be watched on the same loop; a step returns NEAP_STEP_WORK after calling a watcher. */
 
 #ifndef NEAP_REAL_REAL_H
@@ -22,8 +22,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err);
 
 struct neap_watch;
 
-/* Called from the event loop when a watched descriptor is readable or a watched signal arrives. For
- * a signal, `fd` is the signal number. */
+/* Called from the event loop when a watched descriptor is readable. */
 typedef void neap_real_ready(void *context, int fd);
 
 /* Calls `ready` while `fd` is readable or at end of file. The caller keeps ownership of `fd`.
@@ -31,15 +30,18 @@ typedef void neap_real_ready(void *context, int fd);
 struct neap_watch *neap_real_watch(
   struct neap_world *world, int fd, neap_real_ready *ready, void *context);
 
-/* Calls `ready` when signal `number` is received. Returns the watcher, or NULL on failure. */
-struct neap_watch *neap_real_signal(
-  struct neap_world *world, int number, neap_real_ready *ready, void *context);
+/* Lets a step return NEAP_STEP_IDLE even though this watcher is open. */
+void neap_real_watch_set_background(struct neap_watch *watch);
 
 /* Stops and frees a watcher. May be called from the watcher's own callback. */
 void neap_real_unwatch(struct neap_watch *watch);
 
 /* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t neap_real_clock(void);
+
+/* Sets world->now to the current time. Call it before starting timers outside a step, because the
+ * application may have been busy since the last one. Does nothing in a simulation. */
+void neap_real_update_time(struct neap_world *world);
 
 /* Returns a descriptor for embedding Neap in another event loop. When the descriptor is readable,
  * or the time from neap_real_next() is reached, call world->class->step(world, 0) to do the pending
@@ -49,6 +51,13 @@ int neap_real_fd(struct neap_world *world);
 /* Returns the time (ns) at which the world's `step` method must be called even if there is no I/O.
  * Returns UINT64_MAX if no timer is running and no work is queued. */
 uint64_t neap_real_next(struct neap_world *world);
+
+/* Prepares for another event loop to block on neap_real_fd() without a timeout. Returns
+ * NEAP_STEP_WORK if it must not block, because a step has work now. Otherwise the descriptor
+ * becomes readable on I/O, at the next timer, at the time `until` (ns; UINT64_MAX for none), and
+ * when the world's `wake` method is called, as it is by a send. The result is then NEAP_STEP_IDLE
+ * if there is nothing to wait for, or else NEAP_STEP_TIME. */
+int neap_real_arm(struct neap_world *world, uint64_t until);
 
 struct neap_real_counts {
   uint64_t rounds;  /* Loop iterations. */

@@ -1,4 +1,4 @@
--- The functions of the `neap` module, except for neap.run and neap.repl, which init.lua adds.
+-- The functions of the `neap` module, except for run, start and repl, which init.lua adds.
 -- Applications require "neap"; the REPL requires this file, to avoid a dependency cycle.
 --
 -- An invalid argument raises an error at the caller's line. A run-time failure is returned as
@@ -6,6 +6,7 @@
 
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
+local Run = require "neap.runtime.run"
 local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
 local capture = require "neap.runtime.capture"
@@ -21,14 +22,20 @@ local stdin = require "neap.runtime.stdin"
 
 local neap = {}
 
+-- The virtual time (ns) that neap.sleep(0) takes. If it took none, a loop that polls a condition
+-- would stop the clock. A guess: well below the latency of a link, yet few iterations per second.
+local SIMULATED_YIELD = 10e3
+
 -- Returns the world (event loop or simulation) that runs the calling coroutine. Falls back to the
--- world of a REPL on the real network, and raises a usage error if there is neither.
+-- world of a REPL on the real network or, in a luv callback, to that of neap.run or neap.start.
+-- Raises a usage error if there is none.
 local function world_for(operation)
   local world = World.current() or neap.repl_world
   if world then return world end
   if core.in_layer() then
     errors.raise("neap.%s: not available in a layer callback; use the methods of self", operation)
   end
+  if Run.active then return Run.active.world end
   errors.raise("%s: must be called inside neap.run or sim:spawn", operation)
 end
 
@@ -117,7 +124,7 @@ function neap.assert(ok, ...)
 end
 
 --- Starts a coroutine, which first runs after the caller yields or returns.
---- An error in the coroutine is raised by neap.run or sim:run.
+--- An error in the coroutine is raised by neap.run or sim:run. May be called in a luv callback.
 ---@api neap.spawn
 ---@param f function
 ---@param ... any arguments for `f`
@@ -125,11 +132,12 @@ function neap.spawn(f, ...)
   if type(f) ~= "function" then
     errors.raise("spawn: the first argument must be a function, got %s", type(f))
   end
-  world_for("spawn"):spawn(f, nil, ...)
+  world_for("spawn"):spawn_cancellable(f, nil, ...)
 end
 
 --- Suspends the calling coroutine. Uses virtual time in a simulation.
 --- Raises an error if called outside a coroutine started by Neap, or in a layer callback.
+--- `neap.sleep(0)` lets sockets, timers and other coroutines run. In a simulation it takes 10 us.
 ---@api neap.sleep
 ---@param time string|neap.Duration for example "50ms"
 function neap.sleep(time)
@@ -139,7 +147,27 @@ function neap.sleep(time)
   local world = world_for "sleep"
   local length = quantity.ns(time)
   world:check_can_wait "sleep"
-  world:wait(world:waiter(), length)
+  world:wait(world:waiter(), length == 0 and world.is_sim and SIMULATED_YIELD or length)
+end
+
+--- Suspends the calling coroutine until a callback is called, and returns the callback's arguments.
+--- Raises an error if called outside a coroutine started by Neap.
+---
+---     local err, stat = neap.await(function(resume) uv.fs_stat("/etc/hosts", resume) end)
+---@api neap.await
+---@param start function Called at once as `start(resume)`. It starts the operation and arranges for
+---  `resume` to be called. Only the first call of `resume` has an effect.
+---@return any ... the arguments of `resume`
+function neap.await(start)
+  if type(start) ~= "function" then
+    errors.raise("await: expected a function, got %s", type(start))
+  end
+  local world = world_for "await"
+  world:check_can_wait "await"
+  local waiter = world:waiter()
+  start(function(...) waiter.wake { n = select("#", ...), ... } end)
+  local results = world:wait(waiter)
+  return unpack(results, 1, results.n)
 end
 
 --- Returns the monotonic time, or the virtual time in a simulation.
@@ -149,11 +177,25 @@ function neap.now()
   return world_for("now"):now()
 end
 
---- Makes neap.run return once the caller yields or returns.
---- Channels that are still open are closed without leaving their groups.
+--- Ends neap.run or neap.start once the caller yields or returns: calls the shutdown hooks and
+--- leaves all groups. In a simulation, makes sim:run return instead.
 ---@api neap.stop
 function neap.stop()
-  world_for("stop"):stop()
+  local world = world_for "stop"
+  if Run.active and Run.active.world == world then Run.active:stop() else world:stop() end
+end
+
+--- Registers a function to call when the current or next neap.run or neap.start ends, before it
+--- leaves its groups. Hooks run one at a time, the last registered first. They may yield, for up to
+--- `shutdown_timeout` in total. os.exit does not call them. Does nothing in a simulation.
+---@api neap.on_shutdown
+---@param f function called with the reason: "SIGTERM", "SIGINT", "stop", "error" or "done"
+function neap.on_shutdown(f)
+  if type(f) ~= "function" then
+    errors.raise("on_shutdown: expected a function, got %s", type(f))
+  end
+  local world = World.current()
+  if not (world and world.is_sim) then Run.add_hook(f) end
 end
 
 --- Starts or stops capturing the packets that the members in this process send and receive.

@@ -7,18 +7,21 @@
 --       ann:send "hello"
 --     end)
 --
--- Most functions of the module are defined in api.lua. This file adds the two that depend on the
+-- Most functions of the module are defined in api.lua. This file adds those that depend on the
 -- REPL, which is loaded on demand.
 
 local Options = require "neap.base.options"
+local Run = require "neap.runtime.run"
 local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
-local metrics = require "neap.runtime.metrics"
+local keys = require "neap.base.keys"
 local neap = require "neap.api"
 local quantity = require "neap.base.quantity"
-local real = require "neap.runtime.real"
-local stdin = require "neap.runtime.stdin"
+
+local RUN_OPTIONS = { repl = "any", signals = "boolean", shutdown_timeout = "any" }
+local START_OPTIONS = keys.copy(RUN_OPTIONS)
+START_OPTIONS.done = "function"
 
 --- Opens a REPL at the point of the call and returns when the user quits.
 --- The REPL can read and assign the caller's local variables. A real group keeps running in the
@@ -31,54 +34,65 @@ function neap.repl(sim) return require "neap.repl.here"(sim) end
 -- connections. If the option is a duration, returns it in nanoseconds: connections are accepted,
 -- and one REPL input may block the process for that long.
 local function repl_setting(options)
-  options = Options.check("run", aliases.translate(aliases.options.run, options), { repl = "any" })
   if options.repl ~= nil then
     return type(options.repl) ~= "boolean" and quantity.ns(options.repl) or options.repl
   end
   return (aliases.getenv "NEAP_REPL" or "") ~= "" or require("neap.repl.server").enabled_by_flag
 end
 
---- Options of neap.run.
+--- Options of neap.run and neap.start.
 ---@class neap.RunOptions
 ---@field repl? boolean|string Accept connections from `neap repl --attach`. A duration also sets
 ---  how long one chunk of input may block the process (default "2s"). Off by default, unless the
 ---  program was started with `neap run --repl` or NEAP_REPL=1.
+---@field signals? boolean On SIGTERM or SIGINT, call the shutdown hooks, leave all groups and exit
+---  the process. A second signal exits at once. On by default only under `neap run`.
+---@field shutdown_timeout? string|neap.Duration Time limit for the shutdown hooks, and then again
+---  for leaving the groups (default "5s").
+---@field done? function Only for neap.start: called at the end, with the error that neap.run would
+---  raise, or nil. Without it, an error is printed and the process exits with status 1.
 
---- Runs a function in a coroutine, with the real network and clock.
---- Returns when the function has returned and all channels are closed, or after neap.stop(). An
---- error in the function ends the run and is raised again. Unhandled errors of callbacks and other
---- coroutines are printed at once, and the first is raised at the end. Calls cannot be nested.
+local function new_run(operation, f, options, schema)
+  if type(f) ~= "function" then
+    errors.raise("%s: expected a function, got %s", operation, type(f))
+  end
+  options = Options.check(operation, aliases.translate(aliases.options.run, options), schema)
+  local repl = repl_setting(options)
+  local timeout = quantity.ns(options.shutdown_timeout or "5s")
+  if World.current() or Run.active then
+    errors.raise("%s: cannot be called inside neap.run, neap.start or a simulation", operation)
+  end
+  return Run.new(f, { signals = options.signals, shutdown_timeout = timeout,
+    open_server = repl and function(world) require("neap.repl.server").open(world, repl) end })
+end
+
+--- Runs a function in a coroutine, with the real network and clock. Also runs luv's event loop, if
+--- the program has loaded luv.
+--- Returns when the function has returned, all channels are closed and no luv handle is active, or
+--- after neap.stop(). An error in the function ends the run and is raised again. Unhandled errors
+--- of callbacks and other coroutines are printed at once, and the first is raised at the end. In
+--- every case, the shutdown hooks are called and open channels leave. Calls cannot be nested.
 ---@api neap.run
 ---@param f function
 ---@param options? neap.RunOptions
 ---@return true ok
 function neap.run(f, options)
-  if type(f) ~= "function" then errors.raise("run: expected a function, got %s", type(f)) end
-  local repl = repl_setting(options)
-  if World.current() then errors.raise "run: cannot be called inside neap.run or a simulation" end
-  local world = real.new()
-  metrics.serve_if_requested(world)
-  local server = repl and require("neap.repl.server").open(world, repl)
-  local ended, problem, raised = false, nil, false
-  world:spawn(function()
-    f()
-    ended = true
-  end, function(value, traceback)
-    ended, raised, problem = true, true, value
-    -- Raising the value again below loses the original traceback, so save it for the CLI.
-    errors.rethrown = { value = value, traceback = traceback }
-  end)
-  local result = world:drive(math.huge, false, function()
-    stdin.poll(world)
-    return raised or (ended and world.open_channels == 0)
-  end)
-  if server then server:close() end
-  world:finish()
-  if raised then error(problem, 0) end
-  if result == "idle" and not ended then
-    error("neap.run: deadlock: the main function is waiting, but no timer or I/O is pending", 0)
+  new_run("run", f, options, RUN_OPTIONS):wait()
+  return true
+end
+
+--- Like neap.run, but returns at once. Neap then runs inside luv's event loop, when the program
+--- calls `uv.run()`. Raises an error if luv is not installed.
+---@api neap.start
+---@param f function
+---@param options? neap.RunOptions
+---@return true ok
+function neap.start(f, options)
+  local found, problem = pcall(require, "luv")
+  if not found then
+    errors.raise("start: cannot load luv (Debian: lua-luv): %s", problem:match "[^\n]*")
   end
-  world:raise_errors()
+  new_run("start", f, options, START_OPTIONS):start(options and options.done)
   return true
 end
 

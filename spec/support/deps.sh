@@ -43,6 +43,7 @@ probe() {
     program gcc gcc
     program busted lua-busted
     program luacheck lua-check
+    lua_module luv lua-luv
     probe format
     probe network
     ;;

@@ -1,5 +1,6 @@
 -- neap run: runs a script as `luajit FILE` would, with Neap on the module path.
 
+local Run = require "neap.runtime.run"
 local errors = require "neap.base.errors"
 
 local run = {}
@@ -50,10 +51,14 @@ end
 ---@return string? error
 function run.main(args)
   require("neap.runtime.metrics").endpoint_flag = args.metrics
-  local ok, problem = pcall(require("neap.runtime.logger").configure, { default_level = "info" })
-  if not ok then return 2, problem end
+  local valid, problem = pcall(require("neap.runtime.logger").configure, { default_level = "info" })
+  if not valid then return 2, problem end
   if args.repl then require("neap.repl.server").enabled_by_flag = true end
-  return run.script(args.file, args.args) and 0 or 1
+  io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.
+  Run.own_process()
+  local ok = run.script(args.file, args.args)
+  Run.abort() -- After neap.start, the script can end while channels are open.
+  return ok and 0 or 1
 end
 
 return run

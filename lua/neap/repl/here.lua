@@ -31,6 +31,7 @@ end
 
 -- Runs the REPL without blocking the event loop: the calling coroutine yields until input arrives.
 local function read_live(self, world)
+  world:check_can_wait "repl"
   local watch = core.line_watch(world.handle)
   local interrupts = core.is_tty(0) and core.line_watch(world.handle, true)
   local function sleep_until(f)

@@ -10,6 +10,9 @@
 -- C never calls application code, and waking a coroutine only queues it. The order of execution is
 -- therefore deterministic.
 --
+-- On a real network, step 1 is limited in time and step 2 always follows it, without blocking if a
+-- coroutine is still ready. Coroutines that keep waking each other therefore starve nothing.
+--
 -- A simulation can halt at a breakpoint in the middle of a step (debug/breakpoint.lua). Sleeping
 -- coroutines are not woken until that step has completed, so halting does not change the run.
 
@@ -25,13 +28,19 @@ local World = {}
 World.__index = World
 
 local FOREVER = math.huge
+local NO_STEPPING = {}
+-- On a real network, how long (ns) coroutines that keep waking each other may delay sockets and
+-- timers. A guess: long compared to one poll, and short compared to the timers of the layers.
+local TIME_SLICE = 200e3
 local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 
 -- The world (event loop or simulation) that resumed the running coroutine, or nil.
 local current
+-- The coroutine that `current` resumed. It may in turn have resumed one of the application's own,
+-- which cannot yield to the scheduler.
+local current_coroutine
 
--- Maps a coroutine to { on_failure = error handler }.
-local tasks = setmetatable({}, { __mode = "k" })
+local failure_handlers = setmetatable({}, { __mode = "k" }) -- by coroutine
 
 --- Returns the world (event loop or simulation) that resumed the running coroutine.
 ---@return table|nil world
@@ -70,6 +79,9 @@ function World.new(handle, env, is_sim)
     tracks_input = false,
     open_channels = 0,
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
+    cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see World:cancel
+    cancelled = false,
+    armed = false, -- another event loop may be about to block; see World:arm
     sleepers = heap(), -- waiters that have a deadline, earliest first
     layer_failures = {}, -- errors raised by Lua layers and not yet reported
     unhandled = {}, -- messages of the first unhandled errors
@@ -101,14 +113,15 @@ function World:finish()
   local _, lost = capture(self, false)
   if lost then io.stderr:write("neap: ", lost, "\n") end
   core.finish(self.handle)
-  self.pointer = nil
+  self.pointer, self.armed = nil, false
   self.logger:flush()
 end
 
---- Returns the world's time, which stops advancing when the world is finished.
+--- Returns the world's time, which stops advancing when the world is finished. On a real network,
+--- each call reads the clock.
 ---@return number time nanoseconds
 function World:now()
-  return self.ended_at or tonumber(self.pointer.now)
+  return self.ended_at or C.neap_bind_now(self.pointer)
 end
 
 -- ---- Coroutines ---------------------------------------------------------------------------------
@@ -116,30 +129,31 @@ end
 local function push(world, entry)
   world.last = world.last + 1
   world.ready[world.last] = entry
+  if world.armed then
+    world.armed = false
+    C.neap_bind_loop_wake(world.pointer)
+  end
 end
 
 --- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
 ---@param co thread
 ---@param ... any passed to the coroutine
 function World:resume(co, ...)
-  local before, recorder = current, self.recorder
+  if self.cancelled and self.cancellable[co] then return end
+  local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
   local delivery = recorder and recorder.delivery
-  current = self
+  current, current_coroutine = self, co
   -- For a coroutine that evaluates REPL input, `guard` resumes it with a time limit.
   local guard = self.guards and self.guards[co]
   local ok, problem
   if guard then ok, problem = guard(co, ...) else ok, problem = coroutine.resume(co, ...) end
-  current = before
+  current, current_coroutine = outer_world, outer_coroutine
   if recorder then recorder:after_resume(delivery) end
   if ok then return end
   local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
   text = debug.traceback(co, text or tostring(problem))
-  local task = tasks[co]
-  if task and task.on_failure then
-    task.on_failure(problem, text)
-  else
-    self:report_error(text)
-  end
+  local on_failure = failure_handlers[co]
+  if on_failure then on_failure(problem, text) else self:report_error(text) end
 end
 
 --- Creates a coroutine and queues it to run.
@@ -149,9 +163,22 @@ end
 ---@return thread co
 function World:spawn(f, on_failure, ...)
   local co = coroutine.create(f)
-  tasks[co] = { on_failure = on_failure }
+  if on_failure then failure_handlers[co] = on_failure end
   push(self, { co = co, n = select("#", ...), ... })
   return co
+end
+
+--- Like World:spawn, for a coroutine that World:cancel stops.
+---@return thread co
+function World:spawn_cancellable(f, on_failure, ...)
+  local co = self:spawn(f, on_failure, ...)
+  self.cancellable[co] = true
+  return co
+end
+
+--- Never resumes a coroutine of World:spawn_cancellable again, including those created later.
+function World:cancel()
+  self.cancelled = true
 end
 
 --- Creates a coroutine and runs it immediately, until it first yields.
@@ -160,7 +187,6 @@ end
 ---@return thread co
 function World:start(f, ...)
   local co = coroutine.create(f)
-  tasks[co] = {}
   self:resume(co, ...)
   return co
 end
@@ -171,16 +197,34 @@ function World:defer(f)
   push(self, { f = f })
 end
 
---- Runs queued coroutines and functions until the ready queue is empty.
-function World:run_ready()
-  while self.first <= self.last do
-    local entry = self.ready[self.first]
-    self.ready[self.first] = nil
-    self.first = self.first + 1
+-- Runs the entries that are in the ready queue now, but not those that they add.
+local function run_queued(world)
+  local ready, last = world.ready, world.last
+  -- A nested World:run_ready may empty the queue, hence the second condition.
+  while world.first <= last and world.first <= world.last do
+    local entry = ready[world.first]
+    ready[world.first] = nil
+    world.first = world.first + 1
     if entry.f then
       entry.f()
+    elseif entry.n then
+      world:resume(entry.co, unpack(entry, 1, entry.n))
     else
-      self:resume(entry.co, unpack(entry, 1, entry.n))
+      world:resume(entry.co)
+    end
+  end
+end
+
+--- Runs queued coroutines and functions until the ready queue is empty. On a real network, those
+--- that are queued meanwhile run only for about TIME_SLICE, and the rest stay in the queue.
+function World:run_ready()
+  local deadline
+  while self.first <= self.last do
+    run_queued(self)
+    if self.first <= self.last and not self.is_sim then
+      local now = self:now()
+      deadline = deadline or now + TIME_SLICE
+      if now >= deadline then return end
     end
   end
   self.first, self.last = 1, 0
@@ -188,17 +232,25 @@ end
 
 -- ---- Waiting ------------------------------------------------------------------------------------
 
---- Tests whether the caller runs in a coroutine of this world and can therefore yield.
+--- Tests whether the caller can yield to this world's scheduler.
 ---@return boolean
 function World:can_wait()
-  return current == self and coroutine.running() ~= nil
+  return current == self and coroutine.running() == current_coroutine and coroutine.isyieldable()
 end
 
 local function raise_cannot_wait(world, operation)
-  local where = world.is_sim and "sim:spawn(function() ... end)" or "neap.run or neap.spawn"
-  if current and current ~= world then
+  if current == world and coroutine.running() ~= current_coroutine then
+    errors.raise("%s may yield and cannot be called in a coroutine that Neap did not start; "
+      .. "use neap.spawn instead of coroutine.wrap or coroutine.create", operation)
+  elseif current == world then
+    errors.raise("%s may yield and cannot be called from a C function or a finalizer", operation)
+  elseif current then
     errors.raise("%s: called from a coroutine of another world", operation)
+  elseif world.uses_luv then
+    errors.raise("%s may yield and cannot be called directly in a luv callback or the main chunk; "
+      .. "call it inside neap.spawn(function() ... end)", operation)
   end
+  local where = world.is_sim and "sim:spawn(function() ... end)" or "neap.run or neap.spawn"
   errors.raise("%s may yield and must be called inside %s", operation, where)
 end
 
@@ -208,34 +260,44 @@ function World:check_can_wait(operation)
   if not self:can_wait() then raise_cannot_wait(self, operation) end
 end
 
---- Creates a one-shot signal for World:wait. Only the first `waiter.wake(...)` has an effect.
+-- Calling a waiter wakes it. A waiter is its own `wake` function, because LuaJIT cannot compile
+-- the creation of a closure.
+local Waiter = {}
+
+function Waiter.__call(w, result, code, detail)
+  if w.done then return end
+  w.done, w.result, w.code, w.detail = true, result, code, detail
+  if w.heap_index then w.world.sleepers:remove(w) end
+  if w.co then push(w.world, w) end
+end
+
+--- Creates a one-shot signal for World:wait. `waiter.wake(result, code, detail)` passes up to three
+--- values to the waiting coroutine. Only the first call has an effect.
 ---@return table waiter
 function World:waiter()
-  local w = { done = false }
-  function w.wake(...)
-    if w.done then return end
-    w.done, w.n = true, select("#", ...)
-    for index = 1, w.n do w[index] = (select(index, ...)) end
-    self.sleepers:remove(w)
-    if w.co then push(self, { co = w.co, n = 0 }) end
-  end
+  local w = setmetatable({ world = self, done = false, wake = false, co = false, result = false,
+    code = false, detail = false }, Waiter)
+  w.wake = w
   return w
 end
 
---- Yields until a waiter is woken. Returns at once if it has been woken already.
+--- Yields until a waiter is woken. Returns at once if it has been woken already. The caller checks
+--- World:can_wait first, before it starts the operation to wait for.
 ---@param w table a waiter
----@param limit? number timeout in nanoseconds
+---@param limit? number timeout in nanoseconds, from the call
 ---@return any ... the arguments of `wake`, or `nil, "timeout"`
 function World:wait(w, limit)
   if not w.done then
-    w.co = coroutine.running()
+    w.co = current_coroutine
     if limit and limit < FOREVER then
       w.at = self:now() + limit
       self.sleepers:add(w)
     end
-    while not w.done do coroutine.yield() end
+    repeat coroutine.yield() until w.done
   end
-  return unpack(w, 1, w.n)
+  if w.detail ~= nil then return w.result, w.code, w.detail end
+  if w.code ~= nil then return w.result, w.code end
+  return w.result
 end
 
 -- ---- Errors -------------------------------------------------------------------------------------
@@ -316,7 +378,9 @@ end
 
 -- Wakes the coroutines whose deadline has passed. Returns the next deadline, or FOREVER if none.
 local function wake_sleepers(world)
-  local sleepers, now = world.sleepers, world:now()
+  local sleepers = world.sleepers
+  if not sleepers[1] then return FOREVER end
+  local now = world:now()
   while sleepers[1] and sleepers[1].at <= now do sleepers[1].wake(nil, "timeout") end
   return sleepers[1] and sleepers[1].at or FOREVER
 end
@@ -335,7 +399,15 @@ local function run_loop(world, goal, settle, finished, stepping)
       result = "stop"
     else
       local due = world.suspended and next_due(world) or wake_sleepers(world)
-      if world.first > world.last then result = world:step(goal, due, settle, stepping) end
+      if world.first > world.last then
+        result = world:step(goal, due, settle, stepping)
+      elseif not world.is_sim then
+        result = world:step(goal, 0, settle, stepping)
+      end
+      -- A step returns "time" only when there is no work, which may never happen under load.
+      if goal < FOREVER and not world.is_sim and world:now() >= goal + TIME_SLICE then
+        result = result or "time"
+      end
     end
     if result == "halt" and stepping.again and not core.guard_interrupted() then
       world.between_steps = true
@@ -360,7 +432,7 @@ function World:drive(goal, settle, finished, stepping)
   local recorder = self.recorder
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false
-  local ok, result = pcall(run_loop, self, goal, settle, finished, stepping or {})
+  local ok, result = pcall(run_loop, self, goal, settle, finished, stepping or NO_STEPPING)
   -- Remember whether the run stopped early, so that a replay of its recording can stop at the same
   -- point. between_steps is still set if the stepping.again callback ended the run with an error.
   self.halted = result == "halt" or self.between_steps == true
@@ -438,6 +510,31 @@ function World:step(goal, due, settle, stepping)
   elseif self:now() >= goal and due > goal then
     return "time"
   end
+end
+
+local function poll(world)
+  world:step(FOREVER, 0, false, NO_STEPPING)
+  wake_sleepers(world)
+  world:run_ready()
+end
+
+--- Runs one iteration of a real event loop without blocking, on behalf of another event loop.
+function World:poll()
+  self.driving, self.armed = true, false
+  local ok, problem = pcall(poll, self)
+  self.driving = false
+  if not ok then error(problem, 0) end
+end
+
+--- Prepares for another event loop to block until the descriptor of core.loop_fd is readable, and
+--- then call World:poll. Work that is created in the meantime also makes the descriptor readable.
+---@return string state "work" if World:poll must be called without blocking, "idle" if there is
+---  nothing to wait for, or "waiting"
+function World:arm()
+  local due = self.first <= self.last and 0 or next_due(self)
+  local state = C.neap_bind_loop_arm(self.pointer, due)
+  self.armed = state ~= C.NEAP_STEP_WORK
+  return not self.armed and "work" or state == C.NEAP_STEP_IDLE and "idle" or "waiting"
 end
 
 --- Makes the running event loop (World:drive) return before its next iteration.

@@ -1,0 +1,113 @@
+/* Catches SIGTERM and SIGINT so that lua/neap/runtime/run.lua can shut down gracefully.
+ *
+ * The first signal is recorded and wakes the event loop through an eventfd. The second ends the
+ * process from within the handler, so it works even if Lua is busy or blocked. */
+
+#include "bind/bind.h"
+#include "real/real.h"
+
+#include <errno.h>
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+/* timeout(1) signals its child and then its process group, so the child gets the signal twice. The
+ * same signal within this time counts as one. A guess: faster than a person presses Ctrl-C. */
+#define DUPLICATE_WINDOW NEAP_MS(100)
+
+static const int SIGNALS[] = {SIGTERM, SIGINT};
+enum { SIGNAL_COUNT = sizeof SIGNALS / sizeof *SIGNALS };
+
+static struct sigaction saved[SIGNAL_COUNT];
+static volatile sig_atomic_t catching; /* True from core.signal_catch to core.signal_release. */
+static volatile sig_atomic_t caught;   /* The first signal, or 0. */
+static uint64_t caught_at;
+static int wake_fd = -1; /* Never closed, because a handler may be running on another thread. */
+
+/* Ends the process with the default action of a signal. */
+static void die(int number)
+{
+  sigset_t set;
+  sigemptyset(&set);
+  sigaddset(&set, number);
+  signal(number, SIG_DFL);
+  pthread_sigmask(SIG_UNBLOCK, &set, NULL);
+  raise(number);
+  _exit(128 + number); /* The first process of a container is immune to default actions. */
+}
+
+static void on_signal(int number)
+{
+  int error = errno;
+  uint64_t now = neap_real_clock();
+  bool is_duplicate = number == caught && now - caught_at < DUPLICATE_WINDOW;
+  if (!catching || (caught && !is_duplicate)) die(number);
+  if (!caught) {
+    caught_at = now;
+    caught = number;
+    eventfd_write(wake_fd, 1);
+  }
+  errno = error;
+}
+
+static void on_wake(void *context, int fd)
+{
+  (void)context;
+  eventfd_t count;
+  eventfd_read(fd, &count);
+}
+
+/* core.signal_catch(world)
+ * Installs the handlers. A signal then makes core.step return. Raises on failure. */
+static int signal_catch(lua_State *L)
+{
+  struct neap_world *world = neap_bind_check_world(L);
+  if (wake_fd < 0) wake_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
+  struct neap_watch *watch = wake_fd < 0 ? NULL : neap_real_watch(world, wake_fd, on_wake, NULL);
+  if (!watch) return luaL_error(L, "cannot watch for signals: %s", strerror(errno));
+  neap_real_watch_set_background(watch);
+  struct sigaction action = {.sa_handler = on_signal, .sa_flags = SA_RESTART};
+  sigfillset(&action.sa_mask);
+  caught = 0;
+  catching = true;
+  for (int i = 0; i < SIGNAL_COUNT; i++) sigaction(SIGNALS[i], &action, &saved[i]);
+  return 0;
+}
+
+/* core.signal_release()
+ * Restores the previous handlers, except where the program has installed its own since. */
+static int signal_release(lua_State *L)
+{
+  (void)L;
+  for (int i = 0; i < SIGNAL_COUNT; i++) {
+    struct sigaction installed;
+    sigaction(SIGNALS[i], NULL, &installed);
+    if (installed.sa_handler == on_signal) sigaction(SIGNALS[i], &saved[i], NULL);
+  }
+  catching = false;
+  return 0;
+}
+
+/* Returns the number of the first signal since core.signal_catch, or 0. */
+int neap_bind_signal_caught(void)
+{
+  return caught;
+}
+
+/* core.signal_die(number): flushes the C streams and lets a signal end the process. */
+static int signal_die(lua_State *L)
+{
+  int number = (int)luaL_checkinteger(L, 1);
+  fflush(NULL);
+  die(number);
+  return 0;
+}
+
+const luaL_Reg neap_bind_signal_functions[] = {
+  {"signal_catch", signal_catch},
+  {"signal_release", signal_release},
+  {"signal_die", signal_die},
+  {NULL, NULL},
+};
