@@ -150,9 +150,11 @@ double neap_bind_send(struct neap_channel *channel, const struct neap_send *send
   return (double)neap_channel_send(channel, send);
 }
 
+/* Flushes the unicasts to `to`, or all messages if `to` is NULL. */
 double neap_bind_flush_sent(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
-  return (double)neap_channel_flush(channel, to, timeout);
+  return (double)(to ? neap_channel_flush(channel, to, timeout)
+                     : neap_channel_flush_all(channel, timeout));
 }
 
 void neap_bind_msg_free(struct neap_msg *m)

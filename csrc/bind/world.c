@@ -73,11 +73,12 @@ static int channel_open(lua_State *L)
   return 2;
 }
 
-/* core.leave(world, channel_id): starts leaving the group gracefully. */
+/* core.leave(world, channel_id, waited?): see neap_channel_leave_after_wait. */
 static int channel_leave(lua_State *L)
 {
+  uint64_t waited = (uint64_t)luaL_optnumber(L, 3, 0);
   struct neap_bind *bind = neap_bind_enter(L);
-  neap_channel_leave(neap_bind_check_channel(bind));
+  neap_channel_leave_after_wait(neap_bind_check_channel(bind), waited);
   neap_bind_leave(bind);
   return 0;
 }

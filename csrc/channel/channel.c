@@ -1,4 +1,4 @@
-/* The lifecycle of a channel: opening the stack, joining, rejoining, leaving and closing.
+/* The lifecycle of a channel: opening the stack, joining, rejoining and closing.
  *
  * A channel outlives its stacks. To rejoin, it closes the stack and opens a new one from the same
  * configuration, which gives the member a new address. */
@@ -89,6 +89,7 @@ static void install_view(struct neap_channel *channel, struct neap_event *event)
 void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *event)
 {
   unsigned kind = event->kind;
+  if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_on_done(channel, &event->rsvp_done)) return;
   if (kind == NEAP_EVENT_VIEW) install_view(channel, event);
   if (kind == NEAP_EVENT_DRAIN) channel->suspended = event->drain.suspend_delivery;
   if (kind == NEAP_EVENT_RESUME_DELIVERY) channel->suspended = false;
@@ -97,7 +98,7 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (kind == NEAP_EVENT_CONNECT_FAILED || kind == NEAP_EVENT_DISCONNECTED)
     neap_channel_close(channel);
   if (kind != NEAP_EVENT_REJOIN) return;
-  channel->rejoining = channel->state != NEAP_CHANNEL_LEAVING;
+  channel->rejoining = !channel->leave_requested;
   neap_stack_close(channel->stack);
 }
 
@@ -109,7 +110,9 @@ static void on_event(struct neap_stack_owner *owner, struct neap_event *event)
 static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
-  if (channel->stack) neap_delivery_add_event(channel, &NEAP_EVENT(writable, .peer = peer));
+  if (!channel->stack) return;
+  neap_flush_on_writable(channel);
+  neap_delivery_add_event(channel, &NEAP_EVENT(writable, .peer = peer));
 }
 
 static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *stack)
@@ -122,6 +125,7 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   stack->holders++;
   neap_delivery_free_inboxes(channel);
   neap_names_clear(channel);
+  neap_flush_clear(channel);
   stack->holders--;
   channel->stack = NULL;
   if (channel->rejoining) {
@@ -165,6 +169,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   channel->world = world;
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
+  neap_link_init(&channel->flushes);
   channel->reopen = (struct neap_timer){.world = world, .fire = reopen};
   neap_names_init(channel);
   snprintf(channel->name, sizeof channel->name, "%s", name);
@@ -188,17 +193,6 @@ void neap_channel_close(struct neap_channel *channel)
     neap_timer_stop(&channel->reopen);
     finish_close(channel);
   }
-}
-
-void neap_channel_leave(struct neap_channel *channel)
-{
-  if (channel->state == NEAP_CHANNEL_CLOSED || channel->state == NEAP_CHANNEL_LEAVING) return;
-  bool is_member = channel->state == NEAP_CHANNEL_JOINED && channel->has_membership;
-  channel->state = NEAP_CHANNEL_LEAVING;
-  if (is_member)
-    neap_stack_event_down(channel->stack, &NEAP_EVENT(disconnect));
-  else
-    neap_channel_close(channel);
 }
 
 void neap_channel_free(struct neap_channel *channel)

@@ -11,7 +11,7 @@
  *
  * Lifecycle:
  *
- *     JOINING --first view--> JOINED --leave--> LEAVING --disconnected--> CLOSED
+ *     JOINING --first view--> JOINED --leave, flush--> LEAVING --disconnected--> CLOSED
  *        ^                      |
  *        +--rejoin: new stack---+        neap_channel_close leads to CLOSED from any state. */
 
@@ -91,6 +91,10 @@ struct neap_channel {
   struct neap_names names;
 
   uint32_t last_request_id;
+  struct neap_link flushes; /* The flushes in progress, oldest first; owned. */
+  bool leave_requested;
+  /* Messages that congestion control held back when the last flush before the leave ended. */
+  uint64_t leave_backlog;
   bool has_membership; /* The stack provides views, so a destination must be a member. */
   /* The application has a membership policy: it chooses the member order of each new view by
    * answering order_view events. */
@@ -111,8 +115,16 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   const char *cluster, const char *name, struct neap_error *error);
 
 /* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
- * has not joined or has no membership layer. */
+ * has not joined or has no membership layer. Further calls have no effect.
+ *
+ * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while the backlog
+ * of a slow link keeps shrinking. Until then the state remains JOINED: messages are delivered and
+ * can be sent, but the leave does not wait for new ones. */
 void neap_channel_leave(struct neap_channel *channel);
+
+/* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on
+ * sends of its own that were blocked. */
+void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited);
 
 /* Closes the channel without notifying the group, discards undelivered messages and queues a closed
  * event. Has no effect on a closed channel. The pointer stays valid until neap_channel_free. */
@@ -164,6 +176,10 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
  * reports the outcome. `timeout` is in ns: 0 for no limit, UINT64_MAX for the rsvp layer's
  * setting. */
 int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout);
+
+/* Like neap_channel_flush, for the multicasts and the unicasts to all members together. There is
+ * one rsvp_done event, with the first failure and each member that did not ack. */
+int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout);
 
 /* ---- Receiving ---- */
 

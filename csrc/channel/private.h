@@ -1,4 +1,4 @@
-/* The functions through which channel.c drives the other files of this directory. */
+/* The functions that the files of this directory share, apart from those in delivery.h. */
 
 #ifndef NEAP_CHANNEL_PRIVATE_H
 #define NEAP_CHANNEL_PRIVATE_H
@@ -15,5 +15,31 @@ void neap_names_on_view(struct neap_channel *channel);
 
 /* Frees the index, because the stack has closed. */
 void neap_names_clear(struct neap_channel *channel);
+
+/* ---- requests.c ---- */
+
+/* Returns the id for a new send, flush or group change. It is never 0. */
+uint32_t neap_requests_new_id(struct neap_channel *channel);
+
+/* Returns 0 if the channel can send synchronously to `to` (NULL for all), or a negative code. */
+int neap_requests_validate_rsvp(const struct neap_channel *channel, struct neap_peer *to);
+
+/* Returns the topmost layer of the named class in the open stack, or NULL. */
+struct neap_layer *neap_requests_find_layer(const struct neap_channel *channel, const char *class);
+
+/* Returns a numeric parameter of that layer, or `fallback` if there is none. */
+uint64_t neap_requests_param(
+  const struct neap_channel *channel, const char *class, const char *name, uint64_t fallback);
+
+/* ---- flush.c ---- */
+
+/* Consumes the result of an RSVP request and returns true, if the request belongs to a flush. */
+bool neap_flush_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
+
+/* Continues the flushes that wait because of rsvp.max_pending. */
+void neap_flush_on_writable(struct neap_channel *channel);
+
+/* Discards all flushes without a result, because the stack has closed. */
+void neap_flush_clear(struct neap_channel *channel);
 
 #endif

@@ -6,7 +6,7 @@
 
 #include "base/seqno.h"
 #include "base/text.h"
-#include "channel/channel.h"
+#include "channel/private.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 
@@ -16,9 +16,25 @@
 /* Buffer sizes for one parameter value and for a whole group settings request. */
 enum { MAX_VALUE_TEXT = 256, MAX_SETTINGS_TEXT = 4096 };
 
-/* Returns the next request id. Skips 0, which marks a message as asynchronous. */
-static uint32_t new_request_id(struct neap_channel *channel)
+struct neap_layer *neap_requests_find_layer(const struct neap_channel *channel, const char *class)
 {
+  const struct neap_stack *stack = channel->stack;
+  for (uint32_t i = 0; i < stack->count; i++)
+    if (!strcmp(stack->layers[i]->class->name, class)) return stack->layers[i];
+  return NULL;
+}
+
+uint64_t neap_requests_param(
+  const struct neap_channel *channel, const char *class, const char *name, uint64_t fallback)
+{
+  const struct neap_layer *layer = neap_requests_find_layer(channel, class);
+  const struct neap_attr *attr = layer ? neap_attr_find(layer->class, name) : NULL;
+  return attr ? neap_attr_get(layer, attr).number : fallback;
+}
+
+uint32_t neap_requests_new_id(struct neap_channel *channel)
+{
+  /* Skip 0, which marks a message as asynchronous. */
   if (!++channel->last_request_id) channel->last_request_id = 1;
   return channel->last_request_id;
 }
@@ -54,7 +70,10 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   }
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
-  if (send->to) neap_msg_set_to(m, send->to);
+  if (send->to) {
+    neap_msg_set_to(m, send->to);
+    send->to->unicasts_sent++;
+  }
   m->type = NEAP_TYPE_BYTES;
   m->charge = len;
   m->charge_count = 1;
@@ -62,7 +81,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->no_loopback) m->marks |= NEAP_NO_LOOPBACK;
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
-    m->request_id = new_request_id(channel);
+    m->request_id = neap_requests_new_id(channel);
     neap_stack_event_down(stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id,
                                    .ack_on = send->ack_on, .timeout = send->timeout));
   }
@@ -71,16 +90,9 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   return request_id;
 }
 
-int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
+int neap_requests_validate_rsvp(const struct neap_channel *channel, struct neap_peer *to)
 {
-  int code = validate_send(channel, &(struct neap_send){.to = to, .rsvp = true});
-  if (code < 0) return code;
-  if (!neap_gate_rsvp_available(channel->stack)) return NEAP_WOULD_BLOCK;
-  neap_gate_admit_rsvp(channel->stack);
-  uint32_t request_id = new_request_id(channel);
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = request_id,
-                                          .peer = neap_peer_ref(to), .timeout = timeout));
-  return request_id;
+  return validate_send(channel, &(struct neap_send){.to = to, .rsvp = true});
 }
 
 /* ---- Group settings ---- */
@@ -133,7 +145,7 @@ int64_t neap_channel_set_group(
       snprintf(reason, size, "the value of a group-wide change must not contain a newline");
     return code;
   }
-  uint32_t request_id = new_request_id(channel);
+  uint32_t request_id = neap_requests_new_id(channel);
   neap_stack_event_down(
     stack, &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
              .is_undo = set->undo, .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));

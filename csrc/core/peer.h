@@ -45,6 +45,8 @@ struct neap_peer {
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
 
   /* The remaining fields belong to the channel. */
+  /* The application's unicasts to the peer, and how many of them a flush has confirmed. */
+  uint64_t unicasts_sent, unicasts_flushed;
   uint64_t shadowed_at; /* Since when the peer's name means another member, or 0. */
   bool name_reported;   /* A warning has said so. */
 };

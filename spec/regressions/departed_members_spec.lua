@@ -10,8 +10,7 @@ describe("state for departed members", function()
     repeat until not g.ann:send("x", { to = "cho", block = false })
     g:call(function() g.cho:leave() end)
     local sender = g.ann[PRIVATE].sender
-    assert.same({ {}, {}, {}, {} },
-      { sender.used, sender.is_used, sender.streams, sender.queues })
+    assert.same({ {}, {} }, { sender.streams, sender.queues })
   end)
 
   it("is bounded in unicast and in the address cache #once", function()

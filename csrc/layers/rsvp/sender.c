@@ -343,7 +343,11 @@ void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
     .request_id = event->request_id, .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
   struct request *req = request_new(r, &request);
   set_targets(req, r->layer.view, event->peer, true);
-  start_beacon_request(r, req);
+  /* The channel learns of a view later than this layer, so it may name a member that has left. */
+  if (req->to && req->waiting && !neap_in_view(r->layer.view, req->to))
+    resolve_target(r, req, &req->targets[0], LEFT);
+  else
+    start_beacon_request(r, req);
 }
 
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event)

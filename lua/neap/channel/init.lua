@@ -25,6 +25,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local policy = require "neap.channel.policy"
+local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
@@ -319,34 +320,26 @@ function methods:get_state(options)
   return private_of(self, "get_state").state:get(options)
 end
 
--- Returns the number of messages that congestion control is holding back.
-local function count_waiting(channel)
-  local count = 0
-  for _, class in ipairs { "nakack", "unicast" } do
-    for _, window in ipairs(channel[class] and channel[class]:windows() or {}) do
-      count = count + (window.congestion and window.congestion.waiting or 0)
+-- Waits for the sends that flow control has queued, for as long as they make progress. Returns the
+-- part of gms.leave_timeout that this has used, in nanoseconds, or nil if no send was queued.
+local function send_queued_before_leave(channel)
+  local sender, world = channel[PRIVATE].sender, channel[PRIVATE].world
+  if sender:count_queued() == 0 then return nil end
+  local limit = quantity.ns(channel.gms and channel.gms.leave_timeout or "1s")
+  while true do
+    local queued, began = sender:count_queued(), world:now()
+    if not sender:wait_for_queued(limit) or sender:count_queued() >= queued then
+      return world:now() - began
     end
   end
-  return count
 end
 
--- Flushes earlier sends. After a timeout, tries again if a backlog is draining over a slow link.
-local function flush_before_leave(channel)
-  local options, previous = { timeout = channel.gms and channel.gms.leave_timeout or "1s" }, nil
-  while not channel:flush_sent(options) and channel:is_open() do
-    local waiting = count_waiting(channel)
-    if previous and waiting >= previous or not previous and waiting == 0 then return end
-    previous = waiting
-  end
-end
-
--- Flushes earlier sends on a best-effort basis, then leaves the group.
 local function leave(channel)
   local private = channel[PRIVATE]
-  if channel:is_open() and private.view then flush_before_leave(channel) end
+  local waited = channel:is_open() and send_queued_before_leave(channel) or nil
   if private.closed then return true end
-  if private.world.tracks_input then private.world:input { "leave", private.label } end
-  core.leave(private.world.handle, private.id)
+  if private.world.tracks_input then private.world:input { "leave", private.label, waited } end
+  core.leave(private.world.handle, private.id, waited)
   local waiter = private.world:waiter()
   table.insert(private.leavers, waiter)
   return private.world:wait(waiter)

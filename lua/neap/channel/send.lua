@@ -66,7 +66,6 @@ function Sender.new(channel)
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
     plain = {}, -- the record that all asynchronous sends share; see Sender:entry
-    used = {}, is_used = {}, -- unicast destinations since the last flush_sent, as list and set
   }, Sender)
 end
 
@@ -223,10 +222,6 @@ function Sender:try(entry)
   local code = C.neap_bind_send(self.private.pointer, send)
   if code >= 0 and self.world.collector then
     self.world.collector:on_send(self.channel, send.len)
-  end
-  if entry.to and code >= 0 and not self.is_used[entry.stream] and not entry.to.self then
-    self.is_used[entry.stream] = true
-    table.insert(self.used, entry.stream)
   end
   return code
 end
@@ -419,7 +414,7 @@ function Sender:send_queued(queue)
   local had_entries = has_entries(queue)
   while has_entries(queue) do
     local entry = queue[queue.first]
-    local code = not entry.expired and self:try(entry)
+    local code = not entry.expired and (entry.is_marker and 0 or self:try(entry))
     if code == WOULD_BLOCK then return end
     queue[queue.first] = nil
     queue.first = queue.first + 1
@@ -470,7 +465,6 @@ function Sender:view_changed()
     end
   end
   self.streams = prune(self, self.streams, self.queues)
-  self.used = prune(self, self.used, self.is_used)
 end
 
 -- Empties a queue and returns the error to the coroutines that wait in it.
@@ -488,7 +482,6 @@ end
 ---@param code string
 ---@param detail? string
 function Sender:reset(code, detail)
-  self.used, self.is_used = {}, {}
   for _, stream in ipairs(self.streams) do
     self:fail_queued(self.queues[stream], code, detail)
     self.queues[stream].writable_wanted = false
@@ -502,67 +495,60 @@ end
 
 -- ---- flush_sent ---------------------------------------------------------------------------------
 
--- Requests an acknowledgement of all unicasts sent to `to` so far, or of all multicasts if `to` is
--- nil. Returns a neap.PendingSend, or nil, code, detail.
-local function flush_one(self, to, timeout)
-  local entry, code, detail = self:entry(nil,
-    { to = to, rsvp = "completion", timeout = timeout, loopback = false })
-  if not entry then return nil, code, detail end
-  entry.flush = true
-  return self:push(entry, true)
-end
-
-local function add_names(list, known, names)
-  for _, name in ipairs(names or NONE) do
-    if not known[name] then table.insert(list, name) end
-    known[name] = true
+--- Returns the number of sends that are queued because of flow control.
+---@return integer count
+function Sender:count_queued()
+  local count = 0
+  for _, stream in ipairs(self.streams) do
+    local queue = self.queues[stream]
+    for index = queue.first, queue.last do count = count + (queue[index].expired and 0 or 1) end
   end
+  return count
 end
 
--- Waits for the acknowledgement of all multicasts and unicasts sent so far. The destinations are
--- asked in parallel and their results are merged.
-local function flush_all(self, timeout)
-  local began, limit = self.world:now(), timeout ~= nil and quantity.ns(timeout) or nil
-  local streams, handles, results = self.used, {}, {}
-  self.used, self.is_used = {}, {}
-  for index = 0, #streams do
-    local left = limit and limit > 0 and math.max(limit - (self.world:now() - began), 1)
-    -- streams[0] is nil, which makes flush_one flush the multicasts. The other elements are unicast
-    -- destinations; skip those that have left the group.
-    if index == 0 or self.private.by_address[streams[index]] then
-      local handle, code, detail = flush_one(self, streams[index],
-        left and quantity.time(left) or timeout)
-      if handle then table.insert(handles, handle) else table.insert(results, { code, detail }) end
+--- Yields until the sends that are queued now have been passed to the stack, or have failed.
+---@param limit? number time limit in nanoseconds
+---@return string[]|nil missing after a timeout, the destinations of the sends that still wait
+function Sender:wait_for_queued(limit)
+  local deadline, markers, missing, seen = limit and self.world:now() + limit, {}, nil, {}
+  for _, stream in ipairs(self.streams) do
+    local queue = self.queues[stream]
+    if has_entries(queue) then
+      local marker = { is_marker = true, waiter = self.world:waiter(), to = queue[queue.last].to,
+        no_loopback = true }
+      table.insert(markers, marker)
+      enqueue(queue, marker)
     end
   end
-  for _, handle in ipairs(handles) do
-    local ok, code, detail = handle:wait()
-    table.insert(results, ok and { nil, code } or { code, detail })
+  for _, marker in ipairs(markers) do
+    local left = deadline and math.max(deadline - self.world:now(), 1)
+    if not marker.waiter.done and select(2, self.world:wait(marker.waiter, left)) == "timeout" then
+      marker.expired, missing = true, missing or {}
+      for _, name in ipairs(self:targets(marker)) do
+        if not seen[name] then table.insert(missing, name) end
+        seen[name] = true
+      end
+    end
   end
-  local merged, failed, text = { missing = {}, left = {} }, nil, nil
-  local missing, gone = {}, {}
-  for _, result in ipairs(results) do
-    local detail = type(result[2]) == "table" and result[2] or NONE
-    failed = failed or result[1]
-    text = text or type(result[2]) == "string" and result[2] or nil
-    add_names(merged.missing, missing, detail.missing)
-    add_names(merged.left, gone, detail.left)
-  end
-  if not failed then return true, { left = merged.left } end
-  -- The flush failed, so the next one must include these unicast destinations again.
-  for _, stream in ipairs(streams) do
-    if not self.is_used[stream] then table.insert(self.used, stream) end
-    self.is_used[stream] = true
-  end
-  return nil, failed, text or merged
+  return missing
 end
 
 --- Implements channel:flush_sent, which documents the parameters and results.
 function Sender:flush(options)
   options = Options.check("flush_sent", options, FLUSH_OPTIONS)
   self.world:check_can_wait "flush_sent"
-  if options.to == nil then return flush_all(self, options.timeout) end
-  local handle, code, detail = flush_one(self, options.to, options.timeout)
+  local entry, code, detail = self:entry(nil,
+    { to = options.to, rsvp = "completion", timeout = options.timeout, loopback = false })
+  if not entry then return nil, code, detail end
+  entry.flush = true
+  if not entry.to and self:count_queued() > 0 then -- The flush must follow the sends of all queues.
+    local began, limit = self.world:now(), self:limit(entry)
+    local missing = self:wait_for_queued(limit)
+    if missing then return nil, "timeout", { missing = missing, left = {} } end
+    if limit then entry.timeout = math.max(limit - (self.world:now() - began), 1) end
+  end
+  local handle
+  handle, code, detail = self:push(entry, true)
   if not handle then return nil, code, detail end
   return handle:wait()
 end

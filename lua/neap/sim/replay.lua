@@ -173,7 +173,7 @@ end
 
 function actions.leave(self, entry)
   local _, private = channel_of(self, entry)
-  core.leave(private.world.handle, private.id)
+  core.leave(private.world.handle, private.id, entry[3])
 end
 
 function actions.close(self, entry) channel_of(self, entry):close() end

@@ -322,6 +322,39 @@ describe("flush_sent", function()
     assert.same({ "cho" }, missing)
   end)
 
+  it("covers unicasts while another flush is in progress, and until one succeeds", function()
+    sim:drop { from = "ann", to = "cho", body = "lost" }
+    m.ann:send("lost", { to = "cho" })
+    local missing = {}
+    local function flush()
+      table.insert(missing, select(3, m.ann:flush_sent { timeout = "1s" }).missing)
+    end
+    sim:spawn(function() flush() flush() end)
+    sim:spawn(flush)
+    sim:run "3s"
+    assert.same({ { "cho" }, { "cho" }, { "cho" } }, missing)
+  end)
+
+  it("asks only destinations with unconfirmed unicasts, within rsvp.max_pending", function()
+    m.ann.rsvp.max_pending = 1
+    for _, name in ipairs { "bob", "cho" } do m.ann:send("x", { to = name }) end
+    for _, expected in ipairs { 3, 1 } do
+      local before = m.ann.rsvp.requests
+      assert.is_true(in_sim(sim, function() return (m.ann:flush_sent()) end))
+      assert.equal(expected, m.ann.rsvp.requests - before)
+    end
+  end)
+
+  it("reports a destination that leaves while rsvp.max_pending delays its request", function()
+    m.ann.rsvp.max_pending = 1
+    m.ann:send("x", { to = "cho" })
+    sim:kill("cho", { silent = true })
+    local result
+    sim:spawn(function() result = { m.ann:flush_sent { timeout = 0 } } end)
+    sim:run "60s"
+    assert.same({ nil, "left", { left = { "cho" }, missing = {} } }, result)
+  end)
+
   it("requires a coroutine and valid options", function()
     fails("flush_sent may yield", m.ann.flush_sent, m.ann)
     fails("flush_sent: options must be a table", m.ann.flush_sent, m.ann, "bob")
@@ -335,6 +368,20 @@ describe("flush_sent", function()
 end)
 
 describe("leave", function()
+  it("first sends the unicasts that callbacks have queued because of flow control", function()
+    local with = { unicast = { window_messages = 8 } }
+    local sim, m = members.group({ "ann", "bob" }, nil, with, "lan")
+    sim:set { loss = 0.1 }
+    m.bob:on("message", function()
+      for i = 1, 50 do assert(m.bob:send(i, { to = "ann" })) end
+      m.bob:leave { wait = false }
+    end)
+    m.ann:send("go", { to = "bob" })
+    sim:run "20s"
+    assert.is_false(m.bob:is_open())
+    assert.equal(50, #m.ann.received)
+  end)
+
   it("flushes sent messages first, despite packet loss", function()
     local sim, m = members.group({ "ann", "bob", "cho" }, nil, nil, "lan")
     sim:set { loss = 0.3 }

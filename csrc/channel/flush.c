@@ -1,0 +1,268 @@
+/* Flushing sent messages, and the graceful leave that begins with a flush.
+ *
+ * The rsvp layer confirms one stream at a time: the multicasts, or the unicasts to one member. A
+ * flush consists of one such request, a part, for each stream that it covers. The parts run in
+ * parallel, as far as rsvp.max_pending allows, and their results are merged into one rsvp_done
+ * event. A unicast stream needs a part if it has messages that no flush has confirmed yet.
+ *
+ * Invariant: the timer of a flush with a deadline is running while one of its parts waits to start.
+ * A part that has started is timed by the rsvp layer. */
+
+#include "channel/delivery.h"
+#include "channel/private.h"
+#include "core/guarantee.h"
+#include "core/layer.h"
+#include "core/result.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+/* Time limit for the flush before a leave, if the stack has a membership layer other than gms. */
+#define DEFAULT_LEAVE_TIMEOUT NEAP_S(1)
+
+struct part {
+  struct neap_peer *to; /* Owned; NULL for the multicasts. */
+  uint64_t unicasts;    /* to->unicasts_sent when the part started. */
+  uint32_t request_id;  /* 0 unless the part is in progress. */
+};
+
+struct flush {
+  struct neap_link link; /* In channel->flushes. */
+  struct neap_channel *channel;
+  uint32_t request_id; /* 0 for the flush before a leave, which the application does not see. */
+  uint64_t deadline;   /* 0 for none. */
+  struct neap_timer timer;
+  int code;                         /* The first failure of a part, or 0. */
+  struct neap_member_list *members; /* Owned; those that did not ack as requested. */
+  uint32_t count, started, finished;
+  struct part parts[];
+};
+
+static void continue_leave(struct neap_channel *channel, int code);
+
+static struct flush *flush_of(struct neap_link *link)
+{
+  return NEAP_CONTAINER_OF(link, struct flush, link);
+}
+
+static void flush_free(struct flush *flush)
+{
+  neap_link_remove(&flush->link);
+  neap_timer_stop(&flush->timer);
+  for (uint32_t i = 0; i < flush->count; i++) neap_peer_unref(flush->parts[i].to);
+  neap_member_list_unref(flush->members);
+  free(flush);
+}
+
+/* ---- Merging the results ---- */
+
+static void add_member(struct flush *flush, struct neap_member_info entry)
+{
+  struct neap_member_list *list = flush->members;
+  if (neap_member_list_contains(list, entry.peer)) return;
+  if (list->count == list->capacity) {
+    flush->members = neap_member_list_new(2 * list->capacity);
+    for (uint32_t i = 0; i < list->count; i++)
+      neap_member_list_add(flush->members, list->entries[i]);
+    neap_member_list_unref(list);
+  }
+  neap_member_list_add(flush->members, entry);
+}
+
+/* Records the result of one part. After the last, reports the merged result and frees `flush`. */
+static void finish_part(struct flush *flush, int code)
+{
+  struct neap_channel *channel = flush->channel;
+  if (!flush->code) flush->code = code;
+  if (++flush->finished < flush->count) return;
+  struct neap_event done = NEAP_EVENT(
+    rsvp_done, .request_id = flush->request_id, .code = flush->code, .members = flush->members);
+  if (flush->request_id) neap_delivery_add_event(channel, &done);
+  flush_free(flush);
+  if (!done.rsvp_done.request_id) continue_leave(channel, done.rsvp_done.code);
+}
+
+/* Fails the parts that have not been able to start by the deadline. */
+static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct flush *flush = NEAP_CONTAINER_OF(timer, struct flush, timer);
+  (void)layer;
+  for (uint32_t left = flush->count - flush->started; left; left--) {
+    struct neap_peer *to = flush->parts[flush->started++].to;
+    if (to) add_member(flush, (struct neap_member_info){.peer = to});
+    finish_part(flush, NEAP_TIMEOUT);
+  }
+}
+
+bool neap_flush_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
+{
+  for (struct neap_link *at = channel->flushes.next; at != &channel->flushes; at = at->next) {
+    struct flush *flush = flush_of(at);
+    for (struct part *part = flush->parts; part < flush->parts + flush->started; part++) {
+      if (part->request_id != done->request_id) continue;
+      part->request_id = 0;
+      if (part->to && !done->code && part->unicasts > part->to->unicasts_flushed)
+        part->to->unicasts_flushed = part->unicasts;
+      for (uint32_t i = 0; done->members && i < done->members->count; i++)
+        add_member(flush, done->members->entries[i]);
+      finish_part(flush, done->code);
+      return true;
+    }
+  }
+  return false;
+}
+
+/* ---- Starting a flush ---- */
+
+static void start_part(struct flush *flush, struct part *part)
+{
+  struct neap_channel *channel = flush->channel;
+  uint64_t now = channel->world->now, timeout = 0;
+  if (flush->deadline) timeout = flush->deadline > now ? flush->deadline - now : 1;
+  /* The first part has the id of the flush, so that list_pending and traces show that id. */
+  bool has_flush_id = part == flush->parts && flush->request_id;
+  part->request_id = has_flush_id ? flush->request_id : neap_requests_new_id(channel);
+  part->unicasts = part->to ? part->to->unicasts_sent : 0;
+  neap_gate_admit_rsvp(channel->stack);
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = part->request_id,
+                                          .peer = neap_peer_ref(part->to), .timeout = timeout));
+}
+
+/* Starts as many parts as rsvp.max_pending allows. */
+static void start_parts(struct flush *flush)
+{
+  struct neap_channel *channel = flush->channel;
+  while (flush->started < flush->count && neap_gate_rsvp_available(channel->stack))
+    start_part(flush, &flush->parts[flush->started++]);
+  if (flush->started == flush->count)
+    neap_timer_stop(&flush->timer);
+  else if (flush->deadline && !flush->timer.armed)
+    neap_timers_start(&channel->world->timers, &flush->timer, flush->deadline);
+}
+
+void neap_flush_on_writable(struct neap_channel *channel)
+{
+  for (struct neap_link *at = channel->flushes.next; at != &channel->flushes; at = at->next)
+    start_parts(flush_of(at));
+}
+
+/* Creates a flush whose first part is for `to`, with space for one more part per member. */
+static struct flush *flush_new(
+  struct neap_channel *channel, uint32_t request_id, struct neap_peer *to, uint64_t timeout)
+{
+  uint32_t capacity = 1 + channel->stack->view->count;
+  struct flush *flush = calloc(1, sizeof *flush + capacity * sizeof *flush->parts);
+  NEAP_ASSERT(flush);
+  if (timeout == UINT64_MAX) timeout = neap_requests_param(channel, "rsvp", "timeout", 0);
+  uint64_t now = channel->world->now;
+  flush->channel = channel;
+  flush->request_id = request_id;
+  flush->deadline = timeout && timeout < UINT64_MAX - now ? now + timeout : 0;
+  flush->timer = (struct neap_timer){.world = channel->world, .fire = on_deadline};
+  flush->members = neap_member_list_new(capacity);
+  flush->parts[flush->count++].to = neap_peer_ref(to);
+  neap_link_insert_before(&channel->flushes, &flush->link);
+  return flush;
+}
+
+static void flush_all(struct neap_channel *channel, uint32_t request_id, uint64_t timeout)
+{
+  const struct neap_view *view = channel->stack->view;
+  struct flush *flush = flush_new(channel, request_id, NULL, timeout);
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct neap_peer *peer = view->members[i];
+    if (!peer->self && peer->unicasts_sent != peer->unicasts_flushed)
+      flush->parts[flush->count++].to = neap_peer_ref(peer);
+  }
+  start_parts(flush);
+}
+
+/* Returns a request id if a flush can start now, and otherwise a negative code. Requiring space for
+ * the first part bounds the number of flushes. */
+static int64_t admit_flush(struct neap_channel *channel, struct neap_peer *to)
+{
+  int code = neap_requests_validate_rsvp(channel, to);
+  if (code < 0) return code;
+  if (!neap_gate_rsvp_available(channel->stack)) return NEAP_WOULD_BLOCK;
+  return neap_requests_new_id(channel);
+}
+
+int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
+{
+  int64_t id = admit_flush(channel, to);
+  if (id > 0) start_parts(flush_new(channel, (uint32_t)id, to, timeout));
+  return id;
+}
+
+int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout)
+{
+  int64_t id = admit_flush(channel, NULL);
+  if (id > 0) flush_all(channel, (uint32_t)id, timeout);
+  return id;
+}
+
+void neap_flush_clear(struct neap_channel *channel)
+{
+  while (!neap_list_empty(&channel->flushes)) flush_free(flush_of(channel->flushes.next));
+}
+
+/* ---- Leaving ---- */
+
+/* Returns the number of messages that congestion control holds back in a reliable layer, which may
+ * be NULL. */
+static uint64_t count_waiting(struct neap_layer *layer)
+{
+  struct neap_result result = {0};
+  uint64_t count = 0;
+  for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
+    if (!strcmp(op->name, "windows")) op->run(layer, "", &result);
+  for (const struct neap_result_item *item = result.first; item; item = item->next)
+    if (item->name && !strcmp(item->name, "waiting")) count += item->number;
+  neap_result_clear(&result);
+  return count;
+}
+
+static void flush_before_leave(struct neap_channel *channel, uint64_t waited)
+{
+  uint64_t limit = neap_requests_param(channel, "gms", "leave_timeout", DEFAULT_LEAVE_TIMEOUT);
+  flush_all(channel, 0, limit > waited ? limit - waited : 1);
+}
+
+static void disconnect(struct neap_channel *channel)
+{
+  channel->state = NEAP_CHANNEL_LEAVING;
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(disconnect));
+}
+
+/* Leaves after a flush that ended with `code`. After a failure, tries again instead if a backlog is
+ * draining over a slow link. */
+static void continue_leave(struct neap_channel *channel, int code)
+{
+  uint64_t previous = channel->leave_backlog;
+  channel->leave_backlog = count_waiting(neap_requests_find_layer(channel, "nakack")) +
+                           count_waiting(neap_requests_find_layer(channel, "unicast"));
+  bool is_draining = previous ? channel->leave_backlog < previous : channel->leave_backlog > 0;
+  if (code < 0 && is_draining)
+    flush_before_leave(channel, 0);
+  else
+    disconnect(channel);
+}
+
+void neap_channel_leave(struct neap_channel *channel)
+{
+  neap_channel_leave_after_wait(channel, 0);
+}
+
+void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited)
+{
+  if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
+  channel->leave_requested = true;
+  if (channel->state != NEAP_CHANNEL_JOINED || !channel->has_membership) {
+    channel->state = NEAP_CHANNEL_LEAVING;
+    neap_channel_close(channel);
+  } else if (neap_stack_provides(channel->stack, "rsvp")) {
+    flush_before_leave(channel, waited);
+  } else {
+    disconnect(channel);
+  }
+}
