@@ -124,7 +124,7 @@ WITH_SANITIZERS = NEAP_LIB=$(BUILD)/san/lib NEAP_SAN=1 UBSAN_OPTIONS=halt_on_err
 
 built-for-tests:
 	@$(DEPS) build test
-	+@$(SUBMAKE) WERROR=1 all $(BUILD)/neap-bench
+	+@$(SUBMAKE) WERROR=1 all bench-programs
 
 built-with-sanitizers: built-for-tests
 	+@$(SUBMAKE) WERROR=1 BUILD=$(BUILD)/san SAN=1 CC=gcc OPT="-O1 -g" all
@@ -141,7 +141,7 @@ test-full: test built-with-sanitizers
 
 ## lint: check compiler warnings, C formatting and Lua style
 lint: built-for-tests
-	@$(COMPILE) -Werror -fsyntax-only -Ispec $(SRC) $(API_SRC) $(wildcard spec/bench/*.c)
+	@$(COMPILE) -Werror -fsyntax-only -Ispec $(SRC) $(API_SRC) $(shell find spec/bench -name '*.c')
 	@clang-format --dry-run -Werror $(C_FILES)
 	@luacheck -q lua spec stacks examples
 
@@ -216,19 +216,24 @@ BENCH_OBJ = $(ENGINE_OBJ) $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard spec/bench/
 $(BUILD)/neap-bench: $(BENCH_OBJ)
 	$(call brief,LD $@)$(LINK) -o $@ $^ $(LIBS)
 
+# These see only what an application sees: neap.h and libneap.
+BENCH_MEMBERS = $(addprefix $(BUILD)/bench/,member one_process raw_udp)
+$(BENCH_MEMBERS): $(BUILD)/bench/%: spec/bench/members/%.c $(wildcard spec/bench/members/harness.*) \
+  $(BUILD)/lib/libneap.so
+	@mkdir -p $(@D)
+	$(call brief,CC $<)$(COMPILE) $(LDFLAGS) -o $@ $(filter %.c,$^) -L$(BUILD)/lib -lneap \
+	  -Wl,-rpath,'$$ORIGIN/../lib'
+
+bench-programs: $(BUILD)/neap-bench $(BENCH_MEMBERS)
+
 # The build without trace hooks is the baseline for the cost of tracing while it is off.
-## bench: run the benchmarks; use an otherwise idle machine
+## bench: run the benchmarks on an idle machine (ROWS="summary" selects some, QUICK=1 runs once)
 bench: built
 	@$(DEPS) valgrind network iperf3
-	+@$(SUBMAKE) $(BUILD)/neap-bench
-	+@$(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench
-	@cp $(BUILD)/untraced/neap-bench $(BUILD)/neap-bench-untraced
-	@$(BUILD)/neap run spec/bench/main.lua
-
-## bench-net: run only the network benchmarks (ROWS="tbf 10Mbit" selects some)
-bench-net: built
-	@$(DEPS) network iperf3
-	@$(BUILD)/neap run spec/bench/main.lua network $(ROWS)
+	+@$(SUBMAKE) bench-programs
+	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "tracing off" || \
+	  $(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench
+	@$(BUILD)/neap run spec/bench/main.lua $(ROWS)
 
 # ---- Other ----
 
@@ -245,6 +250,6 @@ help:
 
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
-.PHONY: all bench bench-net built built-for-tests built-with-sanitizers check-libraries clean deps \
-  doc format fuzz fuzz-live fuzz-repl help install lint mutant mutants repl run shrink sim soak \
-  test test-full FORCE
+.PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
+  deps doc format fuzz fuzz-live fuzz-repl help install lint mutant mutants repl run shrink sim \
+  soak test test-full FORCE

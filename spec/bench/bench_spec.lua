@@ -1,6 +1,10 @@
--- The deterministic benchmarks must keep working when the stack or the world interface changes.
+-- The benchmarks must keep working when the stack or the APIs change. No speed is checked here.
 
 local build = require "support.build"
+local group = require "bench.group"
+local json = require "dkjson"
+local namespace = require "support.namespace"
+local netns = require "support.netns"
 
 describe("neap-bench #once", function()
   for _, command in ipairs { "path", "flow" } do
@@ -10,4 +14,90 @@ describe("neap-bench #once", function()
       assert.matches("^[1-9]%d* messages", text)
     end)
   end
+end)
+
+describe("a benchmark group #once", function()
+  setup(namespace.enter)
+  teardown(namespace.leave)
+  after_each(group.close)
+
+  local function measure(case)
+    case.members, case.warmup, case.seconds = case.members or 2, 0, case.seconds or 0.1
+    return group.measure(case)
+  end
+
+  local function assert_positive(result, ...)
+    for _, field in ipairs { ... } do assert.is_true((result[field] or 0) > 0, field) end
+  end
+
+  for _, program in ipairs { "c", "lua" } do
+    it(("of %s members measures throughput under loss"):format(program), function()
+      local result = measure { program = program, members = 3, loss = 0.01, count = 25000 }
+      assert_positive(result, "rate", "cores", "rss")
+    end)
+
+    it(("of %s members measures RSVP and one-way latency"):format(program), function()
+      assert_positive(measure { program = program, workload = "rsvp" }, "p50", "p99")
+      assert_positive(measure { program = program, burst = 2, interval = 0.001 }, "p50", "p99")
+    end)
+
+    it(("of %s members fails if a message is not delivered"):format(program), function()
+      -- Above nakack, a dropped message is not retransmitted.
+      local case = { program = program, count = 1000,
+        edit = 'before("rsvp", discard { up = 0.1 })' }
+      assert.error_matches(function() measure(case) end, "a message is missing")
+    end)
+  end
+
+  it("measures several senders and round trips", function()
+    assert_positive(measure { program = "c", senders = 2 }, "rate")
+    assert_positive(measure { program = "c", workload = "echo" }, "p50")
+  end)
+
+  it("measures raw UDP", function()
+    assert_positive(measure { program = "raw", seconds = 0.5 }, "rate", "cores")
+    assert_positive(measure { program = "raw", workload = "echo", seconds = 0.5 }, "p50")
+  end)
+
+  it("measures a state transfer", function()
+    local result = measure { program = "state", base = "state", members = 3, state = 160000 }
+    assert_positive(result, "bytes_per_s")
+    assert.is_number(result.blocked)
+  end)
+
+  it("runs its members on separate hosts", function()
+    if netns.unavailable() then return pending(netns.unavailable()) end
+    assert_positive(measure { program = "c", hosts = true }, "rate")
+  end)
+
+  it("runs in one process", function()
+    local text, code = build.run(("%s/bench/one_process group=%s workload=multicast members=2 "
+      .. "size=100 count=1000"):format(build.dir, group.name))
+    assert.equal(0, code, text)
+    assert_positive(group.parse(text), "seconds", "peak_rss")
+  end)
+end)
+
+describe("the benchmark driver #once", function()
+  local function drive(words)
+    return build.run(("QUICK=1 %s run spec/bench/main.lua %s"):format(build.neap, words))
+  end
+
+  it("prints the selected rows with their targets, or why they were skipped", function()
+    local text, code = drive "--json rsvp C or round trips"
+    assert.equal(0, code, text)
+    local rows = {}
+    for line in text:gmatch "%b{}" do table.insert(rows, (json.decode(line))) end
+    assert.equal(3, #rows, text)
+    assert.is_true(rows[1].p50_us > 0)
+    assert.equal(200, rows[1].p50_us_goal)
+    assert.same({ row = "rsvp C vs JGroups", skipped = "QUICK is set" }, rows[2])
+    assert.equal(2, rows[3].join_goal)
+  end)
+
+  it("fails if no row matches", function()
+    local text, code = drive "rsvp Fortran"
+    assert.equal(1, code)
+    assert.matches("no row matches 'rsvp Fortran'", text)
+  end)
 end)

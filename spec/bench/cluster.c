@@ -1,25 +1,15 @@
-/* Membership benchmarks with many members in one process and no application traffic.
- *
- * The helpers work with both real and simulated worlds. The real-socket benchmark runs in a child
- * process, so that each run has its own peak memory figure. */
+/* Simulated groups without application traffic, for the membership benchmarks. */
 
 #include "bench/bench.h"
 
 #include "channel/channel.h"
 #include "core/layer.h"
-#include "real/real.h"
 
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
-#include <sys/resource.h>
-#include <sys/wait.h>
 #include <time.h>
-#include <unistd.h>
 
-/* Group size, number of runs (the fastest is reported), and timeout for forming the group. */
-enum { MEMBERS = 64, RUNS = 5 };
+/* Timeout for forming the group. */
 #define JOIN_TIMEOUT NEAP_S(60)
 
 double bench_cpu_now(void)
@@ -99,76 +89,4 @@ void bench_cluster_free(struct bench_cluster *c)
   for (unsigned i = 0; i < c->count; i++)
     if (c->channels[i]) neap_channel_free(c->channels[i]);
   neap_world_free(c->world);
-}
-
-/* ---- Join time on real sockets ---- */
-
-/* Passed from the child process to the parent in shared memory. */
-struct join_result {
-  double seconds, resident_mb;
-  bool ok;
-};
-
-/* Times the formation of a group. If `sequential`, each member joins once the previous one has a
- * view, and the first member's discovery is not timed. Otherwise all members join concurrently. */
-static void measure_joins(
-  const struct bench_load *load, bool sequential, struct join_result *join_result)
-{
-  struct neap_error err = {""};
-  struct bench_cluster c = {
-    .world = neap_real_new(bench_now(), &err), .plan = bench_stack_spec(load)};
-  uint64_t start = bench_now();
-  bool ok = c.world != NULL;
-  for (unsigned i = 0; ok && i < MEMBERS; i++) {
-    ok = bench_cluster_join(&c);
-    while (ok && sequential && !c.sizes[i] && bench_now() - start < JOIN_TIMEOUT)
-      bench_cluster_step(&c, NEAP_MS(20));
-    if (sequential && !i) start = bench_now();
-  }
-  ok = ok && bench_cluster_form(&c);
-  struct rusage usage;
-  join_result->seconds = (double)(bench_now() - start) / 1e9;
-  getrusage(RUSAGE_SELF, &usage);
-  join_result->resident_mb = (double)usage.ru_maxrss / 1000;
-  join_result->ok = ok;
-  if (getenv("BENCH_METRICS")) bench_print_metrics(c.channels[0]);
-  if (getenv("BENCH_METRICS")) bench_print_metrics(c.channels[MEMBERS - 1]);
-}
-
-static struct join_result measure_in_child(const struct bench_load *load, bool sequential)
-{
-  struct join_result result = {0};
-  struct join_result *join_result =
-    mmap(NULL, sizeof *join_result, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-  if (join_result == MAP_FAILED) return result;
-  fflush(stdout);
-  pid_t pid = fork();
-  if (!pid) {
-    measure_joins(load, sequential, join_result);
-    _exit(0); /* Exiting closes the sockets, so no cleanup is needed. */
-  }
-  waitpid(pid, NULL, 0);
-  result = *join_result;
-  munmap(join_result, sizeof *join_result);
-  return result;
-}
-
-void bench_cluster_rows(bool json)
-{
-  struct bench_load load = bench_default_load(100);
-  load.set = "gms.join_timeout=1s";
-  struct join_result sequential = {0}, concurrent = {0};
-  for (int i = 0; i < RUNS; i++) {
-    struct join_result a = measure_in_child(&load, true), b = measure_in_child(&load, false);
-    if (a.ok && (!sequential.ok || a.seconds < sequential.seconds)) sequential = a;
-    if (b.ok && (!concurrent.ok || b.seconds < concurrent.seconds)) concurrent = b;
-  }
-  double peak_mb = sequential.resident_mb > concurrent.resident_mb ? sequential.resident_mb
-                                                                   : concurrent.resident_mb;
-  struct bench_figure figures[] = {
-    {"sequential_join_s", sequential.seconds, -0.5},
-    {"concurrent_join_s", concurrent.seconds, -1.2},
-    {"memory_MB", peak_mb, -64},
-  };
-  bench_print_row(json, "64 members in one process", figures, 3);
 }

@@ -1,196 +1,175 @@
--- Benchmark driver for `make bench`.
+-- Benchmark driver for `make bench`. See README.md.
 --
---     neap run spec/bench/main.lua [latency | network [WORD...]] [--json]
+--     neap run spec/bench/main.lua [--json] [--list] [WORD...] [or WORD...]...
 --
--- It runs build/neap-bench, the measurements of latency.lua and network.lua, and a Lua layer under
--- callgrind. For the layer, subtracting a short run from a long one cancels the cost of startup
--- and JIT compilation.
+-- A row is a table { name, tags, measure, unavailable, cases }. measure() returns a list of figures
+-- { name, value, max, min = min }, and unavailable(), if present, gives a reason to skip the row.
+-- The cases of all selected rows run first, in turn and several times, so that a change in the
+-- machine's speed affects them alike. measure() then gets one Series for each of the row's cases.
 
 package.path = "spec/?.lua;" .. package.path
 
+local engine = require "bench.engine"
+local group = require "bench.group"
 local json = require "neap.base.json"
+local namespace = require "support.namespace"
 
-local bench = {}
+local RUNS = tonumber(os.getenv "RUNS") or os.getenv "QUICK" and 1 or 5
 
-local ROW, GOAL = "instructions, Lua layer", 150
-local BATCH, SHORT, LONG = 64, 200, 400
-local STYLES = {
-  { "batch", function(pass)
-    return function(self, batch) for m in batch:each() do self[pass](self, m) end end
-  end },
-  { "each", function(pass) return function(self, m) self[pass](self, m) end end },
-}
+-- ---- Interleaved runs ---------------------------------------------------------------------------
 
--- Returns the path of neap-bench, or nil if it has not been built.
-local function program()
-  local lib = os.getenv "NEAP_LIB" or "build/lib"
-  local path = lib:gsub("/lib/?$", "") .. "/neap-bench"
-  local file = io.open(path, "r")
-  if file then file:close() end
-  return file and path
+-- The results of a case's runs. `field` is the name of a value, or a function of a result.
+local Series = {}
+Series.__index = Series
+
+function Series:sorted(field)
+  if self.problem then error(self.problem, 0) end
+  local values = {}
+  for _, result in ipairs(self) do
+    table.insert(values, type(field) == "function" and field(result) or result[field])
+  end
+  if #values == 0 then error("no run measured " .. field, 0) end
+  table.sort(values)
+  return values
 end
 
--- Sends `rounds` batches through a pass-through Lua layer. `style` is "batch" for up/down handlers
--- or "each" for each_up/each_down handlers.
-function bench.layer(style, rounds)
-  local neap = require "neap"
-  local passing = { doc = "Forwards every message unchanged." }
-  for _, row in ipairs(STYLES) do
-    if row[1] == style then
-      local prefix = style == "each" and "each_" or ""
-      passing[prefix .. "up"], passing[prefix .. "down"] = row[2] "pass_up", row[2] "pass_down"
+function Series:min(field) return self:sorted(field)[1] end
+function Series:max(field) return table.remove(self:sorted(field)) end
+
+function Series:median(field)
+  local values = self:sorted(field)
+  return (values[math.ceil(#values / 2)] + values[math.floor(#values / 2) + 1]) / 2
+end
+
+local all_series = {}
+
+local function series_of(case)
+  all_series[case] = all_series[case] or setmetatable({}, Series)
+  return all_series[case]
+end
+
+local function run_case(case)
+  if case.prepare then case.prepare(series_of) end
+  table.insert(series_of(case), (case.measure or group.measure)(case))
+end
+
+-- Returns the ticks that a hypervisor has taken from this machine, and all ticks.
+local function read_steal_time()
+  local file = assert(io.open "/proc/stat")
+  local ticks, total = {}, 0
+  for number in file:read "*l":gmatch "%d+" do table.insert(ticks, tonumber(number)) end
+  file:close()
+  for index = 1, 8 do total = total + ticks[index] end
+  return ticks[8], total
+end
+
+local function run_cases(rows)
+  local cases, is_listed = {}, {}
+  for _, row in ipairs(rows) do
+    for _, case in ipairs(not row.skipped and row.cases or {}) do
+      if not is_listed[case] then table.insert(cases, case) end
+      is_listed[case] = true
     end
   end
-  local layer = neap.layer "passing" (passing)
-  local stack = neap.stack(function(s) return s.stack "passing" { "Bare.", layer {}, s.udp {} } end)
-  local sim = neap.sim { latency = "1us", checking = false }
-  local ann = sim:join("bench", { stack = stack, name = "ann", on = { batch = function() end } })
-  local received, body = 0, ("x"):rep(100)
-  sim:join("bench", { stack = stack, name = "bob",
-    on = { batch = function(list) received = received + #list end } })
-  for _ = 1, rounds do
-    for _ = 1, BATCH do ann:send(body, { loopback = false }) end
-    sim:run "10us"
+  for round = 1, cases[1] and RUNS or 0 do
+    local stolen_before, total_before = read_steal_time()
+    for _, case in ipairs(cases) do
+      local series = series_of(case)
+      if round <= (case.runs or RUNS) and not series.problem then
+        series.problem = select(2, pcall(run_case, case))
+      end
+    end
+    local stolen, total = read_steal_time()
+    io.stderr:write(("bench: round %d of %d, %.0f%% CPU steal time\n"):format(round, RUNS,
+      100 * (stolen - stolen_before) / math.max(total - total_before, 1)))
   end
-  assert(received == rounds * BATCH, received)
+  group.close()
 end
 
--- Returns the instructions executed in the Lua layer's handlers, or nil and a reason.
-local function count_instructions(style, rounds)
-  local root = os.getenv "NEAP_ROOT" or "."
-  local pipe = io.popen(("valgrind --tool=callgrind --callgrind-out-file=/dev/null "
-    .. "--collect-atstart=no --toggle-collect=neap_bind_layer_up "
-    .. "--toggle-collect=neap_bind_layer_down "
-    .. "luajit '%s/lua/neap/cli/main.lua' run spec/bench/main.lua layer %s %d 2>&1")
-    :format(root, style, rounds))
-  local text = pipe:read "*a"
-  pipe:close()
-  local count = tonumber(text:match "Collected : (%d+)")
-  if count and count > 0 then return count end
-  return nil, text:match "neap: ([^\n]*)" or "valgrind is missing or counted nothing"
-end
+-- ---- Output -------------------------------------------------------------------------------------
 
--- Prints a result in the format of neap-bench. Each figure is { name, value, optional maximum },
--- or has a minimum in the field `min`.
-local function print_row(as_json, row, figures)
-  local record, text = { row = row }, ("%-34s"):format(row)
+local function print_figures(as_json, name, figures)
+  local record, text = { row = name }, ("%-40s"):format(name)
   for _, figure in ipairs(figures) do
-    local name, value, max = unpack(figure, 1, 3)
+    local key, value, max = unpack(figure, 1, 3)
     local goal = max or figure.min
-    record[name], record[name .. "_goal"] = value, goal
-    text = text .. ("  %s %.4g"):format(name, value)
+    record[key], record[key .. "_goal"] = value, goal
+    text = text .. ("  %s %.4g"):format(key, value)
     if goal then
       local met = max and value <= max or not max and value >= goal
       text = text
-        .. (" (at %s %.4g%s)"):format(max and "most" or "least", goal, met and "" or ": missed")
+        .. (" (at %s %.4g: %s)"):format(max and "most" or "least", goal, met and "met" or "missed")
     end
   end
-  io.write(as_json and json.encode(record) or text, "\n")
-  io.flush()
+  print(as_json and json.encode(record) or text)
 end
 
 -- Prints why a row has no result. `outcome` is "skipped" or "failed".
-local function print_reason(as_json, row, outcome, reason)
-  print(as_json and json.encode { row = row, [outcome] = reason }
-    or ("%-34s  %s: %s"):format(row, outcome, reason))
+local function print_reason(as_json, name, outcome, reason)
+  print(as_json and json.encode { row = name, [outcome] = reason }
+    or ("%-40s  %s: %s"):format(name, outcome, reason))
 end
 
--- Prints instructions per message. Each message passes the layer twice, going down and going up.
-function bench.layers(as_json)
-  local figures = {}
-  for index, row in ipairs(STYLES) do
-    local short, err = count_instructions(row[1], SHORT)
-    local long = short and count_instructions(row[1], LONG)
-    if not long then return print_reason(as_json, ROW, "skipped", err or "the long run failed") end
-    figures[index] = { row[1], (long - short) / ((LONG - SHORT) * BATCH * 2), GOAL }
+-- Returns false if the row could not be measured.
+local function print_row(as_json, row)
+  if row.skipped then
+    print_reason(as_json, row.name, "skipped", row.skipped)
+    return true
   end
-  print_row(as_json, ROW, figures)
+  local series = {}
+  for index, case in ipairs(row.cases or {}) do series[index] = series_of(case) end
+  local ok, figures = pcall(row.measure, unpack(series))
+  if ok then
+    print_figures(as_json, row.name, figures)
+  else
+    print_reason(as_json, row.name, "failed", figures)
+  end
+  return ok
 end
 
--- Prints the measurements of latency.lua.
-function bench.latency(as_json)
-  local measure = require "bench.latency"
-  for _, first in ipairs { "nak", "ack" } do
-    local pause = measure.mode_switch { first = first }
-    print_row(as_json, ("mode switch from %s, max gap ms"):format(first),
-      { { "live", pause.live, 3 }, { "drain_and_switch", pause.drained } })
-  end
-  local delay_ms = {}
-  for index, mode in ipairs { "nak", "ack" } do
-    delay_ms[index] = { mode, measure.last_lost { mode = mode }, 7.4 }
-  end
-  print_row(as_json, "lost last message, extra delay ms", delay_ms)
-  for _, mode in ipairs { "nak", "ack" } do
-    local idle = measure.idle { mode = mode }
-    print_row(as_json, ("3 idle members, 10 min, %s"):format(mode),
-      { { "packets", idle.packets, idle.periodic }, { "repair_packets", idle.repairs, 0 } })
-  end
-  print_row(as_json, "RSVP, 5 members", { { "round_trips", measure.synchronous {}, 1 } })
-  for _, sync in ipairs { "timestamp", "handshake" } do
-    local lost = measure.connection_lost { sync = sync }
-    print_row(as_json, ("unicast state lost, %s"):format(sync),
-      { { "delay_ms", lost.delay_ms, 4.25 }, { "requests", lost.requests, 1 },
-        { "retransmissions", lost.retransmissions, 1 } })
-  end
-  for _, latency in ipairs { "50us", "1ms", "5ms" } do
-    local lost = measure.shared_loss { latency = latency }
-    print_row(as_json, ("shared loss, 64 members, %s"):format(latency),
-      { { "requests", lost.requests, 2 }, { "retransmissions", lost.responses, 2 } })
-  end
-end
+-- ---- Command line -------------------------------------------------------------------------------
 
-local function has_words(name, words)
-  local padded = " " .. name:gsub(",", "") .. " "
+-- True if the row's name and tags contain all words of one of the alternatives.
+local function is_selected(row, words)
+  local padded = (" %s %s "):format(row.name, row.tags or ""):gsub("[,:]", "")
+  local matches = true
   for _, word in ipairs(words) do
-    if not padded:find(" " .. word .. " ", 1, true) then return false end
+    if word == "or" and matches then return true end
+    matches = word == "or" or matches and padded:find(" " .. word .. " ", 1, true)
   end
-  return true
+  return matches
 end
 
--- Prints the rows of network.lua whose names contain all of `words`. Returns false if there is no
--- such row or if one could not be measured.
-function bench.network(as_json, words)
-  local found, failed = false, false
-  for _, row in ipairs(require "bench.network") do
-    if has_words(row.name, words) then
-      found = true
-      local reason = row.unavailable and row.unavailable()
-      if reason then
-        print_reason(as_json, row.name, "skipped", reason)
-      else
-        local ok, problem = pcall(function() print_row(as_json, row.name, row.measure()) end)
-        if not ok then print_reason(as_json, row.name, "failed", problem) end
-        failed = failed or not ok
-      end
+local function main(args)
+  if args[1] == "layer" then return engine.layer(args[2], tonumber(args[3])) end
+  local flags, words, rows = {}, {}, {}
+  for _, word in ipairs(args) do
+    flags[word] = word == "--json" or word == "--list"
+    if not flags[word] then table.insert(words, word) end
+  end
+  for _, list in ipairs { require "bench.api", engine.rows, (require "bench.network") } do
+    for _, row in ipairs(list) do
+      if is_selected(row, words) then table.insert(rows, row) end
     end
   end
-  if not found then io.stderr:write("bench: no row matches '", table.concat(words, " "), "'\n") end
-  return found and not failed
-end
-
-function bench.main(args)
-  if args[1] == "network" then
-    local as_json = args[#args] == "--json" and table.remove(args)
-    return bench.network(as_json, { unpack(args, 2) }) and 0 or 1
-  end
-  if args[1] == "layer" then return bench.layer(args[2], tonumber(args[3])) end
-  if args[1] == "latency" then return bench.latency(args[2] == "--json") end
-  local path = program()
-  if not path then
-    io.stderr:write "bench: neap-bench is not built; run `make bench`\n"
+  if not rows[1] then
+    io.stderr:write("bench: no row matches '", table.concat(words, " "), "'\n")
     return 1
   end
-  local command = { path }
-  for index, argument in ipairs(args) do
-    command[index + 1] = "'" .. argument:gsub("'", "'\\''") .. "'"
+  if flags["--list"] then
+    for _, row in ipairs(rows) do print(("%-40s  %s"):format(row.name, row.tags or "")) end
+    return 0
   end
-  local code = os.execute(table.concat(command, " "))
-  if not args[1] or args[1] == "--json" then
-    bench.latency(args[1] ~= nil)
-    bench.layers(args[1] ~= nil)
-    if not bench.network(args[1] ~= nil, {}) then return 1 end
+  -- Maven needs the network, so availability is settled before leaving it.
+  for _, row in ipairs(rows) do row.skipped = row.unavailable and row.unavailable() end
+  namespace.enter()
+  run_cases(rows)
+  local status = 0
+  for _, row in ipairs(rows) do
+    if not print_row(flags["--json"], row) then status = 1 end
   end
-  return (code == true or code == 0) and 0 or 1
+  return status
 end
 
-os.exit(bench.main { ... } or 0, true)
+io.stdout:setvbuf "line"
+os.exit(main { ... } or 0, true)

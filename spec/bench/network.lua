@@ -23,7 +23,7 @@ local UNICAST = { name = "unicast", layer = "unicast", receivers = { "cho" }, to
 local rows = {}
 
 local function add_row(name, measure, unavailable)
-  rows[#rows + 1] = { name = name, measure = measure, unavailable = unavailable }
+  rows[#rows + 1] = { name = name, tags = "network", measure = measure, unavailable = unavailable }
 end
 
 -- Adds a row that calls measure(flow, with) for multicast and unicast in both modes.

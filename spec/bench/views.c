@@ -83,7 +83,7 @@ static double crash(struct bench_cluster *c, unsigned i, unsigned coordinator)
   return round_trips_to_agree(c);
 }
 
-static void report_durations(bool json, const struct bench_load *load)
+void bench_report_view_round_trips(const struct bench_load *load)
 {
   struct bench_cluster c;
   bool ok = form_group(&c, load, SMALL);
@@ -95,7 +95,7 @@ static void report_durations(bool json, const struct bench_load *load)
     {"coordinator_leaves", ok ? leave(&c, 0) : FAILED, -2},
     {"coordinator_crashes", ok ? crash(&c, 1, 2) : FAILED, -2},
   };
-  bench_print_row(json, "view change round trips, 8 members", figures, 5);
+  bench_print_figures(figures, 5);
   bench_cluster_free(&c);
 }
 
@@ -125,7 +125,7 @@ static double leave_bytes(
   return result;
 }
 
-static void report_sizes(bool json, const struct bench_load *load)
+void bench_report_view_bytes(const struct bench_load *load)
 {
   bool ok = true;
   double few = leave_bytes(load, SMALL, 1, &ok), many = leave_bytes(load, MEDIUM, 1, &ok);
@@ -136,7 +136,7 @@ static void report_sizes(bool json, const struct bench_load *load)
     {"4_of_64", ok ? four : FAILED, -4 * many},
     {"16_of_64", ok ? sixteen : FAILED, -16 * many},
   };
-  bench_print_row(json, "view change bytes, N of M leave", figures, 4);
+  bench_print_figures(figures, 4);
 }
 
 /* Returns the mean bytes per minute that a member of an idle group sends. */
@@ -150,7 +150,7 @@ static double background(struct bench_cluster *c)
   return (after - before) / 5 / c->count;
 }
 
-static void report_scaling(bool json, const struct bench_load *load)
+void bench_report_scaling(const struct bench_load *load)
 {
   static const unsigned counts[] = {SMALL, MEDIUM, LARGE};
   double idle_bytes[3] = {0}, seconds = 0, virtual = 0;
@@ -163,18 +163,12 @@ static void report_scaling(bool json, const struct bench_load *load)
     if (ok) idle_bytes[k] = background(&c);
     bench_cluster_free(&c);
   }
-  struct bench_figure large[] = {{"full_view_cpu_s", seconds, -60}, {"virtual_s", virtual, 0}};
-  bench_print_row(json, "200 members, simulated", large, 2);
-  struct bench_figure idle[] = {{"8_members", idle_bytes[0], 0}, {"64_members", idle_bytes[1], 0},
-    {"200_members", idle_bytes[2], 0}};
-  bench_print_row(json, "idle member, bytes per minute", idle, 3);
-}
-
-void bench_view_rows(bool json)
-{
-  struct bench_load load = bench_default_load(100);
-  load.set = "gms.join_timeout=1s";
-  report_durations(json, &load);
-  report_sizes(json, &load);
-  report_scaling(json, &load);
+  struct bench_figure figures[] = {
+    {"form_200_cpu_s", seconds, -60},
+    {"form_200_virtual_s", virtual, 0},
+    {"idle_bytes_per_min_8", idle_bytes[0], 0},
+    {"idle_bytes_per_min_64", idle_bytes[1], 0},
+    {"idle_bytes_per_min_200", idle_bytes[2], 0},
+  };
+  bench_print_figures(figures, 5);
 }

@@ -1,0 +1,271 @@
+-- Throughput, latency and memory on real sockets, through the public C and Lua APIs.
+--
+-- The module returns a list of rows for main.lua. A row lists the cases (see group.lua) that it
+-- needs, and rows that list the same case share its runs.
+
+local build = require "support.build"
+local group = require "bench.group"
+local jgroups = require "bench.jgroups"
+local netns = require "support.netns"
+
+local MILLION = 1e6
+local SHORT = 0.4 -- Seconds per run of the rows outside the summary.
+local APIS = { { "C", "c" }, { "Lua", "lua" } }
+
+local rows = {}
+
+-- `figures` is called with one series per case. A series has the methods of main.lua's Series.
+local function add_row(tags, name, cases, figures)
+  local row = { name = name, tags = tags, cases = cases, measure = figures }
+  for _, case in ipairs(cases) do
+    row.unavailable = row.unavailable or case.unavailable
+      or case.program == "jgroups" and jgroups.unavailable or case.hosts and netns.unavailable
+  end
+  rows[#rows + 1] = row
+end
+
+local function add_summary_row(...) add_row("api summary", ...) end
+local function add_detail_row(...) add_row("api detail", ...) end
+
+-- ---- Throughput ---------------------------------------------------------------------------------
+
+local RAW_SIZE = 60000
+local raw = { program = "raw", size = RAW_SIZE }
+local flood = { c = { program = "c" }, lua = { program = "lua" },
+  jgroups = { program = "jgroups" } }
+local small = { c = { program = "c", size = 100 }, lua = { program = "lua", size = 100 } }
+
+local function rate_figures(series, min_rate)
+  return {
+    { "M/s", series:median "rate" / MILLION, min = min_rate },
+    { "lowest", series:min "rate" / MILLION },
+    { "highest", series:max "rate" / MILLION },
+  }
+end
+
+-- Returns a function that reports the rate of one series, and its ratio to that of another.
+local function rate_ratio(name, min_ratio)
+  return function(series, base)
+    local figures = rate_figures(series)
+    table.insert(figures, { name, series:median "rate" / base:median "rate", min = min_ratio })
+    return figures
+  end
+end
+
+local function cpu_per_byte(series, size)
+  return series:median(function(result) return result.cores / (result.rate * size) end)
+end
+
+local function add_raw_row(add, name, case, goals)
+  add(name, { case, raw }, function(series, base)
+    local figures = rate_figures(series, goals.rate)
+    table.insert(figures, { "bytes_vs_raw",
+      series:median "rate" * case.size / (base:median "rate" * RAW_SIZE), min = goals.bytes })
+    table.insert(figures, { "cpu_vs_raw",
+      cpu_per_byte(series, case.size) / cpu_per_byte(base, RAW_SIZE), goals.cpu })
+    return figures
+  end)
+end
+
+add_summary_row("throughput raw UDP", { raw }, function(series)
+  return { { "GB/s", series:median "rate" * RAW_SIZE / 1e9 },
+    { "lowest", series:min "rate" * RAW_SIZE / 1e9 },
+    { "highest", series:max "rate" * RAW_SIZE / 1e9 } }
+end)
+add_raw_row(add_summary_row, "throughput 1kB C", flood.c, { bytes = 0.45, cpu = 2.5 })
+add_raw_row(add_summary_row, "throughput 1kB Lua", flood.lua, {})
+add_summary_row("throughput 1kB JGroups", { flood.jgroups }, rate_figures)
+for index, min_ratio in ipairs { 2.5, 1.5 } do
+  local name, program = unpack(APIS[index])
+  add_summary_row(("throughput 1kB %s vs JGroups"):format(name), { flood[program], flood.jgroups },
+    function(series, base)
+      return { { "ratio", series:median "rate" / base:median "rate", min = min_ratio },
+        { "vs_its_best_run", series:median "rate" / base:max "rate" } }
+    end)
+end
+add_summary_row("throughput 1kB Lua batch", { { program = "lua", batch = 1 }, flood.c },
+  rate_ratio "vs_C")
+
+for _, api in ipairs(APIS) do
+  local name, program = unpack(api)
+  for _, loss in ipairs { { percent = 1, min = 0.7 }, { percent = 5, min = 0.45 } } do
+    add_summary_row(("loss %d%% 1kB %s"):format(loss.percent, name),
+      { { program = program, loss = loss.percent / 100 }, flood[program] },
+      rate_ratio("vs_lossless", program == "c" and loss.min or nil))
+  end
+end
+
+add_summary_row("throughput 100B C", { small.c },
+  function(series) return rate_figures(series, 2.5) end)
+add_summary_row("throughput 100B Lua", { small.lua, small.c }, rate_ratio("vs_C", 0.5))
+add_detail_row("throughput 100B Lua batch",
+  { { program = "lua", size = 100, batch = 1, seconds = SHORT }, small.c }, rate_ratio "vs_C")
+add_raw_row(add_detail_row, "throughput 10kB C", { program = "c", size = 10000, seconds = SHORT },
+  { bytes = 0.6 })
+add_detail_row("all send 1kB C", { { program = "c", senders = 4, seconds = SHORT }, flood.c },
+  rate_ratio("vs_one_sender", 0.6))
+add_detail_row("ack mode 1kB C",
+  { { program = "c", edit = 'nakack { retransmission = "ack" }', seconds = SHORT }, flood.c },
+  rate_ratio("vs_nak", 0.85))
+
+-- Flow control must keep the socket buffers from overflowing, whatever their size.
+for _, size in ipairs { { "100B", 100 }, { "10kB", 10000 } } do
+  for _, buffer in ipairs { "208KiB", "4MiB" } do
+    local case = { program = "c", size = size[2], seconds = SHORT,
+      edit = ("udp { receive_buffer = %q }"):format(buffer) }
+    add_detail_row(("buffers %s %s C"):format(buffer, size[1]), { case }, function(series)
+      return { { "M/s", series:median "rate" / MILLION },
+        { "lowest_vs_highest", series:min "rate" / series:max "rate", min = 0.25 },
+        { "drops", series:max "drops", 0 } }
+    end)
+  end
+end
+
+local MTU_PAYLOAD = 1472
+for _, members in ipairs { 2, 4, 8, 16 } do
+  local cases = { { program = "c" }, { program = "lua" },
+    { program = "raw", size = MTU_PAYLOAD, offload = 1 } }
+  for _, case in ipairs(cases) do
+    case.members, case.hosts, case.seconds, case.runs = members, true, SHORT, 3
+  end
+  add_summary_row(("mtu1500 %d members"):format(members), cases, function(c, lua, base)
+    return { { "C_M/s", c:median "rate" / MILLION }, { "Lua_M/s", lua:median "rate" / MILLION },
+      { "C_bytes_vs_raw", c:median "rate" * 1000 / (base:median "rate" * MTU_PAYLOAD) } }
+  end)
+end
+
+-- ---- Latency ------------------------------------------------------------------------------------
+
+local function latency_figures(series, max_p50_us)
+  return { { "p50_us", series:median "p50" * MILLION, max_p50_us },
+    { "p99_us", series:median "p99" * MILLION } }
+end
+
+local function rsvp_case(program)
+  return { program = program, workload = "rsvp", size = 100, seconds = 0.5 }
+end
+
+local jgroups_rsvp = rsvp_case "jgroups"
+add_summary_row("rsvp JGroups", { jgroups_rsvp }, latency_figures)
+for index, max_ratio in ipairs { 1 / 5, 1 / 3 } do
+  local name, program = unpack(APIS[index])
+  local case = rsvp_case(program)
+  add_summary_row("rsvp " .. name, { case },
+    function(series) return latency_figures(series, program == "c" and 200 or nil) end)
+  add_summary_row(("rsvp %s vs JGroups"):format(name), { case, jgroups_rsvp },
+    function(series, base)
+      return { { "p50_ratio", series:median "p50" / base:median "p50", max_ratio } }
+    end)
+end
+
+-- Each program sends half of its own median rate so far, in a burst every millisecond.
+for _, api in ipairs { APIS[1], APIS[2], { "JGroups", "jgroups" } } do
+  local name, program = unpack(api)
+  local case = { program = program, interval = 0.001 }
+  function case.prepare(series_of)
+    case.burst = math.ceil(series_of(flood[program]):median "rate" / 2 * case.interval)
+  end
+  add_summary_row("half load 1kB " .. name, { flood[program], case }, function(_, series)
+    return { { "M/s", series:median "rate" / MILLION }, unpack(latency_figures(series)) }
+  end)
+end
+
+for cpus, name in ipairs { "one core", "two cores" } do
+  local cases = { { program = "c" }, { program = "raw" } }
+  for _, case in ipairs(cases) do
+    case.workload, case.members, case.size, case.cpus, case.seconds = "echo", 2, 64, cpus, SHORT
+  end
+  add_detail_row(("round trip C, %s"):format(name), cases, function(series, base)
+    local figures = latency_figures(series)
+    table.insert(figures, { "p50_vs_raw", series:median "p50" / base:median "p50", 1.3 })
+    return figures
+  end)
+end
+
+-- A latency of `late` seconds indicates a loss. Messages further apart than xmit_interval count as
+-- separate bursts, so each is a last message.
+for _, row in ipairs {
+  { "last message", max_ms = 10, loss = 0.1, interval = 0.03, late = 0.003, seconds = 2 },
+  { "mid-stream", max_ms = 2, loss = 0.01, interval = 0.0002, late = 0.0008, seconds = 1 },
+} do
+  row.program, row.members, row.size, row.burst, row.runs = "c", 2, 100, 1, 3
+  row.edit = 'nakack { xmit_interval = "20ms" }'
+  add_detail_row("recovery C, " .. row[1], { row },
+    function(series) return { { "p50_ms", series:median "p50" * 1e3, row.max_ms } } end)
+end
+
+-- ---- Memory and instructions --------------------------------------------------------------------
+
+for index, max_mb in ipairs { 40, 64 } do
+  local name, program = unpack(APIS[index])
+  local function after(count) return { program = program, size = 100, count = count, runs = 1 } end
+  add_summary_row("memory " .. name, { after(2 * MILLION), after(10 * MILLION) },
+    function(early, late)
+      return { { "after_2M_MB", early:max "rss" / MILLION },
+        { "after_10M_MB", late:max "rss" / MILLION, max_mb },
+        { "peak_MB", late:max "peak_rss" / MILLION } }
+    end)
+  add_detail_row("memory idle " .. name, { { program = program, senders = 0, runs = 1 } },
+    function(idle) return { { "MB", idle:max "rss" / MILLION, program == "c" and 8 or nil } } end)
+end
+
+local function run_in_one_process(prefix, options)
+  local text, code = build.run(("timeout 300 %s '%s/bench/one_process' group=%s %s")
+    :format(prefix, build.dir, group.name, options))
+  if code ~= 0 then error(text, 0) end
+  local result = group.parse(text:match "result[^\n]*")
+  result.instructions = tonumber(text:match "Collected : (%d+)")
+  return result
+end
+
+local function valgrind_unavailable()
+  if select(2, build.run "command -v valgrind") ~= 0 then return "valgrind is not installed" end
+end
+
+-- Subtracting a short run from a long one cancels the cost of starting and joining.
+local function under_callgrind(count)
+  return { runs = 1, count = count, unavailable = valgrind_unavailable, measure = function()
+    return run_in_one_process(("valgrind --tool=callgrind --callgrind-out-file='%s/callgrind.out'")
+      :format(build.dir), "workload=multicast members=2 size=100 count=" .. count)
+  end }
+end
+
+local short_run, long_run = under_callgrind(64000), under_callgrind(256000)
+add_summary_row("instructions 100B C", { short_run, long_run }, function(short, long)
+  local extra = long:max "instructions" - short:max "instructions"
+  return { { "per_multicast_at_2_members", extra / (long_run.count - short_run.count), 1800 } }
+end)
+
+-- ---- Joins and state transfer -------------------------------------------------------------------
+
+local function joins(workload)
+  return { runs = 3,
+    measure = function() return run_in_one_process("", "members=64 workload=" .. workload) end }
+end
+
+add_detail_row("join 64 members in one process C", { joins "sequential", joins "concurrent" },
+  function(sequential, concurrent)
+    local peak = math.max(sequential:max "peak_rss", concurrent:max "peak_rss")
+    return { { "sequential_s", sequential:median "seconds", 0.5 },
+      { "concurrent_s", concurrent:median "seconds", 1.2 }, { "MB", peak / MILLION, 64 } }
+  end)
+
+add_detail_row("state 256MB Lua",
+  { { program = "state", base = "state", members = 2, state = 256e6, runs = 3 }, flood.lua },
+  function(series, base)
+    local rate = series:median "bytes_per_s"
+    return { { "GB/s", rate / 1e9 },
+      { "vs_multicast", rate / (base:median "rate" * 1000), min = 0.3 } }
+  end)
+
+for _, mode in ipairs { "applied", "barrier" } do
+  local case = { program = "state", base = "state", members = 3, state = 64e6, seconds = 2,
+    edit = ("state_transfer { mode = %q }"):format(mode), runs = 1 }
+  add_detail_row("state under load Lua, " .. mode, { case }, function(series)
+    return { { "GB/s", series:median "bytes_per_s" / 1e9 },
+      { "blocked_ms", series:max "blocked" * 1e3, mode == "applied" and 0.5 or nil },
+      { "provider_gap_ms", series:max "gap" * 1e3 } }
+  end)
+end
+
+return rows

@@ -1,0 +1,173 @@
+-- Rows that measure the engine instead of a public API: protocol costs in the simulator, and
+-- instructions per layer under callgrind. Most come from build/neap-bench and from latency.lua.
+
+local build = require "support.build"
+
+local engine = { rows = {} }
+
+local function add_row(name, measure, unavailable)
+  table.insert(engine.rows,
+    { name = "engine: " .. name, measure = measure, unavailable = unavailable })
+end
+
+local function run(command)
+  local text, code = build.run(command)
+  return code == 0 and text or error(text, 0)
+end
+
+-- ---- Instructions -------------------------------------------------------------------------------
+
+local BATCH, SHORT, LONG = 64, 200, 400
+local STYLES = {
+  { "batch", function(pass)
+    return function(self, batch) for m in batch:each() do self[pass](self, m) end end
+  end },
+  { "each", function(pass) return function(self, m) self[pass](self, m) end end },
+}
+
+-- Sends `rounds` batches through a pass-through Lua layer. `style` is "batch" for up/down handlers
+-- or "each" for each_up/each_down handlers.
+function engine.layer(style, rounds)
+  local neap = require "neap"
+  local passing = { doc = "Forwards every message unchanged." }
+  for _, row in ipairs(STYLES) do
+    if row[1] == style then
+      local prefix = style == "each" and "each_" or ""
+      passing[prefix .. "up"], passing[prefix .. "down"] = row[2] "pass_up", row[2] "pass_down"
+    end
+  end
+  local layer = neap.layer "passing" (passing)
+  local stack = neap.stack(function(s) return s.stack "passing" { "Bare.", layer {}, s.udp {} } end)
+  local sim = neap.sim { latency = "1us", checking = false }
+  local ann = sim:join("bench", { stack = stack, name = "ann", on = { batch = function() end } })
+  local received, body = 0, ("x"):rep(100)
+  sim:join("bench", { stack = stack, name = "bob",
+    on = { batch = function(list) received = received + #list end } })
+  for _ = 1, rounds do
+    for _ = 1, BATCH do ann:send(body, { loopback = false }) end
+    sim:run "10us"
+  end
+  assert(received == rounds * BATCH, received)
+end
+
+local function valgrind_unavailable()
+  if select(2, build.run "command -v valgrind") ~= 0 then return "valgrind is not installed" end
+end
+
+-- Returns the instructions that a command executes in the listed functions, and its output.
+local function count_instructions(command, ...)
+  local text = run(("valgrind --tool=callgrind --callgrind-out-file=/dev/null --collect-atstart=no "
+    .. "--toggle-collect=%s %s"):format(table.concat({ ... }, " --toggle-collect="), command))
+  local count = tonumber(text:match "Collected : (%d+)")
+  assert(count > 0, "callgrind counted nothing")
+  return count, text
+end
+
+-- Returns the instructions per message that path.c takes to send and to receive.
+local function count_path(dir, workload)
+  local counts = {}
+  for index, side in ipairs { "bench_sender_side", "bench_receiver_side" } do
+    local count, text = count_instructions(("'%s/neap-bench' %s"):format(dir, workload), side)
+    counts[index] = count / text:match "(%d+) messages"
+  end
+  return unpack(counts)
+end
+
+local plain_counts
+local function count_plain_path()
+  plain_counts = plain_counts or { count_path(build.dir, "path") }
+  return unpack(plain_counts)
+end
+
+add_row("instructions 100B", function()
+  local sent, received = count_plain_path()
+  return { { "sent", sent, 600 }, { "received", received, 500 } }
+end, valgrind_unavailable)
+
+add_row("tracing on", function()
+  local sent, received = count_plain_path()
+  local traced_sent, traced_received = count_path(build.dir, "traced-path")
+  return { { "sent", traced_sent }, { "received", traced_received },
+    { "send_speed", sent / traced_sent, min = 0.7 },
+    { "receive_speed", received / traced_received, min = 0.7 } }
+end, valgrind_unavailable)
+
+-- The baseline is a build that has tracing compiled out.
+add_row("tracing off", function()
+  local sent, received = count_plain_path()
+  local untraced_sent, untraced_received = count_path(build.dir .. "/untraced", "path")
+  return { { "send_ratio", sent / untraced_sent, 1.02 },
+    { "receive_ratio", received / untraced_received, 1.02 } }
+end, valgrind_unavailable)
+
+-- Each message passes the layer twice, going down and going up. Subtracting a short run from a
+-- long one cancels the cost of startup and JIT compilation.
+add_row("instructions, Lua layer", function()
+  local function count(style, rounds)
+    return count_instructions(("luajit lua/neap/cli/main.lua run spec/bench/main.lua layer %s %d")
+      :format(style, rounds), "neap_bind_layer_up", "neap_bind_layer_down")
+  end
+  local figures = {}
+  for index, row in ipairs(STYLES) do
+    local extra = count(row[1], LONG) - count(row[1], SHORT)
+    figures[index] = { row[1], extra / ((LONG - SHORT) * BATCH * 2), 150 }
+  end
+  return figures
+end, valgrind_unavailable)
+
+-- ---- Simulations in neap-bench ------------------------------------------------------------------
+
+for _, row in ipairs {
+  { "loss 1kB, simulated", "loss" },
+  { "simulator, 8 members", "simulator" },
+  { "ack mode, acks per message", "acks" },
+  { "view change round trips", "view-round-trips" },
+  { "view change bytes, N of M leave", "view-bytes" },
+  { "large groups, simulated", "scaling" },
+} do
+  add_row(row[1], function()
+    local text, figures = run(("'%s/neap-bench' %s"):format(build.dir, row[2])), {}
+    for name, value, goal in text:gmatch "figure (%S+) (%S+) (%S+)\n" do
+      goal = tonumber(goal)
+      table.insert(figures,
+        { name, tonumber(value), goal < 0 and -goal or nil, min = goal > 0 and goal or nil })
+    end
+    return figures
+  end)
+end
+
+-- ---- Simulations in latency.lua -----------------------------------------------------------------
+
+local latency = require "bench.latency"
+
+for _, mode in ipairs { "nak", "ack" } do
+  add_row("mode switch from " .. mode, function()
+    local pause = latency.mode_switch { first = mode }
+    return { { "live_gap_ms", pause.live, 3 }, { "drain_and_switch_gap_ms", pause.drained } }
+  end)
+  add_row("lost last message, " .. mode,
+    function() return { { "extra_delay_ms", latency.last_lost { mode = mode }, 7.4 } } end)
+  add_row("3 idle members, 10 min, " .. mode, function()
+    local idle = latency.idle { mode = mode }
+    return { { "packets", idle.packets, idle.periodic }, { "repair_packets", idle.repairs, 0 } }
+  end)
+end
+
+add_row("RSVP, 5 members", function() return { { "round_trips", latency.synchronous {}, 1 } } end)
+
+for _, sync in ipairs { "timestamp", "handshake" } do
+  add_row("unicast state lost, " .. sync, function()
+    local lost = latency.connection_lost { sync = sync }
+    return { { "delay_ms", lost.delay_ms, 4.25 }, { "requests", lost.requests, 1 },
+      { "retransmissions", lost.retransmissions, 1 } }
+  end)
+end
+
+for _, delay in ipairs { "50us", "1ms", "5ms" } do
+  add_row("shared loss, 64 members, " .. delay, function()
+    local lost = latency.shared_loss { latency = delay }
+    return { { "requests", lost.requests, 2 }, { "retransmissions", lost.responses, 2 } }
+  end)
+end
+
+return engine

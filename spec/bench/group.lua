@@ -1,0 +1,235 @@
+-- Runs a workload in a group of member processes and combines their results.
+--
+--     local result = group.measure { program = "c", size = 100, loss = 0.01 }
+--
+-- A case holds the members' options (see README.md) and these fields:
+--
+--     program   "c", "lua", "state", "raw" or "jgroups"
+--     base      the stack to extend (default "lan")
+--     edit      a change to it, as in a stack file
+--     loss      probability that the discard layer drops an incoming message
+--     cpus      pins the members to this many CPUs, in turn
+--     hosts     gives each member its own network namespace, with MTU 1500
+
+local build = require "support.build"
+local ffi = require "ffi"
+local jgroups = require "bench.jgroups"
+local netns = require "support.netns"
+
+ffi.cdef [[
+int bench_kill(int pid, int signal) asm("kill");
+int bench_getpid(void) asm("getpid");
+]]
+
+local SIGKILL, SIGTERM = 9, 15
+local POLL_SECONDS, TIMEOUT_SECONDS = 0.02, 180
+local IDLE_SECONDS = 1
+local OPTIONS = { "workload", "members", "senders", "size", "warmup", "seconds", "count", "burst",
+  "interval", "late", "batch", "offload", "state" }
+local DEFAULTS = { workload = "multicast", members = 4, senders = 1, size = 1000, warmup = 0.2,
+  seconds = 1 }
+local PROGRAMS = {
+  c = ("'%s/bench/member'"):format(build.dir),
+  raw = ("'%s/bench/raw_udp'"):format(build.dir),
+  lua = ("'%s' run spec/bench/members/member.lua"):format(build.neap),
+  state = ("'%s' run spec/bench/members/state.lua"):format(build.neap),
+}
+
+local group = {}
+
+--- A group name that concurrent benchmark runs do not share.
+group.name = "bench" .. ffi.C.bench_getpid()
+
+local function read_file(path)
+  local file = io.open(path)
+  if not file then return "" end
+  local text = file:read "*a"
+  file:close()
+  return text or ""
+end
+
+--- Returns the NAME=NUMBER fields of a result line as a table.
+function group.parse(line)
+  local fields = {}
+  for name, value in line:gmatch "([%w_]+)=(%S+)" do fields[name] = tonumber(value) end
+  return fields
+end
+
+local function format_options(case)
+  local words = {}
+  for _, name in ipairs(OPTIONS) do
+    if case[name] then table.insert(words, name .. "=" .. case[name]) end
+  end
+  return table.concat(words, " ")
+end
+
+local function with_defaults(case) return setmetatable(case, { __index = DEFAULTS }) end
+
+-- ---- Processes ----------------------------------------------------------------------------------
+
+local Group = {}
+Group.__index = Group
+
+local function new_group() return setmetatable({ dir = build.temp_dir(), runs = 0 }, Group) end
+
+-- Writes the stack file of a member and returns its path.
+function Group:write_stack(case, rank)
+  local edits = { case.edit }
+  if case.loss then
+    table.insert(edits, ('before("udp", discard { up = %g })'):format(case.loss))
+  end
+  if case.hosts then table.insert(edits, 'udp { interface = "eth0" }') end
+  -- Found the group without the usual wait for other members.
+  if rank == 1 then table.insert(edits, 'gms { join_timeout = "50ms" }') end
+  local path = ("%s/stack%d.lua"):format(self.dir, rank)
+  local file = assert(io.open(path, "w"))
+  file:write(("return extend(%q, { %s })\n"):format(case.base or "lan", table.concat(edits, ", ")))
+  file:close()
+  return path
+end
+
+function Group:spawn(case, rank, program)
+  local process = { log = ("%s/m%d.log"):format(self.dir, rank) }
+  local host = "m" .. rank
+  process.is_wrapped = os.getenv "WRAP" and PROGRAMS[case.program] and case.program ~= "raw"
+    and rank == tonumber(os.getenv "RANK" or 1)
+  local command = table.concat({
+    self.net and "nsenter --net=" .. self.net:path(host) or "",
+    case.cpus and "taskset -c " .. (rank - 1) % case.cpus or "",
+    process.is_wrapped and os.getenv "WRAP" or "",
+    program, "rank=" .. rank, "group=" .. group.name, format_options(case),
+    case.program == "raw" and ("shared=%s/shared address=%s")
+      :format(self.dir, self.net and self.net:address(host) or "127.0.0.1")
+      or "stack=" .. self:write_stack(case, rank),
+  }, " ")
+  process.input = assert(io.popen(("exec >%s 2>&1; echo $$; exec setpriv --pdeathsig KILL %s")
+    :format(process.log, command), "w"))
+  repeat
+    netns.sleep(0.001)
+    process.pid = tonumber(read_file(process.log):match "^(%d+)\n")
+  until process.pid
+  self[rank] = process
+end
+
+local function status_of(process) return read_file(("/proc/%d/status"):format(process.pid)) end
+
+-- Waits until a member has printed its nth line that starts with `word`, and returns that line.
+-- Raises an error if any member exits.
+function Group:await(rank, word, nth)
+  local deadline = netns.now() + TIMEOUT_SECONDS
+  while true do
+    local count = 0
+    for line in read_file(self[rank].log):gmatch "([^\n]*)\n" do
+      if line:find("^" .. word) then count = count + 1 end
+      if count == nth then return line end
+    end
+    for index, process in ipairs(self) do
+      if status_of(process):find "State:%s+Z" then
+        error(("m%d exited: %s"):format(index, read_file(process.log):match "\n(.*)":sub(-500)), 0)
+      end
+    end
+    if netns.now() > deadline then error(("m%d printed no '%s'"):format(rank, word), 0) end
+    netns.sleep(POLL_SECONDS)
+  end
+end
+
+local function create_hosts(count)
+  local names = {}
+  for rank = 1, count do names[rank] = "m" .. rank end
+  local net = netns.new(names)
+  -- Keep segments together across the bridge, which stands in for a NIC's offloads.
+  for _, name in ipairs(names) do net:run(name, "ip link set eth0 gso_max_segs 65535") end
+  return net
+end
+
+local networks = {} -- By number of hosts.
+
+function Group:start(case, program)
+  if case.hosts then
+    networks[case.members] = networks[case.members] or create_hosts(case.members)
+    self.net = networks[case.members]
+  end
+  self:spawn(case, 1, program)
+  self:await(1, "joined", 1)
+  for rank = 2, case.members do self:spawn(case, rank, program) end
+  for rank = 2, case.members do self:await(rank, "joined", 1) end
+end
+
+function Group:stop()
+  for _, process in ipairs(self) do
+    -- A profiler needs the chance to write its output.
+    ffi.C.bench_kill(process.pid, process.is_wrapped and SIGTERM or SIGKILL)
+  end
+  for _, process in ipairs(self) do process.input:close() end
+  build.run("rm -rf " .. self.dir)
+end
+
+-- ---- Results ------------------------------------------------------------------------------------
+
+local function add(a, b) return a + b end
+
+-- Waits for the current run. The result has the lowest rate of a receiver, the sum of the cores and
+-- the drops, and the highest value of every other field.
+function Group:collect(case)
+  local result = {}
+  local function merge(name, value, combine)
+    result[name] = result[name] and combine(result[name], value) or value
+  end
+  self.runs = self.runs + 1
+  -- Stay off the CPU for as long as the run is known to last.
+  if not case.count then netns.sleep(case.senders == 0 and IDLE_SECONDS or case.seconds) end
+  for rank = 1, case.senders > 0 and #self or 0 do
+    local fields = group.parse(self:await(rank, "result", self.runs))
+    if rank == 1 and case.senders == 1 and case.program ~= "raw" then fields.rate = nil end
+    for name, value in pairs(fields) do
+      merge(name, value, ({ rate = math.min, cores = add, drops = add })[name] or math.max)
+    end
+  end
+  for _, process in ipairs(self) do
+    local status = status_of(process)
+    merge("rss", 1024 * status:match "VmRSS:%s+(%d+)", math.max)
+    merge("peak_rss", 1024 * status:match "VmHWM:%s+(%d+)", math.max)
+  end
+  return result
+end
+
+local warm_groups = {} -- JGroups members by workload, idle between runs.
+
+local function measure_jgroups(case)
+  local members = warm_groups[case.workload]
+  if not members then
+    local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
+      warmup = 0, seconds = jgroups.WARMUP_SECONDS }
+    members = new_group()
+    warm_groups[case.workload] = members
+    members:start(warmup, jgroups.command())
+    members:collect(warmup)
+  end
+  members[1].input:write(format_options(case), "\n")
+  members[1].input:flush()
+  return members:collect(case)
+end
+
+--- Runs a case once. Raises an error if a member fails or misses a message.
+---@return table result `rate` in messages/s, `cores`, `drops`, `p50` and `p99` in seconds, and
+---  `rss` and `peak_rss` in bytes, as far as the workload reports them
+function group.measure(case)
+  with_defaults(case)
+  if case.program == "jgroups" then return measure_jgroups(case) end
+  local members = new_group()
+  local ok, result = pcall(function()
+    members:start(case, PROGRAMS[case.program])
+    return members:collect(case)
+  end)
+  members:stop()
+  return ok and result or error(result, 0)
+end
+
+--- Stops the JVMs and removes the networks that group.measure has kept for later runs.
+function group.close()
+  for _, members in pairs(warm_groups) do members:stop() end
+  for _, net in pairs(networks) do net:close() end
+  warm_groups, networks = {}, {}
+end
+
+return group

@@ -1,0 +1,232 @@
+/* A benchmark member that uses the public C API. It runs until it is killed.
+ *
+ * ../README.md describes the options, the messages and the output. */
+
+#include "harness.h"
+
+#include <neap.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* BURST is the number of messages sent per step; few enough that they are still in the CPU cache
+ * when the layers process them. */
+enum { BURST = 250, MAX_MEMBERS = 16, STEP_MS = 1000, SAMPLES_PER_BURST = 16 };
+
+enum kind { DATA, START, END, PING, PONG };
+
+/* The start of every body. */
+struct header {
+  uint8_t kind, rank;
+  uint32_t seqno; /* Number of DATA messages that the sender has sent before. */
+};
+
+/* The body of START. If `burst` is not 0, that many messages are due every `interval` seconds. */
+struct schedule {
+  struct header header;
+  double start, interval;
+  uint32_t burst;
+};
+
+static struct neap *neap;
+static struct neap_member *self;
+static unsigned rank, members, senders, view_size;
+static size_t size;
+
+/* Sending. */
+static struct header *body;
+static uint32_t sent;
+static bool is_answered; /* The last RSVP or PING has completed. */
+
+/* Receiving. The measured interval lasts from the first START to the first END. */
+static uint32_t next_seqno[MAX_MEMBERS + 1];
+static struct schedule schedule;
+static unsigned starts, ends;
+static uint64_t delivered;
+static double start_time, start_cpu, rate, cores, late;
+
+static int check(int code, const char *what)
+{
+  if (code < 0) harness_fail(what, neap_last_error());
+  return code;
+}
+
+static void step(int timeout_ms)
+{
+  check(neap_step(neap, timeout_ms), "step");
+}
+
+/* ---- Receiving ---- */
+
+/* Records how long after its due time the current message arrived. With the option `late`, only a
+ * latency that indicates a retransmission is recorded, and not those of the messages that were
+ * queued behind it. */
+static void record_latency(void)
+{
+  static bool was_late;
+  if (delivered % (1 + schedule.burst / SAMPLES_PER_BURST)) return;
+  double due = schedule.start + (double)(delivered / schedule.burst) * schedule.interval;
+  double latency = harness_now() - due;
+  if (late == 0 || (latency >= late && !was_late)) harness_record(latency);
+  was_late = latency >= late;
+}
+
+static void on_start(const struct neap_message *message)
+{
+  if (starts++) return;
+  memcpy(&schedule, message->body, sizeof schedule);
+  delivered = 0;
+  start_time = harness_now();
+  start_cpu = harness_cpu();
+}
+
+static void on_end(void)
+{
+  char drops[32];
+  if (!ends++) {
+    double seconds = harness_now() - start_time;
+    rate = (double)delivered / seconds;
+    cores = (harness_cpu() - start_cpu) / seconds;
+  }
+  if (ends < senders) return;
+  check(neap_get(self, "udp.receive_overflow", drops, sizeof drops), "get");
+  printf("result rate=%g cores=%g drops=%g", rate, cores, atof(drops));
+  harness_print_latencies();
+}
+
+static void on_message(struct neap_member *member, const struct neap_message *message, void *unused)
+{
+  struct header header;
+  (void)unused;
+  memcpy(&header, message->body, sizeof header);
+  if (header.seqno != next_seqno[header.rank]) harness_fail("receive", "a message is missing");
+  switch (header.kind) {
+  case DATA:
+    if (message->len != size) harness_fail("receive", "a message has the wrong size");
+    if (schedule.burst && rank != 1) record_latency();
+    next_seqno[header.rank]++;
+    delivered++;
+    break;
+  case START:
+    on_start(message);
+    break;
+  case END:
+    on_end();
+    break;
+  case PING:
+    *body = (struct header){PONG, (uint8_t)rank, 0};
+    check(neap_send(member, message->from, body, size, 0), "send");
+    break;
+  case PONG:
+    is_answered = true;
+  }
+}
+
+static void on_view(struct neap_member *member, const char *id, const char *const *names,
+  unsigned count, void *unused)
+{
+  (void)member, (void)id, (void)names, (void)unused;
+  if (!view_size) printf("joined\n");
+  view_size = count;
+}
+
+static void on_done(struct neap_member *member, int id, int code, const char *detail, void *unused)
+{
+  (void)member, (void)id, (void)unused;
+  if (code < 0) harness_fail("rsvp", detail);
+  is_answered = true;
+}
+
+static void on_closed(struct neap_member *member, const char *reason, void *unused)
+{
+  (void)member, (void)unused;
+  harness_fail("closed", reason);
+}
+
+/* ---- Sending ---- */
+
+/* Sets the header and sends the message, waiting for flow control if necessary. */
+static void send_message(
+  enum kind kind, struct header *header, size_t len, const char *to, unsigned flags)
+{
+  int code;
+  *header = (struct header){(uint8_t)kind, (uint8_t)rank, sent};
+  while ((code = neap_send(self, to, header, len, flags)) == NEAP_E_WOULD_BLOCK) step(STEP_MS);
+  check(code, "send");
+  if (kind == DATA) sent++;
+}
+
+static void send_burst(uint32_t count)
+{
+  for (uint32_t i = 0; i < count; i++) send_message(DATA, body, size, NULL, 0);
+  step(0);
+}
+
+/* Polls the descriptor, because neap_step() only takes whole milliseconds. */
+static void run_until(double time)
+{
+  struct pollfd fd = {.fd = neap_fd(neap), .events = POLLIN};
+  for (double left; (left = time - harness_now()) > 0; step(0)) {
+    double limit = neap_wait(neap) / 1e3;
+    if (limit >= 0 && limit < left) left = limit;
+    time_t whole = (time_t)left;
+    ppoll(&fd, 1, &(struct timespec){whole, (long)((left - (double)whole) * 1e9)}, NULL);
+  }
+}
+
+/* Runs the workload for `seconds`, or until `count` messages have been sent if that is not 0. */
+static void send_for(const struct schedule *plan, double seconds, double count, bool is_measured)
+{
+  bool is_rsvp = harness_workload_is("rsvp"), is_echo = harness_workload_is("echo");
+  double due = plan->start, now;
+  while (now = harness_now(), count > 0 ? sent < count : now < plan->start + seconds) {
+    if (is_rsvp || is_echo) {
+      is_answered = false;
+      if (is_rsvp) send_message(DATA, body, size, NULL, NEAP_SEND_RSVP);
+      if (is_echo) send_message(PING, body, size, "m2", 0);
+      while (!is_answered) step(STEP_MS);
+      if (is_measured) harness_record(harness_now() - now);
+    } else if (plan->burst) {
+      send_burst(plan->burst);
+      run_until(due += plan->interval);
+    } else {
+      send_burst(BURST);
+    }
+  }
+}
+
+static void run_sender(void)
+{
+  struct schedule plan = {.start = harness_now(),
+    .interval = harness_number("interval"),
+    .burst = (uint32_t)harness_number("burst")};
+  send_for(&plan, harness_number("warmup"), 0, false);
+  plan.start = harness_now();
+  send_message(START, &plan.header, sizeof plan, NULL, 0);
+  send_for(&plan, harness_number("seconds"), harness_number("count"), true);
+  send_message(END, body, sizeof *body, NULL, 0);
+}
+
+int main(int argc, char **argv)
+{
+  static const struct neap_callbacks on = {
+    .message = on_message, .view = on_view, .done = on_done, .closed = on_closed};
+  char name[16];
+  (void)argc;
+  harness_init(argv);
+  rank = (unsigned)harness_number("rank");
+  members = (unsigned)harness_number("members");
+  senders = (unsigned)harness_number("senders");
+  size = (size_t)harness_number("size");
+  late = harness_number("late");
+  if (rank > MAX_MEMBERS || size < sizeof *body) harness_fail("rank or size", "out of range");
+  snprintf(name, sizeof name, "m%u", rank);
+  body = calloc(1, size);
+  neap = neap_new();
+  if (neap) self = neap_join(neap, harness_text("group"), harness_text("stack"), name, &on, NULL);
+  if (!self || !body) harness_fail("join", neap_last_error());
+  while (view_size < members) step(STEP_MS);
+  if (rank <= senders) run_sender();
+  for (;;) step(STEP_MS);
+}

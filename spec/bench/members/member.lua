@@ -1,0 +1,151 @@
+-- A benchmark member that uses the public Lua API. It runs until it is killed.
+--
+-- ../README.md describes the options, the messages and the output. With `batch=1`, it uses
+-- send_batch, the "batch" handler and msg.data instead of send, "message" and msg.body.
+
+local ffi = require "ffi"
+local neap = require "neap"
+
+ffi.cdef "int bench_clock_gettime(int clock, long *time) asm(\"clock_gettime\");"
+
+-- The first byte of a body is its kind. In DATA, the next two are the seqno modulo BODIES.
+local DATA, START, END = 0, 1, 2
+-- The sender cycles through prepared bodies. They differ, as real ones do, because equal strings
+-- would be interned without a copy at the receivers.
+local BODIES = 20000
+local BURST, SAMPLES_PER_BURST = 250, 16
+local CLOCK_MONOTONIC, CLOCK_PROCESS_CPUTIME_ID = 1, 2
+
+local options = {}
+for _, word in ipairs(arg) do
+  local name, value = word:match "^(.-)=(.*)$"
+  options[name] = tonumber(value) or value
+end
+local rank, size = options.rank, options.size
+io.stdout:setvbuf "line"
+
+local timespec = ffi.new "long[2]"
+local function read_clock(clock)
+  ffi.C.bench_clock_gettime(clock, timespec)
+  return tonumber(timespec[0]) + tonumber(timespec[1]) / 1e9
+end
+local function now() return read_clock(CLOCK_MONOTONIC) end
+
+local function fail(reason)
+  print("failed: " .. reason)
+  os.exit(1)
+end
+
+-- ---- Receiving ----------------------------------------------------------------------------------
+
+local received, latencies = 0, {}
+local start -- The clocks and the count at START, and the sender's start time in `due`.
+local sample_stride = options.burst and rank ~= 1
+  and 1 + math.floor(options.burst / SAMPLES_PER_BURST)
+
+local function on_data(seqno, len)
+  if seqno ~= received % BODIES or len ~= size then fail "a message is missing or truncated" end
+  if sample_stride and start and received % sample_stride == 0 then
+    local bursts = math.floor((received - start.received) / options.burst)
+    latencies[#latencies + 1] = now() - (start.due + bursts * options.interval)
+  end
+  received = received + 1
+end
+
+local function print_result()
+  local seconds = now() - start.time
+  local line = ("result rate=%g cores=%g"):format((received - start.received) / seconds,
+    (read_clock(CLOCK_PROCESS_CPUTIME_ID) - start.cpu) / seconds)
+  local count = #latencies
+  if count == 0 then return print(line) end
+  table.sort(latencies)
+  print(("%s samples=%d p50=%g p99=%g"):format(line, count, latencies[math.floor(count / 2) + 1],
+    latencies[math.floor(count * 0.99) + 1]))
+end
+
+local function on_control(body)
+  local value = tonumber(body:sub(2))
+  if body:byte() == START then
+    start = { time = now(), cpu = read_clock(CLOCK_PROCESS_CPUTIME_ID), received = received,
+      due = value }
+  elseif value == received then
+    print_result()
+  else
+    fail "a message is missing"
+  end
+end
+
+local function on_message(msg)
+  local body = msg.body
+  local kind, low, high = body:byte(1, 3)
+  if kind == DATA then on_data(low + 256 * high, #body) else on_control(body) end
+end
+
+local function on_batch(list)
+  for i = 1, #list do
+    local msg = list[i]
+    local data = msg.data
+    if data[0] == DATA then on_data(data[1] + 256 * data[2], msg.len) else on_control(msg.body) end
+  end
+end
+
+-- ---- Sending ------------------------------------------------------------------------------------
+
+local bodies, batches, sent = {}, {}, 0
+
+local function prepare_bodies()
+  for seqno = 0, BODIES - 1 do
+    local filler = ("%08d"):format(seqno):rep(size / 8 + 1):sub(4, size)
+    bodies[seqno] = string.char(DATA, seqno % 256, math.floor(seqno / 256)) .. filler
+  end
+  for first = 0, BODIES - 1, BURST do
+    batches[first] = { unpack(bodies, first, first + BURST - 1) }
+  end
+end
+
+local function send_burst(channel, count)
+  for seqno = sent, sent + count - 1 do assert(channel:send(bodies[seqno % BODIES])) end
+  sent = sent + count
+end
+
+local RSVP = { rsvp = true }
+
+-- Runs the workload from the time `from`, for `seconds` or until `count` messages have been sent.
+local function send_for(channel, from, seconds, count, is_measured)
+  local due = from
+  while count and sent < count or not count and now() < from + seconds do
+    if options.workload == "rsvp" then
+      local before = now()
+      assert(channel:send(bodies[sent % BODIES], RSVP))
+      sent = sent + 1
+      if is_measured then latencies[#latencies + 1] = now() - before end
+    elseif options.burst then
+      send_burst(channel, options.burst)
+      due = due + options.interval
+      neap.sleep(("%dus"):format(math.max(0, math.ceil((due - now()) * 1e6))))
+    elseif options.batch then
+      assert(channel:send_batch(batches[sent % BODIES]))
+      sent = sent + BURST
+    else
+      send_burst(channel, BURST)
+    end
+  end
+end
+
+local function run_sender(channel)
+  send_for(channel, now(), options.warmup)
+  local from = now()
+  assert(channel:send(("%c%.9f"):format(START, from)))
+  send_for(channel, from, options.seconds, options.count, true)
+  assert(channel:send(("%c%d"):format(END, sent)))
+end
+
+neap.run(function()
+  local channel = neap.assert(neap.join(options.group, { stack = options.stack, name = "m" .. rank,
+    on = options.batch and { batch = on_batch } or { message = on_message } }))
+  print "joined"
+  if rank > options.senders then return end
+  prepare_bodies()
+  while #channel:view().members < options.members do neap.sleep "5ms" end
+  run_sender(channel)
+end)
