@@ -55,14 +55,20 @@ $(BUILD)/lib/neap/core.so: $(OBJ)
 	@mkdir -p $(@D)
 	$(call brief,LD $@)$(LINK) -shared -o $@.new $^ $(LIBS) && mv $@.new $@
 
+# Before version 1, each minor version may change the ABI.
+SONAME = libneap.so.$(basename $(VERSION))
+LIBNEAP = libneap.so.$(VERSION)
+
 # libneap contains the objects of the Lua module, and links LuaJIT. Only api/root.c depends on where
-# the Lua modules are. Takes: the output file, and the directory that contains lua/.
-build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' -shared \
-  -Wl,-Bsymbolic-functions -o "$(1).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
-  $(call pkg,--libs luajit) $(LIBS) && mv "$(1).new" "$(1)"
-# Takes: the output file, the directory that contains lua/, the one that contains neap/core.so.
-write_launcher = relative() { realpath -m --relative-to="$$(dirname "$(1)")" "$$1"; }; \
-  sed -e "s|@ROOT@|$$(relative "$(2)")|" -e "s|@LIB@|$$(relative "$(3)")|" \
+# the Lua modules are. Takes the output directory, and the directory that contains neap/init.lua.
+build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' -shared -Wl,-soname,$(SONAME) \
+  -Wl,-Bsymbolic-functions -o "$(1)/$(LIBNEAP).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
+  $(call pkg,--libs luajit) $(LIBS) && cd "$(1)" && chmod 755 $(LIBNEAP).new \
+  && mv $(LIBNEAP).new $(LIBNEAP) && ln -sf $(LIBNEAP) $(SONAME) && ln -sf $(SONAME) libneap.so
+
+# Takes the output file, and the directories that will contain it, neap/init.lua and neap/core.so.
+write_launcher = relative() { realpath -m --relative-to="$(2)" "$$1"; }; \
+  sed -e "s|@LUA@|$$(relative "$(3)")|" -e "s|@LIB@|$$(relative "$(4)")|" \
   lua/neap/cli/neap.sh.in >"$(1)" && chmod 755 "$(1)"
 
 # Changes when the tree is moved or copied, so that files that contain its path are rebuilt.
@@ -72,10 +78,10 @@ $(BUILD)/source-dir: FORCE
 
 $(BUILD)/lib/libneap.so: csrc/api/root.c $(API_OBJ) $(OBJ) $(BUILD)/source-dir
 	@mkdir -p $(@D)
-	$(call brief,LD $@)$(call build_libneap,$@,$(CURDIR))
+	$(call brief,LD $@)$(call build_libneap,$(@D),$(CURDIR)/lua)
 
 $(BUILD)/neap: lua/neap/cli/neap.sh.in $(BUILD)/source-dir
-	@$(call write_launcher,$@,.,$(BUILD)/lib)
+	@$(call write_launcher,$@,$(BUILD),lua,$(BUILD)/lib)
 
 check-libraries:
 	@$(PKG_CONFIG) --exists luajit libuv libedit 2>/dev/null || { echo "neap: pkg-config cannot" \
@@ -99,20 +105,65 @@ repl: built
 
 # ---- Installing ----
 
-DEST = $(DESTDIR)$(PREFIX)
+BINDIR ?= $(PREFIX)/bin
+LIBDIR ?= $(PREFIX)/lib
+INCLUDEDIR ?= $(PREFIX)/include
+DATADIR ?= $(PREFIX)/share
+MANDIR ?= $(DATADIR)/man
+LUADIR ?= $(DATADIR)/lua/5.1
+LUALIBDIR ?= $(LIBDIR)/lua/5.1
+
+# Where the files will be when they run, for LuaRocks, which moves them after the installation.
+FINAL_BINDIR = $(BINDIR)
+FINAL_LUADIR = $(LUADIR)
+FINAL_LUALIBDIR = $(LUALIBDIR)
+
+LUA_FILES = $(shell cd lua && find neap -name '*.lua' -o -name '*.js' -o -name '*.css' \
+  -o -name '*.html')
+PLUGIN_HEADERS = $(shell cd csrc && ls base/*.h schema/*.h core/*.h core/*.def wire/*.h debug/*.h \
+  api/plugin.*)
+
+# The files that are installed unchanged. Each list calls the function $(1) with a source directory,
+# the names of files in it, and the destination directory.
+lua_files = $(call $(1),lua,$(LUA_FILES),$(LUADIR)) \
+  && $(call $(1),.,$(wildcard stacks/*.lua),$(LUADIR)/neap) \
+  && $(call $(1),$(BUILD)/lib,neap/core.so,$(LUALIBDIR))
+other_files = $(call $(1),csrc,neap.h,$(INCLUDEDIR)) \
+  && $(call $(1),csrc,$(PLUGIN_HEADERS),$(INCLUDEDIR)/neap) \
+  && $(call $(1),lua/neap/cli,neap.1,$(MANDIR)/man1)
+copy_files = for f in $(2); do install -D -m 644 "$(1)/$$f" "$(DESTDIR)$(3)/$$f" || exit; done
+remove_files = for f in $(2); do rm -f "$(DESTDIR)$(3)/$$f" || exit; done
+
+install-lua: all
+	$(call brief,INSTALL $(DESTDIR)$(LUADIR)/neap)$(call lua_files,copy_files)
+	@install -d "$(DESTDIR)$(BINDIR)"
+	$(call brief,INSTALL $(DESTDIR)$(BINDIR)/neap)$(call \
+	  write_launcher,$(DESTDIR)$(BINDIR)/neap,$(FINAL_BINDIR),$(FINAL_LUADIR),$(FINAL_LUALIBDIR))
+
+# The dynamic linker finds a new library in /usr/local/lib only after ldconfig has run.
+UPDATE_LINKER_CACHE = [ -n "$(DESTDIR)" ] || [ ! -w /etc/ld.so.cache ] || $(LDCONFIG)
+LDCONFIG ?= /sbin/ldconfig
 
 ## install: install under PREFIX (default /usr/local), staged in DESTDIR if that is set
-install: all
-	install -d "$(DEST)/bin" "$(DEST)/include/neap" "$(DEST)/lib/pkgconfig" "$(DEST)/share/neap"
-	cp -r lua stacks "$(DEST)/share/neap/"
-	install -D -m 755 $(BUILD)/lib/neap/core.so "$(DEST)/lib/neap/lib/neap/core.so"
-	install -m 644 csrc/neap.h "$(DEST)/include/"
-	for f in $$(cd csrc && ls base/*.h schema/*.h core/*.h core/*.def wire/*.h debug/*.h \
-	  api/plugin.*); do install -D -m 644 csrc/$$f "$(DEST)/include/neap/$$f" || exit; done
-	$(call build_libneap,$(DEST)/lib/libneap.so,$(PREFIX)/share/neap)
-	$(call write_launcher,$(DEST)/bin/neap,$(DEST)/share/neap,$(DEST)/lib/neap/lib)
-	sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@VERSION@|$(VERSION)|' csrc/api/neap.pc.in \
-	  >"$(DEST)/lib/pkgconfig/neap.pc"
+install: install-lua
+	$(call brief,INSTALL $(DESTDIR)$(INCLUDEDIR)/neap.h)$(call other_files,copy_files)
+	@install -d "$(DESTDIR)$(LIBDIR)/pkgconfig"
+	$(call brief,LD $(DESTDIR)$(LIBDIR)/$(LIBNEAP))$(call \
+	  build_libneap,$(DESTDIR)$(LIBDIR),$(LUADIR))
+	@sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@LIBDIR@|$(LIBDIR)|' -e 's|@INCLUDEDIR@|$(INCLUDEDIR)|' \
+	  -e 's|@VERSION@|$(VERSION)|' csrc/api/neap.pc.in >"$(DESTDIR)$(LIBDIR)/pkgconfig/neap.pc"
+	@chmod 644 "$(DESTDIR)$(LIBDIR)/pkgconfig/neap.pc"
+	@$(UPDATE_LINKER_CACHE)
+
+## uninstall: remove what `make install` has installed with the same variables
+uninstall:
+	$(call brief,UNINSTALL $(DESTDIR)$(PREFIX))$(call lua_files,remove_files)
+	@$(call other_files,remove_files)
+	@$(call remove_files,,neap,$(BINDIR))
+	@$(call remove_files,,$(LIBNEAP) $(SONAME) libneap.so pkgconfig/neap.pc,$(LIBDIR))
+	@for d in "$(LUADIR)" "$(LUALIBDIR)" "$(INCLUDEDIR)" "$(DATADIR)"; do \
+	  [ ! -d "$(DESTDIR)$$d/neap" ] || find "$(DESTDIR)$$d/neap" -type d -empty -delete; done
+	@$(UPDATE_LINKER_CACHE)
 
 # ---- Testing ----
 
@@ -182,7 +233,7 @@ mutant:
 	@cp -al $(BUILD)/obj $(MUTANT_DIR)/ && rm $(MUTANT_DIR)/obj/$(WHERE:.c=.o)
 	@$(COMPILE) -w -c -o $(MUTANT_DIR)/obj/$(WHERE:.c=.o) $(FROM)
 	@$(LINK) -shared -o $(MUTANT_DIR)/lib/neap/core.so $(OBJ:$(BUILD)/%=$(MUTANT_DIR)/%) $(LIBS)
-	@$(call write_launcher,$(MUTANT_DIR)/neap,.,$(MUTANT_DIR)/lib)
+	@$(call write_launcher,$(MUTANT_DIR)/neap,$(MUTANT_DIR),lua,$(MUTANT_DIR)/lib)
 
 # ---- Fuzzing ----
 
@@ -247,9 +298,10 @@ help:
 	@echo
 	@echo "CC, CFLAGS, CPPFLAGS, LDFLAGS and LDLIBS have their usual meaning. BUILD=dir builds in dir,"
 	@echo "JOBS=n sets the parallelism, SAN=1 enables sanitizers, and V=1 prints full commands."
+	@echo "BINDIR, LIBDIR, INCLUDEDIR, DATADIR, MANDIR, LUADIR and LUALIBDIR override parts of PREFIX."
 
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  deps doc format fuzz fuzz-live fuzz-repl help install lint mutant mutants repl run shrink sim \
-  soak test test-full FORCE
+  deps doc format fuzz fuzz-live fuzz-repl help install install-lua lint mutant mutants repl run \
+  shrink sim soak test test-full uninstall FORCE

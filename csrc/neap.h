@@ -250,7 +250,7 @@ NEAP_API int neap_last_status(void);
 /** Creates an instance of the library.
  *
  * The location of Neap's Lua modules is compiled in. The environment variable `NEAP_ROOT`, a
- * directory that contains `lua/`, overrides it.
+ * directory that contains `neap/init.lua`, overrides it.
  * @return The instance, to be freed with neap_free(). NULL (`NEAP_E_SYSTEM`) if the modules cannot
  *   be loaded, the process uses another version of Lua, or the system is out of resources. */
 NEAP_API struct neap *neap_new(void);

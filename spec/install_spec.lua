@@ -1,11 +1,45 @@
 -- Checks that an installed Neap works without the source tree: the command, Lua layers and their
--- specs, and C plug-ins built with pkg-config.
+-- specs, and C plug-ins built with pkg-config. Also covers `make uninstall` and the rockspec.
 
 local build = require "support.build"
 
 local function assert_matches(text, pattern)
   assert(text:find(pattern), ("expected %q in the output:\n%s"):format(pattern, text))
 end
+
+local CLEAN_ENVIRONMENT = "unset NEAP_LIB NEAP_ROOT LUA_PATH LUA_CPATH"
+
+-- Runs a command without the environment variables that point into the source tree.
+local function run(dir, command)
+  return build.run(("cd %s && %s && %s"):format(dir, CLEAN_ENVIRONMENT, command))
+end
+
+-- Returns the output of a command that must succeed.
+local function output(dir, command)
+  local text, code = run(dir, command)
+  assert(code == 0, command .. "\n" .. text)
+  return text
+end
+
+-- Uses each kind of file that the modules read: a shipped stack, a Lua layer, the assets of a
+-- report, the comments behind the help texts, and the sources of the dissector.
+local PROGRAM = [[
+local neap = require "neap"
+local sim, received = neap.sim {}, nil
+local ann = sim:join("g", { stack = "state", name = "ann" })
+sim:join("g", { stack = "state", on = { message = function(m) received = m.body end } })
+sim:run "3s"
+ann:send "hello"
+sim:run "1s"
+sim:report "report.html"
+assert(io.open("report.html"):read "*a":find "<style>")
+neap.stack(function(s) return s.stack "s" { "S.", s.fifo_lua {}, s.udp {} } end)
+assert(require("neap.doc.help").text("channel:send", 100):find "rsvp")
+assert(require("neap.cli").main { "dissector" } == 0)
+print(received .. " from " .. package.searchpath("neap", package.path))
+]]
+
+local function write_file(path, text) assert(require("neap.base.fs").write_file(path, text)) end
 
 describe("make install", function()
   local pwd = require("lfs").currentdir()
@@ -15,18 +49,56 @@ describe("make install", function()
   setup(function()
     root = build.temp_dir()
     prefix = root .. "/usr"
-    local text, code = build.run(("LD_PRELOAD= make -s -o all install BUILD=%s "
-      .. "%s DESTDIR=%s/dest PREFIX=%s && mv %s/dest%s %s"):format(build.dir,
-      os.getenv "NEAP_SAN" and "SAN=1" or "", root, prefix, root, prefix, prefix))
-    assert(code == 0, text)
+    output(".", build.make(("install DESTDIR=%s/dest PREFIX=%s"):format(root, prefix)))
+    output(root, ("mv dest%s %s"):format(prefix, prefix))
   end)
   teardown(function() build.run("rm -rf " .. root) end)
 
-  -- Runs a command without the environment variables that point into the source tree.
-  local function run(dir, command)
-    return build.run(("cd %s && unset NEAP_LIB NEAP_ROOT LUA_PATH LUA_CPATH && %s"):format(dir,
-      command))
-  end
+  it("prints the version that pkg-config reports", function()
+    local version = output(prefix, "PKG_CONFIG_PATH=lib/pkgconfig pkg-config --modversion neap")
+    assert_matches(output("/", prefix .. "/bin/neap --version"),
+      "^neap " .. version:match "%d+%.%d+%.%d+" .. " ")
+  end)
+
+  it("installs libneap under its SONAME, by which a program finds it", function()
+    local soname = output(prefix, "LD_PRELOAD= readelf -d lib/libneap.so"):match "soname: %[(.-)%]"
+    assert_matches(soname, "^libneap%.so%.%d")
+    assert.equal(soname .. "\n", output(prefix, "readlink lib/libneap.so"))
+    assert_matches(output(prefix, "readlink lib/" .. soname), "^libneap%.so%.%d+%.%d+%.%d+\n$")
+  end)
+
+  it("runs a C program that was built with pkg-config #real #once", function()
+    output(root, ("cc -o embed '%s'/examples/06-embed.c $(PKG_CONFIG_PATH=%s/lib/pkgconfig "
+      .. "pkg-config --cflags --libs neap)"):format(pwd, prefix))
+    assert_matches(output(root, "timeout 60 ./embed ann"), "ann: hello from C")
+  end)
+
+  it("installs a manual page with every command and option #once", function()
+    local page = output(prefix, "MANWIDTH=1000 LC_ALL=C man --warnings -M share/man neap")
+    assert_matches(page, "^NEAP%(1%)") -- Warnings would come first.
+    local commands = output(prefix, "bin/neap --help"):match "\nCommands:(.*)"
+    for command in commands:gmatch "\n   (%l+)" do
+      local section = assert(page:match("\n   neap " .. command .. "\n(.-)\n ? ? ?%S"), command)
+      for option in output(prefix, "bin/neap " .. command .. " --help"):gmatch "\n   (%-%-%l+)" do
+        assert(section:find("\n       " .. option, 1, true), command .. " " .. option)
+      end
+    end
+    assert_matches(commands, "\n   run ")
+  end)
+
+  it("tells a program on PUC Lua that it needs LuaJIT #once", function()
+    local text, code = run("/", ("LUA_PATH='%s/share/lua/5.1/?/init.lua' lua5.1 -l neap -e ''")
+      :format(prefix))
+    assert.equal(1, code)
+    assert_matches(text, "neap needs LuaJIT, but this is Lua 5.1")
+  end)
+
+  it("leaves Neap's own frames out of a traceback in the REPL", function()
+    write_file(root .. "/input", "function f() ann:send {} end\nfunction g() f() end\ng()\n")
+    local text = run(root, prefix .. "/bin/neap repl <input")
+    assert_matches(text, "stack traceback:")
+    assert.is_nil(text:find "neap/channel/", text)
+  end)
 
   it("builds and loads the example plug-ins", function()
     local text, code = run(root, ("cp -r '%s'/examples/11-plugin . && cd 11-plugin && "
@@ -70,5 +142,65 @@ describe("make install", function()
       .. "'bob.fresh.seen > 10' | %s/bin/neap repl %s/fresh_stack.lua"):format(prefix, root))
     assert(code == 0, text)
     assert_matches(text, "true")
+  end)
+end)
+
+describe("an installation #once", function()
+  local root
+  before_each(function() root = build.temp_dir() end)
+  after_each(function() build.run("rm -rf " .. root) end)
+
+  it("under the default prefix is found by luajit and busted", function()
+    local private = "unshare --map-root-user --mount sh -ec 'mount -t tmpfs none /usr/local; %s'"
+    if select(2, build.run(private:format "true")) ~= 0 then
+      pending "no mount namespaces"
+      return
+    end
+    write_file(root .. "/program.lua", PROGRAM)
+    local text = output(".", private:format(table.concat({ build.make "install", "cd " .. root,
+      "luajit program.lua", "neap new layer fresh", "busted --lua=luajit fresh_spec.lua" }, "; ")))
+    assert_matches(text, "hello from /usr/local/share/lua/5.1/neap/init.lua")
+    assert_matches(text, "1 success / 0 failures")
+  end)
+
+  it("follows the directory variables, and is readable whatever the umask", function()
+    output(".", "umask 077; " .. build.make(("install DESTDIR='%s/a b' PREFIX=/p BINDIR=/b "
+      .. "LIBDIR=/l INCLUDEDIR=/i DATADIR=/d MANDIR=/m LUADIR=/lua LUALIBDIR=/so"):format(root)))
+    local dest = ("'%s/a b'"):format(root)
+    output(dest, "ls l/libneap.so i/neap.h m/man1/neap.1 lua/neap/init.lua so/neap/core.so")
+    assert.equal("", output(dest, "find . -mindepth 1 -name p -o ! -perm -004"))
+    assert_matches(output(dest, "cat l/pkgconfig/neap.pc"), "libdir=/l\nincludedir=/i\n")
+    assert_matches(output("/", dest .. "/b/neap show state"), "state_transfer")
+  end)
+
+  it("is removed by make uninstall, which leaves other files alone", function()
+    local variables = (" DESTDIR=%s PREFIX=/usr"):format(root)
+    output(".", build.make("install" .. variables))
+    output(root, "touch usr/lib/libneap_other.so usr/share/lua/5.1/neap/layers/mine.lua")
+    output(".", build.make("uninstall" .. variables))
+    assert.equal("usr/lib/libneap_other.so\nusr/share/lua/5.1/neap/layers/mine.lua\n",
+      output(root, "find usr ! -type d -o -path '*neap*' -empty | sort"))
+  end)
+
+  it("by luarocks make, into the tree of an ordinary user, has the module and command", function()
+    -- The copy includes the object files, to save compiling them again.
+    output(".", ("mkdir -p %s/neap/build && cp -a Makefile *.rockspec csrc lua stacks %s/neap && "
+      .. "cp -a %s/obj %s/neap/build"):format(root, root, build.dir, root))
+    write_file(root .. "/program.lua", PROGRAM)
+    local user = "env -u MAKEFLAGS HOME=" .. root .. " USER=nobody "
+    if output(".", "id -u") == "0\n" then
+      output(root, "chown -R 65534:65534 .")
+      user = build.unprivileged .. user
+    end
+    local luarocks = ("%sluarocks --lua-version 5.1 --tree %s/tree "):format(user, root)
+    output(root .. "/neap", luarocks .. "make")
+    output(root, "rm -r neap")
+    local expected = "hello from " .. root .. "/tree/share/lua/5.1/neap/init.lua"
+    for _, command in ipairs { user .. "tree/bin/neap run",
+      ('eval "$(%s path)" && %s luajit'):format(luarocks, user) } do
+      assert(output(root, command .. " program.lua"):find(expected, 1, true), command)
+    end
+    output(root, luarocks .. "remove neap")
+    assert.equal("", output(root, "find tree -path '*neap*' -type f"))
   end)
 end)

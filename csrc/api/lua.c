@@ -107,7 +107,7 @@ static void set_module_paths(lua_State *L)
   const char *root = getenv("NEAP_ROOT");
   if (!root) root = neap_api_default_root;
   lua_getglobal(L, "package");
-  lua_pushfstring(L, "%s/lua/?.lua;%s/lua/?/init.lua", root, root);
+  lua_pushfstring(L, "%s/?.lua;%s/?/init.lua", root, root);
   lua_setfield(L, -2, "path");
   lua_getfield(L, -1, "preload");
   lua_pushcfunction(L, luaopen_neap_core);

@@ -59,7 +59,7 @@ struct neap_member {
   bool lua_sends;   /* The Lua channel may send too, so it needs the flow control events. */
 };
 
-/* The directory that contains lua/, unless NEAP_ROOT is set. */
+/* The directory that contains neap/init.lua, unless NEAP_ROOT is set. */
 extern const char neap_api_default_root[];
 
 /* ---- Errors (error.c) ---- */

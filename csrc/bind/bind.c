@@ -3,6 +3,7 @@
 #include "bind/bind.h"
 
 #include <dlfcn.h>
+#include "neap.h"
 #include "real/real.h"
 
 #include <stdlib.h>
@@ -105,6 +106,8 @@ int luaopen_neap_core(lua_State *L)
   luaL_setfuncs(L, neap_bind_luv_functions, 0);
   luaL_setfuncs(L, neap_bind_signal_functions, 0);
   luaL_setfuncs(L, neap_bind_state_functions, 0);
+  lua_pushliteral(L, NEAP_VERSION);
+  lua_setfield(L, -2, "version");
   neap_bind_register_world_type(L);
   return 1;
 }

@@ -10,6 +10,10 @@
 -- Most functions of the module are defined in api.lua. This file adds those that depend on the
 -- REPL, which is loaded on demand.
 
+if not package.loaded.jit then
+  error("neap needs LuaJIT, but this is " .. _VERSION .. "; use luajit or busted --lua=luajit", 0)
+end
+
 local Options = require "neap.base.options"
 local Run = require "neap.runtime.run"
 local World = require "neap.runtime.world"

@@ -33,6 +33,17 @@ function build.run(command)
   return text, tonumber(code)
 end
 
+--- Returns a shell command that runs a target such as "install" on the build under test, without
+--- rebuilding it. The linker cache of the machine is left alone.
+---@param arguments string the target and variables
+function build.make(arguments)
+  return ("LD_PRELOAD= make -s -o all BUILD=%s %s LDCONFIG=true %s"):format(build.dir,
+    os.getenv "NEAP_SAN" and "SAN=1" or "", arguments)
+end
+
+--- A prefix for a shell command by which root runs it as the user nobody.
+build.unprivileged = "setpriv --reuid=65534 --regid=65534 --clear-groups "
+
 --- Creates an empty temporary directory, which the caller removes. It is outside the source tree,
 --- because the path of the tree may contain spaces or be too long for a Unix socket.
 ---@return string path an absolute path that needs no quoting in a shell command

@@ -44,6 +44,9 @@ probe() {
     program busted lua-busted
     program luacheck lua-check
     lua_module luv lua-luv
+    program luarocks luarocks
+    program lua5.1 lua5.1
+    program man man-db
     probe format
     probe network
     ;;

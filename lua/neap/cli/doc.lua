@@ -1,6 +1,7 @@
 -- neap doc: writes the generated reference pages, or checks that they are up to date.
 
 local fs = require "neap.base.fs"
+local manual = require "neap.cli.manual"
 local pages = require "neap.doc.pages"
 
 local doc = {}
@@ -13,8 +14,9 @@ function doc.main(args)
   if not fs.type "csrc/neap.h" then
     return 1, "must be run from the root of the Neap source tree"
   end
-  local stale = {}
-  for _, page in ipairs(pages.generate()) do
+  local generated, stale = pages.generate(), {}
+  table.insert(generated, { path = "lua/neap/cli/neap.1", text = manual.roff() })
+  for _, page in ipairs(generated) do
     if not args.check then
       local ok, err = fs.write_file(page.path, page.text)
       if not ok then return 1, err end

@@ -1,10 +1,9 @@
 -- Entry point of the neap command. The launcher (neap.sh.in) runs this script with LuaJIT.
 
-local root, lib = os.getenv "NEAP_ROOT" or ".", os.getenv "NEAP_LIB" or "build/lib"
-if not package.path:find(root .. "/lua/?.lua", 1, true) then
-  package.path = ("%s/lua/?.lua;%s/lua/?/init.lua;%s"):format(root, root, package.path)
-  package.cpath = ("%s/?.so;%s"):format(lib, package.cpath)
-end
+-- The command uses the modules that surround this file, even if another Neap is on the path.
+local lua_dir = arg[0]:match "^(.*)/neap/cli/main%.lua$" or "."
+package.path = ("%s/?.lua;%s/?/init.lua;%s"):format(lua_dir, lua_dir, package.path)
+package.cpath = ("%s/?.so;%s"):format(os.getenv "NEAP_LIB" or "build/lib", package.cpath)
 
 local function check_dependency(module, package_name)
   if pcall(require, module) then return end
@@ -22,7 +21,7 @@ local cli = require "neap.cli"
 -- other is caused by the user's input and is printed as is, minus an unknown-location prefix "?: ".
 local function describe_error(err)
   local text = tostring(err)
-  if text:find "^[^%s:]+%.lua:%d+: " and text:find(root, 1, true) then
+  if text:find "^[^%s:]+%.lua:%d+: " and text:find(lua_dir .. "/neap/", 1, true) then
     return debug.traceback(text, 2)
   end
   return (text:gsub("^%?: ", ""))

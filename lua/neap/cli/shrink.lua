@@ -39,7 +39,7 @@ local function run_in_child(case, title)
   local path, result_path = directory .. "/scenario.lua", directory .. "/result"
   write(path, CHILD_SCRIPT:format(from_recording.definition(case, title), result_path))
   local pipe = assert(io.popen(("luajit %q run %q 2>&1"):format(
-    (os.getenv "NEAP_ROOT" or ".") .. "/lua/neap/cli/main.lua", path)))
+    assert(package.searchpath("neap.cli.main", package.path)), path)))
   local output = pipe:read "*a"
   pipe:close()
   local summary = fs.read_file(result_path)

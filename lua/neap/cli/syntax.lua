@@ -2,24 +2,24 @@
 
 local aliases = require "neap.base.aliases"
 local argparse = require "argparse"
+local core = require "neap.core"
 
 local syntax = {}
-
-local VERSION = "0.1" -- A spec checks that this matches the Makefile.
 
 local parser = argparse("neap", "Run, simulate and debug programs that use group communication.")
   :command_target "command":help_max_width(100)
 parser:flag("--version", "Print the version and exit."):action(function()
-  io.write(("neap %s (%s)\n"):format(VERSION, jit.version))
+  io.write(("neap %s (%s)\n"):format(core.version, jit.version))
   os.exit(0)
 end)
 
-local commands = {}
+local commands = {} -- by name, and as a list
 
 local function add_command(name, summary, details)
   -- argparse sets args[target] for the chosen command. The default target, the command's name,
   -- could collide with an option of the same name.
   commands[name] = parser:command(name, summary, details):target(name .. "_command")
+  table.insert(commands, commands[name])
   return commands[name]
 end
 
@@ -164,5 +164,9 @@ function syntax.help(name)
   if not name then return parser:get_help() end
   return commands[name] and commands[name]:get_help()
 end
+
+--- Returns the argparse objects of the subcommands, in the order of the help text.
+---@return table[] commands
+function syntax.commands() return { unpack(commands) } end
 
 return syntax

@@ -223,6 +223,9 @@ local function hint_for(self, name)
   return suggest.find(name, known) == name and "" or suggest.nearest(name, known)
 end
 
+-- The end of the path of Neap's modules, such as "lua/neap/". Tracebacks shorten long paths.
+local SOURCE_DIR = errors.source_prefix:match "[^@/]*/?[^@/]*/$"
+
 -- Formats an error raised by the REPL input `text`. Omits the line number for one-line input.
 -- Removes C functions and Neap's internals from the traceback, but keeps the frames of layers.
 local function format_error(self, text, err)
@@ -233,7 +236,8 @@ local function format_error(self, text, err)
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
   local lines = {}
   for line in (trace or ""):gmatch "[^\n]+" do
-    local is_internal = line:find "lua/neap/" and not line:find "lua/neap/layers/"
+    local is_internal = line:find(SOURCE_DIR, 1, true)
+      and not line:find(SOURCE_DIR .. "layers/", 1, true)
     if line:find "repl/session" then break end
     if not is_internal and not line:find "^%s*%[C%]" and not line:find "^%s*%[builtin" then
       lines[#lines + 1] = line

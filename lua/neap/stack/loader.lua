@@ -34,12 +34,14 @@ local function ancestor_dir(levels)
 end
 
 --- Returns the existing directories that are searched for stacks: stacks/ in the working
---- directory, then those of Neap's source tree or installation.
+--- directory, then that of the shipped stacks.
 ---@return string[] directories each ends in "/"
 function loader.search_path()
+  -- The shipped stacks are installed among the modules. In the source tree they are beside lua/.
+  local installed = ancestor_dir(1) .. "stacks/"
+  local shipped = loader.readable(installed) and installed or ancestor_dir(3) .. "stacks/"
   local list, seen = {}, {}
-  for _, dir in ipairs { "stacks/", ancestor_dir(3) .. "stacks/", ancestor_dir(2) .. "stacks/",
-    ancestor_dir(4) .. "neap/stacks/" } do
+  for _, dir in ipairs { "stacks/", shipped } do
     if not seen[dir] and loader.readable(dir) then list[#list + 1] = dir end
     seen[dir] = true
   end

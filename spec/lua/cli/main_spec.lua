@@ -338,8 +338,9 @@ hits(2)
 end)
 
 describe("neap --version", function()
-  it("prints the version in the Makefile", function()
-    local version = build.run("cat Makefile"):match "\nVERSION = ([%d.]+)"
+  it("prints the version in neap.h", function()
+    local version = table.concat({ build.run("cat csrc/neap.h")
+      :match "VERSION_MAJOR (%d+).-VERSION_MINOR (%d+).-VERSION_PATCH (%d+)" }, ".")
     has(build.run(build.neap .. " --version"), "neap " .. version .. " (LuaJIT")
   end)
 end)

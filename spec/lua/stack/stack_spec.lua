@@ -327,8 +327,8 @@ describe("neap.stack", function()
     local ok, problem = pcall(neap.stack, "lann")
     assert.is_false(ok)
     assert.truthy(problem:match "stack_spec.lua:%d+: no stack called 'lann'")
-    -- lua/stacks/ is on the search path but does not exist, so the error must not list it.
-    assert.is_nil(problem:match "lua/stacks/")
+    -- Only an installation has this directory, so the error must not list it.
+    assert.is_nil(problem:match "lua/neap/stacks/")
   end)
 
   it("treats a name with a slash as a path", function()
