@@ -46,6 +46,8 @@ $(BUILD)/obj/%.o: csrc/%.c | check-libraries
 	@mkdir -p $(@D)
 	$(call brief,CC $<)$(COMPILE) -MMD -MP -c -o $@ $<
 
+$(BUILD)/obj/channel/metrics.o: csrc/neap.h # For NEAP_BUILD_VERSION.
+
 $(BUILD)/obj/spec/%.o: spec/%.c
 	@mkdir -p $(@D)
 	$(call brief,CC $<)$(COMPILE) -Ispec -MMD -MP -c -o $@ $<

@@ -315,6 +315,25 @@ describe("the metrics endpoint #real", function()
     client:close()
   end)
 
+  it("is served from luv's event loop, and does not keep uv.run from returning", function()
+    local output, status = build.run("timeout 60 " .. build.neap .. " run "
+      .. build.write("metrics_luv.lua", [[
+        local neap, uv = require "neap", require "luv"
+        neap.start(function()
+          local server, client = neap.assert(neap.metrics.serve { port = 0 }), uv.new_tcp()
+          client:connect("127.0.0.1", server.port, function()
+            client:write "GET /metrics HTTP/1.1\r\n\r\n"
+            client:read_start(function(_, bytes)
+              if bytes then io.write(bytes) else client:close() end
+            end)
+          end)
+        end)
+        uv.run()
+      ]]))
+    assert.equal(0, status, output)
+    assert.matches("\nneap_build_info{", body_of(output))
+  end)
+
   it("listens only on 127.0.0.1 unless it is given an address", function()
     with_server(function(port)
       assert.is_nil(connect(port, 2))
