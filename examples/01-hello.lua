@@ -4,6 +4,8 @@
 
 local neap = require "neap"
 
+neap.log.configure { level = "warning" } -- By default, `neap run` also logs each view.
+
 local function join(name)
   local function on_message(msg)
     print(("%s received from %s: %s"):format(name, msg.from, msg.body))

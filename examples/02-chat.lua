@@ -7,6 +7,8 @@
 local neap = require "neap"
 local name, group = arg[1] or "guest", arg[2] or "chat"
 
+neap.log.configure { level = "warning" } -- By default, `neap run` also logs each view.
+
 io.stdout:setvbuf "line"
 
 local function on_message(msg)

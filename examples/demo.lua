@@ -16,6 +16,11 @@ local TIMEOUT_S = 30
 local pid = require("neap.core").pid()
 local me, group = arg[1] or "ann", arg[2] or "demo-" .. pid
 
+-- The demo reports the views and the crash itself, so it shows only unexpected warnings.
+neap.log.configure { level = "warning", sink = function(line, record)
+  if record.event ~= "suspect" then io.stderr:write(line, "\n") end
+end }
+
 local channel
 local sent, delivered, misordered = 0, 0, 0
 local last_number = {} -- The number in the last multicast delivered from each sender.

@@ -133,12 +133,10 @@ static int log_configure(lua_State *L)
   return 1;
 }
 
-/* core.log(logger, level, event, text, member?, group?, [name, value, is_literal]...)
- * Logs a record. `level` is a number, and the values of the fields are strings. */
-static int log_write(lua_State *L)
+/* Returns the record in the arguments of core.log. It borrows their strings. */
+static struct neap_record check_record(lua_State *L)
 {
   enum { FIRST_FIELD = 7 };
-  struct neap_logger *logger = check_logger(L, 1);
   lua_Integer level = luaL_checkinteger(L, 2);
   luaL_argcheck(L, level > NEAP_LEVEL_OFF && level <= NEAP_LEVEL_DEBUG, 2, "invalid level");
   struct neap_record record = {(enum neap_level)level, luaL_checkstring(L, 3),
@@ -146,7 +144,23 @@ static int log_write(lua_State *L)
   for (int i = 0, at = FIRST_FIELD; i < NEAP_RECORD_FIELDS && at < lua_gettop(L); i++, at += 3)
     record.fields[i] = (struct neap_record_field){
       luaL_checkstring(L, at), luaL_checkstring(L, at + 1), lua_toboolean(L, at + 2)};
-  neap_logger_write(logger, &record);
+  return record;
+}
+
+/* core.log(logger, level, event, text, member?, group?, [name, value, is_literal]...)
+ * Logs a record. `level` is a number, and the values of the fields are strings. */
+static int log_write(lua_State *L)
+{
+  struct neap_record record = check_record(L);
+  neap_logger_write(check_logger(L, 1), &record);
+  return 0;
+}
+
+/* core.layer_log(layer, ...): like core.log, for a cdata pointer to a struct neap_layer. */
+static int layer_log(lua_State *L)
+{
+  struct neap_record record = check_record(L);
+  neap_layer_log(*(struct neap_layer *const *)lua_topointer(L, 1), &record);
   return 0;
 }
 
@@ -178,5 +192,6 @@ const luaL_Reg neap_bind_logger_functions[] = {
   {"log_constants", log_constants},
   {"log_flush", log_flush},
   {"log", log_write},
+  {"layer_log", layer_log},
   {NULL, NULL},
 };

@@ -183,8 +183,8 @@ void neap_event_down(struct neap_layer *layer, struct neap_event *event);
 void neap_query_up(struct neap_layer *layer, struct neap_event *event);
 void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 
-/* Sends a warning to the application. The text is prefixed with the layer's name and truncated to
- * NEAP_EVENT_TEXT bytes. `peer` is the member concerned (borrowed), or NULL. */
+/* Sends a warning to the application and the log. The text is prefixed with the layer's name and
+ * truncated to NEAP_EVENT_TEXT bytes. `peer` is the member concerned (borrowed), or NULL. */
 void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 

@@ -74,7 +74,7 @@ end
 --- the program has loaded luv.
 --- Returns when the function has returned, all channels are closed and no luv handle is active, or
 --- after neap.stop(). An error in the function ends the run and is raised again. Unhandled errors
---- of callbacks and other coroutines are printed at once, and the first is raised at the end. In
+--- of callbacks and other coroutines are logged at once, and the first is raised at the end. In
 --- every case, the shutdown hooks are called and open channels leave. Calls cannot be nested.
 ---@api neap.run
 ---@param f function

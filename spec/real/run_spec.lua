@@ -3,12 +3,11 @@
 local fails = require("support.expect").fails
 local neap = require "neap"
 
--- Like pcall(f), but discards the unhandled errors that Neap prints to stderr.
+-- Like pcall(f), but does not log the unhandled errors.
 local function quiet(f)
-  local stderr = io.stderr
-  io.stderr = { write = function() end } -- luacheck: ignore 122
+  neap.log.configure { level = "off" }
   local result = { pcall(f) }
-  io.stderr = stderr -- luacheck: ignore 122
+  neap.log.configure { level = false }
   return unpack(result)
 end
 

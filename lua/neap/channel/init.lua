@@ -61,7 +61,7 @@ local Channel = {}
 ---  with a `message` handler.
 ---@field view? function `f(view)` for each new neap.View, in order.
 ---@field warning? function `f { text, peer }` for a problem that may need an operator's attention.
----  Without this handler, it is printed to standard error, except in a simulation.
+---  It is logged with or without this handler.
 ---@field error? function `f(text)` when a callback or a Lua layer raises an error. Without this
 ---  handler, neap.run or sim:run raises the error.
 ---@field writable? function `f(to)` once after sends failed with "would block", when there is

@@ -17,6 +17,7 @@
 -- any other message is output. Messages therefore leave in the order of the layer's calls.
 
 local C = require "neap.base.cdef"
+local Logger = require "neap.runtime.logger"
 local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
@@ -683,13 +684,23 @@ function Layer:name_of(member)
   return peer and message.name(peer) or member
 end
 
---- Reports a problem to the application's "warning" handler.
+--- Logs a problem and reports it to the application's "warning" handler.
 ---@api self:warn
 ---@param text string The layer's name is added as a prefix.
 ---@param member? string The member that the warning concerns.
 function Layer:warn(text, member)
   local name = ffi.string(self[INSTANCE].c.layer.name)
   self:event_up("warning", { peer = member, text = name .. ": " .. text })
+end
+
+--- Logs a record with the names of the member, the group and the layer. Unlike self:warn, it sends
+--- no event, so it never changes a simulation.
+---@api self:log
+---@param level string "error", "warning", "info" or "debug"
+---@param text string
+---@param fields? table<string, any> As for neap.log.info. The default `event` is "layer".
+function Layer:log(level, text, fields)
+  Logger.write_for_layer(pointer(self[INSTANCE]), level, text, fields)
 end
 
 -- ---- Completion tracking (see csrc/core/receipt.h) ----

@@ -67,7 +67,10 @@ end
 
 --- Passes the queued records to the sink. Does nothing while a layer is running.
 function Logger:flush()
-  if self.sink and not core.in_layer() then core.log_flush(self.handle, self.sink) end
+  if not self.sink or core.in_layer() then return end
+  core.log_flush(self.handle, self.sink)
+  -- A simulated layer that calls neap.log has no current world, so it uses the process's logger.
+  if process_logger and self ~= process_logger then process_logger:flush() end
 end
 
 -- C strings end at a NUL. This byte is invalid in UTF-8, so a line shows a replacement character.
@@ -81,23 +84,28 @@ local function encode(value)
   return (value % 1 == 0 and math.abs(value) <= 2 ^ 53 and "%.0f" or "%.14g"):format(value), true
 end
 
---- Logs a record. The sink gets it with the next Logger:flush.
----@param level string
----@param event string
----@param text string
----@param origin? { name: string, cluster: string } the channel that the record concerns
----@param fields? table<string, any> an entry named "event" is ignored
-function Logger:write(level, event, text, origin, fields)
-  if LEVELS[level] > self.level then return end
+-- Converts fields other than "event" to the last arguments of core.log, in order of their names.
+local function encode_fields(fields)
   local list, count = {}, 0
-  for _, name in ipairs(fields and keys.sorted(fields) or list) do
+  for _, name in ipairs(keys.sorted(fields or {})) do
     if name ~= "event" then
       list[count + 1], list[count + 2], list[count + 3] = name, encode(fields[name])
       count = count + 3
     end
   end
+  return unpack(list, 1, count)
+end
+
+--- Logs a record. The sink gets it with the next Logger:flush.
+---@param level string
+---@param event string
+---@param text string
+---@param origin? { name: string, cluster: string } the channel that the record concerns
+---@param fields? table<string, any>
+function Logger:write(level, event, text, origin, fields)
+  if LEVELS[level] > self.level then return end
   core.log(self.handle, LEVELS[level], event, without_nul(text), origin and origin.name,
-    origin and origin.cluster, unpack(list, 1, count))
+    origin and origin.cluster, encode_fields(fields))
 end
 
 -- The keys that every record has, or that Neap fills in.
@@ -133,6 +141,17 @@ function Logger.check_record(operation, text, fields)
     errors.raise("%s: the text must be a string, got %s", operation, type(text))
   end
   if fields ~= nil then check_fields(operation, fields) end
+end
+
+--- Implements the method `log` of a Lua layer.
+---@param layer ffi.cdata* struct neap_layer *
+function Logger.write_for_layer(layer, level, text, fields)
+  if (LEVELS[level] or LEVELS.off) == LEVELS.off then
+    errors.raise("log: the level must be error, warning, info or debug, got '%s'", tostring(level))
+  end
+  Logger.check_record("log", text, fields)
+  core.layer_log(layer, LEVELS[level], fields and fields.event or "layer", without_nul(text), nil,
+    nil, encode_fields(fields))
 end
 
 return Logger
