@@ -191,6 +191,12 @@ struct neap_bind_layer {
   X(void, neap_bind_free_event, (struct neap_event * event))                                       \
   X(struct neap_journal_entry *, neap_bind_journal, (struct neap_channel * channel, int back))     \
   X(void, neap_bind_journal_undone, (struct neap_channel * channel, uint64_t set))                 \
+  X(double, neap_bind_get_state,                                                                   \
+    (struct neap_channel * channel, struct neap_peer * provider, uint64_t timeout,                 \
+      const char **reason))                                                                        \
+  X(double, neap_bind_write_state,                                                                 \
+    (struct neap_channel * channel, uint32_t request_id, const char *data, size_t len,             \
+      uint64_t total_bytes))                                                                       \
   X(int, neap_bind_send_state,                                                                     \
     (struct neap_channel * channel, int kind, const struct neap_state_args *args))                 \
   X(void, neap_bind_drained, (struct neap_channel * channel, uint64_t number, int code))           \

@@ -146,7 +146,6 @@ static const struct layout layouts[] = {
 
   BEGIN(neap_state_args)
   FIELD(neap_state_args, request_id, "uint32_t request_id")
-  FIELD(neap_state_args, provider, "struct neap_peer *provider")
   FIELD(neap_state_args, data, "const char *data")
   FIELD(neap_state_args, len, "uint32_t len")
   FIELD(neap_state_args, total_bytes, "uint64_t total_bytes")

@@ -329,6 +329,18 @@ const char *neap_bind_guarantee(int index, const char **doc)
 
 /* ---- State transfer and view policy ---- */
 
+double neap_bind_get_state(
+  struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason)
+{
+  return (double)neap_channel_get_state(channel, provider, timeout, reason);
+}
+
+double neap_bind_write_state(struct neap_channel *channel, uint32_t request_id, const char *data,
+  size_t len, uint64_t total_bytes)
+{
+  return (double)neap_channel_write_state(channel, request_id, data, len, total_bytes);
+}
+
 /* Sends a state transfer event from the application down the stack. For events that carry a digest,
  * use core.state_digest instead: getting the digest runs layers, which an FFI call must not do. */
 int neap_bind_send_state(struct neap_channel *channel, int kind, const struct neap_state_args *args)

@@ -89,6 +89,7 @@ static void install_view(struct neap_channel *channel, struct neap_event *event)
 void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *event)
 {
   unsigned kind = event->kind;
+  if (!neap_state_on_event(channel, event)) return;
   if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_on_done(channel, &event->rsvp_done)) return;
   if (kind == NEAP_EVENT_VIEW) install_view(channel, event);
   if (kind == NEAP_EVENT_DRAIN) channel->suspended = event->drain.suspend_delivery;
@@ -126,6 +127,7 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   neap_delivery_free_inboxes(channel);
   neap_names_clear(channel);
   neap_flush_clear(channel);
+  neap_state_clear(channel);
   stack->holders--;
   channel->stack = NULL;
   if (channel->rejoining) {

@@ -62,6 +62,29 @@ struct neap_names {
   struct neap_timer timer; /* Checks whether members that share a name are alive. */
 };
 
+enum neap_fetch_step {
+  NEAP_FETCH_IDLE,
+  NEAP_FETCH_RUNNING,
+  NEAP_FETCH_COMPLETE, /* All chunks have arrived, so the time limit no longer applies. */
+  NEAP_FETCH_FAILED,   /* The state_failed event is in the delivery queue. */
+};
+
+/* The state transfer in which this member is the requester. */
+struct neap_state_fetch {
+  uint32_t request_id; /* Of the current or last fetch. */
+  enum neap_fetch_step step;
+  bool has_begun; /* A state_begin event has not been followed by state_aborted. */
+  struct neap_timer timer;
+};
+
+/* The state transfer in which this member is the provider. */
+struct neap_state_provide {
+  uint32_t request_id;
+  bool is_active;
+  uint64_t written, consumed, limit; /* In bytes, from the start of the state. */
+  uint64_t window;                   /* 0 until the first state_credit event. */
+};
+
 struct neap_channel {
   struct neap_stack_owner owner; /* Receives the callbacks of the stack. */
   /* Link in world->busy, the list of channels whose delivery queue must be polled. */
@@ -89,6 +112,8 @@ struct neap_channel {
   uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
 
   struct neap_names names;
+  struct neap_state_fetch fetch;
+  struct neap_state_provide provide;
 
   uint32_t last_request_id;
   struct neap_link flushes; /* The flushes in progress, oldest first; owned. */
@@ -229,7 +254,20 @@ void neap_channel_set_policy(struct neap_channel *channel, bool enabled);
 int neap_channel_order_view(
   struct neap_channel *channel, uint64_t proposal_id, const uint16_t *ranks, uint32_t count);
 
-/* ---- State transfer ---- */
+/* ---- State transfer ----
+ *
+ * The requester calls neap_channel_get_state, and answers the events with neap_channel_send_state:
+ *
+ *     state_begin     let running message callbacks return, then state_ready
+ *     state_chunk     state_consumed
+ *     state_end       state_installed, which ends the fetch
+ *     state_aborted   discard the chunks; state_begin or state_failed follows
+ *     state_failed    no reply; the fetch has ended
+ *
+ * It can end the fetch early with state_cancel. The provider answers state_request with
+ * state_refuse, or with state_read_begin, neap_channel_write_state, state_read_end and
+ * state_write_end. Chunks may also follow state_read_end. A state_stop event cancels the transfer.
+ * A rejoin or closed event ends the transfers in both directions. */
 
 /* Returns a digest of the multicasts that the application has processed. The caller must unref it.
  * Returns NULL if no layer provides digests. With `for_state` (the digest is for a state transfer),
@@ -238,26 +276,38 @@ int neap_channel_order_view(
  * This function calls the layers directly, so do not use it while the stack is running. */
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state);
 
-/* The arguments of neap_channel_send_state. Pointers are borrowed. */
+/* Starts to fetch the state from `provider`, or from any member if it is NULL. `timeout` limits the
+ * time until the last chunk, in ns; 0 for no limit. It is reported as state_failed.
+ *
+ * Returns the positive request id that the events carry, or 0 if there is nothing to fetch because
+ * this member is alone or is `provider`. The errors are NEAP_NOT_JOINED, NEAP_CLOSED,
+ * NEAP_NOT_A_MEMBER and NEAP_REFUSED. `*reason` is a static text for the last, and else NULL. */
+int64_t neap_channel_get_state(
+  struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason);
+
+/* Copies as much of `data` as flow control allows into chunks, and sends them to the requester.
+ * `total_bytes` is the size of the whole state, or 0 if unknown. Never blocks.
+ *
+ * Returns the number of bytes accepted. If that is less than `len`, write the rest after the next
+ * state_credit event. Returns NEAP_CLOSED if the transfer has ended. */
+int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_id,
+  const void *data, size_t len, uint64_t total_bytes);
+
+/* The arguments of neap_channel_send_state. */
 struct neap_state_args {
   uint32_t request_id;
-  struct neap_peer *provider; /* For get_state: the member to fetch from, or NULL for any. */
-  /* `len` bytes: a chunk of state for a state_write event, or the reason for a state_refuse
-   * event. */
-  const void *data;
+  const void *data; /* For state_refuse: the reason, of `len` bytes; borrowed. */
   uint32_t len;
-  /* The size of the state in a state_write event, or the bytes processed in state_consumed. */
-  uint64_t total_bytes;
+  uint64_t total_bytes; /* For state_consumed: the bytes processed since state_begin. */
 };
 
-/* Sends a state transfer event of type `kind` (see events.def) down the stack.
+/* Sends one of the replies listed above down the stack; `kind` is its event kind.
  *
  * state_read_begin and state_read_end carry a digest of the messages processed so far, which is
  * taken during this call. After sending state_read_begin, the application must therefore start
  * reading its state before it processes another message.
  *
- * Returns 0 on success, or NEAP_CLOSED if the channel is not joined. Returns NEAP_REFUSED if the
- * stack has no state transfer or `kind` is not a downward state transfer event. */
+ * Returns 0, NEAP_CLOSED if the transfer has ended, or NEAP_REFUSED for any other `kind`. */
 int neap_channel_send_state(
   struct neap_channel *channel, unsigned kind, const struct neap_state_args *args);
 

@@ -6,6 +6,7 @@
 #include "channel/delivery.h"
 
 #include "base/array.h"
+#include "channel/private.h"
 #include "channel/event_log.h"
 
 #include <stdlib.h>
@@ -46,7 +47,10 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
   if (!channel->queue) channel->queue_last = NULL;
   *entry = *first;
   entry->next = NULL;
-  if (entry->inbox) entry->inbox->deliverable += entry->count;
+  if (entry->inbox)
+    entry->inbox->deliverable += entry->count;
+  else if (entry->event->kind == NEAP_EVENT_STATE_FAILED)
+    neap_state_on_failure_taken(channel, entry->event->state_failed.request_id);
   free(channel->spare);
   channel->spare = first;
   return true;

@@ -42,4 +42,16 @@ void neap_flush_on_writable(struct neap_channel *channel);
 /* Discards all flushes without a result, because the stack has closed. */
 void neap_flush_clear(struct neap_channel *channel);
 
+/* ---- state.c ---- */
+
+/* Follows the state transfer events, and ignores others. Returns false if the application must not
+ * get the event, because it belongs to a fetch that has ended. */
+bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *event);
+
+/* Allows a new fetch, because the application has taken the state_failed event of the last one. */
+void neap_state_on_failure_taken(struct neap_channel *channel, uint32_t request_id);
+
+/* Ends all transfers without an event, because the stack has closed. */
+void neap_state_clear(struct neap_channel *channel);
+
 #endif

@@ -1,10 +1,8 @@
-/* Requests from the application to the stack: sends, group settings, the membership policy and
- * state transfer.
+/* Requests from the application to the stack: sends, group settings and the membership policy.
  *
  * Each request is validated here and then queued for the top layer as a message or an event. Its
  * outcome comes back later as an event in the delivery queue. */
 
-#include "base/seqno.h"
 #include "base/text.h"
 #include "channel/private.h"
 #include "core/guarantee.h"
@@ -186,109 +184,4 @@ int neap_channel_order_view(
     event.view_ordered.ranks = neap_msg_new_bytes(stack, ranks, count * (uint32_t)sizeof *ranks);
   neap_stack_event_down(stack, &event);
   return is_valid ? 0 : NEAP_REFUSED;
-}
-
-/* ---- State transfer ----
- *
- * Messages are still delivered while the provider reads its state, so two digests describe it. The
- * state certainly includes the messages that had been applied when reading began, and may include
- * any that had been passed to a callback when reading ended. For example, if seqno 5 is applied and
- * the callback for 6 is suspended, the bounds are 5 and 6. */
-
-struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state)
-{
-  struct neap_stack *stack = channel->stack;
-  struct neap_event event = NEAP_EVENT(get_digest);
-  event.query = true;
-  for (uint32_t i = 0; stack && i < stack->count && !event.answered; i++) {
-    struct neap_layer *layer = stack->layers[i];
-    if (layer->class->event && layer->class->event(layer, &event, false) == NEAP_ANSWER)
-      event.answered = true;
-  }
-  if (event.answered && event.get_digest.digest &&
-      (event.get_digest.can_provide_state || !for_state))
-    return event.get_digest.digest;
-  neap_digest_unref(event.get_digest.digest);
-  return NULL;
-}
-
-/* Returns the highest seqno of the multicasts from `peer` that the application has taken from the
- * delivery queue, or 0 if none. The application may still be processing that message. */
-static uint64_t highest_taken(const struct neap_channel *channel, const struct neap_peer *peer)
-{
-  const struct neap_inbox *inbox =
-    peer->slot < channel->inboxes_capacity ? channel->inboxes[peer->slot] : NULL;
-  return inbox ? inbox->highest_taken : 0;
-}
-
-/* `applied` is a digest of the multicasts that the application has finished processing, or NULL.
- * Raises its seqnos in place to cover the multicasts still being processed, and returns it. */
-static struct neap_digest *include_taken(
-  const struct neap_channel *channel, struct neap_digest *applied)
-{
-  for (uint32_t i = 0; applied && i < applied->count; i++) {
-    struct neap_digest_entry *entry = &applied->entries[i];
-    uint64_t seqno = highest_taken(channel, entry->peer);
-    if (neap_seqno_after(seqno, entry->delivered)) entry->delivered = seqno;
-    if (neap_seqno_after(entry->delivered, entry->received)) entry->received = entry->delivered;
-  }
-  return applied;
-}
-
-int neap_channel_send_state(
-  struct neap_channel *channel, unsigned kind, const struct neap_state_args *args)
-{
-  struct neap_stack *stack = channel->stack;
-  if (!stack || channel->state != NEAP_CHANNEL_JOINED) return NEAP_CLOSED;
-  if (!neap_stack_provides(stack, "state")) return NEAP_REFUSED;
-  uint32_t id = args->request_id;
-  struct neap_event event;
-  switch (kind) {
-  case NEAP_EVENT_GET_STATE:
-    event = NEAP_EVENT(get_state, .request_id = id, .peer = neap_peer_ref(args->provider));
-    break;
-  case NEAP_EVENT_STATE_CANCEL:
-    event = NEAP_EVENT(state_cancel, .request_id = id);
-    break;
-  case NEAP_EVENT_STATE_READY:
-    event = NEAP_EVENT(state_ready, .request_id = id);
-    break;
-  case NEAP_EVENT_STATE_CONSUMED:
-    event = NEAP_EVENT(state_consumed, .request_id = id, .bytes = args->total_bytes);
-    break;
-  case NEAP_EVENT_STATE_INSTALLED:
-    event = NEAP_EVENT(state_installed, .request_id = id);
-    break;
-  case NEAP_EVENT_STATE_READ_BEGIN:
-    event = NEAP_EVENT(
-      state_read_begin, .request_id = id, .digest = neap_channel_get_digest(channel, true));
-    break;
-  case NEAP_EVENT_STATE_READ_END:
-    event = NEAP_EVENT(state_read_end, .request_id = id,
-      .digest = include_taken(channel, neap_channel_get_digest(channel, false)));
-    break;
-  case NEAP_EVENT_STATE_WRITE:
-    event = NEAP_EVENT(state_write, .request_id = id, .total_bytes = args->total_bytes,
-      .msg = neap_msg_new_bytes(stack, args->data, args->len));
-    break;
-  case NEAP_EVENT_STATE_WRITE_END:
-    event = NEAP_EVENT(state_write_end, .request_id = id);
-    break;
-  case NEAP_EVENT_STATE_REFUSE:
-    event = NEAP_EVENT(state_refuse, .request_id = id);
-    snprintf(event.state_refuse.reason, sizeof event.state_refuse.reason, "%.*s", (int)args->len,
-      (const char *)args->data);
-    break;
-  default:
-    return NEAP_REFUSED;
-  }
-  neap_stack_event_down(stack, &event);
-  return 0;
-}
-
-void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code)
-{
-  if (!channel->stack) return;
-  neap_stack_event_down(
-    channel->stack, &NEAP_EVENT(drained, .barrier_id = barrier_id, .code = code));
 }

@@ -52,7 +52,7 @@ return {
       from = "m->len >= len && !memcmp(m->body, prefix, len)",
       to = "m->len >= len" },
   },
-  ["csrc/channel/requests.c"] = {
+  ["csrc/channel/state.c"] = {
     { id = 541, specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "The state digest contains received seqnos instead of applied seqnos.",
       from = "return event.get_digest.digest;",

@@ -1,5 +1,5 @@
 -- The application side of state transfer. Connects channel:get_state and the "state" and
--- "state_request" handlers to the state_transfer layer.
+-- "state_request" handlers to the C channel, which does the bookkeeping; see csrc/channel/state.c.
 --
 -- The requester processes the layer's events in order:
 --
@@ -45,7 +45,6 @@ local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 function State.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
-      last_request_id = 0,
     -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
     queue = {}, busy = false,
     args = ffi.new "struct neap_state_args",
@@ -58,55 +57,51 @@ function State.check_handler(handler)
   if type(handler) == "table" then Options.check('on("state")', handler, HANDLER_FIELDS) end
 end
 
---- Sends an event to the state_transfer layer.
+--- Sends a reply to the state_transfer layer.
 ---@param name string event name
 ---@param request_id integer
----@param data? string a chunk of state (state_write), or the reason for a refusal (state_refuse)
----@param total_bytes? number size of the state (state_write), or bytes read so far (state_consumed)
----@param provider? ffi.cdata* the struct neap_peer to fetch the state from (get_state)
+---@param reason? string the reason for a refusal (state_refuse)
+---@param bytes? number bytes read so far (state_consumed)
 ---@return integer code 0 or a negative error code
-function State:send_event(name, request_id, data, total_bytes, provider)
-  if self.private.closed then return C.NEAP_REFUSED end
+function State:send_event(name, request_id, reason, bytes)
+  if self.private.closed then return C.NEAP_CLOSED end
   if self.world.tracks_input then
-    -- The recording format stores total_bytes under the key `time`.
-    self.world:input { "state", self.private.label, name, request_id, bytes = data,
-      time = total_bytes and tonumber(total_bytes), to = provider and message.address(provider) }
+    -- The recording format stores the number in every "state" entry under the key `time`.
+    self.world:input { "state", self.private.label, name, request_id, bytes = reason, time = bytes }
   end
   local args = self.args
-  args.request_id, args.provider, args.total_bytes = request_id, provider, total_bytes or 0
-  args.data, args.len = data, data and #data or 0
+  args.request_id, args.total_bytes = request_id, bytes or 0
+  args.data, args.len = reason, reason and #reason or 0
   return C.neap_bind_send_state(self.private.pointer, events.describe(name).kind, args)
 end
 
 -- ---- Provider -----------------------------------------------------------------------------------
 
--- Sends a chunk of state, after yielding until the requester has granted enough flow control
--- credit. Fails if the transfer was cancelled.
-local function write_chunk(self, session, chunk)
-  while not session.stopped and session.written + #chunk > session.credit_limit
-    and session.written > session.consumed do
+--- Sends as much of `text` from `offset` on as flow control allows. Never yields.
+---@param total number size of the whole state, or 0
+---@return integer accepted bytes, or a negative error code
+function State:try_write(request_id, text, offset, total)
+  local accepted = C.neap_bind_write_state(self.private.pointer, request_id,
+    ffi.cast("const char *", text) + offset, #text - offset, total)
+  if accepted > 0 and self.world.tracks_input then
+    self.world:input { "state", self.private.label, "state_write", request_id,
+      bytes = text:sub(offset + 1, offset + accepted), time = tonumber(total) }
+  end
+  return accepted
+end
+
+-- Sends `text`, and yields while flow control holds it back. Fails if the transfer was cancelled.
+local function write(self, session, text)
+  local offset = 0
+  while not session.stopped and not self.private.closed do
+    local accepted = self:try_write(session.request_id, text, offset, session.total)
+    if accepted < 0 then break end
+    offset = offset + accepted
+    if offset == #text then return true end
     session.waiter = self.world:waiter()
     self.world:wait(session.waiter)
   end
-  if session.stopped then return nil, "closed" end
-  session.written = session.written + #chunk
-  self:send_event("state_write", session.request_id, chunk, session.total)
-  return true
-end
-
--- Only complete chunks count as progress, so a chunk must arrive within stall_timeout. With the
--- default timeout, one of this size needs about 10 kbit/s.
-local MAX_CHUNK_BYTES = 65536
-
-local function write(self, session, text)
-  if session.stopped or not self.channel:is_open() then return nil, "closed" end
-  local size = math.min(tonumber(self.channel.state_transfer.chunk_size.bytes),
-    tonumber(self.private.pointer.stack.max_body), MAX_CHUNK_BYTES)
-  for at = 1, #text, size do
-    local ok, code = write_chunk(self, session, text:sub(at, at + size - 1))
-    if not ok then return nil, code end
-  end
-  return true
+  return nil, "closed"
 end
 
 local function new_writer(self, session)
@@ -166,9 +161,7 @@ local function on_request(self, payload)
     self:send_event("state_refuse", payload.request_id, "no state_request handler is registered")
     return
   end
-  local window = self.channel.state_transfer.window_bytes.bytes
-  local session = { request_id = payload.request_id, written = 0, consumed = 0, total = 0,
-    credit_limit = tonumber(window) }
+  local session = { request_id = payload.request_id, total = 0 }
   self.session = session
   self.world:start(serve, self, session, handler)
 end
@@ -176,11 +169,6 @@ end
 local function on_credit(self, payload)
   local session = self.session
   if not session or session.request_id ~= payload.request_id then return end
-  session.credit_limit = tonumber(payload.max_bytes)
-  -- credit_limit is the number of state bytes that the requester has consumed, plus the flow
-  -- control window. Nothing has been consumed at first, so the first limit equals the window.
-  session.window = session.window or session.credit_limit
-  session.consumed = session.credit_limit - session.window
   if session.waiter then session.waiter.wake(true) end
 end
 
@@ -206,13 +194,19 @@ local function call(self, name, ...)
   return try(self, type(handler) == "table" and handler[name], ...)
 end
 
--- Fails a transfer that the application cannot accept. State:finish then cancels it.
-local function fail_fetch(fetch, reason)
-  fetch.cancelled, fetch.failure = true, reason or "the state handler raised an error"
-  fetch.waiter.wake(nil)
-end
-
 local steps = {}
+
+-- Cancels a transfer that the application cannot accept.
+local function fail_fetch(self, fetch, reason)
+  reason = reason or "the state handler raised an error"
+  if self.fetch == fetch then
+    self:send_event("state_cancel", fetch.request_id)
+    self.fetch = nil
+  end
+  fetch.cancelled = true
+  fetch.waiter.wake(nil, "refused", reason)
+  steps.state_aborted(self, fetch, { text = reason })
+end
 
 function steps.state_begin(self, fetch, item)
   fetch.from, fetch.bytes, fetch.chunks = item.from, 0, {}
@@ -220,11 +214,11 @@ function steps.state_begin(self, fetch, item)
   -- The transfer may have been cancelled or restarted in the meantime.
   if fetch.cancelled or item.attempt ~= fetch.attempt then return end
   if not drained then
-    return fail_fetch(fetch, "messages are waiting for a handler; set one before get_state")
+    return fail_fetch(self, fetch, "messages are waiting for a handler; set one before get_state")
   end
   self:send_event("state_ready", fetch.request_id)
   fetch.begun = true
-  if not call(self, "begin", item.from) then fail_fetch(fetch) end
+  if not call(self, "begin", item.from) then fail_fetch(self, fetch) end
 end
 
 function steps.state_chunk(self, fetch, item)
@@ -232,7 +226,7 @@ function steps.state_chunk(self, fetch, item)
   if type(self.private.handlers.state) == "function" then
     fetch.chunks[#fetch.chunks + 1] = item.body
   elseif not call(self, "chunk", item.body, fetch.bytes, item.total) then
-    return fail_fetch(fetch)
+    return fail_fetch(self, fetch)
   end
   if not try(self, fetch.progress, fetch.bytes, item.total) then fetch.progress = nil end
   if item.attempt == fetch.attempt then
@@ -247,10 +241,10 @@ local function commit(self, fetch)
 end
 
 function steps.state_end(self, fetch)
-  if not commit(self, fetch) then return fail_fetch(fetch) end
+  if not commit(self, fetch) then return fail_fetch(self, fetch) end
   if fetch.cancelled then return end -- The stack closed or restarted during the commit.
   self:send_event("state_installed", fetch.request_id)
-  self.fetch = nil
+  if self.fetch == fetch then self.fetch = nil end
   fetch.waiter.wake(true, { from = fetch.from, bytes = fetch.bytes })
 end
 
@@ -259,8 +253,7 @@ function steps.state_aborted(self, fetch, item)
   fetch.begun, fetch.chunks = false, {}
 end
 
-function steps.state_failed(self, fetch, item)
-  self.fetch = nil
+function steps.state_failed(_, fetch, item)
   fetch.waiter.wake(nil, item.code, item.text)
 end
 
@@ -271,7 +264,8 @@ local function process_queue(self)
   while #self.queue > 0 do
     local item = table.remove(self.queue, 1)
     local obsolete = self.private.closed or item.fetch.cancelled and item.kind ~= "state_aborted"
-    if not obsolete then steps[item.kind](self, item.fetch, item) end
+    -- A failure is always reported, because nothing else wakes the caller of get_state after it.
+    if not obsolete or item.kind == "state_failed" then steps[item.kind](self, item.fetch, item) end
   end
   self.busy = false
 end
@@ -297,8 +291,6 @@ local function on_requester_event(self, payload, kind)
   local fetch = self.fetch
   if not fetch or fetch.request_id ~= payload.request_id then return end
   local item = { kind = kind }
-  -- Once all chunks have arrived, the timeout of get_state no longer applies.
-  fetch.complete = fetch.complete or kind == "state_end"
   if kind == "state_begin" then
     item.from = message.name(payload.peer)
   elseif kind == "state_chunk" then
@@ -308,7 +300,11 @@ local function on_requester_event(self, payload, kind)
     item.text = ffi.string(payload.reason)
     if kind == "state_failed" then item.code = errors.code_name(payload.code) end
   end
-  enqueue(self, fetch, item)
+  if kind == "state_failed" then self.fetch = nil end
+  if item.code ~= "timeout" then return enqueue(self, fetch, item) end
+  -- Report a timeout at once, even if a handler or a message callback is still suspended.
+  fetch.cancelled = true
+  steps.state_failed(self, fetch, item)
 end
 
 local provider_events = { state_request = on_request, state_credit = on_credit,
@@ -342,19 +338,30 @@ function State:on_drain(barrier_id)
   end)
 end
 
--- Returns an error code and detail if a transfer cannot start now.
+-- Returns an error code and detail if the Lua side is not ready for a transfer.
 local function refusal(self)
   if self.private.closed then return "closed" end
-  if not self.channel.state_transfer then
-    return "refused", "the stack has no state_transfer layer"
-  end
-  if not self.private.handlers.state then
+  if self.channel.state_transfer and not self.private.handlers.state then
     return "refused", "no state handler is registered: set one with on(\"state\", f)"
   end
   if self.private.dispatcher:current() then
     return "refused", "get_state in a message callback would wait for itself; use neap.spawn"
   end
-  if self.fetch then return "refused", "a state transfer is already in progress" end
+end
+
+--- Asks the C channel to start a transfer. Never yields.
+---@param provider? ffi.cdata* struct neap_peer
+---@param limit number timeout in nanoseconds, or 0
+---@return integer result a request id, 0 if there is nothing to fetch, or a negative error code
+---@return string? reason
+function State:start(provider, limit)
+  local reason = ffi.new "const char *[1]"
+  local id = C.neap_bind_get_state(self.private.pointer, provider, limit, reason)
+  if id > 0 and self.world.tracks_input then
+    self.world:input { "state", self.private.label, "get_state", id, time = limit,
+      to = provider and message.address(provider) }
+  end
+  return id, reason[0] ~= nil and ffi.string(reason[0]) or nil
 end
 
 --- Implements channel:get_state, which documents the parameters and results.
@@ -368,33 +375,14 @@ function State:get(options)
   if options.from ~= nil then
     peer, code, detail = self.private.sender:peer(options.from)
     if not peer then return nil, code, detail end
-    if peer.self then return true, { from = self.channel.name, bytes = 0 } end
   end
-  if not self.private.view then return nil, "not joined" end
-  if not peer and #self.private.view.members == 1 then return true, { bytes = 0 } end
-  self.last_request_id = self.last_request_id + 1
-  local fetch = { request_id = self.last_request_id, chunks = {}, bytes = 0, attempt = 1,
+  local id, reason = self:start(peer, limit)
+  if id < 0 then return nil, errors.code_name(id), reason end
+  if id == 0 then return true, { from = peer and self.channel.name, bytes = 0 } end
+  local fetch = { request_id = id, chunks = {}, bytes = 0, attempt = 1,
     progress = options.progress, waiter = self.world:waiter() }
   self.fetch = fetch
-  self:send_event("get_state", fetch.request_id, nil, 0, peer)
-  return self:finish(fetch, limit > 0 and limit or nil)
-end
-
--- Yields until a transfer ends. Cancels it on timeout, unless all chunks have already arrived.
-function State:finish(fetch, limit)
-  local result = { self.world:wait(fetch.waiter, limit) }
-  if result[2] == "timeout" and fetch.complete and self.fetch == fetch and not fetch.cancelled then
-    fetch.waiter = self.world:waiter()
-    result = { self.world:wait(fetch.waiter) }
-  end
-  if self.fetch == fetch then
-    self:send_event("state_cancel", fetch.request_id)
-    self.fetch, fetch.cancelled = nil, true
-    local reason = fetch.failure or "the state transfer timed out"
-    if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = reason }) end
-  end
-  if fetch.failure then return nil, "refused", fetch.failure end
-  return result[1], result[2], result[3]
+  return self.world:wait(fetch.waiter)
 end
 
 --- Implements stack:applied, which documents the results.

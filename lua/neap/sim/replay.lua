@@ -197,8 +197,14 @@ end
 
 function actions.state(self, entry)
   local _, private = channel_of(self, entry)
-  private.state:send_event(aliases.resolve(aliases.state_opcodes, entry[3]), entry[4],
-    entry.bytes, entry.time, peer_of(self, private, entry.to))
+  local name = aliases.resolve(aliases.state_opcodes, entry[3])
+  if name == "get_state" then
+    private.state:start(peer_of(self, private, entry.to), entry.time or 0)
+  elseif name == "state_write" then
+    private.state:try_write(entry[4], entry.bytes, 0, entry.time or 0)
+  else
+    private.state:send_event(name, entry[4], entry.bytes, entry.time)
+  end
 end
 
 -- Replays a "digest" entry: tells the stack that the application began or finished reading its

@@ -1,0 +1,283 @@
+/* The channel's side of state transfer: request ids, the time limit of a fetch, and the chunking
+ * and flow control of a provider. channel.h describes the interface, and events.def the events.
+ *
+ * The application sees events later than this file does, so it may act on a transfer that has
+ * already ended here. Every call therefore names its transfer, and fails if that is over.
+ *
+ * Invariant: the timer runs only while a fetch is in the step NEAP_FETCH_RUNNING. */
+
+#include "base/minmax.h"
+#include "base/seqno.h"
+#include "channel/delivery.h"
+#include "channel/private.h"
+#include "core/guarantee.h"
+#include "core/layer.h"
+
+#include <stdio.h>
+
+/* Only complete chunks count as progress, so a chunk must arrive within stall_timeout. With the
+ * default timeout, one of this size needs about 10 kbit/s. */
+enum { MAX_CHUNK_BYTES = 65536 };
+
+#define TIMEOUT_REASON "the state transfer timed out"
+
+/* ---- Digests ----
+ *
+ * Messages are still delivered while the provider reads its state, so two digests describe it. The
+ * state certainly includes the messages that had been applied when reading began, and may include
+ * any that had been passed to a callback when reading ended. For example, if seqno 5 is applied and
+ * the callback for 6 is suspended, the bounds are 5 and 6. */
+
+struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state)
+{
+  struct neap_stack *stack = channel->stack;
+  struct neap_event event = NEAP_EVENT(get_digest);
+  event.query = true;
+  for (uint32_t i = 0; stack && i < stack->count && !event.answered; i++) {
+    struct neap_layer *layer = stack->layers[i];
+    if (layer->class->event && layer->class->event(layer, &event, false) == NEAP_ANSWER)
+      event.answered = true;
+  }
+  if (event.answered && event.get_digest.digest &&
+      (event.get_digest.can_provide_state || !for_state))
+    return event.get_digest.digest;
+  neap_digest_unref(event.get_digest.digest);
+  return NULL;
+}
+
+/* Returns the highest seqno of the multicasts from `peer` that the application has taken from the
+ * delivery queue, or 0 if none. The application may still be processing that message. */
+static uint64_t highest_taken(const struct neap_channel *channel, const struct neap_peer *peer)
+{
+  const struct neap_inbox *inbox =
+    peer->slot < channel->inboxes_capacity ? channel->inboxes[peer->slot] : NULL;
+  return inbox ? inbox->highest_taken : 0;
+}
+
+/* `applied` is a digest of the multicasts that the application has finished processing, or NULL.
+ * Raises its seqnos in place to cover the multicasts still being processed, and returns it. */
+static struct neap_digest *include_taken(
+  const struct neap_channel *channel, struct neap_digest *applied)
+{
+  for (uint32_t i = 0; applied && i < applied->count; i++) {
+    struct neap_digest_entry *entry = &applied->entries[i];
+    uint64_t seqno = highest_taken(channel, entry->peer);
+    if (neap_seqno_after(seqno, entry->delivered)) entry->delivered = seqno;
+    if (neap_seqno_after(entry->delivered, entry->received)) entry->received = entry->delivered;
+  }
+  return applied;
+}
+
+/* ---- Requester ---- */
+
+static bool is_fetching(const struct neap_channel *channel, uint32_t request_id)
+{
+  const struct neap_state_fetch *fetch = &channel->fetch;
+  return fetch->request_id == request_id &&
+         (fetch->step == NEAP_FETCH_RUNNING || fetch->step == NEAP_FETCH_COMPLETE);
+}
+
+static void set_fetch_step(struct neap_channel *channel, enum neap_fetch_step step)
+{
+  channel->fetch.step = step;
+  neap_timer_stop(&channel->fetch.timer);
+}
+
+/* Cancels a fetch that has reached its time limit, and reports that like any other failure. */
+static void on_fetch_timeout(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, fetch.timer);
+  uint32_t id = channel->fetch.request_id;
+  (void)layer;
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(state_cancel, .request_id = id));
+  if (channel->fetch.has_begun)
+    neap_channel_handle_event(
+      channel, &NEAP_EVENT(state_aborted, .request_id = id, .reason = TIMEOUT_REASON));
+  neap_channel_handle_event(channel,
+    &NEAP_EVENT(state_failed, .request_id = id, .code = NEAP_TIMEOUT, .reason = TIMEOUT_REASON));
+}
+
+int64_t neap_channel_get_state(
+  struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason)
+{
+  struct neap_stack *stack = channel->stack;
+  struct neap_state_fetch *fetch = &channel->fetch;
+  struct neap_world *world = channel->world;
+  *reason = NULL;
+  if (stack && !neap_stack_provides(stack, "state"))
+    *reason = "the stack has no state_transfer layer";
+  else if (fetch->step != NEAP_FETCH_IDLE)
+    *reason = "a state transfer is already in progress";
+  if (*reason) return NEAP_REFUSED;
+  if (channel->state != NEAP_CHANNEL_JOINED)
+    return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
+  if (provider && !neap_in_view(stack->view, provider)) return NEAP_NOT_A_MEMBER;
+  if (provider ? provider->self : stack->view->count == 1) return 0;
+
+  if (!++fetch->request_id) fetch->request_id = 1;
+  fetch->step = NEAP_FETCH_RUNNING;
+  fetch->has_begun = false;
+  fetch->timer = (struct neap_timer){.world = world, .fire = on_fetch_timeout};
+  if (timeout && timeout < UINT64_MAX - world->now)
+    neap_timers_start(&world->timers, &fetch->timer, world->now + timeout);
+  neap_stack_event_down(stack,
+    &NEAP_EVENT(get_state, .request_id = fetch->request_id, .peer = neap_peer_ref(provider)));
+  return fetch->request_id;
+}
+
+/* Follows the progress of the fetch. Returns false if the event belongs to one that has ended. */
+static bool on_fetch_event(struct neap_channel *channel, const struct neap_event *event)
+{
+  if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return false;
+  if (event->kind == NEAP_EVENT_STATE_BEGIN) channel->fetch.has_begun = true;
+  if (event->kind == NEAP_EVENT_STATE_ABORTED) channel->fetch.has_begun = false;
+  if (event->kind == NEAP_EVENT_STATE_END) set_fetch_step(channel, NEAP_FETCH_COMPLETE);
+  if (event->kind == NEAP_EVENT_STATE_FAILED) set_fetch_step(channel, NEAP_FETCH_FAILED);
+  return true;
+}
+
+void neap_state_on_failure_taken(struct neap_channel *channel, uint32_t request_id)
+{
+  if (channel->fetch.request_id == request_id) set_fetch_step(channel, NEAP_FETCH_IDLE);
+}
+
+/* ---- Provider ---- */
+
+static bool is_providing(const struct neap_channel *channel, uint32_t request_id)
+{
+  return channel->provide.is_active && channel->provide.request_id == request_id;
+}
+
+static void on_request(struct neap_channel *channel, uint32_t request_id)
+{
+  uint64_t window = neap_requests_param(channel, "state_transfer", "window_bytes", 0);
+  channel->provide =
+    (struct neap_state_provide){.request_id = request_id, .is_active = true, .limit = window};
+}
+
+static void on_credit(struct neap_state_provide *provide, uint64_t limit)
+{
+  /* The limit is the window plus the bytes that the requester has consumed, initially 0. */
+  if (!provide->window) provide->window = limit;
+  provide->limit = limit;
+  provide->consumed = limit - provide->window;
+}
+
+int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_id,
+  const void *data, size_t len, uint64_t total_bytes)
+{
+  struct neap_stack *stack = channel->stack;
+  struct neap_state_provide *provide = &channel->provide;
+  if (channel->state != NEAP_CHANNEL_JOINED || !is_providing(channel, request_id))
+    return NEAP_CLOSED;
+  uint64_t chunk_size = neap_requests_param(channel, "state_transfer", "chunk_size", UINT64_MAX);
+  chunk_size = neap_min(chunk_size, neap_min(stack->max_body, (uint64_t)MAX_CHUNK_BYTES));
+  size_t accepted = 0;
+  while (accepted < len) {
+    uint32_t size = (uint32_t)neap_min(chunk_size, (uint64_t)(len - accepted));
+    /* A chunk may exceed the window if no other is outstanding, or it could never be sent. */
+    if (provide->written + size > provide->limit && provide->written > provide->consumed) break;
+    struct neap_msg *m = neap_msg_new_bytes(stack, (const uint8_t *)data + accepted, size);
+    neap_stack_event_down(stack,
+      &NEAP_EVENT(state_write, .request_id = request_id, .total_bytes = total_bytes, .msg = m));
+    provide->written += size;
+    accepted += size;
+  }
+  return (int64_t)accepted;
+}
+
+/* ---- Events ---- */
+
+bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *event)
+{
+  switch (event->kind) {
+  case NEAP_EVENT_STATE_BEGIN:
+  case NEAP_EVENT_STATE_CHUNK:
+  case NEAP_EVENT_STATE_END:
+  case NEAP_EVENT_STATE_ABORTED:
+  case NEAP_EVENT_STATE_FAILED:
+    return on_fetch_event(channel, event);
+  case NEAP_EVENT_STATE_REQUEST:
+    on_request(channel, event->state_request.request_id);
+    return true;
+  case NEAP_EVENT_STATE_CREDIT:
+    if (is_providing(channel, event->state_credit.request_id))
+      on_credit(&channel->provide, event->state_credit.max_bytes);
+    return true;
+  case NEAP_EVENT_STATE_STOP:
+    if (is_providing(channel, event->state_stop.request_id)) channel->provide.is_active = false;
+    return true;
+  default:
+    return true;
+  }
+}
+
+void neap_state_clear(struct neap_channel *channel)
+{
+  set_fetch_step(channel, NEAP_FETCH_IDLE);
+  channel->provide.is_active = false;
+}
+
+/* Sends the requester's reply `event` if its fetch is still in progress. */
+static int reply_as_requester(struct neap_channel *channel, struct neap_event *event)
+{
+  if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return NEAP_CLOSED;
+  if (event->kind == NEAP_EVENT_STATE_CANCEL || event->kind == NEAP_EVENT_STATE_INSTALLED)
+    set_fetch_step(channel, NEAP_FETCH_IDLE);
+  neap_stack_event_down(channel->stack, event);
+  return 0;
+}
+
+/* Sends the provider's reply `event` if its transfer is still in progress, or else releases it. */
+static int reply_as_provider(struct neap_channel *channel, struct neap_event *event)
+{
+  if (!is_providing(channel, (uint32_t)neap_event_key(event))) {
+    neap_event_release(event);
+    return NEAP_CLOSED;
+  }
+  if (event->kind == NEAP_EVENT_STATE_WRITE_END || event->kind == NEAP_EVENT_STATE_REFUSE)
+    channel->provide.is_active = false;
+  neap_stack_event_down(channel->stack, event);
+  return 0;
+}
+
+int neap_channel_send_state(
+  struct neap_channel *channel, unsigned kind, const struct neap_state_args *args)
+{
+  if (!channel->stack || channel->state != NEAP_CHANNEL_JOINED) return NEAP_CLOSED;
+  uint32_t id = args->request_id;
+  struct neap_event refuse = NEAP_EVENT(state_refuse, .request_id = id);
+  switch (kind) {
+  case NEAP_EVENT_STATE_CANCEL:
+    return reply_as_requester(channel, &NEAP_EVENT(state_cancel, .request_id = id));
+  case NEAP_EVENT_STATE_READY:
+    return reply_as_requester(channel, &NEAP_EVENT(state_ready, .request_id = id));
+  case NEAP_EVENT_STATE_CONSUMED:
+    return reply_as_requester(
+      channel, &NEAP_EVENT(state_consumed, .request_id = id, .bytes = args->total_bytes));
+  case NEAP_EVENT_STATE_INSTALLED:
+    return reply_as_requester(channel, &NEAP_EVENT(state_installed, .request_id = id));
+  case NEAP_EVENT_STATE_READ_BEGIN:
+    return reply_as_provider(channel, &NEAP_EVENT(state_read_begin, .request_id = id,
+                                        .digest = neap_channel_get_digest(channel, true)));
+  case NEAP_EVENT_STATE_READ_END:
+    return reply_as_provider(
+      channel, &NEAP_EVENT(state_read_end, .request_id = id,
+                 .digest = include_taken(channel, neap_channel_get_digest(channel, false))));
+  case NEAP_EVENT_STATE_WRITE_END:
+    return reply_as_provider(channel, &NEAP_EVENT(state_write_end, .request_id = id));
+  case NEAP_EVENT_STATE_REFUSE:
+    snprintf(refuse.state_refuse.reason, sizeof refuse.state_refuse.reason, "%.*s", (int)args->len,
+      (const char *)args->data);
+    return reply_as_provider(channel, &refuse);
+  default:
+    return NEAP_REFUSED;
+  }
+}
+
+void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code)
+{
+  if (!channel->stack) return;
+  neap_stack_event_down(
+    channel->stack, &NEAP_EVENT(drained, .barrier_id = barrier_id, .code = code));
+}
