@@ -9,7 +9,6 @@ local jgroups = require "bench.jgroups"
 local netns = require "support.netns"
 
 local MILLION = 1e6
-local SHORT = 0.4 -- Seconds per run of the rows outside the summary.
 local APIS = { { "C", "c" }, { "Lua", "lua" } }
 
 local rows = {}
@@ -31,8 +30,11 @@ local function add_detail_row(...) add_row("api detail", ...) end
 
 local RAW_SIZE = 60000
 local raw = { program = "raw", size = RAW_SIZE }
-local flood = { c = { program = "c" }, lua = { program = "lua" },
-  jgroups = { program = "jgroups" } }
+-- Many rows compare themselves with these, so they run for longer than the default.
+local flood = {}
+for _, program in ipairs { "c", "lua", "jgroups" } do
+  flood[program] = { program = program, seconds = 1 }
+end
 local small = { c = { program = "c", size = 100 }, lua = { program = "lua", size = 100 } }
 
 local function rate_figures(series, min_rate)
@@ -57,7 +59,7 @@ local function cpu_per_byte(series, size)
 end
 
 local function add_raw_row(add, name, case, goals)
-  add(name, { case, raw }, function(series, base)
+  add(name .. " vs raw", { case, raw }, function(series, base)
     local figures = rate_figures(series, goals.rate)
     table.insert(figures, { "bytes_vs_raw",
       series:median "rate" * case.size / (base:median "rate" * RAW_SIZE), min = goals.bytes })
@@ -99,19 +101,19 @@ add_summary_row("throughput 100B C", { small.c },
   function(series) return rate_figures(series, 2.5) end)
 add_summary_row("throughput 100B Lua", { small.lua, small.c }, rate_ratio("vs_C", 0.5))
 add_detail_row("throughput 100B Lua batch",
-  { { program = "lua", size = 100, batch = 1, seconds = SHORT }, small.c }, rate_ratio "vs_C")
-add_raw_row(add_detail_row, "throughput 10kB C", { program = "c", size = 10000, seconds = SHORT },
+  { { program = "lua", size = 100, batch = 1 }, small.c }, rate_ratio "vs_C")
+add_raw_row(add_detail_row, "throughput 10kB C", { program = "c", size = 10000 },
   { bytes = 0.6 })
-add_detail_row("all send 1kB C", { { program = "c", senders = 4, seconds = SHORT }, flood.c },
+add_detail_row("all send 1kB C", { { program = "c", senders = 4 }, flood.c },
   rate_ratio("vs_one_sender", 0.6))
 add_detail_row("ack mode 1kB C",
-  { { program = "c", edit = 'nakack { retransmission = "ack" }', seconds = SHORT }, flood.c },
+  { { program = "c", edit = 'nakack { retransmission = "ack" }' }, flood.c },
   rate_ratio("vs_nak", 0.85))
 
 -- Flow control must keep the socket buffers from overflowing, whatever their size.
 for _, size in ipairs { { "100B", 100 }, { "10kB", 10000 } } do
   for _, buffer in ipairs { "208KiB", "4MiB" } do
-    local case = { program = "c", size = size[2], seconds = SHORT,
+    local case = { program = "c", size = size[2],
       edit = ("udp { receive_buffer = %q }"):format(buffer) }
     add_detail_row(("buffers %s %s C"):format(buffer, size[1]), { case }, function(series)
       return { { "M/s", series:median "rate" / MILLION },
@@ -126,7 +128,7 @@ for _, members in ipairs { 2, 4, 8, 16 } do
   local cases = { { program = "c" }, { program = "lua" },
     { program = "raw", size = MTU_PAYLOAD, offload = 1 } }
   for _, case in ipairs(cases) do
-    case.members, case.hosts, case.seconds, case.runs = members, true, SHORT, 3
+    case.members, case.hosts, case.runs = members, true, 3
   end
   add_summary_row(("mtu1500 %d members"):format(members), cases, function(c, lua, base)
     return { { "C_M/s", c:median "rate" / MILLION }, { "Lua_M/s", lua:median "rate" / MILLION },
@@ -142,7 +144,7 @@ local function latency_figures(series, max_p50_us)
 end
 
 local function rsvp_case(program)
-  return { program = program, workload = "rsvp", size = 100, seconds = 0.5 }
+  return { program = program, workload = "rsvp", size = 100 }
 end
 
 local jgroups_rsvp = rsvp_case "jgroups"
@@ -161,7 +163,7 @@ end
 -- Each program sends half of its own median rate so far, in a burst every millisecond.
 for _, api in ipairs { APIS[1], APIS[2], { "JGroups", "jgroups" } } do
   local name, program = unpack(api)
-  local case = { program = program, interval = 0.001 }
+  local case = { program = program, interval = 0.001, seconds = 1, runs = 3 }
   function case.prepare(series_of)
     case.burst = math.ceil(series_of(flood[program]):median "rate" / 2 * case.interval)
   end
@@ -173,7 +175,7 @@ end
 for cpus, name in ipairs { "one core", "two cores" } do
   local cases = { { program = "c" }, { program = "raw" } }
   for _, case in ipairs(cases) do
-    case.workload, case.members, case.size, case.cpus, case.seconds = "echo", 2, 64, cpus, SHORT
+    case.workload, case.members, case.size, case.cpus = "echo", 2, 64, cpus
   end
   add_detail_row(("round trip C, %s"):format(name), cases, function(series, base)
     local figures = latency_figures(series)
@@ -251,11 +253,12 @@ add_detail_row("join 64 members in one process C", { joins "sequential", joins "
   end)
 
 add_detail_row("state 256MB Lua",
-  { { program = "state", base = "state", members = 2, state = 256e6, runs = 3 }, flood.lua },
+  { { program = "state", base = "state", members = 2, state = 256e6, seconds = 1, runs = 3 },
+    flood.c },
   function(series, base)
     local rate = series:median "bytes_per_s"
     return { { "GB/s", rate / 1e9 },
-      { "vs_multicast", rate / (base:median "rate" * 1000), min = 0.3 } }
+      { "vs_C_multicast", rate / (base:median "rate" * 1000), min = 0.3 } }
   end)
 
 for _, mode in ipairs { "applied", "barrier" } do

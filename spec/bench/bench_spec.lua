@@ -49,6 +49,10 @@ describe("a benchmark group #once", function()
     end)
   end
 
+  it("measures the batch functions of the Lua API", function()
+    assert_positive(measure { program = "lua", batch = 1, count = 25000 }, "rate")
+  end)
+
   it("measures several senders and round trips", function()
     assert_positive(measure { program = "c", senders = 2 }, "rate")
     assert_positive(measure { program = "c", workload = "echo" }, "p50")

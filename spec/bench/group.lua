@@ -27,7 +27,7 @@ local IDLE_SECONDS = 1
 local OPTIONS = { "workload", "members", "senders", "size", "warmup", "seconds", "count", "burst",
   "interval", "late", "batch", "offload", "state" }
 local DEFAULTS = { workload = "multicast", members = 4, senders = 1, size = 1000, warmup = 0.2,
-  seconds = 1 }
+  seconds = 0.5 }
 local PROGRAMS = {
   c = ("'%s/bench/member'"):format(build.dir),
   raw = ("'%s/bench/raw_udp'"):format(build.dir),
