@@ -14,7 +14,11 @@ local reader = {}
 local function redirect_output(self)
   local saved_print, saved_write = print, io.write
   local logger = self.world and self.world.logger
-  if logger then logger:redirect(self.print) end
+  local function print_record(line, record)
+    -- A traceback is easier to read on several lines.
+    self.print(record.event == "unhandled_error" and "neap: " .. record.text or line)
+  end
+  if logger then logger:redirect(print_record) end
   rawset(_G, "print", self.builtins.print)
   rawset(io, "write", self.write)
   return function()

@@ -58,10 +58,10 @@ function Logger.configure(changes)
 end
 
 --- Sends lines to a REPL instead of standard error, unless the application has set a sink.
----@param f function|nil called with each line; nil restores standard error
+---@param f function|nil called with each line and record; nil restores standard error
 function Logger:redirect(f)
   self:flush()
-  self.print = f and function(line) f(line) end
+  self.print = f
   apply_settings(self)
 end
 

@@ -191,7 +191,7 @@ describe("a plug-in", function()
       { "plugin 'none/missing.so'", "none/missing.so: directory ", "none/ not found" },
       { "plugin 'text.so'", "text.so: ", "file too short" },
       { "plugin 'none.so'", "symbol neap_plugin not found; export the layer with NEAP_PLUGIN" },
-      { "plugin 'older.so'", "plug-in has ABI version 5, expected 4" },
+      { "plugin 'older.so'", "plug-in has ABI version 6, expected 5" },
       { "plugin 'shape.so'", "plug-in was built against incompatible Neap headers" },
       { "plugin 'low.so'", "low: the header id 60 (class 60) is below 2048" },
       { "plugin 'unit.so'",
