@@ -380,7 +380,8 @@ static int state_digest(lua_State *L)
 
 /* core.applied(world, channel_id) -> { address, name, seqno, ... } | nothing
  * Returns, for each sender, the highest multicast seqno that the application has finished
- * processing. Returns nothing if no layer provides a digest. */
+ * processing. A seqno is a string with the bytes of a uint64_t, which a number could not hold.
+ * Returns nothing if no layer provides a digest. */
 static int applied(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
@@ -396,7 +397,7 @@ static int applied(lua_State *L)
     lua_rawseti(L, -2, ++n);
     lua_pushstring(L, digest->entries[i].peer->name);
     lua_rawseti(L, -2, ++n);
-    lua_pushnumber(L, (lua_Number)digest->entries[i].delivered);
+    lua_pushlstring(L, (const char *)&digest->entries[i].delivered, sizeof(uint64_t));
     lua_rawseti(L, -2, ++n);
   }
   neap_digest_unref(digest);

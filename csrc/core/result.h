@@ -70,7 +70,7 @@ void neap_result_end(struct neap_result *result);
 /* Appends a boolean. */
 void neap_result_bool(struct neap_result *result, const char *name, bool value);
 
-/* Appends a signed integer. Lua receives it as a number, which is exact up to 2^53. */
+/* Appends a signed integer. Lua receives a number, or a 64-bit integer beyond 2^53. */
 void neap_result_int(struct neap_result *result, const char *name, int64_t value);
 
 /* Appends an unsigned integer. Lua receives a number, or a uint64_t if it exceeds 2^53. */

@@ -31,11 +31,37 @@ local quantity = {}
 local out, message, text = ffi.new "uint64_t[1]", ffi.new "char[256]", ffi.new "char[64]"
 local MAX_EXACT = 2 ^ 53
 
---- Converts an unsigned 64-bit integer to a Lua number, unless that would lose precision.
+local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"
+
+-- The large integers in use, by their text. The values are weak, so an entry lasts only as long as
+-- the program holds the integer, for example as a table key. The table outlives a reload of this
+-- module, as do the metatables of FFI types, which use it.
+local registry = debug.getregistry()
+registry["neap.integers"] = registry["neap.integers"] or setmetatable({}, { __mode = "v" })
+local interned = registry["neap.integers"]
+
+--- Returns the one object that stands for a 64-bit integer of this type and value. Tables compare
+--- cdata keys by identity, so equal integers are equal keys only if they are the same object.
+---@param number ffi.cdata* int64_t or uint64_t
+---@return ffi.cdata*
+local function intern(number)
+  local key = tostring(number)
+  local known = interned[key]
+  if known then return known end
+  interned[key] = number
+  return number
+end
+quantity.intern = intern
+
+--- Converts a 64-bit integer to a Lua number, unless that would lose precision. A larger one
+--- becomes a uint64_t, or an int64_t if it is negative. Equal results are equal table keys.
 ---@param number ffi.cdata*|number
 ---@return number|ffi.cdata*
 local function exact(number)
-  return number <= MAX_EXACT and tonumber(number) or number
+  if type(number) == "number" then return number end
+  if number > MAX_EXACT then return intern(ffi.cast(unsigned, number)) end
+  if number < 0 and number < -MAX_EXACT then return intern(ffi.cast(signed, number)) end
+  return tonumber(number)
 end
 quantity.exact = exact
 

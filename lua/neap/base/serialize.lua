@@ -120,13 +120,16 @@ local function read_uint64(text, at)
   return number, last
 end
 
-reader("u", read_uint64)
+reader("u", function(text, at)
+  local number, last = read_uint64(text, at)
+  if number then return quantity.intern(number), last end
+end)
 reader("i", function(text, at)
   local minus = text:sub(at, at) == "-"
   local number, last = read_uint64(text, minus and at + 1 or at)
   if not number then return nil end
   number = ffi.cast(signed, number)
-  return minus and -number or number, last
+  return quantity.intern(minus and -number or number), last
 end)
 
 local function quantity_reader(make)

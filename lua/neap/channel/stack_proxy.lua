@@ -215,7 +215,7 @@ function methods:journal() return reconfig.journal(self[CHANNEL]) end
 --- Returns the seqno up to which the application has processed each member's multicasts.
 ---@api stack:applied
 ---@return table|nil seqnos by member name, such as `{ ann = 10, bob = 2 }`; by address if a name is
----  unknown or already taken
+---  unknown or means a newer incarnation
 ---@return string? code "closed", or "refused" if no layer provides digests
 ---@return string? detail
 function methods:applied()

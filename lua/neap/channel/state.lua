@@ -370,7 +370,7 @@ function State:get(options)
   local limit = tonumber(quantity.ns(options.timeout or 0))
   local code, detail = refusal(self)
   if code then return nil, code, detail end
-  self.world:check_can_wait "get_state"
+  if self.channel.state_transfer then self.world:check_can_wait "get_state" end -- Else refused.
   local peer
   if options.from ~= nil then
     peer, code, detail = self.private.sender:peer(options.from)
@@ -390,10 +390,13 @@ function State:applied()
   if self.private.closed then return nil, "closed" end
   local triples = core.applied(self.world.handle, self.private.id)
   if not triples then return nil, "refused", "the stack has no layer that provides digests" end
-  local positions = {}
+  local positions, seqno = {}, ffi.new "uint64_t[1]"
   for at = 1, #triples, 3 do
-    local address, name, seqno = unpack(triples, at, at + 2)
-    positions[(name == "" or positions[name]) and address or name] = seqno
+    local address, name, bytes = unpack(triples, at, at + 2)
+    local newest = C.neap_bind_find_member(self.private.pointer, name)
+    local has_name = newest ~= nil and message.address(newest) == address
+    ffi.copy(seqno, bytes, ffi.sizeof(seqno))
+    positions[has_name and name or address] = quantity.exact(seqno[0])
   end
   return positions
 end

@@ -59,7 +59,8 @@ local address, name = message.address, message.name
 ---@field from_address string Address of the sender.
 ---@field to string|nil Name of the destination; nil for a multicast.
 ---@field to_address string|nil Address of the destination.
----@field seqno integer Sequence number in the sender's stream.
+---@field seqno integer Sequence number in the sender's stream. Above 2^53 it is a uint64_t, which
+---  works as a table key; the result of arithmetic on it does not.
 ---@field oob boolean Sent out of band, so it may overtake earlier messages.
 ---@field rsvp boolean The sender waits for an acknowledgement.
 ---@field reliable boolean Retransmitted if lost.

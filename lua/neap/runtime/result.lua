@@ -132,7 +132,7 @@ local function decode_scalar(item_type, bytes)
   if item_type == C.NEAP_RESULT_STRING then return bytes end
   ffi.copy(number, bytes, ffi.sizeof(number))
   if item_type == C.NEAP_RESULT_BOOL then return number[0] ~= 0 end
-  if item_type == C.NEAP_RESULT_INT then return tonumber(ffi.cast("int64_t", number[0])) end
+  if item_type == C.NEAP_RESULT_INT then return quantity.exact(ffi.cast("int64_t", number[0])) end
   if item_type == C.NEAP_RESULT_DURATION then return quantity.time(number[0]) end
   return quantity.exact(number[0])
 end

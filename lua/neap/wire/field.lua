@@ -20,6 +20,7 @@
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local mutf8 = require "neap.wire.mutf8"
+local quantity = require "neap.base.quantity"
 local slice = require "neap.wire.slice"
 
 local lib = ffi.load(require("neap.core").library_path())
@@ -75,7 +76,7 @@ end
 ---@return number|ffi.cdata*
 local function exact(int64)
   local number = tonumber(int64)
-  return number < EXACT and number > -EXACT and number or int64
+  return number < EXACT and number > -EXACT and number or quantity.intern(int64)
 end
 
 Field.exact = exact

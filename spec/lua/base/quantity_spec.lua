@@ -83,3 +83,42 @@ describe("quantity", function()
     assert.equal("4s", tostring(ann.udp.who_has_cache_timeout))
   end)
 end)
+
+describe("an integer above 2^53", function()
+  local exact = require("neap.base.quantity").exact
+
+  it("is the same table key whenever it is read, and keeps its sign", function()
+    local keys = { [exact(2ULL ^ 60 + 1)] = "positive", [exact(-(2LL ^ 60) - 1)] = "negative" }
+    collectgarbage()
+    for _ = 1, 200 do -- Enough for the loop to be compiled.
+      assert.equal("positive", keys[exact(2LL ^ 60 + 1)])
+      assert.equal("negative", keys[exact(-(2LL ^ 60) - 1)])
+      assert.is_nil(keys[exact(2ULL ^ 60)])
+    end
+    assert.same({ -5, 2 ^ 53 }, { exact(-5LL), exact(2ULL ^ 53) })
+  end)
+
+  it("is freed when the program no longer holds it", function()
+    local function read_many(first)
+      for n = first, first + 1e5 do exact(2ULL ^ 60 + n) end
+      for _ = 1, 4 do collectgarbage() end
+      return collectgarbage "count"
+    end
+    local before = read_many(0)
+    for round = 1, 3 do read_many(round * 1e6) end
+    assert.is_true(read_many(4e6) - before < 8000) -- In kB. Keeping them would take over 40 MB.
+  end)
+
+  it("is one key in messages, operations, stack:applied and RPC values", function()
+    local serialize, seqnos = require "neap.base.serialize", {}
+    local g = require("support.group").new { names = { "ann" },
+      with = { nakack = { first_seqno = "1000000000000000001" } },
+      message = function(_, _, msg) seqnos[msg.seqno] = msg.body end }
+    g.ann:send "x"
+    g.sim:run "1s"
+    local applied = g.ann.stack:applied().ann
+    assert.equal("x", seqnos[applied])
+    assert.equal("x", seqnos[g.ann.nakack:windows():get("ann").applied])
+    assert.equal("x", seqnos[serialize.read(serialize.write(applied))])
+  end)
+end)

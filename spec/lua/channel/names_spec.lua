@@ -101,6 +101,22 @@ describe("the name of a restarted member", function()
     assert.truthy(handle.acked.bob)
     assert.same({ "bob" }, handle.missing)
   end)
+
+  it("works in get_state and stack:applied", function()
+    local g = group.new { stack = "state" }
+    local old = g.bob
+    g.sim:kill("bob", { silent = true })
+    g:join("bob", { stack = "state" })
+    g.sim:run "3s"
+    local state
+    g.bob:on("state_request", function() return "new" end)
+    g.ann:on("state", function(text) state = text end)
+    g.bob:send "x"
+    assert.is_true((g:call(function() return g.ann:get_state { from = "bob" } end)))
+    assert.equal("new", state)
+    local applied = g.ann.stack:applied()
+    assert.is_true(applied.bob > 0 and applied[old.address] ~= nil)
+  end)
 end)
 
 describe("two live members with one name", function()
