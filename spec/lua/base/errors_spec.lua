@@ -133,7 +133,7 @@ describe("diagnostics", function()
     fails("with a colon", sim.kill, "ann")
     ann:on("message", function(msg) return msg.sender end)
     ann:send "x"
-    fails(" body from ", sim.run, sim, "1s")
+    fails(" body data from ", sim.run, sim, "1s")
     has(output_of("check", 'return extend("lan", { before("udp", unbuilt {}) })'), "unbuilt.so")
   end)
 
