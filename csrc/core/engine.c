@@ -224,6 +224,7 @@ static void begin_turn(struct neap_stack *stack)
 static bool finish_turn(struct neap_stack *stack, bool work_left)
 {
   struct neap_world *world = stack->world;
+  if (stack->backlog && !stack->layers[0]->down_box->first) neap_gate_clear_backlog(stack);
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
    * have not flushed their output, and their invariants may not hold yet. */

@@ -144,6 +144,28 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
   return true;
 }
 
+bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to)
+{
+  struct neap_gate_class *class = class_of(stack, to);
+  for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++)
+    if (class->owned[i]) return false;
+  class->peer = to;
+  class->awaits_backlog = true;
+  return true;
+}
+
+void neap_gate_clear_backlog(struct neap_stack *stack)
+{
+  bool was_full = stack->backlog >= NEAP_GATE_BACKLOG_MAX;
+  stack->backlog = 0;
+  for (uint32_t i = 0; was_full && i < stack->gates_capacity; i++) {
+    struct neap_gate_class *class = stack->gates[i];
+    if (!class || !class->awaits_backlog) continue;
+    class->awaits_backlog = false;
+    if (stack->owner) stack->owner->ops->writable(stack->owner, class->peer);
+  }
+}
+
 bool neap_gate_rsvp_available(struct neap_stack *stack)
 {
   bool available = !stack->rsvp_limited || stack->rsvp_count < stack->rsvp_limit;

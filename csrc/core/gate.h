@@ -17,6 +17,9 @@
  * that would free it. RSVP sends have an additional cumulative limit, which bounds the number of
  * outstanding requests even if the application does not wait for them.
  *
+ * A class that no layer limits is still bounded by the stack's backlog: the messages sent since the
+ * top layer last caught up. Otherwise a loop that sends would never let the stack run.
+ *
  * In all functions, a NULL peer selects the multicast class. */
 
 #ifndef NEAP_CORE_GATE_H
@@ -37,6 +40,10 @@ struct neap_msg;
 /* Maximum number of layers in a stack that can set limits on application sends. */
 enum { NEAP_GATE_OWNERS = 8 };
 
+/* The limit of stack->backlog in bytes, and the amount that each message adds besides its length.
+ * A guess: larger than any reasonable burst, and sent within milliseconds. */
+enum { NEAP_GATE_BACKLOG_MAX = 32 << 20, NEAP_GATE_MESSAGE_OVERHEAD = 256 };
+
 struct neap_gate_position {
   uint64_t bytes, messages;
 };
@@ -54,6 +61,8 @@ struct neap_gate_class {
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
   unsigned blockers;               /* While has_waiter: bit i is set if owner i refused a send. */
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
+  bool awaits_backlog;             /* A send was refused because of stack->backlog. */
+  struct neap_peer *peer;          /* While awaits_backlog: the destination. Borrowed. */
 };
 
 /* Sets how many bytes and messages this layer allows the application to send to `peer` (NULL for
@@ -96,6 +105,13 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
  * A message that exceeds the free space is admitted when every window that it exceeds is at
  * least half free. Otherwise a message larger than the window would block forever. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
+
+/* Call this if stack->backlog has reached NEAP_GATE_BACKLOG_MAX. Returns true if a send to `to`
+ * must block, because no layer limits its class. neap_gate_clear_backlog() then wakes the sender. */
+bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to);
+
+/* Resets stack->backlog and wakes the senders that it blocked. */
+void neap_gate_clear_backlog(struct neap_stack *stack);
 
 /* Returns true if one more RSVP send is allowed. If not, the stack's owner (the channel) gets a
  * `writable` callback when the limit increases. */

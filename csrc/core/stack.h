@@ -178,6 +178,7 @@ struct neap_stack {
   uint64_t rsvp_limit; /* Upper bound on rsvp_count, if rsvp_limited is set. */
   bool rsvp_limited;
   bool rsvp_has_waiter; /* An RSVP send is blocked; call `writable` when rsvp_limit increases. */
+  uint64_t backlog; /* Bytes sent since the top layer's mailbox was last empty; see core/gate.h. */
 
   /* Queue of pending notifications. Each tells a layer that the application has processed messages
    * which the layer passed up; see core/receipt.h. */
