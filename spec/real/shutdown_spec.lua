@@ -1,0 +1,260 @@
+-- Signals, shutdown hooks and the other ways in which a process exits.
+--
+-- The member under test, bob, is a separate process. The spec itself runs the coordinator, ann,
+-- whose decisions tell whether bob asked to leave or was found to have crashed.
+
+local build = require "support.build"
+local expect = require "support.expect"
+local fs = require "neap.base.fs"
+local namespace = require "support.namespace"
+local neap = require "neap"
+local processes = require "support.processes"
+
+local PRELUDE = [[
+local neap = require "neap"
+local function join()
+  local channel = neap.assert(neap.join("shutdown", { stack = "lan", name = "bob",
+    with = { udp = { group = "239.7.7.21:7721" } }, on = { message = function() end } }))
+  while #channel:view().members < 2 do neap.sleep "10ms" end
+  return channel
+end
+print("pid " .. require("neap.core").pid())
+]]
+
+local function wait_until(what, condition)
+  local deadline = neap.now() + 30e9
+  while not condition() do
+    assert(neap.now() < deadline, "timed out waiting for " .. what)
+    neap.sleep "10ms"
+  end
+end
+
+local Process = {}
+Process.__index = Process
+
+local function start(source, command)
+  local path = build.write("shutdown/bob.lua",
+    ("package.path, package.cpath = %q, %q\n"):format(package.path, package.cpath)
+    .. PRELUDE .. source)
+  build.write("shutdown/bob.lua.out", "")
+  os.remove(path .. ".status")
+  os.execute(("{ NEAP_LOG=warning %s %s >%s.out 2>&1; echo $? >%s.status; } 2>/dev/null &")
+    :format(command or build.neap .. " run", path, path, path))
+  return setmetatable({ path = path }, Process)
+end
+
+function Process:output() return fs.read_file(self.path .. ".out") end
+
+function Process:status() return tonumber(fs.read_file(self.path .. ".status") or "") end
+
+function Process:await(line)
+  wait_until(line, function() return self:output():find("\n" .. line .. "\n", 1, true) end)
+end
+
+function Process:signal(name)
+  processes.shell(("kill -%s %s"):format(name, self:output():match "pid (%d+)" or ""))
+end
+
+-- Runs `source` as a process and calls act(process), if given. Returns the output and exit status
+-- of the process, and whether it left the group.
+local function run(source, act, options)
+  options = options or {}
+  local bob, removal
+  finally(function()
+    if bob and not bob:status() then bob:signal "KILL" end
+  end)
+  neap.run(function()
+    local ann = neap.assert(neap.join("shutdown", { stack = "lan", name = "ann",
+      with = { udp = { group = "239.7.7.21:7721" }, gms = { join_timeout = "50ms" } },
+      on = { message = options.on_message or function() end, decision = function(decision)
+        if decision.text:find "leave requested" then removal = "left" end
+      end } }))
+    bob = start(source, options.command)
+    if act then act(bob) end
+    wait_until("the exit", function() return bob:status() end)
+    wait_until("a view without bob", function() return #ann:view().members == 1 end)
+    ann:close()
+  end)
+  return bob:output(), bob:status(), removal == "left"
+end
+
+local function send(signal)
+  return function(bob)
+    bob:await "ready"
+    bob:signal(signal)
+  end
+end
+
+local SERVICE = [[
+local function main()
+  local channel = join()
+  neap.on_shutdown(function() print "second hook" end)
+  neap.on_shutdown(function(reason)
+    neap.assert(channel:send("goodbye", { rsvp = true }))
+    print("first hook " .. reason)
+  end)
+  print "ready"
+  io.stdout:flush()
+end
+]]
+
+describe("shutdown #real", function()
+  setup(namespace.enter)
+  teardown(namespace.leave)
+
+  for _, case in ipairs {
+    { "TERM", 0, "neap.run", "neap.run(main)" },
+    { "INT", 130, "neap.run", "neap.run(main)" },
+    { "TERM", 0, "neap.run with luv", "require 'luv' neap.run(main)" },
+    { "TERM", 0, "uv.run", "neap.start(main) require('luv').run()" },
+  } do
+    it(("calls the hooks and leaves on SIG%s in %s"):format(case[1], case[3]), function()
+      local output, status, left = run(SERVICE .. case[4] .. " print 'returned'", send(case[1]))
+      expect.has(output, ("first hook SIG%s\nsecond hook\n"):format(case[1]))
+      assert.falsy(output:find "returned", output)
+      assert.same({ case[2], true }, { status, left })
+    end)
+  end
+
+  it("leaves on SIGTERM while the main function sends in an endless loop", function()
+    local _, status, left = run([[neap.run(function()
+      local channel = join()
+      print "ready"
+      while true do channel:send "x" end
+    end)]], send "TERM")
+    assert.same({ 0, true }, { status, left })
+  end)
+
+  it("catches no signal under luajit, unless asked to", function()
+    local _, status, left = run(SERVICE .. "neap.run(main)", send "TERM", { command = "luajit" })
+    assert.same({ 143, false }, { status, left })
+    _, status, left = run(SERVICE .. "neap.run(main, { signals = true })", send "TERM",
+      { command = "luajit" })
+    assert.same({ 0, true }, { status, left })
+  end)
+
+  it("catches no signal with signals = false", function()
+    local _, status, left = run(SERVICE .. "neap.run(main, { signals = false })", send "TERM")
+    assert.same({ 143, false }, { status, left })
+  end)
+
+  it("catches no signal in a simulation after neap.run has returned", function()
+    local _, status = run([[
+      neap.run(function() end)
+      local sim = neap.sim {}
+      print "ready"
+      while true do sim:run "1s" end]], send "TERM")
+    assert.equal(143, status)
+  end)
+
+  for name, code in pairs { busy = "while true do end", blocked = "os.execute 'sleep 2'" } do
+    it("exits on a second signal while Lua is " .. name, function()
+      local _, status = run(([[neap.run(function()
+        join()
+        neap.on_shutdown(function() print "in the hook" %s end)
+        print "ready"
+      end)]]):format(code), function(bob)
+        send "INT"(bob)
+        bob:await "in the hook"
+        bob:signal "TERM"
+      end)
+      assert.equal(143, status)
+    end)
+  end
+
+  it("counts a signal that is repeated at once as one", function()
+    local _, status, left = run([[neap.run(function()
+      local ffi = require "ffi"
+      ffi.cdef "int raise(int);"
+      join()
+      ffi.C.raise(15)
+      ffi.C.raise(15)
+    end)]])
+    assert.same({ 0, true }, { status, left })
+  end)
+
+  it("leaves even if one hook fails and another never returns", function()
+    local output, status, left = run([[neap.run(function()
+      join()
+      neap.on_shutdown(function() neap.sleep "1h" end)
+      neap.on_shutdown(function() error "broken hook" end)
+      print "ready"
+    end, { shutdown_timeout = "2s" })]], send "TERM")
+    expect.has(output, "broken hook")
+    expect.has(output, "a shutdown hook did not return within shutdown_timeout")
+    assert.same({ 1, true }, { status, left })
+  end)
+
+  it("gives up a leave that the group does not answer", function()
+    local output, status = run([[neap.run(function()
+      local channel = join()
+      channel.gms.leave_timeout = "60s"
+      print "ready"
+    end, { shutdown_timeout = "100ms" })]], function(bob)
+      send "TERM"(bob)
+      local deadline = os.time() + 20 -- Ann answers nothing, as her event loop is blocked.
+      while not bob:status() and os.time() < deadline do processes.shell "sleep 0.02" end
+    end)
+    expect.has(output, "could not leave within shutdown_timeout")
+    assert.equal(0, status)
+  end)
+
+  local TIMER = "require('luv').new_timer():start(0, 0, function() %s end)"
+  for _, case in ipairs {
+    { "an error in the main function", 1, "error 'failed'" },
+    { "neap.stop", 0, "neap.stop()" },
+    { "os.exit", 3, "os.exit(3)" },
+    { "os.exit that closes the Lua state", 3, "os.exit(3, true)" },
+    { "os.exit in the program's own coroutine", 3, "coroutine.wrap(os.exit)(3)" },
+    { "os.exit in a message callback", 3, "channel:on('message', function() os.exit(3) end)" },
+    { "os.exit in a luv callback", 3, TIMER:format "os.exit(3)" },
+    { "neap.stop in a luv callback", 0, TIMER:format "neap.stop()" },
+    { "an error in a luv callback", 255, TIMER:format "error 'failed'" },
+  } do
+    it("delivers earlier messages and leaves after " .. case[1], function()
+      local received
+      local output, status, left = run(("neap.run(function() local channel = join() "
+        .. "channel:send 'last' %s end)"):format(case[3]), nil,
+        { on_message = function(msg) received = msg.body end })
+      assert.same({ case[2], true, "last" }, { status, left, received }, output)
+    end)
+  end
+
+  it("leaves when the script ends after uv.stop", function()
+    local _, status, left = run [[
+      local uv = require "luv"
+      neap.start(function() join() uv.stop() end)
+      uv.run()]]
+    assert.same({ 0, true }, { status, left })
+  end)
+
+  it("tells the hooks why a run has ended, and calls each once", function()
+    local reasons = {}
+    for _, main in ipairs { function() end, neap.stop, error, coroutine.yield } do
+      neap.on_shutdown(function(reason) table.insert(reasons, reason) end)
+      pcall(neap.run, main)
+    end
+    assert.same({ "done", "stop", "error", "error" }, reasons)
+  end)
+
+  it("ignores a hook that is registered in a simulation", function()
+    local sim, called = neap.sim {}, false
+    sim:spawn(neap.on_shutdown, function() called = true end)
+    sim:run "1ms"
+    sim:close()
+    neap.run(function() end)
+    assert.is_false(called)
+  end)
+
+  it("rejects invalid arguments", function()
+    expect.fails("on_shutdown: expected a function, got nil", neap.on_shutdown)
+    expect.fails("option 'signals' must be a boolean", neap.run, print, { signals = 1 })
+    expect.fails("unknown option 'done'", neap.run, print, { done = print })
+  end)
+
+  it("still detects a deadlock while it catches signals", function()
+    local output, status = run "neap.run(coroutine.yield)"
+    expect.has(output, "deadlock")
+    assert.equal(1, status)
+  end)
+end)
