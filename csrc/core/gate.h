@@ -107,7 +107,8 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
 /* Call this if stack->backlog has reached NEAP_GATE_BACKLOG_MAX. Returns true if a send to `to`
- * must block, because no layer limits its class. neap_gate_clear_backlog() then wakes the sender. */
+ * must block, because no layer limits its class. neap_gate_clear_backlog() then wakes the
+ * sender. */
 bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to);
 
 /* Resets stack->backlog and wakes the senders that it blocked. */
