@@ -463,10 +463,12 @@ static int line_unwatch(lua_State *L)
   return 0;
 }
 
-/* core.line_input() -> boolean: true if any core.line_watch fired since the previous call. */
+/* core.line_input() -> boolean
+ * Returns true if a core.line_watch fired since the previous call and its input is unread. */
 static int line_input(lua_State *L)
 {
-  lua_pushboolean(L, was_readable);
+  struct pollfd input = {.fd = STDIN_FILENO, .events = POLLIN};
+  lua_pushboolean(L, was_readable && (poll(&input, 1, 0) > 0 || sigint_pending()));
   was_readable = false;
   return 1;
 }
