@@ -132,7 +132,8 @@ lua_files = $(call $(1),lua,$(LUA_FILES),$(LUADIR)) \
   && $(call $(1),$(BUILD)/lib,neap/core.so,$(LUALIBDIR))
 other_files = $(call $(1),csrc,neap.h,$(INCLUDEDIR)) \
   && $(call $(1),csrc,$(PLUGIN_HEADERS),$(INCLUDEDIR)/neap) \
-  && $(call $(1),lua/neap/cli,neap.1,$(MANDIR)/man1)
+  && $(call $(1),lua/neap/cli,neap.1,$(MANDIR)/man1) \
+  && $(call $(1),examples/19-kv,$(notdir $(wildcard examples/19-kv/*)),$(DATADIR)/neap/kv)
 copy_files = for f in $(2); do install -D -m 644 "$(1)/$$f" "$(DESTDIR)$(3)/$$f" || exit; done
 remove_files = for f in $(2); do rm -f "$(DESTDIR)$(3)/$$f" || exit; done
 

@@ -46,6 +46,7 @@ describe("the guides #once", function()
   it("link only to files and sections that exist", function()
     check_links "examples/README.md"
     for _, page in ipairs(GUIDES) do check_links(page.path) end
+    check_links "examples/19-kv/README.md"
   end)
 
   it("list every shipped stack, and all of these are valid", function()

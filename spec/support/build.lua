@@ -41,8 +41,9 @@ function build.make(arguments)
     os.getenv "NEAP_SAN" and "SAN=1" or "", arguments)
 end
 
---- A prefix for a shell command by which root runs it as the user nobody.
-build.unprivileged = "setpriv --reuid=65534 --regid=65534 --clear-groups "
+--- A prefix for a shell command by which root runs it as the user nobody. A change of user would
+--- otherwise clear the signal that ends the command when its parent dies.
+build.unprivileged = "setpriv --reuid=65534 --regid=65534 --clear-groups --pdeathsig keep "
 
 --- Creates an empty temporary directory, which the caller removes. It is outside the source tree,
 --- because the path of the tree may contain spaces or be too long for a Unix socket.

@@ -44,6 +44,7 @@ probe() {
     program busted lua-busted
     program luacheck lua-check
     lua_module luv lua-luv
+    program curl curl
     program luarocks luarocks
     program lua5.1 lua5.1
     program man man-db
@@ -56,6 +57,7 @@ probe() {
     # Only root can create network namespaces.
     [ "$(id -u)" != 0 ] || { program ip iproute2 && program nft nftables; }
     ;;
+  systemd) program systemd-analyze systemd ;;
   prometheus) program promtool prometheus ;;
   format) program clang-format clang-format ;;
   libfuzzer) need "clang with libFuzzer" "clang libclang-rt-14-dev" has_libfuzzer ;;

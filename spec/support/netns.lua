@@ -25,7 +25,7 @@ int netns_usleep(unsigned microseconds) asm("usleep");
 int netns_clock_gettime(int clock, long *time) asm("clock_gettime");
 ]]
 
-local SIGKILL, SIGCONT, SIGSTOP = 9, 18, 19
+local SIGKILL, SIGTERM, SIGCONT, SIGSTOP = 9, 15, 18, 19
 local CLOCK_MONOTONIC = 1
 local POLL_SECONDS = 0.02
 local BRIDGE = "(bridge)" -- Takes the place of a host name for the namespace of the bridge.
@@ -62,6 +62,11 @@ function Process:is_running()
   return self.pipe ~= nil and not read_file(("/proc/%d/status"):format(self.pid)):find "State:%s+Z"
 end
 
+--- Returns the status, as in waitpid(2), of a process that has exited by itself. 0 means success.
+function Process:exit_status()
+  return tonumber(read_file(("/proc/%d/stat"):format(self.pid)):match "(%d+)%s*$")
+end
+
 --- Returns the peak resident memory in bytes, or nil if the process has exited.
 function Process:peak_rss()
   local kib = self.pipe and read_file(("/proc/%d/status"):format(self.pid)):match "VmHWM:%s+(%d+)"
@@ -77,6 +82,9 @@ function Process:pause() signal(self, SIGSTOP) end
 
 --- Lets a paused process continue.
 function Process:resume() signal(self, SIGCONT) end
+
+--- Sends SIGTERM, without waiting.
+function Process:terminate() signal(self, SIGTERM) end
 
 --- Sends SIGKILL and waits for the process to exit. May be called more than once.
 function Process:kill()

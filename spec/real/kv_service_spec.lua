@@ -1,0 +1,219 @@
+-- Runs the example service examples/19-kv as its guide describes: installed, started by the command
+-- of its systemd unit, and as an ordinary user on three hosts.
+
+local build = require "support.build"
+local dkjson = require "dkjson"
+local fs = require "neap.base.fs"
+local netns = require "support.netns"
+local prometheus = require "support.prometheus"
+
+local NODES = { "kv1", "kv2", "kv3" }
+local PATIENCE = 60 -- Seconds to wait for a condition.
+local MAX_PAUSE = 1 -- Seconds.
+local CLIENTS, WRITES_PER_STEP = 6, 500
+
+describe("the example key-value store #real", function()
+  local prefix, unit, net, nodes
+
+  setup(function()
+    prefix = build.temp_dir()
+    local text, code = build.run(("chmod 755 %s && %s"):format(prefix,
+      build.make("install PREFIX=" .. prefix)))
+    assert(code == 0, text)
+    unit = assert(fs.read_file(prefix .. "/share/neap/kv/neap-kv.service"))
+      :gsub("/usr/local", prefix)
+  end)
+  teardown(function() build.run("rm -rf " .. prefix) end)
+
+  -- Defines a case that has the hosts of the nodes, and one for the clients.
+  local function it_on_hosts(title, f)
+    it(title, function()
+      if netns.unavailable() then pending(netns.unavailable()) return end
+      netns.with({ "client", unpack(NODES) }, function(created)
+        net, nodes = created, {}
+        net:run("client", ("chmod 755 %s; install -d -o 65534 %s/run"):format(net.dir, net.dir))
+        f()
+      end)
+    end)
+  end
+
+  local function as_service(command)
+    return ("%s env -C / -u NEAP_LIB -u NEAP_LOG XDG_RUNTIME_DIR=%s/run %s")
+      :format(build.unprivileged, net.dir, command)
+  end
+
+  local function curl(name, path, options)
+    return ("curl -s -m %d -w '\\n%%{http_code}' %s http://%s:8080%s")
+      :format(PATIENCE, options or "", net:address(name), path)
+  end
+
+  -- Returns the status, which is 0 after a connection error, and the body.
+  local function request(...)
+    local body, status = net:run("client", curl(...) .. " || true"):match "^(.*)\n(%d+)$"
+    return tonumber(status), body
+  end
+
+  local function await(condition, failure) return net:await(PATIENCE, condition, failure) end
+
+  local function await_status(name, path, status)
+    await(function() return request(name, path) == status end, name .. path .. " is not " .. status)
+  end
+
+  local function metric(name, series)
+    return tonumber(select(2, request(name, "/metrics")):match("\n" .. series .. "[^\n]* (%S+)\n"))
+  end
+
+  local function start(name, environment)
+    nodes[name] = net:spawn(name, as_service(("NEAP_INTERFACE=eth0 KV_NAME=%s KV_ADDRESS=%s %s %s")
+      :format(name, net:address(name), environment or "", unit:match "\nExecStart=([^\n]*)")))
+  end
+
+  local function start_all()
+    start "kv1"
+    await(function() return nodes.kv1:output():find "serving" end, "kv1 did not found the group")
+    for index = 2, #NODES do
+      start(NODES[index])
+      await_status(NODES[index], "/ready", 200)
+    end
+  end
+
+  local function await_clean_exit(name)
+    await(function() return not nodes[name]:is_running() end, name .. " did not exit")
+    assert.equal(0, nodes[name]:exit_status(), nodes[name]:output())
+  end
+
+  it_on_hosts("loses no write and never pauses for 1 s during a rolling restart", function()
+    start_all()
+    assert.matches("\nUid:%s+65534", fs.read_file(("/proc/%d/status"):format(nodes.kv1.pid)))
+    local load = net:spawn("client", ("luajit spec/fixtures/kv_load.lua %d %s %s %s")
+      :format(CLIENTS, net:address "kv1", net:address "kv2", net:address "kv3"))
+    local function await_writes()
+      local function count() return tonumber(load:output():match ".*writes (%d+)\n" or 0) end
+      local target = count() + WRITES_PER_STEP
+      await(function() return count() >= target end, "the writes did not continue")
+    end
+    -- kv2 is an ordinary member. Then kv1 and kv3 are each the coordinator when they stop.
+    for _, name in ipairs { "kv2", "kv1", "kv3" } do
+      await_writes()
+      nodes[name]:terminate()
+      await_clean_exit(name)
+      await_writes()
+      start(name)
+      await_status(name, "/ready", 200)
+    end
+    await_writes()
+    load:terminate()
+    local result = dkjson.decode(await(function() return load:output():match "result (.*)\n" end,
+      "the clients did not finish"))
+    print(("# rolling restart: %d writes, longest pause %.0f ms, longest write %.0f ms")
+      :format(result.writes, result.longest_pause * 1e3, result.longest_write * 1e3))
+    assert.same({}, result.errors)
+    assert(result.reads > 2 * result.writes and result.failovers >= #NODES, load:output())
+    assert(result.longest_pause < MAX_PAUSE and result.longest_write < MAX_PAUSE, load:output())
+    for _, process in ipairs(net.processes) do
+      local log = process:output()
+      assert.is_nil(log:find "action=excluded" or log:find "Z error ", log)
+    end
+  end)
+
+  it_on_hosts("waits for every replica, and answers a pending write before it exits", function()
+    start_all()
+    nodes.kv3:pause()
+    local put = net:spawn("client", "env LD_PRELOAD= " .. curl("kv1", "/keys/tea", "-X PUT -d 3"))
+    await_status("kv2", "/keys/tea", 200)
+    nodes.kv1:terminate()
+    await_status("kv1", "/health", 0)
+    assert.is_true(put:is_running() and nodes.kv1:is_running())
+    nodes.kv3:resume()
+    await(function() return not put:is_running() end, "the write was not answered")
+    assert.equal("\n204", put:output())
+    assert.same({ 200, "3" }, { request("kv3", "/keys/tea") })
+    await_clean_exit "kv1"
+  end)
+
+  it_on_hosts("neither serves nor acknowledges while it is alone", function()
+    start "kv1"
+    await(function() return nodes.kv1:output():find "serving" end, "kv1 did not found the group")
+    assert.equal(200, (request("kv1", "/health")))
+    assert.same({ 503, "not ready\n" }, { request("kv1", "/ready") })
+    assert.same({ 503, "not ready\n" }, { request("kv1", "/keys/tea", "-X PUT -d 3") })
+    start "kv2"
+    await_status("kv2", "/ready", 200)
+    nodes.kv2:pause()
+    local put = net:spawn("client", "env LD_PRELOAD= " .. curl("kv1", "/keys/tea", "-X PUT -d 3"))
+    await_status("kv1", "/keys/tea", 200)
+    nodes.kv2:kill()
+    await(function() return not put:is_running() end, "the write was not answered")
+    assert.equal("outcome unknown: too few replicas\n\n503", put:output())
+    assert.equal(1, metric("kv1", 'kv_writes_total{result="failed"}'))
+  end)
+
+  it_on_hosts("serves keys and metrics, refuses bad requests, and accepts a REPL", function()
+    start("kv1", "KV_MIN_REPLICAS=1")
+    await_status("kv1", "/ready", 200)
+    local function status(...) return (request("kv1", ...)) end
+    local function body_of(size)
+      return "-X PUT --data-binary @" .. build.write("kv/body", ("x"):rep(size))
+    end
+    assert.equal(204, status("/keys/a%20b", "-H 'Expect: 100-continue' " .. body_of(65536)))
+    assert.same({ 200, ("x"):rep(65536) }, { request("kv1", "/keys/%61%20b?ignored") })
+    assert.equal(1, metric("kv1", "kv_keys"))
+    assert.equal(204, status("/keys/a%20b", "-X DELETE"))
+    assert.equal(404, status "/keys/a%20b")
+    assert.equal(404, status "/other")
+    assert.equal(405, status("/keys/a", "-X POST"))
+    assert.equal(400, status("/keys/a", "-X PUT -H 'Content-Length: -1'"))
+    assert.equal(411, status("/keys/a", "-X PUT -H 'Transfer-Encoding: chunked' -d 1"))
+    assert.equal(413, status("/keys/a", "-H 'Expect: 100-continue' " .. body_of(65537)))
+    assert.equal(431, status("/keys/" .. ("k"):rep(8192)))
+    assert.matches("kv1|0", net:run("kv1", "echo 'kv1:view()' | "
+      .. as_service(prefix .. "/bin/neap repl --attach")))
+    local metrics = select(2, request("kv1", "/metrics"))
+    assert.matches("\nneap_", metrics)
+    prometheus.lint(metrics, pending)
+  end)
+
+  it_on_hosts("limits connections, closes idle ones, and survives clients that vanish", function()
+    start("kv1", "KV_MIN_REPLICAS=1")
+    await_status("kv1", "/ready", 200)
+    local clients = build.write("kv/clients.lua", [[
+      local uv, closed = require "luv", { early = 0, late = 0 }
+      local function connect(on_connect)
+        local socket = uv.new_tcp()
+        socket:connect(arg[1], 8080, function(err) on_connect(socket, assert(not err, err)) end)
+      end
+      local function stay_idle(remaining)
+        connect(function(socket)
+          local opened = uv.hrtime()
+          socket:read_start(function()
+            local when = uv.hrtime() - opened < 9e9 and "early" or "late"
+            closed[when] = closed[when] + 1
+            socket:close()
+          end)
+          if remaining > 1 then stay_idle(remaining - 1) end
+        end)
+      end
+      stay_idle(520)
+      uv.run()
+      connect(function(socket)
+        socket:write(("GET /health HTTP/1.1\r\n\r\n"):rep(100), function() socket:close() end)
+      end)
+      uv.run()
+      io.write(closed.early, " refused, ", closed.late, " timed out")
+    ]])
+    assert.equal("8 refused, 512 timed out",
+      net:run("client", ("timeout %d luajit %s %s"):format(PATIENCE, clients, net:address "kv1")))
+    assert.equal(200, (request("kv1", "/ready")))
+    nodes.kv1:terminate()
+    await_clean_exit "kv1"
+  end)
+
+  it("has a valid systemd unit #once", function()
+    if select(2, build.run "command -v systemd-analyze") ~= 0 then
+      pending "needs systemd-analyze: sh spec/support/deps.sh systemd"
+      return
+    end
+    assert(fs.write_file(prefix .. "/neap-kv.service", unit))
+    assert.same({ "", 0 }, { build.run("systemd-analyze verify " .. prefix .. "/neap-kv.service") })
+  end)
+end)
