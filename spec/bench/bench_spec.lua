@@ -1,4 +1,4 @@
--- The benchmarks must keep working when the stack or the APIs change. No speed is checked here.
+-- The benchmarks must keep working when the stack or the APIs change. Timings are not checked.
 
 local build = require "support.build"
 local group = require "bench.group"
@@ -14,6 +14,12 @@ describe("neap-bench #once", function()
       assert.matches("^[1-9]%d* messages", text)
     end)
   end
+
+  it("sends view changes whose size does not depend on the size of the group", function()
+    local text = build.run(build.dir .. "/neap-bench view-bytes")
+    local bytes, goal = text:match "figure 1_of_64 (%S+) %-(%S+)"
+    assert.is_true(tonumber(bytes) > 0 and tonumber(bytes) <= tonumber(goal), text)
+  end)
 end)
 
 describe("a benchmark group #once", function()

@@ -115,8 +115,9 @@ static double leave_bytes(
   double result = 0;
   if (form_group(&c, load, members)) {
     bench_cluster_run(&c, NEAP_S(30));
-    double before = bytes_sent(&c, 0);
     for (unsigned i = members - leavers; i < members; i++) neap_channel_leave(c.channels[i]);
+    bench_cluster_run(&c, RTT); /* The leavers first flush their messages. */
+    double before = bytes_sent(&c, 0);
     bench_cluster_run(&c, RTT + LATENCY / 2);
     result = bytes_sent(&c, 0) - before;
     *ok &= metric(&c, 0, "gms", "members") == members - leavers;
