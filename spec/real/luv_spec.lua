@@ -143,7 +143,7 @@ describe("luv #real", function()
     it("notices a " .. name .. " in the last callback before luv blocks", function()
       assert.same({ "woken\n", 0 }, { run(([[
         local uv = require "luv"
-        local function finish() print "woken" os.exit(0) end
+        local function finish() print "woken" neap.stop() end
         local prepare, ann, is_due = uv.new_prepare(), nil, false
         prepare:start(function() -- It was started before Neap's handle, so it runs after it.
           if is_due then is_due = false %s end

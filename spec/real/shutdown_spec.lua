@@ -10,6 +10,9 @@ local namespace = require "support.namespace"
 local neap = require "neap"
 local processes = require "support.processes"
 
+-- os.exit does not close the Lua state, whose objects LeakSanitizer would report.
+local ENVIRONMENT = "NEAP_LOG=warning ASAN_OPTIONS=detect_leaks=0"
+
 local PRELUDE = [[
 local neap = require "neap"
 local function join()
@@ -38,8 +41,8 @@ local function start(source, command)
     .. PRELUDE .. source)
   build.write("shutdown/bob.lua.out", "")
   os.remove(path .. ".status")
-  os.execute(("{ NEAP_LOG=warning %s %s >%s.out 2>&1; echo $? >%s.status; } 2>/dev/null &")
-    :format(command or build.neap .. " run", path, path, path))
+  os.execute(("{ %s %s %s >%s.out 2>&1; echo $? >%s.status; } 2>/dev/null &")
+    :format(ENVIRONMENT, command or build.neap .. " run", path, path, path))
   return setmetatable({ path = path }, Process)
 end
 

@@ -110,6 +110,7 @@ local function new_writer(self, session)
     if type(chunk) ~= "string" then
       errors.raise("out:write: expected a string, got %s", type(chunk))
     end
+    self.world:check_can_wait "out:write"
     return write(self, session, chunk)
   end
   -- Announces the total size, for the requester's progress reports.

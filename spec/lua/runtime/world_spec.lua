@@ -179,6 +179,19 @@ describe("the scheduler in a simulation", function()
     end)
   end)
 
+  it("rejects out:write in a coroutine that Neap did not start", function()
+    local state
+    sim:join("state", { stack = "state", name = "bob", on = { state_request = function(out)
+      return select(2, coroutine.wrap(pcall)(out.write, out, "x"))
+    end } })
+    sim:run "2s"
+    local cho = sim:join("state", { stack = "state", name = "cho",
+      on = { state = function(text) state = text end } })
+    sim:run "2s"
+    run(function() assert(cho:get_state()) end)
+    assert.truthy(state:find("out:write may yield and cannot be called in a coroutine"), state)
+  end)
+
   local PLACES = {
     { "a coroutine that Neap did not start", function(f) coroutine.wrap(f)() end },
     { "a C function", function(f) string.gsub("x", ".", f) end },

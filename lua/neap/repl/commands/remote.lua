@@ -115,6 +115,7 @@ local function gather(session, names, f, timeout)
     end
   end
   if pending > 0 and world.driving then -- The application is already running the event loop.
+    world:check_can_wait "a remote query"
     world:wait(done, tonumber(quantity.ns(timeout)) * 2)
   elseif pending > 0 then
     session.drive(function()
