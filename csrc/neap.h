@@ -21,7 +21,7 @@
  *
  * **Threads.** Use a `struct neap` and its members from one thread at a time; neap_wakeup() is the
  * only exception. Callbacks run inside neap_step(). They may call any function except neap_step()
- * and neap_free(). The library starts no threads and installs no signal handlers.
+ * and neap_free(), unless their description says otherwise. The library starts no threads and installs no signal handlers.
  *
  * **Errors.** A function that fails returns NULL or a negative `enum neap_status`.
  * neap_last_error() then returns a description. Passing NULL for a required pointer fails with
@@ -165,7 +165,7 @@ struct neap_callbacks {
   void (*closed)(struct neap_member *member, const char *reason, void *context);
 
   /** Reports a problem that may need an operator's attention, such as a network outage. `peer` is
-   * the name of the member concerned, or NULL. Without this callback, the warning is logged. */
+   * the name of the member concerned, or NULL. The warning is also logged. */
   void (*warning)(struct neap_member *member, const char *text, const char *peer, void *context);
 
   void *reserved[8]; /**< Must be zero. */
@@ -219,6 +219,37 @@ struct neap_send_options {
   void *reserved[2]; /**< Must be zero. */
 };
 
+/** The value of neap_log_options.rate_limit that turns the limit off. */
+#define NEAP_NO_RATE_LIMIT (-1)
+
+/** A record of the log. */
+struct neap_log_entry {
+  const char *line;   /**< The whole record in the configured format, without a newline. */
+  const char *level;  /**< "error", "warning", "info" or "debug". */
+  const char *event;  /**< A stable name for the kind of record, such as "view". */
+  const char *text;   /**< The message. */
+  const char *member; /**< Name of the member that logged it, or NULL. */
+  const char *group;  /**< Name of that member's group, or NULL. */
+  uint64_t time_ns;   /**< Nanoseconds since 1970. */
+};
+
+/** Options of neap_log_configure(). */
+struct neap_log_options {
+  /** "off", "error", "warning", "info" or "debug". The default is the environment variable
+   * `NEAP_LOG`, or else "warning". */
+  const char *level;
+  /** "text" or "json". The default is `NEAP_LOG_FORMAT`, or else "text". */
+  const char *format;
+  /** Maximum number of records in 10 seconds with the same event, level and member, or
+   * NEAP_NO_RATE_LIMIT. The default is 100. */
+  int rate_limit;
+  /** Receives the records instead of standard error. It runs in neap_step(), neap_log_configure()
+   * and neap_free(), and cannot use the instance or its members. */
+  void (*callback)(const struct neap_log_entry *entry, void *context);
+  void *context;     /**< Passed to `callback`. */
+  void *reserved[8]; /**< Must be zero. */
+};
+
 /** A counter or gauge; see neap_each_metric(). */
 struct neap_metric_info {
   const char *name;  /**< The name in the Prometheus text, such as "neap_nakack_sent_total". */
@@ -264,6 +295,12 @@ NEAP_API struct neap *neap_new_with(const struct neap_options *options);
  * @param neap The instance, or NULL to do nothing.
  * @return 0, or `NEAP_E_INVALID` if called from a callback; nothing is freed then. */
 NEAP_API int neap_free(struct neap *neap);
+
+/** Replaces the log settings of an instance.
+ * @param neap    The instance.
+ * @param options The new settings. A field that is zero restores the default.
+ * @return 0, or `NEAP_E_INVALID`, in which case the settings are unchanged. */
+NEAP_API int neap_log_configure(struct neap *neap, const struct neap_log_options *options);
 
 /** Creates a member and starts joining a group. The first member to join creates the group.
  *

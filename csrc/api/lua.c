@@ -134,6 +134,7 @@ int neap_api_open_lua(struct neap *neap, bool repl)
   /* The results and the thread stay on the stack, which keeps them alive. */
   neap->bind = lua_touserdata(L, 2);
   neap->world = neap->bind->world;
+  neap->logger = neap->world->logger;
   neap->has_repl = lua_toboolean(L, 3);
   neap->rpc_prefix.at = (const uint8_t *)lua_tostring(L, 4);
   neap->rpc_prefix.len = (uint32_t)lua_objlen(L, 4);
@@ -145,6 +146,10 @@ int neap_api_open_lua(struct neap *neap, bool repl)
 
 void neap_api_close_lua(struct neap *neap)
 {
-  if (neap->world) neap_api_notify(neap, "finish", 0);
+  if (neap->world) {
+    neap_api_notify(neap, "finish", 0);
+    neap_logger_report_suppressed(neap->logger, true);
+    neap_api_flush_log(neap);
+  }
   if (neap->L) lua_close(neap->L);
 }

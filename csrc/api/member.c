@@ -42,8 +42,6 @@ static struct neap_channel *open_channel(
   set_field(L, "stack", options->stack);
   set_field(L, "stack_text", options->stack_text);
   set_field(L, "name", options->name);
-  lua_pushboolean(L, options->on && options->on->warning);
-  lua_setfield(L, -2, "handles_warnings");
   lua_newtable(L);
   for (int i = 0; options->overrides && options->overrides[i]; i++) {
     lua_pushstring(L, options->overrides[i]);

@@ -61,6 +61,7 @@ static void run(struct neap *neap, uint64_t until)
     neap_api_leave(neap);
     neap_api_deliver(neap);
     if (neap->has_repl || neap->lua_due <= world->now) run_lua(neap);
+    if (neap->logger->first) neap_api_flush_log(neap);
   } while (!neap->step_done && world->now < until);
   neap->callback_depth--;
 }
@@ -94,7 +95,7 @@ int neap_wait(struct neap *neap)
 {
   int code = neap_api_check(neap, __func__);
   if (code < 0) return code;
-  if (!neap_list_empty(&neap->world->busy)) return 0;
+  if (!neap_list_empty(&neap->world->busy) || neap->logger->first) return 0;
   uint64_t due = neap_real_next(neap->world), now = neap_real_clock();
   if (neap->lua_due < due) due = neap->lua_due;
   if (due == UINT64_MAX) return NEAP_NO_TIMEOUT;

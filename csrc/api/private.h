@@ -15,6 +15,7 @@
 #ifndef NEAP_API_PRIVATE_H
 #define NEAP_API_PRIVATE_H
 
+#include "base/logger.h"
 #include "bind/bind.h"
 #include "neap.h"
 
@@ -26,6 +27,9 @@ struct neap {
   struct neap_member *members;  /* Owned linked list. */
   struct neap_slice rpc_prefix; /* Starts the body of each RPC message. Owned by L. */
   uint64_t lua_due;             /* When (ns) embed.run must be called next; UINT64_MAX for never. */
+  struct neap_logger *logger; /* Owned by L. */
+  void (*log_callback)(const struct neap_log_entry *entry, void *context);
+  void *log_context;
   bool has_repl;
   int wakeup_fd;           /* An eventfd that the event loop watches. */
   bool step_done;          /* A wakeup or an event for the application ends the current step. */
@@ -119,6 +123,11 @@ static inline void neap_api_leave(struct neap *neap)
   neap->bind->L = NULL;
   neap->is_busy = false;
 }
+
+/* ---- The log (log.c) ---- */
+
+/* Passes the queued records to the application's log callback, if there is one. */
+void neap_api_flush_log(struct neap *neap);
 
 /* ---- Members (member.c, deliver.c) ---- */
 

@@ -12,6 +12,7 @@ local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
 
 require "neap.debug.remote" -- Lets other members inspect the channels of this process.
@@ -43,6 +44,15 @@ function embed.finish()
   if world.repl_server then world.repl_server:close() end
   world.driving = false
   world:finish()
+end
+
+--- Replaces the log settings. nil restores a default. Raises an error if a value is invalid.
+---@param level? string
+---@param format? string
+---@param rate_limit? integer
+function embed.configure_log(level, format, rate_limit)
+  log.configure { level = level or false, format = format or false,
+    rate_limit = rate_limit or false, sink = false }
 end
 
 -- ---- Joining and leaving ------------------------------------------------------------------------
@@ -82,7 +92,7 @@ local function handled_in_c() end
 
 --- Opens a channel and starts joining a group. Raises an error if an argument is invalid.
 ---@param group string
----@param options table the strings of struct neap_join_options, and `handles_warnings`
+---@param options table the strings of struct neap_join_options
 ---@return integer|nil id
 ---@return string|nil error
 function embed.join(group, options)
@@ -92,9 +102,7 @@ function embed.join(group, options)
   if not channel then return nil, problem end
   local private = channel[PRIVATE]
   private.has_c_handle = true
-  -- These are never given any work. They tell `why` that the application has handlers.
-  private.handlers.message = handled_in_c
-  private.handlers.warning = options.handles_warnings and handled_in_c or nil
+  private.handlers.message = handled_in_c -- Never called; it tells `why` that there is a handler.
   return private.id
 end
 
@@ -182,8 +190,9 @@ local function run()
   while sleepers[1] and sleepers[1].at <= world:now() do sleepers[1].wake(nil, "timeout") end
   world:run_ready()
   if world.repl_server then world.repl_server:serve() end
+  world.logger:flush()
   for index = #world.traces, 1, -1 do world.traces[index]:flush() end
-  -- This reports the failures of Lua layers. All errors were printed when they were reported.
+  -- This reports the failures of Lua layers. All errors were logged when they were reported.
   pcall(world.raise_errors, world)
   if not world.has_failed_layer then return end
   for _, channel in ipairs(world:list_channels()) do
@@ -195,7 +204,7 @@ end
 ---@return number|nil due when to call this function again, in nanoseconds; nil if there is no need
 function embed.run()
   local ok, problem = xpcall(run, errors.traceback)
-  if not ok then world:print_diagnostic(problem) end
+  if not ok then world:report_error(problem) end
   if world.first <= world.last then return 0 end
   return world.sleepers[1] and world.sleepers[1].at
 end
