@@ -1,0 +1,148 @@
+/* Calls from inside each callback. */
+
+#include "harness.h"
+
+static struct probe ann, bob, other;
+static enum callback trigger;
+static void (*action)(struct probe *probe);
+static bool has_acted;
+
+static void act_once(struct probe *probe, enum callback callback)
+{
+  if (callback != trigger || has_acted) return;
+  has_acted = true;
+  action(probe);
+}
+
+/* Causes a callback, with more work queued behind it. */
+static void provoke(struct probe *probe, enum callback callback)
+{
+  if (callback != ON_VIEW) RUN_UNTIL(probe->calls[ON_VIEW]);
+  if (callback == ON_WRITABLE) fill_window(probe);
+  if (callback == ON_CLOSED) neap_leave(probe->member);
+  if (callback == ON_MESSAGE || callback == ON_DONE || callback == ON_WARNING)
+    for (int i = 0; i < 3; i++) CHECK(send_text(probe, "warn", NEAP_SEND_RSVP) > 0);
+}
+
+/* Runs `run` once in each kind of callback, each time with a new member, and then `verify`. */
+static void in_every_callback(void (*run)(struct probe *), void (*verify)(void))
+{
+  join(&ann, "ann", "lan");
+  action = run;
+  for (trigger = 0; trigger < CALLBACKS; trigger++) {
+    has_acted = false;
+    bob = (struct probe){.hook = act_once};
+    start(&bob, "bob", SCRIPTED);
+    provoke(&bob, trigger);
+    RUN_UNTIL(has_acted);
+    verify();
+    if (bob.member) neap_leave(bob.member);
+    RUN_UNTIL(!bob.member && ann.view_size == 1);
+    EQUAL(bob.calls[ON_CLOSED], 1);
+  }
+}
+
+static void await_closed(void)
+{
+  RUN_UNTIL(!bob.member);
+  SAME_TEXT(bob.reason, "left");
+}
+
+static unsigned messages_when_closed;
+
+static void close_member(struct probe *probe)
+{
+  char text[16];
+  EQUAL(neap_close(probe->member), 0);
+  EQUAL(neap_close(probe->member), 0);
+  EQUAL(neap_leave(probe->member), 0);
+  messages_when_closed = probe->calls[ON_MESSAGE];
+  FAILS(send_text(probe, "x", 0), NEAP_E_CLOSED, "neap_send: closed");
+  FAILS(neap_flush(probe->member, NULL, 0), NEAP_E_CLOSED, "neap_flush: closed");
+  FAILS(neap_set(probe->member, "stable.interval", "5s"), NEAP_E_CLOSED, "neap_set: closed");
+  FAILS(neap_get(probe->member, "stable.interval", text, sizeof text), NEAP_E_CLOSED, "neap_get");
+  CONTAINS(probe->view, neap_member_view(probe->member)->id);
+}
+
+static void await_closed_without_messages(void)
+{
+  await_closed();
+  EQUAL(bob.calls[ON_MESSAGE], messages_when_closed);
+}
+
+CASE(closes_from_every_callback)
+{
+  in_every_callback(close_member, await_closed_without_messages);
+}
+
+static void leave_group(struct probe *probe)
+{
+  EQUAL(neap_leave(probe->member), 0);
+}
+
+CASE(leaves_from_every_callback)
+{
+  in_every_callback(leave_group, await_closed);
+}
+
+static void join_other(struct probe *probe)
+{
+  (void)probe;
+  other = (struct probe){0};
+  CHECK(other.member = neap_join(neap, "other", "bare", "other", &probe_callbacks, &other));
+}
+
+static void close_other(void)
+{
+  RUN_UNTIL(other.calls[ON_VIEW]);
+  neap_close(other.member);
+  RUN_UNTIL(!other.member);
+}
+
+CASE(joins_from_every_callback)
+{
+  in_every_callback(join_other, close_other);
+}
+
+static void step_and_free(struct probe *probe)
+{
+  (void)probe;
+  FAILS(neap_step(neap, 0), NEAP_E_INVALID, "neap_step: cannot be called from a callback");
+  FAILS(neap_free(neap), NEAP_E_INVALID, "neap_free: cannot be called from a callback");
+}
+
+static void check_usable(void)
+{
+  EQUAL(neap_step(neap, 0), 1);
+}
+
+CASE(refuses_to_step_or_free_from_every_callback)
+{
+  in_every_callback(step_and_free, check_usable);
+}
+
+static void close_the_other_receiver(struct probe *probe, enum callback callback)
+{
+  if (callback == ON_MESSAGE) neap_close(probe == &ann ? bob.member : ann.member);
+}
+
+CASE(closes_another_member_that_has_messages_waiting)
+{
+  join_pair(&ann, &bob, "lan");
+  ann.hook = bob.hook = close_the_other_receiver;
+  for (int i = 0; i < 3; i++) {
+    EQUAL(neap_send(ann.member, "ann", "x", 1, 0), 0);
+    EQUAL(neap_send(bob.member, "bob", "x", 1, 0), 0);
+  }
+  RUN_UNTIL(!ann.member || !bob.member);
+  EQUAL(ann.calls[ON_MESSAGE] + bob.calls[ON_MESSAGE], 3);
+}
+
+CASE(calls_closed_for_a_member_that_is_closed_before_the_first_step)
+{
+  start(&ann, "ann", "lan");
+  neap_close(ann.member);
+  EQUAL(neap_step(neap, 0), 0);
+  CHECK(ann.calls[ON_CLOSED] == 1 && !ann.calls[ON_VIEW]);
+  SAME_TEXT(ann.reason, "left");
+}

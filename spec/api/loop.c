@@ -1,0 +1,167 @@
+/* The event loop, wakeups, and the end of an instance. */
+
+#include "harness.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdatomic.h>
+#include <sys/time.h>
+
+static struct probe ann, bob;
+
+CASE(steps_until_the_timeout_or_an_event)
+{
+  double began = now();
+  EQUAL(neap_step(neap, 50), 0);
+  CHECK(now() - began >= 0.05);
+  start(&ann, "ann", "lan");
+  EQUAL(neap_step(neap, NEAP_NO_TIMEOUT), 1);
+  EQUAL(ann.calls[ON_VIEW], 1);
+}
+
+static atomic_int wakeups_seen;
+enum { WAKEUPS = 200 };
+
+static void *wake_repeatedly(void *unused)
+{
+  for (int i = 0; i < WAKEUPS; i++) {
+    EQUAL(neap_wakeup(neap), 0);
+    while (wakeups_seen <= i) sched_yield();
+  }
+  return unused;
+}
+
+CASE(wakes_up_from_another_thread)
+{
+  pthread_t thread;
+  CHECK(pthread_create(&thread, NULL, wake_repeatedly, NULL) == 0);
+  for (; wakeups_seen < WAKEUPS; wakeups_seen++) EQUAL(neap_step(neap, NEAP_NO_TIMEOUT), 0);
+  CHECK(pthread_join(thread, NULL) == 0);
+  double began = now(); /* All wakeups were consumed. */
+  neap_step(neap, 50);
+  CHECK(now() - began >= 0.05);
+}
+
+static void on_alarm(int number)
+{
+  (void)number;
+  neap_wakeup(neap);
+}
+
+CASE(wakes_up_from_a_signal_handler)
+{
+  signal(SIGALRM, on_alarm);
+  CHECK(setitimer(ITIMER_REAL, &(struct itimerval){.it_value.tv_usec = 50000}, NULL) == 0);
+  EQUAL(neap_step(neap, NEAP_NO_TIMEOUT), 0);
+  errno = EDOM;
+  neap_wakeup(neap);
+  EQUAL(errno, EDOM);
+  EQUAL(neap_step(neap, NEAP_NO_TIMEOUT), 0);
+}
+
+/* Waits like an external event loop. Returns the result of poll(). */
+static int poll_neap(void)
+{
+  struct pollfd fd = {.fd = neap_fd(neap), .events = POLLIN};
+  return poll(&fd, 1, neap_wait(neap));
+}
+
+CASE(runs_in_another_event_loop_without_polling)
+{
+  /* The bare stack has no timers, so a missed wakeup would block forever. */
+  start(&ann, "ann", "bare");
+  while (!ann.calls[ON_VIEW]) poll_neap(), neap_step(neap, 0);
+  struct neap *second = neap_new();
+  CHECK(bob.member = neap_join(second, group, "bare", "bob", &probe_callbacks, &bob));
+  EQUAL(send_text(&bob, "x", NEAP_SEND_NO_LOOPBACK), 0);
+  EQUAL(neap_wait(second), 0);
+  while (neap_wait(second) == 0) neap_step(second, 0);
+  while (!ann.calls[ON_MESSAGE]) poll_neap(), neap_step(neap, 0);
+  neap_free(second);
+  for (int i = 0; i < 10 && neap_wait(neap) == 0; i++) neap_step(neap, 0);
+  CHECK(neap_wait(neap) != 0);
+  EQUAL(poll(&(struct pollfd){.fd = neap_fd(neap), .events = POLLIN}, 1, 0), 0);
+  neap_wakeup(neap);
+  EQUAL(poll_neap(), 1);
+}
+
+CASE(runs_timers_in_another_event_loop)
+{
+  unsigned rounds = 0;
+  neap_wakeup(neap); /* Before the descriptor has ever been polled. */
+  poll_neap();
+  start(&ann, "ann", "lan");
+  for (; !ann.calls[ON_VIEW]; rounds++) poll_neap(), neap_step(neap, 0);
+  CHECK(rounds < 50);
+}
+
+CASE(starts_the_timers_of_a_join_from_the_current_time)
+{
+  poll(NULL, 0, 100); /* The application is busy for longer than gms.join_timeout. */
+  double began = now();
+  join(&ann, "ann", "lan");
+  CHECK(now() - began >= 0.05);
+}
+
+CASE(installs_no_signal_handlers)
+{
+  struct sigaction action;
+  join_pair(&ann, &bob, SCRIPTED);
+  CHECK(neap_prometheus_serve(neap, NULL, 0) > 0);
+  for (int number = 1; number < 32; number++) {
+    bool of_sanitizer = number == SIGSEGV || number == SIGBUS || number == SIGFPE;
+    CHECK(sigaction(number, NULL, &action) == 0);
+    CHECK(of_sanitizer || action.sa_handler == SIG_DFL || action.sa_handler == SIG_IGN);
+  }
+}
+
+/* Without fd_sock, the others notice a crash only after fd_all.timeout, which exceeds PATIENCE. */
+static const char SLOW_DETECTION[] = "return extend('lan', { remove 'fd_sock' })";
+
+static void *join_and_free(void *unused)
+{
+  struct neap *second = neap_new();
+  struct neap_join_options options = {
+    .stack_text = SLOW_DETECTION, .name = "bob", .on = &probe_callbacks, .context = &bob};
+  CHECK(bob.member = neap_join_with(second, group, &options));
+  while (bob.view_size < 2) neap_step(second, 100);
+  EQUAL(send_text(&bob, "bye", 0), 0);
+  EQUAL(neap_free(second), 0);
+  CHECK(!bob.calls[ON_CLOSED] && !bob.calls[ON_MESSAGE]);
+  return unused;
+}
+
+CASE(leaves_the_group_when_the_instance_is_freed)
+{
+  pthread_t thread;
+  join(&ann, "ann", SLOW_DETECTION);
+  CHECK(pthread_create(&thread, NULL, join_and_free, NULL) == 0);
+  RUN_UNTIL(ann.calls[ON_VIEW] == 3);
+  CHECK(pthread_join(thread, NULL) == 0);
+  SAME_TEXT(ann.view, "ann|2 ann");
+  SAME_TEXT(ann.body, "bye");
+}
+
+CASE(bounds_the_time_to_free_an_instance)
+{
+  join_pair(&ann, &bob,
+    "return extend('lan', { before('udp', discard {}), gms { leave_timeout = '60s' } })");
+  EQUAL(neap_set(ann.member, "discard.up", "1"), 0);
+  EQUAL(send_text(&bob, "x", 0), 0);
+  double began = now();
+  EQUAL(neap_free(neap), 0);
+  neap = NULL;
+  CHECK(now() - began < 10);
+}
+
+CASE(does_not_tell_the_group_when_a_member_is_closed)
+{
+  join_pair(&ann, &bob, SLOW_DETECTION);
+  neap_close(bob.member);
+  int id = neap_send_with(ann.member, "x", 1,
+    &(struct neap_send_options){.to = "bob", .flags = NEAP_SEND_RSVP, .timeout_ms = 200});
+  EQUAL(outcome(&ann, id), NEAP_E_TIMEOUT);
+  neap_close(ann.member);
+}

@@ -1,0 +1,201 @@
+/* Parameters, metrics, logs and remote inspection. */
+
+#include "harness.h"
+
+#include <unistd.h>
+
+static struct probe ann, bob;
+
+CASE(reads_and_changes_parameters)
+{
+  char text[16];
+  double value;
+  join(&ann, "ann", "lan");
+  EQUAL(neap_get(ann.member, "gms.join_timeout", text, sizeof text), 0);
+  SAME_TEXT(text, "50ms"); /* An override. */
+  EQUAL(neap_set(ann.member, "stable.interval", "1500ms"), 0);
+  CHECK(number(&ann, "stable.interval") == 1.5);
+  EQUAL(neap_get(ann.member, "rsvp.ack_on", text, 9), 0);
+  SAME_TEXT(text, "delivery");
+  FAILS(neap_get(ann.member, "rsvp.ack_on", text, 8), NEAP_E_TOO_BIG, "needs 9 bytes, got 8");
+  SAME_TEXT(text, "");
+  EQUAL(neap_get(ann.member, "udp.group", text, sizeof text), 0);
+  SAME_TEXT(text, "239.7.7.7:7600");
+  FAILS(neap_get_number(ann.member, "rsvp.ack_on", &value), NEAP_E_INVALID, "is not a number");
+  FAILS(neap_get(ann.member, "nakack.windows", text, 16), NEAP_E_INVALID, "not a parameter or a");
+  FAILS(neap_get(ann.member, "set.x", text, 16), NEAP_E_INVALID, "set.x");
+  FAILS(neap_get(ann.member, "stable.intervl", text, 16), NEAP_E_INVALID, "mean 'interval'");
+  FAILS(neap_get(ann.member, "stabel.interval", text, 16), NEAP_E_INVALID, "mean 'stable'");
+  FAILS(neap_get(ann.member, "stable", text, 16), NEAP_E_INVALID, "expected layer.attribute");
+  FAILS(neap_set(ann.member, "stable.interval", "5 parsecs"), NEAP_E_INVALID, "5 parsecs");
+  FAILS(neap_set(ann.member, "udp.group", "239.1.1.1:1"), NEAP_E_INVALID, "udp.group");
+}
+
+CASE(changes_a_parameter_at_all_members)
+{
+  join_pair(&ann, &bob, LOSSY);
+  EQUAL(outcome(&bob, neap_set_all(bob.member, "stable.interval", "5s")), 0);
+  CHECK(number(&ann, "stable.interval") == 5 && number(&bob, "stable.interval") == 5);
+  FAILS(neap_set_all(ann.member, "stable.interval", "soon"), NEAP_E_INVALID, "soon");
+  EQUAL(neap_set(ann.member, "settings.timeout", "200ms"), 0);
+  EQUAL(neap_set(bob.member, "discard.up", "1"), 0);
+  EQUAL(outcome(&ann, neap_set_all(ann.member, "stable.interval", "6s")), NEAP_E_TIMEOUT);
+  SAME_TEXT(ann.detail, "bob");
+  neap_close(bob.member);
+}
+
+/* ---- Metrics ---- */
+
+static void find_metric(const struct neap_metric_info *metric, void *context)
+{
+  CHECK(metric->name && metric->attribute && metric->help);
+  CHECK(strcmp(metric->attribute, "join_timeout")); /* A parameter. */
+  FAILS(neap_close(ann.member), NEAP_E_INVALID, "cannot be called from a log or metric callback");
+  if (strcmp(metric->name, "neap_nakack_sent_total")) return;
+  SAME_TEXT(metric->layer, "nakack");
+  SAME_TEXT(metric->attribute, "sent");
+  CHECK(metric->is_counter);
+  *(double *)context = metric->value;
+}
+
+CASE(reads_metrics_as_numbers)
+{
+  double found = -1;
+  join(&ann, "ann", "lan");
+  double before = number(&ann, "nakack.sent");
+  for (int i = 0; i < 5; i++) EQUAL(send_text(&ann, "x", 0), 0);
+  RUN_UNTIL(ann.calls[ON_MESSAGE] == 5);
+  CHECK(number(&ann, "nakack.sent") == before + 5);
+  EQUAL(neap_each_metric(ann.member, find_metric, &found), 0);
+  CHECK(found == before + 5);
+  neap_close(ann.member);
+  FAILS(neap_each_metric(ann.member, find_metric, &found), NEAP_E_CLOSED, "neap_each_metric");
+}
+
+CASE(exports_metrics_for_prometheus)
+{
+  char command[256];
+  join(&ann, "ann", "lan");
+  char *text = neap_prometheus_text(neap);
+  CONTAINS(text, "# TYPE neap_nakack_sent_total counter\n");
+  free(text);
+  int port = neap_prometheus_serve(neap, NULL, 0);
+  snprintf(command, sizeof command,
+    "curl -s --noproxy '*' http://127.0.0.1:%d/metrics | grep -q 'member=\"ann\"'", port);
+  await_exit(spawn(command));
+  FAILS(neap_prometheus_serve(neap, "127.0.0.1", port), NEAP_E_ADDRESS, "in use");
+  FAILS(neap_prometheus_serve(neap, "localhost", 0), NEAP_E_CONFIG, "localhost");
+  FAILS(neap_prometheus_serve(neap, NULL, 65536), NEAP_E_INVALID, "invalid port 65536");
+}
+
+/* ---- Logs ---- */
+
+static unsigned views_logged, warnings_logged;
+static char last_line[4096];
+
+static void on_log(const struct neap_log_entry *entry, void *context)
+{
+  CHECK(context == &ann && entry->time_ns > 1600000000000000000u);
+  FAILS(neap_step(neap, 0), NEAP_E_INVALID, "cannot be called from a log or metric callback");
+  snprintf(last_line, sizeof last_line, "%s", entry->line);
+  if (!strcmp(entry->event, "view")) views_logged++;
+  if (strcmp(entry->event, "warning")) return;
+  warnings_logged++;
+  SAME_TEXT(entry->level, "warning");
+  SAME_TEXT(entry->text, "scripted: look");
+  SAME_TEXT(entry->member, "ann");
+  SAME_TEXT(entry->group, group);
+}
+
+static void warn(unsigned count)
+{
+  unsigned goal = ann.calls[ON_WARNING] + count;
+  for (unsigned i = 0; i < count; i++) EQUAL(send_text(&ann, "warn", 0), 0);
+  RUN_UNTIL(ann.calls[ON_WARNING] == goal);
+}
+
+CASE(passes_log_records_to_a_callback)
+{
+  struct neap_log_options options = {
+    .level = "info", .format = "json", .rate_limit = 2, .callback = on_log, .context = &ann};
+  EQUAL(neap_log_configure(neap, &options), 0);
+  FAILS(neap_log_configure(neap, &(struct neap_log_options){.level = "loud"}), NEAP_E_INVALID,
+    "unknown level 'loud'");
+  FAILS(neap_log_configure(neap, &(struct neap_log_options){.rate_limit = -2}), NEAP_E_INVALID,
+    "invalid rate limit -2");
+  join(&ann, "ann", SCRIPTED);
+  EQUAL(views_logged, 1);
+  warn(5);
+  EQUAL(warnings_logged, 2);
+  CONTAINS(last_line, "\"text\":\"scripted: look\"");
+  options.rate_limit = NEAP_NO_RATE_LIMIT;
+  options.format = NULL;
+  EQUAL(neap_log_configure(neap, &options), 0);
+  warn(150);
+  CHECK(warnings_logged == 152 && last_line[0] != '{');
+  options.level = "off";
+  EQUAL(neap_log_configure(neap, &options), 0);
+  warn(1);
+  EQUAL(warnings_logged, 152);
+}
+
+CASE(logs_warnings_to_standard_error_by_default)
+{
+  char text[256] = "";
+  FILE *file = tmpfile();
+  int saved = dup(2);
+  unsetenv("NEAP_LOG");
+  EQUAL(neap_log_configure(neap, &(struct neap_log_options){0}), 0);
+  join(&ann, "ann", SCRIPTED);
+  dup2(fileno(file), 2);
+  warn(1);
+  dup2(saved, 2);
+  CHECK(pread(fileno(file), text, sizeof text - 1, 0) > 0);
+  CONTAINS(text, "/ann warning: scripted: look");
+  fclose(file);
+}
+
+/* ---- Lua members and the REPL ---- */
+
+CASE(exchanges_messages_with_a_lua_member_that_inspects_it)
+{
+  join(&ann, "ann", "lan");
+  pid_t peer = spawn("$NEAP run spec/api/peer.lua inspect");
+  RUN_UNTIL(ann.calls[ON_MESSAGE]);
+  SAME_TEXT(ann.body, "inspected");
+  EQUAL(outcome(&ann, neap_send(ann.member, ann.from, "thanks", 6, NEAP_SEND_RSVP)), 0);
+  await_exit(peer);
+  EQUAL(ann.calls[ON_MESSAGE], 1); /* No RPC was passed to the callback. */
+}
+
+static void check_repl(void)
+{
+  join(&ann, "ann", "lan");
+  await_exit(spawn("printf '%s\\n' 'why(ann)' 'ann:send(\"typed\", { rsvp = true })' "
+                   "  'ann.stable.interval = \"7s\"' 'neap.sleep \"50ms\"' 'ann:view().id' |"
+                   "$NEAP repl --attach ann --write >$HOME/out && grep -q 'ann|0' $HOME/out &&"
+                   "! grep -q handler $HOME/out || { cat $HOME/out; false; }"));
+  SAME_TEXT(ann.body, "typed");
+  CHECK(number(&ann, "stable.interval") == 7);
+  pid_t client = spawn("echo 'ann:close()' | $NEAP repl --attach ann --write");
+  RUN_UNTIL(!ann.member);
+  await_exit(client);
+}
+
+CASE(accepts_a_repl_if_the_option_is_set)
+{
+  neap_free(neap);
+  CHECK(neap = neap_new_with(&(struct neap_options){.repl = 1}));
+  check_repl();
+}
+
+CASE(accepts_a_repl_only_if_the_environment_asks_for_it)
+{
+  join(&bob, "bob", "bare");
+  await_exit(spawn("! echo 1 | $NEAP repl --attach bob"));
+  neap_free(neap);
+  setenv("NEAP_REPL", "1", 1);
+  CHECK(neap = neap_new());
+  unsetenv("NEAP_REPL");
+  check_repl();
+}

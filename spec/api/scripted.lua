@@ -1,0 +1,11 @@
+-- A layer that misbehaves when the application sends "warn", "fail" or "rejoin".
+
+return require("neap").layer "scripted" {
+  doc = "Obeys the messages that it is asked to send.",
+  each_down = function(self, m)
+    if m.body == "warn" then self:warn("look", m.from) end
+    if m.body == "fail" then error "boom" end
+    if m.body == "rejoin" then self:event_up("rejoin", { reason = "asked to" }) end
+    self:pass_down(m)
+  end,
+}

@@ -1,0 +1,2 @@
+-- luacheck: globals extend before scripted
+return extend("lan", { before("rsvp", scripted {}) })
