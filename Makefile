@@ -61,11 +61,12 @@ $(BUILD)/lib/neap/core.so: $(OBJ)
 SONAME = libneap.so.$(basename $(VERSION))
 LIBNEAP = libneap.so.$(VERSION)
 
-# libneap contains the objects of the Lua module, and links LuaJIT. Only api/root.c depends on where
-# the Lua modules are. Takes the output directory, and the directory that contains neap/init.lua.
+# libneap contains the objects of the Lua module, and loads LuaJIT at run time. Only api/root.c
+# depends on where the Lua modules are.
+# Takes the output directory, and the directory that contains neap/init.lua.
 build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' -shared -Wl,-soname,$(SONAME) \
   -Wl,-Bsymbolic-functions -o "$(1)/$(LIBNEAP).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
-  $(call pkg,--libs luajit) $(LIBS) && cd "$(1)" && chmod 755 $(LIBNEAP).new \
+  $(if $(SAN),,-z defs) $(LIBS) && cd "$(1)" && chmod 755 $(LIBNEAP).new \
   && mv $(LIBNEAP).new $(LIBNEAP) && ln -sf $(LIBNEAP) $(SONAME) && ln -sf $(SONAME) libneap.so
 
 # Takes the output file, and the directories that will contain it, neap/init.lua and neap/core.so.

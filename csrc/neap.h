@@ -35,8 +35,8 @@
  * and append fields to the structs that the library passes to you.
  *
  * **Lua.** The library uses LuaJIT to read stack files and to run the REPL and layers written in
- * Lua. Messages do not pass through it otherwise. All versions of Lua use the same symbol names, so
- * neap_new() fails in a process that has loaded another one.
+ * Lua. Messages do not pass through it otherwise. It loads LuaJIT privately, so the program may use
+ * any version of Lua itself. Layers written in Lua cannot load modules that are written in C.
  *
  * **Plug-ins.** To write a protocol layer instead of an application, define `NEAP_LAYER` before
  * including this header. It then provides the layer API described in `api/plugin.h`. */
@@ -282,8 +282,9 @@ NEAP_API int neap_last_status(void);
  *
  * The location of Neap's Lua modules is compiled in. The environment variable `NEAP_ROOT`, a
  * directory that contains `neap/init.lua`, overrides it.
- * @return The instance, to be freed with neap_free(). NULL (`NEAP_E_SYSTEM`) if the modules cannot
- *   be loaded, the process uses another version of Lua, or the system is out of resources. */
+ * @return The instance, to be freed with neap_free(). NULL (`NEAP_E_SYSTEM`) if LuaJIT or the
+ *   modules cannot be loaded, or the system is out of resources. LuaJIT cannot be loaded if the
+ *   program has another Lua in the global scope, and also uses a sanitizer or LuaJIT. */
 NEAP_API struct neap *neap_new(void);
 
 /** Like neap_new(), with options.

@@ -5,8 +5,12 @@
 static void call_application(void *context, const struct neap_record *record, const char *line)
 {
   struct neap *neap = context;
-  struct neap_log_entry entry = {.line = line, .level = neap_level_names[record->level],
-    .event = record->event, .text = record->text, .member = record->member, .group = record->group,
+  struct neap_log_entry entry = {.line = line,
+    .level = neap_level_names[record->level],
+    .event = record->event,
+    .text = record->text,
+    .member = record->member,
+    .group = record->group,
     .time_ns = record->time};
   neap->log_callback(&entry, neap->log_context);
 }

@@ -2,73 +2,10 @@
 
 #include "api/private.h"
 
-#include <dlfcn.h>
-#include <limits.h>
-#include <link.h>
-#include <luajit.h>
 #include <lualib.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-/* ---- Other versions of Lua ----
- *
- * All versions export the same names. If the process has two, the dynamic linker mixes their
- * functions, even in calls within one library. No Lua function may be called before this is ruled
- * out. */
-
-struct object_query {
-  unsigned skip;
-  char path[PATH_MAX]; /* Empty for the program itself. */
-};
-
-static int copy_object_path(struct dl_phdr_info *object, size_t size, void *context)
-{
-  struct object_query *query = context;
-  (void)size;
-  if (query->skip--) return 0;
-  snprintf(query->path, sizeof query->path, "%s", object->dlpi_name);
-  return 1;
-}
-
-/* Finds the shared object that defines `symbol` in the scope of `handle`. */
-static bool find_definition(void *handle, const char *symbol, Dl_info *object)
-{
-  void *address = dlsym(handle, symbol);
-  return address && dladdr(address, object);
-}
-
-/* Fails if a loaded object uses a Lua that is not LuaJIT. */
-static int check_for_other_lua(void)
-{
-  int code = 0;
-  for (unsigned index = 0; !code; index++) {
-    /* dl_iterate_phdr() holds a lock that rules out calling dlopen() from its callback. */
-    struct object_query query = {.skip = index};
-    if (!dl_iterate_phdr(copy_object_path, &query)) break;
-    void *handle = dlopen(query.path[0] ? query.path : NULL, RTLD_LAZY | RTLD_NOLOAD);
-    if (!handle) continue;
-    Dl_info lua, luajit;
-    if (find_definition(handle, "lua_gettop", &lua) &&
-        (!find_definition(handle, "luaJIT_setmode", &luajit) || luajit.dli_fbase != lua.dli_fbase))
-      code = neap_api_fail(NEAP_E_SYSTEM,
-        "neap_new: this process uses another version of Lua (in %s), which conflicts with the "
-        "LuaJIT that Neap needs; link the program with LuaJIT instead",
-        lua.dli_fname);
-    dlclose(handle);
-  }
-  return code;
-}
-
-/* Lua modules written in C, such as LuaFileSystem, look for the Lua functions in the global scope.
- * They are not there if the application has loaded libneap with RTLD_LOCAL. */
-static void make_luajit_global(void)
-{
-  Dl_info luajit;
-  if (!dladdr((void *)luaJIT_setmode, &luajit)) return;
-  void *handle = dlopen(luajit.dli_fname, RTLD_NOW | RTLD_NOLOAD | RTLD_GLOBAL);
-  if (handle) dlclose(handle);
-}
 
 /* ---- Calls ---- */
 
@@ -109,6 +46,10 @@ static void set_module_paths(lua_State *L)
   lua_getglobal(L, "package");
   lua_pushfstring(L, "%s/?.lua;%s/?/init.lua", root, root);
   lua_setfield(L, -2, "path");
+  /* A module written in C would look for the Lua functions in the global scope, where it would find
+   * none, or those of the application's Lua. */
+  lua_pushliteral(L, "");
+  lua_setfield(L, -2, "cpath");
   lua_getfield(L, -1, "preload");
   lua_pushcfunction(L, luaopen_neap_core);
   lua_setfield(L, -2, "neap.core");
@@ -117,9 +58,8 @@ static void set_module_paths(lua_State *L)
 
 int neap_api_open_lua(struct neap *neap, bool repl)
 {
-  int code = check_for_other_lua();
+  int code = neap_api_load_luajit();
   if (code < 0) return code;
-  make_luajit_global();
   lua_State *L = neap->L = luaL_newstate();
   if (!L) return neap_api_fail(NEAP_E_MEMORY, "neap_new: out of memory");
   luaL_openlibs(L);

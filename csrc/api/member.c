@@ -48,7 +48,6 @@ static struct neap_channel *open_channel(
     lua_rawseti(L, -2, i + 1);
   }
   lua_setfield(L, -2, "overrides");
-  neap->world->now = neap_real_clock(); /* Layers start timers when they open. */
   if (neap_api_call(neap, "join", 2, 2) < 0) return NULL;
   struct neap_channel *channel = NULL;
   for (struct neap_bind_channel *c = neap->bind->channels; c; c = c->next)
@@ -100,9 +99,11 @@ int neap_leave(struct neap_member *member)
 {
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
-  member->lua_sends = true;
-  lua_pushinteger(member->neap->L, member->channel->id);
-  return neap_api_call(member->neap, "leave", 1, 0);
+  neap_real_update_time(member->neap->world);
+  neap_api_enter(member->neap);
+  neap_channel_leave(member->channel);
+  neap_api_leave(member->neap);
+  return 0;
 }
 
 int neap_close(struct neap_member *member)
@@ -259,7 +260,9 @@ int neap_flush(struct neap_member *member, const char *to, int timeout_ms)
   if (timeout_ms < NEAP_NO_TIMEOUT)
     return neap_api_fail(NEAP_E_INVALID, "neap_flush: invalid timeout %d", timeout_ms);
   if (to && (code = neap_api_find_peer(member, to, &peer, __func__)) < 0) return code;
-  int64_t result = neap_channel_flush(member->channel, peer, request_timeout(timeout_ms));
+  uint64_t timeout = request_timeout(timeout_ms);
+  int64_t result = peer ? neap_channel_flush(member->channel, peer, timeout)
+                        : neap_channel_flush_all(member->channel, timeout);
   if (result < 0) return fail_send(member, (int)result, 0, 0, __func__);
   return neap_api_add_request(member, (uint32_t)result);
 }

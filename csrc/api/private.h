@@ -27,7 +27,7 @@ struct neap {
   struct neap_member *members;  /* Owned linked list. */
   struct neap_slice rpc_prefix; /* Starts the body of each RPC message. Owned by L. */
   uint64_t lua_due;             /* When (ns) embed.run must be called next; UINT64_MAX for never. */
-  struct neap_logger *logger; /* Owned by L. */
+  struct neap_logger *logger;   /* Owned by L. */
   void (*log_callback)(const struct neap_log_entry *entry, void *context);
   void *log_context;
   bool has_repl;
@@ -93,7 +93,10 @@ static inline int neap_api_check_member(const struct neap_member *member, const 
   neap_api_check_reserved((object)->reserved, sizeof(object)->reserved / sizeof(void *), function)
 int neap_api_check_reserved(void *const *reserved, size_t count, const char *function);
 
-/* ---- The Lua state (lua.c) ---- */
+/* ---- The Lua state (luajit.c, lua.c) ---- */
+
+/* Loads LuaJIT, unless that has been done. Returns 0 or fails. No Lua function works before. */
+int neap_api_load_luajit(void);
 
 /* Creates the Lua state and the world. Returns 0 or fails; call neap_api_close_lua() either way. */
 int neap_api_open_lua(struct neap *neap, bool repl);

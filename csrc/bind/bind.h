@@ -379,6 +379,7 @@ extern const luaL_Reg neap_bind_trace_functions[];
 extern const luaL_Reg neap_bind_line_functions[];
 extern const luaL_Reg neap_bind_guard_functions[];
 extern const luaL_Reg neap_bind_unix_functions[];
+extern const luaL_Reg neap_bind_fs_functions[];
 extern const luaL_Reg neap_bind_metrics_functions[];
 extern const luaL_Reg neap_bind_inspect_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];

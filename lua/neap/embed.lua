@@ -55,7 +55,7 @@ function embed.configure_log(level, format, rate_limit)
     rate_limit = rate_limit or false, sink = false }
 end
 
--- ---- Joining and leaving ------------------------------------------------------------------------
+-- ---- Joining and closing ------------------------------------------------------------------------
 
 local function split(path)
   local layer, name = path:match "^([%w_]+)%.([%w_]+)$"
@@ -106,10 +106,6 @@ function embed.join(group, options)
   return private.id
 end
 
---- Starts leaving the group.
----@param id integer
-function embed.leave(id) world.channels[id]:leave { wait = false } end
-
 --- Returns why a channel has closed, unless the application closed it.
 ---@param id integer
 ---@return string|nil reason
@@ -134,7 +130,9 @@ end
 ---@param value string
 function embed.set(id, path, value)
   local layer, name = split(path)
-  world.channels[id].stack[layer][name] = tonumber(value) or value
+  local proxy = world.channels[id].stack[layer]
+  if type(proxy) ~= "table" then error(("cannot set %s: no such layer"):format(path), 0) end
+  proxy[name] = tonumber(value) or value
 end
 
 --- Starts changing a parameter at all members. A settings_done event reports the outcome.
@@ -159,7 +157,8 @@ end
 ---@return string name without the layer
 function embed.current_name(id, path)
   local channel, layer, name = world.channels[id], split(path)
-  local _ = channel.stack[layer][name]
+  local proxy = channel.stack[layer]
+  local _ = type(proxy) == "table" and proxy[name]
   local pointer = C.neap_bind_layer_of(channel[PRIVATE].pointer, layer)
   return pointer ~= nil and attribute.renames(pointer.class)[name] or name
 end

@@ -71,7 +71,8 @@ end)
 
 describe("a program with another Lua #real", function()
   local libneap = build.lib .. "/libneap.so"
-  local CONFLICT = "this process uses another version of Lua %(in .*liblua"
+  -- The outcome if that Lua is in the global scope when Neap starts.
+  local IF_GLOBAL = os.getenv "NEAP_SAN" and "beside the Lua in .*uses a sanitizer" or "^works\n$"
 
   local function host(libraries, arguments)
     local program = compile("host", "spec/api/host.c -Wl,--no-as-needed " .. libraries)
@@ -81,30 +82,31 @@ describe("a program with another Lua #real", function()
   for _, version in ipairs { "5.1", "5.2", "5.4" } do
     local lua = ("liblua%s.so.0"):format(version)
 
-    it(("gets an error if it links %s before or after libneap"):format(version), function()
-      assert.matches(CONFLICT, host(("-l:%s %s"):format(lua, LIBNEAP), "neap"))
-      assert.matches(CONFLICT, host(("%s -l:%s"):format(LIBNEAP, lua), "neap"))
+    it(("works if it links %s before or after libneap"):format(version), function()
+      assert.matches(IF_GLOBAL, host(("-l:%s %s"):format(lua, LIBNEAP), "neap"))
+      assert.matches(IF_GLOBAL, host(("%s -l:%s"):format(LIBNEAP, lua), "neap"))
     end)
 
-    it(("gets an error if it has loaded %s with dlopen"):format(version), function()
-      for _, scope in ipairs { "local", "global" } do
-        assert.matches(CONFLICT, host(LIBNEAP, ("%s:%s neap"):format(scope, lua)))
-        assert.matches(CONFLICT, host("", ("local:%s %s:%s neap"):format(libneap, scope, lua)))
-      end
-    end)
-
-    it(("works if it loads %s after neap_new"):format(version), function()
+    it(("works if it loads %s with dlopen before or after neap_new"):format(version), function()
+      assert.matches(IF_GLOBAL, host(LIBNEAP, ("global:%s neap"):format(lua)))
+      assert.matches(IF_GLOBAL, host("", ("global:%s local:%s neap"):format(lua, libneap)))
+      assert.equal("works\n", host(LIBNEAP, ("local:%s neap"):format(lua)))
       assert.equal("works\n", host(LIBNEAP, "neap global:" .. lua))
-      assert.equal("works\n", host("", ("local:%s neap local:%s"):format(libneap, lua)))
+      assert.equal("works\n", host("", ("global:%s neap local:%s"):format(libneap, lua)))
     end)
   end
 
-  it("gets an error if it contains Lua as a static library", function()
-    assert.matches("another version of Lua %(in .*host",
-      host(LIBNEAP .. " -Wl,-u,luaL_openlibs -l:liblua5.2.a -lm", "neap"))
+  it("works if it contains Lua as a static library", function()
+    assert.matches(IF_GLOBAL,
+      host(LIBNEAP .. " -rdynamic -Wl,-u,luaL_openlibs -l:liblua5.2.a -lm", "neap"))
   end)
 
   it("works if that Lua is LuaJIT", function()
     assert.equal("works\n", host("$(pkg-config --libs luajit) " .. LIBNEAP, "neap"))
+  end)
+
+  it("gets an error if it has already mixed that Lua with LuaJIT", function()
+    assert.matches("beside the Lua in .*liblua5%.2.*, because the program has loaded both",
+      host("-llua5.2 $(pkg-config --libs luajit) " .. LIBNEAP, "neap"))
   end)
 end)

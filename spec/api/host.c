@@ -28,7 +28,8 @@ static void use_neap(struct neap *neap)
     puts(CALL(neap_last_error));
     return;
   }
-  if (CALL(neap_join, neap, "host", "bare", NULL, NULL, NULL) && CALL(neap_step, neap, 0) == 1)
+  if (CALL(neap_join, neap, "host", "spec/api/scripted_stack.lua", NULL, NULL, NULL) &&
+      !CALL(neap_join, neap, "host", "unknown", NULL, NULL, NULL) && CALL(neap_step, neap, 0) == 1)
     puts("works");
   CALL(neap_free, neap);
 }

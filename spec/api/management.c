@@ -28,6 +28,7 @@ CASE(reads_and_changes_parameters)
   FAILS(neap_get(ann.member, "stabel.interval", text, 16), NEAP_E_INVALID, "mean 'stable'");
   FAILS(neap_get(ann.member, "stable", text, 16), NEAP_E_INVALID, "expected layer.attribute");
   FAILS(neap_set(ann.member, "stable.interval", "5 parsecs"), NEAP_E_INVALID, "5 parsecs");
+  FAILS(neap_set(ann.member, "set.x", "1"), NEAP_E_INVALID, "no such layer");
   FAILS(neap_set(ann.member, "udp.group", "239.1.1.1:1"), NEAP_E_INVALID, "udp.group");
 }
 
@@ -90,7 +91,7 @@ CASE(exports_metrics_for_prometheus)
 
 /* ---- Logs ---- */
 
-static unsigned views_logged, warnings_logged;
+static unsigned joins_logged, warnings_logged;
 static char last_line[4096];
 
 static void on_log(const struct neap_log_entry *entry, void *context)
@@ -98,7 +99,7 @@ static void on_log(const struct neap_log_entry *entry, void *context)
   CHECK(context == &ann && entry->time_ns > 1600000000000000000u);
   FAILS(neap_step(neap, 0), NEAP_E_INVALID, "cannot be called from a log or metric callback");
   snprintf(last_line, sizeof last_line, "%s", entry->line);
-  if (!strcmp(entry->event, "view")) views_logged++;
+  if (!strcmp(entry->event, "join")) joins_logged++;
   if (strcmp(entry->event, "warning")) return;
   warnings_logged++;
   SAME_TEXT(entry->level, "warning");
@@ -124,7 +125,7 @@ CASE(passes_log_records_to_a_callback)
   FAILS(neap_log_configure(neap, &(struct neap_log_options){.rate_limit = -2}), NEAP_E_INVALID,
     "invalid rate limit -2");
   join(&ann, "ann", SCRIPTED);
-  EQUAL(views_logged, 1);
+  EQUAL(joins_logged, 1);
   warn(5);
   EQUAL(warnings_logged, 2);
   CONTAINS(last_line, "\"text\":\"scripted: look\"");

@@ -37,12 +37,15 @@ probe() {
     library libuv libuv1-dev
     library libedit libedit-dev
     lua_module argparse lua-argparse
-    lua_module lfs lua-filesystem
     ;;
   test)
     program gcc gcc
     program busted lua-busted
     program luacheck lua-check
+    lua_module lfs lua-filesystem
+    library lua5.1 liblua5.1-0-dev
+    library lua5.2 liblua5.2-dev
+    library lua5.4 liblua5.4-dev
     lua_module luv lua-luv
     program curl curl
     program luarocks luarocks

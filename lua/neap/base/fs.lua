@@ -1,9 +1,9 @@
 -- File system helpers. All of them block, so they are for start-up and tools only.
 
+local core = require "neap.core"
 local ffi = require "ffi"
-local lfs = require "lfs"
 
-ffi.cdef "unsigned umask(unsigned mask);" -- LuaFileSystem cannot set permissions.
+ffi.cdef "unsigned umask(unsigned mask);"
 
 local fs = {}
 
@@ -37,21 +37,16 @@ end
 
 --- Returns the type of a directory entry, following symbolic links.
 ---@param path string
----@return string? type "file", "directory", "socket" and so on; nil if the path does not exist
+---@return string? type "file", "directory" or "other"; nil if the path does not exist
 function fs.type(path)
-  return (lfs.attributes(path, "mode"))
+  return (core.file_type(path))
 end
 
 --- Lists a directory, omitting names that start with a dot.
 ---@param directory string
 ---@return string[] names sorted; empty if the directory cannot be read
 function fs.list(directory)
-  local names = {}
-  local ok, next_name, handle = pcall(lfs.dir, directory)
-  if not ok then return names end
-  for name in next_name, handle do
-    if name:sub(1, 1) ~= "." then names[#names + 1] = name end
-  end
+  local names = core.list_directory(directory)
   table.sort(names)
   return names
 end
@@ -84,7 +79,7 @@ function fs.make_directory(path)
   if fs.type(path) == "directory" then return true end
   local parent = path:match "^(.*[^/])/+[^/]+/*$"
   if parent then fs.make_directory(parent) end
-  return lfs.mkdir(path)
+  return core.make_directory(path)
 end
 
 --- Creates an empty file and any missing parent directories, accessible only to the current user.

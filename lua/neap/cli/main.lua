@@ -5,15 +5,10 @@ local lua_dir = arg[0]:match "^(.*)/neap/cli/main%.lua$" or "."
 package.path = ("%s/?.lua;%s/?/init.lua;%s"):format(lua_dir, lua_dir, package.path)
 package.cpath = ("%s/?.so;%s"):format(os.getenv "NEAP_LIB" or "build/lib", package.cpath)
 
-local function check_dependency(module, package_name)
-  if pcall(require, module) then return end
-  io.stderr:write(("neap: cannot load the Lua module %s; install %s\n")
-    :format(module, package_name))
+if not pcall(require, "argparse") then
+  io.stderr:write "neap: cannot load the Lua module argparse; install lua-argparse\n"
   os.exit(1)
 end
-
-check_dependency("argparse", "lua-argparse")
-check_dependency("lfs", "lua-filesystem")
 
 local cli = require "neap.cli"
 

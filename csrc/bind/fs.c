@@ -1,0 +1,56 @@
+/* The file system functions that Lua's standard library lacks; lua/neap/base/fs.lua wraps them.
+ *
+ * A module such as LuaFileSystem cannot provide them, because the Lua state of libneap cannot load
+ * modules that are written in C; see api/luajit.c. */
+
+#include "bind/bind.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <string.h>
+#include <sys/stat.h>
+
+/* core.file_type(path) -> "file" | "directory" | "other" | nothing: follows symbolic links. */
+static int file_type(lua_State *L)
+{
+  struct stat status;
+  if (stat(luaL_checkstring(L, 1), &status) < 0) return 0;
+  if (S_ISDIR(status.st_mode))
+    lua_pushliteral(L, "directory");
+  else
+    lua_pushstring(L, S_ISREG(status.st_mode) ? "file" : "other");
+  return 1;
+}
+
+/* core.list_directory(path) -> names
+ * Lists the names that do not start with a dot, in any order; none if `path` cannot be read. */
+static int list_directory(lua_State *L)
+{
+  const char *path = luaL_checkstring(L, 1);
+  lua_newtable(L);
+  DIR *directory = opendir(path);
+  if (!directory) return 1;
+  int count = 0;
+  for (struct dirent *entry; (entry = readdir(directory));) {
+    if (entry->d_name[0] == '.') continue;
+    lua_pushstring(L, entry->d_name);
+    lua_rawseti(L, -2, ++count);
+  }
+  closedir(directory);
+  return 1;
+}
+
+/* core.make_directory(path) -> true | nil, error: creates one directory. */
+static int make_directory(lua_State *L)
+{
+  if (mkdir(luaL_checkstring(L, 1), 0775) < 0) return neap_bind_fail(L, strerror(errno));
+  lua_pushboolean(L, 1);
+  return 1;
+}
+
+const luaL_Reg neap_bind_fs_functions[] = {
+  {"file_type", file_type},
+  {"list_directory", list_directory},
+  {"make_directory", make_directory},
+  {NULL, NULL},
+};
