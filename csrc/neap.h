@@ -168,6 +168,33 @@ struct neap_callbacks {
    * the name of the member concerned, or NULL. The warning is also logged. */
   void (*warning)(struct neap_member *member, const char *text, const char *peer, void *context);
 
+  /** Asks for the application state on behalf of the member named `requester`. Start reading the
+   * state before returning; see neap_state_write(). Without this callback, requests are refused. */
+  void (*state_request)(struct neap_member *member, const char *requester, void *context);
+
+  /** Reports that neap_state_write() can accept more, after it has accepted less than it got. */
+  void (*state_writable)(struct neap_member *member, void *context);
+
+  /** Reports that the transfer that began with `state_request` is cancelled. It is not called after
+   * neap_state_end() or neap_state_refuse(). */
+  void (*state_stop)(struct neap_member *member, void *context);
+
+  /** Reports that the member named `provider` starts to send the state; see neap_get_state(). */
+  void (*state_begin)(struct neap_member *member, const char *provider, void *context);
+
+  /** Delivers the next `len` bytes of the state. `total_bytes` is its size, or 0 if unknown. Return
+   * 0 to continue, or any other value to fail the transfer. */
+  int (*state_chunk)(
+    struct neap_member *member, const void *data, size_t len, uint64_t total_bytes, void *context);
+
+  /** Reports that the state is complete. Install it and return 0, or return any other value to fail
+   * the transfer. */
+  int (*state_commit)(struct neap_member *member, void *context);
+
+  /** Reports that the chunks since `state_begin` must be discarded. The transfer then restarts with
+   * `state_begin`, or fails. */
+  void (*state_abort)(struct neap_member *member, const char *reason, void *context);
+
   void *reserved[8]; /**< Must be zero. */
 };
 
@@ -375,6 +402,59 @@ NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t
  * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout.
  * @return A positive request id that is later passed to `done`, or an error of neap_send(). */
 NEAP_API int neap_flush(struct neap_member *member, const char *to, int timeout_ms);
+
+/** Starts fetching the application state from another member. The stack must contain the
+ * `state_transfer` layer, as "state" does, and the member needs a `state_chunk` callback.
+ *
+ * The callbacks are `state_begin`, any number of `state_chunk`, `state_commit` and `done`.
+ * Multicasts are held back in the meantime. Those that the state does not include are delivered
+ * afterwards. If the provider fails, `state_abort` is called and the transfer restarts with another
+ * member, unless `from` was given.
+ * @param member     The requester.
+ * @param from       Name or address of the provider, or NULL for any other member.
+ * @param timeout_ms Time limit. With 0 or NEAP_NO_TIMEOUT, only the time without progress is
+ *   limited, by state_transfer.stall_timeout.
+ * @return A positive request id that is later passed to `done`. 0 if there is nothing to fetch
+ *   because the member is alone or is `from`; no callback follows then. `NEAP_E_REFUSED` if the
+ *   layer is missing or a transfer is in progress. Other errors are `NEAP_E_NOT_JOINED`,
+ *   `NEAP_E_CLOSED`, `NEAP_E_NOT_A_MEMBER` and `NEAP_E_INVALID`. */
+NEAP_API int neap_get_state(struct neap_member *member, const char *from, int timeout_ms);
+
+/** Sends the next part of the state, in or after the `state_request` callback. Never blocks. Call
+ * neap_state_end() after the last part. A member serves one requester at a time.
+ *
+ * @code
+ * // In state_request, after setting `sent` to 0, and in state_writable:
+ * int64_t accepted = neap_state_write(member, state + sent, size - sent, size);
+ * if (accepted >= 0 && (sent += accepted) == size) neap_state_end(member);
+ * @endcode
+ * @param member      The provider.
+ * @param data        The bytes to send.
+ * @param len         Their number.
+ * @param total_bytes Size of the whole state, or 0 if unknown.
+ * @return The number of bytes accepted. If that is less than `len`, write the rest after
+ *   `state_writable`. `NEAP_E_CLOSED` if the transfer has ended. */
+NEAP_API int64_t neap_state_write(
+  struct neap_member *member, const void *data, size_t len, uint64_t total_bytes);
+
+/** Declares that later messages do not affect the state that is being sent, because the application
+ * has copied it. Multicasts that the provider receives between `state_request` and this call, or
+ * else neap_state_end(), may or may not be part of the state. The requester gets them with
+ * `replayed` set and must detect duplicates. To avoid that, copy the state in `state_request`.
+ * @param member The provider.
+ * @return 0, or `NEAP_E_CLOSED` if the transfer has ended. */
+NEAP_API int neap_state_copied(struct neap_member *member);
+
+/** Completes the state after neap_state_write() has accepted all of it.
+ * @param member The provider.
+ * @return 0, or `NEAP_E_CLOSED` if the transfer had already ended. */
+NEAP_API int neap_state_end(struct neap_member *member);
+
+/** Declines a state request, or gives up on a transfer that has started.
+ * @param member The provider.
+ * @param reason An explanation for the requester.
+ * @return 0, or `NEAP_E_CLOSED` if the transfer had already ended. */
+NEAP_API int neap_state_refuse(struct neap_member *member, const char *reason);
 
 /** Changes a layer parameter of one running member.
  * @param member    The member to change.

@@ -212,6 +212,7 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
 /* Fails the requests of a stack that has closed, but not those that `done` makes meanwhile. */
 static void fail_requests(struct neap_member *member, int code)
 {
+  neap_api_end_state_transfers(member, code);
   for (uint32_t count = member->request_count; count; count--)
     neap_api_finish_request(member, member->requests[0], code, "");
 }
@@ -275,7 +276,10 @@ static void deliver_event(struct neap_member *member, struct neap_event *event)
     on_closed(member, event);
     break;
   default:
-    pass_to_lua(member->neap, member->channel, event);
+    if (neap_api_handle_state_event(member, event))
+      neap_channel_free_event(event);
+    else
+      pass_to_lua(member->neap, member->channel, event);
   }
 }
 

@@ -45,6 +45,22 @@ struct neap_api_sender {
   char address[NEAP_ADDR_TEXT];
 };
 
+/* The state transfer in which a member is the requester. */
+struct neap_api_fetch {
+  uint32_t id;         /* The id in the events; 0 if there is no transfer. */
+  uint32_t request_id; /* Its entry in neap_member.requests. */
+  bool has_begun;      /* `state_begin` has been called, but neither a commit nor an abort. */
+  uint64_t bytes;      /* Received since then. */
+};
+
+/* The state transfer in which a member is the provider. */
+struct neap_api_provide {
+  uint32_t id;
+  bool is_active;  /* The application has been asked for the state, and has not finished. */
+  bool is_reading; /* Messages that are delivered now may still affect that state. */
+  bool is_blocked; /* The last write was short. */
+};
+
 struct neap_member {
   struct neap *neap;
   struct neap_member *next;
@@ -59,6 +75,8 @@ struct neap_member {
    * and settings layers bound their number. */
   uint32_t *requests;
   uint32_t request_count, requests_capacity;
+  struct neap_api_fetch fetch;
+  struct neap_api_provide provide;
   bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
   bool lua_sends;   /* The Lua channel may send too, so it needs the flow control events. */
 };
@@ -149,5 +167,14 @@ bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, 
 
 /* Empties the delivery queues of all channels and runs the callbacks. */
 void neap_api_deliver(struct neap *neap);
+
+/* ---- State transfer (state.c) ---- */
+
+/* Runs the callbacks for a borrowed event. Returns false if it belongs to no state transfer of the
+ * application. */
+bool neap_api_handle_state_event(struct neap_member *member, const struct neap_event *event);
+
+/* Tells the application that its transfers have ended with `code`, because the stack has closed. */
+void neap_api_end_state_transfers(struct neap_member *member, int code);
 
 #endif

@@ -61,6 +61,11 @@ CASE(rejects_a_null_member)
   REJECTS(neap_get(NULL, "a.b", text, sizeof text), "neap_get: 'member'");
   REJECTS(neap_get_number(NULL, "a.b", &value), "neap_get_number: 'member'");
   REJECTS(neap_each_metric(NULL, ignore_metric, NULL), "neap_each_metric: 'member'");
+  REJECTS(neap_get_state(NULL, NULL, 0), "neap_get_state: 'member'");
+  REJECTS(neap_state_write(NULL, "x", 1, 1), "neap_state_write: 'member'");
+  REJECTS(neap_state_copied(NULL), "neap_state_copied: 'member'");
+  REJECTS(neap_state_end(NULL), "neap_state_end: 'member'");
+  REJECTS(neap_state_refuse(NULL, "no"), "neap_state_refuse: 'member'");
   REJECTS(neap_leave(NULL), "neap_leave: 'member'");
   REJECTS(neap_close(NULL), "neap_close: 'member'");
 }
@@ -153,6 +158,25 @@ CASE(explains_why_it_cannot_send)
   join(&bare, "bare", "bare");
   FAILS(send_text(&bare, "x", NEAP_SEND_RSVP), NEAP_E_REFUSED, "no layer that provides rsvp");
   FAILS(neap_flush(bare.member, NULL, 0), NEAP_E_REFUSED, "no layer that provides rsvp");
+}
+
+static bool is_out_of_memory;
+
+/* Replaces the function of the C library. The empty asm keeps the compiler from turning the body
+ * into a call of calloc(). */
+void *calloc(size_t count, size_t size)
+{
+  void *block = is_out_of_memory ? NULL : reallocarray(NULL, count, size);
+  __asm__("" : "+r"(block));
+  return block ? memset(block, 0, count * size) : NULL;
+}
+
+CASE(fails_to_start_without_memory)
+{
+  is_out_of_memory = true;
+  struct neap *other = neap_new();
+  is_out_of_memory = false;
+  FAILS_NULL(other, NEAP_E_MEMORY, "out of memory");
 }
 
 CASE(fails_to_start_without_its_modules_or_descriptors)

@@ -22,12 +22,18 @@ static void provoke(struct probe *probe, enum callback callback)
   if (callback == ON_CLOSED) neap_leave(probe->member);
   if (callback == ON_MESSAGE || callback == ON_DONE || callback == ON_WARNING)
     for (int i = 0; i < 3; i++) CHECK(send_text(probe, "warn", NEAP_SEND_RSVP) > 0);
+  if (callback < ON_STATE_REQUEST) return;
+  struct probe *requester = callback < ON_STATE_BEGIN ? &ann : probe;
+  RUN_UNTIL(ann.view_size == 2);
+  ann.state_size = probe->state_size = 1000000;
+  requester->rejects_state = callback == ON_STATE_STOP || callback == ON_STATE_ABORT;
+  outcome(requester, neap_get_state(requester->member, NULL, 0));
 }
 
 /* Runs `run` once in each kind of callback, each time with a new member, and then `verify`. */
 static void in_every_callback(void (*run)(struct probe *), void (*verify)(void))
 {
-  join(&ann, "ann", "lan");
+  join(&ann, "ann", "state");
   action = run;
   for (trigger = 0; trigger < CALLBACKS; trigger++) {
     has_acted = false;

@@ -114,12 +114,79 @@ static void on_warning(
   SAME_TEXT(text, probe->warning);
 }
 
+static void write_state(struct probe *probe)
+{
+  static unsigned char pattern[251 * 200];
+  for (size_t i = 0; i < sizeof pattern; i++) pattern[i] = (unsigned char)(i % 251);
+  while (probe->state_written < probe->state_size) {
+    size_t offset = probe->state_written % 251, len = probe->state_size - probe->state_written;
+    if (len > sizeof pattern - offset) len = sizeof pattern - offset;
+    int64_t accepted = neap_state_write(probe->member, pattern + offset, len, probe->state_size);
+    if (accepted == NEAP_E_CLOSED) return;
+    CHECK(accepted >= 0);
+    probe->state_written += (size_t)accepted;
+    if ((size_t)accepted < len) return;
+  }
+  neap_state_end(probe->member);
+}
+
+static void on_state_request(struct neap_member *member, const char *requester, void *context)
+{
+  struct probe *probe = context;
+  CHECK(COPY(probe->state_peer, requester));
+  probe->state_written = 0;
+  called(probe, member, ON_STATE_REQUEST);
+  if (!probe->holds_state) write_state(probe);
+}
+
+static void on_state_writable(struct neap_member *member, void *context)
+{
+  called(context, member, ON_STATE_WRITABLE);
+  write_state(context);
+}
+
+static void on_state_stop(struct neap_member *member, void *context)
+{
+  called(context, member, ON_STATE_STOP);
+}
+
+static void on_state_begin(struct neap_member *member, const char *provider, void *context)
+{
+  struct probe *probe = context;
+  CHECK(COPY(probe->state_peer, provider));
+  probe->state_received = 0;
+  called(probe, member, ON_STATE_BEGIN);
+}
+
+static int on_state_chunk(
+  struct neap_member *member, const void *data, size_t len, uint64_t total_bytes, void *context)
+{
+  struct probe *probe = context;
+  probe->state_total = total_bytes;
+  called(probe, member, ON_STATE_CHUNK);
+  for (size_t i = 0; i < len; i++)
+    EQUAL(((const unsigned char *)data)[i], probe->state_received++ % 251);
+  return probe->rejects_state;
+}
+
+static int on_state_commit(struct neap_member *member, void *context)
+{
+  called(context, member, ON_STATE_COMMIT);
+  return ((struct probe *)context)->rejects_state;
+}
+
+static void on_state_abort(struct neap_member *member, const char *reason, void *context)
+{
+  CHECK(*reason);
+  called(context, member, ON_STATE_ABORT);
+}
+
 const struct neap_callbacks probe_callbacks = {.message = on_message,
   .view = on_view,
   .writable = on_writable,
   .done = on_done,
   .closed = on_closed,
-  .warning = on_warning};
+  .warning = on_warning, .state_request = on_state_request, .state_writable = on_state_writable, .state_stop = on_state_stop, .state_begin = on_state_begin, .state_chunk = on_state_chunk, .state_commit = on_state_commit, .state_abort = on_state_abort};
 
 /* ---- Members ---- */
 

@@ -56,7 +56,7 @@ double now(void);
 
 /* ---- Members ---- */
 
-enum callback { ON_MESSAGE, ON_VIEW, ON_WRITABLE, ON_DONE, ON_CLOSED, ON_WARNING, CALLBACKS };
+enum callback { ON_MESSAGE, ON_VIEW, ON_WRITABLE, ON_DONE, ON_CLOSED, ON_WARNING, ON_STATE_REQUEST, ON_STATE_WRITABLE, ON_STATE_STOP, ON_STATE_BEGIN, ON_STATE_CHUNK, ON_STATE_COMMIT, ON_STATE_ABORT, CALLBACKS };
 
 /* A member, and a record of its callbacks. */
 struct probe {
@@ -72,6 +72,13 @@ struct probe {
   char body[256], from[64], from_address[64], to[64], to_address[64];
   int request_id, code;
   char detail[256], reason[512], warning[256], warning_peer[64];
+
+  /* State transfer. Byte i of the state has the value i % 251, which the requester checks. */
+  size_t state_size, state_written, state_received;
+  uint64_t state_total;
+  char state_peer[64];
+  bool holds_state;   /* Write nothing in `state_request`. */
+  bool rejects_state; /* Fail in `state_chunk` and `state_commit`. */
 };
 
 extern const struct neap_callbacks probe_callbacks;

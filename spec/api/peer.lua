@@ -29,4 +29,18 @@ function roles.inspect()
   bob:leave()
 end
 
+function roles.state()
+  local state, reply
+  local bob = join("state", {
+    message = function(msg) reply = msg.body end,
+    state = function(text) state = text end,
+    state_request = function() return state end,
+  })
+  assert(select(2, assert(bob:get_state())).from == "ann")
+  assert(#state == 1000000 and state:byte(1000) == 999 % 251)
+  assert(bob:send("fetched", { to = "ann" }))
+  while not reply do neap.sleep "10ms" end
+  bob:leave()
+end
+
 neap.run(roles[arg[1]])

@@ -1,2 +1,2 @@
 -- luacheck: globals extend before scripted
-return extend("lan", { before("rsvp", scripted {}) })
+return extend("state", { before("state_transfer", scripted {}) })
