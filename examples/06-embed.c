@@ -6,14 +6,12 @@
 
 #include <neap.h>
 
-#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
 static const char GREETING[] = "hello from C";
 
 static int greeting_id; /* Request id of the synchronous send; 0 until it is made. */
-static bool is_closed;
 
 static void on_view(
   struct neap_member *m, const char *id, const char *const *members, unsigned count, void *context)
@@ -22,8 +20,10 @@ static void on_view(
   printf("view %s:", id);
   for (unsigned i = 0; i < count; i++) printf(" %s", members[i]);
   printf("\n");
-  if (greeting_id == 0)
-    greeting_id = neap_send(m, NULL, GREETING, strlen(GREETING), NEAP_SEND_RSVP);
+  if (greeting_id) return;
+  struct neap_send_options options = {
+    .flags = NEAP_SEND_RSVP, .ack = NEAP_ACK_DELIVERY, .timeout_ms = 2000};
+  greeting_id = neap_send_with(m, GREETING, strlen(GREETING), &options);
 }
 
 static void on_message(struct neap_member *m, const struct neap_message *message, void *context)
@@ -39,7 +39,10 @@ static void on_done(
 {
   (void)context;
   char interval[32];
-  printf("request %d: %s%s\n", request_id, code == 0 ? "acknowledged" : "missing ", missing);
+  if (code == 0)
+    printf("request %d: acknowledged\n", request_id);
+  else
+    printf("request %d: %s, missing %s\n", request_id, neap_strerror(code), missing);
   if (request_id == greeting_id) {
     if (neap_set_all(m, "stable.interval", "5s") < 0) printf("refused: %s\n", neap_last_error());
     return;
@@ -56,20 +59,22 @@ static void on_closed(struct neap_member *m, const char *reason, void *context)
   (void)m;
   (void)context;
   printf("closed: %s\n", reason);
-  is_closed = true;
 }
 
 int main(int argc, char **argv)
 {
   struct neap_callbacks callbacks = {
     .view = on_view, .message = on_message, .done = on_done, .closed = on_closed};
+  const char *overrides[] = {"gms.join_timeout=500ms", NULL};
+  struct neap_join_options options = {
+    .stack = "lan", .overrides = overrides, .name = argc > 1 ? argv[1] : "ann", .on = &callbacks};
   struct neap *neap = neap_new();
-  if (!neap || !neap_join(neap, "embedded", "lan", argc > 1 ? argv[1] : "ann", &callbacks, NULL)) {
+  if (!neap || !neap_join_with(neap, "embedded", &options)) {
     fprintf(stderr, "cannot join: %s\n", neap_last_error());
     neap_free(neap);
     return 1;
   }
-  while (!is_closed && neap_step(neap, 100) >= 0) continue;
+  while (neap_step(neap, NEAP_NO_TIMEOUT) > 0) continue;
   neap_free(neap);
   return 0;
 }

@@ -179,7 +179,8 @@ int neap_state_refuse(struct neap_member *member, const char *reason)
   if (code < 0) return code;
   if (!reason) return neap_api_fail_null(__func__, "reason");
   member->provide.is_active = false;
-  struct neap_state_args args = {.request_id = member->provide.id, .data = reason,
+  struct neap_state_args args = {.request_id = member->provide.id,
+    .data = reason,
     .len = (uint32_t)strnlen(reason, NEAP_EVENT_TEXT)};
   return reply(member, NEAP_EVENT_STATE_REFUSE, args) < 0 ? fail_ended(__func__) : 0;
 }

@@ -175,6 +175,9 @@ struct neap_peer *neap_channel_find_member(
 
 /* ---- Sending ---- */
 
+/* Returns the id for a new request, such as a synchronous send. It is never 0. */
+uint32_t neap_channel_new_request_id(struct neap_channel *channel);
+
 /* The arguments of neap_channel_send. */
 struct neap_send {
   struct neap_peer *to; /* Borrowed. NULL to multicast. */

@@ -121,7 +121,7 @@ static void start_part(struct flush *flush, struct part *part)
   if (flush->deadline) timeout = flush->deadline > now ? flush->deadline - now : 1;
   /* The first part has the id of the flush, so that list_pending and traces show that id. */
   bool has_flush_id = part == flush->parts && flush->request_id;
-  part->request_id = has_flush_id ? flush->request_id : neap_requests_new_id(channel);
+  part->request_id = has_flush_id ? flush->request_id : neap_channel_new_request_id(channel);
   part->unicasts = part->to ? part->to->unicasts_sent : 0;
   neap_gate_admit_rsvp(channel->stack);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = part->request_id,
@@ -184,7 +184,7 @@ static int64_t admit_flush(struct neap_channel *channel, struct neap_peer *to)
   int code = neap_requests_validate_rsvp(channel, to);
   if (code < 0) return code;
   if (!neap_gate_rsvp_available(channel->stack)) return NEAP_WOULD_BLOCK;
-  return neap_requests_new_id(channel);
+  return neap_channel_new_request_id(channel);
 }
 
 int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)

@@ -18,9 +18,6 @@ void neap_names_clear(struct neap_channel *channel);
 
 /* ---- requests.c ---- */
 
-/* Returns the id for a new send, flush or group change. It is never 0. */
-uint32_t neap_requests_new_id(struct neap_channel *channel);
-
 /* Returns 0 if the channel can send synchronously to `to` (NULL for all), or a negative code. */
 int neap_requests_validate_rsvp(const struct neap_channel *channel, struct neap_peer *to);
 

@@ -30,7 +30,7 @@ uint64_t neap_requests_param(
   return attr ? neap_attr_get(layer, attr).number : fallback;
 }
 
-uint32_t neap_requests_new_id(struct neap_channel *channel)
+uint32_t neap_channel_new_request_id(struct neap_channel *channel)
 {
   /* Skip 0, which marks a message as asynchronous. */
   if (!++channel->last_request_id) channel->last_request_id = 1;
@@ -82,7 +82,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->no_loopback) m->marks |= NEAP_NO_LOOPBACK;
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
-    m->request_id = neap_requests_new_id(channel);
+    m->request_id = neap_channel_new_request_id(channel);
     neap_stack_event_down(stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id,
                                    .ack_on = send->ack_on, .timeout = send->timeout));
   }
@@ -146,7 +146,7 @@ int64_t neap_channel_set_group(
       snprintf(reason, size, "the value of a group-wide change must not contain a newline");
     return code;
   }
-  uint32_t request_id = neap_requests_new_id(channel);
+  uint32_t request_id = neap_channel_new_request_id(channel);
   neap_stack_event_down(
     stack, &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
              .is_undo = set->undo, .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));

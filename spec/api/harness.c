@@ -186,7 +186,14 @@ const struct neap_callbacks probe_callbacks = {.message = on_message,
   .writable = on_writable,
   .done = on_done,
   .closed = on_closed,
-  .warning = on_warning, .state_request = on_state_request, .state_writable = on_state_writable, .state_stop = on_state_stop, .state_begin = on_state_begin, .state_chunk = on_state_chunk, .state_commit = on_state_commit, .state_abort = on_state_abort};
+  .warning = on_warning,
+  .state_request = on_state_request,
+  .state_writable = on_state_writable,
+  .state_stop = on_state_stop,
+  .state_begin = on_state_begin,
+  .state_chunk = on_state_chunk,
+  .state_commit = on_state_commit,
+  .state_abort = on_state_abort};
 
 /* ---- Members ---- */
 

@@ -41,7 +41,7 @@ static bool is_replayed(bool has_copied)
   join_pair(&ann, &bob, "state");
   int id = neap_get_state(bob.member, "ann", NEAP_NO_TIMEOUT);
   FAILS(neap_get_state(bob.member, NULL, 0), NEAP_E_REFUSED, "already in progress");
-  RUN_UNTIL(ann.calls[ON_STATE_REQUEST]);
+  RUN_UNTIL(bob.calls[ON_STATE_BEGIN]);
   if (has_copied) EQUAL(neap_state_copied(ann.member), 0);
   EQUAL(send_text(&ann, "during", 0), 0);
   RUN_UNTIL(ann.calls[ON_MESSAGE]);
@@ -113,13 +113,14 @@ CASE(fails_a_transfer_that_stalls_or_loses_its_provider)
   join_pair(&ann, &bob, "state");
   EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 100)), NEAP_E_TIMEOUT);
   EQUAL(neap_set(bob.member, "state_transfer.stall_timeout", "200ms"), 0);
-  EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 0)), NEAP_E_NO_ANSWER);
+  EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 0)), NEAP_E_TIMEOUT);
+  EQUAL(outcome(&bob, neap_flush(bob.member, "ann", 0)), 0); /* The cancellations have arrived. */
   RUN_UNTIL(ann.calls[ON_STATE_STOP] == ann.calls[ON_STATE_REQUEST]);
   EQUAL(neap_set(bob.member, "state_transfer.stall_timeout", "60s"), 0);
-  int id = neap_get_state(bob.member, "ann", 0);
+  int id = neap_get_state(bob.member, NULL, 0);
   RUN_UNTIL(ann.calls[ON_STATE_STOP] < ann.calls[ON_STATE_REQUEST]);
   neap_close(ann.member);
-  EQUAL(outcome(&bob, id), NEAP_E_LEFT);
+  EQUAL(outcome(&bob, id), NEAP_E_NO_ANSWER);
   EQUAL(ann.calls[ON_STATE_STOP], ann.calls[ON_STATE_REQUEST]);
   EQUAL(bob.calls[ON_STATE_ABORT], bob.calls[ON_STATE_BEGIN]);
 }
