@@ -21,7 +21,8 @@
  *
  * **Threads.** Use a `struct neap` and its members from one thread at a time; neap_wakeup() is the
  * only exception. Callbacks run inside neap_step(). They may call any function except neap_step()
- * and neap_free(), unless their description says otherwise. The library starts no threads and installs no signal handlers.
+ * and neap_free(), unless their description says otherwise. The library starts no threads and
+ * installs no signal handlers.
  *
  * **Errors.** A function that fails returns NULL or a negative `enum neap_status`.
  * neap_last_error() then returns a description. Passing NULL for a required pointer fails with

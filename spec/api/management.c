@@ -82,7 +82,8 @@ CASE(exports_metrics_for_prometheus)
   free(text);
   int port = neap_prometheus_serve(neap, NULL, 0);
   snprintf(command, sizeof command,
-    "curl -s --noproxy '*' http://127.0.0.1:%d/metrics | grep -q 'member=\"ann\"'", port);
+    "LD_PRELOAD= curl -s --noproxy '*' http://127.0.0.1:%d/metrics | grep -q 'member=\"ann\"'",
+    port);
   await_exit(spawn(command));
   FAILS(neap_prometheus_serve(neap, "127.0.0.1", port), NEAP_E_ADDRESS, "in use");
   FAILS(neap_prometheus_serve(neap, "localhost", 0), NEAP_E_CONFIG, "localhost");

@@ -56,7 +56,7 @@ describe("C dependencies #once", function()
         for symbol, kind in text:gmatch "(%S+) (%a)[^\n]*" do
           if kind:find "[Uvw]" then
             uses[#uses + 1] = { file = file, symbol = symbol }
-          else
+          elseif not symbol:find "^luaL?_" and symbol ~= "luaJIT_setmode" then -- See api/luajit.c.
             defined_in[symbol] = file
           end
         end
