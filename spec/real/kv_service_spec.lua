@@ -37,9 +37,11 @@ describe("the example key-value store #real", function()
     end)
   end
 
+  -- After a signal, the process exits without closing its Lua state. LeakSanitizer does not scan
+  -- LuaJIT's heap, and would report all that the state still refers to.
   local function as_service(command)
-    return ("%s env -C / -u NEAP_LIB -u NEAP_LOG XDG_RUNTIME_DIR=%s/run %s")
-      :format(build.unprivileged, net.dir, command)
+    return ("%s env -C / -u NEAP_LIB -u NEAP_LOG ASAN_OPTIONS=detect_leaks=0 "
+      .. "XDG_RUNTIME_DIR=%s/run %s"):format(build.unprivileged, net.dir, command)
   end
 
   local function curl(name, path, options)
@@ -166,8 +168,9 @@ describe("the example key-value store #real", function()
     assert.equal(411, status("/keys/a", "-X PUT -H 'Transfer-Encoding: chunked' -d 1"))
     assert.equal(413, status("/keys/a", "-H 'Expect: 100-continue' " .. body_of(65537)))
     assert.equal(431, status("/keys/" .. ("k"):rep(8192)))
-    assert.matches("kv1|0", net:run("kv1", "echo 'kv1:view()' | "
-      .. as_service(prefix .. "/bin/neap repl --attach")))
+    local repl = net:spawn("kv1",
+      as_service(([[sh -c 'echo "kv1:view()" | %s/bin/neap repl --attach']]):format(prefix)))
+    await(function() return repl:output():find "kv1|0" end, "the REPL did not show the view")
     local metrics = select(2, request("kv1", "/metrics"))
     assert.matches("\nneap_", metrics)
     prometheus.lint(metrics, pending)
