@@ -41,7 +41,7 @@ local function repl_setting(options)
   if options.repl ~= nil then
     return type(options.repl) ~= "boolean" and quantity.ns(options.repl) or options.repl
   end
-  return (aliases.getenv "NEAP_REPL" or "") ~= "" or require("neap.repl.server").enabled_by_flag
+  return (aliases.getenv "NEAP_REPL" or "") ~= "" or Run.repl_by_default
 end
 
 --- Options of neap.run and neap.start.

@@ -53,7 +53,7 @@ function run.main(args)
   require("neap.runtime.metrics").endpoint_flag = args.metrics
   local valid, problem = pcall(require("neap.runtime.logger").configure, { default_level = "info" })
   if not valid then return 2, problem end
-  if args.repl then require("neap.repl.server").enabled_by_flag = true end
+  Run.repl_by_default = args.repl or false
   io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.
   Run.own_process()
   local ok = run.script(args.file, args.args)

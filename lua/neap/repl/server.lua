@@ -19,9 +19,6 @@ local DEFAULT_TIME_LIMIT = 2 -- Seconds that a client's code may block the event
 local CLIENTS_MAX = 8
 local PRINT_FRAME_BYTES = 1000000 -- Output bytes per frame; must be below the limit in frames.lua.
 
---- Set by `neap run --repl`, to make neap.run start a server by default.
-Server.enabled_by_flag = false
-
 --- Starts listening and sets `world.repl_server`. On failure, prints a warning to standard error
 --- so that the application can continue without a REPL.
 ---@param world table a real world

@@ -27,6 +27,9 @@ Run.__index = Run
 --- The run that is in progress, or nil.
 Run.active = nil
 
+--- Set by `neap run --repl`, to make a run accept REPL connections by default.
+Run.repl_by_default = false
+
 local DEADLOCK = "neap.run: deadlock: the main function is waiting, but no timer or I/O is pending"
 
 local hooks = {} -- Shutdown hooks that have not been called yet, in order of registration.
