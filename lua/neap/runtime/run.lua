@@ -14,6 +14,7 @@
 -- transitions, and is called after every iteration of the event loop.
 
 local C = require "neap.base.cdef"
+local buffer = require "string.buffer"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local luv = require "neap.runtime.luv"
@@ -31,6 +32,12 @@ Run.active = nil
 Run.repl_by_default = false
 
 local DEADLOCK = "neap.run: deadlock: the main function is waiting, but no timer or I/O is pending"
+
+-- LuaJIT collects garbage whenever the heap has doubled, and each collection visits all live
+-- objects. With a small heap, that would be after every thousand 1 kB bodies. An unused buffer of
+-- this size makes collections less frequent. A larger one gains nothing, because the garbage then
+-- no longer fits in the CPU cache.
+local HEAP_BALLAST_BYTES = 2 * 2 ^ 20
 
 local hooks = {} -- Shutdown hooks that have not been called yet, in order of registration.
 local owns_process = false -- See Run.own_process.
@@ -54,6 +61,7 @@ function Run.new(main, options)
     failure = nil, -- `{ value }` if the main function has raised an error or is deadlocked
     deadline = nil, -- the time at which the current phase of the shutdown ends
     asked_to_leave = {}, -- set of channels
+    heap_ballast = buffer.new(HEAP_BALLAST_BYTES),
   }, Run)
   if options.open_server then options.open_server(world) end
   if self.catches_signals then core.signal_catch(world.handle) end
