@@ -170,11 +170,15 @@ static const struct layout layouts[] = {
   FIELD(neap_stack, paused, "bool paused")
   FIELD(neap_stack, max_body, "uint64_t max_body")
 
+  BEGIN(neap_journal)
+  FIELD(neap_journal, written, "uint64_t written")
+
   BEGIN(neap_channel)
   FIELD(neap_channel, stack, "struct neap_stack *stack")
   FIELD(neap_channel, state, "uint8_t state")
   FIELD(neap_channel, name, "char name[64]")
   FIELD(neap_channel, cluster, "char cluster[64]")
+  FIELD(neap_channel, journal, "struct neap_journal journal")
   FIELD(neap_channel, rx_bytes, "uint64_t rx_bytes")
   FIELD(neap_channel, rx_limit, "uint64_t rx_limit")
   FIELD(neap_channel, id, "uint32_t id")

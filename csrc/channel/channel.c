@@ -32,6 +32,7 @@ static int open_stack(struct neap_channel *channel, struct neap_error *error)
   if (!channel->stack) return NEAP_SYSTEM;
   neap_delivery_update_space(channel);
   neap_stack_restore_settings(channel->stack);
+  channel->has_rsvp = neap_stack_provides(channel->stack, "rsvp");
   channel->has_membership = neap_stack_provides(channel->stack, "view");
   if (channel->has_membership) {
     neap_channel_set_policy(channel, channel->has_policy);

@@ -121,6 +121,7 @@ struct neap_channel {
   /* Messages that congestion control held back when the last flush before the leave ended. */
   uint64_t leave_backlog;
   bool has_membership; /* The stack provides views, so a destination must be a member. */
+  bool has_rsvp;       /* The stack supports synchronous sends. */
   /* The application has a membership policy: it chooses the member order of each new view by
    * answering order_view events. */
   bool has_policy;

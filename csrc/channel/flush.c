@@ -260,7 +260,7 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
   if (channel->state != NEAP_CHANNEL_JOINED || !channel->has_membership) {
     channel->state = NEAP_CHANNEL_LEAVING;
     neap_channel_close(channel);
-  } else if (neap_stack_provides(channel->stack, "rsvp")) {
+  } else if (channel->has_rsvp) {
     flush_before_leave(channel, waited);
   } else {
     disconnect(channel);

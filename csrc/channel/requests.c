@@ -49,7 +49,7 @@ static inline int validate_send(const struct neap_channel *channel, const struct
     return NEAP_NOT_A_MEMBER;
   if (!send->rsvp) return 0;
   if (send->flags & NEAP_NO_RELIABILITY) return NEAP_REFUSED;
-  return neap_stack_provides(stack, "rsvp") ? 0 : NEAP_REFUSED;
+  return channel->has_rsvp ? 0 : NEAP_REFUSED;
 }
 
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)

@@ -157,9 +157,7 @@ function Channel.open(world, cluster, options)
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     views = {}, -- views not yet passed to the view handler
     view_history = {}, -- `{ view, installed_at }` for the latest views, newest first, for `why`
-    -- Members of the current view. `peers` maps a name to a list, as names need not be unique.
-    peers = {}, by_address = {},
-    addresses = {}, -- by peer slot; valid only for the peers above
+    by_address = {}, addresses = {}, -- members of the current view, and their addresses by slot
     pending_sends = {}, -- synchronous sends, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
@@ -407,18 +405,15 @@ local function wake_all(list, ...)
   while #list > 0 do table.remove(list, 1).wake(...) end
 end
 
--- Indexes the members of a view by name and address. The peer pointers stay valid because the
--- channel keeps the view event, which references them.
+-- Indexes the members of a view by address. The peer pointers stay valid because the channel
+-- keeps the view event, which references them.
 local function index_peers(channel, pointer)
   local private = channel[PRIVATE]
-  private.peers, private.by_address = {}, {}
+  private.by_address, private.addresses = {}, {}
   for index = 1, pointer.count do
     local peer = pointer.members[index - 1]
-    local name, address = message.name(peer), message.address(peer)
+    local address = message.address(peer)
     private.by_address[address], private.addresses[peer.slot] = peer, address
-    local known_peers = private.peers[name] or {}
-    known_peers[#known_peers + 1] = peer
-    private.peers[name] = known_peers
   end
 end
 
@@ -467,8 +462,8 @@ function on_event.rsvp_ack(channel, payload)
   local handle = channel[PRIVATE].pending_sends[payload.request_id]
   if not handle then return end
   local peer, name = payload.peer, message.name(payload.peer)
-  local namesakes = channel[PRIVATE].peers[name]
-  local is_newest = not namesakes or message.newest(namesakes) == peer
+  local newest = C.neap_bind_find_member(channel[PRIVATE].pointer, name)
+  local is_newest = newest == nil or newest == peer
   handle:on_acked(name, tonumber(payload.elapsed), is_newest and name or message.address(peer))
 end
 
@@ -478,7 +473,7 @@ function on_event.rsvp_done(channel, payload)
   pending_sends[payload.request_id] = nil
   if not handle then return end
   handle:on_done(payload.code, PendingSend.read_outcomes(payload.members))
-  if handle.result[2] == "timeout" and keys.set(handle.missing)[channel.name] then
+  if payload.code == C.NEAP_TIMEOUT and keys.set(handle.missing)[channel.name] then
     channel[PRIVATE].sender:warn_no_handler "a synchronous send timed out"
   end
 end
@@ -545,7 +540,7 @@ end
 function on_event.rejoin(channel)
   channel[PRIVATE].dispatcher:retire()
   C.neap_bind_retain_view(channel[PRIVATE].pointer, nil)
-  channel[PRIVATE].peers, channel[PRIVATE].by_address = {}, {}
+  channel[PRIVATE].by_address, channel[PRIVATE].addresses = {}, {}
   channel[PRIVATE].sender:reset "reset"
   channel[PRIVATE].rpc:reset "reset"
   reconfig.reset(channel, "reset")
@@ -596,7 +591,7 @@ function Channel:mark_closed()
   if private.closed then return end
   if private.world.collector then private.world.collector:on_close(self) end
   private.closed = true
-  private.peers, private.by_address = {}, {} -- The peers were freed with the stack.
+  private.by_address, private.addresses = {}, {} -- The peers were freed with the stack.
   private.world.open_channels = private.world.open_channels - 1
   private.dispatcher:retire()
   private.sender:reset "closed"

@@ -54,12 +54,16 @@ function PendingSend.read_outcomes(list)
 end
 
 --- Creates the handle that tracks the acknowledgements of one synchronous send.
----@param world table
----@param targets string[] names of the members that must acknowledge
+---@param sender table the channel's sender (send.lua)
+---@param entry table the sender's record of the send
+---@param sent_in integer identifies the message callback that made the send; 0 if none did
 ---@return neap.PendingSend handle
 ---@package
-function PendingSend.new(world, targets)
-  return setmetatable({ world = world, missing = targets, acked = {}, waiters = {} }, PendingSend)
+function PendingSend.new(sender, entry, sent_in)
+  local world = sender.world
+  return setmetatable({ world = world, channel = sender.channel, sender = sender, entry = entry,
+    sent_in = sent_in, started_at = world:now(), missing = sender:targets(entry), acked = {},
+    waiters = {}, result = nil, missing_addresses = nil }, PendingSend)
 end
 
 --- Records an acknowledgement.
@@ -73,11 +77,11 @@ function PendingSend:on_acked(name, time, key)
 end
 
 --- Completes the send and wakes its waiters. Only the first call has an effect.
----@param ... any the results for handle:wait
+--- The arguments are the results for handle:wait.
 ---@package
-function PendingSend:finish(...)
+function PendingSend:finish(ok, result, detail)
   if self.result then return end
-  self.result = { n = select("#", ...), ... }
+  self.result = { ok, result, detail }
   for _, waiter in ipairs(self.waiters) do waiter.wake() end
 end
 
@@ -86,6 +90,10 @@ end
 ---@param outcomes table[] per-member outcomes
 ---@package
 function PendingSend:on_done(code, outcomes)
+  if code >= 0 and not outcomes[1] then
+    self.missing = {}
+    return self:finish(true, { left = {} })
+  end
   local result = { left = {}, split = {}, ignored_ack_on = {}, missing = {} }
   self.missing_addresses = {} -- for `why`
   for _, outcome in ipairs(outcomes) do
@@ -108,7 +116,9 @@ function PendingSend:on_done(code, outcomes)
     return self:finish(true, result)
   end
   local text = errors.code_name(code)
-  self:finish(nil, text, text == "refused" and self.refusal_reason or result)
+  local is_unsupported = text == "refused" and self.entry.flush
+  self:finish(nil, text,
+    is_unsupported and "flush_sent is not supported by non-Neap members" or result)
 end
 
 --- Yields until the send completes. May be called more than once.
@@ -121,7 +131,7 @@ function PendingSend:wait(limit)
   limit = limit ~= nil and quantity.ns(limit) or nil
   if not self.result then
     self.world:check_can_wait "wait"
-    local reason = self.deadlock_reason and self.deadlock_reason(limit)
+    local reason = self.sender:deadlock_reason(self.entry, self.sent_in, limit)
     if reason then return nil, "refused", reason end
     local waiter = self.world:waiter()
     table.insert(self.waiters, waiter)
@@ -130,7 +140,9 @@ function PendingSend:wait(limit)
       return nil, code or "timeout", { missing = self.missing, left = {} }
     end
   end
-  return unpack(self.result, 1, self.result.n)
+  local result = self.result
+  if result[1] then return true, result[2] end
+  return nil, result[2], result[3]
 end
 
 function PendingSend:__tostring()

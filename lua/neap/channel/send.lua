@@ -65,7 +65,8 @@ function Sender.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
-    plain = {}, -- the record that all asynchronous sends share; see Sender:entry
+    shared_entry = {}, -- see Sender:entry
+    rsvp_defaults = nil, -- see rsvp_defaults
   }, Sender)
 end
 
@@ -87,21 +88,32 @@ function Sender:peer(to)
   if type(to) ~= "string" then
     errors.raise("expected a member name or address, got %s", type(to))
   end
-  local peer = self.private.by_address[to]
-  if peer then return peer end
-  local found = self.private.peers[to]
-  if not found then
-    if self.private.closed then return nil, "closed" end
-    if not self.private.view then return nil, "not joined" end
-    return nil, "not a member", ("'%s' is not in view %s"):format(to, self.private.view.id)
+  local private = self.private
+  if private.closed then return nil, "closed" end
+  if not private.view then return nil, "not joined" end
+  local peer = private.by_address[to] or C.neap_bind_find_member(private.pointer, to)
+  -- Prefer the stored pointer object: keeping a new one would cost an allocation.
+  if peer ~= nil then return private.by_address[private.addresses[peer.slot]] or peer end
+  return nil, "not a member", ("'%s' is not in view %s"):format(to, private.view.id)
+end
+
+-- Returns the parameters `ack_on` (as a number) and `timeout` (in ns) of the rsvp layer, if there
+-- is one. They are cached until any parameter changes, because reading them is slow.
+local function rsvp_defaults(self)
+  if self.private.closed then return NONE end
+  local changes = tonumber(self.private.pointer.journal.written)
+  if not self.rsvp_defaults or self.rsvp_defaults.changes ~= changes then
+    local rsvp = self.channel.rsvp
+    self.rsvp_defaults = { changes = changes, ack_on = rsvp and ACK_ON[rsvp.ack_on],
+      timeout = rsvp and quantity.ns(rsvp.timeout) }
   end
-  return found[2] and message.newest(found) or found[1]
+  return self.rsvp_defaults
 end
 
 -- Converts the `rsvp` option of a send to the point at which receivers must ack, such as delivery.
 -- The default, rsvp.ack_on, is read now, so changing it later does not affect a queued send.
-local function ack_on_of(value, rsvp)
-  if value == true then return rsvp and ACK_ON[rsvp.ack_on] or DEFAULT_ACK_ON end
+local function ack_on_of(value, defaults)
+  if value == true then return defaults.ack_on or DEFAULT_ACK_ON end
   local number = ACK_ON[value]
   if not number then
     errors.raise("send: option 'rsvp' must be true, reception, completion or delivery, got %s%s",
@@ -113,7 +125,7 @@ end
 -- Returns a record of a send, or nil, code, detail. The record of an asynchronous send is reused by
 -- the next call, so it must be copied to be kept.
 function Sender:entry(body, options)
-  local entry = options.rsvp and {} or self.plain
+  local entry = options.rsvp and {} or self.shared_entry
   entry.body, entry.to, entry.stream = body, nil, "all"
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
   entry.no_loopback = options.loopback == false
@@ -125,13 +137,13 @@ function Sender:entry(body, options)
   if options.to ~= nil then
     local peer, code, detail = self:peer(options.to)
     if not peer then return nil, code, detail end
-    entry.to, entry.stream = peer, self.private.addresses[peer.slot]
+    -- The stack may have installed a view that has not reached the application yet.
+    entry.to, entry.stream = peer, self.private.addresses[peer.slot] or message.address(peer)
   end
   if options.rsvp then
-    local rsvp = not self.private.closed and self.channel.rsvp or nil
-    local timeout = options.timeout or rsvp and rsvp.timeout
-    entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, rsvp)
-    entry.timeout = timeout and quantity.ns(timeout)
+    local defaults = rsvp_defaults(self)
+    entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, defaults)
+    entry.timeout = options.timeout and quantity.ns(options.timeout) or defaults.timeout
   elseif options.timeout ~= nil then
     errors.raise("send: option 'timeout' requires option 'rsvp'")
   end
@@ -153,38 +165,27 @@ function Sender:targets(entry)
   return targets
 end
 
-local function acks_on_delivery(sender, entry)
-  if entry.ack_on ~= DEFAULT_ACK_ON then return entry.ack_on == ACK_ON.delivery end
-  local rsvp = sender.channel.rsvp
-  return rsvp and rsvp.ack_on == "delivery"
-end
-
 -- Returns an explanation if the current message callback could deadlock by waiting for the
 -- synchronous send `entry`, and nil otherwise. `sent_in` is the id of the callback that made the
 -- send; nil means the current one. `limit` is the timeout of the wait, if any.
 function Sender:deadlock_reason(entry, sent_in, limit)
   local worker = self.private.dispatcher:current()
-  if not worker or not acks_on_delivery(self, entry) then return end
+  if not worker or entry.ack_on ~= ACK_ON.delivery then return end
   local to_self = entry.to and entry.to.self or not entry.to and not entry.no_loopback
   local from_self = worker.in_flight.batch.first ~= nil and worker.in_flight.batch.first.from.self
   if from_self and to_self and (not sent_in or sent_in == worker.delivery) then
     return "the message callback would wait for itself; use neap.spawn or wait = false"
   end
-  local timeout = entry.timeout or self.channel.rsvp and self.channel.rsvp.timeout
-  if timeout == 0 and not limit then
+  if entry.timeout == 0 and not limit then
     return "waiting for delivery in a callback requires a timeout: two members could deadlock"
   end
 end
 
 -- Creates the handle for a synchronous send that the stack has accepted.
 function Sender:handle(entry)
-  local handle = PendingSend.new(self.world, self:targets(entry))
-  handle.channel, handle.started_at = self.channel, self.world:now()
   local worker = self.private.dispatcher:current()
-  local sent_in = worker and worker.delivery or 0
-  function handle.deadlock_reason(limit) return self:deadlock_reason(entry, sent_in, limit) end
-  if entry.flush then handle.refusal_reason = "flush_sent is not supported by non-Neap members" end
-  return handle
+  entry.body = nil -- The application may keep the handle for long.
+  return PendingSend.new(self, entry, worker and worker.delivery or 0)
 end
 
 -- ---- Sending ------------------------------------------------------------------------------------
@@ -266,6 +267,17 @@ local function enqueue(queue, entry)
   queue[queue.last] = entry
 end
 
+-- Removes an entry whose wait has timed out, if it is still in the queue.
+local function withdraw(queue, entry)
+  for index = queue.first, queue.last do
+    if queue[index] == entry then
+      for later = index, queue.last do queue[later] = queue[later + 1] end
+      queue.last = queue.last - 1
+      return
+    end
+  end
+end
+
 local function has_handler(self)
   local handlers = self.private.handlers
   return handlers.message or handlers.batch
@@ -284,11 +296,7 @@ function Sender:warn_no_handler(symptom)
 end
 
 -- Returns the timeout of a synchronous send in nanoseconds, or nil if there is none.
-function Sender:limit(entry)
-  local rsvp = self.channel.rsvp
-  local limit = entry.timeout or rsvp and rsvp.timeout.ns
-  return limit ~= 0 and limit or nil
-end
+local function limit_of(entry) return entry.timeout ~= 0 and entry.timeout or nil end
 
 -- Fails a send with "would block", and arranges for one "writable" event when it can be retried.
 local function would_block(queue, entry)
@@ -313,7 +321,7 @@ function Sender:blocked(entry, may_block)
     return true
   end
   entry.waiter = self.world:waiter()
-  local limit = entry.rsvp and self:limit(entry)
+  local limit = limit_of(entry)
   if limit then entry.deadline = self.world:now() + limit end
   enqueue(queue, entry)
   -- Without a message handler, a channel never consumes its own multicasts, so its sends eventually
@@ -326,7 +334,7 @@ function Sender:blocked(entry, may_block)
   end
   local result, code, detail = self.world:wait(entry.waiter, limit)
   if result or code ~= "timeout" then return result, code, detail end
-  entry.expired = true
+  withdraw(queue, entry)
   self:send_queued(queue) -- The send that timed out may have been blocking later ones.
   return nil, "timeout", { missing = self:targets(entry), left = {}, sent = false }
 end
@@ -414,7 +422,8 @@ function Sender:send_queued(queue)
   local had_entries = has_entries(queue)
   while has_entries(queue) do
     local entry = queue[queue.first]
-    local code = not entry.expired and (entry.is_marker and 0 or self:try(entry))
+    local has_timed_out = entry.waiter and entry.waiter.done -- Its coroutine has yet to resume.
+    local code = not has_timed_out and (entry.is_marker and 0 or self:try(entry))
     if code == WOULD_BLOCK then return end
     queue[queue.first] = nil
     queue.first = queue.first + 1
@@ -482,6 +491,7 @@ end
 ---@param code string
 ---@param detail? string
 function Sender:reset(code, detail)
+  self.rsvp_defaults = nil
   for _, stream in ipairs(self.streams) do
     self:fail_queued(self.queues[stream], code, detail)
     self.queues[stream].writable_wanted = false
@@ -501,7 +511,7 @@ function Sender:count_queued()
   local count = 0
   for _, stream in ipairs(self.streams) do
     local queue = self.queues[stream]
-    for index = queue.first, queue.last do count = count + (queue[index].expired and 0 or 1) end
+    for index = queue.first, queue.last do count = count + (queue[index].is_marker and 0 or 1) end
   end
   return count
 end
@@ -515,7 +525,7 @@ function Sender:wait_for_queued(limit)
     local queue = self.queues[stream]
     if has_entries(queue) then
       local marker = { is_marker = true, waiter = self.world:waiter(), to = queue[queue.last].to,
-        no_loopback = true }
+        no_loopback = true, queue = queue }
       table.insert(markers, marker)
       enqueue(queue, marker)
     end
@@ -523,7 +533,8 @@ function Sender:wait_for_queued(limit)
   for _, marker in ipairs(markers) do
     local left = deadline and math.max(deadline - self.world:now(), 1)
     if not marker.waiter.done and select(2, self.world:wait(marker.waiter, left)) == "timeout" then
-      marker.expired, missing = true, missing or {}
+      withdraw(marker.queue, marker)
+      missing = missing or {}
       for _, name in ipairs(self:targets(marker)) do
         if not seen[name] then table.insert(missing, name) end
         seen[name] = true
@@ -542,7 +553,7 @@ function Sender:flush(options)
   if not entry then return nil, code, detail end
   entry.flush = true
   if not entry.to and self:count_queued() > 0 then -- The flush must follow the sends of all queues.
-    local began, limit = self.world:now(), self:limit(entry)
+    local began, limit = self.world:now(), limit_of(entry)
     local missing = self:wait_for_queued(limit)
     if missing then return nil, "timeout", { missing = missing, left = {} } end
     if limit then entry.timeout = math.max(limit - (self.world:now() - began), 1) end

@@ -62,6 +62,16 @@ describe("a member lookup", function()
     g:join "dee"
     assert.is_nil(find_member(g.dee, "dee"))
   end)
+
+  it("finds a member whose name becomes known after the view", function()
+    local g = group.new {}
+    local bob = g.ann[PRIVATE].by_address[g.bob.address]
+    bob.name = ""
+    g:call(function() g.cho:leave() end)
+    assert.equal("not a member", select(2, g.ann:send("x", { to = "bob" })))
+    bob.name = "bob"
+    assert.is_true(g.ann:send("x", { to = "bob" }))
+  end)
 end)
 
 describe("the name of a restarted member", function()

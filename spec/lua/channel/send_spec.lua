@@ -1,5 +1,6 @@
 -- Sending: multicast, unicast, backpressure, RSVP, flush_sent, and flushing before leave.
 
+local PRIVATE = require "neap.runtime.private"
 local fails = require("support.expect").fails
 local members = require "support.members"
 local neap = require "neap"
@@ -100,6 +101,22 @@ describe("send", function()
     assert.equal(300, sent)
     assert.same({ nil, "would block" }, refused)
     assert.equal(300, #m.bob.received)
+  end)
+
+  it("forgets blocked sends and flushes that have timed out", function()
+    sim, m = members.group({ "ann", "bob" }, nil, nil, "lan")
+    sim:pause "bob"
+    sim:spawn(function() while true do m.ann:send(("x"):rep(60000)) end end)
+    sim:run "1s"
+    sim:spawn(function()
+      for _ = 1, 20 do
+        assert.equal("timeout", select(2, m.ann:send("x", { rsvp = true, timeout = "1ms" })))
+        assert.equal("timeout", select(2, m.ann:flush_sent { timeout = "1ms" }))
+      end
+    end)
+    sim:run "1s"
+    local queue = m.ann[PRIVATE].sender.queues.all
+    assert.equal(queue.first, queue.last)
   end)
 
   it("emits 'writable' when backpressure ends", function()
