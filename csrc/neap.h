@@ -138,8 +138,8 @@ struct neap_view_info {
   int merged; /**< Non-zero if the view is the result of a merge. */
 };
 
-/** The callbacks of a member. Any of them may be NULL. `context` is the pointer that was passed to
- * neap_join(). */
+/** The callbacks of a member. Any of them may be NULL, but neap_get_state() needs `state_chunk`.
+ * `context` is the pointer that was passed to neap_join(). */
 struct neap_callbacks {
   /** Delivers a message. By default, a member also receives its own multicasts. */
   void (*message)(struct neap_member *member, const struct neap_message *message, void *context);
@@ -154,7 +154,7 @@ struct neap_callbacks {
    * again, for example if it has another destination. */
   void (*writable)(struct neap_member *member, void *context);
 
-  /** Reports the outcome of a request: neap_set_all(), neap_flush(), neap_get_state(), or a send
+  /** Reports the outcome of a request: neap_set_all(), neap_flush_sent(), neap_get_state(), or a send
    * with NEAP_SEND_RSVP. It is called once for each `request_id` that these have returned, at the
    * latest before `closed`. `code` is 0 or an enum neap_status. `detail` is never NULL: it lists
    * the members that did not respond, separated by spaces, or explains a failure, or is empty. */
@@ -264,7 +264,7 @@ struct neap_log_entry {
 /** Options of neap_log_configure(). */
 struct neap_log_options {
   /** "off", "error", "warning", "info" or "debug". The default is the environment variable
-   * `NEAP_LOG`, or else "warning". */
+   * `NEAP_LOG`, or else "warning". A second level in it, after a comma, is for simulations. */
   const char *level;
   /** "text" or "json". The default is `NEAP_LOG_FORMAT`, or else "text". */
   const char *format;
@@ -402,7 +402,7 @@ NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t
  *   for all multicasts and unicasts.
  * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout.
  * @return A positive request id that is later passed to `done`, or an error of neap_send(). */
-NEAP_API int neap_flush(struct neap_member *member, const char *to, int timeout_ms);
+NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms);
 
 /** Starts fetching the application state from another member. The stack must contain the
  * `state_transfer` layer, as "state" does, and the member needs a `state_chunk` callback.
@@ -438,8 +438,9 @@ NEAP_API int neap_get_state(struct neap_member *member, const char *from, int ti
 NEAP_API int64_t neap_state_write(
   struct neap_member *member, const void *data, size_t len, uint64_t total_bytes);
 
-/** Declares that later messages do not affect the state that is being sent, because the application
- * has copied it. Multicasts that the provider receives between `state_request` and this call, or
+/** Call this once you have a snapshot of the state. Later multicasts are then known not to be in it.
+ *
+ * Multicasts that the provider receives between `state_request` and this call, or
  * else neap_state_end(), may or may not be part of the state. The requester gets them with
  * `replayed` set and must detect duplicates. To avoid that, copy the state in `state_request`.
  * @param member The provider.

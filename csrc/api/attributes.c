@@ -153,9 +153,9 @@ int neap_each_metric(struct neap_member *member,
   int code = check_open(member, __func__);
   if (code < 0) return code;
   if (!visit) return neap_api_fail_null(__func__, "visit");
-  member->neap->is_busy = true;
+  member->neap->in_engine = true;
   neap_metrics_visit(member->channel, visit_sample, &(struct metric_visitor){visit, context});
-  member->neap->is_busy = false;
+  member->neap->in_engine = false;
   return 0;
 }
 

@@ -37,7 +37,7 @@ static void pass_rpc_to_lua(struct neap_member *member, struct neap_msg *m)
   member->lua_sends = true;
   lua_pushinteger(member->neap->L, member->channel->id);
   lua_pushlightuserdata(member->neap->L, m);
-  neap_api_notify(member->neap, "on_rpc", 2);
+  neap_api_call_or_log(member->neap, "on_rpc", 2);
 }
 
 static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
@@ -62,7 +62,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
       message.oob = m->flags & NEAP_OOB;
       message.replayed = (m->marks & NEAP_REPLAYED) != 0;
       message.seqno = m->seqno;
-      neap->step_done = true;
+      neap->should_return = true;
       if (member->on.message) member->on.message(member, &message, member->context);
     }
     neap_msg_free(m);
@@ -129,7 +129,7 @@ static void pass_to_lua(struct neap *neap, struct neap_channel *channel, struct 
 {
   lua_pushinteger(neap->L, channel->id);
   lua_pushlightuserdata(neap->L, event);
-  neap_api_notify(neap, "on_event", 2);
+  neap_api_call_or_log(neap, "on_event", 2);
 }
 
 /* Disposes of an event that may concern a send of the Lua channel, such as an RPC reply. */
@@ -143,7 +143,7 @@ static void pass_to_lua_sender(struct neap_member *member, struct neap_event *ev
 
 static void report_writable(struct neap_member *member)
 {
-  member->neap->step_done = true;
+  member->neap->should_return = true;
   if (member->on.writable) member->on.writable(member, member->context);
 }
 
@@ -157,7 +157,7 @@ static void on_view(struct neap_member *member, struct neap_event *event)
   pass_to_lua(member->neap, member->channel, event);
   bool was_blocked = member->was_blocked;
   member->was_blocked = false;
-  member->neap->step_done = true;
+  member->neap->should_return = true;
   if (member->on.view)
     member->on.view(member, info->id, info->members.names, info->members.count, member->context);
   if (was_blocked) report_writable(member); /* The destination of that send may have left. */
@@ -170,7 +170,7 @@ static void on_warning(struct neap_member *member, struct neap_event *event)
   memcpy(text, event->warning.text, sizeof text);
   pass_to_lua(member->neap, member->channel, event);
   if (!member->on.warning) return;
-  member->neap->step_done = true;
+  member->neap->should_return = true;
   member->on.warning(member, text, peer, member->context);
 }
 
@@ -229,12 +229,12 @@ static void on_closed(struct neap_member *member, struct neap_event *event)
     lua_pop(neap->L, 1);
   }
   fail_requests(member, NEAP_CLOSED);
-  neap->step_done = true;
+  neap->should_return = true;
   if (member->on.closed) member->on.closed(member, reason, member->context);
   ((struct neap_bind_channel *)member->channel->host)->member = NULL;
   neap_api_free_member(member);
   lua_pushinteger(neap->L, id);
-  neap_api_notify(neap, "release", 1);
+  neap_api_call_or_log(neap, "release", 1);
 }
 
 static void deliver_event(struct neap_member *member, struct neap_event *event)
@@ -296,7 +296,7 @@ void neap_api_deliver(struct neap *neap)
     } else if (entry.inbox) {
       lua_pushinteger(neap->L, channel->id);
       lua_pushinteger(neap->L, entry.inbox->peer->slot);
-      neap_api_notify(neap, "on_messages", 2);
+      neap_api_call_or_log(neap, "on_messages", 2);
     } else {
       pass_to_lua(neap, channel, entry.event);
     }

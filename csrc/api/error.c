@@ -46,7 +46,7 @@ int neap_api_fail_null(const char *function, const char *argument)
 int neap_api_check(const struct neap *neap, const char *function)
 {
   if (!neap) return neap_api_fail_null(function, "neap");
-  if (!neap->is_busy) return 0;
+  if (!neap->in_engine) return 0;
   return neap_api_fail(
     NEAP_E_INVALID, "%s: cannot be called from a log or metric callback", function);
 }

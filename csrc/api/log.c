@@ -19,9 +19,9 @@ void neap_api_flush_log(struct neap *neap)
 {
   /* Code typed into the REPL may have set another sink, which Lua flushes. */
   if (neap->logger->sink != call_application) return;
-  neap->is_busy = true;
+  neap->in_engine = true;
   neap_logger_flush(neap->logger);
-  neap->is_busy = false;
+  neap->in_engine = false;
 }
 
 int neap_log_configure(struct neap *neap, const struct neap_log_options *options)

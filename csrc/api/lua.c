@@ -26,13 +26,13 @@ int neap_api_call(struct neap *neap, const char *name, int arguments, int result
   lua_getfield(L, 1, name);
   lua_insert(L, -arguments - 1);
   neap->lua_due = 0; /* The call may wake a coroutine. */
-  neap->is_busy = true;
+  neap->in_engine = true;
   int status = lua_pcall(L, arguments, results, 0);
-  neap->is_busy = false;
+  neap->in_engine = false;
   return status ? pop_error(L, NEAP_E_INVALID, "") : 0;
 }
 
-void neap_api_notify(struct neap *neap, const char *name, int arguments)
+void neap_api_call_or_log(struct neap *neap, const char *name, int arguments)
 {
   if (neap_api_call(neap, name, arguments, 0) < 0) fprintf(stderr, "neap: %s\n", neap_last_error());
 }
@@ -87,7 +87,7 @@ int neap_api_open_lua(struct neap *neap, bool repl)
 void neap_api_close_lua(struct neap *neap)
 {
   if (neap->world) {
-    neap_api_notify(neap, "finish", 0);
+    neap_api_call_or_log(neap, "finish", 0);
     neap_logger_report_suppressed(neap->logger, true);
     neap_api_flush_log(neap);
   }

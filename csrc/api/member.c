@@ -100,9 +100,9 @@ int neap_leave(struct neap_member *member)
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
   neap_real_update_time(member->neap->world);
-  neap_api_enter(member->neap);
+  neap_api_enter_engine(member->neap);
   neap_channel_leave(member->channel);
-  neap_api_leave(member->neap);
+  neap_api_exit_engine(member->neap);
   return 0;
 }
 
@@ -110,9 +110,9 @@ int neap_close(struct neap_member *member)
 {
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
-  neap_api_enter(member->neap);
+  neap_api_enter_engine(member->neap);
   neap_channel_close(member->channel);
-  neap_api_leave(member->neap);
+  neap_api_exit_engine(member->neap);
   return 0;
 }
 
@@ -156,7 +156,7 @@ bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, 
   member->request_count--;
   memmove(&member->requests[at], &member->requests[at + 1],
     (member->request_count - at) * sizeof *member->requests);
-  member->neap->step_done = true;
+  member->neap->should_return = true;
   if (member->on.done) member->on.done(member, public_id(id), code, detail, member->context);
   return true;
 }
@@ -196,8 +196,8 @@ static int fail_send(
 /* Converts a valid timeout of the API to one of the channel. */
 static uint64_t request_timeout(int timeout_ms)
 {
-  if (timeout_ms == NEAP_NO_TIMEOUT) return 0;
-  return timeout_ms ? NEAP_MS((uint64_t)timeout_ms) : UINT64_MAX;
+  if (timeout_ms == NEAP_NO_TIMEOUT) return NEAP_TIMEOUT_NONE;
+  return timeout_ms ? NEAP_MS((uint64_t)timeout_ms) : NEAP_TIMEOUT_DEFAULT;
 }
 
 static inline int send_message(struct neap_member *member, const char *to, const void *body,
@@ -229,7 +229,7 @@ static inline int send_message(struct neap_member *member, const char *to, const
 int neap_send(
   struct neap_member *member, const char *to, const void *body, size_t len, unsigned flags)
 {
-  return send_message(member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, UINT64_MAX);
+  return send_message(member, to, body, len, flags, NEAP_ACK_ON_DEFAULT, NEAP_TIMEOUT_DEFAULT);
 }
 
 int neap_send_with(
@@ -252,13 +252,13 @@ int neap_send_with(
     request_timeout(options->timeout_ms));
 }
 
-int neap_flush(struct neap_member *member, const char *to, int timeout_ms)
+int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)
 {
   struct neap_peer *peer = NULL;
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
   if (timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_flush: invalid timeout %d", timeout_ms);
+    return neap_api_fail(NEAP_E_INVALID, "neap_flush_sent: invalid timeout %d", timeout_ms);
   if (to && (code = neap_api_find_peer(member, to, &peer, __func__)) < 0) return code;
   uint64_t timeout = request_timeout(timeout_ms);
   int64_t result = peer ? neap_channel_flush(member->channel, peer, timeout)

@@ -25,7 +25,7 @@ static void on_wakeup(void *context, int fd)
 {
   struct neap *neap = context;
   eventfd_t count;
-  if (eventfd_read(fd, &count) == 0) neap->step_done = true;
+  if (eventfd_read(fd, &count) == 0) neap->should_return = true;
 }
 
 int neap_wakeup(struct neap *neap)
@@ -53,23 +53,23 @@ static void run_lua(struct neap *neap)
 static void run(struct neap *neap, uint64_t until)
 {
   struct neap_world *world = neap->world;
-  neap->step_done = false;
-  neap->callback_depth++;
+  neap->should_return = false;
+  neap->in_step = true;
   do {
-    neap_api_enter(neap);
+    neap_api_enter_engine(neap);
     world->class->step(world, until < neap->lua_due ? until : neap->lua_due);
-    neap_api_leave(neap);
+    neap_api_exit_engine(neap);
     neap_api_deliver(neap);
     if (neap->has_repl || neap->lua_due <= world->now) run_lua(neap);
     if (neap->logger->first) neap_api_flush_log(neap);
-  } while (!neap->step_done && world->now < until);
-  neap->callback_depth--;
+  } while (!neap->should_return && world->now < until);
+  neap->in_step = false;
 }
 
 static int check_outside_callback(const struct neap *neap, const char *function)
 {
   int code = neap_api_check(neap, function);
-  if (code < 0 || !neap->callback_depth) return code;
+  if (code < 0 || !neap->in_step) return code;
   return neap_api_fail(NEAP_E_INVALID, "%s: cannot be called from a callback", function);
 }
 

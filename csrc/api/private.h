@@ -31,11 +31,11 @@ struct neap {
   void (*log_callback)(const struct neap_log_entry *entry, void *context);
   void *log_context;
   bool has_repl;
-  int wakeup_fd;           /* An eventfd that the event loop watches. */
-  bool step_done;          /* A wakeup or an event for the application ends the current step. */
-  unsigned callback_depth; /* Non-zero while callbacks may run. */
+  int wakeup_fd;      /* An eventfd that the event loop watches. */
+  bool should_return; /* A wakeup or an event for the application ends the current step. */
+  bool in_step;       /* neap_step() or neap_free() is running, so callbacks may run. */
   /* Lua or the engine is running. A log or metric callback must not call back into them. */
-  bool is_busy;
+  bool in_engine;
   bool is_freeing; /* The members are leaving in neap_free(), without callbacks. */
 };
 
@@ -98,7 +98,7 @@ int neap_api_check(const struct neap *neap, const char *function);
 /* Like neap_api_check(), for a member. */
 static inline int neap_api_check_member(const struct neap_member *member, const char *function)
 {
-  if (member && !member->neap->is_busy) return 0;
+  if (member && !member->neap->in_engine) return 0;
   if (member)
     neap_api_check(member->neap, function);
   else
@@ -129,20 +129,20 @@ int neap_api_call(struct neap *neap, const char *name, int arguments, int result
 
 /* Like neap_api_call() with no results, for calls that only fail because of a bug or exhausted
  * memory. No caller is there to see such an error, so it is printed. */
-void neap_api_notify(struct neap *neap, const char *name, int arguments);
+void neap_api_call_or_log(struct neap *neap, const char *name, int arguments);
 
 /* Brackets a call into the engine that may run layers, which may be written in Lua. */
-static inline void neap_api_enter(struct neap *neap)
+static inline void neap_api_enter_engine(struct neap *neap)
 {
-  neap->is_busy = true;
+  neap->in_engine = true;
   neap->bind->L = neap->layer_thread;
   neap->bind->env = 1;
 }
 
-static inline void neap_api_leave(struct neap *neap)
+static inline void neap_api_exit_engine(struct neap *neap)
 {
   neap->bind->L = NULL;
-  neap->is_busy = false;
+  neap->in_engine = false;
 }
 
 /* ---- The log (log.c) ---- */

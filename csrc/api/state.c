@@ -11,9 +11,9 @@
 
 static int reply(struct neap_member *member, unsigned kind, struct neap_state_args args)
 {
-  neap_api_enter(member->neap); /* Taking a digest runs the layers. */
+  neap_api_enter_engine(member->neap); /* Taking a digest runs the layers. */
   int code = neap_channel_send_state(member->channel, kind, &args);
-  neap_api_leave(member->neap);
+  neap_api_exit_engine(member->neap);
   return code;
 }
 
@@ -61,7 +61,8 @@ static void finish_fetch(struct neap_member *member, int code, const char *detai
 static int reply_as_requester(struct neap_member *member, unsigned kind)
 {
   return reply(member, kind,
-    (struct neap_state_args){.request_id = member->fetch.id, .total_bytes = member->fetch.bytes});
+    (struct neap_state_args){
+      .request_id = member->fetch.id, .consumed_bytes = member->fetch.bytes});
 }
 
 static void reject_state(struct neap_member *member)
@@ -237,7 +238,7 @@ bool neap_api_handle_state_event(struct neap_member *member, const struct neap_e
   default:
     return false;
   }
-  member->neap->step_done = true;
+  member->neap->should_return = true;
   return true;
 }
 

@@ -63,7 +63,9 @@ int neap_logger_read_env(struct neap_logger *logger, struct neap_error *error)
     int simulated = find_name(neap_level_names, second, strlen(second));
     if (real < 0 || simulated < 0)
       return neap_error(error, NEAP_CONFIG,
-        "NEAP_LOG must be off, error, warning, info or debug, got '%.64s'", level);
+        "NEAP_LOG must be off, error, warning, info or debug, optionally followed by a comma and "
+        "the level for simulations, got '%.64s'",
+        level);
     logger->level = (enum neap_level)(logger->wall_clock ? real : simulated);
   }
   if (format && *format) {

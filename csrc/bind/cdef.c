@@ -148,7 +148,7 @@ static const struct layout layouts[] = {
   FIELD(neap_state_args, request_id, "uint32_t request_id")
   FIELD(neap_state_args, data, "const char *data")
   FIELD(neap_state_args, len, "uint32_t len")
-  FIELD(neap_state_args, total_bytes, "uint64_t total_bytes")
+  FIELD(neap_state_args, consumed_bytes, "uint64_t consumed_bytes")
 
   BEGIN(neap_send)
   FIELD(neap_send, to, "struct neap_peer *to")

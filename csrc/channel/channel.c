@@ -78,12 +78,20 @@ static void reopen(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Callbacks from the stack ---- */
 
+/* A member that returns must not keep the reason for its earlier departure. */
+static void clear_departures(const struct neap_view *view)
+{
+  for (uint32_t i = 0; i < view->joined_count; i++) *view->joined[i]->departure = 0;
+  for (uint32_t i = 0; i < view->reunited_count; i++) *view->reunited[i]->departure = 0;
+}
+
 static void install_view(struct neap_channel *channel, struct neap_event *event)
 {
   struct neap_stack *stack = channel->stack;
   if (stack->view) neap_view_unref(stack->view);
   stack->view = neap_view_ref(event->view.view);
   stack->collect_due = true;
+  clear_departures(stack->view);
   if (channel->state == NEAP_CHANNEL_JOINING) channel->state = NEAP_CHANNEL_JOINED;
 }
 
@@ -150,13 +158,13 @@ static const struct neap_stack_owner_ops owner_ops = {
 
 /* ---- Opening and closing the channel ---- */
 
-/* Returns true if an open channel has the same cluster, name and `duplicate` number. */
-static bool has_twin(const struct neap_channel *channel)
+/* Returns true if an open channel has the same cluster, name and `instance` number. */
+static bool is_instance_taken(const struct neap_channel *channel)
 {
   const struct neap_link *channels = &channel->world->channels;
   for (const struct neap_link *l = channels->next; l != channels; l = l->next) {
     const struct neap_channel *other = NEAP_CONTAINER_OF(l, struct neap_channel, link);
-    if (other->state != NEAP_CHANNEL_CLOSED && other->duplicate == channel->duplicate &&
+    if (other->state != NEAP_CHANNEL_CLOSED && other->instance == channel->instance &&
         !strcmp(other->name, channel->name) && !strcmp(other->cluster, channel->cluster))
       return true;
   }
@@ -177,7 +185,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   neap_names_init(channel);
   snprintf(channel->name, sizeof channel->name, "%s", name);
   snprintf(channel->cluster, sizeof channel->cluster, "%s", cluster);
-  while (has_twin(channel)) channel->duplicate++;
+  while (is_instance_taken(channel)) channel->instance++;
   neap_link_insert_before(&world->channels, &channel->link);
   neap_stack_spec_copy(&channel->spec, spec);
   if (open_stack(channel, error) == 0) return channel;

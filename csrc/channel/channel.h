@@ -62,7 +62,7 @@ struct neap_names {
   struct neap_timer timer; /* Checks whether members that share a name are alive. */
 };
 
-enum neap_fetch_step {
+enum neap_fetch_phase {
   NEAP_FETCH_IDLE,
   NEAP_FETCH_RUNNING,
   NEAP_FETCH_COMPLETE, /* All chunks have arrived, so the time limit no longer applies. */
@@ -72,7 +72,7 @@ enum neap_fetch_step {
 /* The state transfer in which this member is the requester. */
 struct neap_state_fetch {
   uint32_t request_id; /* Of the current or last fetch. */
-  enum neap_fetch_step step;
+  enum neap_fetch_phase phase;
   bool has_begun; /* A state_begin event has not been followed by state_aborted. */
   struct neap_timer timer;
 };
@@ -96,7 +96,7 @@ struct neap_channel {
   char name[NEAP_NAME_MAX], cluster[NEAP_NAME_MAX];
   /* Distinguishes the metrics of open channels that have the same world, cluster and name. It is
    * the lowest number that was free when the channel opened, and thus normally 0. */
-  uint32_t duplicate;
+  uint32_t instance;
   struct neap_journal journal; /* Parameter changes; local ones are reapplied after a rejoin. */
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 
@@ -179,6 +179,10 @@ struct neap_peer *neap_channel_find_member(
 /* Returns the id for a new request, such as a synchronous send. It is never 0. */
 uint32_t neap_channel_new_request_id(struct neap_channel *channel);
 
+/* Special values for the timeout of a synchronous send or a flush. */
+#define NEAP_TIMEOUT_NONE UINT64_C(0)
+#define NEAP_TIMEOUT_DEFAULT UINT64_MAX /* The parameter rsvp.timeout. */
+
 /* The arguments of neap_channel_send. */
 struct neap_send {
   struct neap_peer *to; /* Borrowed. NULL to multicast. */
@@ -189,7 +193,7 @@ struct neap_send {
   bool no_loopback; /* Do not deliver the message to this member. */
   bool rsvp;        /* Send synchronously. The remaining fields apply only in that case. */
   uint8_t ack_on;   /* enum neap_ack_on */
-  uint64_t timeout; /* In ns; 0 for no limit, UINT64_MAX for the rsvp layer's setting. */
+  uint64_t timeout; /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
 };
 
 /* Queues a message, which is sent when the protocol stack next runs. Never blocks.
@@ -202,8 +206,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
 
 /* Asks for confirmation that all earlier unicasts to `to` (or multicasts, if `to` is NULL) have
  * arrived. Returns a positive request id or a negative error code. An rsvp_done event with that id
- * reports the outcome. `timeout` is in ns: 0 for no limit, UINT64_MAX for the rsvp layer's
- * setting. */
+ * reports the outcome. `timeout` is in ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
 int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout);
 
 /* Like neap_channel_flush, for the multicasts and the unicasts to all members together. There is
@@ -302,7 +305,7 @@ struct neap_state_args {
   uint32_t request_id;
   const void *data; /* For state_refuse: the reason, of `len` bytes; borrowed. */
   uint32_t len;
-  uint64_t total_bytes; /* For state_consumed: the bytes processed since state_begin. */
+  uint64_t consumed_bytes; /* For state_consumed: the bytes processed since state_begin. */
 };
 
 /* Sends one of the replies listed above down the stack; `kind` is its event kind.

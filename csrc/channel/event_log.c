@@ -1,3 +1,5 @@
+/* Writes log records for the events of a channel: views, joins, warnings and state transfers. */
+
 #include "channel/event_log.h"
 
 #include "base/text.h"
@@ -6,7 +8,8 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-/* Size of a list of members. It is above the limit of a line's field, which marks the cut. */
+/* Size of a list of members. It is larger than VALUE_LIMIT in base/log_line.c, so that the formatter
+ * truncates a long list and adds "...". */
 enum { LIST_SIZE = 1100 };
 
 static void log_record(const struct neap_channel *channel, struct neap_record *record)
@@ -60,7 +63,7 @@ static void describe_change(struct neap_text *text, const struct neap_view *view
   for (uint32_t i = 0; i < view->left_count; i++) {
     const struct neap_peer *peer = view->left[i];
     neap_text_add(text, "%s%s left (%s)", text->len ? "; " : "", neap_peer_text(peer, name),
-      *peer->departure ? peer->departure : "removed by the coordinator, not suspected here");
+      *peer->departure ? peer->departure : "reason unknown at this member");
   }
   if (!text->len) neap_text_add(text, "the members are the same");
 }
@@ -96,13 +99,6 @@ static void log_view(const struct neap_channel *channel, const struct neap_view 
   log_record(channel, &record);
 }
 
-/* A member that returns must not keep the reason for its earlier departure. */
-static void clear_departures(const struct neap_view *view)
-{
-  for (uint32_t i = 0; i < view->joined_count; i++) *view->joined[i]->departure = 0;
-  for (uint32_t i = 0; i < view->reunited_count; i++) *view->reunited[i]->departure = 0;
-}
-
 /* ---- Events ---- */
 
 void neap_channel_log_event(const struct neap_channel *channel, const struct neap_event *event)
@@ -111,7 +107,6 @@ void neap_channel_log_event(const struct neap_channel *channel, const struct nea
   case NEAP_EVENT_VIEW:
     if (neap_logger_enabled(channel->world->logger, NEAP_LEVEL_INFO))
       log_view(channel, event->view.view);
-    clear_departures(event->view.view);
     break;
   case NEAP_EVENT_CONNECT_FAILED:
     log_text(channel, NEAP_LEVEL_ERROR, "join_failed", event->connect_failed.reason, NULL);

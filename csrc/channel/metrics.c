@@ -1,3 +1,5 @@
+/* Derives metric names and samples from attribute tables, and formats them; see metrics.h. */
+
 #include "channel/metrics.h"
 
 #include "base/array.h"
@@ -286,10 +288,10 @@ static void add_labels(
 {
   add_label(buffer, "{group", channel->cluster);
   add_label(buffer, ",member", channel->name);
-  if (channel->duplicate) {
+  if (channel->instance) {
     char number[16];
-    snprintf(number, sizeof number, "%u", (unsigned)channel->duplicate);
-    add_label(buffer, ",duplicate", number);
+    snprintf(number, sizeof number, "%u", (unsigned)channel->instance);
+    add_label(buffer, ",member_instance", number);
   }
   if (sample->layer &&
       strcmp(sample->layer, neap_stack_layer(channel->stack, sample->layer)->class->name))

@@ -42,8 +42,8 @@ void neap_metrics_visit(const struct neap_channel *channel, neap_sample_fn *visi
  * of `only` if that is not NULL. The caller frees the string. Aborts if memory is exhausted.
  *
  * Samples have the labels `group` and `member`. A layer that was renamed with `as` adds `layer`,
- * and a channel with a nonzero `duplicate` field adds that. If two attributes of one channel map to
- * the same series, only the first appears. */
+ * and a channel with a nonzero `instance` adds `member_instance`. If two attributes of one channel
+ * map to the same series, only the first appears. */
 char *neap_metrics_text(const struct neap_world *world, const struct neap_channel *only);
 
 #endif

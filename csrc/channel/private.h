@@ -28,7 +28,7 @@ struct neap_layer *neap_requests_find_layer(const struct neap_channel *channel, 
 uint64_t neap_requests_param(
   const struct neap_channel *channel, const char *class, const char *name, uint64_t fallback);
 
-/* ---- flush.c ---- */
+/* ---- flush_sent.c ---- */
 
 /* Consumes the result of an RSVP request and returns true, if the request belongs to a flush. */
 bool neap_flush_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done);

@@ -4,7 +4,7 @@
  * The application sees events later than this file does, so it may act on a transfer that has
  * already ended here. Every call therefore names its transfer, and fails if that is over.
  *
- * Invariant: the timer runs only while a fetch is in the step NEAP_FETCH_RUNNING. */
+ * Invariant: the timer runs only while a fetch is in the phase NEAP_FETCH_RUNNING. */
 
 #include "base/minmax.h"
 #include "base/seqno.h"
@@ -74,12 +74,12 @@ static bool is_fetching(const struct neap_channel *channel, uint32_t request_id)
 {
   const struct neap_state_fetch *fetch = &channel->fetch;
   return fetch->request_id == request_id &&
-         (fetch->step == NEAP_FETCH_RUNNING || fetch->step == NEAP_FETCH_COMPLETE);
+         (fetch->phase == NEAP_FETCH_RUNNING || fetch->phase == NEAP_FETCH_COMPLETE);
 }
 
-static void set_fetch_step(struct neap_channel *channel, enum neap_fetch_step step)
+static void set_fetch_phase(struct neap_channel *channel, enum neap_fetch_phase phase)
 {
-  channel->fetch.step = step;
+  channel->fetch.phase = phase;
   neap_timer_stop(&channel->fetch.timer);
 }
 
@@ -106,7 +106,7 @@ int64_t neap_channel_get_state(
   *reason = NULL;
   if (stack && !neap_stack_provides(stack, "state"))
     *reason = "the stack has no state_transfer layer";
-  else if (fetch->step != NEAP_FETCH_IDLE)
+  else if (fetch->phase != NEAP_FETCH_IDLE)
     *reason = "a state transfer is already in progress";
   if (*reason) return NEAP_REFUSED;
   if (channel->state != NEAP_CHANNEL_JOINED)
@@ -115,7 +115,7 @@ int64_t neap_channel_get_state(
   if (provider ? provider->self : stack->view->count == 1) return 0;
 
   if (!++fetch->request_id) fetch->request_id = 1;
-  fetch->step = NEAP_FETCH_RUNNING;
+  fetch->phase = NEAP_FETCH_RUNNING;
   fetch->has_begun = false;
   fetch->timer = (struct neap_timer){.world = world, .fire = on_fetch_timeout};
   if (timeout && timeout < UINT64_MAX - world->now)
@@ -131,14 +131,14 @@ static bool on_fetch_event(struct neap_channel *channel, const struct neap_event
   if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return false;
   if (event->kind == NEAP_EVENT_STATE_BEGIN) channel->fetch.has_begun = true;
   if (event->kind == NEAP_EVENT_STATE_ABORTED) channel->fetch.has_begun = false;
-  if (event->kind == NEAP_EVENT_STATE_END) set_fetch_step(channel, NEAP_FETCH_COMPLETE);
-  if (event->kind == NEAP_EVENT_STATE_FAILED) set_fetch_step(channel, NEAP_FETCH_FAILED);
+  if (event->kind == NEAP_EVENT_STATE_END) set_fetch_phase(channel, NEAP_FETCH_COMPLETE);
+  if (event->kind == NEAP_EVENT_STATE_FAILED) set_fetch_phase(channel, NEAP_FETCH_FAILED);
   return true;
 }
 
 void neap_state_on_failure_taken(struct neap_channel *channel, uint32_t request_id)
 {
-  if (channel->fetch.request_id == request_id) set_fetch_step(channel, NEAP_FETCH_IDLE);
+  if (channel->fetch.request_id == request_id) set_fetch_phase(channel, NEAP_FETCH_IDLE);
 }
 
 /* ---- Provider ---- */
@@ -214,7 +214,7 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
 
 void neap_state_clear(struct neap_channel *channel)
 {
-  set_fetch_step(channel, NEAP_FETCH_IDLE);
+  set_fetch_phase(channel, NEAP_FETCH_IDLE);
   channel->provide.is_active = false;
 }
 
@@ -223,7 +223,7 @@ static int reply_as_requester(struct neap_channel *channel, struct neap_event *e
 {
   if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return NEAP_CLOSED;
   if (event->kind == NEAP_EVENT_STATE_CANCEL || event->kind == NEAP_EVENT_STATE_INSTALLED)
-    set_fetch_step(channel, NEAP_FETCH_IDLE);
+    set_fetch_phase(channel, NEAP_FETCH_IDLE);
   neap_stack_event_down(channel->stack, event);
   return 0;
 }
@@ -254,7 +254,7 @@ int neap_channel_send_state(
     return reply_as_requester(channel, &NEAP_EVENT(state_ready, .request_id = id));
   case NEAP_EVENT_STATE_CONSUMED:
     return reply_as_requester(
-      channel, &NEAP_EVENT(state_consumed, .request_id = id, .bytes = args->total_bytes));
+      channel, &NEAP_EVENT(state_consumed, .request_id = id, .bytes = args->consumed_bytes));
   case NEAP_EVENT_STATE_INSTALLED:
     return reply_as_requester(channel, &NEAP_EVENT(state_installed, .request_id = id));
   case NEAP_EVENT_STATE_READ_BEGIN:

@@ -1,3 +1,5 @@
+/* Log records of layers, and the periodic report of malformed packets; see log.h. */
+
 #include "core/log.h"
 
 #include "core/layer.h"

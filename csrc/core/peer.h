@@ -47,7 +47,7 @@ struct neap_peer {
   /* The remaining fields belong to the channel. */
   /* The application's unicasts to the peer, and how many of them a flush has confirmed. */
   uint64_t unicasts_sent, unicasts_flushed;
-  uint64_t shadowed_at; /* Since when the peer's name means another member, or 0. */
+  uint64_t shadowed_at; /* When a newer member with the same name appeared, or 0. */
   bool name_reported;   /* A warning has said so. */
 };
 

@@ -125,6 +125,8 @@ end
 
 --- Starts a coroutine, which first runs after the caller yields or returns.
 --- An error in the coroutine is raised by neap.run or sim:run. May be called in a luv callback.
+--- Once the shutdown of neap.run has begun to leave the groups, no such coroutine is resumed, not
+--- even one that a callback starts later.
 ---@api neap.spawn
 ---@param f function
 ---@param ... any arguments for `f`

@@ -54,7 +54,7 @@ CASE(rejects_a_null_member)
   REJECTS_NULL(neap_member_address(NULL), "neap_member_address: 'member'");
   REJECTS_NULL(neap_member_view(NULL), "neap_member_view: 'member'");
   REJECTS(neap_send(NULL, NULL, "x", 1, 0), "neap_send: 'member'");
-  REJECTS(neap_flush(NULL, NULL, 0), "neap_flush: 'member'");
+  REJECTS(neap_flush_sent(NULL, NULL, 0), "neap_flush_sent: 'member'");
   REJECTS(neap_send_with(NULL, "x", 1, &(struct neap_send_options){0}), "neap_send: 'member'");
   REJECTS(neap_set(NULL, "a.b", "1"), "neap_set: 'member'");
   REJECTS(neap_set_all(NULL, "a.b", "1"), "neap_set_all: 'member'");
@@ -136,12 +136,12 @@ CASE(explains_why_it_cannot_send)
   struct probe ann = {0}, bare = {0};
   start(&ann, "ann", "lan");
   FAILS(send_text(&ann, "x", 0), NEAP_E_NOT_JOINED, "neap_send: not joined");
-  FAILS(neap_flush(ann.member, "ann", 0), NEAP_E_NOT_JOINED, "neap_flush: not joined");
+  FAILS(neap_flush_sent(ann.member, "ann", 0), NEAP_E_NOT_JOINED, "neap_flush_sent: not joined");
   FAILS(neap_set_all(ann.member, "stable.interval", "5s"), NEAP_E_NOT_JOINED, "neap_set_all");
   FAILS_NULL(neap_member_view(ann.member), NEAP_E_NOT_JOINED, "neap_member_view");
   RUN_UNTIL(ann.calls[ON_VIEW]);
   FAILS(SEND_WITH(.to = "zed"), NEAP_E_NOT_A_MEMBER, "neap_send: 'zed' is not in the view");
-  FAILS(neap_flush(ann.member, "zed", 0), NEAP_E_NOT_A_MEMBER, "neap_flush: 'zed'");
+  FAILS(neap_flush_sent(ann.member, "zed", 0), NEAP_E_NOT_A_MEMBER, "neap_flush_sent: 'zed'");
   FAILS(neap_send(ann.member, NULL, "x", SIZE_MAX, 0), NEAP_E_TOO_BIG, "carries at most");
   FAILS(neap_send(ann.member, NULL, "x", (size_t)UINT32_MAX + 2, 0), NEAP_E_TOO_BIG, "4294967297");
   FAILS(send_text(&ann, "x", NEAP_SEND_RSVP | NEAP_SEND_UNRELIABLE), NEAP_E_REFUSED, "reliable");
@@ -150,14 +150,14 @@ CASE(explains_why_it_cannot_send)
   REJECTS(SEND_WITH(.flags = NEAP_SEND_RSVP, .ack = 4), "invalid ack policy 4");
   REJECTS(SEND_WITH(.timeout_ms = 5), "need NEAP_SEND_RSVP");
   REJECTS(SEND_WITH(.flags = NEAP_SEND_RSVP, .timeout_ms = -2), "invalid timeout -2");
-  REJECTS(neap_flush(ann.member, NULL, -3), "invalid timeout -3");
+  REJECTS(neap_flush_sent(ann.member, NULL, -3), "invalid timeout -3");
   REJECTS(neap_step(neap, -4), "invalid timeout -4");
   EQUAL(neap_close(ann.member), 0);
   FAILS(send_text(&ann, "x", 0), NEAP_E_CLOSED, "neap_send: closed");
   FAILS(SEND_WITH(.to = "ann"), NEAP_E_CLOSED, "neap_send: closed");
   join(&bare, "bare", "bare");
   FAILS(send_text(&bare, "x", NEAP_SEND_RSVP), NEAP_E_REFUSED, "no layer that provides rsvp");
-  FAILS(neap_flush(bare.member, NULL, 0), NEAP_E_REFUSED, "no layer that provides rsvp");
+  FAILS(neap_flush_sent(bare.member, NULL, 0), NEAP_E_REFUSED, "no layer that provides rsvp");
 }
 
 static bool is_out_of_memory;

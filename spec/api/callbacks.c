@@ -64,7 +64,7 @@ static void close_member(struct probe *probe)
   EQUAL(neap_leave(probe->member), 0);
   messages_when_closed = probe->calls[ON_MESSAGE];
   FAILS(send_text(probe, "x", 0), NEAP_E_CLOSED, "neap_send: closed");
-  FAILS(neap_flush(probe->member, NULL, 0), NEAP_E_CLOSED, "neap_flush: closed");
+  FAILS(neap_flush_sent(probe->member, NULL, 0), NEAP_E_CLOSED, "neap_flush_sent: closed");
   FAILS(neap_set(probe->member, "stable.interval", "5s"), NEAP_E_CLOSED, "neap_set: closed");
   FAILS(neap_get(probe->member, "stable.interval", text, sizeof text), NEAP_E_CLOSED, "neap_get");
   CONTAINS(probe->view, neap_member_view(probe->member)->id);

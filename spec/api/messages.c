@@ -127,11 +127,11 @@ CASE(flushes_multicasts_and_unicasts)
   join_pair(&ann, &bob, LOSSY);
   EQUAL(neap_set(bob.member, "discard.up", "1"), 0);
   EQUAL(neap_send(ann.member, "bob", "x", 1, 0), 0);
-  EQUAL(outcome(&ann, neap_flush(ann.member, "bob", 100)), NEAP_E_TIMEOUT);
-  EQUAL(outcome(&ann, neap_flush(ann.member, NULL, 100)), NEAP_E_TIMEOUT);
+  EQUAL(outcome(&ann, neap_flush_sent(ann.member, "bob", 100)), NEAP_E_TIMEOUT);
+  EQUAL(outcome(&ann, neap_flush_sent(ann.member, NULL, 100)), NEAP_E_TIMEOUT);
   SAME_TEXT(ann.detail, "bob");
   EQUAL(neap_set(bob.member, "discard.up", "0"), 0);
-  EQUAL(outcome(&ann, neap_flush(ann.member, NULL, NEAP_NO_TIMEOUT)), 0);
+  EQUAL(outcome(&ann, neap_flush_sent(ann.member, NULL, NEAP_NO_TIMEOUT)), 0);
   neap_step(neap, 0);
   EQUAL(bob.calls[ON_MESSAGE], 1);
 }

@@ -114,7 +114,8 @@ CASE(fails_a_transfer_that_stalls_or_loses_its_provider)
   EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 100)), NEAP_E_TIMEOUT);
   EQUAL(neap_set(bob.member, "state_transfer.stall_timeout", "200ms"), 0);
   EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 0)), NEAP_E_TIMEOUT);
-  EQUAL(outcome(&bob, neap_flush(bob.member, "ann", 0)), 0); /* The cancellations have arrived. */
+  EQUAL(
+    outcome(&bob, neap_flush_sent(bob.member, "ann", 0)), 0); /* The cancellations have arrived. */
   RUN_UNTIL(ann.calls[ON_STATE_STOP] == ann.calls[ON_STATE_REQUEST]);
   EQUAL(neap_set(bob.member, "state_transfer.stall_timeout", "60s"), 0);
   int id = neap_get_state(bob.member, NULL, 0);

@@ -70,7 +70,7 @@ function State:send_event(name, request_id, reason, bytes)
     self.world:input { "state", self.private.label, name, request_id, bytes = reason, time = bytes }
   end
   local args = self.args
-  args.request_id, args.total_bytes = request_id, bytes or 0
+  args.request_id, args.consumed_bytes = request_id, bytes or 0
   args.data, args.len = reason, reason and #reason or 0
   return C.neap_bind_send_state(self.private.pointer, events.describe(name).kind, args)
 end

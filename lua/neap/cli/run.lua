@@ -57,7 +57,7 @@ function run.main(args)
   io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.
   Run.own_process()
   local ok = run.script(args.file, args.args)
-  Run.abort() -- After neap.start, the script can end while channels are open.
+  Run.leave_before_exit() -- After neap.start, the script can end while channels are open.
   return ok and 0 or 1
 end
 

@@ -39,7 +39,7 @@ function log.configure(options)
   check_choice(options, "level")
   check_choice(options, "format")
   local limit, sink = options.rate_limit, options.sink
-  if limit and (type(limit) ~= "number" or limit ~= math.floor(limit) % 2 ^ 32) then
+  if limit and (type(limit) ~= "number" or limit < 0 or limit >= 2 ^ 32 or limit % 1 ~= 0) then
     errors.raise("log.configure: option 'rate_limit' must be an integer from 0 to 2^32 - 1, got %s",
       tostring(limit))
   end

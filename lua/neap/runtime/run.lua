@@ -10,8 +10,8 @@
 -- leaving  All channels leave. The application's coroutines are no longer resumed: a loop that
 --          sends would otherwise keep the flush from ending, and then spin on "closed".
 --
--- The last two phases each end after the shutdown timeout at the latest. Run:advance makes the
--- transitions, and is called after every iteration of the event loop.
+-- The phases hooks and leaving each end after the shutdown timeout at the latest. Run:advance makes
+-- the transitions, and is called after every iteration of the event loop.
 
 local C = require "neap.base.cdef"
 local buffer = require "string.buffer"
@@ -251,7 +251,7 @@ end
 --- Leaves all groups without calling the hooks or luv, and frees the world. The process must exit
 --- next: the caller may be anywhere inside the event loop, which is run again here, on top of it.
 --- Does nothing if there is no run, or in a layer callback, where the engine cannot be entered.
-function Run.abort()
+function Run.leave_before_exit()
   local self = Run.active
   if not self or core.in_layer() then return end
   leave_now(self)
@@ -264,8 +264,8 @@ function Run.own_process()
   local exit, arguments = os.exit, nil
   owns_process = true
   function os.exit(...) -- luacheck: ignore 122
-    arguments = arguments or { ... } -- A callback may call os.exit again during Run.abort.
-    Run.abort()
+    arguments = arguments or { ... } -- A callback may call os.exit again while the channels leave.
+    Run.leave_before_exit()
     exit(unpack(arguments, 1, 2))
   end
 end

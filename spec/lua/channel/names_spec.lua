@@ -138,7 +138,7 @@ describe("two live members with one name", function()
     local at_dee = collect_warnings(g.dee)
     g.sim:run "60s"
     local expected = { { peer = "bob", text =
-      ("two live members are named 'bob': the name means %s, not %s"):format(g.bob.address,
+      ("two live members are named 'bob'; sends go to %s, not %s"):format(g.bob.address,
         old.address) } }
     assert.same({ expected, expected, expected }, { at_ann, at_old, at_dee })
   end))

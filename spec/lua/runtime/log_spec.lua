@@ -74,7 +74,7 @@ describe("the log", function()
       group.cho:leave { wait = false }
       sim:run "3s"
       assert.equal("cho left (leave requested)", last("view", "ann").text)
-      assert.equal("cho left (removed by the coordinator, not suspected here)",
+      assert.equal("cho left (reason unknown at this member)",
         last("view", "bob").text)
       assert.same({ 1, 1, 0 }, { #logged("leave", "cho"), #logged("close"), #logged "suspect" })
     end)
@@ -100,7 +100,7 @@ describe("the log", function()
       assert.equal("cho", last("unsuspect", "bob").peer)
       group.cho:leave { wait = false }
       sim:run "3s"
-      has(last("view", "bob").text, "not suspected here")
+      has(last("view", "bob").text, "reason unknown at this member")
     end)
 
     it("has a partition and the parts of the merge, and forgets the suspicions", function()
@@ -115,7 +115,7 @@ describe("the log", function()
       end
       group.cho:leave { wait = false }
       sim:run "3s"
-      has(last("view", "bob").text, "not suspected here")
+      has(last("view", "bob").text, "reason unknown at this member")
     end)
 
     it("has local and group-wide setting changes", function()
@@ -422,7 +422,8 @@ END]])
   end)
 
   it("rejects an invalid environment", function()
-    assert.same({ "neap run: NEAP_LOG must be off, error, warning, info or debug, got 'all'\n", 2 },
+    assert.same({ "neap run: NEAP_LOG must be off, error, warning, info or debug, optionally "
+      .. "followed by a comma and the level for simulations, got 'all'\n", 2 },
       { run("NEAP_LOG=all", "") })
     has(run("NEAP_LOG_FORMAT=xml", ""), "NEAP_LOG_FORMAT must be text or json, got 'xml'")
   end)

@@ -118,7 +118,7 @@ describe("neap.metrics.text", function()
     join "ann"
     sim:run "3s"
     local plain = 'neap_channel_is_coordinator{group="g",member="ann"}'
-    local second = 'neap_channel_is_coordinator{group="g",member="ann",duplicate="1"}'
+    local second = 'neap_channel_is_coordinator{group="g",member="ann",member_instance="1"}'
     local samples = prometheus.parse(all_text())
     assert.same({ 1, 0 }, { samples[plain], samples[second] })
     first:close()

@@ -1,12 +1,12 @@
 /* Flushing sent messages, and the graceful leave that begins with a flush.
  *
  * The rsvp layer confirms one stream at a time: the multicasts, or the unicasts to one member. A
- * flush consists of one such request, a part, for each stream that it covers. The parts run in
- * parallel, as far as rsvp.max_pending allows, and their results are merged into one rsvp_done
- * event. A unicast stream needs a part if it has messages that no flush has confirmed yet.
+ * flush makes one such request for each stream that it covers. The requests run in parallel, as far
+ * as rsvp.max_pending allows, and their results are merged into one rsvp_done event. A unicast
+ * stream needs a request if it has messages that no flush has confirmed yet.
  *
- * Invariant: the timer of a flush with a deadline is running while one of its parts waits to start.
- * A part that has started is timed by the rsvp layer. */
+ * Invariant: the timer of a flush with a deadline is running while one of its requests waits to
+ * start. A request that has started is timed by the rsvp layer. */
 
 #include "channel/delivery.h"
 #include "channel/private.h"
@@ -20,10 +20,10 @@
 /* Time limit for the flush before a leave, if the stack has a membership layer other than gms. */
 #define DEFAULT_LEAVE_TIMEOUT NEAP_S(1)
 
-struct part {
+struct stream_flush {
   struct neap_peer *to; /* Owned; NULL for the multicasts. */
-  uint64_t unicasts;    /* to->unicasts_sent when the part started. */
-  uint32_t request_id;  /* 0 unless the part is in progress. */
+  uint64_t unicasts;    /* to->unicasts_sent when the request started. */
+  uint32_t request_id;  /* 0 unless the request is in progress. */
 };
 
 struct flush {
@@ -32,10 +32,10 @@ struct flush {
   uint32_t request_id; /* 0 for the flush before a leave, which the application does not see. */
   uint64_t deadline;   /* 0 for none. */
   struct neap_timer timer;
-  int code;                         /* The first failure of a part, or 0. */
+  int code;                         /* The first failure of a stream, or 0. */
   struct neap_member_list *members; /* Owned; those that did not ack as requested. */
   uint32_t count, started, finished;
-  struct part parts[];
+  struct stream_flush streams[];
 };
 
 static void continue_leave(struct neap_channel *channel, int code);
@@ -49,7 +49,7 @@ static void flush_free(struct flush *flush)
 {
   neap_link_remove(&flush->link);
   neap_timer_stop(&flush->timer);
-  for (uint32_t i = 0; i < flush->count; i++) neap_peer_unref(flush->parts[i].to);
+  for (uint32_t i = 0; i < flush->count; i++) neap_peer_unref(flush->streams[i].to);
   neap_member_list_unref(flush->members);
   free(flush);
 }
@@ -69,8 +69,8 @@ static void add_member(struct flush *flush, struct neap_member_info entry)
   neap_member_list_add(flush->members, entry);
 }
 
-/* Records the result of one part. After the last, reports the merged result and frees `flush`. */
-static void finish_part(struct flush *flush, int code)
+/* Records the result of one stream. After the last, reports the merged result and frees `flush`. */
+static void finish_stream(struct flush *flush, int code)
 {
   struct neap_channel *channel = flush->channel;
   if (!flush->code) flush->code = code;
@@ -82,15 +82,15 @@ static void finish_part(struct flush *flush, int code)
   if (!done.rsvp_done.request_id) continue_leave(channel, done.rsvp_done.code);
 }
 
-/* Fails the parts that have not been able to start by the deadline. */
+/* Fails the streams whose requests have not started by the deadline. */
 static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct flush *flush = NEAP_CONTAINER_OF(timer, struct flush, timer);
   (void)layer;
   for (uint32_t left = flush->count - flush->started; left; left--) {
-    struct neap_peer *to = flush->parts[flush->started++].to;
+    struct neap_peer *to = flush->streams[flush->started++].to;
     if (to) add_member(flush, (struct neap_member_info){.peer = to});
-    finish_part(flush, NEAP_TIMEOUT);
+    finish_stream(flush, NEAP_TIMEOUT);
   }
 }
 
@@ -98,14 +98,15 @@ bool neap_flush_on_done(struct neap_channel *channel, const struct neap_rsvp_don
 {
   for (struct neap_link *at = channel->flushes.next; at != &channel->flushes; at = at->next) {
     struct flush *flush = flush_of(at);
-    for (struct part *part = flush->parts; part < flush->parts + flush->started; part++) {
-      if (part->request_id != done->request_id) continue;
-      part->request_id = 0;
-      if (part->to && !done->code && part->unicasts > part->to->unicasts_flushed)
-        part->to->unicasts_flushed = part->unicasts;
+    for (struct stream_flush *stream = flush->streams; stream < flush->streams + flush->started;
+         stream++) {
+      if (stream->request_id != done->request_id) continue;
+      stream->request_id = 0;
+      if (stream->to && !done->code && stream->unicasts > stream->to->unicasts_flushed)
+        stream->to->unicasts_flushed = stream->unicasts;
       for (uint32_t i = 0; done->members && i < done->members->count; i++)
         add_member(flush, done->members->entries[i]);
-      finish_part(flush, done->code);
+      finish_stream(flush, done->code);
       return true;
     }
   }
@@ -114,26 +115,26 @@ bool neap_flush_on_done(struct neap_channel *channel, const struct neap_rsvp_don
 
 /* ---- Starting a flush ---- */
 
-static void start_part(struct flush *flush, struct part *part)
+static void start_stream(struct flush *flush, struct stream_flush *stream)
 {
   struct neap_channel *channel = flush->channel;
   uint64_t now = channel->world->now, timeout = 0;
   if (flush->deadline) timeout = flush->deadline > now ? flush->deadline - now : 1;
-  /* The first part has the id of the flush, so that list_pending and traces show that id. */
-  bool has_flush_id = part == flush->parts && flush->request_id;
-  part->request_id = has_flush_id ? flush->request_id : neap_channel_new_request_id(channel);
-  part->unicasts = part->to ? part->to->unicasts_sent : 0;
+  /* The first stream has the id of the flush, so that list_pending and traces show that id. */
+  bool has_flush_id = stream == flush->streams && flush->request_id;
+  stream->request_id = has_flush_id ? flush->request_id : neap_channel_new_request_id(channel);
+  stream->unicasts = stream->to ? stream->to->unicasts_sent : 0;
   neap_gate_admit_rsvp(channel->stack);
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = part->request_id,
-                                          .peer = neap_peer_ref(part->to), .timeout = timeout));
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = stream->request_id,
+                                          .peer = neap_peer_ref(stream->to), .timeout = timeout));
 }
 
-/* Starts as many parts as rsvp.max_pending allows. */
-static void start_parts(struct flush *flush)
+/* Starts the requests of as many streams as rsvp.max_pending allows. */
+static void start_streams(struct flush *flush)
 {
   struct neap_channel *channel = flush->channel;
   while (flush->started < flush->count && neap_gate_rsvp_available(channel->stack))
-    start_part(flush, &flush->parts[flush->started++]);
+    start_stream(flush, &flush->streams[flush->started++]);
   if (flush->started == flush->count)
     neap_timer_stop(&flush->timer);
   else if (flush->deadline && !flush->timer.armed)
@@ -143,24 +144,24 @@ static void start_parts(struct flush *flush)
 void neap_flush_on_writable(struct neap_channel *channel)
 {
   for (struct neap_link *at = channel->flushes.next; at != &channel->flushes; at = at->next)
-    start_parts(flush_of(at));
+    start_streams(flush_of(at));
 }
 
-/* Creates a flush whose first part is for `to`, with space for one more part per member. */
+/* Creates a flush whose first stream is for `to`, with space for one more stream per member. */
 static struct flush *flush_new(
   struct neap_channel *channel, uint32_t request_id, struct neap_peer *to, uint64_t timeout)
 {
   uint32_t capacity = 1 + channel->stack->view->count;
-  struct flush *flush = calloc(1, sizeof *flush + capacity * sizeof *flush->parts);
+  struct flush *flush = calloc(1, sizeof *flush + capacity * sizeof *flush->streams);
   NEAP_ASSERT(flush);
-  if (timeout == UINT64_MAX) timeout = neap_requests_param(channel, "rsvp", "timeout", 0);
+  if (timeout == NEAP_TIMEOUT_DEFAULT) timeout = neap_requests_param(channel, "rsvp", "timeout", 0);
   uint64_t now = channel->world->now;
   flush->channel = channel;
   flush->request_id = request_id;
   flush->deadline = timeout && timeout < UINT64_MAX - now ? now + timeout : 0;
   flush->timer = (struct neap_timer){.world = channel->world, .fire = on_deadline};
   flush->members = neap_member_list_new(capacity);
-  flush->parts[flush->count++].to = neap_peer_ref(to);
+  flush->streams[flush->count++].to = neap_peer_ref(to);
   neap_link_insert_before(&channel->flushes, &flush->link);
   return flush;
 }
@@ -172,13 +173,13 @@ static void flush_all(struct neap_channel *channel, uint32_t request_id, uint64_
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
     if (!peer->self && peer->unicasts_sent != peer->unicasts_flushed)
-      flush->parts[flush->count++].to = neap_peer_ref(peer);
+      flush->streams[flush->count++].to = neap_peer_ref(peer);
   }
-  start_parts(flush);
+  start_streams(flush);
 }
 
 /* Returns a request id if a flush can start now, and otherwise a negative code. Requiring space for
- * the first part bounds the number of flushes. */
+ * the first stream bounds the number of flushes. */
 static int64_t admit_flush(struct neap_channel *channel, struct neap_peer *to)
 {
   int code = neap_requests_validate_rsvp(channel, to);
@@ -190,7 +191,7 @@ static int64_t admit_flush(struct neap_channel *channel, struct neap_peer *to)
 int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
   int64_t id = admit_flush(channel, to);
-  if (id > 0) start_parts(flush_new(channel, (uint32_t)id, to, timeout));
+  if (id > 0) start_streams(flush_new(channel, (uint32_t)id, to, timeout));
   return id;
 }
 
@@ -241,8 +242,9 @@ static void continue_leave(struct neap_channel *channel, int code)
   uint64_t previous = channel->leave_backlog;
   channel->leave_backlog = count_waiting(neap_requests_find_layer(channel, "nakack")) +
                            count_waiting(neap_requests_find_layer(channel, "unicast"));
-  bool is_draining = previous ? channel->leave_backlog < previous : channel->leave_backlog > 0;
-  if (code < 0 && is_draining)
+  bool is_first_backlog = !previous && channel->leave_backlog;
+  bool has_shrunk = channel->leave_backlog < previous;
+  if (code < 0 && (is_first_backlog || has_shrunk))
     flush_before_leave(channel, 0);
   else
     disconnect(channel);
