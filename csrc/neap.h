@@ -487,6 +487,7 @@ NEAP_API int neap_get(struct neap_member *member, const char *attribute, char *v
  * @param member    The member to read from.
  * @param attribute Layer and attribute, as for neap_get().
  * @param value     Receives the value. Times are in seconds, sizes in bytes, and booleans 0 or 1.
+ *   A keyword such as "auto" is NaN.
  * @return 0, `NEAP_E_INVALID` if the attribute is unknown or not a number, or `NEAP_E_CLOSED`. */
 NEAP_API int neap_get_number(struct neap_member *member, const char *attribute, double *value);
 

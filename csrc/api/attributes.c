@@ -14,7 +14,7 @@ static int check_open(const struct neap_member *member, const char *function)
 {
   int code = neap_api_check_member(member, function);
   if (code < 0 || member->channel->stack) return code;
-  code = member->channel->state == NEAP_CHANNEL_CLOSED ? NEAP_E_CLOSED : NEAP_E_NOT_JOINED;
+  code = neap_channel_check_joined(member->channel);
   return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
 }
 
@@ -122,8 +122,7 @@ int neap_get_number(struct neap_member *member, const char *attribute, double *v
   if (!attr) return neap_last_status();
   if (attr->type == NEAP_TEXT || attr->type == NEAP_CHOICE)
     return neap_api_fail(NEAP_E_INVALID, "neap_get_number: %s is not a number", attribute);
-  *value = attr->type == NEAP_REAL ? current.real : (double)current.number;
-  if (attr->unit && !strcmp(attr->unit, "ns")) *value /= 1e9;
+  *value = neap_metrics_number(attr, &current);
   return 0;
 }
 

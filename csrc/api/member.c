@@ -173,9 +173,9 @@ int neap_api_find_peer(
   struct neap_channel *channel = member->channel;
   *peer = neap_channel_find_member(channel, name);
   if (*peer) return 0;
-  if (channel->state == NEAP_CHANNEL_JOINED)
+  int code = neap_channel_check_joined(channel);
+  if (code == 0)
     return neap_api_fail(NEAP_E_NOT_A_MEMBER, "%s: '%s' is not in the view", function, name);
-  int code = channel->state == NEAP_CHANNEL_JOINING ? NEAP_E_NOT_JOINED : NEAP_E_CLOSED;
   return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
 }
 

@@ -47,10 +47,9 @@ struct neap_api_sender {
 
 /* The state transfer in which a member is the requester. */
 struct neap_api_fetch {
-  uint32_t id;         /* The id in the events; 0 if there is no transfer. */
-  uint32_t request_id; /* Its entry in neap_member.requests. */
-  bool has_begun;      /* `state_begin` has been called, but neither a commit nor an abort. */
-  uint64_t bytes;      /* Received since then. */
+  uint32_t id;    /* The channel's request id; 0 if there is no transfer. */
+  bool has_begun; /* `state_begin` has been called, but neither a commit nor an abort. */
+  uint64_t bytes; /* Received since then. */
 };
 
 /* The state transfer in which a member is the provider. */

@@ -39,9 +39,8 @@ int neap_get_state(struct neap_member *member, const char *from, int timeout_ms)
   if (id < 0)
     return neap_api_fail((int)id, "neap_get_state: %s", reason ? reason : neap_strerror((int)id));
   if (id == 0) return 0;
-  member->fetch = (struct neap_api_fetch){
-    .id = (uint32_t)id, .request_id = neap_channel_new_request_id(member->channel)};
-  return neap_api_add_request(member, member->fetch.request_id);
+  member->fetch = (struct neap_api_fetch){.id = (uint32_t)id};
+  return neap_api_add_request(member, member->fetch.id);
 }
 
 static void abort_fetch(struct neap_member *member, const char *reason)
@@ -53,9 +52,10 @@ static void abort_fetch(struct neap_member *member, const char *reason)
 
 static void finish_fetch(struct neap_member *member, int code, const char *detail)
 {
+  uint32_t id = member->fetch.id;
   abort_fetch(member, detail);
   member->fetch.id = 0;
-  neap_api_finish_request(member, member->fetch.request_id, code, detail);
+  neap_api_finish_request(member, id, code, detail);
 }
 
 static int reply_as_requester(struct neap_member *member, unsigned kind)

@@ -31,23 +31,6 @@ const char *neap_record_time(const struct neap_record *record, char text[NEAP_TI
   return text;
 }
 
-/* Decodes one character (RFC 3629) into *code. Returns its length, or 0 if it is invalid. */
-static size_t decode_utf8(const unsigned char *at, uint32_t *code)
-{
-  static const uint32_t min_code[] = {0, 0, 0x80, 0x800, 0x10000};
-  *code = at[0];
-  if (at[0] < 0x80) return 1;
-  if (at[0] < 0xC0 || at[0] >= 0xF8) return 0;
-  size_t len = at[0] >= 0xF0 ? 4 : at[0] >= 0xE0 ? 3 : 2;
-  *code &= 0x7Fu >> len;
-  for (size_t i = 1; i < len; i++) {
-    if ((at[i] & 0xC0) != 0x80) return 0;
-    *code = *code << 6 | (at[i] & 0x3Fu);
-  }
-  bool is_surrogate = *code >= 0xD800 && *code < 0xE000;
-  return *code < min_code[len] || *code > 0x10FFFF || is_surrogate ? 0 : len;
-}
-
 /* True for C0 and C1 controls, line separators, and the characters that reorder displayed text. */
 static bool is_control(uint32_t code)
 {
@@ -62,7 +45,7 @@ static void add_escaped(struct neap_text *line, const char *string, size_t limit
   size_t end = line->len + limit - sizeof "\\u0000...";
   while (*string && line->len < end) {
     uint32_t code;
-    size_t len = decode_utf8((const unsigned char *)string, &code);
+    size_t len = neap_text_decode_utf8(string, &code);
     if (!len) {
       neap_text_add(line, "\\ufffd");
     } else if (code == '\n' || code == '\t') {

@@ -89,3 +89,20 @@ void neap_suggestion_append(struct neap_text *text, const struct neap_suggestion
 {
   if (suggestion->word) neap_text_add(text, " (did you mean '%s'?)", suggestion->word);
 }
+
+size_t neap_text_decode_utf8(const char *text, uint32_t *code)
+{
+  const uint8_t *at = (const uint8_t *)text;
+  static const uint32_t min_code[] = {0, 0, 0x80, 0x800, 0x10000};
+  *code = at[0];
+  if (at[0] < 0x80) return 1;
+  if (at[0] < 0xC0 || at[0] >= 0xF8) return 0;
+  size_t len = at[0] >= 0xF0 ? 4 : at[0] >= 0xE0 ? 3 : 2;
+  *code &= 0x7Fu >> len;
+  for (size_t i = 1; i < len; i++) {
+    if ((at[i] & 0xC0) != 0x80) return 0;
+    *code = *code << 6 | (at[i] & 0x3Fu);
+  }
+  bool is_surrogate = *code >= 0xD800 && *code < 0xE000;
+  return *code < min_code[len] || *code > 0x10FFFF || is_surrogate ? 0 : len;
+}

@@ -8,6 +8,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 struct neap_text {
   char *at;         /* Borrowed buffer. */
@@ -21,6 +22,10 @@ struct neap_text neap_text_of(char *at, size_t size);
 /* Appends printf-style output. */
 void neap_text_add(struct neap_text *text, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
+
+/* Decodes the first character of a NUL-terminated string (RFC 3629) into *code. Returns its length
+ * in bytes, or 0 if it is invalid. */
+size_t neap_text_decode_utf8(const char *text, uint32_t *code);
 
 enum { NEAP_WORD_MAX = 63 };
 

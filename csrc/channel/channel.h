@@ -166,6 +166,13 @@ static inline struct neap_channel *neap_channel_of(const struct neap_stack *stac
   return stack->owner ? NEAP_CONTAINER_OF(stack->owner, struct neap_channel, owner) : NULL;
 }
 
+/* Returns 0 if the channel is a member of its group, and otherwise NEAP_NOT_JOINED or NEAP_CLOSED. */
+static inline int neap_channel_check_joined(const struct neap_channel *channel)
+{
+  if (channel->state == NEAP_CHANNEL_JOINED) return 0;
+  return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
+}
+
 /* ---- Members ---- */
 
 /* Returns the member of the current view that has this name or address, or NULL if there is none or

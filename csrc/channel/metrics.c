@@ -6,6 +6,7 @@
 #include "base/text.h"
 #include "core/layer.h"
 
+#include <ctype.h>
 #include <locale.h>
 #include <math.h>
 #include <stdio.h>
@@ -122,10 +123,16 @@ struct visitor {
   void *context;
 };
 
-static double number_of(const struct neap_attr *attr, const struct neap_value *value)
+/* Returns true if a numeric attribute has a value that is written as a word, such as "auto". */
+static bool is_keyword_value(const struct neap_attr *attr, const struct neap_value *value)
 {
   char text[CHOICE_SIZE];
-  if (attr->words && neap_attr_text(attr, value, text, sizeof text)[0] > '9') return NAN;
+  return attr->words && !isdigit((uint8_t)*neap_attr_text(attr, value, text, sizeof text));
+}
+
+double neap_metrics_number(const struct neap_attr *attr, const struct neap_value *value)
+{
+  if (is_keyword_value(attr, value)) return NAN;
   double number = attr->type == NEAP_REAL ? value->real : (double)value->number;
   return has_unit(attr, "ns") ? number / 1e9 : number;
 }
@@ -144,7 +151,7 @@ static void visit_attr(const struct visitor *visitor, const struct neap_layer *l
     .kind = attr->kind};
   if (attr->type != NEAP_CHOICE) {
     if (attr->type == NEAP_TEXT) sample.text = value.text ? value.text : "";
-    sample.value = sample.text ? 1 : number_of(attr, &value);
+    sample.value = sample.text ? 1 : neap_metrics_number(attr, &value);
     visitor->visit(visitor->context, &sample);
     return;
   }
@@ -238,29 +245,13 @@ static void add(struct buffer *buffer, const char *text)
   add_bytes(buffer, text, strlen(text));
 }
 
-/* Returns the length of the UTF-8 sequence at `text`, or 0 if it is invalid (RFC 3629). */
-static size_t utf8_length(const char *text)
-{
-  static const uint32_t min_code[] = {0, 0, 0x80, 0x800, 0x10000};
-  const uint8_t *at = (const uint8_t *)text;
-  if (at[0] < 0x80) return 1;
-  if (at[0] < 0xc0 || at[0] >= 0xf8) return 0;
-  size_t len = at[0] < 0xe0 ? 2 : at[0] < 0xf0 ? 3 : 4;
-  uint32_t code = at[0] & (0x7fu >> len);
-  for (size_t i = 1; i < len; i++) {
-    if ((at[i] & 0xc0) != 0x80) return 0;
-    code = code << 6 | (at[i] & 0x3fu);
-  }
-  bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
-  return code >= min_code[len] && code <= 0x10ffff && !is_surrogate ? len : 0;
-}
-
 /* Appends a label value or a help text. Prometheus rejects the whole text if it is not UTF-8, so an
  * invalid byte is written as in a URL, for example "%FF". */
 static void add_escaped(struct buffer *buffer, const char *text, bool is_label)
 {
   while (*text) {
-    size_t len = utf8_length(text);
+    uint32_t code;
+    size_t len = neap_text_decode_utf8(text, &code);
     char hex[sizeof "%FF"];
     if (!len) {
       snprintf(hex, sizeof hex, "%%%02X", (uint8_t)*text);

@@ -42,8 +42,8 @@ uint32_t neap_channel_new_request_id(struct neap_channel *channel)
 static inline int validate_send(const struct neap_channel *channel, const struct neap_send *send)
 {
   const struct neap_stack *stack = channel->stack;
-  if (channel->state != NEAP_CHANNEL_JOINED)
-    return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
+  int code = neap_channel_check_joined(channel);
+  if (code < 0) return code;
   if (send->len > stack->max_body) return NEAP_TOO_BIG;
   if (send->to && channel->has_membership && !neap_in_view(stack->view, send->to))
     return NEAP_NOT_A_MEMBER;
@@ -118,8 +118,8 @@ static int format_change(struct neap_text *text, const struct neap_change *chang
 static int validate_changes(
   const struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size)
 {
-  if (channel->state != NEAP_CHANNEL_JOINED)
-    return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
+  int code = neap_channel_check_joined(channel);
+  if (code < 0) return code;
   if (!neap_stack_provides(channel->stack, "settings")) {
     snprintf(reason, size,
       "a group-wide change requires the settings layer; add settings {} above gms in the stack");

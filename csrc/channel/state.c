@@ -109,12 +109,12 @@ int64_t neap_channel_get_state(
   else if (fetch->phase != NEAP_FETCH_IDLE)
     *reason = "a state transfer is already in progress";
   if (*reason) return NEAP_REFUSED;
-  if (channel->state != NEAP_CHANNEL_JOINED)
-    return channel->state == NEAP_CHANNEL_JOINING ? NEAP_NOT_JOINED : NEAP_CLOSED;
+  int code = neap_channel_check_joined(channel);
+  if (code < 0) return code;
   if (provider && !neap_in_view(stack->view, provider)) return NEAP_NOT_A_MEMBER;
   if (provider ? provider->self : stack->view->count == 1) return 0;
 
-  if (!++fetch->request_id) fetch->request_id = 1;
+  fetch->request_id = neap_channel_new_request_id(channel);
   fetch->phase = NEAP_FETCH_RUNNING;
   fetch->has_begun = false;
   fetch->timer = (struct neap_timer){.world = world, .fire = on_fetch_timeout};

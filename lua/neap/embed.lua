@@ -146,9 +146,7 @@ function embed.set_all(id, path, value)
   local ok, result, detail = channel.stack:set(add_change({}, path, value),
     { all = true, wait = false })
   if not ok then return result, tostring(detail or result) end
-  for request_id, request in pairs(channel[PRIVATE].pending_changes) do -- any order
-    if request == result then return request_id end
-  end
+  return result.id
 end
 
 --- Translates the former name of an attribute. Raises an error if the layer has no such field.
@@ -185,12 +183,7 @@ end
 function embed.on_messages(id, slot) world.channels[id]:on_messages(slot) end
 
 local function run()
-  local sleepers = world.sleepers
-  while sleepers[1] and sleepers[1].at <= world:now() do sleepers[1].wake(nil, "timeout") end
-  world:run_ready()
-  if world.repl_server then world.repl_server:serve() end
-  world.logger:flush()
-  for index = #world.traces, 1, -1 do world.traces[index]:flush() end
+  world:run_due()
   -- This reports the failures of Lua layers. All errors were logged when they were reported.
   pcall(world.raise_errors, world)
   if not world.has_failed_layer then return end

@@ -2,6 +2,7 @@
 
 #include "harness.h"
 
+#include <math.h>
 #include <unistd.h>
 
 static struct probe ann, bob;
@@ -30,6 +31,12 @@ CASE(reads_and_changes_parameters)
   FAILS(neap_set(ann.member, "stable.interval", "5 parsecs"), NEAP_E_INVALID, "5 parsecs");
   FAILS(neap_set(ann.member, "set.x", "1"), NEAP_E_INVALID, "no such layer");
   FAILS(neap_set(ann.member, "udp.group", "239.1.1.1:1"), NEAP_E_INVALID, "udp.group");
+}
+
+CASE(reads_a_keyword_as_nan)
+{
+  join(&ann, "ann", "return extend('lan', { fd_all { interval = 'auto' } })");
+  CHECK(isnan(number(&ann, "fd_all.interval")));
 }
 
 CASE(changes_a_parameter_at_all_members)

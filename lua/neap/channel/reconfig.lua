@@ -360,7 +360,7 @@ local function apply_to_group(channel, plans, options)
     return nil, errors.code_name(request_id), problem ~= "" and problem or nil
   end
   local request = setmetatable({ world = private.world, waiter = private.world:waiter(),
-    undoes = options.undoes }, Request)
+    id = request_id, undoes = options.undoes }, Request)
   private.pending_changes[request_id] = request
   if options.wait == false or not private.world:can_wait() then return true, request end
   local ok, code, detail = request:wait()

@@ -385,6 +385,21 @@ local function wake_sleepers(world)
   return sleepers[1] and sleepers[1].at or FOREVER
 end
 
+local function flush_output(world)
+  world.logger:flush()
+  local traces = world.traces
+  for index = #traces, 1, -1 do traces[index]:flush() end
+end
+
+--- Does the Lua side's share of one iteration, for a world whose event loop runs in C: resumes the
+--- coroutines that are due, serves the REPL, and writes out log records and traces.
+function World:run_due()
+  wake_sleepers(self)
+  self:run_ready()
+  if self.repl_server then self.repl_server:serve() end
+  flush_output(self)
+end
+
 local function next_due(world)
   local sleeper = world.sleepers[1]
   return sleeper and sleeper.at or FOREVER
@@ -452,9 +467,7 @@ local function run_engine(world, limit, settle, stepping)
     and core.run(world.handle, limit, settle, stepping.once, stepping.steps, stepping.items)
     or core.step(world.handle, limit, settle)
   world.suspended = outcome == "stop"
-  world.logger:flush()
-  local traces = world.traces
-  for index = #traces, 1, -1 do traces[index]:flush() end
+  flush_output(world)
   return outcome
 end
 
