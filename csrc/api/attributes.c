@@ -36,7 +36,7 @@ static int push_change(
 int neap_set(struct neap_member *member, const char *attribute, const char *value)
 {
   int code = push_change(member, attribute, value, __func__);
-  return code < 0 ? code : neap_api_call(member->neap, "set", 3, 0);
+  return code < 0 ? code : neap_api_call(member->neap, "set", 3, 0, __func__);
 }
 
 /* Returns the code that the Lua API calls `name`. */
@@ -52,7 +52,7 @@ static int code_of(const char *name)
 int neap_set_all(struct neap_member *member, const char *attribute, const char *value)
 {
   int code = push_change(member, attribute, value, __func__);
-  if (code == 0) code = neap_api_call(member->neap, "set_all", 3, 2);
+  if (code == 0) code = neap_api_call(member->neap, "set_all", 3, 2, __func__);
   if (code < 0) return code;
   lua_State *L = member->neap->L;
   if (lua_isnumber(L, -2))
@@ -84,7 +84,7 @@ static const struct neap_attr *read_attribute(
     lua_State *L = member->neap->L;
     lua_pushinteger(L, member->channel->id);
     lua_pushstring(L, path);
-    if (neap_api_call(member->neap, "current_name", 2, 1) < 0) return NULL;
+    if (neap_api_call(member->neap, "current_name", 2, 1, function) < 0) return NULL;
     attr = layer ? neap_attr_find(layer->class, lua_tostring(L, -1)) : NULL;
     lua_pop(L, 1);
   }

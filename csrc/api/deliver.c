@@ -224,7 +224,7 @@ static void on_closed(struct neap_member *member, struct neap_event *event)
   pass_to_lua(neap, member->channel, event);
   char reason[NEAP_ERROR_MAX] = "left";
   lua_pushinteger(neap->L, id);
-  if (neap_api_call(neap, "failure", 1, 1) == 0) {
+  if (neap_api_call(neap, "failure", 1, 1, "neap_step") == 0) {
     if (lua_isstring(neap->L, -1)) snprintf(reason, sizeof reason, "%s", lua_tostring(neap->L, -1));
     lua_pop(neap->L, 1);
   }

@@ -18,7 +18,7 @@ static void call_application(void *context, const struct neap_record *record, co
 void neap_api_flush_log(struct neap *neap)
 {
   /* Code typed into the REPL may have set another sink, which Lua flushes. */
-  if (neap->logger->sink != call_application) return;
+  if (neap->logger->sink) return;
   neap->in_engine = true;
   neap_logger_flush(neap->logger);
   neap->in_engine = false;
@@ -40,10 +40,10 @@ int neap_log_configure(struct neap *neap, const struct neap_log_options *options
     lua_pushinteger(neap->L, options->rate_limit == NEAP_NO_RATE_LIMIT ? 0 : options->rate_limit);
   else
     lua_pushnil(neap->L);
-  if ((code = neap_api_call(neap, "configure_log", 3, 0)) < 0) return code;
+  if ((code = neap_api_call(neap, "configure_log", 3, 0, __func__)) < 0) return code;
   neap->log_callback = options->callback;
   neap->log_context = options->context;
-  neap->logger->sink = options->callback ? call_application : NULL;
-  neap->logger->sink_context = neap;
+  neap->logger->default_sink = options->callback ? call_application : NULL;
+  neap->logger->default_sink_context = neap;
   return 0;
 }

@@ -3,24 +3,29 @@
 #include "api/private.h"
 
 #include <lualib.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 /* ---- Calls ---- */
 
-/* Pops a Lua error and returns it as the failure `code`. */
-static int pop_error(lua_State *L, int code, const char *prefix)
+/* Returns the message of the error on top of the stack. */
+static const char *error_text(lua_State *L)
 {
   const char *text = lua_tostring(L, -1);
-  if (!text) text = "unknown error (the Lua error value is not a string)";
-  if (!strncmp(text, "?: ", 3)) text += 3; /* Strip the placeholder for a Lua source location. */
-  neap_api_fail(code, "%s%s", prefix, text);
+  if (!text) return "unknown error (the Lua error value is not a string)";
+  return strncmp(text, "?: ", 3) ? text : text + 3; /* "?: " stands for a source location. */
+}
+
+/* Pops a Lua error and returns it as the failure `code` of the public function `function`. */
+static int pop_error(lua_State *L, int code, const char *function)
+{
+  neap_api_fail(code, "%s: %s", function, error_text(L));
   lua_pop(L, 1);
   return code;
 }
 
-int neap_api_call(struct neap *neap, const char *name, int arguments, int results)
+/* Returns the result of lua_pcall. */
+static int call(struct neap *neap, const char *name, int arguments, int results)
 {
   lua_State *L = neap->L;
   lua_getfield(L, 1, name);
@@ -29,12 +34,21 @@ int neap_api_call(struct neap *neap, const char *name, int arguments, int result
   neap->in_engine = true;
   int status = lua_pcall(L, arguments, results, 0);
   neap->in_engine = false;
-  return status ? pop_error(L, NEAP_E_INVALID, "") : 0;
+  return status;
+}
+
+int neap_api_call(
+  struct neap *neap, const char *name, int arguments, int results, const char *function)
+{
+  return call(neap, name, arguments, results) ? pop_error(neap->L, NEAP_E_INVALID, function) : 0;
 }
 
 void neap_api_call_or_log(struct neap *neap, const char *name, int arguments)
 {
-  if (neap_api_call(neap, name, arguments, 0) < 0) fprintf(stderr, "neap: %s\n", neap_last_error());
+  if (call(neap, name, arguments, 0) == 0) return;
+  neap_logger_write(
+    neap->logger, &(struct neap_record){NEAP_LEVEL_ERROR, "error", error_text(neap->L)});
+  lua_pop(neap->L, 1);
 }
 
 /* ---- Lifecycle ---- */
@@ -66,10 +80,10 @@ int neap_api_open_lua(struct neap *neap, bool repl)
   set_module_paths(L);
   lua_getglobal(L, "require");
   lua_pushliteral(L, "neap.embed");
-  if (lua_pcall(L, 1, 1, 0)) return pop_error(L, NEAP_E_SYSTEM, "neap_new: ");
+  if (lua_pcall(L, 1, 1, 0)) return pop_error(L, NEAP_E_SYSTEM, "neap_new");
   lua_getfield(L, 1, "start");
   lua_pushboolean(L, repl);
-  if (lua_pcall(L, 1, 3, 0)) return pop_error(L, NEAP_E_SYSTEM, "neap_new: ");
+  if (lua_pcall(L, 1, 3, 0)) return pop_error(L, NEAP_E_SYSTEM, "neap_new");
 
   /* The results and the thread stay on the stack, which keeps them alive. */
   neap->bind = lua_touserdata(L, 2);

@@ -48,7 +48,7 @@ static struct neap_channel *open_channel(
     lua_rawseti(L, -2, i + 1);
   }
   lua_setfield(L, -2, "overrides");
-  if (neap_api_call(neap, "join", 2, 2) < 0) return NULL;
+  if (neap_api_call(neap, "join", 2, 2, "neap_join") < 0) return NULL;
   struct neap_channel *channel = NULL;
   for (struct neap_bind_channel *c = neap->bind->channels; c; c = c->next)
     if (c->channel->id == (uint32_t)lua_tointeger(L, -2)) channel = c->channel;

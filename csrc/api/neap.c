@@ -44,7 +44,8 @@ int neap_wakeup(struct neap *neap)
 static void run_lua(struct neap *neap)
 {
   lua_State *L = neap->L;
-  NEAP_ASSERT(neap_api_call(neap, "run", 0, 1) == 0); /* embed.run reports errors itself. */
+  NEAP_ASSERT(
+    neap_api_call(neap, "run", 0, 1, "neap_step") == 0); /* embed.run reports errors itself. */
   neap->lua_due = lua_isnil(L, -1) ? UINT64_MAX : (uint64_t)lua_tonumber(L, -1);
   lua_pop(L, 1);
 }

@@ -123,11 +123,12 @@ void neap_api_close_lua(struct neap *neap);
 
 /* Calls the function `name` of neap.embed with the `arguments` values on top of the Lua stack.
  * Returns 0 and replaces them with `results` values. If the function raises an error, removes them
- * and fails with NEAP_E_INVALID. */
-int neap_api_call(struct neap *neap, const char *name, int arguments, int results);
+ * and fails with NEAP_E_INVALID in the name of the public function `function`. */
+int neap_api_call(
+  struct neap *neap, const char *name, int arguments, int results, const char *function);
 
 /* Like neap_api_call() with no results, for calls that only fail because of a bug or exhausted
- * memory. No caller is there to see such an error, so it is printed. */
+ * memory. No caller is there to see such an error, so it is logged. */
 void neap_api_call_or_log(struct neap *neap, const char *name, int arguments);
 
 /* Brackets a call into the engine that may run layers, which may be written in Lua. */

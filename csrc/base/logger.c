@@ -191,6 +191,8 @@ static void output(struct neap_logger *logger, const struct neap_record *record,
   neap_record_format(record, logger->format, line);
   if (to_sink && logger->sink)
     logger->sink(logger->sink_context, record, line);
+  else if (to_sink && logger->default_sink)
+    logger->default_sink(logger->default_sink_context, record, line);
   else
     neap_logger_print(logger, line);
 }
@@ -198,7 +200,7 @@ static void output(struct neap_logger *logger, const struct neap_record *record,
 static void emit(struct neap_logger *logger, struct neap_record record, uint64_t now)
 {
   record.time = now;
-  if (logger->sink && !logger->in_sink)
+  if ((logger->sink || logger->default_sink) && !logger->in_sink)
     enqueue(logger, &record);
   else
     output(logger, &record, false);

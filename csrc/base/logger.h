@@ -81,8 +81,10 @@ struct neap_logger {
   enum neap_level level;
   enum neap_line_format format;
   uint32_t rate_limit; /* Maximum records of one kind in 10 seconds; 0 for no limit. */
-  neap_sink_fn *sink;  /* NULL for standard error. */
+  neap_sink_fn *sink;  /* NULL for `default_sink`. */
   void *sink_context;
+  neap_sink_fn *default_sink; /* The sink of a program that embeds Lua; NULL for standard error. */
+  void *default_sink_context;
 
   double (*wall_clock)(void);
   const uint64_t *virtual_time;            /* Borrowed. */

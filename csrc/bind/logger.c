@@ -19,7 +19,7 @@ static struct neap_logger *check_logger(lua_State *L, int index)
 static int logger_gc(lua_State *L)
 {
   struct neap_logger *logger = check_logger(L, 1);
-  logger->sink = NULL;
+  logger->sink = logger->default_sink = NULL;
   neap_logger_close(logger);
   return 0;
 }
@@ -129,6 +129,8 @@ static int log_configure(lua_State *L)
     L, FORMAT, neap_line_format_names[defaults.format], neap_line_format_names);
   logger->rate_limit = (uint32_t)luaL_optnumber(L, RATE_LIMIT, defaults.rate_limit);
   logger->sink = lua_toboolean(L, SINK) ? call_sink : NULL;
+  /* Records that were queued for a sink that is gone go to standard error. */
+  if (!logger->sink && !logger->default_sink) neap_logger_flush(logger);
   lua_pushinteger(L, logger->level);
   return 1;
 }

@@ -29,7 +29,8 @@ CASE(reads_and_changes_parameters)
   FAILS(neap_get(ann.member, "stabel.interval", text, 16), NEAP_E_INVALID, "mean 'stable'");
   FAILS(neap_get(ann.member, "stable", text, 16), NEAP_E_INVALID, "expected layer.attribute");
   FAILS(neap_set(ann.member, "stable.interval", "5 parsecs"), NEAP_E_INVALID, "5 parsecs");
-  FAILS(neap_set(ann.member, "set.x", "1"), NEAP_E_INVALID, "no such layer");
+  FAILS(neap_set(ann.member, "set.x", "1"), NEAP_E_INVALID,
+    "neap_set: cannot set set.x: no such layer");
   FAILS(neap_set(ann.member, "udp.group", "239.1.1.1:1"), NEAP_E_INVALID, "udp.group");
 }
 
@@ -191,10 +192,60 @@ static void check_repl(void)
   await_exit(client);
 }
 
-CASE(accepts_a_repl_if_the_option_is_set)
+static void restart_with_repl(void)
 {
   neap_free(neap);
   CHECK(neap = neap_new_with(&(struct neap_options){.repl = 1}));
+}
+
+/* Evaluates `code`, which must not contain single quotes, in a REPL that is attached to `name`. */
+static pid_t evaluate(const char *name, const char *code)
+{
+  char command[512];
+  snprintf(command, sizeof command, "echo '%s' | $NEAP repl --attach %s --write", code, name);
+  return spawn(command);
+}
+
+static char logged[4096];
+
+static void append_text(const struct neap_log_entry *entry, void *context)
+{
+  (void)context;
+  snprintf(logged + strlen(logged), sizeof logged - strlen(logged), "%s;", entry->text);
+}
+
+static void join_with_repl_and_log(void)
+{
+  restart_with_repl();
+  EQUAL(
+    neap_log_configure(neap, &(struct neap_log_options){.level = "error", .callback = append_text}),
+    0);
+  join(&ann, "ann", "bare");
+}
+
+CASE(keeps_the_log_callback_when_lua_changes_the_log_settings)
+{
+  join_with_repl_and_log();
+  await_exit(evaluate("ann",
+    "neap.log.error \"a\" neap.log.configure { level = \"error\" } "
+    "neap.log.configure { sink = type } neap.log.configure { sink = false } neap.log.error \"b\""));
+  CONTAINS(logged, "b;");
+  RUN_UNTIL(neap_wait(neap) != 0);
+}
+
+CASE(logs_an_internal_error_without_changing_the_last_error)
+{
+  join_with_repl_and_log();
+  await_exit(evaluate("ann", "require(\"neap.embed\").release = function() error \"boom\" end"));
+  neap_close(ann.member);
+  RUN_UNTIL(!ann.member);
+  CONTAINS(logged, "boom");
+  SAME_TEXT(neap_last_error(), "");
+}
+
+CASE(accepts_a_repl_if_the_option_is_set)
+{
+  restart_with_repl();
   check_repl();
 }
 
