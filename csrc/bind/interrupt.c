@@ -25,7 +25,7 @@ enum { INTERRUPT_DELAY = 1000, DEADLINE_CHECK_INTERVAL = 10000 };
  * handler finish, because an error inside a layer stops its protocol stack for good. A guess. */
 enum { LAYER_GRACE = 500000 };
 
-static struct guard {
+static _Thread_local struct guard {
   lua_State *L; /* The caller of core.guard_call, or NULL outside a guarded call. */
   struct neap_world *world;
   volatile sig_atomic_t stopped;
@@ -41,7 +41,11 @@ static struct guard {
   ptrdiff_t heap_growth;
 } guard;
 
-static char source_prefix[512]; /* Prefix of the chunk names of Neap's own Lua files. */
+/* The guard that SIGINT stops. The handler may run on another thread. */
+static struct guard *interruptible;
+
+/* Prefix of the chunk names of Neap's own Lua files. */
+static _Thread_local char source_prefix[512];
 
 bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
 {
@@ -66,24 +70,24 @@ static void stop_hook(lua_State *L, lua_Debug *ar)
     luaL_error(L, "interrupted");
 }
 
-static void stop(lua_State *L, bool timed_out)
+static void stop(struct guard *g, bool timed_out)
 {
-  guard.stopped = 1;
-  guard.timed_out = timed_out;
-  if (guard.world) guard.world->halt = true;
-  lua_sethook(L, stop_hook, LUA_MASKCOUNT, timed_out ? 1 : INTERRUPT_DELAY);
+  g->stopped = 1;
+  g->timed_out = timed_out;
+  if (g->world) g->world->halt = true;
+  lua_sethook(g->L, stop_hook, LUA_MASKCOUNT, timed_out ? 1 : INTERRUPT_DELAY);
 }
 
 static void time_hook(lua_State *L, lua_Debug *ar)
 {
-  (void)ar;
-  if (neap_real_clock() >= guard.deadline) stop(L, true);
+  (void)L, (void)ar;
+  if (neap_real_clock() >= guard.deadline) stop(&guard, true);
 }
 
 static void on_interrupt(int signum)
 {
   (void)signum;
-  if (guard.L) stop(guard.L, false);
+  if (interruptible->L) stop(interruptible, false);
 }
 
 static void *limited_alloc(void *alloc_data, void *block, size_t before, size_t after)
@@ -126,7 +130,10 @@ static void end_guard(lua_State *L, struct neap_bind *bind, const struct guard *
 /* core.guard_call(world?, seconds, source_prefix, f, ...) -> ok, cause, ...
  * Calls f like pcall. `cause` is false, "interrupted" or "timeout", and is followed by the results
  * of f or its error. `seconds` is the time limit, or 0 for none. `source_prefix` identifies Neap's
- * own source files, which are not interrupted. */
+ * own source files, which are not interrupted.
+ *
+ * Only a call without a time limit catches SIGINT. Attached sessions have a limit, and the signals
+ * of their process belong to the application. */
 static int guard_call(lua_State *L)
 {
   struct sigaction interrupt = {.sa_handler = on_interrupt}, before;
@@ -137,9 +144,13 @@ static int guard_call(lua_State *L)
   luaL_checktype(L, 4, LUA_TFUNCTION);
   sigemptyset(&interrupt.sa_mask);
   begin_guard(L, bind, seconds);
-  sigaction(SIGINT, &interrupt, &before);
+  bool catches_sigint = seconds <= 0;
+  if (catches_sigint) {
+    interruptible = &guard;
+    sigaction(SIGINT, &interrupt, &before);
+  }
   int code = lua_pcall(L, lua_gettop(L) - 4, LUA_MULTRET, 0);
-  sigaction(SIGINT, &before, NULL);
+  if (catches_sigint) sigaction(SIGINT, &before, NULL);
   bool stopped = guard.stopped, timed_out = guard.timed_out;
   end_guard(L, bind, &outer);
   lua_pushboolean(L, code == 0);

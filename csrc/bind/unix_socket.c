@@ -8,10 +8,12 @@
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>
+#include <stdatomic.h>
 #include <string.h>
 #include <unistd.h>
 
-static bool was_readable;
+/* The step that sets this is followed by Server:serve of the same world, on the same thread. */
+static _Thread_local bool was_readable;
 
 /* Pushes a descriptor, or nil and a message if `fd` is a negated errno value. */
 static int push_fd(lua_State *L, int fd)
@@ -37,6 +39,16 @@ static int unix_socket_dir(lua_State *L)
   lua_pushnil(L);
   lua_pushfstring(L, "%s: %s", path, error);
   return 2;
+}
+
+/* core.unix_socket_name() -> name
+ * Returns a file name for a new socket: "PID" the first time, and then "PID.2", "PID.3" and so on. */
+static int unix_socket_name(lua_State *L)
+{
+  static atomic_int count;
+  int number = ++count;
+  lua_pushfstring(L, number == 1 ? "%d" : "%d.%d", (int)getpid(), number);
+  return 1;
 }
 
 /* core.unix_listen(path) -> fd | nil, error: creates a listening socket. */
@@ -124,6 +136,7 @@ static int unix_was_readable(lua_State *L)
 
 const luaL_Reg neap_bind_unix_functions[] = {
   {"unix_socket_dir", unix_socket_dir},
+  {"unix_socket_name", unix_socket_name},
   {"unix_listen", unix_listen},
   {"unix_accept", unix_accept},
   {"unix_connect", unix_connect},

@@ -3,6 +3,9 @@
 #include "harness.h"
 
 #include <math.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdatomic.h>
 #include <unistd.h>
 
 static struct probe ann, bob;
@@ -241,6 +244,48 @@ CASE(logs_an_internal_error_without_changing_the_last_error)
   RUN_UNTIL(!ann.member);
   CONTAINS(logged, "boom");
   SAME_TEXT(neap_last_error(), "");
+}
+
+static volatile sig_atomic_t has_sigint;
+
+static void on_sigint(int number)
+{
+  has_sigint = number == SIGINT;
+}
+
+CASE(leaves_sigint_to_the_application_while_repl_input_runs)
+{
+  restart_with_repl();
+  join(&ann, "ann", "bare");
+  signal(SIGINT, on_sigint);
+  await_exit(
+    evaluate("ann", "local ffi = require \"ffi\" ffi.cdef \"int raise(int);\" ffi.C.raise(2)"));
+  CHECK(has_sigint);
+}
+
+static atomic_bool bob_has_joined, bob_must_stop;
+
+static void *run_bob_with_repl(void *unused)
+{
+  struct neap *second = neap_new_with(&(struct neap_options){.repl = 1});
+  CHECK(neap_join(second, group, "bare", "bob", NULL, NULL));
+  bob_has_joined = true;
+  while (!bob_must_stop) neap_step(second, 10);
+  neap_free(second);
+  return unused;
+}
+
+CASE(serves_a_repl_in_each_of_two_instances)
+{
+  pthread_t thread;
+  restart_with_repl();
+  join(&ann, "ann", "bare");
+  CHECK(pthread_create(&thread, NULL, run_bob_with_repl, NULL) == 0);
+  RUN_UNTIL(bob_has_joined);
+  await_exit(evaluate("ann", "assert(ann)"));
+  await_exit(evaluate("bob", "assert(bob)"));
+  bob_must_stop = true;
+  CHECK(pthread_join(thread, NULL) == 0);
 }
 
 CASE(accepts_a_repl_if_the_option_is_set)

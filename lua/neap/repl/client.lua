@@ -76,7 +76,7 @@ local function connect(directory, pid, mode)
 end
 
 local function matches(conn, name)
-  if not name or conn.pid == name then return true end
+  if not name or conn.pid == name or conn.pid:match "^%d+" == name then return true end
   return (" " .. conn.names .. " "):find(" " .. name .. " ", 1, true) ~= nil
 end
 

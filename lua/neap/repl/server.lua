@@ -26,7 +26,7 @@ local PRINT_FRAME_BYTES = 1000000 -- Output bytes per frame; must be below the l
 ---@return table|nil server
 function Server.open(world, limit)
   local directory, err = core.unix_socket_dir()
-  local path = directory and ("%s/%d"):format(directory, core.pid())
+  local path = directory and directory .. "/" .. core.unix_socket_name()
   local fd
   if path then fd, err = core.unix_listen(path) end
   if not fd then
