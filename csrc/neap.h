@@ -12,8 +12,8 @@
  * @endcode
  *
  * Run `make install`, include `<neap.h>`, and build with
- * `cc app.c $(pkg-config --cflags --libs neap)`. If you installed with `PREFIX=dir`, first set
- * `PKG_CONFIG_PATH=dir/lib/pkgconfig`. `examples/06-embed.c` is a complete program.
+ * `cc app.c $(pkg-config --cflags --libs neap)`. If you installed with `PREFIX=/dir`, first set
+ * `PKG_CONFIG_PATH=/dir/lib/pkgconfig`. `examples/06-embed.c` is a complete program.
  *
  * **Event loop.** Neap sends, receives and runs timers in neap_step(), the only function that waits
  * for the network. Call it regularly, or the other members will suspect this one and exclude it.
@@ -157,12 +157,12 @@ struct neap_callbacks {
   /** Reports the outcome of a request: neap_set_all(), neap_flush_sent(), neap_get_state(), or a send
    * with NEAP_SEND_RSVP. It is called once for each `request_id` that these have returned, at the
    * latest before `closed`. `code` is 0 or an enum neap_status. `detail` is never NULL: it lists
-   * the members that did not respond, separated by spaces, or explains a failure, or is empty. */
+   * the members that did not respond, separated by newlines, or explains a failure, or is empty. */
   void (*done)(
     struct neap_member *member, int request_id, int code, const char *detail, void *context);
 
   /** Reports that the member is closed. `reason` is the error message if the join or a Lua layer
-   * failed, and otherwise "left". This is the last callback; `member` is freed when it returns. */
+   * failed, "left" after neap_leave(), and otherwise "closed". This is the last callback; `member` is freed when it returns. */
   void (*closed)(struct neap_member *member, const char *reason, void *context);
 
   /** Reports a problem that may need an operator's attention, such as a network outage. `peer` is
@@ -320,7 +320,8 @@ NEAP_API struct neap *neap_new(void);
 NEAP_API struct neap *neap_new_with(const struct neap_options *options);
 
 /** Frees an instance and all its member handles. Members that are still open leave their groups
- * first, for which the call waits at most one second. No member callback runs.
+ * first, for which the call waits at most one second; earlier messages get half of that to arrive.
+ * No member callback runs.
  * @param neap The instance, or NULL to do nothing.
  * @return 0, or `NEAP_E_INVALID` if called from a callback; nothing is freed then. */
 NEAP_API int neap_free(struct neap *neap);
@@ -340,8 +341,8 @@ NEAP_API int neap_log_configure(struct neap *neap, const struct neap_log_options
  * @param name    Name by which the other members address this one, or NULL to generate one.
  * @param on      The callbacks, or NULL for none. The struct is copied.
  * @param context Passed to every callback.
- * @return The member, or NULL if an argument or the stack is invalid or a socket cannot be
- *   opened. */
+ * @return The member, or NULL. The status is then `NEAP_E_INVALID` if an argument or the stack is
+ *   invalid, and `NEAP_E_SYSTEM` if a layer cannot be opened, even if an address is the cause. */
 NEAP_API struct neap_member *neap_join(struct neap *neap, const char *group, const char *stack,
   const char *name, const struct neap_callbacks *on, void *context);
 
@@ -507,7 +508,8 @@ NEAP_API char *neap_prometheus_text(struct neap *neap);
 
 /** Serves the text of neap_prometheus_text() over HTTP at `/metrics`, until neap_free(). Requests
  * are answered in neap_step(). The environment variable `NEAP_METRICS=[ADDRESS:]PORT` makes
- * neap_new() do the same.
+ * neap_new() do the same, and fail if the port is in use. Unset the variable before you create a
+ * second instance or start a child process that uses Neap.
  * @param neap    The instance.
  * @param address Numeric IPv4 or IPv6 address to listen on, or NULL for 127.0.0.1.
  * @param port    TCP port, or 0 for any free port.
@@ -516,7 +518,8 @@ NEAP_API char *neap_prometheus_text(struct neap *neap);
 NEAP_API int neap_prometheus_serve(struct neap *neap, const char *address, int port);
 
 /** Starts leaving the group gracefully, so that the others install a new view without waiting for
- * failure detection. The member first waits, up to gms.leave_timeout, for its messages to arrive.
+ * failure detection. The member first waits for its messages to arrive: up to gms.leave_timeout,
+ * and longer while the backlog of a slow link shrinks. Further sends fail with `NEAP_E_CLOSED`.
  * Keep calling neap_step() until the `closed` callback has run.
  * @param member The member that leaves.
  * @return 0, also if the member is already leaving or closed. */

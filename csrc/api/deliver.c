@@ -185,7 +185,7 @@ static void on_rsvp_done(struct neap_member *member, struct neap_event *event)
     struct neap_text text = neap_text_of(missing, size);
     for (const struct neap_member_info *at = list->entries; at < list->entries + list->count; at++)
       if (!at->ignored_ack_on && !at->left && !at->split)
-        neap_text_add(&text, "%s%s", text.len ? " " : "", neap_peer_text(at->peer, name));
+        neap_text_add(&text, "%s%s", text.len ? "\n" : "", neap_peer_text(at->peer, name));
   }
   if (neap_api_finish_request(
         member, event->rsvp_done.request_id, event->rsvp_done.code, missing ? missing : ""))
@@ -203,7 +203,8 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
   char *detail = code && m && m->len ? strndup((const char *)m->body, m->len) : strdup("");
   NEAP_ASSERT(detail);
   /* After a timeout, the detail has one line for each missing member. */
-  for (char *end; (end = strchr(detail, '\n'));) *end = end[1] ? ' ' : 0;
+  char *end = strrchr(detail, '\n');
+  if (end && !end[1]) *end = 0;
   pass_to_lua(member->neap, member->channel, event);
   neap_api_finish_request(member, id, code, detail);
   free(detail);
@@ -212,9 +213,9 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
 /* Fails the requests of a stack that has closed, but not those that `done` makes meanwhile. */
 static void fail_requests(struct neap_member *member, int code)
 {
+  uint32_t count = member->request_count - (member->fetch.id ? 1 : 0); /* A fetch ends first. */
   neap_api_end_state_transfers(member, code);
-  for (uint32_t count = member->request_count; count; count--)
-    neap_api_finish_request(member, member->requests[0], code, "");
+  for (; count; count--) neap_api_finish_request(member, member->requests[0], code, "");
 }
 
 static void on_closed(struct neap_member *member, struct neap_event *event)
@@ -222,7 +223,8 @@ static void on_closed(struct neap_member *member, struct neap_event *event)
   struct neap *neap = member->neap;
   uint32_t id = member->channel->id;
   pass_to_lua(neap, member->channel, event);
-  char reason[NEAP_ERROR_MAX] = "left";
+  char reason[NEAP_ERROR_MAX];
+  strcpy(reason, member->channel->leave_requested ? "left" : "closed");
   lua_pushinteger(neap->L, id);
   if (neap_api_call(neap, "failure", 1, 1, "neap_step") == 0) {
     if (lua_isstring(neap->L, -1)) snprintf(reason, sizeof reason, "%s", lua_tostring(neap->L, -1));

@@ -206,6 +206,9 @@ static inline int send_message(struct neap_member *member, const char *to, const
   int code = neap_api_check_member(member, "neap_send");
   if (code < 0) return code;
   if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_send: no body, but %zu bytes", len);
+  /* The leave would not wait for this message. */
+  if (member->channel->leave_requested)
+    return neap_api_fail(NEAP_E_CLOSED, "neap_send: closed or leaving");
   struct neap_send send = {.body = body,
     .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
     .null_body = !body,
@@ -261,6 +264,7 @@ int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)
     return neap_api_fail(NEAP_E_INVALID, "neap_flush_sent: invalid timeout %d", timeout_ms);
   if (to && (code = neap_api_find_peer(member, to, &peer, __func__)) < 0) return code;
   uint64_t timeout = request_timeout(timeout_ms);
+  neap_real_update_time(member->neap->world);
   int64_t result = peer ? neap_channel_flush(member->channel, peer, timeout)
                         : neap_channel_flush_all(member->channel, timeout);
   if (result < 0) return fail_send(member, (int)result, 0, 0, __func__);

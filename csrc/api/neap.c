@@ -11,8 +11,9 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-/* How long neap_free() waits for the members to leave. That normally takes a few round trips. */
-#define FREE_TIMEOUT NEAP_S(1)
+/* How long neap_free() waits for earlier messages to arrive, and then for the members to leave.
+ * Each normally takes a few round trips. */
+#define FREE_TIMEOUT NEAP_MS(500)
 
 const char *neap_version(void)
 {
@@ -142,6 +143,12 @@ struct neap *neap_new(void)
   return neap_new_with(NULL);
 }
 
+static void wait_for_leaves(struct neap *neap)
+{
+  uint64_t deadline = neap_real_clock() + FREE_TIMEOUT;
+  while (neap->members && neap->world->now < deadline) run(neap, deadline);
+}
+
 int neap_free(struct neap *neap)
 {
   if (!neap) return 0;
@@ -152,8 +159,10 @@ int neap_free(struct neap *neap)
     member->on = (struct neap_callbacks){0};
     neap_leave(member);
   }
-  uint64_t deadline = neap_real_clock() + FREE_TIMEOUT;
-  while (neap->members && neap->world->now < deadline) run(neap, deadline);
+  wait_for_leaves(neap);
+  for (struct neap_member *member = neap->members; member; member = member->next)
+    neap_channel_leave_now(member->channel);
+  wait_for_leaves(neap);
   destroy(neap);
   return 0;
 }

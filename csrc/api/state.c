@@ -244,6 +244,7 @@ bool neap_api_handle_state_event(struct neap_member *member, const struct neap_e
 
 void neap_api_end_state_transfers(struct neap_member *member, int code)
 {
+  bool was_fetching = member->fetch.id;
   stop_providing(member);
-  if (member->fetch.id) finish_fetch(member, code, neap_strerror(code));
+  if (was_fetching) finish_fetch(member, code, neap_strerror(code));
 }

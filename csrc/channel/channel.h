@@ -152,6 +152,10 @@ void neap_channel_leave(struct neap_channel *channel);
  * sends of its own that were blocked. */
 void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited);
 
+/* Makes a leave that is still waiting for earlier messages proceed without them. Has no effect on
+ * any other channel. */
+void neap_channel_leave_now(struct neap_channel *channel);
+
 /* Closes the channel without notifying the group, discards undelivered messages and queues a closed
  * event. Has no effect on a closed channel. The pointer stays valid until neap_channel_free. */
 void neap_channel_close(struct neap_channel *channel);

@@ -239,6 +239,7 @@ static void disconnect(struct neap_channel *channel)
  * draining over a slow link. */
 static void continue_leave(struct neap_channel *channel, int code)
 {
+  if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
   uint64_t previous = channel->leave_backlog;
   channel->leave_backlog = count_waiting(neap_requests_find_layer(channel, "nakack")) +
                            count_waiting(neap_requests_find_layer(channel, "unicast"));
@@ -267,4 +268,9 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
   } else {
     disconnect(channel);
   }
+}
+
+void neap_channel_leave_now(struct neap_channel *channel)
+{
+  if (channel->leave_requested && channel->state == NEAP_CHANNEL_JOINED) disconnect(channel);
 }

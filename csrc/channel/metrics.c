@@ -176,7 +176,7 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     uint64_t value;
     const char *doc;
   } metrics[] = {
-    {NEAP_GAUGE, "joined", channel->state == NEAP_CHANNEL_JOINED,
+    {NEAP_GAUGE, "joined", channel->state == NEAP_CHANNEL_JOINED && !channel->leave_requested,
       "1 if this member has joined its group; 0 while it is joining, rejoining or leaving."},
     {NEAP_GAUGE, "view_members", view ? view->count : 0,
       "Number of members in the current view; 0 if there is no view."},

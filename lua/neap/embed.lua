@@ -67,7 +67,7 @@ end
 local function add_change(changes, path, value)
   local layer, name = split(path)
   changes[layer] = changes[layer] or {}
-  changes[layer][name] = tonumber(value) or value
+  changes[layer][name] = value
   return changes
 end
 
@@ -132,7 +132,7 @@ function embed.set(id, path, value)
   local layer, name = split(path)
   local proxy = world.channels[id].stack[layer]
   if type(proxy) ~= "table" then error(("cannot set %s: no such layer"):format(path), 0) end
-  proxy[name] = tonumber(value) or value
+  proxy[name] = value
 end
 
 --- Starts changing a parameter at all members. A settings_done event reports the outcome.

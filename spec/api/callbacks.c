@@ -48,10 +48,10 @@ static void in_every_callback(void (*run)(struct probe *), void (*verify)(void))
   }
 }
 
-static void await_closed(void)
+static void await_closed(const char *reason)
 {
   RUN_UNTIL(!bob.member);
-  SAME_TEXT(bob.reason, "left");
+  SAME_TEXT(bob.reason, reason);
 }
 
 static unsigned messages_when_closed;
@@ -72,7 +72,7 @@ static void close_member(struct probe *probe)
 
 static void await_closed_without_messages(void)
 {
-  await_closed();
+  await_closed(trigger == ON_CLOSED ? "left" : "closed");
   EQUAL(bob.calls[ON_MESSAGE], messages_when_closed);
 }
 
@@ -86,9 +86,14 @@ static void leave_group(struct probe *probe)
   EQUAL(neap_leave(probe->member), 0);
 }
 
+static void await_left(void)
+{
+  await_closed("left");
+}
+
 CASE(leaves_from_every_callback)
 {
-  in_every_callback(leave_group, await_closed);
+  in_every_callback(leave_group, await_left);
 }
 
 static void join_other(struct probe *probe)
@@ -150,5 +155,5 @@ CASE(calls_closed_for_a_member_that_is_closed_before_the_first_step)
   neap_close(ann.member);
   EQUAL(neap_step(neap, 0), 0);
   CHECK(ann.calls[ON_CLOSED] == 1 && !ann.calls[ON_VIEW]);
-  SAME_TEXT(ann.reason, "left");
+  SAME_TEXT(ann.reason, "closed");
 }

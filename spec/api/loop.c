@@ -144,6 +144,31 @@ CASE(leaves_the_group_when_the_instance_is_freed)
   SAME_TEXT(ann.body, "bye");
 }
 
+static void *join_as_cho_and_free(void *unused)
+{
+  struct probe cho = {0};
+  struct neap *second = neap_new();
+  struct neap_join_options options = {
+    .stack_text = SLOW_DETECTION, .name = "cho", .on = &probe_callbacks, .context = &cho};
+  CHECK(cho.member = neap_join_with(second, group, &options));
+  while (cho.view_size < 3) neap_step(second, 100);
+  EQUAL(send_text(&cho, "bye", 0), 0);
+  EQUAL(neap_free(second), 0);
+  return unused;
+}
+
+CASE(leaves_when_the_instance_is_freed_although_a_member_is_unresponsive)
+{
+  pthread_t thread;
+  join_pair(&ann, &bob, SLOW_DETECTION);
+  EQUAL(neap_set(ann.member, "gms.view_ack_collection_timeout", "100ms"), 0);
+  neap_close(bob.member);
+  CHECK(pthread_create(&thread, NULL, join_as_cho_and_free, NULL) == 0);
+  RUN_UNTIL(!strcmp(ann.view, "ann|3 ann bob"));
+  CHECK(pthread_join(thread, NULL) == 0);
+  SAME_TEXT(ann.body, "bye");
+}
+
 CASE(bounds_the_time_to_free_an_instance)
 {
   join_pair(&ann, &bob,

@@ -37,6 +37,19 @@ CASE(reads_and_changes_parameters)
   FAILS(neap_set(ann.member, "udp.group", "239.1.1.1:1"), NEAP_E_INVALID, "udp.group");
 }
 
+CASE(parses_a_value_by_the_type_of_its_parameter)
+{
+  char text[16];
+  struct neap_join_options options = {.stack_text = LOSSY,
+    .overrides =
+      (const char *[]){"discard.from=1", "gms.max_members=5", "gms.use_delta_views=0", NULL}};
+  CHECK(ann.member = neap_join_with(neap, group, &options));
+  CHECK(number(&ann, "gms.max_members") == 5 && number(&ann, "gms.use_delta_views") == 0);
+  EQUAL(neap_set(ann.member, "discard.from", "007"), 0);
+  EQUAL(neap_get(ann.member, "discard.from", text, sizeof text), 0);
+  SAME_TEXT(text, "007");
+}
+
 CASE(reads_a_keyword_as_nan)
 {
   join(&ann, "ann", "return extend('lan', { fd_all { interval = 'auto' } })");

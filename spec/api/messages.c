@@ -2,6 +2,8 @@
 
 #include "harness.h"
 
+#include <unistd.h>
+
 static struct probe ann, bob, cho;
 
 /* Waits for the next message at `probe`. */
@@ -134,6 +136,45 @@ CASE(flushes_multicasts_and_unicasts)
   EQUAL(outcome(&ann, neap_flush_sent(ann.member, NULL, NEAP_NO_TIMEOUT)), 0);
   neap_step(neap, 0);
   EQUAL(bob.calls[ON_MESSAGE], 1);
+}
+
+CASE(counts_the_timeout_of_a_flush_from_the_call)
+{
+  /* The request for the unicasts has to wait for the one for the multicasts. */
+  join_pair(&ann, &bob, "return extend('lan', { rsvp { max_pending = 1 } })");
+  EQUAL(neap_send(ann.member, "bob", "x", 1, 0), 0);
+  sleep(3); /* The application is busy for as long as the timeout. */
+  EQUAL(outcome(&ann, neap_flush_sent(ann.member, NULL, 3000)), 0);
+}
+
+CASE(lists_each_missing_member_on_a_line)
+{
+  join_pair(&ann, &bob, LOSSY);
+  join(&cho, "cho two", LOSSY);
+  RUN_UNTIL(ann.view_size == 3);
+  EQUAL(neap_set(ann.member, "discard.down", "1"), 0);
+  EQUAL(outcome(&ann, send_rsvp(NULL, NEAP_ACK_DEFAULT, 500)), NEAP_E_TIMEOUT);
+  CONTAINS(ann.detail, "bob\ncho two");
+}
+
+CASE(reports_why_a_join_was_rejected)
+{
+  join(&ann, "ann", "return extend('lan', { gms { max_members = 1 } })");
+  start(&bob, "bob", "lan");
+  RUN_UNTIL(!bob.member);
+  CONTAINS(bob.reason, "the group is full");
+  EQUAL(bob.calls[ON_VIEW], 0);
+}
+
+CASE(refuses_sends_once_it_is_leaving)
+{
+  join_pair(&ann, &bob, "lan");
+  neap_leave(bob.member);
+  FAILS(send_text(&bob, "late", 0), NEAP_E_CLOSED, "leaving");
+  char *text = neap_prometheus_text(neap), series[128];
+  snprintf(series, sizeof series, "neap_channel_joined{group=\"%s\",member=\"bob\"} 0", group);
+  CONTAINS(text, series);
+  free(text);
 }
 
 CASE(fails_pending_requests_before_closed)

@@ -2,6 +2,8 @@
 
 #include "harness.h"
 
+#include <unistd.h>
+
 enum { STATE_SIZE = 1000000 };
 
 static struct probe ann, bob;
@@ -124,6 +126,16 @@ CASE(fails_a_transfer_that_stalls_or_loses_its_provider)
   EQUAL(outcome(&bob, id), NEAP_E_NO_ANSWER);
   EQUAL(ann.calls[ON_STATE_STOP], ann.calls[ON_STATE_REQUEST]);
   EQUAL(bob.calls[ON_STATE_ABORT], bob.calls[ON_STATE_BEGIN]);
+}
+
+CASE(counts_the_timeout_of_a_transfer_from_the_call)
+{
+  ann.holds_state = true;
+  join_pair(&ann, &bob, "state");
+  usleep(300000); /* The application is busy for as long as the timeout. */
+  double began = now();
+  EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 300)), NEAP_E_TIMEOUT);
+  CHECK(now() - began >= 0.3);
 }
 
 CASE(provides_the_state_to_a_lua_member_and_fetches_it_back)
