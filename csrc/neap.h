@@ -372,6 +372,9 @@ NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member 
  *
  * The stack determines the delivery guarantees. With "lan", messages are retransmitted when lost,
  * and the multicasts of each sender are delivered in the order in which they were sent.
+ *
+ * Payloads that start with the 11 bytes `"\0neap call "` are reserved for remote calls and
+ * inspection, and fail with `NEAP_E_REFUSED`. To relay arbitrary data, put a byte in front of it.
  * @param member The sender.
  * @param to     Name or address of the destination, or NULL to multicast. If several members have
  *   the name, it means the newest.

@@ -25,13 +25,6 @@ static const char *sender_address(struct neap_member *member, const struct neap_
   return sender->address;
 }
 
-static inline bool is_rpc(const struct neap *neap, const struct neap_msg *m)
-{
-  const struct neap_slice *prefix = &neap->rpc_prefix;
-  return m->len > prefix->len && m->body[0] == prefix->at[0] && m->body[1] == prefix->at[1] &&
-         !memcmp(m->body, prefix->at, prefix->len);
-}
-
 static void pass_rpc_to_lua(struct neap_member *member, struct neap_msg *m)
 {
   member->lua_sends = true;
@@ -51,7 +44,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
   const struct neap_stack *stack = channel->stack;
   struct neap_msg *m;
   while (channel->stack == stack && (m = neap_inbox_take(channel, inbox))) {
-    if (is_rpc(neap, m)) {
+    if (neap_channel_is_rpc(m->body, m->len)) {
       pass_rpc_to_lua(member, m);
     } else {
       bool has_body = !(m->marks & NEAP_NULL_BODY) && m->type != NEAP_TYPE_EMPTY;

@@ -83,15 +83,13 @@ int neap_api_open_lua(struct neap *neap, bool repl)
   if (lua_pcall(L, 1, 1, 0)) return pop_error(L, NEAP_E_SYSTEM, "neap_new");
   lua_getfield(L, 1, "start");
   lua_pushboolean(L, repl);
-  if (lua_pcall(L, 1, 3, 0)) return pop_error(L, NEAP_E_SYSTEM, "neap_new");
+  if (lua_pcall(L, 1, 2, 0)) return pop_error(L, NEAP_E_SYSTEM, "neap_new");
 
   /* The results and the thread stay on the stack, which keeps them alive. */
   neap->bind = lua_touserdata(L, 2);
   neap->world = neap->bind->world;
   neap->logger = neap->world->logger;
   neap->has_repl = lua_toboolean(L, 3);
-  neap->rpc_prefix.at = (const uint8_t *)lua_tostring(L, 4);
-  neap->rpc_prefix.len = (uint32_t)lua_objlen(L, 4);
   neap->layer_thread = lua_newthread(L);
   lua_getfenv(L, 2);
   lua_xmove(L, neap->layer_thread, 1);

@@ -180,17 +180,16 @@ int neap_api_find_peer(
 }
 
 /* Reports that the channel has rejected a send or flush with `code`. */
-static int fail_send(
-  struct neap_member *member, int code, size_t len, unsigned flags, const char *function)
+static int fail_send(struct neap_member *member, int code, size_t len, const struct neap_send *send,
+  const char *function)
 {
   if (code == NEAP_WOULD_BLOCK) member->was_blocked = true;
   if (code == NEAP_TOO_BIG)
     return neap_api_fail(code, "%s: too big: %zu bytes; this stack carries at most %llu", function,
       len, (unsigned long long)member->channel->stack->max_body);
   if (code != NEAP_REFUSED) return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
-  return neap_api_fail(code, "%s: refused: %s", function,
-    flags & NEAP_SEND_UNRELIABLE ? "an RSVP message must be reliable"
-                                 : "the stack has no layer that provides rsvp");
+  return neap_api_fail(
+    code, "%s: refused: %s", function, neap_channel_refusal(member->channel, send));
 }
 
 /* Converts a valid timeout of the API to one of the channel. */
@@ -226,7 +225,7 @@ static inline int send_message(struct neap_member *member, const char *to, const
   int64_t result = neap_channel_send(member->channel, &send);
   if (result == 0) return 0;
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
-  return fail_send(member, (int)result, len, flags, "neap_send");
+  return fail_send(member, (int)result, len, &send, "neap_send");
 }
 
 int neap_send(
@@ -267,6 +266,7 @@ int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)
   neap_real_update_time(member->neap->world);
   int64_t result = peer ? neap_channel_flush(member->channel, peer, timeout)
                         : neap_channel_flush_all(member->channel, timeout);
-  if (result < 0) return fail_send(member, (int)result, 0, 0, __func__);
+  if (result < 0)
+    return fail_send(member, (int)result, 0, &(struct neap_send){.rsvp = true}, __func__);
   return neap_api_add_request(member, (uint32_t)result);
 }

@@ -20,14 +20,13 @@
 #include "neap.h"
 
 struct neap {
-  lua_State *L;                 /* Owned. The module neap.embed is at index 1 of its stack. */
-  lua_State *layer_thread;      /* Runs Lua layers. The world's environment is at index 1. */
-  struct neap_bind *bind;       /* Owned by L. */
-  struct neap_world *world;     /* Owned by `bind`. */
-  struct neap_member *members;  /* Owned linked list. */
-  struct neap_slice rpc_prefix; /* Starts the body of each RPC message. Owned by L. */
-  uint64_t lua_due;             /* When (ns) embed.run must be called next; UINT64_MAX for never. */
-  struct neap_logger *logger;   /* Owned by L. */
+  lua_State *L;                /* Owned. The module neap.embed is at index 1 of its stack. */
+  lua_State *layer_thread;     /* Runs Lua layers. The world's environment is at index 1. */
+  struct neap_bind *bind;      /* Owned by L. */
+  struct neap_world *world;    /* Owned by `bind`. */
+  struct neap_member *members; /* Owned linked list. */
+  uint64_t lua_due;            /* When (ns) embed.run must be called next; UINT64_MAX for never. */
+  struct neap_logger *logger;  /* Owned by L. */
   void (*log_callback)(const struct neap_log_entry *entry, void *context);
   void *log_context;
   bool has_repl;

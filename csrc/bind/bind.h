@@ -206,6 +206,9 @@ struct neap_bind_layer {
   X(struct neap_peer *, neap_bind_find_member, (struct neap_channel * channel, const char *name))  \
   X(bool, neap_bind_peer_is_newer, (const struct neap_peer *a, const struct neap_peer *b))         \
   X(double, neap_bind_send, (struct neap_channel * channel, const struct neap_send *send))         \
+  X(const char *, neap_bind_refusal,                                                               \
+    (struct neap_channel * channel, const struct neap_send *send))                                 \
+  X(const char *, neap_bind_rpc_prefix, (void))                                                    \
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \
   X(void, neap_bind_retain_view, (struct neap_channel * channel, struct neap_event * event))       \

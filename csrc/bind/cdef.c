@@ -157,6 +157,7 @@ static const struct layout layouts[] = {
   FIELD(neap_send, null_body, "bool null_body")
   FIELD(neap_send, flags, "unsigned flags")
   FIELD(neap_send, no_loopback, "bool no_loopback")
+  FIELD(neap_send, is_rpc, "bool is_rpc")
   FIELD(neap_send, rsvp, "bool rsvp")
   FIELD(neap_send, ack_on, "uint8_t ack_on")
   FIELD(neap_send, timeout, "uint64_t timeout")

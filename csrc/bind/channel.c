@@ -150,6 +150,16 @@ double neap_bind_send(struct neap_channel *channel, const struct neap_send *send
   return (double)neap_channel_send(channel, send);
 }
 
+const char *neap_bind_refusal(struct neap_channel *channel, const struct neap_send *send)
+{
+  return channel->stack ? neap_channel_refusal(channel, send) : NULL;
+}
+
+const char *neap_bind_rpc_prefix(void)
+{
+  return NEAP_RPC_PREFIX;
+}
+
 /* Flushes the unicasts to `to`, or all messages if `to` is NULL. */
 double neap_bind_flush_sent(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {

@@ -21,6 +21,8 @@
 #include "core/reconfig.h"
 #include "core/stack.h"
 
+#include <string.h>
+
 enum neap_channel_state {
   NEAP_CHANNEL_JOINING,
   NEAP_CHANNEL_JOINED,
@@ -190,6 +192,16 @@ struct neap_peer *neap_channel_find_member(
 /* Returns the id for a new request, such as a synchronous send. It is never 0. */
 uint32_t neap_channel_new_request_id(struct neap_channel *channel);
 
+/* Starts the payload of each remote procedure call and reply; see lua/neap/channel/rpc.lua. */
+#define NEAP_RPC_PREFIX "\0neap call "
+enum { NEAP_RPC_PREFIX_LEN = sizeof NEAP_RPC_PREFIX - 1 };
+
+/* Returns true if receivers pass this payload to the RPC module instead of the application. */
+static inline bool neap_channel_is_rpc(const void *body, uint32_t len)
+{
+  return len > NEAP_RPC_PREFIX_LEN && !memcmp(body, NEAP_RPC_PREFIX, NEAP_RPC_PREFIX_LEN);
+}
+
 /* Special values for the timeout of a synchronous send or a flush. */
 #define NEAP_TIMEOUT_NONE UINT64_C(0)
 #define NEAP_TIMEOUT_DEFAULT UINT64_MAX /* The parameter rsvp.timeout. */
@@ -202,6 +214,7 @@ struct neap_send {
   bool null_body;   /* Send no payload, which is distinct from an empty one. */
   unsigned flags;   /* Message flags, such as NEAP_OOB and NEAP_NO_RELIABILITY. */
   bool no_loopback; /* Do not deliver the message to this member. */
+  bool is_rpc;      /* The sender is the RPC module, which alone may use NEAP_RPC_PREFIX. */
   bool rsvp;        /* Send synchronously. The remaining fields apply only in that case. */
   uint8_t ack_on;   /* enum neap_ack_on */
   uint64_t timeout; /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
@@ -211,9 +224,12 @@ struct neap_send {
  *
  * Returns 0, or for a synchronous send a positive request id that its rsvp_ack and rsvp_done events
  * carry. Returns NEAP_WOULD_BLOCK at a send limit: retry after a writable event. The other
- * errors are NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_NOT_A_MEMBER, and NEAP_REFUSED for a
- * synchronous send that is unreliable or that the stack does not support. */
+ * errors are NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_NOT_A_MEMBER, and NEAP_REFUSED. */
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send);
+
+/* Returns a static text that explains why neap_channel_send refuses `send`, or NULL if it does not.
+ * The stack must be open. A flush is refused like a synchronous send without a body. */
+const char *neap_channel_refusal(const struct neap_channel *channel, const struct neap_send *send);
 
 /* Asks for confirmation that all earlier unicasts to `to` (or multicasts, if `to` is NULL) have
  * arrived. Returns a positive request id or a negative error code. An rsvp_done event with that id

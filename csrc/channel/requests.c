@@ -39,6 +39,20 @@ uint32_t neap_channel_new_request_id(struct neap_channel *channel)
 
 /* ---- Sending ---- */
 
+static inline const char *refusal(const struct neap_stack *stack, const struct neap_send *send)
+{
+  if (!send->null_body && neap_channel_is_rpc(send->body, send->len) && !send->is_rpc)
+    return "the body starts with \"\\0neap call \", which is reserved for remote calls";
+  if (!send->rsvp) return NULL;
+  if (send->flags & NEAP_NO_RELIABILITY) return "rsvp needs a reliable message";
+  return neap_stack_provides(stack, "rsvp") ? NULL : "the stack has no layer that provides rsvp";
+}
+
+const char *neap_channel_refusal(const struct neap_channel *channel, const struct neap_send *send)
+{
+  return refusal(channel->stack, send);
+}
+
 static inline int validate_send(const struct neap_channel *channel, const struct neap_send *send)
 {
   const struct neap_stack *stack = channel->stack;
@@ -47,9 +61,7 @@ static inline int validate_send(const struct neap_channel *channel, const struct
   if (send->len > stack->max_body) return NEAP_TOO_BIG;
   if (send->to && channel->has_membership && !neap_in_view(stack->view, send->to))
     return NEAP_NOT_A_MEMBER;
-  if (!send->rsvp) return 0;
-  if (send->flags & NEAP_NO_RELIABILITY) return NEAP_REFUSED;
-  return channel->has_rsvp ? 0 : NEAP_REFUSED;
+  return refusal(stack, send) ? NEAP_REFUSED : 0;
 }
 
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)

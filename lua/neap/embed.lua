@@ -7,7 +7,6 @@
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
-local Rpc = require "neap.channel.rpc"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local errors = require "neap.base.errors"
@@ -27,7 +26,6 @@ local world
 ---@param repl boolean whether to start the REPL server even if NEAP_REPL is not set
 ---@return userdata world
 ---@return boolean has_repl
----@return string rpc_prefix
 function embed.start(repl)
   world = require("neap.runtime.real").new()
   metrics.serve_if_requested(world)
@@ -36,7 +34,7 @@ function embed.start(repl)
     require "neap" -- The REPL offers the whole module.
     require("neap.repl.server").open(world)
   end
-  return world.handle, world.repl_server ~= nil, Rpc.PREFIX
+  return world.handle, world.repl_server ~= nil
 end
 
 --- Closes all channels and frees the event loop.

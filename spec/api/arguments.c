@@ -145,6 +145,7 @@ CASE(explains_why_it_cannot_send)
   FAILS(neap_send(ann.member, NULL, "x", SIZE_MAX, 0), NEAP_E_TOO_BIG, "carries at most");
   FAILS(neap_send(ann.member, NULL, "x", (size_t)UINT32_MAX + 2, 0), NEAP_E_TOO_BIG, "4294967297");
   FAILS(send_text(&ann, "x", NEAP_SEND_RSVP | NEAP_SEND_UNRELIABLE), NEAP_E_REFUSED, "reliable");
+  FAILS(neap_send(ann.member, NULL, "\0neap call ?", 12, 0), NEAP_E_REFUSED, "is reserved");
   REJECTS(send_text(&ann, "x", 64), "unknown flags");
   REJECTS(SEND_WITH(.ack = NEAP_ACK_DELIVERY), "need NEAP_SEND_RSVP");
   REJECTS(SEND_WITH(.flags = NEAP_SEND_RSVP, .ack = 4), "invalid ack policy 4");

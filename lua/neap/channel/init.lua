@@ -253,6 +253,8 @@ end
 --- A timeout does not cancel a message that has been sent, so it may still be delivered. If the
 --- send was still blocked when it timed out, `detail.sent` is false and the message is never sent.
 ---
+--- A body that starts with `"\0neap call "` is refused, because that prefix marks remote calls.
+---
 ---     ann:send("hello", { to = "bob", rsvp = true, timeout = "2s" })
 ---@api channel:send
 ---@param body string|nil

@@ -29,7 +29,7 @@ local suggest = require "neap.base.suggest"
 local Rpc = {}
 Rpc.__index = Rpc
 
-local PREFIX = "\0neap call "
+local PREFIX = ffi.string(C.neap_bind_rpc_prefix(), C.NEAP_RPC_PREFIX_LEN)
 local HEADER_SIZE = #PREFIX + 1
 local NAME_MAX = 64
 local PENDING_MAX = 1024 -- Limit on outgoing calls in progress; more fail with "would block".
@@ -43,7 +43,6 @@ local INSPECT = "neap.look"
 local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT
-Rpc.PREFIX = PREFIX
 
 --- Prefixes that identify the message bodies of remote inspection (debug/remote.lua). "@" marks an
 --- inspection request. Other requests ("?") and replies ("!") belong to inspection if their call id
@@ -149,8 +148,8 @@ end
 local function send_request(self, call, to, text, loopback)
   self.world:spawn(function()
     if not self.pending[call.id] then return end
-    local ok, code, detail = self.channel:send(text, { to = to, loopback = loopback,
-      oob = call.inspects })
+    local ok, code, detail = self.private.sender:send(text, { to = to, loopback = loopback,
+      oob = call.inspects }, true)
     call.sent_to = to
     if not ok then fail_call(self, call, code, detail) end
   end)
@@ -215,7 +214,7 @@ end
 
 local function reply(self, to, id, text)
   local body = ("%s!%s%s"):format(PREFIX, serialize.write(id), text)
-  local ok, code = self.channel:send(body, { to = to })
+  local ok, code = self.private.sender:send(body, { to = to }, true)
   if ok then remember_reply(self, to, id) end
   if code == "not a member" then
     table.insert(self.early_replies, { to = to, id = id, text = text })

@@ -124,9 +124,9 @@ end
 
 -- Returns a record of a send, or nil, code, detail. The record of an asynchronous send is reused by
 -- the next call, so it must be copied to be kept.
-function Sender:entry(body, options)
+function Sender:entry(body, options, is_rpc)
   local entry = options.rsvp and {} or self.shared_entry
-  entry.body, entry.to, entry.stream = body, nil, "all"
+  entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", is_rpc or false
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
   entry.no_loopback = options.loopback == false
   if options == NONE then return entry end
@@ -195,16 +195,30 @@ local function record_send(self, entry, timeout)
   self.world:input {
     "send", self.private.label, body = entry.body, to = entry.to and message.address(entry.to),
     flags = entry.flags ~= 0 and entry.flags or nil, no_loopback = entry.no_loopback or nil,
-    rsvp = entry.rsvp, ack_on = entry.ack_on, flush = entry.flush,
+    rsvp = entry.rsvp, ack_on = entry.ack_on, flush = entry.flush, is_rpc = entry.is_rpc or nil,
     timeout = timeout ~= DEFAULT_TIMEOUT and tonumber(timeout) or nil,
   }
+end
+
+-- Returns `entry` as a struct neap_send, which is valid until the next call.
+local function to_c(self, entry)
+  local send, body = self.scratch, entry.body
+  send.to, send.flags, send.is_rpc = entry.to, entry.flags, entry.is_rpc or false
+  send.body, send.len, send.null_body = body, body and #body or 0, body == nil
+  send.no_loopback, send.rsvp = entry.no_loopback or false, entry.rsvp or false
+  return send
+end
+
+-- Returns the reason why the channel refuses `entry`, or nil if it does not.
+local function refusal(self, entry)
+  local reason = C.neap_bind_refusal(self.private.pointer, to_c(self, entry))
+  return reason ~= nil and ffi.string(reason) or nil
 end
 
 --- Tries to pass a message to the stack now, ignoring the queues of blocked sends. Never yields.
 ---@param entry table
 ---@return integer result 0, the request id of a synchronous send, or a negative error code
 function Sender:try(entry)
-  local send = self.scratch
   if self.private.closed or self.private.layer_error then return C.NEAP_CLOSED end
   local timeout = entry.timeout or DEFAULT_TIMEOUT
   if entry.deadline then timeout = math.max(entry.deadline - self.world:now(), 1) end
@@ -212,10 +226,7 @@ function Sender:try(entry)
   if entry.flush then
     return C.neap_bind_flush_sent(self.private.pointer, entry.to, timeout)
   end
-  local body = entry.body
-  send.to, send.flags = entry.to, entry.flags
-  send.body, send.len, send.null_body = body, body and #body or 0, body == nil
-  send.no_loopback, send.rsvp = entry.no_loopback or false, entry.rsvp or false
+  local send = to_c(self, entry)
   if entry.rsvp then
     send.ack_on = entry.ack_on
     send.timeout = timeout
@@ -238,10 +249,8 @@ function Sender:outcome(entry, code)
         tostring(quantity.exact(self.private.pointer.stack.max_body)))
     elseif name == "closed" then
       detail = self.private.layer_error
-    elseif name == "refused" and entry.rsvp then
-      local is_unreliable = bit.band(entry.flags, NO_RELIABILITY) ~= 0
-      detail = is_unreliable and "rsvp needs a reliable message"
-        or "the stack has no layer that provides rsvp"
+    elseif name == "refused" then
+      detail = refusal(self, entry)
     end
     return nil, name, detail
   end
@@ -310,6 +319,8 @@ end
 -- a message callback is queued without yielding. Fails with "would block" if `may_block` is false,
 -- the caller cannot yield, or callbacks have already queued QUEUE_MAX messages.
 function Sender:blocked(entry, may_block)
+  local reason = refusal(self, entry) -- A callback's queued send has no caller to report to later.
+  if reason then return nil, "refused", reason end
   local queue = self:queue(entry.stream)
   self:warn_no_handler "sends are blocked"
   if not may_block or not self.world:can_wait() then return would_block(queue, entry) end
@@ -363,9 +374,10 @@ local function send_synchronously(self, entry, options)
 end
 
 --- Implements channel:send, which documents the parameters and results.
-function Sender:send(body, options)
+---@param is_rpc? boolean true to allow the prefix that is reserved for remote calls
+function Sender:send(body, options, is_rpc)
   options = options and Options.check("send", options, SEND_OPTIONS) or NONE
-  local entry, code, detail = self:entry(text_of(body), options)
+  local entry, code, detail = self:entry(text_of(body), options, is_rpc)
   if not entry then return nil, code, detail end
   if entry.rsvp then return send_synchronously(self, entry, options) end
   return self:push(entry, options.block ~= false)

@@ -167,7 +167,7 @@ function actions.send(self, entry)
   private.sender:try {
     body = entry.body, flags = entry.flags or 0, stream = entry.to or "all",
     to = peer_of(self, private, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
-    ack_on = entry.ack_on, timeout = entry.timeout, flush = entry.flush,
+    ack_on = entry.ack_on, timeout = entry.timeout, flush = entry.flush, is_rpc = entry.is_rpc,
   }
 end
 

@@ -225,12 +225,26 @@ describe("neap.call", function()
   it("counts malformed RPC messages and keeps serving", function()
     for _, text in ipairs { "?", "!", "?d1;", "?d1;s4:name", "?nnn", "?d1;d2;n", "!d1;t",
       "x", "?T1:tt" } do
-      m.ann:send("\0neap call " .. text, { to = "bob" })
+      m.ann[PRIVATE].sender:send("\0neap call " .. text, { to = "bob" }, true)
     end
     sim:run "1s"
     assert.equal(8, m.bob[PRIVATE].rpc.malformed)
     assert.same({}, m.bob.received)
     assert.equal("bob", in_sim(sim, function() return neap.call(m.ann, "bob", "name") end)[1])
+  end)
+
+  it("reserves its prefix, even for a send that would be queued", function()
+    local function assert_refused(ok, code, detail)
+      assert.same({ nil, "refused" }, { ok, code })
+      assert.matches("reserved for remote calls", detail)
+    end
+    assert_refused(m.ann:send "\0neap call ?")
+    assert_refused(m.ann:send_batch { "\0neap call ?" })
+    assert.is_true(m.ann:send "\0neap calls")
+    sim:spawn(function() while m.ann:send(("x"):rep(60000)) do end end)
+    sim.world:deliver_pending()
+    assert.equal(1, m.ann[PRIVATE].sender:count_queued())
+    assert_refused(m.ann:send "\0neap call ?")
   end)
 
   it("validates its arguments", function()
