@@ -5,7 +5,8 @@
  * a shared name is reported only when two of its owners have been heard well after the view that
  * brought them together.
  *
- * Invariant: the timer is running whenever a shared name has not been reported yet. */
+ * Invariant: the timer is running whenever a shared name has not been reported yet, or a name is
+ * unknown. */
 
 #include "channel/private.h"
 
@@ -66,6 +67,15 @@ static void build_index(struct neap_names *names, const struct neap_view *view)
   }
 }
 
+/* Indexes the names that have become known since the view was installed. */
+static void add_late_names(struct neap_channel *channel)
+{
+  const struct neap_view *view = channel->stack->view;
+  uint32_t unnamed = 0;
+  for (uint32_t rank = 0; rank < view->count; rank++) unnamed += !view->members[rank]->name[0];
+  if (unnamed != channel->names.unnamed) build_index(&channel->names, view);
+}
+
 /* ---- Shared names ---- */
 
 static bool is_alive(const struct neap_peer *peer, uint64_t since)
@@ -86,13 +96,14 @@ static void warn_shared_name(
 }
 
 /* Reports each member that is alive although its name means another live member. Keeps the timer
- * running while it is unknown whether such a member is alive. */
+ * running while it is unknown whether such a member is alive, or what a member's name is. */
 static void check_shared_names(struct neap_channel *channel)
 {
   struct neap_names *names = &channel->names;
   struct neap_world *world = channel->world;
   const struct neap_view *view = channel->stack->view;
-  bool is_undecided = false;
+  add_late_names(channel);
+  bool is_undecided = names->unnamed > 0;
   for (uint32_t rank = 0; rank < view->count; rank++) {
     struct neap_peer *peer = view->members[rank];
     struct neap_peer *newest = find_newest(names, peer->name, peer);
@@ -143,15 +154,6 @@ void neap_names_clear(struct neap_channel *channel)
   neap_timer_stop(&channel->names.timer);
   free(channel->names.buckets);
   channel->names.buckets = NULL;
-}
-
-/* Indexes the names that have become known since the view was installed. */
-static void add_late_names(struct neap_channel *channel)
-{
-  const struct neap_view *view = channel->stack->view;
-  uint32_t unnamed = 0;
-  for (uint32_t rank = 0; rank < view->count; rank++) unnamed += !view->members[rank]->name[0];
-  if (unnamed != channel->names.unnamed) build_index(&channel->names, view);
 }
 
 struct neap_peer *neap_channel_find_member(

@@ -143,6 +143,22 @@ describe("two live members with one name", function()
     assert.same({ expected, expected, expected }, { at_ann, at_old, at_dee })
   end))
 
+  it("cause a warning if one of the names arrives after the view", function()
+    local g = group.new {}
+    local warnings = collect_warnings(g.ann)
+    local peer = C.neap_bind_find_member(g.ann[PRIVATE].pointer, "bob")
+    g.ann:on("membership", function(change)
+      peer.name[0] = 0
+      return change.addresses
+    end)
+    g:join "bob"
+    while #g.ann:view().members < 4 do g.sim:run "1ms" end
+    assert.equal(0, peer.name[0])
+    peer.name[0] = ("b"):byte()
+    g.sim:run "60s"
+    assert.equal(1, #warnings)
+  end)
+
   it("are told apart in the acks of a synchronous send", function()
     local g = group.new {}
     local old = join_second_bob(g)
