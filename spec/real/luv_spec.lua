@@ -177,3 +177,33 @@ describe("luv #real", function()
     assert.truthy(output:find "^false\n.*start: cannot load luv", output)
   end)
 end)
+
+describe("a run that fails #real", function()
+  it("removes its handles from luv's loop", function()
+    assert.same({ "false\tinterrupted\ntimer\n", 0 }, { run [[
+      local uv = require "luv"
+      local uv_run = uv.run
+      print(pcall(neap.run, function()
+        function uv.run() error("interrupted", 0) end
+        neap.sleep "1h"
+      end))
+      after(20, function() print "timer" end)
+      uv_run()]] })
+  end)
+
+  it("closes its world if it cannot start", function()
+    assert.same({ "false\tboom\ntrue\n", 0 }, { run [[
+      local world
+      require("neap.repl.server").open = function(w) world = w error("boom", 0) end
+      print(pcall(neap.run, print, { repl = true }))
+      print(world.finished)]] })
+  end)
+
+  it("still exits with the status that os.exit was given", function()
+    assert.same({ "neap: cannot leave: boom\n", 7 }, { run [[
+      neap.run(function()
+        require("neap.runtime.run").active.world.drive = function() error("boom", 0) end
+        pcall(os.exit, 7)
+      end)]] })
+  end)
+end)

@@ -40,6 +40,7 @@ end
 ---  `is_luv_idle()` tests whether the program has no active luv handle or request, and `is_idle` is
 ---  true if the world has nothing to wait for. A true result removes the world from luv's loop.
 ---@param on_finished function called after that
+---@return function detach removes the world from luv's loop, unless that has been done
 function luv.attach(world, is_finished, on_finished)
   local uv = package.loaded.luv
   world.uses_luv = true
@@ -51,6 +52,15 @@ function luv.attach(world, is_finished, on_finished)
     local alive = uv.loop_alive()
     poll:ref()
     return not alive
+  end
+
+  -- This only stops the handles. The loop may never run again, and luv crashes at exit if a close
+  -- is still pending.
+  local function detach()
+    if poll:is_closing() then return end
+    poll:stop()
+    prepare:stop()
+    idle:stop()
   end
 
   local function check(is_idle)
@@ -76,6 +86,7 @@ function luv.attach(world, is_finished, on_finished)
   end)
   prepare:unref()
   idle:unref()
+  return detach
 end
 
 return luv

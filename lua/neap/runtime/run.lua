@@ -46,6 +46,11 @@ local owns_process = false -- See Run.own_process.
 ---@param f function
 function Run.add_hook(f) table.insert(hooks, f) end
 
+local function close_world(world)
+  if world.repl_server then world.repl_server:close() end
+  world:finish()
+end
+
 --- Creates a real world and queues the main function. Follow it with Run:wait or Run:start.
 ---@param main function
 ---@param options table `signals` (boolean or nil), `shutdown_timeout` (ns), and `open_server`, an
@@ -63,8 +68,14 @@ function Run.new(main, options)
     asked_to_leave = {}, -- set of channels
     heap_ballast = buffer.new(HEAP_BALLAST_BYTES),
   }, Run)
-  if options.open_server then options.open_server(world) end
-  if self.catches_signals then core.signal_catch(world.handle) end
+  local ok, problem = pcall(function()
+    if options.open_server then options.open_server(world) end
+    if self.catches_signals then core.signal_catch(world.handle) end
+  end)
+  if not ok then
+    close_world(world)
+    error(problem, 0)
+  end
   world:spawn_cancellable(function()
     main()
     self.returned = true
@@ -165,10 +176,9 @@ function Run:advance(is_luv_idle, is_idle)
 end
 
 local function release(self)
-  local world = self.world
   Run.active, hooks, self.phase = nil, {}, "closed"
-  if world.repl_server then world.repl_server:close() end
-  world:finish()
+  if self.detach_luv then self.detach_luv() end
+  close_world(self.world)
   if self.catches_signals then core.signal_release() end
 end
 
@@ -187,7 +197,7 @@ end
 
 local function attach_to_luv(self, on_finished)
   if owns_process then core.luv_set_exit(package.loaded.luv.run, os.exit) end
-  luv.attach(self.world, function(is_luv_idle, is_idle)
+  self.detach_luv = luv.attach(self.world, function(is_luv_idle, is_idle)
     stdin.poll(self.world)
     return self:advance(is_luv_idle, is_idle)
   end, on_finished)
@@ -265,7 +275,8 @@ function Run.own_process()
   owns_process = true
   function os.exit(...) -- luacheck: ignore 122
     arguments = arguments or { ... } -- A callback may call os.exit again while the channels leave.
-    Run.leave_before_exit()
+    local ok, problem = pcall(Run.leave_before_exit)
+    if not ok then io.stderr:write("neap: cannot leave: ", tostring(problem), "\n") end
     exit(unpack(arguments, 1, 2))
   end
 end
