@@ -138,7 +138,12 @@ other_files = $(call $(1),csrc,neap.h,$(INCLUDEDIR)) \
 copy_files = for f in $(2); do install -D -m 644 "$(1)/$$f" "$(DESTDIR)$(3)/$$f" || exit; done
 remove_files = for f in $(2); do rm -f "$(DESTDIR)$(3)/$$f" || exit; done
 
+# These are compiled into libneap or written to neap.pc.
+check_absolute = $(foreach name,PREFIX LIBDIR INCLUDEDIR LUADIR,$(if $(filter-out /%,$(firstword \
+  $($(name)))),$(error $(name) must be an absolute path, got '$($(name))')))
+
 install-lua: all
+	@$(check_absolute)
 	$(call brief,INSTALL $(DESTDIR)$(LUADIR)/neap)$(call lua_files,copy_files)
 	@install -d "$(DESTDIR)$(BINDIR)"
 	$(call brief,INSTALL $(DESTDIR)$(BINDIR)/neap)$(call \

@@ -60,6 +60,15 @@ describe("make install", function()
       "^neap " .. version:match "%d+%.%d+%.%d+" .. " ")
   end)
 
+  it("rejects a relative directory before it installs anything", function()
+    for _, name in ipairs { "PREFIX", "LIBDIR" } do
+      local text, code = run(".", build.make(("install DESTDIR=%s/bad/ %s=dir"):format(root, name)))
+      assert.equal(2, code)
+      assert_matches(text, name .. " must be an absolute path, got 'dir'")
+    end
+    output(root, "test ! -e bad")
+  end)
+
   it("installs libneap under its SONAME, by which a program finds it", function()
     local soname = output(prefix, "LD_PRELOAD= readelf -d lib/libneap.so"):match "soname: %[(.-)%]"
     assert_matches(soname, "^libneap%.so%.%d")

@@ -1,6 +1,7 @@
 -- Loading layers from Lua files and C plug-ins. Load errors are reported at the line of the stack
 -- file that uses the layer.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
 local has = require("support.expect").has
 local neap = require "neap"
@@ -191,7 +192,8 @@ describe("a plug-in", function()
       { "plugin 'none/missing.so'", "none/missing.so: directory ", "none/ not found" },
       { "plugin 'text.so'", "text.so: ", "file too short" },
       { "plugin 'none.so'", "symbol neap_plugin not found; export the layer with NEAP_PLUGIN" },
-      { "plugin 'older.so'", "plug-in has ABI version 6, expected 5" },
+      { "plugin 'older.so'",
+        ("plug-in has ABI version %d, expected %d"):format(C.NEAP_ABI + 1, C.NEAP_ABI) },
       { "plugin 'shape.so'", "plug-in was built against incompatible Neap headers" },
       { "plugin 'low.so'", "low: the header id 60 (class 60) is below 2048" },
       { "plugin 'unit.so'",
