@@ -79,13 +79,21 @@ function Connection:read_request()
     keep_alive = minor == "1" and headers.connection ~= "close" }
 end
 
-function Connection:respond(status, body, keep_alive)
+function Connection:respond(status, body, keep_alive, omits_body)
   return self:send {
     ("HTTP/1.1 %d %s\r\n"):format(status, REASONS[status]),
     status == 204 and "" or ("Content-Type: text/plain\r\nContent-Length: %d\r\n"):format(#body),
     keep_alive and "\r\n" or "Connection: close\r\n\r\n",
-    body,
+    omits_body and "" or body,
   }
+end
+
+-- Answers an invalid request. Closing with unread input would reset the connection, which can
+-- destroy the response, so this discards input until the client closes or the timeout expires.
+function Connection:refuse(status)
+  if not self:respond(status, "", false) or self.socket:is_closing() then return end
+  self.socket:shutdown()
+  repeat self.buffer = "" until not self:receive()
 end
 
 -- ---- Server -------------------------------------------------------------------------------------
@@ -98,7 +106,8 @@ function Server:serve(connection)
   connection:start_timeout()
   repeat
     local request, refusal = connection:read_request()
-    if not request then return refusal and connection:respond(refusal, "", false) end
+    if not request then return refusal and connection:refuse(refusal) end
+    if connection.socket:is_closing() then return end -- The response could not be sent.
     connection.timer:stop()
     connection.is_busy = true
     local ok, status, body = xpcall(self.handler, debug.traceback, request)
@@ -106,10 +115,9 @@ function Server:serve(connection)
       neap.log.error("request failed", { error = status })
       status = 500
     end
-    -- A response to HEAD must have no body, so only closing keeps the client in step.
-    local keep_alive = request.keep_alive and request.method ~= "HEAD" and not self.is_draining
+    local keep_alive = request.keep_alive and not self.is_draining
     connection:start_timeout()
-    local is_sent = connection:respond(status, body or "", keep_alive)
+    local is_sent = connection:respond(status, body or "", keep_alive, request.method == "HEAD")
     connection.is_busy = false
   until not (is_sent and keep_alive) or self.is_draining
 end

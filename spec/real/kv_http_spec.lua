@@ -1,0 +1,67 @@
+-- The HTTP server of examples/19-kv. Each case is a process that is both server and client.
+
+local build = require "support.build"
+
+local PRELUDE = [[
+local neap, uv = require "neap", require "luv"
+local http = dofile "examples/19-kv/http.lua"
+local server
+local await = neap.await
+
+-- Writes all of `text`, and then returns what the server sends until it closes the connection.
+local function exchange(text)
+  local socket, chunks = uv.new_tcp(), {}
+  local port = server.listener:getsockname().port
+  await(function(resume) socket:connect("127.0.0.1", port, resume) end)
+  local problem = await(function(resume) socket:write(text, resume) end)
+  assert(not problem, problem)
+  await(function(resume)
+    socket:read_start(function(_, data)
+      if data then table.insert(chunks, data) else resume() end
+    end)
+  end)
+  socket:close()
+  return table.concat(chunks)
+end
+
+neap.run(function()
+  server = http.listen("127.0.0.1", 0, function(request)
+    print("handled " .. request.method)
+    return 200, "body"
+  end)
+]]
+
+local function run(source)
+  local text, code = build.run(("NEAP_LOG=error timeout -s KILL 60 %s run %s"):format(build.neap,
+    build.write("kv_http/case.lua", PRELUDE .. source .. "\nend)")))
+  assert(code == 0, text)
+  return text
+end
+
+describe("the HTTP server of the example service #real", function()
+  it("omits the body for HEAD and keeps the connection", function()
+    local text = run [[
+      print(exchange "HEAD / HTTP/1.1\r\n\r\nGET / HTTP/1.0\r\n\r\n")
+      server:drain()]]
+    assert.matches("Length: 4\r\n\r\nHTTP/1.1 200 OK\r\n.*\r\n\r\nbody\n$", text)
+  end)
+
+  it("delivers a refusal to a client that is still sending", function()
+    assert.matches("^HTTP/1.1 413 ", run [[
+      print(exchange("PUT / HTTP/1.1\r\nContent-Length: 20000000\r\n\r\n" .. ("x"):rep(2e7)))
+      server:drain()]])
+  end)
+
+  it("does not execute a request that it can no longer answer", function()
+    assert.equal("response: \n", run [[
+      function neap.await(f) -- Drains between the arrival of the request and its processing.
+        return await(function(resume)
+          f(function(data)
+            if type(data) == "string" then neap.spawn(server.drain, server) end
+            resume(data)
+          end)
+        end)
+      end
+      print("response: " .. exchange "PUT / HTTP/1.1\r\n\r\n")]])
+  end)
+end)
