@@ -154,15 +154,17 @@ struct neap_callbacks {
    * again, for example if it has another destination. */
   void (*writable)(struct neap_member *member, void *context);
 
-  /** Reports the outcome of a request: neap_set_all(), neap_flush_sent(), neap_get_state(), or a send
-   * with NEAP_SEND_RSVP. It is called once for each `request_id` that these have returned, at the
-   * latest before `closed`. `code` is 0 or an enum neap_status. `detail` is never NULL: it lists
-   * the members that did not respond, separated by newlines, or explains a failure, or is empty. */
+  /** Reports the outcome of a request: neap_set_all(), neap_flush_sent(), neap_get_state(), or a
+   * send with NEAP_SEND_RSVP. It is called once for each `request_id` that these have returned, at
+   * the latest before `closed`. `code` is 0 or an enum neap_status. `detail` is never NULL: it
+   * lists the members that did not respond, separated by newlines, or explains a failure, or is
+   * empty. */
   void (*done)(
     struct neap_member *member, int request_id, int code, const char *detail, void *context);
 
   /** Reports that the member is closed. `reason` is the error message if the join or a Lua layer
-   * failed, "left" after neap_leave(), and otherwise "closed". This is the last callback; `member` is freed when it returns. */
+   * failed, "left" after neap_leave(), and otherwise "closed". This is the last callback; `member`
+   * is freed when it returns. */
   void (*closed)(struct neap_member *member, const char *reason, void *context);
 
   /** Reports a problem that may need an operator's attention, such as a network outage. `peer` is
@@ -442,7 +444,8 @@ NEAP_API int neap_get_state(struct neap_member *member, const char *from, int ti
 NEAP_API int64_t neap_state_write(
   struct neap_member *member, const void *data, size_t len, uint64_t total_bytes);
 
-/** Call this once you have a snapshot of the state. Later multicasts are then known not to be in it.
+/** Call this once you have a snapshot of the state. Later multicasts are then known not to be
+ * in it.
  *
  * Multicasts that the provider receives between `state_request` and this call, or
  * else neap_state_end(), may or may not be part of the state. The requester gets them with

@@ -42,7 +42,7 @@ static int unix_socket_dir(lua_State *L)
 }
 
 /* core.unix_socket_name() -> name
- * Returns a file name for a new socket: "PID" the first time, and then "PID.2", "PID.3" and so on. */
+ * Returns a file name for a new socket: "PID" the first time, then "PID.2", "PID.3" and so on. */
 static int unix_socket_name(lua_State *L)
 {
   static atomic_int count;

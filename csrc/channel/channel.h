@@ -172,7 +172,7 @@ static inline struct neap_channel *neap_channel_of(const struct neap_stack *stac
   return stack->owner ? NEAP_CONTAINER_OF(stack->owner, struct neap_channel, owner) : NULL;
 }
 
-/* Returns 0 if the channel is a member of its group, and otherwise NEAP_NOT_JOINED or NEAP_CLOSED. */
+/* Returns 0 if the channel is a member of its group, or else NEAP_NOT_JOINED or NEAP_CLOSED. */
 static inline int neap_channel_check_joined(const struct neap_channel *channel)
 {
   if (channel->state == NEAP_CHANNEL_JOINED) return 0;

@@ -8,8 +8,8 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-/* Size of a list of members. It is larger than VALUE_LIMIT in base/log_line.c, so that the formatter
- * truncates a long list and adds "...". */
+/* Size of a list of members. It is larger than VALUE_LIMIT in base/log_line.c, so that the
+ * formatter truncates a long list and adds "...". */
 enum { LIST_SIZE = 1100 };
 
 static void log_record(const struct neap_channel *channel, struct neap_record *record)

@@ -31,8 +31,8 @@ struct neap_sample {
   double value; /* Durations are in seconds. */
 };
 
-/* Converts the value of a numeric or boolean attribute. Durations are in seconds, and a keyword such
- * as "auto" is NaN. */
+/* Converts the value of a numeric or boolean attribute. Durations are in seconds, and a keyword
+ * such as "auto" is NaN. */
 double neap_metrics_number(const struct neap_attr *attr, const struct neap_value *value);
 
 /* Receives a sample. It must not close or change the channel. */

@@ -42,7 +42,7 @@ CASE(parses_a_value_by_the_type_of_its_parameter)
   char text[16];
   struct neap_join_options options = {.stack_text = LOSSY,
     .overrides =
-      (const char *[]){"discard.from=1", "gms.max_members=5", "gms.use_delta_views=0", NULL}};
+      (const char *[]){"discard.from=1", "gms.max_members=5", "gms.use_delta_views=off", NULL}};
   CHECK(ann.member = neap_join_with(neap, group, &options));
   CHECK(number(&ann, "gms.max_members") == 5 && number(&ann, "gms.use_delta_views") == 0);
   EQUAL(neap_set(ann.member, "discard.from", "007"), 0);

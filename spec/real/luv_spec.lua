@@ -183,10 +183,8 @@ describe("a run that fails #real", function()
     assert.same({ "false\tinterrupted\ntimer\n", 0 }, { run [[
       local uv = require "luv"
       local uv_run = uv.run
-      print(pcall(neap.run, function()
-        function uv.run() error("interrupted", 0) end
-        neap.sleep "1h"
-      end))
+      function uv.run() error("interrupted", 0) end
+      print(pcall(neap.run, function() neap.sleep "1h" end))
       after(20, function() print "timer" end)
       uv_run()]] })
   end)
