@@ -5,6 +5,7 @@
 
 #include "core/msg.h"
 
+#include "base/array.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -54,21 +55,35 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
 
 /* ---- Descriptors ---- */
 
-/* Returns an uninitialized message struct, from the pool if possible. */
-static struct neap_msg *alloc_descriptor(struct neap_stack *stack)
+static __attribute__((noinline)) struct neap_msg *alloc_from_heap(const struct neap_stack *stack)
 {
-  struct neap_msg *m = stack->msgs;
-  stack->msgs_in_use++;
-  if (m) {
-    stack->msgs = m->next;
-    stack->msgs_pooled--;
-    /* Prefetch the next pooled message, which is unlikely to be adjacent in memory. */
-    __builtin_prefetch(m->next, 1);
-  } else {
-    m = malloc(stack->registry.size);
-    NEAP_ASSERT(m);
-  }
+  void *m;
+  int error = posix_memalign(&m, NEAP_CACHE_LINE, stack->registry.size);
+  NEAP_ASSERT(!error);
   return m;
+}
+
+/* Returns an uninitialized message struct, from the pool if possible. */
+static inline struct neap_msg *alloc_descriptor(struct neap_stack *stack)
+{
+  stack->msgs_in_use++;
+  if (!stack->msgs_pooled) return alloc_from_heap(stack);
+  uint32_t index = --stack->msgs_pooled;
+  if (index >= NEAP_PREFETCH_DISTANCE)
+    neap_msg_prefetch(stack->msgs[index - NEAP_PREFETCH_DISTANCE]);
+  return stack->msgs[index];
+}
+
+/* Releases a descriptor for which the pool has no space. Grows the pool if that is allowed. */
+static __attribute__((noinline)) void grow_pool_or_free(
+  struct neap_stack *stack, struct neap_msg *m)
+{
+  if (stack->closed || stack->msgs_pooled >= MSG_POOL_MAX) {
+    free(m);
+    return;
+  }
+  NEAP_ARRAY_RESERVE(stack->msgs, stack->msgs_capacity, stack->msgs_pooled + 1);
+  stack->msgs[stack->msgs_pooled++] = m;
 }
 
 /* Returns an empty message whose `from` the caller must set. Assigning the fields one by one is
@@ -152,23 +167,16 @@ static inline void free_descriptor(struct neap_msg *m)
   if (m->to) unref_peer(stack, m->to);
   NEAP_ASSERT(stack->msgs_in_use);
   stack->msgs_in_use--;
-  if (stack->msgs_pooled < MSG_POOL_MAX && !stack->closed) {
-    m->next = stack->msgs;
-    stack->msgs = m;
-    stack->msgs_pooled++;
-  } else {
-    free(m);
-  }
+  if (stack->msgs_pooled < stack->msgs_capacity)
+    stack->msgs[stack->msgs_pooled++] = m;
+  else
+    grow_pool_or_free(stack, m);
 }
 
-void neap_msg_destroy(struct neap_msg *m)
+/* Frees a reassembled message and its fragments, which are linked by `next`. */
+static __attribute__((noinline)) void free_reassembled(struct neap_msg *m)
 {
-  struct neap_stack *stack = m->stack;
-  if (!m->fragments) {
-    free_descriptor(m);
-    m = NULL;
-  }
-  while (m) { /* A reassembled message also frees its fragments, which are linked by `next`. */
+  while (m) {
     struct neap_msg *origin = m->fragments;
     free_descriptor(m);
     while (origin && origin->next) {
@@ -179,6 +187,15 @@ void neap_msg_destroy(struct neap_msg *m)
     }
     m = origin;
   }
+}
+
+void neap_msg_destroy(struct neap_msg *m)
+{
+  struct neap_stack *stack = m->stack;
+  if (m->fragments)
+    free_reassembled(m);
+  else
+    free_descriptor(m);
   if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 

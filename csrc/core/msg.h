@@ -152,6 +152,24 @@ struct neap_batch {
 
 /* ---- Messages ---- */
 
+enum {
+  NEAP_CACHE_LINE = 64,
+  /* The part of a descriptor that the data path uses: the fixed fields and the seqno headers. */
+  NEAP_MSG_HOT_BYTES = 4 * NEAP_CACHE_LINE,
+  /* How many messages ahead a loop prefetches. Processing them takes about as long as an access to
+   * main memory. */
+  NEAP_PREFETCH_DISTANCE = 8,
+};
+
+/* Starts loading the first NEAP_MSG_HOT_BYTES of `m`, which may be NULL, into the CPU cache. A
+ * descriptor that has waited in a window or in the pool is usually no longer cached. */
+static inline void neap_msg_prefetch(const struct neap_msg *m)
+{
+#pragma GCC unroll 4
+  for (uintptr_t offset = 0; offset < NEAP_MSG_HOT_BYTES; offset += NEAP_CACHE_LINE)
+    __builtin_prefetch((const void *)((uintptr_t)m + offset), 1);
+}
+
 /* Creates a multicast from the local member, with no body and no headers. The caller owns it. */
 struct neap_msg *neap_msg_new(struct neap_stack *stack);
 

@@ -18,7 +18,8 @@ _Static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "slot and variant must fit in 
 
 void neap_registry_init(struct neap_registry *registry)
 {
-  *registry = (struct neap_registry){.size = sizeof(struct neap_msg) + NEAP_HDR_RESERVE};
+  *registry = (struct neap_registry){
+    .size = NEAP_MSG_HOT_BYTES + NEAP_HDR_RESERVE, .hot_size = sizeof(struct neap_msg)};
 }
 
 static unsigned hash(uint16_t protocol, uint16_t class)
@@ -113,12 +114,25 @@ static uint8_t find_numeric_field(const struct neap_slot *slot, const char *name
   return 0;
 }
 
+/* Sets slot->at. Nearly every message has a header with a seqno, so these go next to the fixed
+ * fields, in the part that neap_msg_prefetch() loads. */
+static void place_slot(struct neap_registry *registry, struct neap_slot *slot)
+{
+  uint32_t bytes = NEAP_SLOT_PREFIX + ((slot->size + 7u) & ~7u);
+  if (slot->seqno && registry->hot_size + bytes <= NEAP_MSG_HOT_BYTES) {
+    slot->at = registry->hot_size + NEAP_SLOT_PREFIX;
+    registry->hot_size += bytes;
+  } else {
+    slot->at = registry->size - NEAP_HDR_RESERVE + NEAP_SLOT_PREFIX;
+    registry->size += bytes;
+  }
+}
+
 static struct neap_slot *add_slot(
   struct neap_registry *registry, const struct neap_header *def, unsigned owner, unsigned number)
 {
   struct neap_slot *slot = &registry->slots[registry->count];
   unsigned field_count;
-  slot->at = registry->size - NEAP_HDR_RESERVE + NEAP_SLOT_PREFIX;
   slot->owner = (uint8_t)owner;
   slot->owner_index = (uint16_t)number;
   slot->size = def->size;
@@ -127,7 +141,7 @@ static struct neap_slot *add_slot(
   slot->seqno = find_numeric_field(slot, "seqno");
   slot->type = find_numeric_field(slot, "type");
   if (slot->seqno) registry->seqno_mask |= (uint64_t)1 << registry->count;
-  registry->size = slot->at + ((def->size + 7u) & ~7u) + NEAP_HDR_RESERVE;
+  place_slot(registry, slot);
   registry->order[registry->count] = (uint8_t)registry->count;
   registry->count++;
   return slot;

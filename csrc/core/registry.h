@@ -46,6 +46,7 @@ struct neap_registry {
   uint32_t count;
   /* Bytes to allocate for a struct neap_msg, including all header slots and NEAP_HDR_RESERVE. */
   uint32_t size;
+  uint32_t hot_size; /* Bytes in use of the first NEAP_MSG_HOT_BYTES. */
   struct neap_slot slots[NEAP_SLOTS_MAX];
   /* Indexes into `slots`, in the order in which headers are encoded: upper layers first. */
   uint8_t order[NEAP_SLOTS_MAX];

@@ -348,11 +348,10 @@ void neap_stack_close(struct neap_stack *stack)
   if (stack->body_slab) neap_slab_free(stack->world, stack->body_slab);
   stack->body_slab = NULL;
   stack->closed = true;
-  while (stack->msgs) {
-    struct neap_msg *m = stack->msgs;
-    stack->msgs = m->next;
-    free(m);
-  }
+  while (stack->msgs_pooled) free(stack->msgs[--stack->msgs_pooled]);
+  free(stack->msgs);
+  stack->msgs = NULL;
+  stack->msgs_capacity = 0;
   struct neap_stack_owner *owner = stack->owner;
   stack->owner = NULL;
   if (owner) owner->ops->closed(owner, stack);

@@ -185,11 +185,12 @@ struct neap_stack {
   struct neap_completion *completions, *completions_last;
 
   struct neap_slab *body_slab; /* Owned; the buffer that new message bodies are copied into. */
-  struct neap_msg *msgs;       /* Free list of msgs_pooled message descriptors. */
+  struct neap_msg **msgs;      /* Unused message descriptors, most recently freed last. */
   struct neap_item *items;     /* Free list of mailbox items. */
   struct neap_event *events;   /* Free list of events. */
   /* Each *_in_use field counts the objects of one type, to detect leaks. */
-  uint32_t msgs_in_use, msgs_pooled, items_in_use, events_in_use, completions_in_use;
+  uint32_t msgs_pooled, msgs_capacity; /* Length and capacity of `msgs`. */
+  uint32_t msgs_in_use, items_in_use, events_in_use, completions_in_use;
   uint32_t abandoned_receipts; /* See neap_receipts_abandon(). */
 
   uint32_t end_turn_mask; /* One bit for each layer that has an end_turn callback. */

@@ -143,8 +143,7 @@ void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes,
   for (uint64_t s = w->low + 1; s != seqno + 1; s++) {
     struct neap_msg *m = w->ring[s & mask];
     NEAP_ASSERT(m);
-    /* Prefetch a later message, because consecutive messages are not adjacent in memory. */
-    __builtin_prefetch(w->ring[(s + 8) & mask]);
+    neap_msg_prefetch(w->ring[(s + NEAP_PREFETCH_DISTANCE) & mask]);
     w->ring[s & mask] = NULL;
     charged_bytes += m->charge;
     charged_messages += m->charge_count;

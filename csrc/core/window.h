@@ -73,6 +73,7 @@ static inline struct neap_msg *neap_window_pop(struct neap_window *w)
   NEAP_ASSERT(w->low == w->hd); /* Advancing low past a retained message would leak it. */
   w->low = ++w->hd;
   w->ring[w->hd & (w->size - 1)] = NULL;
+  neap_msg_prefetch(w->ring[(w->hd + NEAP_PREFETCH_DISTANCE) & (w->size - 1)]);
   w->stored--;
   w->waiting--;
   w->bytes -= m->len;
