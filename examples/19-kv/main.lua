@@ -1,6 +1,6 @@
 -- A replicated key-value store with an HTTP interface. See README.md for how to run it.
 --
---     GET, PUT, DELETE /keys/KEY    a write is answered when every replica has applied it
+--     GET, PUT, DELETE /keys/KEY    a write is answered when the replicas have applied it
 --     GET /health, /ready           whether the process is running, and whether it serves keys
 --     GET /metrics                  in the Prometheus text format
 
@@ -27,21 +27,31 @@ local function is_ready()
   return view ~= nil and #view.members >= MIN_REPLICAS
 end
 
--- Sets a key, or removes it if `value` is nil. Yields until every replica has applied that.
-local function write(key, value)
-  local ok, result
+-- Sets a key, or removes it if `value` is nil. Yields until each member of the view has applied
+-- that or has dropped out. Returns true if enough have applied it, or else nil and the reason.
+local function replicate(key, value)
+  local options, handle, ok, code = { rsvp = "delivery", wait = false }
   if value then
-    ok, result = map:put(key, value, { rsvp = "delivery" })
+    handle, code = map:put(key, value, options)
   else
-    ok, result = map:remove(key, { rsvp = "delivery" })
+    handle, code = map:remove(key, options)
   end
-  -- The wait for a replica also ends when it drops out of the group, so check that enough remain.
-  if ok and is_ready() then
+  if handle then ok, code = handle:wait() end
+  if not ok then return nil, code end
+  -- Count the acks. The view may by now have members that joined or merged, and lack the write.
+  local replicas = 0
+  for _ in pairs(handle.acked) do replicas = replicas + 1 end
+  if replicas < MIN_REPLICAS then return nil, "too few replicas" end
+  return true
+end
+
+local function write(key, value)
+  local ok, reason = replicate(key, value)
+  if ok then
     writes.acknowledged = writes.acknowledged + 1
     return 204
   end
   writes.failed = writes.failed + 1
-  local reason = ok and "too few replicas" or result
   neap.log.warning("write not acknowledged", { key = key, reason = reason })
   return 503, ("outcome unknown: %s\n"):format(reason)
 end

@@ -150,6 +150,34 @@ describe("the example key-value store #real", function()
     assert.equal(1, metric("kv1", 'kv_writes_total{result="failed"}'))
   end)
 
+  it_on_hosts("does not acknowledge a write that ends with a merge instead of acks", function()
+    start_all()
+    nodes.kv3:pause()
+    await(function() return metric("kv1", "neap_channel_view_members") == 2 end, "kv3 is a member")
+    -- kv3 finds the request when it resumes, and still has the old view.
+    local put = net:spawn("client",
+      "env LD_PRELOAD= " .. curl("kv3", "/keys/tea", "-v -X PUT -d 3"))
+    await(function() return put:output():find "\n> PUT" end, "the request was not sent")
+    nodes.kv3:resume()
+    await(function() return not put:is_running() end, "the write was not answered")
+    assert.matches("< HTTP/1.1 503 .*outcome unknown: too few replicas", put:output())
+  end)
+
+  it_on_hosts("does not count a node that joined after the write as a replica of it", function()
+    start "kv1"
+    await(function() return nodes.kv1:output():find "serving" end, "kv1 did not found the group")
+    start "kv2"
+    await_status("kv2", "/ready", 200)
+    nodes.kv2:pause()
+    local put = net:spawn("client", "env LD_PRELOAD= " .. curl("kv1", "/keys/tea", "-X PUT -d 3"))
+    await_status("kv1", "/keys/tea", 200)
+    start "kv3"
+    await(function() return metric("kv1", "neap_channel_view_members") == 3 end, "kv3 is missing")
+    nodes.kv2:kill()
+    await(function() return not put:is_running() end, "the write was not answered")
+    assert.equal("outcome unknown: too few replicas\n\n503", put:output())
+  end)
+
   it_on_hosts("serves keys and metrics, refuses bad requests, and accepts a REPL", function()
     start("kv1", "KV_MIN_REPLICAS=1")
     await_status("kv1", "/ready", 200)

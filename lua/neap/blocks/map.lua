@@ -2,7 +2,7 @@
 --
 --     local prices = neap.map("prices", { stack = "state", name = "ann" })
 --     prices:put("tea", "3")                    -- asynchronous
---     prices:put("tea", "4", { rsvp = true })   -- returns when all members have applied it
+--     prices:put("tea", "4", { rsvp = true })   -- waits for the members to apply it
 --
 -- An update is a multicast. Updates commute and are idempotent (map_store.lua), so replicas that
 -- have received the same updates are equal. After a crash or a partition they have not, and
@@ -61,7 +61,9 @@ end
 
 --- Sets a key at all members.
 --- The update is asynchronous even at the writer, so an immediate map:get returns the old value.
---- With `rsvp = true`, yields until all members have acknowledged it.
+--- With `rsvp = true`, yields until each member has acknowledged it or has left the view, so it can
+--- succeed with no copy but the local one. To count the copies, add `wait = false`, and read the
+--- handle's `acked` after handle:wait. A member that has no map acknowledges too.
 ---@api map:put
 ---@param key string
 ---@param value string
