@@ -49,6 +49,19 @@ end
 
 function Connection:start_timeout() self.timer:start(TIMEOUT_MS, 0, function() self:close() end) end
 
+-- Returns the header fields of a request's head in lower case, or nil if a line is malformed.
+-- A proxy might read such a line differently, and disagree on where the next request starts.
+local function parse_headers(head)
+  local headers = {}
+  for line in head:lower():match "\r\n(.*)\r\n$":gmatch "(.-)\r\n" do
+    local name, value = line:gsub("\t", " "):match "^([%w!#$%%&'*+.^_`|~-]+):(%C*)$"
+    if not name then return nil end
+    value = value:match "[^ ].*[^ ]" or value:match "[^ ]" or "" -- Trims it.
+    headers[name] = headers[name] and headers[name] .. "," .. value or value
+  end
+  return headers
+end
+
 -- Returns the next request; or nil and a status if it is invalid; or nil if there is none.
 function Connection:read_request()
   local head_end
@@ -58,12 +71,10 @@ function Connection:read_request()
     if head_end then break end
     if not self:receive() then return nil end
   end
-  local head, headers = self.buffer:sub(1, head_end), {}
-  local method, target, minor = head:match "^(%u+) (/%S*) HTTP/1%.([01])\r\n"
-  for name, value in head:lower():gmatch "\n([^:\n]+):[ \t]*([^\r]*)" do
-    headers[name] = headers[name] and headers[name] .. "," .. value or value
-  end
-  local length = tonumber((headers["content-length"] or "0"):match "^%d+%s*$")
+  local head = self.buffer:sub(1, head_end)
+  local method, target, minor = head:match "^(%u+) (/[^%c ]*) HTTP/1%.([01])\r\n"
+  local headers = parse_headers(head)
+  local length = headers and tonumber((headers["content-length"] or "0"):match "^%d+$")
   if not method or not length then return nil, 400 end
   if headers["transfer-encoding"] then return nil, 411 end
   if length > MAX_BODY_BYTES then return nil, 413 end

@@ -52,6 +52,27 @@ describe("the HTTP server of the example service #real", function()
       server:drain()]])
   end)
 
+  for name, field in pairs {
+    ["a space before the colon"] = "Content-Length : 21",
+    ["a bare LF"] = "X: y\nContent-Length: 21",
+    ["a bare CR"] = "X: y\rContent-Length: 21",
+    ["a folded line"] = "X: y\r\n Content-Length: 21",
+    ["a line without a colon"] = "Content-Length 21",
+    ["a control character"] = "Transfer-Encoding\0: chunked",
+    ["two lengths"] = "Content-Length: 0\r\nContent-Length: 21",
+  } do
+    it("refuses a head with " .. name .. ", which could hide a second request", function()
+      assert.matches("^HTTP/1.1 400 ", run(("print(exchange(%q)) server:drain()")
+        :format("PUT / HTTP/1.1\r\n" .. field .. "\r\n\r\nDELETE / HTTP/1.0\r\n\r\n")))
+    end)
+  end
+
+  it("accepts empty values, and whitespace around a value", function()
+    assert.matches("^handled PUT\nhandled GET\n", run [[
+      exchange "PUT / HTTP/1.1\r\nX-A:\r\nContent-Length:\t1 \t\r\n\r\nxGET / HTTP/1.0\r\n\r\n"
+      server:drain()]])
+  end)
+
   it("does not execute a request that it can no longer answer", function()
     assert.equal("response: \n", run [[
       function neap.await(f) -- Drains between the arrival of the request and its processing.
