@@ -24,6 +24,11 @@
  * and neap_free(), unless their description says otherwise. The library starts no threads and
  * installs no signal handlers.
  *
+ * **Processes.** An instance belongs to the process that created it, so a daemon must fork first.
+ * In a child, neap_free() of an inherited instance does nothing, and other calls on it or its
+ * members fail with `NEAP_E_INVALID`. The child holds the sockets open until it calls exec or
+ * exits. neap_new() opens `/dev/null` on any of the descriptors 0 to 2 that is closed.
+ *
  * **Errors.** A function that fails returns NULL or a negative `enum neap_status`.
  * neap_last_error() then returns a description. Passing NULL for a required pointer fails with
  * `NEAP_E_INVALID`.
@@ -551,7 +556,7 @@ NEAP_API int neap_step(struct neap *neap, int timeout_ms);
  * from any thread and from a signal handler, until neap_free() is called. It preserves `errno` and
  * does not set neap_last_error().
  * @param neap The instance.
- * @return 0, or `NEAP_E_INVALID` if `neap` is NULL. */
+ * @return 0, or `NEAP_E_INVALID` if `neap` is NULL or belongs to the parent process. */
 NEAP_API int neap_wakeup(struct neap *neap);
 
 /** Returns a file descriptor for running Neap inside another event loop.

@@ -46,6 +46,9 @@ int neap_api_fail_null(const char *function, const char *argument)
 int neap_api_check(const struct neap *neap, const char *function)
 {
   if (!neap) return neap_api_fail_null(function, "neap");
+  if (neap_api_is_inherited(neap))
+    return neap_api_fail(NEAP_E_INVALID,
+      "%s: the instance belongs to the parent process; call neap_new after fork", function);
   if (!neap->in_engine) return 0;
   return neap_api_fail(
     NEAP_E_INVALID, "%s: cannot be called from a log or metric callback", function);

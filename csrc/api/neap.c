@@ -6,6 +6,7 @@
 
 #include <errno.h>
 #include <limits.h>
+#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -31,7 +32,7 @@ static void on_wakeup(void *context, int fd)
 
 int neap_wakeup(struct neap *neap)
 {
-  if (!neap) return NEAP_E_INVALID;
+  if (!neap || neap_api_is_inherited(neap)) return NEAP_E_INVALID;
   int saved_errno = errno;
   uint64_t one = 1;
   /* This fails only if the counter is full, in which case a wakeup is pending anyway. */
@@ -108,6 +109,18 @@ int neap_wait(struct neap *neap)
 
 /* ---- Lifecycle ---- */
 
+unsigned neap_api_fork_depth;
+
+static void on_fork_in_child(void)
+{
+  neap_api_fork_depth++;
+}
+
+__attribute__((constructor)) static void watch_forks(void)
+{
+  NEAP_ASSERT(pthread_atfork(NULL, NULL, on_fork_in_child) == 0);
+}
+
 static void destroy(struct neap *neap)
 {
   neap_api_close_lua(neap);
@@ -133,6 +146,7 @@ struct neap *neap_new_with(const struct neap_options *options)
     return NULL;
   }
   neap->wakeup_fd = -1;
+  neap->fork_depth = neap_api_fork_depth;
   if (neap_api_open_lua(neap, options && options->repl) == 0 && open_wakeup(neap) == 0) return neap;
   destroy(neap);
   return NULL;
@@ -151,7 +165,7 @@ static void wait_for_leaves(struct neap *neap)
 
 int neap_free(struct neap *neap)
 {
-  if (!neap) return 0;
+  if (!neap || neap_api_is_inherited(neap)) return 0;
   int code = check_outside_callback(neap, __func__);
   if (code < 0) return code;
   neap->is_freeing = true;

@@ -90,6 +90,9 @@ static const luaL_Reg functions[] = {
 
 int luaopen_neap_core(lua_State *L)
 {
+  /* luv creates its loop when it is loaded, which may be before there is a world. A failure is
+   * reported when a world is created. */
+  neap_real_reserve_stdio();
   lua_newtable(L);
   luaL_setfuncs(L, functions, 0);
   luaL_setfuncs(L, neap_bind_world_functions, 0);

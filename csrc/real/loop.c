@@ -6,6 +6,7 @@
 #include "debug/observer.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <sched.h>
 #include <stdlib.h>
 #include <sys/timerfd.h>
@@ -332,8 +333,23 @@ static const struct neap_world_class real_class = {
   .wake = real_wake,
 };
 
+bool neap_real_reserve_stdio(void)
+{
+  for (int fd = 0; fd <= STDERR_FILENO; fd++) {
+    if (fcntl(fd, F_GETFD) >= 0) continue;
+    int opened = open("/dev/null", O_RDWR); /* Gets the lowest free number. */
+    if (opened < 0) return false;
+    if (opened > STDERR_FILENO) close(opened); /* Another thread has taken `fd`. */
+  }
+  return true;
+}
+
 struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
 {
+  if (!neap_real_reserve_stdio()) {
+    neap_real_error(err, errno, "cannot open /dev/null in place of a closed standard descriptor");
+    return NULL;
+  }
   struct real *real = calloc(1, sizeof *real);
   int error = real ? uv_loop_init(&real->loop) : UV_ENOMEM;
   if (error) {

@@ -15,6 +15,11 @@
 #include "base/error.h"
 #include "core/world.h"
 
+/* Opens /dev/null on each of the descriptors 0 to 2 that is closed. A socket or an epoll descriptor
+ * would otherwise get that number: log output could go to it, and libuv aborts when it closes one.
+ * Returns false and sets errno on failure. neap_real_new() calls this. */
+bool neap_real_reserve_stdio(void);
+
 /* Creates an event loop (a "world") that runs protocol stacks with real time and UDP sockets.
  * `seed` seeds its random generator. Free it with neap_world_free(). Returns NULL and sets `err` on
  * failure. */

@@ -8,6 +8,7 @@
 #include <signal.h>
 #include <stdatomic.h>
 #include <sys/time.h>
+#include <unistd.h>
 
 static struct probe ann, bob;
 
@@ -115,6 +116,38 @@ CASE(installs_no_signal_handlers)
     CHECK(sigaction(number, NULL, &action) == 0);
     CHECK(of_sanitizer || action.sa_handler == SIG_DFL || action.sa_handler == SIG_IGN);
   }
+}
+
+CASE(works_with_closed_standard_descriptors)
+{
+  int saved_stderr = dup(STDERR_FILENO);
+  for (int fd = 0; fd <= STDERR_FILENO; fd++) close(fd);
+  struct neap *second = neap_new();
+  char byte;
+  bool discards = read(STDIN_FILENO, &byte, 1) == 0 && write(STDERR_FILENO, "x", 1) == 1;
+  int code = neap_free(second);
+  dup2(saved_stderr, STDERR_FILENO);
+  CHECK(second && discards && code == 0);
+}
+
+CASE(is_not_affected_by_the_cleanup_of_a_forked_child)
+{
+  join_pair(&ann, &bob, "lan");
+  pid_t child = fork();
+  CHECK(child >= 0);
+  if (!child) {
+    FAILS(neap_close(ann.member), NEAP_E_INVALID, "neap_close: the instance belongs to the parent");
+    FAILS(neap_step(neap, 0), NEAP_E_INVALID, "parent");
+    EQUAL(neap_wakeup(neap), NEAP_E_INVALID);
+    EQUAL(neap_free(neap), 0);
+    struct neap *own = neap_new();
+    EQUAL(neap_step(own, 1), 0);
+    _exit(neap_free(own));
+  }
+  await_exit(child);
+  EQUAL(outcome(&ann, send_text(&ann, "x", NEAP_SEND_RSVP)), 0);
+  SAME_TEXT(bob.body, "x");
+  EQUAL(ann.view_size, 2);
 }
 
 /* Without fd_sock, the others notice a crash only after fd_all.timeout, which exceeds PATIENCE. */
