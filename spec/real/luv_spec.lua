@@ -59,6 +59,17 @@ describe("luv #real", function()
           after(20, function() ann:send "hello" end)]])
       end)
 
+      it("keeps running after the program has closed all handles with uv.walk", function()
+        prints("closed 1\nhello", [[
+          local ann = join("ann", function(msg) print(msg.body) neap.stop() end)
+          uv.new_timer():start(1, 0, function()
+            local count = 0
+            uv.walk(function(handle) count = count + 1 handle:close() end)
+            print("closed " .. count)
+            after(1, function() ann:send "hello" end)
+          end)]])
+      end)
+
       it("keeps running while a luv handle is active, but not for an unreferenced one", function()
         prints("slept", [[
           local unreferenced = uv.new_timer()
@@ -164,6 +175,28 @@ describe("luv #real", function()
       end })
       require("luv").run()]] })
   end)
+
+  for _, caller in ipairs { "neap.spawn(close_all)", "after(1, close_all)" } do
+    it("raises an error if its handles are closed anyway by " .. caller, function()
+      local output, status = run(([[
+        local walk = require("luv").walk
+        local function close_all() walk(function(h) return h:is_closing() or h:close() end) end
+        neap.run(function() join "ann" %s end)]]):format(caller))
+      expect.has(output, "neap.run: the program has closed Neap's luv handles")
+      assert.equal(1, status)
+    end)
+  end
+
+  for _, redirection in ipairs { "<&-", ">&-", "2>&-", "<&- >&- 2>&-" } do
+    it("runs with a closed standard descriptor: " .. redirection, function()
+      for _, first in ipairs { "", "require 'luv'" } do
+        local path = build.write("luv/case.lua",
+          PRELUDE .. first .. " neap.run(function() join('ann'):leave() end)")
+        assert.same({ "", 0 }, { build.run(("NEAP_LOG=error timeout 30 sh -c 'exec %s run %s %s'")
+          :format(build.neap, path, redirection)) })
+      end
+    end)
+  end
 
   it("does not nest neap.start and neap.run", function()
     expect.has(run "neap.start(function() end) neap.run(print)", "run: cannot be called inside")

@@ -119,6 +119,40 @@ describe("shutdown #real", function()
     end)
   end
 
+  it("leaves after a hook has closed all luv handles", function()
+    local _, status, left = run(SERVICE .. [[
+      local uv = require "luv"
+      neap.on_shutdown(function() uv.walk(uv.close) end)
+      neap.run(main)]], send "TERM")
+    assert.same({ 0, true }, { status, left })
+  end)
+
+  for _, body in ipairs { "return {}", "return nil", "error {}" } do
+    it("survives and reports an error object whose __tostring does: " .. body, function()
+      local output, status, left = run(([[
+        local bad = setmetatable({}, { __tostring = function() %s end })
+        neap.run(function()
+          join()
+          neap.on_shutdown(function(reason) print("hook " .. reason) end)
+          neap.on_shutdown(function() error(bad) end)
+          neap.spawn(error, bad)
+          neap.sleep "1ms"
+          print "survived"
+          error(bad)
+        end)]]):format(body))
+      expect.has(output, "survived\n")
+      expect.has(output, "hook error\n")
+      assert.equal(3, select(2, output:gsub("cannot be converted to a string", "")), output)
+      assert.same({ 1, true }, { status, left })
+    end)
+  end
+
+  it("reports such an error object if it is raised outside neap.run", function()
+    local output, status = run "error(setmetatable({}, { __tostring = function() return {} end }))"
+    expect.has(output, "neap: (error value cannot be converted to a string)")
+    assert.equal(1, status)
+  end)
+
   it("leaves on SIGTERM while the main function sends in an endless loop", function()
     local _, status, left = run([[neap.run(function()
       local channel = join()

@@ -84,16 +84,21 @@ function errors.trimmed(text)
   return #lines > 0 and message .. "\n" .. table.concat(lines, "\n") or text
 end
 
---- Message handler for xpcall: converts any error value to a string and appends a traceback.
+--- Converts any error value to a string. Unlike with `tostring`, a faulty `__tostring` can make it
+--- neither raise an error nor return another type.
 ---@param value any for a table with a string field `message`, that field is used
 ---@return string
-function errors.traceback(value)
+function errors.text(value)
   local text = type(value) == "table" and rawget(value, "message") or value
-  if type(text) ~= "string" then
-    local ok, converted = pcall(tostring, value)
-    text = ok and converted or "(error value cannot be converted to a string)"
-  end
-  return debug.traceback(text, 2)
+  if type(text) == "string" then return text end
+  local ok, converted = pcall(tostring, value)
+  if ok and type(converted) == "string" then return converted end
+  return "(error value cannot be converted to a string)"
 end
+
+--- Message handler for xpcall: returns errors.text(value) followed by a traceback.
+---@param value any
+---@return string
+function errors.traceback(value) return debug.traceback(errors.text(value), 2) end
 
 return errors

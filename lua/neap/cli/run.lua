@@ -19,7 +19,7 @@ local function add_traceback(value)
   local rethrown = errors.rethrown
   if rethrown and rawequal(rethrown.value, value) then return rethrown.traceback end
   if type(value) == "string" and value:find "\nstack traceback:" then return value end
-  return (debug.traceback(tostring(value), 2))
+  return (debug.traceback(errors.text(value), 2))
 end
 
 --- Runs a script and prints its error, if any, to standard error.

@@ -34,6 +34,22 @@ function luv.intercept_require()
   return restore
 end
 
+local own_handles = setmetatable({}, { __mode = "k" }) -- A set.
+local filtered_walk
+
+-- Makes uv.walk skip a handle, as it skips libuv's internal ones. Programs commonly shut down by
+-- closing every handle that it finds, which would disconnect the world before it can leave.
+local function hide(uv, handle)
+  own_handles[handle] = true
+  if uv.walk == filtered_walk then return handle end
+  local walk = uv.walk
+  function filtered_walk(f)
+    return walk(function(found) if not own_handles[found] then f(found) end end)
+  end
+  uv.walk = filtered_walk
+  return handle
+end
+
 --- Adds a world to luv's event loop. The program must have loaded luv.
 ---@param world table
 ---@param is_finished function Called after each iteration as `is_finished(is_luv_idle, is_idle)`.
@@ -41,11 +57,14 @@ end
 ---  true if the world has nothing to wait for. A true result removes the world from luv's loop.
 ---@param on_finished function called after that
 ---@return function detach removes the world from luv's loop, unless that has been done
+---@return function is_closed tests whether the handles have been closed, here or by the program
 function luv.attach(world, is_finished, on_finished)
   local uv = package.loaded.luv
   world.uses_luv = true
-  local poll = assert(uv.new_poll(core.loop_fd(world.handle)))
-  local prepare, idle = uv.new_prepare(), uv.new_idle()
+  local poll = hide(uv, assert(uv.new_poll(core.loop_fd(world.handle))))
+  local prepare, idle = hide(uv, uv.new_prepare()), hide(uv, uv.new_idle())
+
+  local function is_closed() return poll:is_closing() end
 
   local function is_luv_idle()
     poll:unref()
@@ -57,13 +76,14 @@ function luv.attach(world, is_finished, on_finished)
   -- This only stops the handles. The loop may never run again, and luv crashes at exit if a close
   -- is still pending.
   local function detach()
-    if poll:is_closing() then return end
+    if is_closed() then return end
     poll:stop()
     prepare:stop()
     idle:stop()
   end
 
   local function check(is_idle)
+    if is_closed() then return true end
     if not is_finished(is_luv_idle, is_idle) then return false end
     poll:close()
     prepare:close()
@@ -86,7 +106,7 @@ function luv.attach(world, is_finished, on_finished)
   end)
   prepare:unref()
   idle:unref()
-  return detach
+  return detach, is_closed
 end
 
 return luv

@@ -197,7 +197,7 @@ end
 
 local function attach_to_luv(self, on_finished)
   if owns_process then core.luv_set_exit(package.loaded.luv.run, os.exit) end
-  self.detach_luv = luv.attach(self.world, function(is_luv_idle, is_idle)
+  self.detach_luv, self.is_luv_closed = luv.attach(self.world, function(is_luv_idle, is_idle)
     stdin.poll(self.world)
     return self:advance(is_luv_idle, is_idle)
   end, on_finished)
@@ -216,7 +216,11 @@ local function drive(self)
   end
   if finished then return end
   attach_to_luv(self, function() finished = true end)
-  repeat loaded.luv.run "once" until finished
+  repeat loaded.luv.run "once" until self.is_luv_closed()
+  if finished then return end
+  -- The program may have saved uv.walk before it was made to skip these handles.
+  loaded.luv.run "nowait" -- luv crashes at exit if a close is still pending.
+  error("neap.run: the program has closed Neap's luv handles", 0)
 end
 
 -- Leaves all groups without calling the hooks or running luv.
@@ -242,7 +246,7 @@ local function exit_on_error(problem)
   if problem == nil then return end
   local rethrown = errors.rethrown
   local text = rethrown and rawequal(rethrown.value, problem) and rethrown.traceback
-  io.stderr:write("neap: ", errors.trimmed(text or tostring(problem)), "\n")
+  io.stderr:write("neap: ", errors.trimmed(text or errors.text(problem)), "\n")
   os.exit(1)
 end
 
@@ -276,7 +280,7 @@ function Run.own_process()
   function os.exit(...) -- luacheck: ignore 122
     arguments = arguments or { ... } -- A callback may call os.exit again while the channels leave.
     local ok, problem = pcall(Run.leave_before_exit)
-    if not ok then io.stderr:write("neap: cannot leave: ", tostring(problem), "\n") end
+    if not ok then io.stderr:write("neap: cannot leave: ", errors.text(problem), "\n") end
     exit(unpack(arguments, 1, 2))
   end
 end

@@ -151,7 +151,7 @@ function World:resume(co, ...)
   if recorder then recorder:after_resume(delivery) end
   if ok then return end
   local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
-  text = debug.traceback(co, text or tostring(problem))
+  text = debug.traceback(co, text or errors.text(problem))
   local on_failure = failure_handlers[co]
   if on_failure then on_failure(problem, text) else self:report_error(text) end
 end
