@@ -125,6 +125,7 @@ LUA_FILES = $(shell cd lua && find neap -name '*.lua' -o -name '*.js' -o -name '
   -o -name '*.html')
 PLUGIN_HEADERS = $(shell cd csrc && ls base/*.h schema/*.h core/*.h core/*.def wire/*.h debug/*.h \
   api/plugin.*)
+PC_FILES = neap.pc neap-plugin.pc
 
 # The files that are installed unchanged. Each list calls the function $(1) with a source directory,
 # the names of files in it, and the destination directory.
@@ -159,9 +160,10 @@ install: install-lua
 	@install -d "$(DESTDIR)$(LIBDIR)/pkgconfig"
 	$(call brief,LD $(DESTDIR)$(LIBDIR)/$(LIBNEAP))$(call \
 	  build_libneap,$(DESTDIR)$(LIBDIR),$(LUADIR))
-	@sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@LIBDIR@|$(LIBDIR)|' -e 's|@INCLUDEDIR@|$(INCLUDEDIR)|' \
-	  -e 's|@VERSION@|$(VERSION)|' csrc/api/neap.pc.in >"$(DESTDIR)$(LIBDIR)/pkgconfig/neap.pc"
-	@chmod 644 "$(DESTDIR)$(LIBDIR)/pkgconfig/neap.pc"
+	@for f in $(PC_FILES); do \
+	  sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@LIBDIR@|$(LIBDIR)|' -e 's|@INCLUDEDIR@|$(INCLUDEDIR)|' \
+	    -e 's|@VERSION@|$(VERSION)|' csrc/api/$$f.in >"$(DESTDIR)$(LIBDIR)/pkgconfig/$$f" \
+	  && chmod 644 "$(DESTDIR)$(LIBDIR)/pkgconfig/$$f" || exit; done
 	@$(UPDATE_LINKER_CACHE)
 
 ## uninstall: remove what `make install` has installed with the same variables
@@ -169,7 +171,7 @@ uninstall:
 	$(call brief,UNINSTALL $(DESTDIR)$(PREFIX))$(call lua_files,remove_files)
 	@$(call other_files,remove_files)
 	@$(call remove_files,,neap,$(BINDIR))
-	@$(call remove_files,,$(LIBNEAP) $(SONAME) libneap.so pkgconfig/neap.pc,$(LIBDIR))
+	@$(call remove_files,,$(LIBNEAP) $(SONAME) libneap.so $(PC_FILES:%=pkgconfig/%),$(LIBDIR))
 	@for d in "$(LUADIR)" "$(LUALIBDIR)" "$(INCLUDEDIR)" "$(DATADIR)"; do \
 	  [ ! -d "$(DESTDIR)$$d/neap" ] || find "$(DESTDIR)$$d/neap" -type d -empty -delete; done
 	@$(UPDATE_LINKER_CACHE)

@@ -82,6 +82,13 @@ describe("make install", function()
     assert_matches(output(root, "timeout 60 ./embed ann"), "ann: hello from C")
   end)
 
+  it("does not hide a program's headers behind those for plug-ins #once", function()
+    output(root, "mkdir -p own/core && echo '#define OWN 0' >own/core/log.h")
+    write_file(root .. "/own.c", '#include <neap.h>\n#include "core/log.h"\nint own = OWN;\n')
+    output(root, ("cc -fsyntax-only $(PKG_CONFIG_PATH=%s/lib/pkgconfig pkg-config --cflags neap) "
+      .. "-Iown own.c"):format(prefix))
+  end)
+
   it("installs a manual page with every command and option #once", function()
     local page = output(prefix, "MANWIDTH=1000 LC_ALL=C man --warnings -M share/man neap")
     assert_matches(page, "^NEAP%(1%)") -- Warnings would come first.

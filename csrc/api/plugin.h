@@ -6,7 +6,7 @@
  *     static const struct neap_class crc = {.name = "crc", ...};
  *     NEAP_PLUGIN(crc);
  *
- *     cc -O2 -fPIC -shared $(pkg-config --cflags neap) -o crc.so crc.c
+ *     cc -O2 -fPIC -shared $(pkg-config --cflags neap-plugin) -o crc.so crc.c
  *
  * A plug-in is written like a built-in layer; see core/layer.h and examples/11-plugin. It is a
  * shared object that exports one symbol, `neap_plugin`, and is not linked against Neap. Instead,

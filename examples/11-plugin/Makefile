@@ -9,4 +9,4 @@ CFLAGS ?= -std=gnu11 -Wall -Wextra -O2 -g
 all: transit.so template.so
 
 %.so: %.c
-	$(CC) $(CFLAGS) -fPIC -shared $$(pkg-config --cflags neap) -o $@ $<
+	$(CC) $(CFLAGS) -fPIC -shared $$(pkg-config --cflags neap-plugin) -o $@ $<

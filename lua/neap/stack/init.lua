@@ -378,7 +378,7 @@ local function environment(file, problems, locate, stack_dir)
   --- To build a plug-in, run `make install PREFIX=DIR`, add `DIR/lib/pkgconfig` to
   --- `PKG_CONFIG_PATH`, and compile it with:
   ---
-  ---     cc -fPIC -shared $(pkg-config --cflags neap) -o third.so third.c
+  ---     cc -fPIC -shared $(pkg-config --cflags neap-plugin) -o third.so third.c
   ---@api stackfile.plugin
   ---@param path string Absolute, or relative to the stack file's directory.
   ---@return function constructor Used like a built-in layer: `third {}`.
