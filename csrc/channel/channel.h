@@ -315,7 +315,7 @@ struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool f
  *
  * Returns the positive request id that the events carry, or 0 if there is nothing to fetch because
  * this member is alone or is `provider`. The errors are NEAP_NOT_JOINED, NEAP_CLOSED,
- * NEAP_NOT_A_MEMBER and NEAP_REFUSED. `*reason` is a static text for the last, and else NULL. */
+ * NEAP_NOT_A_MEMBER and NEAP_REFUSED. `*reason` is a static text for these two, and else NULL. */
 int64_t neap_channel_get_state(
   struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason);
 

@@ -111,7 +111,10 @@ int64_t neap_channel_get_state(
   if (*reason) return NEAP_REFUSED;
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
-  if (provider && !neap_in_view(stack->view, provider)) return NEAP_NOT_A_MEMBER;
+  if (provider && !neap_in_view(stack->view, provider)) {
+    *reason = "the state provider is not in the view";
+    return NEAP_NOT_A_MEMBER;
+  }
   if (provider ? provider->self : stack->view->count == 1) return 0;
 
   fetch->request_id = neap_channel_new_request_id(channel);

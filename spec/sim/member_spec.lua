@@ -125,6 +125,8 @@ describe("a killed member", function()
       assert.is_nil(ok)
       assert.equal("not a member", code)
     end
+    sim:kill "bob"
+    assert.same({ nil, "not a member", "'bob' has no open channel" }, { sim:pause "bob" })
   end)
 end)
 

@@ -238,6 +238,8 @@ function Sender:try(entry)
   return code
 end
 
+local function describe_departure(name) return ("'%s' has left the view"):format(name) end
+
 -- Converts `code`, the result of Sender:try, to Lua results. Returns true for an ordinary send, a
 -- handle that tracks the acks for a synchronous send, or nil, error code, detail on failure.
 function Sender:outcome(entry, code)
@@ -247,6 +249,8 @@ function Sender:outcome(entry, code)
     if name == "too big" then
       detail = ("%d bytes; this stack carries at most %s"):format(#entry.body,
         tostring(quantity.exact(self.private.pointer.stack.max_body)))
+    elseif name == "not a member" then
+      detail = describe_departure(message.name(entry.to))
     elseif name == "closed" then
       detail = self.private.layer_error
     elseif name == "refused" then
@@ -311,7 +315,6 @@ local function limit_of(entry) return entry.timeout ~= 0 and entry.timeout or ni
 local function would_block(queue, entry)
   queue.writable_wanted = true
   queue.needs_rsvp_slot = queue.needs_rsvp_slot or entry.rsvp
-  queue.name = entry.to and message.name(entry.to) or nil
   return nil, "would block"
 end
 
@@ -322,6 +325,7 @@ function Sender:blocked(entry, may_block)
   local reason = refusal(self, entry) -- A callback's queued send has no caller to report to later.
   if reason then return nil, "refused", reason end
   local queue = self:queue(entry.stream)
+  queue.name = entry.to and message.name(entry.to) or nil
   self:warn_no_handler "sends are blocked"
   if not may_block or not self.world:can_wait() then return would_block(queue, entry) end
   if self.private.dispatcher:current() and not entry.rsvp then
@@ -479,7 +483,7 @@ function Sender:view_changed()
   for _, stream in ipairs(self.streams) do
     local queue = self.queues[stream]
     if stream ~= "all" and not self.private.by_address[stream] then
-      self:fail_queued(queue, "not a member")
+      self:fail_queued(queue, "not a member", describe_departure(queue.name))
       self:notify_writable(queue)
     else
       self:send_queued(queue)

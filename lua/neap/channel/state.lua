@@ -159,7 +159,8 @@ local function on_request(self, payload)
   if self.private.pointer.stack == nil then return end -- It closed while the request was queued.
   local handler = self.private.handlers.state_request
   if not handler then
-    self:send_event("state_refuse", payload.request_id, "no state_request handler is registered")
+    self:send_event("state_refuse", payload.request_id,
+      ("the provider %s has no state_request handler"):format(self.channel.name))
     return
   end
   local session = { request_id = payload.request_id, total = 0 }

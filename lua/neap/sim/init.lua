@@ -225,7 +225,8 @@ end
 local function apply_to_member(sim, f, member, method, ...)
   local name = member_name(member, method)
   local ok, code = to_result(f(sim.handle, name, ...))
-  if ok or sim.has_host[name] then return ok, code end
+  if ok then return true end
+  if sim.has_host[name] then return nil, code, ("'%s' has no open channel"):format(name) end
   return ok, code, ("unknown member '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
 end
 

@@ -247,7 +247,7 @@ describe("state request", function()
     c.members.ann:on("state_request", nil)
     local result = fetch(c, "cho", { from = "ann" })
     assert.equal("refused", result.code)
-    assert.matches("no state_request handler", result.detail)
+    assert.matches("the provider %l+ has no state_request handler", result.detail)
   end)
 
   it("is refused if the handler raises, and the provider reports the error", function()

@@ -65,7 +65,7 @@ describe("send_batch", function()
     sim:pause "bob"
     sim:spawn(function() result = { m.ann:send_batch(numbered(400, 60000), { to = "bob" }) } end)
     sim:run "60s"
-    assert.equal("not a member", result[2])
+    assert.same({ "not a member", "'bob' has left the view" }, { result[2], result[3] })
     assert.is_true(result[4] > 0 and result[4] < 400)
   end)
 

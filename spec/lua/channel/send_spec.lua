@@ -179,6 +179,19 @@ describe("send", function()
     assert.equal("50", m.bob.received[#m.bob.received - 1]:sub(1, 2))
   end)
 
+  it("explains 'not a member' while the view without the destination is still queued", function()
+    local sent
+    m.ann:on("message", function()
+      neap.sleep "90s"
+      sent = { m.ann:send("x", { to = "bob" }) }
+    end)
+    m.ann:send "hold up the delivery queue"
+    sim:run "1s"
+    sim:kill "bob"
+    sim:run "2min"
+    assert.same({ nil, "not a member", "'bob' has left the view" }, sent)
+  end)
+
   it("emits 'writable' when a blocked destination crashes, then fails to send", function()
     local events = {}
     m.ann:on("writable", function(to) events[#events + 1] = to end)
