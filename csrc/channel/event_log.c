@@ -46,9 +46,23 @@ static const char *list_names(char list[LIST_SIZE], struct neap_peer *const *pee
   return count ? list : NULL;
 }
 
-static void describe_change(struct neap_text *text, const struct neap_view *view)
+/* A view carries no reasons, so usually only the coordinator knows that a member asked to leave. */
+static void describe_departure(
+  struct neap_text *text, const struct neap_view *view, const struct neap_peer *peer)
 {
   char name[NEAP_ADDR_TEXT];
+  const struct neap_peer *coordinator = view->members[0];
+  neap_text_add(text, "%s%s left ", text->len ? "; " : "", neap_peer_text(peer, name));
+  if (*peer->departure)
+    neap_text_add(text, "(%s)", peer->departure);
+  else if (view->merged || coordinator->self)
+    neap_text_add(text, "(reason unknown at this member)");
+  else
+    neap_text_add(text, "(the coordinator %s logs the reason)", neap_peer_text(coordinator, name));
+}
+
+static void describe_change(struct neap_text *text, const struct neap_view *view)
+{
   if (view->merged) {
     neap_text_add(text, "merged");
     for (uint32_t i = 0; i < view->part_count; i++) {
@@ -60,11 +74,7 @@ static void describe_change(struct neap_text *text, const struct neap_view *view
     add_names(text, view->joined, view->joined_count);
     neap_text_add(text, " joined");
   }
-  for (uint32_t i = 0; i < view->left_count; i++) {
-    const struct neap_peer *peer = view->left[i];
-    neap_text_add(text, "%s%s left (%s)", text->len ? "; " : "", neap_peer_text(peer, name),
-      *peer->departure ? peer->departure : "reason unknown at this member");
-  }
+  for (uint32_t i = 0; i < view->left_count; i++) describe_departure(text, view, view->left[i]);
   if (!text->len) neap_text_add(text, "the members are the same");
 }
 

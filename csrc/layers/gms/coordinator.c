@@ -567,7 +567,7 @@ static void answer_joiners(struct gms *g, const struct neap_digest *digest)
     send_join_rsp(g, p->peer, 0, ordered);
     p->joined_in = view->number;
     g->joins++;
-    gms_log_decision(g, p->peer, "admitted", "join requested");
+    gms_log_routine_decision(g, p->peer, "admitted", "join requested");
     remove_joiner(g, p);
   }
   neap_digest_unref(ordered);
@@ -604,8 +604,11 @@ static void log_takeover(struct gms *g, struct neap_peer *from)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, from);
   g->takeovers++;
-  gms_log_decision(
-    g, from, "replaced_as_coordinator", p ? gms_departure_reason(p) : "removed from the view");
+  const char *reason = p ? gms_departure_reason(p) : "removed from the view";
+  if (p && p->leaving)
+    gms_log_routine_decision(g, from, "replaced_as_coordinator", reason);
+  else
+    gms_log_decision(g, from, "replaced_as_coordinator", reason);
 }
 
 /* Creates, installs and sends the next view. `digest` has the seqnos at which joiners start to

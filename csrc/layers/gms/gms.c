@@ -266,7 +266,8 @@ void gms_stop(struct gms *g)
   gms_cancel_proposal(g);
 }
 
-void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
+static void log_decision(struct gms *g, enum neap_level level, struct neap_peer *peer,
+  const char *action, const char *reason)
 {
   struct neap_event event = NEAP_EVENT(decision, .peer = neap_peer_ref(peer));
   struct gms_decision *decision = &g->decisions[g->decisions_logged++ % GMS_MAX_DECISIONS];
@@ -276,9 +277,20 @@ void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action,
   decision->action = action;
   decision->made_at = neap_now(&g->layer);
   snprintf(event.decision.text, sizeof event.decision.text, "%s: %s", action, reason);
-  neap_layer_log(&g->layer, &(struct neap_record){NEAP_LEVEL_INFO, "decision", event.decision.text,
+  neap_layer_log(&g->layer, &(struct neap_record){level, "decision", event.decision.text,
                               .fields = {{"peer", name}, {"action", action}}});
   neap_event_up(&g->layer, &event);
+}
+
+void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
+{
+  log_decision(g, NEAP_LEVEL_INFO, peer, action, reason);
+}
+
+void gms_log_routine_decision(
+  struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
+{
+  log_decision(g, NEAP_LEVEL_DEBUG, peer, action, reason);
 }
 
 void gms_on_departure(struct gms *g)

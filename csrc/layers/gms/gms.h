@@ -367,6 +367,11 @@ void gms_on_departure(struct gms *g);
 void gms_log_decision(
   struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
 
+/* Like gms_log_decision, but at the level debug. For the steps of a join or a graceful leave, which
+ * the record of the view already reports. */
+void gms_log_routine_decision(
+  struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
+
 /* ---- join.c ---- */
 
 /* Starts joining the group. Does nothing unless the state is GMS_IDLE. */

@@ -117,7 +117,7 @@ void gms_leave(struct gms *g)
   }
   g->state = GMS_LEAVING;
   gms_cancel_proposal(g);
-  gms_log_decision(g, gms_self(g), "leaving", "requested by the application");
+  gms_log_routine_decision(g, gms_self(g), "leaving", "requested by the application");
   gms_peer_state(g, gms_self(g))->leaving = true;
   g->leave.deadline = neap_now(&g->layer) + g->leave_timeout;
   neap_timer_start(&g->layer, &g->leave.timer, g->leave_timeout / 2);
@@ -179,7 +179,7 @@ void gms_notify_departing(struct gms *g, const struct neap_view *next)
     if (!gms_is_departing(p) || peer->self) continue;
     if (p->leaving) {
       g->leaves++;
-      gms_log_decision(g, peer, "removed", "leave requested");
+      gms_log_routine_decision(g, peer, "removed", "leave requested");
       send_leave_rsp(g, peer);
     } else {
       g->exclusions++;

@@ -52,21 +52,23 @@ end
 local function write(level, text, fields)
   local world = World.current()
   local logger = world and world.logger or Logger.of_process()
-  if LEVELS[level] > logger.level then return end
+  -- Check at every level, so that a change of NEAP_LOG cannot break a working program.
   Logger.check_record("log." .. level, text, fields)
+  if LEVELS[level] > logger.level then return end
   logger:write(level, fields and fields.event or "app", text, nil, fields)
   if not (world and world.in_turn) then logger:flush() end
 end
 
 --- Logs a record at the level "info". Works with or without neap.run, and does not yield.
---- If the level is disabled, the arguments are not examined.
+--- Invalid arguments raise an error even if the level is disabled.
 ---
 ---     neap.log.info("listening", { event = "http", port = 8080 })
 ---@api neap.log.info
 ---@param text string
 ---@param fields? table<string, any> Up to 15 values. Those other than numbers and booleans are
----  converted with `tostring`. `event` names the kind of record (default "app"). The names `time`,
----  `level`, `text`, `member` and `group` are reserved.
+---  converted with `tostring`. `event` names the kind of record (default "app"), and the rate
+---  limit applies to each kind. Neap uses the names `time`, `level`, `text`, `member` and `group`,
+---  so such a field is logged with "_" appended.
 function log.info(text, fields) write("info", text, fields) end
 
 --- Like neap.log.info, at the level "error".

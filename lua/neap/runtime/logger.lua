@@ -84,12 +84,23 @@ local function encode(value)
   return (value % 1 == 0 and math.abs(value) <= 2 ^ 53 and "%.0f" or "%.14g"):format(value), true
 end
 
+-- The keys that every record has, or that Neap fills in.
+local RESERVED = keys.set { "time", "level", "text", "member", "group" }
+
+-- Returns the name under which a field is logged.
+local function logged_name(fields, name)
+  if not RESERVED[name] then return name end
+  repeat name = name .. "_" until fields[name] == nil
+  return name
+end
+
 -- Converts fields other than "event" to the last arguments of core.log, in order of their names.
 local function encode_fields(fields)
   local list, count = {}, 0
   for _, name in ipairs(keys.sorted(fields or {})) do
     if name ~= "event" then
-      list[count + 1], list[count + 2], list[count + 3] = name, encode(fields[name])
+      list[count + 1] = logged_name(fields, name)
+      list[count + 2], list[count + 3] = encode(fields[name])
       count = count + 3
     end
   end
@@ -108,9 +119,6 @@ function Logger:write(level, event, text, origin, fields)
     origin and origin.cluster, encode_fields(fields))
 end
 
--- The keys that every record has, or that Neap fills in.
-local RESERVED = keys.set { "time", "level", "text", "member", "group" }
-
 local function check_fields(operation, fields)
   if type(fields) ~= "table" then
     errors.raise("%s: the fields must be a table, got %s", operation, type(fields))
@@ -125,7 +133,6 @@ local function check_fields(operation, fields)
       errors.raise("%s: a field name must consist of letters, digits, '_', '.' and '-', got '%s'",
         operation, tostring(name))
     end
-    if RESERVED[name] then errors.raise("%s: the field name '%s' is reserved", operation, name) end
   end
   if fields.event ~= nil and type(fields.event) ~= "string" then
     errors.raise("%s: the field 'event' must be a string, got %s", operation, type(fields.event))

@@ -66,7 +66,24 @@ describe("the log", function()
       assert.same({ time = view.time, level = "info", group = "g", member = "bob", event = "view",
         text = "cho joined", view = "ann|2", size = 3, members = "ann,bob,cho", joined = "cho" },
         view)
-      assert.equal("admitted", last("decision", "ann").action)
+    end)
+
+    it("has the decisions of joins and graceful leaves only at the level debug", function()
+      neap.log.configure { level = "debug" }
+      local sim, group = start "ann bob cho dee"
+      group.dee:leave { wait = false }
+      sim:run "3s"
+      group.ann:leave { wait = false }
+      sim:run "3s"
+      sim:kill "bob"
+      sim:run "3s"
+      local seen = {}
+      for _, record in ipairs(logged "decision") do seen[record.text] = record.level end
+      for _, text in ipairs { "admitted: join requested", "leaving: requested by the application",
+        "removed: leave requested", "replaced_as_coordinator: leave requested" } do
+        assert.equal("debug", seen[text], text)
+      end
+      assert.equal("info", seen["replaced_as_coordinator: suspected of failure"])
     end)
 
     it("explains a graceful leave as far as each member knows", function()
@@ -74,7 +91,7 @@ describe("the log", function()
       group.cho:leave { wait = false }
       sim:run "3s"
       assert.equal("cho left (leave requested)", last("view", "ann").text)
-      assert.equal("cho left (reason unknown at this member)",
+      assert.equal("cho left (the coordinator ann logs the reason)",
         last("view", "bob").text)
       assert.same({ 1, 1, 0 }, { #logged("leave", "cho"), #logged("close"), #logged "suspect" })
     end)
@@ -100,7 +117,7 @@ describe("the log", function()
       assert.equal("cho", last("unsuspect", "bob").peer)
       group.cho:leave { wait = false }
       sim:run "3s"
-      has(last("view", "bob").text, "reason unknown at this member")
+      has(last("view", "bob").text, "the coordinator ann logs the reason")
     end)
 
     it("has a partition and the parts of the merge, and forgets the suspicions", function()
@@ -115,7 +132,7 @@ describe("the log", function()
       end
       group.cho:leave { wait = false }
       sim:run "3s"
-      has(last("view", "bob").text, "reason unknown at this member")
+      has(last("view", "bob").text, "the coordinator ann logs the reason")
     end)
 
     it("has local and group-wide setting changes", function()
@@ -358,8 +375,16 @@ describe("the log", function()
     end)
   end)
 
+  it("renames the fields whose names are reserved", function()
+    neap.log.info("x", { group = "a", group_ = "b", level = 7 })
+    local record = last "app"
+    assert.same({ "a", "b", 7, "info" },
+      { record.group__, record.group_, record.level_, record.level, record.group })
+  end)
+
   it("rejects invalid arguments", function()
     local function fails(expected, f, ...) has(select(2, pcall(f, ...)), expected) end
+    fails("log.debug: a field name must", neap.log.debug, "disabled level", { ["a b"] = 1 })
     fails("unknown level 'warn' (did you mean 'warning'?)", neap.log.configure, { level = "warn" })
     fails("unknown format 'xml'", neap.log.configure, { format = "xml" })
     fails("unknown option 'levle'", neap.log.configure, { levle = "info" })
@@ -369,7 +394,6 @@ describe("the log", function()
     end
     fails("log.info: the text must be a string, got nil", neap.log.info)
     fails("the fields must be a table", neap.log.error, "x", "y")
-    fails("the field name 'time' is reserved", neap.log.info, "x", { time = 1 })
     fails("a field name must consist of", neap.log.info, "x", { ["a b"] = 1 })
     fails("the field 'event' must be a string", neap.log.info, "x", { event = 1 })
     fails("at most 15 fields", neap.log.info, "x", { ("x"):rep(16):byte(1, 16) })
