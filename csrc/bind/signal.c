@@ -1,12 +1,16 @@
 /* Catches SIGTERM and SIGINT so that lua/neap/runtime/run.lua can shut down gracefully.
  *
  * The first signal is recorded and wakes the event loop through an eventfd. The second ends the
- * process from within the handler, so it works even if Lua is busy or blocked. */
+ * process from within the handler, so it works even if Lua is busy or blocked.
+ *
+ * SIGPIPE is caught too, so that a write to a closed socket fails with EPIPE. A handler is used
+ * instead of SIG_IGN because child processes do not inherit it. */
 
 #include "bind/bind.h"
 #include "real/real.h"
 
 #include <errno.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
@@ -52,6 +56,24 @@ static void on_signal(int number)
   errno = error;
 }
 
+/* Lua's `print` ignores errors, so `neap run x.lua | head` ends only if the signal ends it. */
+static void on_sigpipe(int number)
+{
+  int error = errno;
+  struct pollfd output = {.fd = STDOUT_FILENO};
+  if (poll(&output, 1, 0) > 0 && output.revents & (POLLERR | POLLHUP)) die(number);
+  errno = error;
+}
+
+/* Sets the handler of SIGPIPE to `to` if it is `from`. Any other is the program's own choice. */
+static void replace_sigpipe_handler(void (*from)(int), void (*to)(int))
+{
+  struct sigaction installed;
+  sigaction(SIGPIPE, NULL, &installed);
+  if (installed.sa_handler != from) return;
+  sigaction(SIGPIPE, &(struct sigaction){.sa_handler = to, .sa_flags = SA_RESTART}, NULL);
+}
+
 static void on_wake(void *context, int fd)
 {
   (void)context;
@@ -73,6 +95,7 @@ static int signal_catch(lua_State *L)
   caught = 0;
   catching = true;
   for (int i = 0; i < SIGNAL_COUNT; i++) sigaction(SIGNALS[i], &action, &saved[i]);
+  replace_sigpipe_handler(SIG_DFL, on_sigpipe);
   return 0;
 }
 
@@ -86,6 +109,7 @@ static int signal_release(lua_State *L)
     sigaction(SIGNALS[i], NULL, &installed);
     if (installed.sa_handler == on_signal) sigaction(SIGNALS[i], &saved[i], NULL);
   }
+  replace_sigpipe_handler(on_sigpipe, SIG_DFL);
   catching = false;
   return 0;
 }

@@ -167,11 +167,6 @@ local http = {}
 ---@param port integer
 ---@param handler function takes { method, path, body } and returns a status and a body; may yield
 function http.listen(address, port, handler)
-  -- By default, writing to a client that has disconnected would end the process.
-  local sigpipe = uv.new_signal()
-  sigpipe:start("sigpipe", function() end)
-  sigpipe:unref()
-
   local server = setmetatable({ listener = uv.new_tcp(), handler = handler, connections = {},
     count = 0 }, Server)
   assert(server.listener:bind(address, port))

@@ -7,12 +7,12 @@
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
-local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
+local real = require "neap.runtime.real"
 
 require "neap.debug.remote" -- Lets other members inspect the channels of this process.
 
@@ -27,10 +27,11 @@ local world
 ---@return userdata world
 ---@return boolean has_repl
 function embed.start(repl)
-  world = require("neap.runtime.real").new()
+  repl = repl or real.is_repl_requested()
+  world = real.new()
   metrics.serve_if_requested(world)
   world.driving = true -- C runs the event loop, so code typed into the REPL must not.
-  if repl or (aliases.getenv "NEAP_REPL" or "") ~= "" then
+  if repl then
     require "neap" -- The REPL offers the whole module.
     require("neap.repl.server").open(world)
   end

@@ -22,6 +22,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local neap = require "neap.api"
 local quantity = require "neap.base.quantity"
+local real = require "neap.runtime.real"
 
 local RUN_OPTIONS = { repl = "any", signals = "boolean", shutdown_timeout = "any" }
 local START_OPTIONS = keys.copy(RUN_OPTIONS)
@@ -41,7 +42,7 @@ local function repl_setting(options)
   if options.repl ~= nil then
     return type(options.repl) ~= "boolean" and quantity.ns(options.repl) or options.repl
   end
-  return (aliases.getenv "NEAP_REPL" or "") ~= "" or Run.repl_by_default
+  return real.is_repl_requested() or Run.repl_by_default
 end
 
 --- Options of neap.run and neap.start.
@@ -50,9 +51,11 @@ end
 ---  how long one chunk of input may block the process (default "2s"). Off by default, unless the
 ---  program was started with `neap run --repl` or NEAP_REPL=1.
 ---@field signals? boolean On SIGTERM or SIGINT, call the shutdown hooks, leave all groups and exit
----  the process. A second signal exits at once. On by default only under `neap run`.
+---  the process. A second signal exits at once. A write to a closed socket fails instead of raising
+---  SIGPIPE. On by default only under `neap run`.
 ---@field shutdown_timeout? string|neap.Duration Time limit for the shutdown hooks, and then again
----  for leaving the groups (default "5s").
+---  for leaving the groups (default "5s"). If it expires, the remaining hooks are skipped or the
+---  channels are closed, and neap.run raises an error.
 ---@field done? function Only for neap.start: called at the end, with the error that neap.run would
 ---  raise, or nil. Without it, an error is printed and the process exits with status 1.
 

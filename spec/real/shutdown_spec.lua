@@ -218,7 +218,20 @@ describe("shutdown #real", function()
       print "ready"
     end, { shutdown_timeout = "2s" })]], send "TERM")
     expect.has(output, "broken hook")
-    expect.has(output, "a shutdown hook did not return within shutdown_timeout")
+    expect.has(output, "did not return within shutdown_timeout")
+    assert.same({ 1, true }, { status, left })
+  end)
+
+  it("names a hook that takes too long and those that it skips, and fails", function()
+    local output, status, left = run([[neap.run(function()
+      join()
+      neap.on_shutdown(assert(load("print 'not reached'", "@flush.lua")))
+      neap.on_shutdown(assert(load("require('neap').sleep '1h'", "@slow.lua")))
+      print "ready"
+    end, { shutdown_timeout = "2s" })]], send "TERM")
+    expect.has(output, "error shutdown: the shutdown hook at slow.lua:0 did not return within "
+      .. "shutdown_timeout; skipped the hooks at flush.lua:0")
+    assert.falsy(output:find "not reached", output)
     assert.same({ 1, true }, { status, left })
   end)
 
@@ -232,8 +245,50 @@ describe("shutdown #real", function()
       local deadline = os.time() + 20 -- Ann answers nothing, as her event loop is blocked.
       while not bob:status() and os.time() < deadline do processes.shell "sleep 0.02" end
     end)
-    expect.has(output, "could not leave within shutdown_timeout")
-    assert.equal(0, status)
+    expect.has(output, "error shutdown: could not leave within shutdown_timeout: shutdown/bob")
+    assert.equal(1, status)
+  end)
+
+  it("warns if the program never runs the event loop after neap.start", function()
+    expect.has(run "neap.start(print)", "the main function has not run")
+    assert.falsy(run("neap.start(print) require('luv').run()"):find "has not run")
+  end)
+
+  describe("on SIGPIPE", function()
+    local function shell(source, reader)
+      local path = build.write("shutdown/pipe.lua", 'local neap = require "neap"\n' .. source)
+      return (build.run(("{ %s timeout -s KILL 30 env --default-signal=PIPE %s run %s; "
+        .. 'echo "status $?" >&2; } | %s'):format(ENVIRONMENT, build.neap, path, reader or "cat")))
+    end
+
+    local WRITE = [[
+      local function write_to_closed_socket()
+        local uv = require "luv"
+        local ends, socket = uv.socketpair(), uv.new_pipe()
+        socket:open(ends[1])
+        uv.fs_close(ends[2])
+        print(select(3, socket:try_write "x"))
+        socket:close()
+      end
+    ]]
+
+    it("lets a write to a closed socket fail, but only during the run", function()
+      local output = shell(WRITE .. "neap.run(write_to_closed_socket) write_to_closed_socket()")
+      assert.equal(1, select(2, output:gsub("EPIPE\n", "")), output)
+      expect.has(output, "status 141")
+    end)
+
+    it("exits if the reader of standard output has gone", function()
+      expect.has(shell("neap.run(function() while true do print 'x' end end)", "head -n 1"),
+        "status 141")
+    end)
+
+    it("leaves the default action to child processes", function()
+      local output = shell [[neap.run(function()
+        os.execute "sh -c 'kill -PIPE $$'; echo child $?"
+      end)]]
+      expect.has(output, "child 141")
+    end)
   end)
 
   local TIMER = "require('luv').new_timer():start(0, 0, function() %s end)"

@@ -35,7 +35,7 @@ local ENVIRONMENT = {
   { "NEAP_LOG_FORMAT", "The log format: text or json." },
   { "NEAP_LUAJIT", "Extra options for LuaJIT, such as -joff." },
   { "NEAP_METRICS", "The default for `neap run --metrics`." },
-  { "NEAP_REPL", "If not empty, has the effect of `neap run --repl`." },
+  { "NEAP_REPL", "1 has the effect of `neap run --repl`. 0 is the default." },
   { "NEAP_SEED", "The only seed with which scenarios run." },
   { "XDG_RUNTIME_DIR", "Its subdirectory neap holds the sockets for `neap repl --attach`." },
   { "XDG_STATE_HOME", "Its subdirectory neap holds the history of the REPL." },
@@ -48,6 +48,7 @@ local TAIL = [[
 .BR luajit (1).
 .B neap help
 describes the layers, their parameters and the Lua API.
+README.md in the source distribution links to the guides and the reference of the C API.
 ]]
 
 -- Converts plain text to roff. Text in backquotes becomes bold.

@@ -57,8 +57,8 @@ function run.main(args)
   io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.
   Run.own_process()
   local ok = run.script(args.file, args.args)
-  Run.leave_before_exit() -- After neap.start, the script can end while channels are open.
-  return ok and 0 or 1
+  local has_left = Run.leave_before_exit() -- After neap.start, channels can outlive the script.
+  return ok and has_left and 0 or 1
 end
 
 return run

@@ -117,7 +117,8 @@ local function find(name, mode)
     return nil, ("process %s is not responding: it is blocked or has too many REPLs attached")
       :format(table.concat(unresponsive, ", "))
   elseif not all[1] then
-    return nil, "no process to attach to; start one with: neap run --repl FILE"
+    return nil, "no process to attach to; start one with: neap run --repl FILE\n"
+      .. "(it must have the same user and XDG_RUNTIME_DIR as this command)"
   end
   return nil, ("unknown member '%s'%s; available processes:\n%s"):format(name,
     suggest.nearest(name, table.concat(known, " ")), format_processes(all))

@@ -2,6 +2,7 @@
 -- simulator. Each neap.run, and each REPL on the real network, has one.
 
 local World = require "neap.runtime.world"
+local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 
 local real = {}
@@ -17,6 +18,16 @@ function real.new()
   end
   world.wall_clock = core.wall_clock -- For captures and map versions; layers never see it.
   return world
+end
+
+--- Tests whether NEAP_REPL asks for a REPL server. Raises an error unless it is 0, 1 or empty.
+---@return boolean
+function real.is_repl_requested()
+  local value = aliases.getenv "NEAP_REPL" or ""
+  if not value:find "^[01]?$" then
+    error(("NEAP_REPL must be 0 or 1, got '%s'"):format(value), 0)
+  end
+  return value == "1"
 end
 
 return real

@@ -62,8 +62,11 @@ function Run.new(main, options)
   local self = setmetatable({
     world = world, phase = "running", timeout = options.shutdown_timeout,
     catches_signals = options.signals or options.signals == nil and owns_process,
+    started = false, -- the main function has been called
     returned = false, -- the main function has returned
     failure = nil, -- `{ value }` if the main function has raised an error or is deadlocked
+    current_hook = nil, -- the shutdown hook that was called last
+    timeout_error = nil, -- text, if a phase of the shutdown has timed out
     deadline = nil, -- the time at which the current phase of the shutdown ends
     asked_to_leave = {}, -- set of channels
     heap_ballast = buffer.new(HEAP_BALLAST_BYTES),
@@ -77,6 +80,7 @@ function Run.new(main, options)
     error(problem, 0)
   end
   world:spawn_cancellable(function()
+    self.started = true
     main()
     self.returned = true
   end, function(value, traceback)
@@ -111,7 +115,8 @@ end
 
 local function call_hooks(self, reason)
   while hooks[1] do
-    local ok, text = xpcall(table.remove(hooks), errors.traceback, reason)
+    self.current_hook = table.remove(hooks)
+    local ok, text = xpcall(self.current_hook, errors.traceback, reason)
     if not ok then self.world:report_error(text) end
   end
   start_leaving(self)
@@ -153,6 +158,32 @@ local function stop_if_ended(self, is_luv_idle, is_idle)
   self:stop(is_done and "done" or "error")
 end
 
+local function report_timeout(self, text)
+  log(self, "error", text)
+  self.timeout_error = self.timeout_error or "incomplete shutdown: " .. text
+end
+
+local function location_of(f)
+  local info = debug.getinfo(f, "S")
+  return ("%s:%d"):format(info.short_src, info.linedefined)
+end
+
+local function report_hook_timeout(self)
+  local slow = self.current_hook and "hook at " .. location_of(self.current_hook) or "hooks"
+  local text, skipped = ("the shutdown %s did not return within shutdown_timeout"):format(slow), {}
+  for index = #hooks, 1, -1 do table.insert(skipped, location_of(hooks[index])) end
+  if skipped[1] then text = text .. "; skipped the hooks at " .. table.concat(skipped, ", ") end
+  report_timeout(self, text)
+end
+
+local function report_leave_timeout(self)
+  local names = {}
+  for index, channel in ipairs(self.world:list_channels()) do
+    names[index] = channel.cluster .. "/" .. channel.name
+  end
+  report_timeout(self, "could not leave within shutdown_timeout: " .. table.concat(names, ", "))
+end
+
 --- Moves to the next phase if the current one has ended.
 ---@param is_luv_idle? function if luv is in use, tests whether it has nothing to wait for
 ---@param is_idle? boolean true if the world has nothing to wait for
@@ -165,13 +196,13 @@ function Run:advance(is_luv_idle, is_idle)
   end
   if self.phase == "hooks" then
     if world:now() < self.deadline then return false end
-    log(self, "warning", "a shutdown hook did not return within shutdown_timeout")
+    report_hook_timeout(self)
     start_leaving(self)
   end
   leave_channels(self)
   if world.open_channels == 0 then return true end
   if world:now() < self.deadline then return false end
-  log(self, "warning", "could not leave within shutdown_timeout; closing instead")
+  report_leave_timeout(self)
   return true
 end
 
@@ -187,6 +218,7 @@ local function close(self)
   release(self)
   if self.failure then error(self.failure.value, 0) end
   self.world:raise_errors()
+  if self.timeout_error then error(self.timeout_error, 0) end
   local signal = caught_signal(self)
   -- A shell stops a script after Ctrl-C only if the command was ended by the signal.
   if signal == "SIGINT" then core.signal_die(C.NEAP_BIND_SIGINT) end
@@ -265,11 +297,16 @@ end
 --- Leaves all groups without calling the hooks or luv, and frees the world. The process must exit
 --- next: the caller may be anywhere inside the event loop, which is run again here, on top of it.
 --- Does nothing if there is no run, or in a layer callback, where the engine cannot be entered.
+---@return boolean ok false if the shutdown has timed out
 function Run.leave_before_exit()
   local self = Run.active
-  if not self or core.in_layer() then return end
+  if not self or core.in_layer() then return true end
+  if not self.started then
+    log(self, "warning", "the main function has not run; call uv.run() after neap.start")
+  end
   leave_now(self)
   release(self)
+  return not self.timeout_error
 end
 
 --- Declares that the process exists to run this program, as under `neap run`. Signals are then

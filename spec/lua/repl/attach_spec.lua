@@ -201,10 +201,14 @@ describe("an attached REPL #real", function()
       sockets[index] = build.run(("XDG_RUNTIME_DIR=%s %s %s %s"):format(home, build.neap, args,
         path))
     end
-    sockets[3] = build.run(("NEAP_REPL=1 XDG_RUNTIME_DIR=%s %s run %s"):format(home, build.neap,
-      path))
+    local function with_variable(value)
+      return (build.run(("NEAP_REPL=%s XDG_RUNTIME_DIR=%s %s run %s"):format(value, home,
+        build.neap, path)))
+    end
+    sockets[3], sockets[4] = with_variable "1", with_variable "0"
     -- Each count includes the REPL socket of the member process that all these tests share.
-    assert.same({ "sockets\t1\n", "sockets\t2\n", "sockets\t2\n" }, sockets)
+    assert.same({ "sockets\t1\n", "sockets\t2\n", "sockets\t2\n", "sockets\t1\n" }, sockets)
+    has(with_variable "no", "NEAP_REPL must be 0 or 1, got 'no'")
   end)
 
   it("reports an unknown member name and a missing process", function()
@@ -217,5 +221,6 @@ describe("an attached REPL #real", function()
     text, code = attach("bob", "1\n")
     assert.equal(1, code)
     has(text, "no process to attach to; start one with: neap run --repl FILE")
+    has(text, "the same user and XDG_RUNTIME_DIR")
   end)
 end)
