@@ -279,7 +279,9 @@ struct neap_log_options {
    * NEAP_NO_RATE_LIMIT. The default is 100. */
   int rate_limit;
   /** Receives the records instead of standard error. It runs in neap_step(), neap_log_configure()
-   * and neap_free(), and cannot use the instance or its members. */
+   * and neap_free(), and cannot use the instance or its members. A record can arrive after the
+   * member callback for the same event, even after `closed`, so keep `context` valid until
+   * neap_free() has returned. */
   void (*callback)(const struct neap_log_entry *entry, void *context);
   void *context;     /**< Passed to `callback`. */
   void *reserved[8]; /**< Must be zero. */
@@ -495,7 +497,8 @@ NEAP_API int neap_set_all(struct neap_member *member, const char *attribute, con
  *   or attribute, or `NEAP_E_CLOSED`. */
 NEAP_API int neap_get(struct neap_member *member, const char *attribute, char *value, size_t size);
 
-/** Reads a parameter or a metric of a layer as a number.
+/** Reads a parameter or a metric of a layer as a number. The metrics of the channel itself, such as
+ * `neap_channel_view_members`, belong to no layer; read them with neap_each_metric().
  * @param member    The member to read from.
  * @param attribute Layer and attribute, as for neap_get().
  * @param value     Receives the value. Times are in seconds, sizes in bytes, and booleans 0 or 1.
