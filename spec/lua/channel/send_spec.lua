@@ -180,15 +180,14 @@ describe("send", function()
   end)
 
   it("explains 'not a member' while the view without the destination is still queued", function()
-    local sent
-    m.ann:on("message", function()
-      neap.sleep "90s"
-      sent = { m.ann:send("x", { to = "bob" }) }
-    end)
-    m.ann:send "hold up the delivery queue"
-    sim:run "1s"
-    sim:kill "bob"
-    sim:run "2min"
+    local bob, sent = m.bob.address, nil
+    for _, channel in ipairs { m.ann, m.cho } do -- Either may be the coordinator.
+      channel:on("decision", function(decision) -- This event precedes the view.
+        if decision.text:find "^removed" then sent = { channel:send("x", { to = bob }) } end
+      end)
+    end
+    m.bob:leave { wait = false }
+    sim:run "5s"
     assert.same({ nil, "not a member", "'bob' has left the view" }, sent)
   end)
 
