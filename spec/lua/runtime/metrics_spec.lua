@@ -229,9 +229,9 @@ describe("neap.metrics.text", function()
   end)
 
   it("has every metric that the guide names", function()
-    local guide = require("neap.base.fs").read_file "lua/README.md"
+    local guide = require("neap.base.fs").read_file "lua/SERVICE.md"
     local _, types = prometheus.parse(neap.metrics.text(join "ann"))
-    for name in guide:match("\n## Exporting metrics\n(.-)\n## "):gmatch "neap_%l[%l_]+" do
+    for name in guide:match("\n## Exporting metrics\n(.*)"):gmatch "neap_%l[%l_]+" do
       assert(types[name], name)
     end
   end)
