@@ -61,7 +61,7 @@ describe("examples", function()
     assert_matches(text, "view ann|0: ann")
     assert_matches(text, "ann: hello from C")
     assert_matches(text, "request 1: acknowledged\nrequest 2: acknowledged\nstable.interval is 5s")
-    assert_matches(text, "refused: stable.interval: cannot read \"5 parsecs\" as a time")
+    assert_matches(text, "refused: neap_set: stable.interval: cannot read \"5 parsecs\" as a time")
     assert_matches(text, "closed: left")
   end)
 
