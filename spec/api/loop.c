@@ -181,8 +181,11 @@ static void *join_as_cho_and_free(void *unused)
 {
   struct probe cho = {0};
   struct neap *second = neap_new();
-  struct neap_join_options options = {
-    .stack_text = SLOW_DETECTION, .name = "cho", .on = &probe_callbacks, .context = &cho};
+  struct neap_join_options options = {.stack_text = SLOW_DETECTION,
+    .name = "cho",
+    .overrides = (const char *[]){"gms.leave_timeout=5s", NULL},
+    .on = &probe_callbacks,
+    .context = &cho};
   CHECK(cho.member = neap_join_with(second, group, &options));
   while (cho.view_size < 3) neap_step(second, 100);
   EQUAL(send_text(&cho, "bye", 0), 0);
