@@ -142,6 +142,9 @@ struct neap_channel {
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
   const char *cluster, const char *name, struct neap_error *error);
 
+/* Replaces gms.leave_timeout if the stack has another membership layer. In ns. */
+enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
+
 /* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
  * has not joined or has no membership layer. Further calls have no effect.
  *

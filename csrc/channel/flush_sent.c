@@ -17,9 +17,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Time limit for the flush before a leave, if the stack has a membership layer other than gms. */
-#define DEFAULT_LEAVE_TIMEOUT NEAP_S(1)
-
 struct stream_flush {
   struct neap_peer *to; /* Owned; NULL for the multicasts. */
   uint64_t unicasts;    /* to->unicasts_sent when the request started. */
@@ -225,7 +222,7 @@ static uint64_t count_waiting(struct neap_layer *layer)
 
 static void flush_before_leave(struct neap_channel *channel, uint64_t waited)
 {
-  uint64_t limit = neap_requests_param(channel, "gms", "leave_timeout", DEFAULT_LEAVE_TIMEOUT);
+  uint64_t limit = neap_requests_param(channel, "gms", "leave_timeout", NEAP_LEAVE_TIMEOUT);
   flush_all(channel, 0, limit > waited ? limit - waited : 1);
 }
 

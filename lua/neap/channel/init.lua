@@ -325,7 +325,7 @@ end
 local function send_queued_before_leave(channel)
   local sender, world = channel[PRIVATE].sender, channel[PRIVATE].world
   if sender:count_queued() == 0 then return nil end
-  local limit = quantity.ns(channel.gms and channel.gms.leave_timeout or "1s")
+  local limit = channel.gms and quantity.ns(channel.gms.leave_timeout) or C.NEAP_LEAVE_TIMEOUT
   while true do
     local queued, began = sender:count_queued(), world:now()
     if not sender:wait_for_queued(limit) or sender:count_queued() >= queued then
