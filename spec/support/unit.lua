@@ -8,7 +8,9 @@ local build = require "support.build"
 
 local dir = build.dir
 local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
-local objects = ("base schema core wire channel debug"):gsub("%a+", dir .. "/obj/%0/*.o")
+-- The list comes from the sources, because the build keeps the objects of files that are gone.
+local sources = ("base schema core wire channel debug"):gsub("%a+", "csrc/%0/*.c")
+local objects = build.run("echo " .. sources):gsub("csrc/(%S+)%.c\n?", dir .. "/obj/%1.o")
 local program = dir .. "/unit-tests"
 
 -- Runs a command without the sanitizer runtimes that may have been preloaded for LuaJIT.
