@@ -533,7 +533,8 @@ NEAP_API int neap_prometheus_serve(struct neap *neap, const char *address, int p
 
 /** Starts leaving the group gracefully, so that the others install a new view without waiting for
  * failure detection. The member first waits for its messages to arrive: up to gms.leave_timeout,
- * and longer while the backlog of a slow link shrinks. Further sends fail with `NEAP_E_CLOSED`.
+ * and longer while a slow link or receiver makes progress. If it gives up, the `warning` callback
+ * names the members that have not confirmed them. Further sends fail with `NEAP_E_CLOSED`.
  * Keep calling neap_step() until the `closed` callback has run.
  * @param member The member that leaves.
  * @return 0, also if the member is already leaving or closed. */
@@ -547,7 +548,8 @@ NEAP_API int neap_close(struct neap_member *member);
 
 /** Runs the event loop until the timeout expires, neap_wakeup() is called, or a member has events,
  * such as messages or a view. Runs the callbacks for those events. Must not be called from a
- * callback.
+ * callback. Once the callbacks have taken about 5 ms, the remaining events are left for the next
+ * call, and neap_wait() returns 0.
  * @param neap       The instance.
  * @param timeout_ms Maximum time to wait, in milliseconds, or NEAP_NO_TIMEOUT. 0 does the pending
  *   work without waiting.

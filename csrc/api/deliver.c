@@ -43,7 +43,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
   message.from = inbox->peer->name[0] ? inbox->peer->name : message.from_address;
   const struct neap_stack *stack = channel->stack;
   struct neap_msg *m;
-  while (channel->stack == stack && (m = neap_inbox_take(channel, inbox))) {
+  while (channel->stack == stack && (m = neap_inbox_take_in_slice(channel, inbox))) {
     if (neap_channel_is_rpc(m->body, m->len)) {
       pass_rpc_to_lua(member, m);
     } else {

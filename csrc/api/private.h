@@ -175,7 +175,7 @@ int neap_api_add_request(struct neap_member *member, uint32_t id);
 /* Calls `done` for the channel's request `id`. Returns false if that request is not registered. */
 bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, const char *detail);
 
-/* Empties the delivery queues of all channels and runs the callbacks. */
+/* Runs the callbacks for the delivery queues of all channels, for at most one time slice. */
 void neap_api_deliver(struct neap *neap);
 
 /* ---- State transfer (state.c) ---- */

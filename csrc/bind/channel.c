@@ -17,13 +17,22 @@
 /* ---- Delivery and sending ---- */
 
 /* Dequeues the next notification for the application (such as messages or a view) from any channel
- * into `delivery`. Returns that channel, or NULL if nothing is pending. */
+ * into `delivery`. Returns that channel, or NULL if nothing is pending or the time slice has
+ * expired. */
 struct neap_channel *neap_bind_next_delivery(
   struct neap_world *world, struct neap_delivery *delivery)
 {
   while (!neap_list_empty(&world->busy)) {
     struct neap_channel *channel = NEAP_CONTAINER_OF(world->busy.next, struct neap_channel, busy);
-    if (neap_channel_next(channel, delivery)) return channel;
+    if (world->time_slice.expired) { /* Another channel goes first in the next slice. */
+      neap_link_remove(&channel->busy);
+      neap_link_insert_before(&world->busy, &channel->busy);
+      return NULL;
+    }
+    if (!neap_channel_next(channel, delivery)) continue;
+    /* The callbacks for events can be slow too. */
+    if (delivery->event) neap_time_slice_admit(&world->time_slice);
+    return channel;
   }
   return NULL;
 }
@@ -46,14 +55,14 @@ static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
   return slot >= 0 && (uint32_t)slot < channel->inboxes_capacity ? channel->inboxes[slot] : NULL;
 }
 
-/* Takes the next deliverable message from a sender's queue and returns it, or NULL if there is
- * none. `in_flight` owns the message while the application's callback processes it. `slot` is the
- * sender's index in the peer table. A pointer to the queue would be unsafe, because the stack can
- * close while a callback is suspended. */
+/* Takes the next deliverable message from a sender's queue and returns it, or NULL if there is none
+ * or the time slice has expired. `in_flight` owns the message while the application's callback
+ * processes it. `slot` is the sender's index in the peer table. A pointer to the queue would be
+ * unsafe, because the stack can close while a callback is suspended. */
 struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
 {
   struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);
-  struct neap_msg *m = inbox ? neap_inbox_take(in_flight->channel, inbox) : NULL;
+  struct neap_msg *m = inbox ? neap_inbox_take_in_slice(in_flight->channel, inbox) : NULL;
   if (!m) return NULL;
   neap_batch_push(&in_flight->batch, m);
   in_flight->taken_at = in_flight->channel->world->now;

@@ -9,6 +9,9 @@
  *     queue:        [ann: 3] [view] [bob: 1] [ann: 1]
  *     ann's inbox:  m m m m      three are deliverable before the view, the fourth after it
  *
+ * On a real network, deliveries stop when the world's time slice expires. An inbox that was
+ * interrupted continues before the next entry of the queue, so the order is not affected.
+ *
  * Lifecycle:
  *
  *     JOINING --first view--> JOINED --leave, flush--> LEAVING --disconnected--> CLOSED
@@ -42,6 +45,7 @@ struct neap_inbox {
   uint64_t bytes; /* This inbox's share of the channel's rx_bytes. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
+  bool is_interrupted; /* The time slice expired while the application was taking messages. */
 };
 
 /* An entry of the application's delivery queue. It holds either an `event`, or the `inbox` of a
@@ -106,8 +110,9 @@ struct neap_channel {
   struct neap_delivery *spare; /* An unused delivery queue entry kept for reuse, or NULL. */
   struct neap_inbox **inboxes; /* Indexed by peer slot; NULL where there is no inbox. */
   uint32_t inboxes_capacity;
-  bool suspended;    /* Delivery to the application is paused until a resume_delivery event. */
-  uint64_t rx_bytes; /* Bytes in all inboxes, including a fixed overhead per message. */
+  bool has_interrupted; /* An inbox may have `is_interrupted` set. */
+  bool suspended;       /* Delivery to the application is paused until a resume_delivery event. */
+  uint64_t rx_bytes;    /* Bytes in all inboxes, including a fixed overhead per message. */
   /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted
    * later. */
   uint64_t rx_limit;
@@ -122,6 +127,8 @@ struct neap_channel {
   bool leave_requested;
   /* Messages that congestion control held back when the last flush before the leave ended. */
   uint64_t leave_backlog;
+  /* Runs while a leave waits for deliveries that the time slice has postponed. */
+  struct neap_timer leave_timer;
   bool has_membership; /* The stack provides views, so a destination must be a member. */
   bool has_rsvp;       /* The stack supports synchronous sends. */
   /* The application has a membership policy: it chooses the member order of each new view by
@@ -148,9 +155,10 @@ enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
 /* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
  * has not joined or has no membership layer. Further calls have no effect.
  *
- * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while the backlog
- * of a slow link keeps shrinking. Until then the state remains JOINED: messages are delivered and
- * can be sent, but the leave does not wait for new ones. */
+ * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while a slow link
+ * or receiver makes progress. Until then the state remains JOINED: messages are delivered and can
+ * be sent, but the leave does not wait for new ones. If it gives up, it queues a warning, and an
+ * rsvp_done event with request id 0 that lists the members that have not confirmed. */
 void neap_channel_leave(struct neap_channel *channel);
 
 /* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on
@@ -247,7 +255,8 @@ int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout);
 
 /* Moves the oldest entry of the delivery queue into `entry`. Returns false if the queue is empty.
  * If entry->event is set, the caller must free it with neap_channel_free_event. Otherwise the
- * caller may now take entry->count more messages from entry->inbox with neap_inbox_take. */
+ * caller may now take entry->count more messages from entry->inbox with neap_inbox_take.
+ * Interrupted inboxes come first, with a count of 0. */
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry);
 
 /* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */
@@ -261,6 +270,10 @@ struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_
  * suspended. The caller frees it after processing it, which tells the layers that the application
  * has finished with it. */
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox);
+
+/* Like neap_inbox_take, but also returns NULL if the world's time slice has expired. The caller
+ * must then let the world take a step, after which neap_channel_next returns the inbox again. */
+struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox);
 
 /* Like neap_inbox_take, but skips messages whose payload does not start with `prefix`. */
 struct neap_msg *neap_inbox_take_matching(

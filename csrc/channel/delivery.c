@@ -1,7 +1,7 @@
 /* The delivery queue and the per-sender inboxes of a channel; channel.h describes the scheme.
  *
  * Invariants: rx_bytes is the sum of the inboxes' bytes, and the channel is in the world's busy
- * list whenever its queue is not empty. */
+ * list whenever its queue is not empty or an inbox is interrupted. */
 
 #include "channel/delivery.h"
 
@@ -18,6 +18,12 @@ enum { MSG_OVERHEAD = 256 };
 
 /* ---- Queue ---- */
 
+static void mark_busy(struct neap_channel *channel)
+{
+  if (neap_list_empty(&channel->busy))
+    neap_link_insert_before(&channel->world->busy, &channel->busy);
+}
+
 /* Appends a zeroed entry to the delivery queue and marks the channel as needing to be polled. */
 static struct neap_delivery *append_entry(struct neap_channel *channel)
 {
@@ -31,16 +37,34 @@ static struct neap_delivery *append_entry(struct neap_channel *channel)
   else
     channel->queue = entry;
   channel->queue_last = entry;
-  if (neap_list_empty(&channel->busy))
-    neap_link_insert_before(&channel->world->busy, &channel->busy);
+  mark_busy(channel);
   return entry;
+}
+
+/* Returns an interrupted inbox and clears its flag, or returns NULL if there is none. */
+static struct neap_inbox *take_interrupted(struct neap_channel *channel)
+{
+  for (uint32_t slot = 0; slot < channel->inboxes_capacity; slot++) {
+    struct neap_inbox *inbox = channel->inboxes[slot];
+    if (!inbox || !inbox->is_interrupted) continue;
+    inbox->is_interrupted = false;
+    return inbox;
+  }
+  channel->has_interrupted = false;
+  return NULL;
 }
 
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry)
 {
+  struct neap_inbox *interrupted = channel->has_interrupted ? take_interrupted(channel) : NULL;
+  if (interrupted) {
+    *entry = (struct neap_delivery){.inbox = interrupted};
+    return true;
+  }
   struct neap_delivery *first = channel->queue;
   if (!first) {
     neap_link_remove(&channel->busy);
+    if (channel->leave_timer.armed) neap_channel_leave_now(channel);
     return false;
   }
   channel->queue = first->next;
@@ -182,6 +206,16 @@ struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox
 {
   if (!inbox->deliverable || channel->suspended) return NULL;
   return unlink_message(channel, inbox, NULL, inbox->first);
+}
+
+struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox)
+{
+  if (!inbox->deliverable || channel->suspended) return NULL;
+  if (neap_time_slice_admit(&channel->world->time_slice))
+    return unlink_message(channel, inbox, NULL, inbox->first);
+  inbox->is_interrupted = channel->has_interrupted = true;
+  mark_busy(channel);
+  return NULL;
 }
 
 struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot)

@@ -8,12 +8,14 @@
  * Invariant: the timer of a flush with a deadline is running while one of its requests waits to
  * start. A request that has started is timed by the rsvp layer. */
 
+#include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 #include "core/result.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -29,13 +31,14 @@ struct flush {
   uint32_t request_id; /* 0 for the flush before a leave, which the application does not see. */
   uint64_t deadline;   /* 0 for none. */
   struct neap_timer timer;
+  struct neap_timer probe_timer;    /* Only for the flush before a leave; see on_probe_timer. */
   int code;                         /* The first failure of a stream, or 0. */
   struct neap_member_list *members; /* Owned; those that did not ack as requested. */
   uint32_t count, started, finished;
   struct stream_flush streams[];
 };
 
-static void continue_leave(struct neap_channel *channel, int code);
+static void continue_leave(struct neap_channel *channel, const struct neap_event *done);
 
 static struct flush *flush_of(struct neap_link *link)
 {
@@ -46,6 +49,7 @@ static void flush_free(struct flush *flush)
 {
   neap_link_remove(&flush->link);
   neap_timer_stop(&flush->timer);
+  neap_timer_stop(&flush->probe_timer);
   for (uint32_t i = 0; i < flush->count; i++) neap_peer_unref(flush->streams[i].to);
   neap_member_list_unref(flush->members);
   free(flush);
@@ -74,9 +78,11 @@ static void finish_stream(struct flush *flush, int code)
   if (++flush->finished < flush->count) return;
   struct neap_event done = NEAP_EVENT(
     rsvp_done, .request_id = flush->request_id, .code = flush->code, .members = flush->members);
-  if (flush->request_id) neap_delivery_add_event(channel, &done);
+  if (flush->request_id)
+    neap_delivery_add_event(channel, &done);
+  else
+    continue_leave(channel, &done);
   flush_free(flush);
-  if (!done.rsvp_done.request_id) continue_leave(channel, done.rsvp_done.code);
 }
 
 /* Fails the streams whose requests have not started by the deadline. */
@@ -163,7 +169,7 @@ static struct flush *flush_new(
   return flush;
 }
 
-static void flush_all(struct neap_channel *channel, uint32_t request_id, uint64_t timeout)
+static struct flush *flush_all(struct neap_channel *channel, uint32_t request_id, uint64_t timeout)
 {
   const struct neap_view *view = channel->stack->view;
   struct flush *flush = flush_new(channel, request_id, NULL, timeout);
@@ -173,6 +179,7 @@ static void flush_all(struct neap_channel *channel, uint32_t request_id, uint64_
       flush->streams[flush->count++].to = neap_peer_ref(peer);
   }
   start_streams(flush);
+  return flush;
 }
 
 /* Returns a request id if a flush can start now, and otherwise a negative code. Requiring space for
@@ -202,50 +209,179 @@ int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout)
 void neap_flush_clear(struct neap_channel *channel)
 {
   while (!neap_list_empty(&channel->flushes)) flush_free(flush_of(channel->flushes.next));
+  neap_timer_stop(&channel->leave_timer);
 }
 
 /* ---- Leaving ---- */
 
-/* Returns the number of messages that congestion control holds back in a reliable layer, which may
- * be NULL. */
-static uint64_t count_waiting(struct neap_layer *layer)
+/* The messages that the reliable layers still have to get across. */
+struct backlog {
+  uint64_t waiting;  /* Held back by congestion control. */
+  uint64_t *unacked; /* By index in the view. */
+};
+
+/* Runs an operation of the layer of this class, if the stack has one. */
+static struct neap_result run_op(struct neap_channel *channel, const char *class, const char *name)
 {
+  struct neap_layer *layer = neap_requests_find_layer(channel, class);
   struct neap_result result = {0};
-  uint64_t count = 0;
   for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, "windows")) op->run(layer, "", &result);
-  for (const struct neap_result_item *item = result.first; item; item = item->next)
-    if (item->name && !strcmp(item->name, "waiting")) count += item->number;
+    if (!strcmp(op->name, name)) op->run(layer, "", &result);
+  return result;
+}
+
+/* Adds the backlog of the layer of this class, if the stack has one. */
+static void add_backlog(struct neap_channel *channel, const char *class, struct backlog *backlog)
+{
+  const struct neap_view *view = channel->stack->view;
+  struct neap_result result = run_op(channel, class, "windows");
+  uint64_t low = 0, ignored = 0, *unacked = &ignored;
+  for (const struct neap_result_item *item = result.first; item; item = item->next) {
+    if (!item->name) continue;
+    if (!strcmp(item->name, "member_address")) {
+      char address[NEAP_ADDR_TEXT];
+      snprintf(address, sizeof address, "%.*s", (int)item->number, item->string);
+      const struct neap_peer *peer = neap_channel_find_member(channel, address);
+      unacked = &ignored;
+      for (uint32_t i = 0; i < view->count; i++)
+        if (view->members[i] == peer) unacked = &backlog->unacked[i];
+    }
+    if (!strcmp(item->name, "waiting")) backlog->waiting += item->number;
+    if (!strcmp(item->name, "unacked")) *unacked += item->number; /* nakack */
+    if (!strcmp(item->name, "low")) low = item->number;
+    if (!strcmp(item->name, "high")) *unacked += item->number - low; /* unicast */
+  }
   neap_result_clear(&result);
-  return count;
+}
+
+/* The caller frees `unacked`. */
+static struct backlog get_backlog(struct neap_channel *channel)
+{
+  struct backlog backlog = {.unacked = calloc(channel->stack->view->count, sizeof(uint64_t))};
+  NEAP_ASSERT(backlog.unacked);
+  add_backlog(channel, "nakack", &backlog);
+  add_backlog(channel, "unicast", &backlog);
+  return backlog;
+}
+
+/* Halfway through a flush, takes the first measurement of each member's backlog. At the start, the
+ * messages may not have reached the reliable layers. Also asks for acks, because nakack does so
+ * less and less often. */
+static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct flush, probe_timer)->channel;
+  const struct neap_view *view = channel->stack->view;
+  (void)layer;
+  if (channel->stack->paused) return;
+  struct backlog backlog = get_backlog(channel);
+  for (uint32_t i = 0; i < view->count; i++)
+    if (!view->members[i]->leave_backlog) view->members[i]->leave_backlog = backlog.unacked[i];
+  free(backlog.unacked);
+  struct neap_result result = run_op(channel, "nakack", "announce_now");
+  neap_result_clear(&result);
+  neap_stack_ready(channel->stack);
+}
+
+/* Returns true if a slow link or one of the `missing` members has made progress during a flush. */
+static bool has_progressed(struct neap_channel *channel, const struct neap_member_list *missing)
+{
+  const struct neap_view *view = channel->stack->view;
+  struct backlog backlog = get_backlog(channel);
+  uint64_t previous = channel->leave_backlog;
+  bool progressed = previous ? backlog.waiting < previous : backlog.waiting > 0;
+  channel->leave_backlog = backlog.waiting;
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct neap_peer *peer = view->members[i];
+    if (backlog.unacked[i] >= peer->leave_backlog) continue;
+    peer->leave_backlog = backlog.unacked[i];
+    progressed |= neap_member_list_contains(missing, peer);
+  }
+  free(backlog.unacked);
+  return progressed;
+}
+
+static uint64_t leave_timeout(const struct neap_channel *channel)
+{
+  return neap_requests_param(channel, "gms", "leave_timeout", NEAP_LEAVE_TIMEOUT);
 }
 
 static void flush_before_leave(struct neap_channel *channel, uint64_t waited)
 {
-  uint64_t limit = neap_requests_param(channel, "gms", "leave_timeout", NEAP_LEAVE_TIMEOUT);
-  flush_all(channel, 0, limit > waited ? limit - waited : 1);
+  uint64_t limit = leave_timeout(channel);
+  uint64_t timeout = limit > waited ? limit - waited : 1;
+  struct neap_world *world = channel->world;
+  struct flush *flush = flush_all(channel, 0, timeout);
+  flush->probe_timer = (struct neap_timer){.world = world, .fire = on_probe_timer};
+  neap_timers_start(&world->timers, &flush->probe_timer, world->now + timeout / 2);
 }
 
 static void disconnect(struct neap_channel *channel)
 {
+  neap_timer_stop(&channel->leave_timer);
   channel->state = NEAP_CHANNEL_LEAVING;
   neap_stack_event_down(channel->stack, &NEAP_EVENT(disconnect));
 }
 
-/* Leaves after a flush that ended with `code`. After a failure, tries again instead if a backlog is
- * draining over a slow link. */
-static void continue_leave(struct neap_channel *channel, int code)
+static void on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
-  uint64_t previous = channel->leave_backlog;
-  channel->leave_backlog = count_waiting(neap_requests_find_layer(channel, "nakack")) +
-                           count_waiting(neap_requests_find_layer(channel, "unicast"));
-  bool is_first_backlog = !previous && channel->leave_backlog;
-  bool has_shrunk = channel->leave_backlog < previous;
-  if (code < 0 && (is_first_backlog || has_shrunk))
-    flush_before_leave(channel, 0);
-  else
+  (void)layer;
+  disconnect(NEAP_CONTAINER_OF(timer, struct neap_channel, leave_timer));
+}
+
+/* Closing discards undelivered messages, so this first waits up to gms.leave_timeout for those that
+ * the time slice has postponed. neap_channel_next ends the wait. */
+static void disconnect_after_deliveries(struct neap_channel *channel)
+{
+  struct neap_world *world = channel->world;
+  if (!world->time_slice.expired || neap_list_empty(&channel->busy)) {
     disconnect(channel);
+    return;
+  }
+  channel->leave_timer = (struct neap_timer){.world = world, .fire = on_leave_timer};
+  neap_timers_start(&world->timers, &channel->leave_timer, world->now + leave_timeout(channel));
+}
+
+/* Warns that the leave proceeds without a confirmation. `members` is NULL if they are unknown. */
+static void warn_unconfirmed(struct neap_channel *channel, const struct neap_member_list *members)
+{
+  char name[NEAP_ADDR_TEXT];
+  struct neap_event event = NEAP_EVENT(warning);
+  struct neap_text text = neap_text_of(event.warning.text, sizeof event.warning.text);
+  neap_text_add(&text, "leave: sent messages may be lost; not confirmed by");
+  for (uint32_t i = 0; members && i < members->count; i++) {
+    struct neap_peer *peer = members->entries[i].peer;
+    if (members->entries[i].left) continue;
+    neap_text_add(&text, "%s %s", event.warning.peer ? "," : "", neap_peer_text(peer, name));
+    if (!event.warning.peer) event.warning.peer = peer;
+  }
+  if (!event.warning.peer) neap_text_add(&text, " all members");
+  neap_delivery_add_event(channel, &event);
+}
+
+/* Returns true if a flush has failed for a member that is still there. A refusal means that a
+ * JGroups member cannot be asked, which is no sign of a loss. */
+static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
+{
+  if (done->code >= 0 || done->code == NEAP_REFUSED) return false;
+  for (uint32_t i = 0; i < done->members->count; i++)
+    if (!done->members->entries[i].left) return true;
+  return done->code == NEAP_TIMEOUT;
+}
+
+/* Leaves after a flush with the result `done`, or tries again if it failed but made progress. */
+static void continue_leave(struct neap_channel *channel, const struct neap_event *done)
+{
+  const struct neap_rsvp_done_event *result = &done->rsvp_done;
+  if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
+  if (result->code < 0 && has_progressed(channel, result->members)) {
+    flush_before_leave(channel, 0);
+    return;
+  }
+  if (is_unconfirmed(result)) {
+    warn_unconfirmed(channel, result->members);
+    neap_delivery_add_event(channel, done);
+  }
+  disconnect_after_deliveries(channel);
 }
 
 void neap_channel_leave(struct neap_channel *channel)
@@ -263,11 +399,13 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
   } else if (channel->has_rsvp) {
     flush_before_leave(channel, waited);
   } else {
-    disconnect(channel);
+    disconnect_after_deliveries(channel);
   }
 }
 
 void neap_channel_leave_now(struct neap_channel *channel)
 {
-  if (channel->leave_requested && channel->state == NEAP_CHANNEL_JOINED) disconnect(channel);
+  if (!channel->leave_requested || channel->state != NEAP_CHANNEL_JOINED) return;
+  if (!channel->leave_timer.armed) warn_unconfirmed(channel, NULL);
+  disconnect(channel);
 }

@@ -47,6 +47,8 @@ struct neap_peer {
   /* The remaining fields belong to the channel. */
   /* The application's unicasts to the peer, and how many of them a flush has confirmed. */
   uint64_t unicasts_sent, unicasts_flushed;
+  /* For a leaving channel: the lowest number of unacked messages measured for this peer, or 0. */
+  uint64_t leave_backlog;
   uint64_t shadowed_at; /* When a newer member with the same name appeared, or 0. */
   bool name_reported;   /* A warning has said so. */
 };

@@ -19,6 +19,7 @@
 #include "base/random.h"
 #include "core/msg.h"
 #include "core/observer.h"
+#include "core/time_slice.h"
 #include "core/timer.h"
 
 struct neap_capture;
@@ -228,6 +229,8 @@ struct neap_world {
   void *host;                 /* User data of the language binding. */
   struct neap_link channels;  /* All channels that have not been freed, oldest first. */
   struct neap_logger *logger; /* Borrowed; must outlive the world. NULL disables logging. */
+  /* Limits the deliveries between two steps. A real world resets it at the end of each step. */
+  struct neap_time_slice time_slice;
 };
 
 /* Initializes the common part of a world. `observer` may be NULL. */

@@ -226,13 +226,15 @@ static void wait_for_work(struct real *real, uint64_t until)
   if (real->spin_backoff) real->spin_backoff--;
 }
 
-static int real_step(struct neap_world *world, uint64_t until)
+static int run_until_work(struct neap_world *world, uint64_t until)
 {
   struct real *real = (struct real *)world;
   real->watcher_called = real->armed = false;
   /* Skip the poll if a stack has work, to reduce send latency. Poll every POLL_INTERVAL-th time
-   * regardless, so that the sockets are not starved. */
-  if (neap_list_empty(&world->ready) || ++real->steps_since_poll == POLL_INTERVAL) poll_all(real);
+   * regardless, so that the sockets are not starved, and after slow callbacks. */
+  if (neap_list_empty(&world->ready) || world->time_slice.expired ||
+      ++real->steps_since_poll == POLL_INTERVAL)
+    poll_all(real);
   for (;;) {
     world->now = neap_real_clock();
     real->counts.rounds++;
@@ -248,6 +250,13 @@ static int real_step(struct neap_world *world, uint64_t until)
     else
       wait_for_work(real, until);
   }
+}
+
+static int real_step(struct neap_world *world, uint64_t until)
+{
+  int result = run_until_work(world, until);
+  neap_time_slice_reset(&world->time_slice, neap_real_clock);
+  return result;
 }
 
 void neap_real_update_time(struct neap_world *world)

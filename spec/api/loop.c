@@ -22,6 +22,39 @@ CASE(steps_until_the_timeout_or_an_event)
   EQUAL(ann.calls[ON_VIEW], 1);
 }
 
+static void take_6_ms(struct probe *probe, enum callback callback)
+{
+  (void)probe;
+  for (double began = now(); callback == ON_MESSAGE && now() - began < 0.006;) sched_yield();
+}
+
+CASE(returns_from_a_step_between_slow_callbacks)
+{
+  join(&ann, "ann", "lan");
+  ann.hook = take_6_ms;
+  for (int i = 0; i < 20; i++) EQUAL(send_text(&ann, "x", 0), 0);
+  RUN_UNTIL(ann.calls[ON_MESSAGE]);
+  EQUAL(ann.calls[ON_MESSAGE], 1);
+  while (ann.calls[ON_MESSAGE] < 20) {
+    unsigned before = ann.calls[ON_MESSAGE];
+    EQUAL(neap_wait(neap), 0);
+    neap_step(neap, NEAP_NO_TIMEOUT);
+    CHECK(ann.calls[ON_MESSAGE] <= before + 1);
+  }
+}
+
+CASE(warns_if_a_leave_gives_up_on_a_member)
+{
+  join_pair(&ann, &bob,
+    "return extend('lan', { before('udp', discard {}), gms { leave_timeout = '100ms' } })");
+  EQUAL(neap_set(ann.member, "discard.up", "1"), 0);
+  EQUAL(send_text(&bob, "x", 0), 0);
+  EQUAL(neap_leave(bob.member), 0);
+  RUN_UNTIL(bob.calls[ON_CLOSED]);
+  CONTAINS(bob.warning, "not confirmed by ann");
+  SAME_TEXT(bob.reason, "left");
+}
+
 static atomic_int wakeups_seen;
 enum { WAKEUPS = 200 };
 

@@ -5,6 +5,9 @@
 -- The messages in use are tracked in C (`worker.in_flight`), so they are freed even if the world
 -- ends while the callback is suspended.
 --
+-- On a real network, C stops handing out messages when its time slice expires. The worker then goes
+-- idle, and the event loop calls on_messages again in its next iteration.
+--
 -- If a callback raises an error, the error goes to the channel's "error" handler and delivery
 -- continues with the next message. Without that handler, sim:run or neap.run raises it.
 --
@@ -211,6 +214,12 @@ end
 
 local function worker_of(self, slot) return self.workers[slot] or new_worker(self, slot) end
 
+-- Tests whether the sender has a message that a handler could take now.
+local function has_deliverable(self, slot)
+  return (self.handlers.message or self.handlers.batch)
+    and C.neap_bind_inbox_peek(self.private.pointer, slot) ~= nil
+end
+
 --- Starts delivering a sender's messages, unless a callback for that sender is still running.
 ---@param slot integer the sender's index in the peer table
 function Dispatcher:on_messages(slot)
@@ -221,6 +230,8 @@ function Dispatcher:on_messages(slot)
       worker.busy = true
       self.busy = self.busy + 1
       self.world:resume(worker.co)
+      -- If only the time slice has stopped the worker, replies need not overtake messages.
+      if not worker.busy and not worker.retired and has_deliverable(self, slot) then return end
     end
   end
   self.rpc:expedite(slot)
@@ -286,6 +297,30 @@ function Dispatcher:retire()
     end
   end
   self.workers, self.max_slot = {}, -1
+end
+
+-- Invalidates the message of a `message` callback that has not returned. It is looked up in the
+-- frame of deliver_one, because storing it anywhere would make every delivery allocate.
+local function invalidate_on_stack(co)
+  for level = 0, math.huge do
+    local frame = debug.getinfo(co, level, "f")
+    if not frame then return end
+    for index = 1, frame.func == deliver_one and math.huge or 0 do
+      local name, value = debug.getlocal(co, level, index)
+      if not name then return end
+      if ffi.istype(new_box, value) then value.m = nil end
+    end
+  end
+end
+
+--- Invalidates the messages of all callbacks that have not returned, before the world frees them.
+function Dispatcher:invalidate_messages()
+  for co, worker in pairs(self.by_coroutine) do -- any order; it includes retired workers
+    if worker.busy then
+      invalidate_on_stack(co)
+      for _, box in ipairs(worker.boxes) do box.m = nil end
+    end
+  end
 end
 
 --- Returns the worker that runs the current message callback, or nil outside a callback. A worker

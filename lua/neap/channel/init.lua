@@ -347,11 +347,13 @@ end
 
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
 --- First waits up to gms.leave_timeout for earlier messages to reach their destinations, and longer
---- while the backlog of a slow link keeps shrinking.
+--- while a slow link or receiver makes progress. If it gives up, it warns and still leaves.
 ---@api channel:leave
 ---@param options? table `wait = false` returns at once and leaves in the background
 ---@return true|nil ok
----@return string? code "closed" if a Lua layer fails in the meantime
+---@return table|string|nil unconfirmed If the leave gave up waiting, `{ missing, unsent }`: the
+---  names of the members that may lack messages, and the number of sends from message callbacks
+---  that were still queued, if any. The code "closed" if a Lua layer fails in the meantime.
 ---@return string? detail
 function methods:leave(options)
   local private = private_of(self, "leave")
@@ -452,8 +454,18 @@ function on_event.connect_failed(channel, payload)
   wake_all(private.joiners, nil, code, reason)
 end
 
+-- A send that a message callback queued was reported as successful, so its loss needs a warning.
+local function warn_unsent(private)
+  local count = private.sender:count_queued_by_callbacks()
+  if count == 0 then return end
+  private.unconfirmed = private.unconfirmed or { missing = {} }
+  private.unconfirmed.unsent = count
+  private.dispatcher:warn { text = ("leave: %d queued messages were not sent"):format(count) }
+end
+
 function on_event.disconnected(channel)
-  wake_all(channel[PRIVATE].leavers, true)
+  warn_unsent(channel[PRIVATE])
+  wake_all(channel[PRIVATE].leavers, true, channel[PRIVATE].unconfirmed)
 end
 
 function on_event.closed(channel)
@@ -469,7 +481,18 @@ function on_event.rsvp_ack(channel, payload)
   handle:on_acked(name, tonumber(payload.elapsed), is_newest and name or message.address(peer))
 end
 
+-- Keeps the result of a failed flush for channel:leave.
+local function on_leave_unconfirmed(channel, members)
+  local missing = {}
+  for index = 0, members.count - 1 do
+    local entry = members.entries[index]
+    if not entry.left then missing[#missing + 1] = message.name(entry.peer) end
+  end
+  channel[PRIVATE].unconfirmed = { missing = missing }
+end
+
 function on_event.rsvp_done(channel, payload)
+  if payload.request_id == 0 then return on_leave_unconfirmed(channel, payload.members) end
   local pending_sends = channel[PRIVATE].pending_sends
   local handle = pending_sends[payload.request_id]
   pending_sends[payload.request_id] = nil
@@ -600,15 +623,22 @@ function Channel:mark_closed()
   private.rpc:reset "closed"
   private.state:reset "closed"
   wake_all(private.joiners, nil, "closed", private.join_failure and private.join_failure.reason)
-  wake_all(private.leavers, true)
+  wake_all(private.leavers, true, private.unconfirmed)
   reconfig.reset(self, "closed")
   private.world:defer(function() Channel.destroy(self) end)
+end
+
+--- Invalidates the messages that suspended callbacks hold, because the C world is about to end.
+---@package
+function Channel:invalidate_messages()
+  self[PRIVATE].dispatcher:invalidate_messages()
 end
 
 --- Closes the Lua side of the channel during World:finish, which frees the C channel itself.
 ---@package
 function Channel:abandon()
   Channel.mark_closed(self)
+  Channel.invalidate_messages(self)
   self[PRIVATE].world.channels[self[PRIVATE].id] = nil
   self[PRIVATE].pointer = nil
 end

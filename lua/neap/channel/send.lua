@@ -532,6 +532,14 @@ function Sender:count_queued()
   return count
 end
 
+--- Returns how many of the queued sends were made by message callbacks, which do not wait for them.
+---@return integer count
+function Sender:count_queued_by_callbacks()
+  local count = 0
+  for _, stream in ipairs(self.streams) do count = count + self.queues[stream].from_callbacks end
+  return count
+end
+
 --- Yields until the sends that are queued now have been passed to the stack, or have failed.
 ---@param limit? number time limit in nanoseconds
 ---@return string[]|nil missing after a timeout, the destinations of the sends that still wait

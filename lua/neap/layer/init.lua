@@ -246,14 +246,26 @@ callbacks[C.NEAP_CALLBACK_CHECK] = function(instance)
   instance.class.definition.check(instance.object)
 end
 
-callbacks[C.NEAP_CALLBACK_EVENT] = function(instance)
-  local c = instance.c.event
-  local e, handles = event.read(instance, c)
+local function handle_event(instance, c, e)
   local verdict = instance.class.definition.event(instance.object, e, instance.c.event_up)
   if verdict == "answer" then
     event.answer(c, e, function(member) return find_peer(instance, member) end)
   end
-  for _, handle in ipairs(handles) do handle.m = nil end
+  return verdict
+end
+
+callbacks[C.NEAP_CALLBACK_EVENT] = function(instance)
+  local c = instance.c.event
+  local e, handles = event.read(instance, c)
+  local verdict
+  if handles[1] then -- The event and its messages are freed even if the handler raises an error.
+    local ok
+    ok, verdict = xpcall(handle_event, errors.traceback, instance, c, e)
+    for _, handle in ipairs(handles) do handle.m = nil end
+    if not ok then error(verdict, 0) end
+  else
+    verdict = handle_event(instance, c, e)
+  end
   finish_call(instance)
   return VERDICTS[verdict or "pass"] or
     errors.raise("%s: the event handler must return nil, 'pass', 'stop' or 'answer', got %s",

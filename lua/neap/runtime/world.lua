@@ -12,6 +12,7 @@
 --
 -- On a real network, step 1 is limited in time and step 2 always follows it, without blocking if a
 -- coroutine is still ready. Coroutines that keep waking each other therefore starve nothing.
+-- Step 3 is limited in time as well (csrc/core/time_slice.h), so slow handlers do not either.
 --
 -- A simulation can halt at a breakpoint in the middle of a step (debug/breakpoint.lua). Sleeping
 -- coroutines are not woken until that step has completed, so halting does not change the run.
@@ -54,6 +55,16 @@ local function failure_collector(failures)
   end
 end
 
+-- A world that is not finished is freed by the finalizer of its handle, but the application may
+-- still hold a message. Finalizers run in reverse order of creation, so this one runs before that.
+local function new_finalizer(world)
+  local proxy = newproxy(true)
+  getmetatable(proxy).__gc = function()
+    for _, channel in ipairs(world:list_channels()) do channel:invalidate_messages() end
+  end
+  return proxy
+end
+
 --- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
 ---@param env table receives the functions that C calls when a Lua layer raises an error
@@ -91,6 +102,7 @@ function World.new(handle, env, is_sim)
     suspended = false,
     traces = {}, -- active traces (debug/trace.lua)
   }, World)
+  world.finalizer = new_finalizer(world)
   env[1] = errors.traceback
   env[2] = failure_collector(world.layer_failures)
   return world
@@ -346,7 +358,8 @@ end
 
 -- ---- Driving ------------------------------------------------------------------------------------
 
---- Passes all pending events and messages to their channels, in the order they left the stacks.
+--- Passes the pending events and messages to their channels, in the order they left the stacks. On
+--- a real network, stops when the time slice expires.
 function World:drain()
   while true do
     local pointer = C.neap_bind_next_delivery(self.pointer, self.next_item)
