@@ -341,6 +341,14 @@ static void disconnect_after_deliveries(struct neap_channel *channel)
   neap_timers_start(&world->timers, &channel->leave_timer, world->now + leave_timeout(channel));
 }
 
+/* Returns true if the application has sent anything to the current members. */
+static bool has_sent(const struct neap_stack *stack)
+{
+  for (uint32_t i = 0; i < stack->gates_capacity; i++)
+    if (stack->gates[i] && stack->gates[i]->admitted.messages) return true;
+  return false;
+}
+
 /* Warns that the leave proceeds without a confirmation. `members` is NULL if they are unknown. */
 static void warn_unconfirmed(struct neap_channel *channel, const struct neap_member_list *members)
 {
@@ -377,7 +385,7 @@ static void continue_leave(struct neap_channel *channel, const struct neap_event
     flush_before_leave(channel, 0);
     return;
   }
-  if (is_unconfirmed(result)) {
+  if (is_unconfirmed(result) && has_sent(channel->stack)) {
     warn_unconfirmed(channel, result->members);
     neap_delivery_add_event(channel, done);
   }
@@ -406,6 +414,6 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
 void neap_channel_leave_now(struct neap_channel *channel)
 {
   if (!channel->leave_requested || channel->state != NEAP_CHANNEL_JOINED) return;
-  if (!channel->leave_timer.armed) warn_unconfirmed(channel, NULL);
+  if (!channel->leave_timer.armed && has_sent(channel->stack)) warn_unconfirmed(channel, NULL);
   disconnect(channel);
 }
