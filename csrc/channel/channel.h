@@ -125,6 +125,7 @@ struct neap_channel {
   uint32_t last_request_id;
   struct neap_link flushes; /* The flushes in progress, oldest first; owned. */
   bool leave_requested;
+  bool sent_before_leave; /* If false, a failed flush before the leave has lost nothing. */
   /* Messages that congestion control held back when the last flush before the leave ended. */
   uint64_t leave_backlog;
   /* Runs while a leave waits for deliveries that the time slice has postponed. */

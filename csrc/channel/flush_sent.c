@@ -385,7 +385,7 @@ static void continue_leave(struct neap_channel *channel, const struct neap_event
     flush_before_leave(channel, 0);
     return;
   }
-  if (is_unconfirmed(result) && has_sent(channel->stack)) {
+  if (is_unconfirmed(result) && channel->sent_before_leave) {
     warn_unconfirmed(channel, result->members);
     neap_delivery_add_event(channel, done);
   }
@@ -405,6 +405,7 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
     channel->state = NEAP_CHANNEL_LEAVING;
     neap_channel_close(channel);
   } else if (channel->has_rsvp) {
+    channel->sent_before_leave = has_sent(channel->stack); /* The flush counts as a send too. */
     flush_before_leave(channel, waited);
   } else {
     disconnect_after_deliveries(channel);
@@ -414,6 +415,6 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
 void neap_channel_leave_now(struct neap_channel *channel)
 {
   if (!channel->leave_requested || channel->state != NEAP_CHANNEL_JOINED) return;
-  if (!channel->leave_timer.armed && has_sent(channel->stack)) warn_unconfirmed(channel, NULL);
+  if (!channel->leave_timer.armed && channel->sent_before_leave) warn_unconfirmed(channel, NULL);
   disconnect(channel);
 }
