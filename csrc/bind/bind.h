@@ -208,6 +208,7 @@ struct neap_bind_layer {
   X(double, neap_bind_send, (struct neap_channel * channel, const struct neap_send *send))         \
   X(const char *, neap_bind_refusal,                                                               \
     (struct neap_channel * channel, const struct neap_send *send))                                 \
+  X(bool, neap_bind_is_rpc, (const struct neap_msg *m))                                            \
   X(const char *, neap_bind_rpc_prefix, (void))                                                    \
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \

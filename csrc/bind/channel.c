@@ -164,6 +164,11 @@ const char *neap_bind_refusal(struct neap_channel *channel, const struct neap_se
   return channel->stack ? neap_channel_refusal(channel, send) : NULL;
 }
 
+bool neap_bind_is_rpc(const struct neap_msg *m)
+{
+  return neap_channel_is_rpc(m->body, m->len);
+}
+
 const char *neap_bind_rpc_prefix(void)
 {
   return NEAP_RPC_PREFIX;

@@ -284,12 +284,9 @@ end
 
 -- ---- Incoming messages --------------------------------------------------------------------------
 
---- Tests whether a message is an RPC request or reply.
----@param m ffi.cdata* struct neap_msg
----@return boolean
-function Rpc.is_rpc(m)
-  return m.len >= HEADER_SIZE and m.body[0] == 0 and ffi.string(m.body, #PREFIX) == PREFIX
-end
+--- Tests whether a message (struct neap_msg) is an RPC request or reply.
+---@type fun(m: ffi.cdata*): boolean
+Rpc.is_rpc = C.neap_bind_is_rpc
 
 local function read(self, text, address, name)
   local kind, second, third = text:sub(HEADER_SIZE, HEADER_SIZE), nil, nil
