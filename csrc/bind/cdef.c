@@ -167,6 +167,7 @@ static const struct layout layouts[] = {
   FIELD(neap_stack, count, "uint32_t count")
   FIELD(neap_stack, self, "struct neap_peer *self")
   FIELD(neap_stack, view, "struct neap_view *view")
+  FIELD(neap_stack, backlog, "uint64_t backlog")
   FIELD(neap_stack, msgs_in_use, "uint32_t msgs_in_use")
   FIELD(neap_stack, paused, "bool paused")
   FIELD(neap_stack, max_body, "uint64_t max_body")

@@ -244,7 +244,8 @@ end
 --- Sends a message to all members, or to one.
 --- If the stack has no capacity, a coroutine yields until it has. A message callback instead queues
 --- up to 64 messages per destination. In all other cases the send fails with "would block", and the
---- "writable" event signals when to retry.
+--- "writable" event signals when to retry. On a real network, a coroutine that sends in a loop also
+--- yields briefly after every few hundred messages, unless `block` is false.
 ---
 --- With `rsvp = true` the send is synchronous: it yields until every target has acknowledged the
 --- message or left. At most rsvp.max_pending such sends can be in progress. In a message callback,

@@ -9,6 +9,10 @@
 -- A synchronous send also needs one of the rsvp.max_pending slots. Its timeout runs from the call
 -- and includes the time spent in the queue.
 --
+-- On a real network, a coroutine also waits in the queue for one iteration of the event loop after
+-- each burst of BURST_BYTES. Otherwise a sending loop would fill the whole send window before the
+-- first message leaves, and the sender's own copies would pile up undelivered.
+--
 -- A send that neither blocks nor is synchronous allocates nothing, and LuaJIT compiles it into the
 -- caller's loop. To keep it so, the functions on that path create no tables or closures.
 --
@@ -31,6 +35,8 @@ Sender.__index = Sender
 -- Maximum number of blocked sends that message callbacks may queue per destination. Further sends
 -- fail with "would block".
 local QUEUE_MAX = 64
+-- Counted like stack.backlog (csrc/core/gate.h). Throughput is the same from 128 kB to 512 kB.
+local BURST_BYTES = 256000
 local ACK_ON = { reception = C.NEAP_ACK_ON_RECEPTION, completion = C.NEAP_ACK_ON_COMPLETION,
   delivery = C.NEAP_ACK_ON_DELIVERY }
 local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = C.NEAP_ACK_ON_DEFAULT, bit.bnot(0ULL)
@@ -326,7 +332,7 @@ function Sender:blocked(entry, may_block)
   if reason then return nil, "refused", reason end
   local queue = self:queue(entry.stream)
   queue.name = entry.to and message.name(entry.to) or nil
-  self:warn_no_handler "sends are blocked"
+  if not queue.is_paused then self:warn_no_handler "sends are blocked" end
   if not may_block or not self.world:can_wait() then return would_block(queue, entry) end
   if self.private.dispatcher:current() and not entry.rsvp then
     if queue.from_callbacks >= QUEUE_MAX then return would_block(queue, entry) end
@@ -356,12 +362,46 @@ end
 
 local function has_entries(queue) return queue and queue.first <= queue.last end
 
+local function is_burst_complete(self)
+  local stack = not self.private.closed and self.private.pointer.stack
+  return stack and stack ~= nil and stack.backlog >= BURST_BYTES and not self.world.is_sim
+end
+
+-- Tests whether a blocked send would yield, rather than fail or be queued by a message callback.
+local function would_yield(self, may_block)
+  return may_block and self.world:can_wait() and not self.private.dispatcher:current()
+end
+
+local function end_burst_pause(self, queue)
+  queue.is_paused = false
+  self:send_queued(queue)
+end
+
+-- Arranges for the sends that enter the queue now to be retried after the event loop has run.
+local function begin_burst_pause(self, queue)
+  queue.is_paused = true
+  self.world:spawn(function()
+    self.world:wait(self.world:waiter(), 0)
+    if queue.is_paused then end_burst_pause(self, queue) end
+  end)
+end
+
 -- Sends a message. If it cannot be sent now, queues it behind earlier sends to the same destination
 -- and may yield; if `may_block` is false, fails with "would block" instead. Returns true, a
 -- neap.PendingSend for a synchronous send, or nil, code, detail.
 function Sender:push(entry, may_block)
-  local code = WOULD_BLOCK
-  if not has_entries(self.queues[entry.stream]) then code = self:try(entry) end
+  local queue, code = self.queues[entry.stream], WOULD_BLOCK
+  if queue and queue.is_paused and not would_yield(self, may_block) then
+    entry = keys.copy(entry) -- A "writable" handler may send.
+    end_burst_pause(self, queue) -- The pause must not make this send fail.
+  end
+  if not has_entries(queue) then
+    if is_burst_complete(self) and not entry.rsvp and would_yield(self, may_block) then
+      begin_burst_pause(self, self:queue(entry.stream))
+    else
+      code = self:try(entry)
+    end
+  end
   if code == 0 then return true end
   if code == WOULD_BLOCK then return self:blocked(keys.copy(entry), may_block) end
   return self:outcome(entry, code)
@@ -408,7 +448,7 @@ function Sender:send_batch(bodies, options)
     local entry, code, detail = self:entry(bodies[sent + 1], options)
     if not entry then return nil, code, detail, sent end
     if not has_entries(self.queues[entry.stream]) then
-      while self:try(entry) == 0 do
+      while not is_burst_complete(self) and self:try(entry) == 0 do
         sent = sent + 1
         if sent == count then return true end
         entry.body = bodies[sent + 1]

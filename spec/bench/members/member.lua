@@ -10,9 +10,6 @@ ffi.cdef "int bench_clock_gettime(int clock, long *time) asm(\"clock_gettime\");
 
 -- The first byte of a body is its kind. In DATA, the next two are the seqno modulo BODIES.
 local DATA, START, END = 0, 1, 2
--- The sender cycles through prepared bodies. They differ, as real ones do, because equal strings
--- would be interned without a copy at the receivers.
-local BODIES = 20000
 local BURST, SAMPLES_PER_BURST = 250, 16
 local CLOCK_MONOTONIC, CLOCK_PROCESS_CPUTIME_ID = 1, 2
 
@@ -23,6 +20,10 @@ for _, word in ipairs(arg) do
 end
 local rank, size = options.rank, options.size
 io.stdout:setvbuf "line"
+
+-- The sender cycles through prepared bodies. There must be so many that a receiver has garbage
+-- collected each one before it arrives again. LuaJIT would otherwise reuse the existing string.
+local BODIES = size < 500 and 60000 or 20000
 
 local timespec = ffi.new "long[2]"
 local function read_clock(clock)

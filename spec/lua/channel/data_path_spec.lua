@@ -4,6 +4,7 @@ local build = require "support.build"
 local fails = require("support.expect").fails
 local ffi = require "ffi"
 local members = require "support.members"
+local neap = require "neap"
 
 local function numbered(count, size)
   local bodies = {}
@@ -95,6 +96,65 @@ describe("msg.data", function()
     fails("this message is no longer valid", function() return kept.data end)
     sim:close()
   end)
+end)
+
+describe("a loop that sends #real", function()
+  local COUNT = 3000 -- Several bursts, but far less than the send window.
+
+  -- Calls f(channel, received) in a group of one, and returns the bodies that were delivered.
+  local function run_alone(f)
+    local received = {}
+    neap.run(function()
+      local channel = neap.assert(neap.join("burst", { stack = "lan", name = "ann",
+        with = { gms = { join_timeout = "10ms" } },
+        on = { message = function(msg) table.insert(received, tonumber(msg.body)) end } }))
+      f(channel, received)
+      neap.assert(channel:send("end", { rsvp = true }))
+      channel:close()
+    end)
+    return received
+  end
+
+  local function assert_consecutive(received, count)
+    assert.equal(count, #received)
+    for index, number in ipairs(received) do assert.equal(index, number) end
+  end
+
+  it("lets its messages be delivered before the send window is full", function()
+    assert_consecutive(run_alone(function(channel, received)
+      for index = 1, COUNT do assert(channel:send(index)) end
+      assert.is_true(#received > 0)
+    end), COUNT)
+    assert_consecutive(run_alone(function(channel, received)
+      assert(channel:send_batch(numbered(COUNT, 0)))
+      assert.is_true(#received > 0)
+    end), COUNT)
+  end)
+
+  it("does not yield with block = false", function()
+    run_alone(function(channel, received)
+      for index = 1, COUNT do assert(channel:send(index, { block = false })) end
+      assert.equal(0, #received)
+    end)
+  end)
+
+  for _, block in ipairs { true, false } do
+    it(("is not overtaken by a send with block = %s, nor makes it fail"):format(block), function()
+      local last, interleaved = 0, 0
+      local received = run_alone(function(channel)
+        neap.spawn(function() -- This first runs while the loop below is paused.
+          last, interleaved = last + 1, last
+          assert(channel:send(last, { block = block }))
+        end)
+        for _ = 1, COUNT do
+          last = last + 1
+          assert(channel:send(last))
+        end
+      end)
+      assert.is_true(interleaved > 0 and interleaved < COUNT)
+      assert_consecutive(received, COUNT + 1)
+    end)
+  end
 end)
 
 -- A separate process keeps the other specs from filling the JIT compiler's blacklists and caches.
