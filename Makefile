@@ -274,7 +274,7 @@ fuzz-repl: built-with-sanitizers
 
 # ---- Benchmarks ----
 
-bench bench-net soak: export NEAP_LOG ?= warning,off
+bench soak: export NEAP_LOG ?= warning,off
 
 BENCH_OBJ = $(ENGINE_OBJ) $(patsubst %.c,$(BUILD)/obj/%.o,$(wildcard spec/bench/*.c))
 $(BUILD)/neap-bench: $(BENCH_OBJ)
