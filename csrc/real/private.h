@@ -89,6 +89,9 @@ struct real_port {
   struct real *real;
   struct neap_link link;
   struct udp_socket unicast, group, netlink;
+  /* The unicast socket from before the latest change of address, or -1. It is never read. While it
+   * is open, members that still use that address get no ICMP error, which would mean a crash. */
+  int previous_fd;
   struct neap_timer interface_timer; /* Examines the interface after a netlink notification. */
   unsigned interface_index;          /* The interface that the sockets were set up for. */
   bool polls_interface;              /* Netlink notifications are not available. */

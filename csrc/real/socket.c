@@ -177,12 +177,25 @@ static int bind_socket(
   return code;
 }
 
+static void close_previous(struct real_port *p)
+{
+  if (p->previous_fd >= 0) close(p->previous_fd);
+  p->previous_fd = -1;
+}
+
 static int bind_unicast(struct real_port *p, const struct neap_addr *addr, struct neap_error *err)
 {
   struct sockaddr_storage name;
   socklen_t len = sizeof name;
+  close_previous(p); /* It may be bound to `addr`. */
+  int previous_fd = p->unicast.fd < 0 ? -1 : fcntl(p->unicast.fd, F_DUPFD_CLOEXEC, 0);
   int code = bind_socket(&p->unicast, addr, false, err);
-  if (code) return code;
+  p->previous_fd = previous_fd;
+  if (code) {
+    close_previous(p);
+    return code;
+  }
+  if (previous_fd >= 0) set_option(previous_fd, SOL_SOCKET, SO_RCVBUF, 0); /* The minimum. */
   if (getsockname(p->unicast.fd, (struct sockaddr *)&name, &len))
     return neap_real_error(err, errno, "cannot get the local socket address");
   p->port.local = neap_real_addr(&name);
@@ -318,6 +331,7 @@ static void destroy_port(struct real_port *p)
 {
   struct udp_socket *socks[] = {&p->unicast, &p->group, &p->netlink};
   neap_timer_stop(&p->interface_timer);
+  close_previous(p);
   for (size_t i = 0; i < sizeof socks / sizeof *socks; i++) {
     if (socks[i]->port) {
       p->real->closing++;
@@ -339,7 +353,7 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   if (!p) return neap_real_error(err, ENOMEM, "cannot allocate port");
   p->real = (struct real *)world;
   p->port = (struct neap_port){.world = world, .layer = layer, .packet = packet, .spec = *spec};
-  p->unicast.fd = p->group.fd = p->netlink.fd = -1;
+  p->unicast.fd = p->group.fd = p->netlink.fd = p->previous_fd = -1;
   p->port.max_datagram = MAX_DATAGRAM;
   neap_link_init(&p->link);
   neap_timer_init_background(layer, &p->interface_timer, on_interface_timer);

@@ -66,6 +66,8 @@ describe("a member on a real interface #real", function()
     for index, name in ipairs { "ann", "bob" } do
       net:run(name, ("ip addr add fd00::%d/64 dev eth0"):format(index))
       expect(name, ("to [fd00::%d]:7800"):format(index))
+      -- The old port must stay open: a refusal from it would make a peer exclude this member.
+      assert.matches("%[fe80:%S+:7800 ", net:run(name, "ss -Huan"))
     end
   end, nil, "'[ff05::7]:7600'"))
 
