@@ -322,6 +322,9 @@ function Dispatcher:invalidate_messages()
     end
   end
 end
+-- This also runs in a finalizer. There, a compiled `pairs` loop of LuaJIT 2.1.0-beta3 spins forever
+-- if its first key has another type than when it was compiled, or if the table is empty.
+jit.off(Dispatcher.invalidate_messages)
 
 --- Returns the worker that runs the current message callback, or nil outside a callback. A worker
 --- delivers the messages of one sender.

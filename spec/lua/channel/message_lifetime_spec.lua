@@ -1,5 +1,6 @@
 -- A message that the application still holds must never point to freed memory.
 
+local build = require "support.build"
 local fails = require("support.expect").fails
 local members = require "support.members"
 local neap = require "neap"
@@ -79,5 +80,20 @@ describe("the messages of a Lua layer", function()
       error "failed"
     end }
     assert_invalid(kept)
+  end)
+end)
+
+describe("the invalidation of messages #once", function()
+  it("does not hang in a finalizer after it has run often elsewhere", function()
+    local path = build.write("invalidate_in_finalizer.lua", [[
+      local invalidate = require("neap.channel.deliver").invalidate_messages
+      local workers = {}
+      for _ = 1, 300 do workers[coroutine.create(print)] = { busy = false } end
+      invalidate { by_coroutine = workers }
+      local other_keys = { by_coroutine = { { busy = false } } }
+      getmetatable(newproxy(true)).__gc = function() invalidate(other_keys) print "done" end
+      for _ = 1, 3 do collectgarbage() end
+    ]])
+    assert.equal("done\n", (build.run(("timeout -s KILL 20 %s run %s"):format(build.neap, path))))
   end)
 end)
