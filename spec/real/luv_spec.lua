@@ -234,7 +234,7 @@ describe("a run that fails #real", function()
     assert.same({ "neap: cannot leave: boom\n", 7 }, { run [[
       neap.run(function()
         require("neap.runtime.run").active.world.drive = function() error("boom", 0) end
-        pcall(os.exit, 7)
+        pcall(os.exit, 7, true) -- Closes the Lua state, for LeakSanitizer.
       end)]] })
   end)
 end)
