@@ -8,6 +8,7 @@
 #include "base/text.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 /* Returns the length of a table indexed by peer->slot that covers all `members`. */
 static uint32_t slots_for(struct neap_peer *const *members, uint32_t count)
@@ -63,6 +64,16 @@ void neap_view_set_merged(struct neap_view *view)
   view->merged = true;
 }
 
+void neap_view_annotate(
+  struct neap_view *view, struct neap_peer *member, uint32_t topic, struct neap_slice data)
+{
+  struct neap_annotation *a = malloc(sizeof *a + data.len);
+  NEAP_ASSERT(a);
+  *a = (struct neap_annotation){view->annotations, member, topic, data.len};
+  if (data.len) memcpy(a->data, data.at, data.len);
+  view->annotations = a;
+}
+
 void neap_view_add_part(struct neap_view *view, struct neap_peer *const *members, uint32_t count)
 {
   uint32_t used = 0;
@@ -106,6 +117,12 @@ void neap_view_unref(struct neap_view *view)
   if (--view->refs) return;
   for (uint32_t i = 0; i < view->count; i++) neap_peer_unref(view->members[i]);
   for (uint32_t i = 0; i < view->left_count; i++) neap_peer_unref(view->left[i]);
+  while (view->annotations) {
+    struct neap_annotation *a = view->annotations;
+    view->annotations = a->next;
+    free(a);
+  }
+  free(view->transitional);
   free(view->parts);
   free(view);
 }

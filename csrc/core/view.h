@@ -15,6 +15,15 @@ struct neap_view_part {
   uint32_t count;
 };
 
+/* Data that a member contributed to the flush that led to a view; see the annotate event. */
+struct neap_annotation {
+  struct neap_annotation *next; /* Owned. */
+  struct neap_peer *member;     /* Borrowed from the view. */
+  uint32_t topic;
+  uint32_t len;
+  uint8_t data[]; /* From the network, and not validated. */
+};
+
 struct neap_view {
   uint32_t refs;
   uint32_t count;
@@ -26,6 +35,13 @@ struct neap_view {
   uint32_t joined_count, left_count;
   uint32_t slots; /* Length of `ranks`. */
   int32_t *ranks; /* Maps peer->slot to an index in `members`, or to NEAP_NO_RANK. */
+
+  /* With virtual synchrony, the members that come from the local member's previous view and have
+   * delivered the same multicasts in it, in view order. A joiner's first view lists only the joiner.
+   * The array is owned, and NULL without virtual synchrony. */
+  struct neap_peer **transitional;
+  uint32_t transitional_count;
+  struct neap_annotation *annotations; /* Owned list, in view order; the same at all members. */
 
   bool merged; /* The view is the result of a merge. The remaining fields are zero otherwise. */
   /* The parts are disjoint, cover the view and are the same at all members. The part whose state
@@ -51,6 +67,10 @@ void neap_view_set_merged(struct neap_view *view);
 /* Appends a part to a merged view that is being built. Copies `members`, which must be in the view
  * and in no other part. Does nothing if `count` is 0. */
 void neap_view_add_part(struct neap_view *view, struct neap_peer *const *members, uint32_t count);
+
+/* Prepends a copy of `data` to the annotations of a view that is being built. */
+void neap_view_annotate(
+  struct neap_view *view, struct neap_peer *member, uint32_t topic, struct neap_slice data);
 
 /* Records the order in which the new members of an installed view arrived, for neap_peer_is_newer.
  * A merge says nothing about their age, and leaves them without a number. Idempotent. */

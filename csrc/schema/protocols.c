@@ -70,6 +70,12 @@ const struct neap_header neap_known_headers[] = {
     "merge", NEAP_EXT_MERGE, NEAP_EXT_MERGE, neap_merge_ext_hdr, "link evidence for merges"),
   NEAP_HEADER_DEF("path", NEAP_EXT_TP, NEAP_EXT_TP, neap_tp_ext_hdr, "path checks and segments"),
   NEAP_HEADER_DEF("fd_all", NEAP_EXT_FD_ALL, NEAP_EXT_FD_ALL, neap_link_hdr, "monitoring of links"),
+  NEAP_HEADER_DEF(
+    "flush", NEAP_EXT_FLUSH, NEAP_EXT_FLUSH, neap_flush_hdr, "view and position of a multicast"),
+  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_CONTROL, NEAP_EXT_FLUSH_CONTROL, neap_flush_control_hdr,
+    "reports, forwarded multicasts and stability notices"),
+  NEAP_HEADER_DEF("sequencer", NEAP_EXT_SEQUENCER, NEAP_EXT_SEQUENCER, neap_sequencer_ext_hdr,
+    "the order of multicasts"),
   NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
   NEAP_HEADER_DEF(
     "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "seqno for FIFO order"),
@@ -118,6 +124,9 @@ static const char *const stream[] = {
   "state_req", "state_rsp", "state_part", "state_end", "state_ex", NULL};
 static const char *const settings[] = {
   "status", "request", "prepare", "vote", "commit", "done", "abort", "table", "result", NULL};
+static const char *const flush[] = {
+  "report", "ready", "request", "fetch", "forward", "stable", NULL};
+static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 
 const struct neap_type_name_table neap_type_name_tables[] = {
@@ -152,6 +161,8 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_P_STATE_TRANSFER, 1, state},
   {NEAP_EXT_STATE, 1, state_ext},
   {NEAP_EXT_SETTINGS, 1, settings},
+  {NEAP_EXT_FLUSH_CONTROL, 1, flush},
+  {NEAP_EXT_SEQUENCER, 1, sequencer},
   {NEAP_P_STATE, 1, stream},
   {NEAP_P_STATE_SOCK, 1, stream},
   {NEAP_P_CORRELATOR, 0, correlator},

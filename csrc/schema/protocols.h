@@ -64,14 +64,17 @@ enum neap_ext_protocol {
   /* The gms extension tells a joiner which senders use NAKs or acks, identifies the view in a view
    * ack, and tells a member that it was excluded. */
   NEAP_EXT_GMS = 1027,
-  NEAP_EXT_FC = 1028,       /* reserved for flow control */
-  NEAP_EXT_STATE = 1029,    /* chunked state transfer */
-  NEAP_EXT_STABLE = 1030,   /* on-demand stability rounds */
-  NEAP_EXT_SETTINGS = 1032, /* group-wide configuration changes */
-  NEAP_EXT_PING = 1031,     /* view size in discovery responses */
-  NEAP_EXT_MERGE = 1033,    /* link evidence for merges */
-  NEAP_EXT_TP = 1035,       /* path checks and packet segments */
-  NEAP_EXT_FD_ALL = 1034,   /* monitoring of links */
+  NEAP_EXT_FC = 1028,            /* reserved for flow control */
+  NEAP_EXT_STATE = 1029,         /* chunked state transfer */
+  NEAP_EXT_STABLE = 1030,        /* on-demand stability rounds */
+  NEAP_EXT_SETTINGS = 1032,      /* group-wide configuration changes */
+  NEAP_EXT_PING = 1031,          /* view size in discovery responses */
+  NEAP_EXT_MERGE = 1033,         /* link evidence for merges */
+  NEAP_EXT_TP = 1035,            /* path checks and packet segments */
+  NEAP_EXT_FD_ALL = 1034,        /* monitoring of links */
+  NEAP_EXT_FLUSH = 1036,         /* view and position of a multicast */
+  NEAP_EXT_FLUSH_CONTROL = 1037, /* the flush protocol */
+  NEAP_EXT_SEQUENCER = 1038,     /* total order */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -471,6 +474,45 @@ NEAP_HEADER(neap_correlator_hdr, NEAP_CORRELATOR_HDR)
   FIELD(i16, correlator, "id of the correlator that handles the message")                          \
   FIELD(addrs, excluded, "members that should not respond")
 NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
+
+/* A reliable multicast under virtual synchrony. Receivers only test the numbers for equality, so
+ * their low 32 bits suffice. */
+#define NEAP_FLUSH_HDR(FIELD, WHEN)                                                                \
+  FIELD(u32, view, "number of the view in which the multicast was sent")                           \
+  FIELD(u32, count, "position among the sender's multicasts in that view, starting at 1")          \
+  FIELD(flag, no_loopback, "true if the sender does not deliver the multicast to itself")
+NEAP_HEADER(neap_flush_hdr, NEAP_FLUSH_HDR)
+
+enum neap_flush_type {
+  NEAP_FLUSH_REPORT = 1,
+  NEAP_FLUSH_READY,
+  NEAP_FLUSH_REQUEST,
+  NEAP_FLUSH_FETCH,
+  NEAP_FLUSH_FORWARD,
+  NEAP_FLUSH_STABLE,
+};
+
+/* The messages of the flush protocol. layers/flush/report.c describes the body of REPORT. The body
+ * of FORWARD is a nested message (wire/nested.h). */
+#define NEAP_FLUSH_CONTROL_HDR(FIELD, WHEN)                                                        \
+  FIELD(u8, type, "message type (enum neap_flush_type)")                                           \
+  FIELD(addr, creator, "creator of the view")                                                      \
+  FIELD(clong, view, "number of the view")                                                         \
+  WHEN(addr, sender, type, NEAP_IN(4) | NEAP_IN(5), "original sender of the multicasts")           \
+  WHEN(clong, count, type, NEAP_IN(4) | NEAP_IN(5) | NEAP_IN(6),                                   \
+    "position of the first requested, the forwarded or the last stable multicast")                 \
+  WHEN(clong, last, type, NEAP_IN(4), "position of the last requested multicast")                  \
+  WHEN(clong, original_seqno, type, NEAP_IN(5), "seqno of the multicast in its sender's stream")
+NEAP_HEADER(neap_flush_control_hdr, NEAP_FLUSH_CONTROL_HDR)
+
+enum neap_sequencer_type { NEAP_SEQUENCER_ORDER = 1, NEAP_SEQUENCER_NO_LOOPBACK };
+
+/* The body of ORDER is a sequence of pairs: a sender's rank in the view (u16) and the number of its
+ * multicasts to deliver next (u16). NO_LOOPBACK marks a multicast that its sender does not deliver.
+ * Other multicasts have no header. */
+#define NEAP_SEQUENCER_EXT_HDR(FIELD, WHEN)                                                        \
+  FIELD(u8, type, "message type (enum neap_sequencer_type)")
+NEAP_HEADER(neap_sequencer_ext_hdr, NEAP_SEQUENCER_EXT_HDR)
 
 #define NEAP_FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "seqno assigned by the sender")
 NEAP_HEADER(neap_fifo_hdr, NEAP_FIFO_HDR)

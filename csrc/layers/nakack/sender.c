@@ -506,6 +506,7 @@ void nakack_purge(struct nakack *n)
    * are responding, so reset the backoff of the announcements that ask them for acks. */
   if (near_send_limit(n)) n->announce.count = 0;
   if (messages) update_gate(&n->pacer);
+  neap_event_up(&n->layer, &NEAP_EVENT(purged, .view = neap_view_ref(n->layer.view), .seqno = to));
 }
 
 /* Recomputes sender.min_acked and sender.unacked_joiners from the members of the view. */
