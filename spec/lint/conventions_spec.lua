@@ -65,10 +65,20 @@ describe("Lua code #once", function()
   it("calls print only in the REPL",
     forbid_calls(LUA, "print", function(path) return path:find "repl" end))
 
-  -- The iteration order of `pairs` varies between runs, but a seed must reproduce a simulation.
+  -- A loop over `pairs` or `next` can hang in a finalizer; see keys.each.
+  it("iterates with keys.each instead of pairs or next", source.rule(function(report)
+    for _, path in ipairs(LUA) do
+      local code = source.code(path)
+      if code:find "%f[%w_]pairs%s*[({]" or code:find "%sin[%s(]+next%f[^%w_]" then
+        report("%s uses pairs or next for a loop", path)
+      end
+    end
+  end))
+
+  -- The iteration order of a table varies between runs, but a seed must reproduce a simulation.
   -- Each use therefore needs an "any order" comment to confirm that the order does not matter.
-  it("marks each use of pairs as independent of order", source.line_rule(LUA, function(line)
-    return line:find "%f[%w_]pairs%s*%(" and not line:find "%-%- any order"
+  it("marks each keys.each as independent of order", source.line_rule(LUA, function(line)
+    return line:find " in keys%.each%f[^%w_]" and not line:find "%-%- any order"
   end))
 
   -- After an append such as `t[#t + 1] = VALUE`, where VALUE also reads the length of `t`, code

@@ -2,10 +2,12 @@
 --
 -- Every public name that was renamed after release 0.1 is listed here as `old = "new"`. The old
 -- names keep working for one release. They do not appear in help, completion or listings. This
--- module depends on no other, so any module may use it.
+-- module depends only on keys.lua, so any other module may use it.
 --
 -- The exception is match rules, which are parsed in C. Their deprecated names are in
 -- csrc/schema/protocols.c and csrc/layers/fault/selector.c.
+
+local keys = require "neap.base.keys"
 
 local aliases = {}
 
@@ -378,11 +380,11 @@ end
 function aliases.translate(renames, given)
   if not renames or type(given) ~= "table" then return given end
   local result = given
-  for old, new in next, renames do -- any order: the keys are independent
+  for old, new in keys.each(renames) do -- any order: the keys are independent
     if rawget(given, old) ~= nil then
       if result == given then
         result = {}
-        for key, value in next, given do result[key] = value end -- any order: a copy
+        for key, value in keys.each(given) do result[key] = value end -- any order: a copy
       end
       if result[new] == nil then result[new] = given[old] end
       result[old] = nil
@@ -403,13 +405,13 @@ end
 ---@param name string the current name
 ---@return string|nil value
 function aliases.getenv(name)
-  for old, new in next, aliases.environment do -- any order: at most one entry matches
+  for old, new in keys.each(aliases.environment) do -- any order: at most one entry matches
     if new == name then return os.getenv(name) or os.getenv(old) end
   end
   return os.getenv(name)
 end
 
-for old, new in next, aliases.modules do -- any order: the modules are independent
+for old, new in keys.each(aliases.modules) do -- any order: the modules are independent
   package.preload[old] = function() return require(new) end
 end
 

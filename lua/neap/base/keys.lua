@@ -1,16 +1,28 @@
 -- Helpers for table keys.
 --
--- The order of `pairs` differs between processes. Code whose behaviour depends on the order of
+-- The order of a table differs between processes. Code whose behaviour depends on the order of
 -- iteration uses keys.sorted() instead, so that a seed reproduces a simulation.
 
 local keys = {}
+
+--- Iterates over a table in any order, like `pairs`. All code in lua/ uses this instead.
+---
+--- LuaJIT emits a special instruction, ITERN, for a loop that names `pairs` or `next`. When a trace
+--- that starts at ITERN fails its first type check, Debian 12's LuaJIT enters it again and again
+--- until it decides to compile a side trace. It compiles nothing during a finalizer, so there the
+--- loop spins forever (fixed in LuaJIT commit 119fd1fa). An application's finalizer can call any
+--- function of Neap. Under another name, the loop uses the generic ITERC, which is compiled too.
+---@param t table
+---@return function next
+---@return table t
+function keys.each(t) return next, t end
 
 --- Returns the keys of a table, sorted by type name and then by value.
 ---@param t table
 ---@return any[]
 function keys.sorted(t)
   local list = {}
-  for key in pairs(t) do list[#list + 1] = key end -- any order: sorted below
+  for key in keys.each(t) do list[#list + 1] = key end -- any order: sorted below
   table.sort(list, function(a, b)
     local kind = type(a)
     if kind ~= type(b) then return kind < type(b) end -- "boolean" < "number" < "string"
@@ -26,7 +38,7 @@ end
 ---@return any
 function keys.unknown(t, known)
   local found
-  for key in pairs(t) do -- any order: the smallest unknown key is the same in every order
+  for key in keys.each(t) do -- any order: the smallest unknown key is the same in every order
     if not known[key] and (found == nil or tostring(key) < tostring(found)) then found = key end
   end
   return found
@@ -37,7 +49,7 @@ end
 ---@return table
 function keys.copy(t)
   local copy = {}
-  for key, value in next, t do copy[key] = value end -- any order: a copy
+  for key, value in keys.each(t) do copy[key] = value end -- any order: a copy
   return copy
 end
 

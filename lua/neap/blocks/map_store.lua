@@ -78,7 +78,7 @@ end
 --- Brings the tree up to date.
 ---@return table hashes by node; nil for a node without entries
 function Store:update_tree()
-  for key in pairs(self.changed) do index_key(self, key) end -- any order: sums commute
+  for key in keys.each(self.changed) do index_key(self, key) end -- any order: sums commute
   self.changed = {}
   return self.hashes
 end

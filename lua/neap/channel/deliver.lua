@@ -20,6 +20,7 @@ local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local is_rpc = require("neap.channel.rpc").is_rpc
+local keys = require "neap.base.keys"
 local new_box = require("neap.runtime.message").box
 local new_table = require "table.new"
 
@@ -315,16 +316,13 @@ end
 
 --- Invalidates the messages of all callbacks that have not returned, before the world frees them.
 function Dispatcher:invalidate_messages()
-  for co, worker in pairs(self.by_coroutine) do -- any order; it includes retired workers
+  for co, worker in keys.each(self.by_coroutine) do -- any order; it includes retired workers
     if worker.busy then
       invalidate_on_stack(co)
       for _, box in ipairs(worker.boxes) do box.m = nil end
     end
   end
 end
--- This also runs in a finalizer. There, a compiled `pairs` loop of LuaJIT 2.1.0-beta3 spins forever
--- if its first key has another type than when it was compiled, or if the table is empty.
-jit.off(Dispatcher.invalidate_messages)
 
 --- Returns the worker that runs the current message callback, or nil outside a callback. A worker
 --- delivers the messages of one sender.

@@ -5,6 +5,7 @@ local capture_reader = require "neap.wire.capture_reader"
 local count_of = require("neap.why.text").count
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
+local keys = require "neap.base.keys"
 local wire_format = require "neap.wire.format"
 
 local decode = {}
@@ -75,7 +76,7 @@ local function to_json_value(value)
   if type(value) ~= "table" then return value end
   local object, list = {}, {}
   for index, element in ipairs(value) do list[index] = to_json_value(element) end
-  for key, element in pairs(value) do -- any order will do: the JSON encoder sorts the keys
+  for key, element in keys.each(value) do -- any order will do: the JSON encoder sorts the keys
     if type(key) == "string" then object[key] = to_json_value(element) end
   end
   if next(object) == nil then return list end

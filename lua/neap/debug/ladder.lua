@@ -15,6 +15,7 @@
 local Options = require "neap.base.options"
 local dissect = require "neap.wire.dissect"
 local format = require "neap.base.format"
+local keys = require "neap.base.keys"
 local packets = require "neap.report.packets"
 local wire_format = require "neap.wire.format"
 
@@ -163,7 +164,7 @@ local function role(packet)
     if carried then
       congestion_role = carried
     else
-      for _, name in pairs(message.types) do has[name] = true end -- any order: builds a set
+      for _, name in keys.each(message.types) do has[name] = true end -- any order: builds a set
     end
   end
   return has.highest and "announcement" or has.xmit_req and "request" or has.xmit_rsp and "repair"

@@ -183,7 +183,7 @@ end
 -- class names, so a layer whose name differs from that of its class gets no aliases.
 function stack_methods:metrics()
   local all = self[QUERY] "metrics"
-  for name, values in pairs(all) do -- any order: the layers are independent
+  for name, values in keys.each(all) do -- any order: the layers are independent
     aliases.install(aliases.attributes[name] or {}, values)
   end
   return all

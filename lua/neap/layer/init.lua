@@ -21,6 +21,7 @@ local classes = require "neap.stack.classes"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
@@ -203,7 +204,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
     box.m, box.index = nil, 0
   end
   instance.held = {}
-  for _, tracker in next, instance.trackers do -- any order: closing one does not affect the others
+  for _, tracker in keys.each(instance.trackers) do -- any order: trackers are independent
     tracker:close()
   end
   pcall(finish_call, instance)

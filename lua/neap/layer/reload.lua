@@ -95,7 +95,7 @@ end
 -- Maps each function of the old class to the function of the same name in the new class.
 local function match_functions(old, new)
   local new_functions, replacements = functions_by_name(new.definition), {}
-  for name, f in next, functions_by_name(old.definition) do -- any order: builds a map
+  for name, f in keys.each(functions_by_name(old.definition)) do -- any order: builds a map
     replacements[f] = new_functions[name]
   end
   return replacements
@@ -114,7 +114,7 @@ local function run_file(class)
   if classes.find(class.name) == class then
     errors.raise("reload: %s no longer defines layer %s", path, class.name)
   end
-  for module, value in next, package.loaded do -- any order: the entries are independent
+  for module, value in keys.each(package.loaded) do -- any order: the entries are independent
     if type(value) == "table" and rawget(value, "class") == class then
       package.loaded[module] = result
     end

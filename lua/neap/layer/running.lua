@@ -3,6 +3,7 @@
 -- The references are weak: an instance is kept alive by its world.
 
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 
 local running = {}
 
@@ -30,7 +31,7 @@ function running.find(pointer) return instances[key_of(pointer)] end
 ---@return table[] instances
 function running.of_class(name)
   local list = {}
-  for _, instance in pairs(instances) do -- any order: sorted below
+  for _, instance in keys.each(instances) do -- any order: sorted below
     if instance.class.name == name then list[#list + 1] = instance end
   end
   table.sort(list, function(a, b) return a.number < b.number end)

@@ -23,7 +23,7 @@ local STACK_METHODS = { "applied", "journal", "layers", "metrics", "set", "undo"
 -- Appends the keys of `t` that are identifiers to the list `into`.
 local function append_keys(t, into)
   local count = 0
-  for key in next, t do -- any order: the caller sorts them
+  for key in keys.each(t) do -- any order: the caller sorts them
     count = count + 1
     if count > KEYS_MAX then break end
     if type(key) == "string" and key:match "^[%a_][%w_]*$" then into[#into + 1] = key end

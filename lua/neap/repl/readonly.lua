@@ -4,6 +4,7 @@
 -- method, and any assignment, raises an error. A proxy never returns the object that it wraps.
 
 local aliases = require "neap.base.aliases"
+local keys = require "neap.base.keys"
 local stack_proxy = require "neap.channel.stack_proxy"
 local reference = require "neap.doc.reference"
 local errors = require "neap.base.errors"
@@ -75,7 +76,7 @@ end
 function readonly.deep_copy(value)
   if type(value) ~= "table" then return value end
   local copy = setmetatable({}, getmetatable(value))
-  for key, part in next, value do copy[key] = readonly.deep_copy(part) end -- any order: only copies
+  for key, part in keys.each(value) do copy[key] = readonly.deep_copy(part) end -- any order
   return copy
 end
 

@@ -76,7 +76,7 @@ local function restrict(lib, session)
   end
   function lib.io.write(...) session.write(...) end
   lib.newproxy = refused "newproxy is disabled in the REPL: finalizers cannot be interrupted"
-  for name in next, debug do -- any order: each function is replaced independently
+  for name in keys.each(debug) do -- any order: each function is replaced independently
     if not DEBUG_ALLOWED[name] then
       lib.debug[name] = refused(("debug.%s is disabled in the REPL"):format(name))
     end

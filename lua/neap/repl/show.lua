@@ -35,7 +35,7 @@ end
 -- Returns up to `max` keys of `t`, sorted. Omits the array indexes 1 to `skip`, if given.
 local function sorted_keys(t, skip, max)
   local list, texts = {}, {}
-  for key in next, t do -- any order: sorted below
+  for key in keys.each(t) do -- any order: sorted below
     if #list >= (max or math.huge) then break end
     if not (skip and type(key) == "number" and key >= 1 and key <= skip
       and key == math.floor(key)) then
@@ -108,12 +108,12 @@ end
 local function is_records(list)
   local first = rawget(list, 1)
   if type(first) ~= "table" or is_scalar(first) or next(first) == nil then return false end
-  for key, row in next, list do -- any order: every element must pass the test
+  for key, row in keys.each(list) do -- any order: every element must pass the test
     if type(key) ~= "number" or type(row) ~= "table" or is_scalar(row) then return false end
     if key < 1 or key > #list or key % 1 ~= 0 or rawget(list, math.max(key - 1, 1)) == nil then
       return false
     end
-    for name, value in next, row do -- any order of iteration gives the same result
+    for name, value in keys.each(row) do -- any order of iteration gives the same result
       if not is_scalar(value) or rawget(first, name) == nil then return false end
     end
   end

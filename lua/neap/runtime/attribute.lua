@@ -5,6 +5,7 @@ local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
 local attribute = {}
@@ -56,7 +57,7 @@ end
 ---@return table<string, string> renames the current name for each deprecated name
 function attribute.renames(class)
   local renames = {}
-  for old, new in pairs(aliases.attributes[ffi.string(class.name)] or {}) do -- any order: copies
+  for old, new in keys.each(aliases.attributes[ffi.string(class.name)] or {}) do -- any order
     if C.neap_bind_attr_find(class, old) == nil then renames[old] = new end
   end
   return renames

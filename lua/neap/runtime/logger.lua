@@ -53,8 +53,8 @@ end
 ---@param changes table valid settings; false restores a default
 function Logger.configure(changes)
   Logger.of_process():flush()
-  for name, value in pairs(changes) do settings[name] = value or nil end -- any order
-  for logger in pairs(loggers) do apply_settings(logger) end -- any order
+  for name, value in keys.each(changes) do settings[name] = value or nil end -- any order
+  for logger in keys.each(loggers) do apply_settings(logger) end -- any order
 end
 
 --- Sends lines to a REPL instead of standard error, unless the application has set a sink.

@@ -122,7 +122,7 @@ end
 ---@param class table
 function Recorder.reloaded(class)
   local _, text = source_of(class)
-  for recorder in pairs(recorders) do -- any order: recorders are independent
+  for recorder in keys.each(recorders) do -- any order: recorders are independent
     if recorder.layers[class.name] then
       recorder:add { "reload", class.name, file = class.source, text = text }
     end
@@ -253,7 +253,7 @@ end
 --- Adds an error message to all active recordings. Called when that error terminates the program.
 ---@param text string
 function Recorder.on_fatal_error(text)
-  for recorder in pairs(recorders) do recorder:add_error(text) end -- any order: independent
+  for recorder in keys.each(recorders) do recorder:add_error(text) end -- any order: independent
 end
 
 -- ---- Deliveries ---------------------------------------------------------------------------------

@@ -112,7 +112,7 @@ function result.wrap(value, order)
     if copies[original] then return copies[original] end
     local new = setmetatable({}, meta)
     copies[original] = new
-    for key, field in pairs(original) do new[key] = copy(field, depth + 1) end -- any order: a copy
+    for key, field in keys.each(original) do new[key] = copy(field, depth + 1) end -- any order
     return new
   end
   return copy(value, 0)

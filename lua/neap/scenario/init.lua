@@ -101,7 +101,7 @@ local function check_spec(spec)
   Options.check("scenario", spec, OPTIONS)
   for _, key in ipairs { "always", "never", "eventually" } do
     local functions = type(spec[key]) == "table" and spec[key] or {}
-    for _, f in pairs(functions) do -- any order: the loop only checks types
+    for _, f in keys.each(functions) do -- any order: the loop only checks types
       if type(f) ~= "function" then
         errors.raise("scenario: option '%s' must contain only functions, got %s", key, type(f))
       end

@@ -6,6 +6,7 @@
 
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
+local keys = require "neap.base.keys"
 local member = require "neap.why.member"
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
@@ -178,7 +179,7 @@ local function explain_gate(snapshot, channel, to, name)
     to and "send to " .. name or "multicast", text.names(layers),
     gate.wanted and "; a send is waiting" or "")
   for _, layer in ipairs(layers) do
-    for class, explain in pairs(EXPLAINERS) do -- any order: at most one class matches
+    for class, explain in keys.each(EXPLAINERS) do -- any order: at most one class matches
       if snapshot:layer_name(channel, class) == layer then
         explain(answer, snapshot, channel, to, class)
       end

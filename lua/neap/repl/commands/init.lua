@@ -18,6 +18,7 @@
 local examples = require "neap.repl.examples"
 local guide = require "neap.repl.guide"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 local suggest = require "neap.base.suggest"
@@ -175,7 +176,7 @@ end
 local function unwrap_in_subcommands(session)
   for _, name in ipairs(commands.names(session)) do
     local parts = rawget(session.globals, name)
-    for key, f in next, type(parts) == "table" and parts or {} do -- any order: independent keys
+    for key, f in keys.each(type(parts) == "table" and parts or {}) do -- any order: independent
       if type(f) == "function" then parts[key] = function(...) return f(session.unwrap(...)) end end
     end
   end

@@ -162,7 +162,7 @@ local function cells(result)
     return { value = result.value }
   end
   local fields = {}
-  for key, value in pairs(result.value) do -- any order: only copies the fields
+  for key, value in keys.each(result.value) do -- any order: only copies the fields
     local plain = type(value) ~= "table" and value or show.value(value)
     if key ~= "name" then fields[tostring(key)] = plain end
   end
@@ -186,11 +186,11 @@ local function all(session, f, options)
   local list, known = {}, {}
   for index, result in ipairs(results) do
     list[index] = cells(result)
-    for key in pairs(list[index]) do known[key] = true end -- any order: builds a set
+    for key in keys.each(list[index]) do known[key] = true end -- any order: builds a set
     list[index].name = result.name
   end
   for _, fields in ipairs(list) do
-    for key in pairs(known) do -- any order: fills in missing cells
+    for key in keys.each(known) do -- any order: fills in missing cells
       if fields[key] == nil then fields[key] = "" end
     end
   end
@@ -206,7 +206,7 @@ local function properties(session, member)
   local is_remote = member.params ~= nil
   if not is_remote and not member:is_open() then errors.raise("%s is closed", member.name) end
   local params = is_remote and member:params() or inspector.answer(member, "params")
-  for name, value in pairs(params) do results[name] = value end -- any order: copies keys
+  for name, value in keys.each(params) do results[name] = value end -- any order: copies keys
   local view = member:view()
   results["(layers)"] = table.concat(member.stack:layers(), " ")
   results["(view)"] = view and ("%s { %s }"):format(view.id, format.names(view.members)) or "none"
@@ -256,7 +256,7 @@ local function diff(session, ...)
       failures[#failures + 1] = ("%s: %s"):format(result.name, first_line(result.value))
     end
     lists[index] = result.ok and result.value or {}
-    for key in pairs(lists[index]) do keys_seen[key] = true end -- any order: sorted below
+    for key in keys.each(lists[index]) do keys_seen[key] = true end -- any order: sorted below
   end
   if failures[1] then return nil, table.concat(failures, "; ") end
   local results = {}

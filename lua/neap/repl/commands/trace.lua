@@ -67,7 +67,7 @@ end
 -- which are called after the REPL input that started the trace has finished.
 local function guard_callbacks(session, options)
   local copy = { print = function(text) session.print(text) end }
-  for key, value in next, options do copy[key] = value end -- any order: only copies the table
+  for key, value in keys.each(options) do copy[key] = value end -- any order: only copies the table
   local print_line = copy.print
   copy.where = session.guarded(copy.where)
   if type(print_line) == "function" and options.print then
