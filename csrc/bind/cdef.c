@@ -306,6 +306,7 @@ static const struct layout layouts[] = {
   FIELD(neap_class, doc, "const char *doc")
   FIELD(neap_class, requires, "const char *requires")
   FIELD(neap_class, requires_above, "const char *requires_above")
+  FIELD(neap_class, conflicts, "const char *conflicts")
   FIELD(neap_class, provides, "const char *provides")
   FIELD(neap_class, breaks, "const char *breaks")
   FIELD(neap_class, abi, "uint32_t abi")

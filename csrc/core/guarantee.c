@@ -300,6 +300,32 @@ static void check_requires_above(struct validator *validator, unsigned at)
   }
 }
 
+static void check_conflicts(struct validator *validator, unsigned at)
+{
+  const struct neap_layer_config *layer = &validator->layers[at];
+  uint64_t available = guarantees_at(validator->layers, validator->count, at + 1);
+  const char *list = layer->class->conflicts;
+  struct term t;
+  while (next_term(&list, &t)) {
+    int guarantee = find_guarantee(t.guarantee, t.name_len);
+    if (guarantee < 0 || !applies(layer, &t) || !(available >> guarantee & 1)) continue;
+    const struct neap_layer_config *provider = layer + 1;
+    while (!(evaluate_list(provider, provider->class->provides) >> guarantee & 1)) provider++;
+    char buffer[PROBLEM_TEXT];
+    struct neap_text text = neap_text_of(buffer, sizeof buffer);
+    begin_problem(&text, layer, "conflicts with", &t);
+    neap_text_add(
+      &text, " (%s), which %s provides below it; ", neap_guarantees[guarantee].doc, provider->name);
+    if (evaluate_list(layer, layer->class->provides) >> guarantee & 1)
+      neap_text_add(&text, "remove one of the two");
+    else if (t.conditions)
+      neap_text_add(&text, "reconfigure %s or remove %s", layer->name, provider->name);
+    else
+      neap_text_add(&text, "move %s above %s", provider->name, layer->name);
+    report_problem(validator, &text);
+  }
+}
+
 /* Reports unknown names and syntax errors in `list`, a list of guarantees declared by the layer at
  * index `at`. `verb`, such as "requires", names the list in the error message. */
 static void check_names(
@@ -337,10 +363,12 @@ unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned 
     const struct neap_class *class = layers[i].class;
     check_names(&validator, i, "requires", class->requires);
     check_names(&validator, i, "requires a higher layer to provide", class->requires_above);
+    check_names(&validator, i, "conflicts with", class->conflicts);
     check_names(&validator, i, "provides", class->provides);
     check_names(&validator, i, "breaks", class->breaks);
     check_requires(&validator, i);
     check_requires_above(&validator, i);
+    check_conflicts(&validator, i);
   }
   return validator.problems;
 }

@@ -1,9 +1,10 @@
 /* Guarantees: named properties, such as "mcast_fifo", that are used to validate a stack.
  *
- * A layer class has four space-separated lists of guarantees:
+ * A layer class has five space-separated lists of guarantees:
  *
  *   requires         A layer below must provide them, and no layer in between may break them.
  *   requires_above   This layer or a layer above it must provide them.
+ *   conflicts        They must not hold below this layer: their providers belong above it.
  *   provides         They hold above this layer.
  *   breaks           They no longer hold above this layer.
  *

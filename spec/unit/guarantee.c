@@ -18,6 +18,8 @@ static const struct neap_class votes = {
   .name = "votes", .requires = "digest", .provides = "stable"};
 static const struct neap_class maybe = {.name = "maybe", .provides = "view(mode!=x) view(mode=y)"};
 static const struct neap_class picky = {.name = "picky", .requires = "view(mode!=z,mode!=y)"};
+static const struct neap_class lower = {.name = "lower", .conflicts = "mcast_reliable"};
+static const struct neap_class single = {.name = "single", .conflicts = "view", .provides = "view"};
 static const struct neap_class slips = {.name = "slips", .provides = "unicsat"};
 
 static const char *mode_of(const void *context, const char *attr)
@@ -78,6 +80,16 @@ void test_guarantee(void)
   NEAP_ASSERT(!check(STACK(&picky), "z") && !check(STACK(&picky), "y"));
   NEAP_ASSERT(check(STACK(&picky, &maybe), "x") == 1);
   NEAP_ASSERT(strstr(problems, "picky requires 'view' (because mode is not z and mode is not y)"));
+
+  /* A conflict concerns only what holds directly below the layer. */
+  NEAP_ASSERT(!check(STACK(&maybe, &orders, &lower, &wire), "ack"));
+  NEAP_ASSERT(!check(STACK(&maybe, &lower, &loses, &orders, &wire), "ack"));
+  NEAP_ASSERT(check(STACK(&lower, &views, &orders, &wire), "ack") == 1);
+  NEAP_ASSERT(strstr(problems, "my.lua:2: lower conflicts with 'mcast_reliable' (multicasts"));
+  NEAP_ASSERT(strstr(problems, "which orders provides below it; move orders above lower"));
+  NEAP_ASSERT(!check(STACK(&single, &maybe), "x"));
+  NEAP_ASSERT(check(STACK(&single, &maybe), "y") == 1);
+  NEAP_ASSERT(strstr(problems, "which maybe provides below it; remove one of the two"));
 
   NEAP_ASSERT(check(STACK(&slips), "") == 1);
   NEAP_ASSERT(

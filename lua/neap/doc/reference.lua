@@ -15,6 +15,7 @@ reference.RELATIONS = {
   { field = "provides", label = "Provides", inverse = "Provided by" },
   { field = "requires", label = "Requires", inverse = "Required by" },
   { field = "requires_above", label = "Requires above", inverse = "Required from above by" },
+  { field = "conflicts", label = "Conflicts below", inverse = "Not allowed below" },
   { field = "breaks", label = "Breaks", inverse = "Broken by" },
 }
 
@@ -141,7 +142,7 @@ end
 ---@field doc string
 ---@field lua boolean whether the layer is written in Lua
 ---@field provides string The guarantees that the layer provides, separated by spaces. The fields
----  `requires`, `requires_above` and `breaks` have the same format.
+---  `requires`, `requires_above`, `conflicts` and `breaks` have the same format.
 ---@field attrs table[] each has the strings `name`, `kind`, `type`, `unit`, `doc` and `live`;
 ---  parameters also have `default` and `range`
 ---@field ops { name: string, doc: string, readonly: boolean }[]
@@ -155,8 +156,9 @@ function reference.layer(name)
   local class = found.class
   return { name = name, doc = str(class.doc) or "", requires = str(class.requires) or "",
     requires_above = str(class.requires_above) or "", provides = str(class.provides) or "",
-    breaks = str(class.breaks) or "", attrs = reference.attributes(class),
-    ops = reference.operations(class), lua = found.factory ~= nil }
+    conflicts = str(class.conflicts) or "", breaks = str(class.breaks) or "",
+    attrs = reference.attributes(class), ops = reference.operations(class),
+    lua = found.factory ~= nil }
 end
 
 --- Returns the names of the built-in layers and of all layers loaded so far.

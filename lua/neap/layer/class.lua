@@ -28,6 +28,7 @@ local suggest = require "neap.base.suggest"
 ---@field doc string One sentence that says what the layer does.
 ---@field requires? string Guarantees that the layers below must provide.
 ---@field requires_above? string Guarantees that this layer or a layer above must provide.
+---@field conflicts? string Guarantees that must not hold below this layer.
 ---@field provides? string Guarantees that hold above this layer.
 ---@field breaks? string Guarantees that no longer hold above this layer.
 ---@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or up to 6.
@@ -142,10 +143,10 @@ local REAL_SCALE = 1e6 -- C stores the default, min and max of a fractional para
 local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
   "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event", "prepare_op",
-  "end_turn", "validate", "changed", "close", "check", "bypass", "constraints",
+  "end_turn", "validate", "changed", "close", "check", "bypass", "constraints", "conflicts",
 }
 local STRING_FIELDS = { doc = true, requires = true, requires_above = true, provides = true,
-  breaks = true, bypass = true }
+  conflicts = true, breaks = true, bypass = true }
 local BYPASS = { up_mcast = C.NEAP_BYPASS_UP_MCAST, up_ucast = C.NEAP_BYPASS_UP_UCAST,
   down_mcast = C.NEAP_BYPASS_DOWN_MCAST, down_ucast = C.NEAP_BYPASS_DOWN_UCAST }
 local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true, constraints = true }
@@ -350,6 +351,7 @@ return function(name, definition, methods)
   class.attr_defs = definition.attrs or {}
   c.name, c.doc, c.abi = name, definition.doc, C.NEAP_ABI
   c.requires, c.requires_above = definition.requires or "", definition.requires_above or ""
+  c.conflicts = definition.conflicts or ""
   c.provides, c.bypass = definition.provides or "", parse_bypass(name, definition.bypass)
   c.size = ffi.sizeof "struct neap_bind_layer"
   -- Per-member state is kept in Lua, but C calls peer_gone only if it allocated some state too.

@@ -34,7 +34,7 @@ end)
 
 describe("a list of guarantees", function()
   local malformed = { "(", "(a=1", "(a)", "(a!)", "(=1)", "(a=1,b)", "(" .. ("a"):rep(64) .. "=1)" }
-  for _, key in ipairs { "requires", "requires_above", "provides", "breaks" } do
+  for _, key in ipairs { "requires", "requires_above", "conflicts", "provides", "breaks" } do
     it(("in `%s` is rejected if a condition is malformed"):format(key), function()
       for n, conditions in ipairs(malformed) do
         local term = "mcast_fifo" .. conditions

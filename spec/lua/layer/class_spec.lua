@@ -55,4 +55,25 @@ describe("neap.layer", function()
     local sim = neap.sim { seed = 1 }
     fails("needy requires 'view'", sim.join, sim, "g", { stack = stack, name = "ann" })
   end)
+
+  it("rejects a conflicting guarantee below it, at load and when a parameter changes", function()
+    local wary = neap.layer "wary" { doc = "x", conflicts = "rsvp(mode=strict)",
+      attrs = {
+        neap.param { "mode", default = "lax", choices = "lax strict", live = "now", doc = "Mode." },
+      } }
+    local function stack(mode)
+      return neap.stack(function(s)
+        return s.extend("lan", { "S.", s.before("rsvp", wary { mode = mode }) })
+      end)
+    end
+    local sim = neap.sim { seed = 1 }
+    fails("wary conflicts with 'rsvp' (because mode = strict)", function()
+      sim:join("g", { stack = stack "strict", name = "ann" })
+    end)
+    local ann = sim:join("g", { stack = stack "lax", name = "ann" })
+    fails("which rsvp provides below it; reconfigure wary or remove rsvp", function()
+      ann.stack.wary.mode = "strict"
+    end)
+    assert.equal("lax", ann.stack.wary.mode)
+  end)
 end)
