@@ -154,7 +154,8 @@ struct neap_batch {
 
 enum {
   NEAP_CACHE_LINE = 64,
-  /* The part of a descriptor that the data path uses: the fixed fields and the seqno headers. */
+  /* The part of a descriptor that the data path uses: the fixed fields, and the headers with a
+   * seqno or a counter. */
   NEAP_MSG_HOT_BYTES = 4 * NEAP_CACHE_LINE,
   /* How many messages ahead a loop prefetches. Processing them takes about as long as an access to
    * main memory. */

@@ -114,12 +114,23 @@ static uint8_t find_numeric_field(const struct neap_slot *slot, const char *name
   return 0;
 }
 
-/* Sets slot->at. Nearly every message has a header with a seqno, so these go next to the fixed
- * fields, in the part that neap_msg_prefetch() loads. */
+/* Returns the value of slot->counter. A field on which another one depends does not qualify. */
+static uint8_t find_counter(const struct neap_slot *slot)
+{
+  uint8_t index = find_numeric_field(slot, "count");
+  if (!index || slot->fields[index - 1].type != NEAP_FIELD_u32) return 0;
+  for (unsigned f = index; f < slot->field_count; f++)
+    if (slot->fields[f].when_mask && slot->fields[f].when_at == slot->fields[index - 1].at)
+      return 0;
+  return index;
+}
+
+/* Sets slot->at. Nearly every message has headers with a seqno or a counter, so these go next to
+ * the fixed fields, in the part that neap_msg_prefetch() loads. */
 static void place_slot(struct neap_registry *registry, struct neap_slot *slot)
 {
   uint32_t bytes = NEAP_SLOT_PREFIX + ((slot->size + 7u) & ~7u);
-  if (slot->seqno && registry->hot_size + bytes <= NEAP_MSG_HOT_BYTES) {
+  if ((slot->seqno || slot->counter) && registry->hot_size + bytes <= NEAP_MSG_HOT_BYTES) {
     slot->at = registry->hot_size + NEAP_SLOT_PREFIX;
     registry->hot_size += bytes;
   } else {
@@ -140,6 +151,7 @@ static struct neap_slot *add_slot(
   slot->field_count = (uint16_t)field_count;
   slot->seqno = find_numeric_field(slot, "seqno");
   slot->type = find_numeric_field(slot, "type");
+  slot->counter = find_counter(slot);
   if (slot->seqno) registry->seqno_mask |= (uint64_t)1 << registry->count;
   place_slot(registry, slot);
   registry->order[registry->count] = (uint8_t)registry->count;

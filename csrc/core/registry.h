@@ -38,6 +38,9 @@ struct neap_slot {
   uint16_t field_count, size; /* Length of `fields`, and size of the header struct in bytes. */
   /* 1-based indexes in `fields` of the fields named "seqno" and "type"; 0 if absent. */
   uint8_t seqno, type;
+  /* 1-based index in `fields` of the u32 field named "count", or 0. Like a seqno, it is expected to
+   * change with every message. */
+  uint8_t counter;
   const struct neap_field *fields;
   const struct neap_header *variants[NEAP_VARIANTS_MAX];
 };

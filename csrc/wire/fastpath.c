@@ -11,7 +11,14 @@ enum {
   LENGTH = 4,         /* Size of the body length field. */
   /* Bytes before a message's addresses: type (2), address presence bits (1) and flags (2). */
   LEAD = 5,
+  /* Usual lengths in words: of a prefix or suffix, and of a prefix that contains a counter. */
+  SHORT_WORDS = 2,
+  LONG_WORDS = 4,
 };
+
+/* The parameter `has_counter` of these functions tells whether the pattern has a counter. The batch
+ * loops pass a constant, so that other patterns do not pay for it. */
+#define ALWAYS_INLINE inline __attribute__((always_inline))
 
 static const uint64_t low_bytes[] = {0, 0xff, 0xffff, 0xffffff, 0xffffffff, 0xffffffffff,
   0xffffffffffff, 0xffffffffffffff, UINT64_MAX};
@@ -25,13 +32,25 @@ static inline uint64_t word_at(const uint8_t *at)
   return word;
 }
 
-/* Compares `len` bytes. Two masked word comparisons cover the common case of at most 16. */
-static inline bool bytes_match(
-  const uint8_t *at, const uint64_t *expected, const uint64_t *mask, uint32_t len)
+/* Compares words `first` and up of `len` bytes, under a mask. */
+static __attribute__((noinline)) bool tail_matches(
+  const uint8_t *at, const uint64_t *expected, const uint64_t *mask, uint32_t len, size_t first)
 {
-  if (((word_at(at) ^ expected[0]) & mask[0]) | ((word_at(at + 8) ^ expected[1]) & mask[1]))
-    return false;
-  return __builtin_expect(len <= 16, 1) || !memcmp(at + 16, expected + 2, len - 16);
+  for (size_t i = first; 8 * i < len; i++)
+    if ((word_at(at + 8 * i) ^ expected[i]) & mask[i]) return false;
+  return true;
+}
+
+/* Compares `len` bytes under a mask. `words` is a constant that covers the usual length. That many
+ * words are always loaded, and compared without a loop. */
+static ALWAYS_INLINE bool bytes_match(
+  const uint8_t *at, const uint64_t *expected, const uint64_t *mask, uint32_t len, size_t words)
+{
+  uint64_t differs = 0;
+#pragma GCC unroll 4
+  for (size_t i = 0; i < words; i++) differs |= (word_at(at + 8 * i) ^ expected[i]) & mask[i];
+  if (differs) return false;
+  return __builtin_expect(len <= 8 * words, 1) || tail_matches(at, expected, mask, len, words);
 }
 
 /* Copies `len` bytes, rounded up to whole blocks of 16. */
@@ -78,7 +97,7 @@ struct match {
 /* Finishes comparing the message at `prefix` with the cached encoding `p`. The caller has compared
  * the bytes before the seqno. Returns true, with `match` filled in, if the header bytes after the
  * seqno match too and the body fits in the packet. */
-static inline __attribute__((always_inline)) bool matches_after_prefix(const struct neap_pattern *p,
+static ALWAYS_INLINE bool matches_after_prefix(const struct neap_pattern *p,
   const struct neap_reader *r, const uint8_t *prefix, struct match *match)
 {
   const uint8_t *at = prefix + p->prefix_len;
@@ -87,25 +106,31 @@ static inline __attribute__((always_inline)) bool matches_after_prefix(const str
   match->number = word_at(at + 1) & low_bytes[width];
   match->suffix = at + 1 + width;
   match->body = match->suffix + p->suffix_len + LENGTH;
-  if (!bytes_match(match->suffix, p->suffix, p->suffix_mask, p->suffix_len)) return false;
+  if (!bytes_match(match->suffix, p->suffix, p->suffix_mask, p->suffix_len, SHORT_WORDS))
+    return false;
   match->len = load_be32(match->body - LENGTH);
   return match->len <= (size_t)(r->end - match->body); /* Also rejects a null body (-1). */
 }
 
-static inline __attribute__((always_inline)) bool matches(
-  const struct neap_pattern *p, const struct neap_reader *r, struct match *match)
+static ALWAYS_INLINE bool matches(
+  const struct neap_pattern *p, const struct neap_reader *r, struct match *match, bool has_counter)
 {
-  if (!p->learned || neap_reader_remaining(r) < p->min_input) return false;
-  if (!bytes_match(r->at, p->prefix, p->prefix_mask, p->prefix_len)) return false;
+  if (neap_reader_remaining(r) < p->min_input) return false;
+  size_t words = has_counter ? LONG_WORDS : SHORT_WORDS;
+  if (!bytes_match(r->at, p->prefix, p->prefix_mask, p->prefix_len, words)) return false;
   return matches_after_prefix(p, r, r->at, match);
 }
 
-static inline __attribute__((always_inline)) void fill_message(struct neap_pattern *p,
-  struct neap_reader *r, struct neap_msg *m, const uint8_t *prefix, const struct match *match)
+static ALWAYS_INLINE void fill_message(struct neap_pattern *p, struct neap_reader *r,
+  struct neap_msg *m, const uint8_t *prefix, const struct match *match, bool has_counter)
 {
   if (!p->rebased) rebase_slices(p, prefix, match->suffix);
   copy_slots(p, m);
   memcpy((uint8_t *)m + p->seqno_at, &match->number, sizeof match->number);
+  if (has_counter) {
+    uint32_t counter = load_be32(prefix + p->counter_offset);
+    memcpy((uint8_t *)m + p->counter_at, &counter, sizeof counter);
+  }
   m->present = p->attached;
   m->flags = p->flags;
   m->type = NEAP_TYPE_BYTES;
@@ -115,16 +140,15 @@ static inline __attribute__((always_inline)) void fill_message(struct neap_patte
   r->at = match->body + match->len;
 }
 
-uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reader *r, uint32_t max,
-  const struct neap_batch_origin *origin, struct neap_batch *batch)
+static ALWAYS_INLINE uint32_t read_batch(struct neap_pattern *p, struct neap_reader *r,
+  uint32_t max, const struct neap_batch_origin *origin, struct neap_batch *batch, bool has_counter)
 {
-  struct neap_pattern *p = &cache->pattern[cache->current];
   struct neap_msg *last = NULL;
   struct match match;
   uint32_t count = 0, bytes = 0;
-  while (count < max && matches(p, r, &match)) {
+  while (count < max && matches(p, r, &match, has_counter)) {
     struct neap_msg *m = neap_msg_new_received(origin->from, origin->to, origin->slab);
-    fill_message(p, r, m, r->at, &match);
+    fill_message(p, r, m, r->at, &match, has_counter);
     count++;
     if (!last) {
       neap_batch_push(batch, m);
@@ -143,12 +167,21 @@ uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reade
   return count;
 }
 
-static inline __attribute__((always_inline)) bool read_message(
+uint32_t neap_fastpath_read_batch(struct neap_fastpath *cache, struct neap_reader *r, uint32_t max,
+  const struct neap_batch_origin *origin, struct neap_batch *batch)
+{
+  struct neap_pattern *p = &cache->pattern[cache->current];
+  if (!p->learned) return 0;
+  if (p->counter_at) return read_batch(p, r, max, origin, batch, true);
+  return read_batch(p, r, max, origin, batch, false);
+}
+
+static ALWAYS_INLINE bool read_message(
   struct neap_pattern *p, struct neap_reader *r, struct neap_msg *m, uint8_t *order, uint8_t *count)
 {
   struct match match;
-  if (!matches(p, r, &match)) return false;
-  fill_message(p, r, m, r->at, &match);
+  if (!p->learned || !matches(p, r, &match, p->counter_at)) return false;
+  fill_message(p, r, m, r->at, &match, p->counter_at);
   memcpy(order, p->order, NEAP_PATTERN_SLOTS);
   *count = p->order_count;
   return true;
@@ -179,9 +212,9 @@ static bool read_rest(struct neap_pattern *p, struct neap_reader *r, struct neap
   const uint8_t *prefix = r->at - LEAD;
   if (!p->learned || p->flags != flags || neap_reader_remaining(r) + LEAD < p->min_input)
     return false;
-  if (!bytes_match(r->at, p->rest, p->rest_mask, p->prefix_len - LEAD)) return false;
+  if (!bytes_match(r->at, p->rest, p->rest_mask, p->prefix_len - LEAD, SHORT_WORDS)) return false;
   if (!matches_after_prefix(p, r, prefix, &match)) return false;
-  fill_message(p, r, m, prefix, &match);
+  fill_message(p, r, m, prefix, &match, p->counter_at);
   memcpy(order, p->order, NEAP_PATTERN_SLOTS);
   *count = p->order_count;
   return true;
@@ -206,15 +239,19 @@ static inline bool headers_match(
   return !differs;
 }
 
-static inline __attribute__((always_inline)) bool write_message(
-  const struct neap_pattern *p, struct neap_writer *w, const struct neap_msg *m, uint64_t implicit)
+static ALWAYS_INLINE bool write_message(const struct neap_pattern *p, struct neap_writer *w,
+  const struct neap_msg *m, uint64_t implicit, bool has_counter)
 {
-  if (!p->learned || !headers_match(p, m, implicit)) return false;
+  if (!headers_match(p, m, implicit)) return false;
   if ((size_t)(w->end - w->at) < (size_t)p->min_input + SLACK + m->len) return false;
   uint64_t number = word_at((const uint8_t *)m + p->seqno_at);
   uint32_t width = neap_compressed_width(number), len = __builtin_bswap32(m->len);
   uint8_t *at = w->at;
   copy_blocks(at, p->prefix, p->prefix_len);
+  if (has_counter) {
+    uint32_t swapped = load_be32((const uint8_t *)m + p->counter_at);
+    memcpy(at + p->counter_offset, &swapped, sizeof swapped);
+  }
   at += p->prefix_len;
   *at++ = (uint8_t)width;
   memcpy(at, &number, sizeof number);
@@ -228,18 +265,15 @@ static inline __attribute__((always_inline)) bool write_message(
   return true;
 }
 
-uint32_t neap_fastpath_write_batch(
-  struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m, bool *background)
+static ALWAYS_INLINE uint32_t write_batch(const struct neap_pattern *p, struct neap_writer *w,
+  const struct neap_msg *m, uint64_t implicit, bool *background, bool has_counter)
 {
-  const struct neap_pattern *p = &cache->pattern[cache->current];
   struct neap_writer local = *w; /* A local copy can stay in registers. */
-  uint64_t implicit = cache->implicit;
   uint32_t count = 0;
   uint8_t all = NEAP_BACKGROUND;
-  if (p->flags & NEAP_DONT_BUNDLE) return 0;
   for (; m; m = m->next, count++) {
     if (m->type != NEAP_TYPE_BYTES || m->marks & NEAP_NULL_BODY) break;
-    if (!write_message(p, &local, m, implicit)) break;
+    if (!write_message(p, &local, m, implicit, has_counter)) break;
     all &= m->marks;
   }
   if (count) *background &= all != 0;
@@ -247,10 +281,20 @@ uint32_t neap_fastpath_write_batch(
   return count;
 }
 
+uint32_t neap_fastpath_write_batch(
+  struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m, bool *background)
+{
+  const struct neap_pattern *p = &cache->pattern[cache->current];
+  if (!p->learned || p->flags & NEAP_DONT_BUNDLE) return 0;
+  if (p->counter_at) return write_batch(p, w, m, cache->implicit, background, true);
+  return write_batch(p, w, m, cache->implicit, background, false);
+}
+
 static __attribute__((noinline)) bool write_other(
   struct neap_fastpath *cache, struct neap_writer *w, const struct neap_msg *m)
 {
-  if (!write_message(&cache->pattern[!cache->current], w, m, cache->implicit)) return false;
+  const struct neap_pattern *p = &cache->pattern[!cache->current];
+  if (!p->learned || !write_message(p, w, m, cache->implicit, p->counter_at)) return false;
   cache->current = !cache->current;
   return true;
 }
@@ -260,7 +304,8 @@ bool neap_fastpath_write(
 {
   if (m->type != NEAP_TYPE_BYTES || m->marks & NEAP_NULL_BODY) return false;
   const struct neap_pattern *p = &cache->pattern[cache->current];
-  return write_message(p, w, m, cache->implicit) || write_other(cache, w, m);
+  if (p->learned && write_message(p, w, m, cache->implicit, p->counter_at)) return true;
+  return write_other(cache, w, m);
 }
 
 /* ---- learning ---- */
@@ -329,6 +374,11 @@ static bool learn_field(
     l->p->seqno_at = slot->at + field->at;
     return true;
   }
+  if (field - slot->fields == slot->counter - 1 && !l->number && !l->p->counter_at) {
+    l->p->counter_at = slot->at + field->at;
+    l->p->counter_offset = (uint32_t)(at - l->begin);
+    return true;
+  }
   if (type_is_slice[field->type]) return learn_slice(l, word, 8 + field->at, value);
   if (type_is_addr[field->type]) {
     struct neap_addr addr;
@@ -341,14 +391,21 @@ static bool learn_field(
   return true;
 }
 
+static bool learn_fields(struct learner *l, const struct neap_slot *slot, uint32_t word)
+{
+  for (uint32_t f = 0; f < slot->field_count; f++)
+    if (neap_field_present(&slot->fields[f], neap_slot_at(slot, l->m)))
+      if (!learn_field(l, slot, &slot->fields[f], word)) return false;
+  return true;
+}
+
 static bool learn_header(struct learner *l, const struct neap_registry *registry)
 {
   struct neap_pattern *p = l->p;
   uint16_t protocol = neap_read_u16(&l->r), class = neap_read_u16(&l->r);
   unsigned number, variant;
   if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &variant)) return false;
-  if (p->slot_count == NEAP_PATTERN_SLOTS || neap_header_is_extension(protocol, class))
-    return false;
+  if (p->slot_count == NEAP_PATTERN_SLOTS) return false;
   const struct neap_slot *slot = &registry->slots[number];
   uint32_t words = 1 + (slot->size + 7u) / 8, word = 0;
   if (p->slot_count) word = p->slots[p->slot_count - 1].first + p->slots[p->slot_count - 1].count;
@@ -359,17 +416,11 @@ static bool learn_header(struct learner *l, const struct neap_registry *registry
   memcpy(&p->headers[word], (const uint8_t *)l->m + slot->at - 8, 8 * words);
   /* The header's variant (for example NAKACK2 or NAKACK3), in its first byte, must match too. */
   require_match(p, word, 0, 1);
-  for (uint32_t f = 0; f < slot->field_count; f++)
-    if (neap_field_present(&slot->fields[f], neap_slot_at(slot, l->m)))
-      if (!learn_field(l, slot, &slot->fields[f], word)) return false;
-  return true;
-}
-
-/* Builds the mask that bytes_match needs to compare `len` bytes. */
-static void mask_first(uint64_t *mask, uint32_t len)
-{
-  mask[0] = low_bytes[len < 8 ? len : 8];
-  mask[1] = low_bytes[len < 8 ? 0 : len < 16 ? len - 8 : 8];
+  if (!neap_header_is_extension(protocol, class)) return learn_fields(l, slot, word);
+  /* The length of an extension header is cached, so the header must not contain the seqno. */
+  uint16_t len = neap_read_u16(&l->r);
+  const uint8_t *start = l->r.at, *seqno = l->number;
+  return learn_fields(l, slot, word) && l->number == seqno && l->r.at - start == len;
 }
 
 /* Sorts the cached headers by their offset in the message. copy_slots writes past the end of each
@@ -389,12 +440,15 @@ static void sort_slots(struct neap_pattern *p)
 static void finish(struct neap_pattern *p, uint64_t implicit)
 {
   uint32_t kept = 0;
-  mask_first(p->prefix_mask, p->prefix_len);
-  mask_first(p->suffix_mask, p->suffix_len);
-  mask_first(p->rest_mask, p->prefix_len - LEAD);
+  memset(p->prefix_mask, 0xff, p->prefix_len);
+  if (p->counter_at) memset((uint8_t *)p->prefix_mask + p->counter_offset, 0, sizeof(uint32_t));
+  memset(p->suffix_mask, 0xff, p->suffix_len);
+  memcpy(p->rest_mask, (const uint8_t *)p->prefix_mask + LEAD, p->prefix_len - LEAD);
   memcpy(p->rest, (const uint8_t *)p->prefix + LEAD, p->prefix_len - LEAD);
-  uint32_t tail_len = p->suffix_len + LENGTH;
+  /* A whole word covers both the body length and the last comparison of the suffix. */
+  uint32_t tail_len = p->suffix_len + sizeof(uint64_t);
   p->min_input = p->prefix_len + MAX_SEQNO_SIZE + (tail_len > 16 ? tail_len : 16);
+  NEAP_ASSERT(p->min_input >= 8 * LONG_WORDS); /* A prefix has at least one header's ids. */
   sort_slots(p);
   p->attached = p->present & ~implicit;
   for (uint32_t i = 0; i < p->slot_count; i++) {
@@ -448,7 +502,7 @@ static bool learn(struct learner *l, const struct neap_registry *registry, uint6
 void neap_fastpath_on_miss(struct neap_fastpath *cache, const struct neap_registry *registry,
   const uint8_t *bytes, size_t len, const struct neap_msg *m, const uint8_t *constant)
 {
-  if (m->type != NEAP_TYPE_BYTES) return;
+  if (m->type != NEAP_TYPE_BYTES || m->present & cache->excluded) return;
   bool repeated = cache->missed_present == m->present && cache->missed_flags == m->flags;
   cache->missed_present = m->present;
   cache->missed_flags = m->flags;

@@ -7,14 +7,20 @@
  *     type lead flags count nakack MSG | seqno | tp cluster flag | length  body
  *     \____________ prefix ___________/         \____ suffix ___/
  *
+ * The prefix may contain a second varying field, the counter (neap_slot.counter). It has a fixed
+ * width, so it is a hole in the prefix that comparisons skip:
+ *
+ *     type lead flags count flush view [counter] flag nakack MSG | seqno | ...
+ *
  * The decoder compares prefix and suffix with the packet and copies the cached header structs into
  * the message. The encoder compares the header structs and copies prefix and suffix to the packet.
  *
  * Invariant: the fast path gives the same result as the generic codec. Anything that does not match
  * falls back to that codec, which is the only place where faults are reported.
  *
- * A message qualifies if it has a byte payload and no extension header, and if exactly one header
- * field is a variable-length 64-bit integer (type clong), normally the seqno. */
+ * A message qualifies if it has a byte payload, and if exactly one header field is a
+ * variable-length 64-bit integer (type clong), normally the seqno. That field must not be in an
+ * extension header, whose length would vary with it. */
 
 #ifndef NEAP_WIRE_FASTPATH_H
 #define NEAP_WIRE_FASTPATH_H
@@ -75,7 +81,9 @@ struct neap_pattern {
    * load 8 bytes at a time and could otherwise read past the end. */
   uint32_t min_input;
   uint32_t seqno_at; /* Byte offset of the header's seqno field from the struct neap_msg. */
-  uint64_t present;  /* Bitmap of the header slots that are on the wire. */
+  /* Byte offsets of the counter from the struct neap_msg and in the prefix; 0 if there is none. */
+  uint32_t counter_at, counter_offset;
+  uint64_t present; /* Bitmap of the header slots that are on the wire. */
   /* Bitmap of the headers to attach to a decoded message. It equals `present` without the
    * transport's headers, which are the same in every message. */
   uint64_t attached;
@@ -84,8 +92,9 @@ struct neap_pattern {
    * and flag bytes, for matching when those have already been read. */
   uint64_t prefix[NEAP_PATTERN_WORDS + 2], suffix[NEAP_PATTERN_WORDS + 2];
   uint64_t rest[NEAP_PATTERN_WORDS + 2];
-  /* Masks that select the valid bytes among the first 16 of `prefix`, `suffix` and `rest`. */
-  uint64_t prefix_mask[2], suffix_mask[2], rest_mask[2];
+  /* Masks that select the bytes to compare in `prefix`, `suffix` and `rest`. */
+  uint64_t prefix_mask[NEAP_PATTERN_WORDS], suffix_mask[NEAP_PATTERN_WORDS];
+  uint64_t rest_mask[NEAP_PATTERN_WORDS];
   /* `headers` holds the cached header structs in decoded form. An outgoing message can use the
    * cached encoding only if its headers equal these in all the bits that are set in `mask`. */
   uint64_t headers[NEAP_PATTERN_HDR_WORDS + NEAP_PATTERN_BLOCK], mask[NEAP_PATTERN_HDR_WORDS];
@@ -101,6 +110,8 @@ struct neap_fastpath {
   /* Bitmap of the transport's headers, which are identical in every message. The fast path always
    * encodes them, and does not attach them to decoded messages. */
   uint64_t implicit;
+  /* Bitmap of headers that the owner must see one by one. A message with one is never cached. */
+  uint64_t excluded;
   struct neap_pattern pattern[NEAP_PATTERNS];
   uint32_t current; /* Index of the most recently matched pattern. */
   /* Header bitmap of the last message that missed the cache. If the next miss has the same headers

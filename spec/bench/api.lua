@@ -228,7 +228,7 @@ end
 local function under_callgrind(count)
   return { runs = 1, count = count, unavailable = valgrind_unavailable, measure = function()
     return run_in_one_process(("valgrind --tool=callgrind --callgrind-out-file='%s/callgrind.out'")
-      :format(build.dir), "workload=multicast members=2 size=100 count=" .. count)
+      :format(build.dir), "workload=multicast stack=lan members=2 size=100 count=" .. count)
   end }
 end
 
@@ -241,8 +241,9 @@ end)
 -- ---- Joins and state transfer -------------------------------------------------------------------
 
 local function joins(workload)
-  return { runs = 3,
-    measure = function() return run_in_one_process("", "members=64 workload=" .. workload) end }
+  return { runs = 3, measure = function()
+    return run_in_one_process("", "stack=lan members=64 workload=" .. workload)
+  end }
 end
 
 add_detail_row("join 64 members in one process C", { joins "sequential", joins "concurrent" },

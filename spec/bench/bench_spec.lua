@@ -82,7 +82,7 @@ describe("a benchmark group #once", function()
 
   it("runs in one process", function()
     local text, code = build.run(("%s/bench/one_process group=%s workload=multicast members=2 "
-      .. "size=100 count=1000"):format(build.dir, group.name))
+      .. "stack=lan size=100 count=1000"):format(build.dir, group.name))
     assert.equal(0, code, text)
     assert_positive(group.parse(text), "seconds", "peak_rss")
   end)

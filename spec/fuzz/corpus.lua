@@ -1,4 +1,4 @@
--- Writes the seed corpus for `make fuzz`, taken from the captures and vectors in spec/golden.
+-- Writes the seed corpus for `make fuzz`, mostly from the captures and vectors in spec/golden.
 --
 --     luajit spec/fuzz/corpus.lua DIRECTORY
 --
@@ -10,6 +10,7 @@ package.cpath = lib .. "/?.so;" .. package.cpath
 package.path = root .. "lua/?.lua;" .. root .. "spec/?.lua;" .. package.path
 
 local capture_reader = require "neap.wire.capture_reader"
+local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local golden = require "support.golden"
 
@@ -46,4 +47,16 @@ for line in golden.text("own.hex"):gmatch "[^\n]+" do
   local hex = line:match "^(%x+)%s"
   if hex then add(BARE .. "\0\0\0\0\1" .. Field.bytes(hex)) end
 end
+
+-- JGroups sends no extension headers. These are multicasts of the vsync stack.
+local stamped = {}
+for n = 1, 8 do
+  stamped[n] = { type = "bytes", flags = 0, body = ("x"):rep(n), headers = {
+    { protocol = 1036, class = 1036, fields = { view = 7, count = n, no_loopback = false } },
+    { protocol = 41, class = 78, fields = { type = 1, seqno = 252 + n } },
+    { protocol = 57, class = 60, fields = { cluster = "gold", flag = 0 } },
+  } }
+end
+add(ALL .. dissect.encode { version = 0x2946, list = true, multicast = true, cluster = "gold",
+  src = "4a470000-0000-0001-8000-000000000001", messages = stamped })
 io.write(("wrote %d corpus files\n"):format(count))

@@ -9,6 +9,7 @@ local ffi = require "ffi"
 local lib = Field.lib
 
 local CLUSTER = "gold"
+local FLUSH, SEQUENCER, FIFO = 1036, 1038, 1100
 
 local function message(seqno, body, flags)
   return { type = "bytes", flags = flags or 0, body = body, headers = {
@@ -23,6 +24,17 @@ local function unicast(seqno, conn, body)
     { protocol = 57, class = 60, fields = { cluster = CLUSTER, flag = 0 } },
   } }
 end
+
+-- A multicast of the vsync stack, without a cluster name so that the encoder can cache it.
+local function stamped(seqno, count, body)
+  local m = message(seqno, body)
+  m.headers[2].fields.cluster = nil
+  table.insert(m.headers, 1,
+    { protocol = FLUSH, class = FLUSH, fields = { view = 7, count = count, no_loopback = false } })
+  return m
+end
+
+local TOTAL = "rsvp sequencer flush frag unicast nakack tp"
 
 -- Decodes and re-encodes a message list. Returns the numbers of messages that the fast path decoded
 -- and encoded, then the original and the re-encoded bytes in hex.
@@ -90,5 +102,46 @@ describe("the codec fast path", function()
     assert.equal(48, written)
     -- The fast path reads whole words, so it leaves the last few messages to the generic decoder.
     assert(read >= 45, read)
+  end)
+
+  it("handles a flush header whose count differs in every message", function()
+    local messages, rng = {}, random.new(1)
+    for n = 1, 50 do messages[n] = stamped(250 + n, rng:bits(32), ("x"):rep(100)) end
+    local read, written, bytes, encoded = round_trip(messages, TOTAL)
+    assert.equal(bytes, encoded)
+    assert.same({ 48, 48 }, { read, written })
+  end)
+
+  it("preserves messages whose extension headers differ from the pattern", function()
+    for seed = 1, 200 do
+      local rng, messages = random.new(seed), {}
+      for n = 1, 12 do
+        messages[n] = stamped(rng:bits(1 + rng:below(52)), rng:bits(32), rng:text(rng:below(40)))
+        local headers, choice = messages[n].headers, rng:below(12)
+        if choice == 0 then headers[1].fields.view = 2 ^ rng:below(32) end
+        if choice == 1 then headers[1].fields.no_loopback = true end
+        if choice == 2 then headers[2].fields.type = 3 end
+        if choice == 3 then table.remove(headers, 1) end
+        if choice == 4 or seed % 2 == 0 then
+          table.insert(headers, 1,
+            { protocol = SEQUENCER, class = SEQUENCER,
+              fields = { type = choice == 5 and 2 or 1 } })
+        end
+      end
+      local _, _, bytes, encoded = round_trip(messages, TOTAL)
+      assert.equal(bytes, encoded)
+    end
+  end)
+
+  it("leaves a varying number in an extension header to the generic codec", function()
+    local messages = {}
+    for n = 1, 20 do
+      messages[n] = message(n, ("x"):rep(100))
+      messages[n].headers[2].fields.cluster = nil
+      messages[n].headers[1] = { protocol = FIFO, class = FIFO, fields = { seq = 250 + n } }
+    end
+    local read, written, bytes, encoded = round_trip(messages, "fifo tp")
+    assert.equal(bytes, encoded)
+    assert.same({ 0, 0 }, { read, written })
   end)
 end)

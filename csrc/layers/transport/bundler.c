@@ -350,6 +350,8 @@ void neap_transport_bundler_open(struct neap_transport *t)
    * each one. The fast path encoder writes an `implicit` header even if the message lacks it, and
    * the fast path decoder skips it. */
   t->tx_fastpath.implicit = t->rx_fastpath.implicit = (uint64_t)1 << t->layer.slots[0];
+  /* The fast path decoder passes messages straight up, but control messages are for this layer. */
+  t->rx_fastpath.excluded = (uint64_t)1 << t->layer.slots[1];
 }
 
 void neap_transport_bundler_close(struct neap_transport *t)

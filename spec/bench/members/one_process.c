@@ -4,7 +4,7 @@
  *   workload=sequential                     Each member joins once the previous one has a view.
  *   workload=concurrent                     All members join at once.
  *
- * Each also takes `members` and `group`, prints one result line and exits. */
+ * Each also takes `members`, `group` and `stack`, prints one result line and exits. */
 
 #include "harness.h"
 
@@ -47,7 +47,7 @@ static double form_group(bool is_sequential)
   double start = harness_now();
   for (unsigned i = 0; i < members; i++) {
     struct neap_member *member =
-      neap_join(neap, harness_text("group"), "lan", NULL, &on, &view_sizes[i]);
+      neap_join(neap, harness_text("group"), harness_text("stack"), NULL, &on, &view_sizes[i]);
     if (!member) harness_fail("join", neap_last_error());
     while (is_sequential && !view_sizes[i]) step();
     if (!i) first = member;

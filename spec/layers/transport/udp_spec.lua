@@ -215,6 +215,22 @@ describe("udp packet validation", function()
     assert.equal(2, bob.udp.bad_cluster) -- Two packets: the single message and the bundle of ten.
   end)
 
+  it("validates every transport control message in a run of similar ones", function()
+    local sim, m = members.group { "ann" }
+    local messages = {}
+    for n = 1, 10 do
+      messages[n] = { type = "bytes", flags = 0, body = ("x"):rep(100), headers = {
+        { protocol = 41, class = 78, fields = { type = 1, seqno = n } },
+        { protocol = 1035, class = 1035, fields = { type = 99 } },
+      } }
+    end
+    sim:inject { from = "eve", bytes = dissect.encode { version = 0x2946, list = true,
+      multicast = true, src = "4a470000-0000-0001-8000-000000000001", cluster = "spec",
+      messages = messages } }
+    sim:run "10ms"
+    assert.equal(10, m.ann.udp.bad_value)
+  end)
+
   it("accepts a different micro version but drops a different minor version", function()
     local sim = neap.sim { seed = 1 }
     local function join(name, version)
