@@ -141,6 +141,9 @@ struct neap_view_info {
   const struct neap_member_set *parts;
   unsigned part_count;
   int merged; /**< Non-zero if the view is the result of a merge. */
+  /** With virtual synchrony, the members that come from this member's previous view and have
+   * delivered the same multicasts in it, including this one. Otherwise empty. */
+  struct neap_member_set transitional;
 };
 
 /** The callbacks of a member. Any of them may be NULL, but neap_get_state() needs `state_chunk`.
@@ -203,7 +206,15 @@ struct neap_callbacks {
    * `state_begin`, or fails. */
   void (*state_abort)(struct neap_member *member, const char *reason, void *context);
 
-  void *reserved[8]; /**< Must be zero. */
+  /** Reports that a flush has begun, on a stack with virtual synchrony. Multicasts already fail
+   * with NEAP_E_WOULD_BLOCK. The last messages of the view follow, then one or more views, then
+   * `unblock`. A joining member gets this call before its first view. */
+  void (*block)(struct neap_member *member, void *context);
+
+  /** Reports that the flush has ended. */
+  void (*unblock)(struct neap_member *member, void *context);
+
+  void *reserved[6]; /**< Must be zero. */
 };
 
 /** Flags for neap_send(). */

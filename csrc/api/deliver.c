@@ -94,7 +94,8 @@ static struct neap_member_set copy_members(
 static struct neap_view_info *copy_view(const struct neap_view *view)
 {
   enum { ID_SIZE = NEAP_NAME_MAX + 24 };
-  size_t count = view->count + view->joined_count + view->left_count + view->reunited_count;
+  size_t count = view->count + view->joined_count + view->left_count + view->reunited_count +
+                 view->transitional_count;
   for (uint32_t i = 0; i < view->part_count; i++) count += view->parts[i].count;
   struct neap_view_info *info = malloc(sizeof *info + view->part_count * sizeof *info->parts +
                                        2 * count * (sizeof(char *) + NEAP_ADDR_TEXT) + ID_SIZE);
@@ -108,6 +109,7 @@ static struct neap_view_info *copy_view(const struct neap_view *view)
   info->joined = copy_members(&space, view->joined, view->joined_count);
   info->left = copy_members(&space, view->left, view->left_count);
   info->reunited = copy_members(&space, view->reunited, view->reunited_count);
+  info->transitional = copy_members(&space, view->transitional, view->transitional_count);
   for (uint32_t i = 0; i < view->part_count; i++)
     parts[i] = copy_members(&space, view->parts[i].members, view->parts[i].count);
   info->id = neap_view_text(view, (char *)space.texts, ID_SIZE);
@@ -154,6 +156,16 @@ static void on_view(struct neap_member *member, struct neap_event *event)
   if (member->on.view)
     member->on.view(member, info->id, info->members.names, info->members.count, member->context);
   if (was_blocked) report_writable(member); /* The destination of that send may have left. */
+}
+
+static void on_block_or_unblock(struct neap_member *member, struct neap_event *event)
+{
+  void (*callback)(struct neap_member *, void *) =
+    event->kind == NEAP_EVENT_BLOCK ? member->on.block : member->on.unblock;
+  neap_channel_free_event(event);
+  if (!callback) return;
+  member->neap->should_return = true;
+  callback(member, member->context);
 }
 
 static void on_warning(struct neap_member *member, struct neap_event *event)
@@ -237,6 +249,10 @@ static void deliver_event(struct neap_member *member, struct neap_event *event)
   switch (event->kind) {
   case NEAP_EVENT_VIEW:
     on_view(member, event);
+    break;
+  case NEAP_EVENT_BLOCK:
+  case NEAP_EVENT_UNBLOCK:
+    on_block_or_unblock(member, event);
     break;
   case NEAP_EVENT_WARNING:
     on_warning(member, event);

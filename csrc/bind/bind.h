@@ -188,6 +188,7 @@ struct neap_bind_layer {
   X(void, neap_bind_in_flight_release, (struct neap_in_flight * in_flight))                        \
   X(void, neap_bind_in_flight_free, (struct neap_in_flight * in_flight))                           \
   X(struct neap_inbox *, neap_bind_next_inbox, (struct neap_channel * channel, uint32_t * slot))   \
+  X(void, neap_bind_set_running, (struct neap_channel * channel, int callbacks))                   \
   X(void, neap_bind_free_event, (struct neap_event * event))                                       \
   X(struct neap_journal_entry *, neap_bind_journal, (struct neap_channel * channel, int back))     \
   X(void, neap_bind_journal_undone, (struct neap_channel * channel, uint64_t set))                 \

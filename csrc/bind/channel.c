@@ -116,6 +116,11 @@ struct neap_inbox *neap_bind_next_inbox(struct neap_channel *channel, uint32_t *
   return neap_channel_next_inbox(channel, slot);
 }
 
+void neap_bind_set_running(struct neap_channel *channel, int callbacks)
+{
+  neap_channel_set_running(channel, (uint32_t)callbacks);
+}
+
 void neap_bind_free_event(struct neap_event *event)
 {
   neap_channel_free_event(event);

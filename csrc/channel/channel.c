@@ -24,6 +24,17 @@
 
 /* ---- Opening the stack ---- */
 
+void neap_channel_refresh(struct neap_channel *channel)
+{
+  const struct neap_stack *stack = channel->stack;
+  channel->has_rsvp = neap_stack_provides(stack, "rsvp");
+  channel->has_membership = neap_stack_provides(stack, "view");
+  channel->is_total = neap_stack_provides(stack, "total");
+  channel->is_ordered = channel->is_total || neap_stack_provides(stack, "sync") ||
+                        neap_stack_provides(stack, "causal") ||
+                        neap_stack_provides(stack, "ordered");
+}
+
 static int open_stack(struct neap_channel *channel, struct neap_error *error)
 {
   channel->state = NEAP_CHANNEL_JOINING;
@@ -32,8 +43,7 @@ static int open_stack(struct neap_channel *channel, struct neap_error *error)
   if (!channel->stack) return NEAP_SYSTEM;
   neap_delivery_update_space(channel);
   neap_stack_restore_settings(channel->stack);
-  channel->has_rsvp = neap_stack_provides(channel->stack, "rsvp");
-  channel->has_membership = neap_stack_provides(channel->stack, "view");
+  neap_channel_refresh(channel);
   if (channel->has_membership) {
     neap_channel_set_policy(channel, channel->has_policy);
     neap_stack_event_down(channel->stack, &NEAP_EVENT(connect));
@@ -105,6 +115,8 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (kind == NEAP_EVENT_RESUME_DELIVERY) channel->suspended = false;
   if (neap_event_describe(kind)->flags & NEAP_EVF_APP) neap_delivery_add_event(channel, event);
   if (kind == NEAP_EVENT_VIEW) neap_names_on_view(channel);
+  if (kind == NEAP_EVENT_BLOCK || kind == NEAP_EVENT_UNBLOCK)
+    neap_delivery_set_in_flush(channel, kind == NEAP_EVENT_BLOCK);
   if (kind == NEAP_EVENT_CONNECT_FAILED || kind == NEAP_EVENT_DISCONNECTED)
     neap_channel_close(channel);
   if (kind != NEAP_EVENT_REJOIN) return;

@@ -12,6 +12,19 @@
  * On a real network, deliveries stop when the world's time slice expires. An inbox that was
  * interrupted continues before the next entry of the queue, so the order is not affected.
  *
+ * Ordered delivery applies to the entries that arrive while the stack provides "total", "sync",
+ * "causal" or "ordered". Messages, views, block and unblock then take turns: such an entry is
+ * dequeued only when all deliverable messages have been taken and no callback is running. Until
+ * then it waits in the `held` list, and so do all later ones. Other events pass them, because a
+ * callback may be waiting for one:
+ *
+ *     queue:        [rsvp_done] [ann: 2]
+ *     held:         [bob: 1] [view] [ann: 1]      the callback for an earlier message has yielded
+ *
+ * During a flush, multicasts would block from the arrival of block until unblock has arrived and
+ * the application has taken the views in between. A multicast is therefore delivered in the view
+ * that the application had when the channel accepted it.
+ *
  * Lifecycle:
  *
  *     JOINING --first view--> JOINED --leave, flush--> LEAVING --disconnected--> CLOSED
@@ -42,6 +55,7 @@ struct neap_inbox {
    * neap_channel_next() raises it as it works through the delivery queue, so that a message cannot
    * overtake an earlier event such as a view. */
   uint32_t deliverable;
+  uint32_t held;  /* Number of further messages whose entries are in the channel's `held` list. */
   uint64_t bytes; /* This inbox's share of the channel's rx_bytes. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
@@ -56,6 +70,9 @@ struct neap_delivery {
   struct neap_inbox *inbox; /* Borrowed. */
   /* Number of further messages that the application may take from `inbox`. */
   uint32_t count;
+  bool is_ordered;        /* The entry is subject to ordered delivery. */
+  bool blocks_multicasts; /* The entry is a view that arrived during a flush. */
+  uint64_t number;        /* Increases along the `held` list. */
 };
 
 /* The members of the current view, by name. */
@@ -107,6 +124,11 @@ struct neap_channel {
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 
   struct neap_delivery *queue, *queue_last;
+  struct neap_delivery *held, *held_last; /* Entries that wait for their turn; see above. */
+  uint64_t held_total;                    /* Entries that have ever been held. */
+  uint32_t deliverable;                   /* The sum over all inboxes. */
+  uint32_t running_callbacks;             /* See neap_channel_set_running. */
+  bool in_order; /* The last entry that took a turn was subject to ordered delivery. */
   struct neap_delivery *spare; /* An unused delivery queue entry kept for reuse, or NULL. */
   struct neap_inbox **inboxes; /* Indexed by peer slot; NULL where there is no inbox. */
   uint32_t inboxes_capacity;
@@ -117,6 +139,11 @@ struct neap_channel {
    * later. */
   uint64_t rx_limit;
   uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
+
+  bool in_flush;           /* A block event has arrived, but not its unblock. */
+  uint32_t blocking_views; /* Entries with `blocks_multicasts` that have not been taken. */
+  bool is_blocked;         /* in_flush || blocking_views; multicasts would block. */
+  bool has_blocked_sender; /* A multicast was refused because of `is_blocked`. */
 
   struct neap_names names;
   struct neap_state_fetch fetch;
@@ -132,6 +159,8 @@ struct neap_channel {
   struct neap_timer leave_timer;
   bool has_membership; /* The stack provides views, so a destination must be a member. */
   bool has_rsvp;       /* The stack supports synchronous sends. */
+  bool is_ordered;     /* The stack asks for ordered delivery. */
+  bool is_total;       /* The stack provides total order. */
   /* The application has a membership policy: it chooses the member order of each new view by
    * answering order_view events. */
   bool has_policy;
@@ -149,6 +178,10 @@ struct neap_channel {
  * Copies `spec` and the names. Returns NULL with a message in `error` if a layer cannot open. */
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
   const char *cluster, const char *name, struct neap_error *error);
+
+/* Recomputes the cached facts about the open stack. Call it after a change of layers.
+ * Callbacks may be running. Entries that are already queued keep their mode of delivery. */
+void neap_channel_refresh(struct neap_channel *channel);
 
 /* Replaces gms.leave_timeout if the stack has another membership layer. In ns. */
 enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
@@ -235,8 +268,9 @@ struct neap_send {
 /* Queues a message, which is sent when the protocol stack next runs. Never blocks.
  *
  * Returns 0, or for a synchronous send a positive request id that its rsvp_ack and rsvp_done events
- * carry. Returns NEAP_WOULD_BLOCK at a send limit: retry after a writable event. The other
- * errors are NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_NOT_A_MEMBER, and NEAP_REFUSED. */
+ * carry. Returns NEAP_WOULD_BLOCK at a send limit or during a flush: retry after a writable event.
+ * The other errors are NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_NOT_A_MEMBER, and
+ * NEAP_REFUSED. */
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send);
 
 /* Returns a static text that explains why neap_channel_send refuses `send`, or NULL if it does not.
@@ -257,14 +291,21 @@ int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout);
 /* Moves the oldest entry of the delivery queue into `entry`. Returns false if the queue is empty.
  * If entry->event is set, the caller must free it with neap_channel_free_event. Otherwise the
  * caller may now take entry->count more messages from entry->inbox with neap_inbox_take.
- * Interrupted inboxes come first, with a count of 0. */
+ * Interrupted inboxes come first, with a count of 0.
+ *
+ * When ordered delivery holds an entry back, a notice is returned in its place: a view_held event
+ * for a view, and the inbox with a count of 0 for messages. */
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry);
+
+/* Sets the number of callbacks that have started and not returned, for which ordered delivery
+ * waits. Only needed if neap_channel_next can be called in the meantime. */
+void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks);
 
 /* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */
 void neap_channel_free_event(struct neap_event *event);
 
-/* Iterates over the inboxes that have deliverable messages. Set *slot to 0 before the first call.
- * Returns NULL at the end, or if delivery is suspended. */
+/* Iterates over the inboxes that have deliverable or held messages. Set *slot to 0 before the first
+ * call. Returns NULL at the end, or if delivery is suspended. */
 struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot);
 
 /* Removes and returns the oldest deliverable message, or NULL if there is none or delivery is
@@ -276,7 +317,8 @@ struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox
  * must then let the world take a step, after which neap_channel_next returns the inbox again. */
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox);
 
-/* Like neap_inbox_take, but skips messages whose payload does not start with `prefix`. */
+/* Like neap_inbox_take, but skips messages whose payload does not start with `prefix`, and also
+ * searches the held messages. */
 struct neap_msg *neap_inbox_take_matching(
   struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len);
 

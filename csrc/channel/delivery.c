@@ -1,7 +1,7 @@
 /* The delivery queue and the per-sender inboxes of a channel; channel.h describes the scheme.
  *
  * Invariants: rx_bytes is the sum of the inboxes' bytes, and the channel is in the world's busy
- * list whenever its queue is not empty or an inbox is interrupted. */
+ * list whenever its queue is not empty, an inbox is interrupted or a held entry is due. */
 
 #include "channel/delivery.h"
 
@@ -54,30 +54,20 @@ static struct neap_inbox *take_interrupted(struct neap_channel *channel)
   return NULL;
 }
 
-bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry)
+/* Unlinks the first entry of a list and returns it. */
+static struct neap_delivery *pop_entry(struct neap_delivery **first, struct neap_delivery **last)
 {
-  struct neap_inbox *interrupted = channel->has_interrupted ? take_interrupted(channel) : NULL;
-  if (interrupted) {
-    *entry = (struct neap_delivery){.inbox = interrupted};
-    return true;
-  }
-  struct neap_delivery *first = channel->queue;
-  if (!first) {
-    neap_link_remove(&channel->busy);
-    if (channel->leave_timer.armed) neap_channel_leave_now(channel);
-    return false;
-  }
-  channel->queue = first->next;
-  if (!channel->queue) channel->queue_last = NULL;
-  *entry = *first;
+  struct neap_delivery *entry = *first;
+  *first = entry->next;
+  if (!*first) *last = NULL;
   entry->next = NULL;
-  if (entry->inbox)
-    entry->inbox->deliverable += entry->count;
-  else if (entry->event->kind == NEAP_EVENT_STATE_FAILED)
-    neap_state_on_failure_taken(channel, entry->event->state_failed.request_id);
+  return entry;
+}
+
+static void recycle_entry(struct neap_channel *channel, struct neap_delivery *entry)
+{
   free(channel->spare);
-  channel->spare = first;
-  return true;
+  channel->spare = entry;
 }
 
 /* ---- Events ---- */
@@ -90,14 +80,31 @@ struct queued_event {
   struct neap_stack *stack;
 };
 
-void neap_delivery_add_event(struct neap_channel *channel, const struct neap_event *event)
+static struct neap_event *copy_event(struct neap_channel *channel, const struct neap_event *event)
 {
   struct queued_event *queued = malloc(sizeof *queued);
   NEAP_ASSERT(queued);
   queued->event = neap_event_copy(event);
   queued->stack = channel->stack;
   if (queued->stack) queued->stack->holders++;
-  append_entry(channel)->event = &queued->event;
+  return &queued->event;
+}
+
+/* Returns true for the entries whose order matters in ordered delivery. */
+static bool takes_turn(const struct neap_delivery *entry)
+{
+  if (entry->inbox) return true;
+  unsigned kind = entry->event->kind;
+  return kind == NEAP_EVENT_VIEW || kind == NEAP_EVENT_BLOCK || kind == NEAP_EVENT_UNBLOCK;
+}
+
+void neap_delivery_add_event(struct neap_channel *channel, const struct neap_event *event)
+{
+  struct neap_delivery *entry = append_entry(channel);
+  entry->event = copy_event(channel, event);
+  entry->is_ordered = channel->is_ordered && takes_turn(entry);
+  entry->blocks_multicasts = channel->in_flush && event->kind == NEAP_EVENT_VIEW;
+  channel->blocking_views += entry->blocks_multicasts;
   neap_channel_log_event(channel, event);
 }
 
@@ -110,6 +117,109 @@ void neap_channel_free_event(struct neap_event *event)
   if (!stack) return;
   stack->holders--;
   if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
+}
+
+/* ---- Blocking ---- */
+
+static void update_blocked(struct neap_channel *channel)
+{
+  channel->is_blocked = channel->in_flush || channel->blocking_views;
+  if (channel->is_blocked || !channel->has_blocked_sender) return;
+  channel->has_blocked_sender = false;
+  neap_delivery_add_event(channel, &NEAP_EVENT(writable));
+}
+
+void neap_delivery_set_in_flush(struct neap_channel *channel, bool in_flush)
+{
+  channel->in_flush = in_flush;
+  update_blocked(channel);
+}
+
+/* ---- Dequeuing ---- */
+
+/* Returns true if `entry` cannot take its turn yet, although no earlier entry is held. */
+static bool must_wait(const struct neap_channel *channel, const struct neap_delivery *entry)
+{
+  return (entry->is_ordered || channel->in_order) &&
+         (channel->deliverable || channel->running_callbacks);
+}
+
+static bool is_held_due(const struct neap_channel *channel)
+{
+  return channel->held && !must_wait(channel, channel->held);
+}
+
+void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks)
+{
+  channel->running_callbacks = callbacks;
+  if (is_held_due(channel)) mark_busy(channel);
+}
+
+/* Appends `entry` to the held list. Returns true if it has stored a notice in `notice`. */
+static bool hold_entry(
+  struct neap_channel *channel, struct neap_delivery *entry, struct neap_delivery *notice)
+{
+  struct neap_delivery *last = channel->held_last;
+  *notice = (struct neap_delivery){.inbox = entry->inbox};
+  if (entry->inbox)
+    entry->inbox->held += entry->count;
+  else if (entry->event->kind == NEAP_EVENT_VIEW)
+    notice->event = copy_event(channel, &NEAP_EVENT(view_held, .view = entry->event->view.view));
+  if (entry->inbox && last && last->inbox == entry->inbox &&
+      last->is_ordered == entry->is_ordered) {
+    last->count += entry->count;
+    recycle_entry(channel, entry);
+  } else {
+    entry->number = ++channel->held_total;
+    *(last ? &last->next : &channel->held) = entry;
+    channel->held_last = entry;
+  }
+  return notice->inbox || notice->event;
+}
+
+/* Passes an unlinked entry to the application by moving it into `result`. */
+static void hand_over(
+  struct neap_channel *channel, struct neap_delivery *entry, struct neap_delivery *result)
+{
+  *result = *entry;
+  recycle_entry(channel, entry);
+  if (takes_turn(result)) channel->in_order = result->is_ordered;
+  if (result->inbox) {
+    result->inbox->deliverable += result->count;
+    channel->deliverable += result->count;
+  } else if (result->blocks_multicasts) {
+    channel->blocking_views--;
+    update_blocked(channel);
+  } else if (result->event->kind == NEAP_EVENT_STATE_FAILED) {
+    neap_state_on_failure_taken(channel, result->event->state_failed.request_id);
+  }
+}
+
+bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry)
+{
+  struct neap_inbox *interrupted = channel->has_interrupted ? take_interrupted(channel) : NULL;
+  if (interrupted) {
+    *entry = (struct neap_delivery){.inbox = interrupted};
+    return true;
+  }
+  struct neap_delivery *next = NULL;
+  if (is_held_due(channel)) {
+    next = pop_entry(&channel->held, &channel->held_last);
+    if (next->inbox) next->inbox->held -= next->count;
+  }
+  while (!next && channel->queue) {
+    next = pop_entry(&channel->queue, &channel->queue_last);
+    if (!(channel->held || must_wait(channel, next)) || !takes_turn(next)) break;
+    if (hold_entry(channel, next, entry)) return true;
+    next = NULL;
+  }
+  if (next) {
+    hand_over(channel, next, entry);
+    return true;
+  }
+  neap_link_remove(&channel->busy);
+  if (channel->leave_timer.armed) neap_channel_leave_now(channel);
+  return false;
 }
 
 /* ---- Inboxes ---- */
@@ -164,13 +274,15 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
   }
   if (!count) return;
   neap_delivery_update_space(channel);
-  if (channel->queue_last && channel->queue_last->inbox == inbox) {
-    channel->queue_last->count += count;
+  struct neap_delivery *last = channel->queue_last;
+  if (last && last->inbox == inbox && last->is_ordered == channel->is_ordered) {
+    last->count += count;
     return;
   }
   struct neap_delivery *entry = append_entry(channel);
   entry->inbox = inbox;
   entry->count = count;
+  entry->is_ordered = channel->is_ordered;
 }
 
 /* Removes `m` from the inbox and returns it. `prev` is its predecessor, or NULL if it is first. */
@@ -181,7 +293,6 @@ static inline struct neap_msg *unlink_message(
   if (inbox->last == m) inbox->last = prev;
   m->next = NULL;
   inbox->count--;
-  inbox->deliverable--;
   inbox->bytes -= m->len + MSG_OVERHEAD;
   channel->rx_bytes -= m->len + MSG_OVERHEAD;
   if (!m->to && (m->receipts || m->fragments) && m->seqno > inbox->highest_taken)
@@ -190,14 +301,44 @@ static inline struct neap_msg *unlink_message(
   return m;
 }
 
+/* Removes one message from the counts of the held list. `index` is its position among the held
+ * messages of `inbox`. */
+static void uncount_held(struct neap_channel *channel, struct neap_inbox *inbox, uint32_t index)
+{
+  struct neap_delivery *prev = NULL, *entry = channel->held;
+  for (; entry->inbox != inbox || index >= entry->count; prev = entry, entry = entry->next)
+    if (entry->inbox == inbox) index -= entry->count;
+  inbox->held--;
+  if (--entry->count) return;
+  *(prev ? &prev->next : &channel->held) = entry->next;
+  if (channel->held_last == entry) channel->held_last = prev;
+  recycle_entry(channel, entry);
+}
+
+static inline struct neap_msg *take_deliverable(
+  struct neap_channel *channel, struct neap_inbox *inbox, struct neap_msg *prev, struct neap_msg *m)
+{
+  inbox->deliverable--;
+  channel->deliverable--;
+  return unlink_message(channel, inbox, prev, m);
+}
+
 struct neap_msg *neap_inbox_take_matching(
   struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len)
 {
   if (channel->suspended) return NULL;
   struct neap_msg *prev = NULL, *m = inbox->first;
-  for (uint32_t i = 0; i < inbox->deliverable; i++, prev = m, m = m->next) {
+  for (uint32_t i = 0; i < inbox->deliverable + inbox->held; i++, prev = m, m = m->next) {
     bool matches = !len || (m->len >= len && !memcmp(m->body, prefix, len));
-    if (matches) return unlink_message(channel, inbox, prev, m);
+    if (!matches) continue;
+    if (i < inbox->deliverable) {
+      take_deliverable(channel, inbox, prev, m);
+    } else {
+      uncount_held(channel, inbox, i - inbox->deliverable);
+      unlink_message(channel, inbox, prev, m);
+    }
+    if (is_held_due(channel)) mark_busy(channel);
+    return m;
   }
   return NULL;
 }
@@ -205,14 +346,14 @@ struct neap_msg *neap_inbox_take_matching(
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (!inbox->deliverable || channel->suspended) return NULL;
-  return unlink_message(channel, inbox, NULL, inbox->first);
+  return take_deliverable(channel, inbox, NULL, inbox->first);
 }
 
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (!inbox->deliverable || channel->suspended) return NULL;
   if (neap_time_slice_admit(&channel->world->time_slice))
-    return unlink_message(channel, inbox, NULL, inbox->first);
+    return take_deliverable(channel, inbox, NULL, inbox->first);
   inbox->is_interrupted = channel->has_interrupted = true;
   mark_busy(channel);
   return NULL;
@@ -222,7 +363,7 @@ struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_
 {
   for (; *slot < channel->inboxes_capacity && !channel->suspended; ++*slot) {
     struct neap_inbox *inbox = channel->inboxes[*slot];
-    if (inbox && inbox->deliverable) {
+    if (inbox && (inbox->deliverable || inbox->held)) {
       ++*slot;
       return inbox;
     }
@@ -240,43 +381,64 @@ void neap_delivery_remove_peer(struct neap_stack_owner *owner, struct neap_peer 
   channel->inboxes[peer->slot] = NULL;
 }
 
-void neap_delivery_free_inboxes(struct neap_channel *channel)
+static void discard_entry(struct neap_delivery *entry)
 {
+  if (entry->event) neap_channel_free_event(entry->event);
+  free(entry);
+}
+
+static void discard_entries(struct neap_channel *channel)
+{
+  bool in_order = channel->in_order || channel->held;
+  while (channel->held) discard_entry(pop_entry(&channel->held, &channel->held_last));
+  channel->queue_last = NULL;
   for (struct neap_delivery **link = &channel->queue; *link;) {
     struct neap_delivery *entry = *link;
-    if (entry->event) {
+    in_order |= entry->is_ordered;
+    if (entry->inbox || (in_order && takes_turn(entry))) {
+      *link = entry->next;
+      discard_entry(entry);
+    } else {
+      entry->blocks_multicasts = false;
+      channel->queue_last = entry;
       link = &entry->next;
-      continue;
     }
-    *link = entry->next;
-    free(entry);
   }
-  channel->queue_last = channel->queue;
-  while (channel->queue_last && channel->queue_last->next)
-    channel->queue_last = channel->queue_last->next;
+}
+
+void neap_delivery_free_inboxes(struct neap_channel *channel)
+{
+  discard_entries(channel);
+  channel->blocking_views = 0;
+  channel->has_blocked_sender = false;
+  neap_delivery_set_in_flush(channel, false);
   channel->suspended = false;
   for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     struct neap_inbox *inbox = channel->inboxes[i];
     if (!inbox) continue;
-    inbox->deliverable = inbox->count;
-    for (struct neap_msg *m; (m = neap_inbox_take(channel, inbox));) neap_msg_free(m);
+    while (inbox->first) neap_msg_free(unlink_message(channel, inbox, NULL, inbox->first));
     free(inbox);
   }
   free(channel->inboxes);
   channel->inboxes = NULL;
-  channel->inboxes_capacity = 0;
+  channel->inboxes_capacity = channel->deliverable = 0;
 }
 
 void neap_delivery_check(const struct neap_stack_owner *owner)
 {
   const struct neap_channel *channel = CHANNEL_OF(owner);
-  uint64_t bytes = 0;
+  uint64_t bytes = 0, deliverable = 0;
   for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     const struct neap_inbox *inbox = channel->inboxes[i];
     if (!inbox) continue;
-    NEAP_ASSERT(inbox->deliverable <= inbox->count && !inbox->first == !inbox->count);
+    NEAP_ASSERT(inbox->deliverable + inbox->held <= inbox->count);
+    NEAP_ASSERT(!inbox->first == !inbox->count && (channel->held || !inbox->held));
+    deliverable += inbox->deliverable;
     bytes += inbox->bytes;
   }
-  NEAP_ASSERT(bytes == channel->rx_bytes);
+  NEAP_ASSERT(bytes == channel->rx_bytes && deliverable == channel->deliverable);
+  NEAP_ASSERT(!channel->held == !channel->held_last);
+  NEAP_ASSERT(!is_held_due(channel) || !neap_list_empty(&channel->busy));
+  NEAP_ASSERT(channel->is_blocked || !channel->has_blocked_sender);
   NEAP_ASSERT(!channel->queue == !channel->queue_last);
 }

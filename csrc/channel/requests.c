@@ -39,18 +39,27 @@ uint32_t neap_channel_new_request_id(struct neap_channel *channel)
 
 /* ---- Sending ---- */
 
-static inline const char *refusal(const struct neap_stack *stack, const struct neap_send *send)
+/* Returns the reason why a multicast cannot have a place in the total order, or NULL. */
+static const char *total_order_refusal(const struct neap_send *send)
+{
+  if (send->flags & NEAP_OOB) return "with total order, a multicast cannot be out of band";
+  if (send->flags & NEAP_NO_RELIABILITY) return "with total order, a multicast must be reliable";
+  return send->no_loopback ? "with total order, a multicast is also delivered to its sender" : NULL;
+}
+
+static inline const char *refusal(const struct neap_channel *channel, const struct neap_send *send)
 {
   if (!send->null_body && neap_channel_is_rpc(send->body, send->len) && !send->is_rpc)
     return "the body starts with \"\\0neap call \", which is reserved for remote calls";
+  if (channel->is_total && !send->to && total_order_refusal(send)) return total_order_refusal(send);
   if (!send->rsvp) return NULL;
   if (send->flags & NEAP_NO_RELIABILITY) return "rsvp needs a reliable message";
-  return neap_stack_provides(stack, "rsvp") ? NULL : "the stack has no layer that provides rsvp";
+  return channel->has_rsvp ? NULL : "the stack has no layer that provides rsvp";
 }
 
 const char *neap_channel_refusal(const struct neap_channel *channel, const struct neap_send *send)
 {
-  return refusal(channel->stack, send);
+  return refusal(channel, send);
 }
 
 static inline int validate_send(const struct neap_channel *channel, const struct neap_send *send)
@@ -61,13 +70,17 @@ static inline int validate_send(const struct neap_channel *channel, const struct
   if (send->len > stack->max_body) return NEAP_TOO_BIG;
   if (send->to && channel->has_membership && !neap_in_view(stack->view, send->to))
     return NEAP_NOT_A_MEMBER;
-  return refusal(stack, send) ? NEAP_REFUSED : 0;
+  return refusal(channel, send) ? NEAP_REFUSED : 0;
 }
 
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)
 {
   int code = validate_send(channel, send);
   if (code < 0) return code;
+  if (channel->is_blocked && !send->to) {
+    channel->has_blocked_sender = true;
+    return NEAP_WOULD_BLOCK;
+  }
   struct neap_stack *stack = channel->stack;
   uint32_t len = send->null_body ? 0 : send->len;
   if (send->rsvp && !neap_gate_rsvp_available(stack)) return NEAP_WOULD_BLOCK;

@@ -29,6 +29,8 @@ const struct neap_guarantee neap_guarantees[] = {
   {"frag", "messages larger than a packet are fragmented and reassembled"},
   {"total", "all members deliver multicasts in the same order"},
   {"sync", "virtual synchrony: surviving members deliver the same messages in each view"},
+  {"causal", "a multicast is delivered after those that its sender had delivered before"},
+  {"ordered", "callbacks run one at a time, in the order in which the stack delivers"},
   {"state", "a joining member can fetch the application state"},
   {"settings", "parameters can be changed atomically on all members"},
   {"merge", "subgroups merge after a network partition heals"},

@@ -5,6 +5,9 @@
 -- The messages in use are tracked in C (`worker.in_flight`), so they are freed even if the world
 -- ends while the callback is suspended.
 --
+-- Ordered delivery uses the same workers. C is told how many callbacks are running, and holds back
+-- the next messages and views until there are none; see csrc/channel/channel.h.
+--
 -- On a real network, C stops handing out messages when its time slice expires. The worker then goes
 -- idle, and the event loop calls on_messages again in its next iteration.
 --
@@ -44,6 +47,9 @@ function Dispatcher.new(channel)
     workers = {}, max_slot = -1,
     -- The number of message callbacks that have started and not yet returned.
     busy = 0,
+    events = {}, -- view, block and unblock callbacks that have not returned, oldest first
+    event_waits = false, -- one of them is subject to ordered delivery and has not returned at once
+    turn_waiters = {}, -- coroutines that wait in `drain` for ordered delivery to advance
     errors = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
   }, Dispatcher)
@@ -84,6 +90,53 @@ function Dispatcher:on_warning(warning)
   if world.collector then world.collector:on_warning(self.channel, warning.text) end
   if world.repl_server then world.repl_server:warning(self.channel, warning.text) end
   if handler then world:start(function() self:call(handler, warning) end) end
+end
+
+-- ---- Views and flush events ---------------------------------------------------------------------
+
+-- Stands for the worker in an ordered view, block or unblock callback.
+local EVENT_WORKER = { delivery = 0 }
+
+local function update_running(self)
+  local pointer = self.private.pointer
+  if pointer then C.neap_bind_set_running(pointer, self.busy + (self.event_waits and 1 or 0)) end
+end
+
+local function wake_turn_waiters(self)
+  while self.turn_waiters[1] do table.remove(self.turn_waiters, 1).wake(true) end
+end
+
+--- Makes ordered delivery wait for an event callback that has yielded, or lets it continue.
+---@param waits boolean
+function Dispatcher:set_event_waits(waits)
+  if self.world.tracks_input then self.world:input { "event_waits", self.private.label, waits } end
+  self.event_waits = waits
+  update_running(self)
+  wake_turn_waiters(self)
+end
+
+local function call_event_handlers(self)
+  local co = coroutine.running()
+  while self.events[1] do
+    local event = self.events[1]
+    local handler = self.handlers[event.name]
+    self.by_coroutine[co] = event.is_ordered and EVENT_WORKER or nil
+    if handler then self:call(handler, event.value) end
+    table.remove(self.events, 1)
+    if event.is_ordered and self.event_waits then self:set_event_waits(false) end
+  end
+end
+
+--- Calls the handler for the event that was just dequeued, after those for earlier events.
+---@param name string "view", "block" or "unblock"
+---@param value? neap.View
+function Dispatcher:on_event(name, value)
+  wake_turn_waiters(self)
+  if not self.handlers[name] then return end
+  local is_ordered = self.private.pointer.in_order
+  table.insert(self.events, { name = name, value = value, is_ordered = is_ordered })
+  if #self.events == 1 then self.world:start(call_event_handlers, self) end
+  if is_ordered and self.events[1] then self:set_event_waits(true) end
 end
 
 -- ---- Workers ------------------------------------------------------------------------------------
@@ -194,6 +247,7 @@ local function work(self, worker)
     repeat until not deliver_next(self, worker)
     worker.busy = false
     self.busy = self.busy - 1
+    update_running(self)
     if worker.retired then
       C.neap_bind_in_flight_free(worker.in_flight)
       return self.channel:destroy()
@@ -225,12 +279,14 @@ end
 ---@param slot integer the sender's index in the peer table
 function Dispatcher:on_messages(slot)
   if self.private.closed then return end
+  if self.turn_waiters[1] then wake_turn_waiters(self) end
   if self.handlers.message or self.handlers.batch or next_is_rpc(self, slot) then
     local worker = worker_of(self, slot)
     if not worker.busy then
       worker.busy = true
       self.busy = self.busy + 1
       self.world:resume(worker.co)
+      if worker.busy then update_running(self) end
       -- If only the time slice has stopped the worker, replies need not overtake messages.
       if not worker.busy and not worker.retired and has_deliverable(self, slot) then return end
     end
@@ -269,11 +325,28 @@ local function drain_targets(self)
   end
 end
 
+-- Yields until ordered delivery has handed over the entries that it holds now, and the event
+-- callbacks among them have returned. Returns false if that needs a handler that is not set.
+local function wait_for_held(self)
+  local private = self.private
+  local last = not private.closed and not private.pointer.suspended and private.pointer.held_total
+  while not private.closed do
+    local held = private.pointer.held
+    if not (self.event_waits or last and held ~= nil and held.number <= last) then return true end
+    if not drain_targets(self) then return false end
+    local waiter = self.world:waiter()
+    table.insert(self.turn_waiters, waiter)
+    self.world:wait(waiter)
+  end
+  return false
+end
+
 --- Yields until the application's callbacks have processed all messages that are deliverable now.
+--- With ordered delivery, that includes the messages and views that wait for their turn.
 ---@return boolean ok false if the channel is closed, or if messages are waiting and the application
 ---  has set no message or batch handler
 function Dispatcher:drain()
-  local targets = not self.private.closed and drain_targets(self)
+  local targets = wait_for_held(self) and drain_targets(self)
   if not targets then return false end
   for at = 0, self.max_slot do
     local worker, target = self.workers[at], targets[at] or 0
@@ -289,6 +362,7 @@ end
 --- Ends the per-sender delivery coroutines when the stack closes or restarts. A coroutine that is
 --- inside a message callback ends when the callback returns.
 function Dispatcher:retire()
+  wake_turn_waiters(self)
   for slot = 0, self.max_slot do
     local worker = self.workers[slot]
     if worker then
@@ -325,12 +399,31 @@ function Dispatcher:invalidate_messages()
 end
 
 --- Returns the worker that runs the current message callback, or nil outside a callback. A worker
---- delivers the messages of one sender.
+--- delivers the messages of one sender. Ordered event callbacks count as message callbacks.
 ---@return table|nil worker
 function Dispatcher:current()
-  if self.busy == 0 then return nil end
+  if self.busy == 0 and not self.events[1] then return nil end
   local co = coroutine.running()
   return co and self.by_coroutine[co]
+end
+
+--- Tests whether the caller is a callback for which all other deliveries wait.
+---@return boolean
+function Dispatcher:in_ordered_callback()
+  if not self:current() or self.private.closed then return false end
+  local pointer = self.private.pointer
+  return pointer.is_ordered or pointer.in_order or pointer.held ~= nil
+end
+
+--- Returns an explanation if the caller is such a callback, and so must not wait for `operation`.
+---@param operation string
+---@param alternative? string another remedy than neap.spawn
+---@return string|nil reason
+function Dispatcher:wait_refusal(operation, alternative)
+  if not self:in_ordered_callback() then return nil end
+  local remedy = alternative and "neap.spawn or " .. alternative or "neap.spawn"
+  return ("with ordered delivery, a callback cannot wait for %s, because that may need later "
+    .. "deliveries; use %s"):format(operation, remedy)
 end
 
 return Dispatcher

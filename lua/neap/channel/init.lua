@@ -56,10 +56,15 @@ local Channel = {}
 --- The events of a channel, for channel:on and the join option `on`.
 ---@class neap.Handlers
 ---@field message? function `f(msg)` for each neap.Message. If it yields, later messages of the same
----  sender wait, but other senders and views do not.
+---  sender wait, but other senders and views do not. On a stack with ordered delivery, such as
+---  "vsync" or "total", all messages and views wait.
 ---@field batch? function `f(list)` with up to 256 messages of one sender. It cannot be combined
 ---  with a `message` handler.
 ---@field view? function `f(view)` for each new neap.View, in order.
+---@field block? function `f()` when a flush has begun, on a stack with virtual synchrony.
+---  Multicasts already wait for the next view. The last messages of this view follow, then one or
+---  more views, then `unblock`. A joining member gets it before its first view.
+---@field unblock? function `f()` when the flush has ended.
 ---@field warning? function `f { text, peer }` for a problem that may need an operator's attention.
 ---  It is logged with or without this handler.
 ---@field error? function `f(text)` when a callback or a Lua layer raises an error. Without this
@@ -81,7 +86,7 @@ local Channel = {}
 ---  string. A table streams it through `begin(from)`, `chunk(text, done, total)`, and `commit()` or
 ---  `abort(reason)`. All of these may yield.
 local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
-  "state_request", "membership", "decision" }
+  "state_request", "membership", "decision", "block", "unblock" }
 
 local MAX_VIEW_HISTORY = 16 -- Number of views that `why` can look back. A guess.
 local OPTIONS = { stack = "any", name = "string", with = "any", on = "table" }
@@ -155,7 +160,9 @@ function Channel.open(world, cluster, options)
     world = world, id = id, description = prepared.description, handlers = {},
     label = recorded and recorded[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
-    views = {}, -- views not yet passed to the view handler
+    view = nil, -- the newest view that is known to be installed in the stack
+    delivered_view = nil, -- the application's view, which lags if ordered delivery holds views back
+    held_views = {}, -- the views in between, and `view` itself if it is held; oldest first
     view_history = {}, -- `{ view, installed_at }` for the latest views, newest first, for `why`
     by_address = {}, addresses = {}, -- members of the current view, and their addresses by slot
     pending_sends = {}, -- synchronous sends, by request id
@@ -234,11 +241,12 @@ function methods:on(event, handler)
   end
 end
 
---- Returns the current view.
+--- Returns the current view. With ordered delivery, that is the last view whose turn has come, so
+--- in a message callback it is the view in which the message is delivered.
 ---@api channel:view
 ---@return neap.View|nil view nil before the first view
 function methods:view()
-  return private_of(self, "view").view
+  return private_of(self, "view").delivered_view
 end
 
 --- Sends a message to all members, or to one.
@@ -250,6 +258,11 @@ end
 --- With `rsvp = true` the send is synchronous: it yields until every target has acknowledged the
 --- message or left. At most rsvp.max_pending such sends can be in progress. In a message callback,
 --- waiting for delivery is refused if it has no timeout, or if the callback would wait for itself.
+---
+--- With ordered delivery, a send never yields in a message, view, block or unblock callback. Such
+--- callbacks may queue up to 4 MB in total, and a synchronous send needs `wait = false`. Multicasts
+--- also wait during a flush. With total order, they are refused if they have `oob`,
+--- `reliable = false` or `loopback = false`.
 ---
 --- A timeout does not cancel a message that has been sent, so it may still be delivered. If the
 --- send was still blocked when it timed out, `detail.sent` is false and the message is never sent.
@@ -390,22 +403,6 @@ end
 
 -- ---- Events from the stack ----------------------------------------------------------------------
 
--- Queues a view for the view handler. A single coroutine delivers them, to preserve their order.
-local function deliver_view(channel, view)
-  local private = channel[PRIVATE]
-  if not private.handlers.view then return end
-  table.insert(private.views, view)
-  if private.delivering_views then return end
-  private.delivering_views = true
-  private.world:start(function()
-    while #private.views > 0 do
-      local next_view = table.remove(private.views, 1)
-      if private.handlers.view then private.dispatcher:call(private.handlers.view, next_view) end
-    end
-    private.delivering_views = false
-  end)
-end
-
 local function wake_all(list, ...)
   while #list > 0 do table.remove(list, 1).wake(...) end
 end
@@ -422,11 +419,8 @@ local function index_peers(channel, pointer)
   end
 end
 
--- Handlers for events from the stack, by event name: function(channel, payload, event). A handler
--- returns true if it takes ownership of the event.
-local on_event = {}
-
-function on_event.view(channel, payload, event)
+-- Updates everything that follows the stack's view. Takes ownership of the event.
+local function install_view(channel, payload, event)
   local private = channel[PRIVATE]
   private.view = view_of(payload.view)
   table.insert(private.view_history, 1, { view = private.view, installed_at = private.world:now() })
@@ -439,14 +433,49 @@ function on_event.view(channel, payload, event)
     local peer = payload.view.members[index - 1]
     if peer.self then channel.address = message.address(peer) end
   end
-  wake_all(private.joiners, true)
+end
+
+-- Handlers for events from the stack, by event name: function(channel, payload, event). A handler
+-- returns true if it takes ownership of the event.
+local on_event = {}
+
+-- Sends and calls learn of a held view at once, because the callback that holds it up may be
+-- waiting for a member that has left.
+function on_event.view_held(channel, payload, event)
+  local private = channel[PRIVATE]
+  install_view(channel, payload, event)
+  table.insert(private.held_views, private.view)
+  if private.delivered_view then
+    private.sender:warn_no_handler "a view cannot be delivered"
+  else -- The caller of join may be the one to set the message handler.
+    private.delivered_view = private.view
+    wake_all(private.joiners, true)
+  end
   private.sender:view_changed()
   private.rpc:view_changed(payload.view)
-  if private.world.collector then private.world.collector:on_view(channel, private.view) end
-  if private.world.repl_server then private.world.repl_server:view(channel, private.view) end
-  deliver_view(channel, private.view)
   return true
 end
+
+function on_event.view(channel, payload, event)
+  local private = channel[PRIVATE]
+  local held = table.remove(private.held_views, 1)
+  if not held then install_view(channel, payload, event) end
+  local view = held or private.view
+  private.delivered_view = view
+  wake_all(private.joiners, true)
+  private.sender:view_changed()
+  if not held then private.rpc:view_changed(payload.view) end
+  if private.world.collector then private.world.collector:on_view(channel, view) end
+  if private.world.repl_server then private.world.repl_server:view(channel, view) end
+  private.dispatcher:on_event("view", view)
+  return not held
+end
+
+function on_event.block(channel) channel[PRIVATE].dispatcher:on_event "block" end
+
+function on_event.unblock(channel) channel[PRIVATE].dispatcher:on_event "unblock" end
+
+function on_event.flush_done() end
 
 function on_event.connect_failed(channel, payload)
   local private = channel[PRIVATE]
@@ -567,6 +596,7 @@ function on_event.rejoin(channel)
   channel[PRIVATE].dispatcher:retire()
   C.neap_bind_retain_view(channel[PRIVATE].pointer, nil)
   channel[PRIVATE].by_address, channel[PRIVATE].addresses = {}, {}
+  channel[PRIVATE].held_views = {}
   channel[PRIVATE].sender:reset "reset"
   channel[PRIVATE].rpc:reset "reset"
   reconfig.reset(channel, "reset")

@@ -68,6 +68,8 @@ function Rpc.new(channel)
     -- Replies to callers that were not in the view, oldest first. A member that joins or merges can
     -- install the new view, and call, before this member has installed it.
     early_replies = {},
+    -- Ids of the multicast requests that this member receives only because of total order.
+    not_for_self = {},
     malformed = 0, -- requests and replies that could not be decoded
   }, Rpc)
 end
@@ -148,11 +150,23 @@ end
 local function send_request(self, call, to, text, loopback)
   self.world:spawn(function()
     if not self.pending[call.id] then return end
+    if loopback == false and not to and self.private.pointer.is_total then
+      self.not_for_self[call.id], loopback = true, nil
+    end
     local ok, code, detail = self.private.sender:send(text, { to = to, loopback = loopback,
       oob = call.inspects }, true)
+    if not ok then self.not_for_self[call.id] = nil end
     call.sent_to = to
     if not ok then fail_call(self, call, code, detail) end
   end)
+end
+
+-- Returns an explanation if the caller is an ordered callback that must not wait for this call.
+local function deadlock_reason(self, to, by_address, limit)
+  local dispatcher = self.private.dispatcher
+  if to == nil then return dispatcher:wait_refusal "a call to all members" end
+  if by_address[self.channel.address] then return dispatcher:wait_refusal "a call to itself" end
+  return limit == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout") or nil
 end
 
 local function outcome(to, results)
@@ -175,6 +189,8 @@ function Rpc:call(to, name, args, options)
   end
   local results, by_address, detail = targets(self, to, options.loopback)
   if not results then return nil, by_address, detail end
+  local reason = deadlock_reason(self, to, by_address, limit)
+  if reason then return nil, "refused", reason end
   if #results == 0 then return outcome(to, results) end
   self.last_id, self.count = self.last_id + 1, self.count + 1
   -- Remote inspection calls get negative ids, so that traces can tell them from application calls.
@@ -294,6 +310,10 @@ local function read(self, text, address, name)
   local id, at = serialize.read(text, HEADER_SIZE + 1)
   if at then second, at = serialize.read(text, at) end
   if at and kind == "!" then return on_reply(self, address, id, second, text, at) end
+  if at and self.not_for_self[id] and address == self.channel.address then
+    self.not_for_self[id] = nil
+    return
+  end
   if at then third, at = serialize.read(text, at) end
   if at and kind == "?" and type(id) == "number" and type(second) == "string" then
     return self.world:start(on_request, self, address, name, id, second, third)
@@ -412,6 +432,7 @@ end
 ---@param code string
 ---@param detail? string
 function Rpc:reset(code, detail)
+  self.not_for_self = {}
   for _, id in ipairs(keys.sorted(self.pending)) do
     fail_call(self, self.pending[id], code, detail)
   end

@@ -4,7 +4,8 @@
 -- refuses a message, the message enters its stream's queue. An ordinary coroutine then yields until
 -- the message is accepted. A message callback continues instead, because blocking delivery could
 -- deadlock the group. Callbacks may queue up to QUEUE_MAX messages per stream; further sends fail
--- with "would block".
+-- with "would block". With ordered delivery, a flush can block every callback's send, so the limit
+-- is larger: all their queued messages together, the outbox, may take OUTBOX_BYTES.
 --
 -- A synchronous send also needs one of the rsvp.max_pending slots. Its timeout runs from the call
 -- and includes the time spent in the queue.
@@ -35,6 +36,9 @@ Sender.__index = Sender
 -- Maximum number of blocked sends that message callbacks may queue per destination. Further sends
 -- fail with "would block".
 local QUEUE_MAX = 64
+-- Limit on the sends that ordered callbacks may queue per channel. A guess: half a send window.
+local OUTBOX_BYTES = 4000000
+local ENTRY_BYTES = 256 -- Counted for each of them in addition to its body.
 -- Counted like stack.backlog (csrc/core/gate.h). Throughput is the same from 128 kB to 512 kB.
 local BURST_BYTES = 256000
 local ACK_ON = { reception = C.NEAP_ACK_ON_RECEPTION, completion = C.NEAP_ACK_ON_COMPLETION,
@@ -71,6 +75,7 @@ function Sender.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
+    outbox_bytes = 0,
     shared_entry = {}, -- see Sender:entry
     rsvp_defaults = nil, -- see rsvp_defaults
   }, Sender)
@@ -175,6 +180,8 @@ end
 -- synchronous send `entry`, and nil otherwise. `sent_in` is the id of the callback that made the
 -- send; nil means the current one. `limit` is the timeout of the wait, if any.
 function Sender:deadlock_reason(entry, sent_in, limit)
+  local reason = self.private.dispatcher:wait_refusal("a synchronous send", "wait = false")
+  if reason then return reason end
   local worker = self.private.dispatcher:current()
   if not worker or entry.ack_on ~= ACK_ON.delivery then return end
   local to_self = entry.to and entry.to.self or not entry.to and not entry.no_loopback
@@ -187,10 +194,9 @@ function Sender:deadlock_reason(entry, sent_in, limit)
   end
 end
 
--- Creates the handle for a synchronous send that the stack has accepted.
+-- Creates the handle for a synchronous send that the stack has accepted, or that is in the outbox.
 function Sender:handle(entry)
   local worker = self.private.dispatcher:current()
-  entry.body = nil -- The application may keep the handle for long.
   return PendingSend.new(self, entry, worker and worker.delivery or 0)
 end
 
@@ -211,7 +217,8 @@ local function to_c(self, entry)
   local send, body = self.scratch, entry.body
   send.to, send.flags, send.is_rpc = entry.to, entry.flags, entry.is_rpc or false
   send.body, send.len, send.null_body = body, body and #body or 0, body == nil
-  send.no_loopback, send.rsvp = entry.no_loopback or false, entry.rsvp or false
+  send.no_loopback = entry.no_loopback and not entry.flush or false
+  send.rsvp = entry.rsvp or false
   return send
 end
 
@@ -265,7 +272,9 @@ function Sender:outcome(entry, code)
     return nil, name, detail
   end
   if not entry.rsvp then return true end
-  local handle = self:handle(entry)
+  local handle = entry.handle or self:handle(entry)
+  if entry.handle then handle.missing = self:targets(entry) end -- The view may have changed.
+  entry.body = nil -- The application may keep the handle for long.
   self.private.pending_sends[code] = handle
   return handle
 end
@@ -286,13 +295,19 @@ local function enqueue(queue, entry)
   queue[queue.last] = entry
 end
 
+-- Returns the space that a callback's send took, because the entry has left its queue.
+local function release(self, queue, entry)
+  if entry.from_callback then queue.from_callbacks = queue.from_callbacks - 1 end
+  self.outbox_bytes = self.outbox_bytes - (entry.outbox_bytes or 0)
+end
+
 -- Removes an entry whose wait has timed out, if it is still in the queue.
-local function withdraw(queue, entry)
+local function withdraw(self, queue, entry)
   for index = queue.first, queue.last do
     if queue[index] == entry then
       for later = index, queue.last do queue[later] = queue[later + 1] end
       queue.last = queue.last - 1
-      return
+      return release(self, queue, entry)
     end
   end
 end
@@ -324,16 +339,59 @@ local function would_block(queue, entry)
   return nil, "would block"
 end
 
+-- Queues a send for whose result a coroutine is going to call wait_in_queue.
+local function enqueue_with_waiter(self, queue, entry)
+  entry.waiter = self.world:waiter()
+  local limit = limit_of(entry)
+  if limit then entry.deadline = self.world:now() + limit end
+  enqueue(queue, entry)
+end
+
+-- Yields until a queued send has been passed to the stack, has failed or has timed out.
+local function wait_in_queue(self, queue, entry)
+  local result, code, detail = self.world:wait(entry.waiter, limit_of(entry))
+  if result or code ~= "timeout" then return result, code, detail end
+  withdraw(self, queue, entry)
+  self:send_queued(queue) -- The send that timed out may have been blocking later ones.
+  return nil, "timeout", { missing = self:targets(entry), left = {}, sent = false }
+end
+
+-- Queues the send of an ordered callback without yielding. An empty outbox accepts any size.
+local function add_to_outbox(self, queue, entry)
+  local bytes = ENTRY_BYTES + (entry.body and #entry.body or 0)
+  if self.outbox_bytes > 0 and self.outbox_bytes + bytes > OUTBOX_BYTES then
+    return would_block(queue, entry)
+  end
+  self.outbox_bytes, queue.from_callbacks = self.outbox_bytes + bytes, queue.from_callbacks + 1
+  entry.outbox_bytes, entry.from_callback = bytes, true
+  if not entry.rsvp then
+    enqueue(queue, entry)
+    return true
+  end
+  entry.handle = self:handle(entry)
+  enqueue_with_waiter(self, queue, entry)
+  self.world:spawn(function()
+    local ok, code, detail = wait_in_queue(self, queue, entry)
+    if not ok then entry.handle:finish(nil, code, detail) end
+  end)
+  return entry.handle
+end
+
 -- Handles a send that cannot proceed now. Normally queues it and yields. An asynchronous send from
 -- a message callback is queued without yielding. Fails with "would block" if `may_block` is false,
 -- the caller cannot yield, or callbacks have already queued QUEUE_MAX messages.
 function Sender:blocked(entry, may_block)
   local reason = refusal(self, entry) -- A callback's queued send has no caller to report to later.
   if reason then return nil, "refused", reason end
+  local stack = self.private.pointer.stack
+  if entry.body and stack ~= nil and #entry.body > stack.max_body then
+    return self:outcome(entry, C.NEAP_TOO_BIG)
+  end
   local queue = self:queue(entry.stream)
   queue.name = entry.to and message.name(entry.to) or nil
   if not queue.is_paused then self:warn_no_handler "sends are blocked" end
   if not may_block or not self.world:can_wait() then return would_block(queue, entry) end
+  if self.private.dispatcher:in_ordered_callback() then return add_to_outbox(self, queue, entry) end
   if self.private.dispatcher:current() and not entry.rsvp then
     if queue.from_callbacks >= QUEUE_MAX then return would_block(queue, entry) end
     queue.from_callbacks = queue.from_callbacks + 1
@@ -341,10 +399,7 @@ function Sender:blocked(entry, may_block)
     enqueue(queue, entry)
     return true
   end
-  entry.waiter = self.world:waiter()
-  local limit = limit_of(entry)
-  if limit then entry.deadline = self.world:now() + limit end
-  enqueue(queue, entry)
+  enqueue_with_waiter(self, queue, entry)
   -- Without a message handler, a channel never consumes its own multicasts, so its sends eventually
   -- block. The warning depends on finding undelivered messages, so give them time to arrive.
   if not has_handler(self) and not self.private.warned_no_handler then
@@ -353,11 +408,7 @@ function Sender:blocked(entry, may_block)
       if not entry.waiter.done then self:warn_no_handler "sends are blocked" end
     end)
   end
-  local result, code, detail = self.world:wait(entry.waiter, limit)
-  if result or code ~= "timeout" then return result, code, detail end
-  withdraw(queue, entry)
-  self:send_queued(queue) -- The send that timed out may have been blocking later ones.
-  return nil, "timeout", { missing = self:targets(entry), left = {}, sent = false }
+  return wait_in_queue(self, queue, entry)
 end
 
 local function has_entries(queue) return queue and queue.first <= queue.last end
@@ -483,7 +534,7 @@ function Sender:send_queued(queue)
     if code == WOULD_BLOCK then return end
     queue[queue.first] = nil
     queue.first = queue.first + 1
-    if entry.from_callback then queue.from_callbacks = queue.from_callbacks - 1 end
+    release(self, queue, entry)
     if entry.waiter and code then entry.waiter.wake(self:outcome(entry, code)) end
   end
   if had_entries then self:notify_writable(queue) end
@@ -538,9 +589,9 @@ function Sender:fail_queued(queue, code, detail)
     local entry = queue[queue.first]
     queue[queue.first] = nil
     queue.first = queue.first + 1
+    release(self, queue, entry)
     if entry.waiter then entry.waiter.wake(nil, code, detail) end
   end
-  queue.from_callbacks = 0
 end
 
 --- Fails all queued and pending sends, because the stack has closed, failed or restarted.
@@ -597,7 +648,7 @@ function Sender:wait_for_queued(limit)
   for _, marker in ipairs(markers) do
     local left = deadline and math.max(deadline - self.world:now(), 1)
     if not marker.waiter.done and select(2, self.world:wait(marker.waiter, left)) == "timeout" then
-      withdraw(marker.queue, marker)
+      withdraw(self, marker.queue, marker)
       missing = missing or {}
       for _, name in ipairs(self:targets(marker)) do
         if not seen[name] then table.insert(missing, name) end
@@ -612,6 +663,8 @@ end
 function Sender:flush(options)
   options = Options.check("flush_sent", options, FLUSH_OPTIONS)
   self.world:check_can_wait "flush_sent"
+  local reason = self.private.dispatcher:wait_refusal "flush_sent"
+  if reason then return nil, "refused", reason end
   local entry, code, detail = self:entry(nil,
     { to = options.to, rsvp = "completion", timeout = options.timeout, loopback = false })
   if not entry then return nil, code, detail end

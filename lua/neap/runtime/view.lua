@@ -39,6 +39,8 @@ end
 ---  one part, and all members see the same list. The part whose state should prevail is first.
 ---@field reunited string[] Members from which this member was separated until this merge. Their
 ---  multicasts from that time are not delivered.
+---@field transitional? string[] With virtual synchrony, the members that come from this member's
+---  previous view and have delivered the same multicasts in it, including this one.
 
 --- Copies a view. The result does not refer to C memory.
 ---@param pointer ffi.cdata* struct neap_view
@@ -64,6 +66,9 @@ return function(pointer)
       members = names(part.members, part.count),
       addresses = addresses(part.members, part.count),
     }
+  end
+  if pointer.transitional ~= nil then
+    view.transitional = names(pointer.transitional, pointer.transitional_count)
   end
   view.coordinator = view.members[1]
   return view

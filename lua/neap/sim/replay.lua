@@ -144,6 +144,12 @@ function actions.serve(self, entry)
   private.dispatcher:deliver_waiting()
 end
 
+-- Replays the yield or the later return of a view, block or unblock callback in ordered delivery.
+function actions.event_waits(self, entry)
+  local _, private = channel_of(self, entry)
+  private.dispatcher:set_event_waits(entry[3])
+end
+
 -- Tells the stack whether the recorded application had a "membership" handler from this point on.
 -- That handler chooses the order of the members in a new view.
 function actions.policy(self, entry)

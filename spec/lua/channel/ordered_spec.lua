@@ -1,0 +1,226 @@
+-- Ordered delivery in the Lua API, on "lan" with a layer that only asks for it.
+
+local group = require "support.group"
+local neap = require "neap"
+local replay = require "neap.sim.replay"
+
+local function stack_with(guarantee)
+  local layer = neap.layer("asks_" .. guarantee) { doc = "Does nothing.", provides = guarantee }
+  return neap.stack(function(s)
+    return s.extend("lan", { "Test.", s.before("rsvp", layer {}) })
+  end)
+end
+
+local ORDERED = stack_with "ordered"
+
+-- Returns a group in which cho logs the start and end of its callbacks in g.log, and calls
+-- f(g, body) in between.
+local function new_group(f, options)
+  options = options or {}
+  options.stack = options.stack or ORDERED
+  local g = group.new(options)
+  g.log = {}
+  local function logged(text)
+    table.insert(g.log, text)
+    f(g, text)
+    table.insert(g.log, ".")
+  end
+  g.cho:on("message", function(msg) logged(msg.body) end)
+  g.cho:on("view", function(view) logged("view" .. #view.members) end)
+  return g
+end
+
+local function send(g, name, body, options)
+  assert(g[name]:send(body, options))
+  g.sim:run "10ms"
+end
+
+local function sleeps_at(wanted, time)
+  return function(_, text) if text == wanted then neap.sleep(time) end end
+end
+
+local function log_of(g) return table.concat(g.log, " ") end
+
+describe("ordered delivery", function()
+  for _, guarantee in ipairs { "ordered", "causal", "total", "sync" } do
+    it("makes senders and views wait for a callback if a layer provides " .. guarantee, function()
+      local g = new_group(sleeps_at("1", "5s"),
+        { stack = guarantee == "ordered" and ORDERED or stack_with(guarantee) })
+      send(g, "ann", "1")
+      send(g, "bob", "2")
+      send(g, "ann", "3", { to = "cho" })
+      g.bob:leave { wait = false }
+      g.sim:run "2s"
+      send(g, "ann", "4")
+      assert.equal("1", log_of(g))
+      assert.same({ 2, 3 }, { #g.ann:view().members, #g.cho:view().members })
+      g.sim:run "5s"
+      assert.equal("1 . 2 . 3 . view2 . 4 .", log_of(g))
+      assert.equal(g.ann:view().id, g.cho:view().id)
+    end)
+  end
+
+  it("makes messages wait for a view callback", function()
+    local g = new_group(sleeps_at("view4", "5s"))
+    g:join("dan", { stack = ORDERED })
+    g.sim:run "2s"
+    send(g, "ann", "1")
+    assert.equal("view4", log_of(g))
+    g.sim:run "5s"
+    assert.equal("view4 . 1 .", log_of(g))
+  end)
+
+  it("keeps a view behind messages that have no handler, and warns", function()
+    local g = new_group(function() end)
+    local warning
+    g.cho:on("warning", function(w) warning = w.text end)
+    g.cho:on("message", nil)
+    send(g, "ann", "1")
+    g.bob:leave { wait = false }
+    g.sim:run "2s"
+    assert.equal("", log_of(g))
+    assert.matches("a view cannot be delivered, and messages at cho are waiting", warning)
+    g.cho:on("batch", function(list) table.insert(g.log, list[1].body) end)
+    g.sim:run "1ms"
+    assert.equal("1 view2 .", log_of(g))
+  end)
+
+  it("discards a held view with the messages before it when the channel closes", function()
+    local g = new_group(sleeps_at("1", "5s"))
+    send(g, "ann", "1")
+    send(g, "bob", "2")
+    g.bob:leave { wait = false }
+    g.sim:run "2s"
+    g.cho:close()
+    g.sim:run "10s"
+    assert.equal("1 .", log_of(g))
+  end)
+
+  it("completes the waits of other coroutines while a callback is suspended", function()
+    local g = new_group(sleeps_at("1", "1min"))
+    send(g, "ann", "1")
+    send(g, "bob", "2")
+    assert(g:call(function() return g.cho:send("x", { to = "ann", rsvp = true }) end))
+    assert(g:call(function() return g.cho:flush_sent() end))
+    assert.equal("1", log_of(g))
+  end)
+
+  it("passes a reply to the callback that holds up the messages before it", function()
+    local g = new_group(function(g, text)
+      if text == "1" then table.insert(g.log, (neap.call(g.cho, "bob", "ask"))) end
+    end)
+    neap.serve(g.bob, "ask", function()
+      g.bob:send("2", { to = "cho" })
+      neap.sleep "10ms"
+      g.ann:send("3", { to = "cho" })
+      neap.sleep "10ms"
+      return "reply"
+    end)
+    send(g, "ann", "1")
+    g.sim:run "1s"
+    assert.equal("1 reply . 2 . 3 .", log_of(g))
+  end)
+
+  it("ends a callback's call to a member that leaves, although the view is held", function()
+    local g = new_group(function(g, text)
+      if text ~= "1" then return end
+      table.insert(g.log, (select(2, neap.call(g.cho, "bob", "ask", nil, { timeout = "1h" }))))
+    end)
+    neap.serve(g.bob, "ask", function() g.bob:leave() end)
+    send(g, "ann", "1")
+    g.sim:run "5s"
+    assert.equal("1 left . view2 .", log_of(g))
+  end)
+
+  it("drains the held messages when the barrier closes", function()
+    local g = new_group(function() neap.sleep "1s" end, { stack = neap.stack(function(s)
+      return s.extend("state", { "Test.", s.before("rsvp", s.asks_ordered {}) })
+    end) })
+    send(g, "ann", "1")
+    send(g, "bob", "2")
+    send(g, "ann", "3")
+    g.cho.barrier:close()
+    g.sim:run "2500ms"
+    assert.is_false(g.cho.barrier.drained)
+    g.sim:run "1s"
+    assert.is_true(g.cho.barrier.drained)
+    assert.equal("1 . 2 . 3 .", log_of(g))
+  end)
+
+  it("refuses the waits of a callback that may need later deliveries", function()
+    local results = {}
+    local g = new_group(function(g, text)
+      if text == "x" then return end
+      local cho = g.cho
+      for _, f in ipairs {
+        function() return cho:send("x", { rsvp = true, to = "ann" }) end,
+        function() return cho:send("x", { rsvp = true, to = "ann", wait = false }):wait() end,
+        function() return cho:flush_sent() end,
+        function() return neap.call(cho, nil, "ask") end,
+        function() return neap.call(cho, "cho", "ask") end,
+        function() return neap.call(cho, "ann", "ask", nil, { timeout = 0 }) end,
+      } do table.insert(results, { f() }) end
+    end)
+    send(g, "ann", "1")
+    g.bob:leave { wait = false }
+    g.sim:run "2s"
+    assert.equal(12, #results)
+    for _, result in ipairs(results) do
+      assert.equal("refused", result[2])
+      assert.matches("a callback cannot wait for .*; use neap.spawn", result[3])
+    end
+  end)
+
+  it("queues a callback's blocked sends up to a limit, in order with later ones", function()
+    local sent, code, handle, writable = 0, nil, nil, 0
+    local padding = ("x"):rep(10000)
+    local g = new_group(function(g, text)
+      if text ~= "go" then return end
+      repeat
+        sent = sent + 1
+        if sent == 500 then
+          handle = assert(g.cho:send(sent .. padding, { rsvp = true, wait = false }))
+        else
+          code = select(2, g.cho:send(sent .. padding))
+        end
+      until code
+    end, { with = { mfc = { max_credits = "2MB" } } })
+    g.cho:on("writable", function() writable = writable + 1 end)
+    g.ann:send "go"
+    g.sim:run_until(function() return code end, "1s")
+    assert.same({ "would block", "go ." }, { code, log_of(g) })
+    assert(sent > 500 and sent < 620, sent)
+    assert(g:call(function() return g.cho:send(sent .. padding) end))
+    assert(g:call(function() return handle:wait() end))
+    g:quiesce()
+    assert.same({ 1, sent + 1 }, { writable, #g.bodies.bob })
+    for n = 1, sent do assert.equal(n .. padding, g.bodies.bob[n + 1]) end
+  end)
+
+  it("is replayed from a recording", function()
+    local path = os.tmpname()
+    finally(function() os.remove(path) end)
+    local sim = neap.sim { seed = 1, latency = "1ms", loss = 0.05, record = path }
+    local members = {}
+    for index = 1, 4 do
+      members[index] = sim:join("g", { stack = ORDERED, name = "m" .. index, on = {
+        view = function()
+          neap.sleep "300ms"
+          members[index]:send "view"
+        end,
+        message = function(msg)
+          if msg.body ~= "view" then return end
+          neap.sleep "400ms"
+          members[index]:send("seen", { rsvp = true, wait = false })
+        end,
+      } })
+      sim:run "1s"
+    end
+    sim:run "20s"
+    sim:close()
+    local player = replay.open(replay.read(path))
+    assert.equal("end", player:play())
+    assert.is_true(player.same)
+    player.sim:close()
+  end)
+end)
