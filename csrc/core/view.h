@@ -37,8 +37,8 @@ struct neap_view {
   int32_t *ranks; /* Maps peer->slot to an index in `members`, or to NEAP_NO_RANK. */
 
   /* With virtual synchrony, the members that come from the local member's previous view and have
-   * delivered the same multicasts in it, in view order. A joiner's first view lists only the joiner.
-   * The array is owned, and NULL without virtual synchrony. */
+   * delivered the same multicasts in it, in view order. A joiner's first view lists only the
+   * joiner. The array is owned, and NULL without virtual synchrony. */
   struct neap_peer **transitional;
   uint32_t transitional_count;
   struct neap_annotation *annotations; /* Owned list, in view order; the same at all members. */

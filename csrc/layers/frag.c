@@ -40,7 +40,7 @@
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
-#include "wire/packet.h"
+#include "wire/nested.h"
 
 /* Upper bound of max_message. At the Ethernet MTU, NEAP_FRAG_COUNT_MAX fragments can carry it. */
 enum { MESSAGE_MAX = 64 << 20 };
@@ -446,12 +446,7 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
 /* Fragments the wire encoding of a message that is not a plain byte payload. Frees m. */
 static void serialize_and_split(struct frag *f, struct neap_msg *m, struct neap_batch *out)
 {
-  const struct neap_registry *registry = &m->stack->registry;
-  struct neap_slab *slab = neap_slab_new(neap_world_of(&f->layer), neap_packet_size(registry, m));
-  struct neap_writer w = {slab->at, slab->at + slab->size, false};
-  neap_packet_write_message(&w, registry, m, NULL, NULL, 0);
-  NEAP_ASSERT(!w.full); /* The buffer was sized by neap_packet_size(), an upper bound. */
-  slab->used = (uint32_t)(w.at - slab->at);
+  struct neap_slab *slab = neap_nested_encode(m);
   f->serialized++;
   split(f, m, slab, slab->at, slab->used, true, out);
   neap_slab_free(neap_world_of(&f->layer), slab);
@@ -501,22 +496,11 @@ static bool insert_fragment(struct frag *f, struct partial *t, struct neap_msg *
 /* Decodes a serialized message from the reassembled bytes. Returns NULL if they are malformed. */
 static struct neap_msg *decode(struct frag *f, const struct partial *t, struct neap_slab *slab)
 {
-  struct neap_stack *stack = f->layer.stack;
-  struct neap_decode_info arrival;
-  struct neap_packet packet = {.r = neap_reader_of(slab->at, slab->used),
-    .registry = &stack->registry,
-    .bits = NEAP_PACKET_LIST,
-    .left = 1};
-  struct neap_msg *whole = neap_msg_new(stack);
-  if (!neap_packet_next(&packet, whole, &arrival) || neap_reader_remaining(&packet.r)) {
-    whole->body = NULL; /* The failed decode may have left an invalid pointer. */
-    neap_msg_free(whole);
-    return NULL;
-  }
+  struct neap_slice bytes = {slab->at, slab->used};
+  struct neap_msg *whole = neap_nested_decode(f->layer.stack, slab, bytes);
+  if (!whole) return NULL;
   neap_msg_set_from(whole, t->first_frag->from);
   neap_msg_set_to(whole, t->first_frag->to);
-  /* Decoded header fields point into the buffer, so keep it even if there is no body. */
-  whole->slab = neap_slab_ref(slab);
   return whole;
 }
 

@@ -618,6 +618,42 @@ static void set_policy(struct gms *g, bool enabled)
   gms_schedule_view_change(g);
 }
 
+static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
+{
+  switch (event->kind) {
+  case NEAP_EVENT_CONNECT:
+    gms_connect(g);
+    return NEAP_PASS;
+  case NEAP_EVENT_DISCONNECT:
+    gms_leave(g);
+    return NEAP_PASS;
+  case NEAP_EVENT_FETCH_VIEW:
+    gms_request_view(g, event->fetch_view.peer);
+    return NEAP_PASS;
+  case NEAP_EVENT_SET_POLICY:
+    set_policy(g, event->set_policy.enabled);
+    return NEAP_STOP;
+  case NEAP_EVENT_SYNCED:
+    gms_on_synced(g, &event->synced);
+    return NEAP_STOP;
+  case NEAP_EVENT_VIEW_ORDERED:
+    gms_on_view_ordered(g, &event->view_ordered);
+    return NEAP_STOP;
+  case NEAP_EVENT_RENEW_VIEW:
+    g->must_renumber |= g->state == GMS_MEMBER && gms_is_acting_coordinator(g);
+    gms_schedule_view_change(g);
+    return NEAP_STOP;
+  case NEAP_EVENT_SUSPECT:
+    suspect(g, event->suspect.peer, event->suspect.reason);
+    return NEAP_STOP;
+  case NEAP_EVENT_UNSUSPECT:
+    unsuspect(g, event->unsuspect.peer, event->unsuspect.reason);
+    return NEAP_PASS;
+  default:
+    return NEAP_PASS;
+  }
+}
+
 static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct gms *g = (struct gms *)layer;
@@ -637,17 +673,7 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
     gms_on_merge_prepared(g, &event->prepare_merge);
     return NEAP_STOP;
   }
-  if (!up) {
-    if (event->kind == NEAP_EVENT_CONNECT) gms_connect(g);
-    if (event->kind == NEAP_EVENT_DISCONNECT) gms_leave(g);
-    if (event->kind == NEAP_EVENT_FETCH_VIEW) gms_request_view(g, event->fetch_view.peer);
-    if (event->kind == NEAP_EVENT_SET_POLICY) set_policy(g, event->set_policy.enabled);
-    if (event->kind == NEAP_EVENT_SYNCED) gms_on_synced(g, &event->synced);
-    if (event->kind == NEAP_EVENT_VIEW_ORDERED) gms_on_view_ordered(g, &event->view_ordered);
-    bool consumed = event->kind == NEAP_EVENT_SYNCED || event->kind == NEAP_EVENT_VIEW_ORDERED ||
-                    event->kind == NEAP_EVENT_SET_POLICY;
-    return consumed ? NEAP_STOP : NEAP_PASS;
-  }
+  if (!up) return on_event_down(g, event);
   if (event->kind == NEAP_EVENT_GET_MAX_MEMBERS && event->query) {
     event->get_max_members.count = g->max_members;
     return NEAP_ANSWER;

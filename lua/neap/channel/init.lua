@@ -617,7 +617,8 @@ end
 ---@param event ffi.cdata* struct neap_event; this function takes ownership
 function Channel:on_event(event)
   local payload, definition = events.payload(event)
-  local retained = on_event[definition.name](self, payload, event)
+  local handler = on_event[definition.name]
+  local retained = handler and handler(self, payload, event)
   if not retained then C.neap_bind_free_event(event) end
 end
 

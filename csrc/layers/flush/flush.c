@@ -1,0 +1,532 @@
+/* flush: virtual synchrony. Members that go from one view to the same next view have delivered the
+ * same multicasts in the old one, even if a sender crashed while it was sending.
+ *
+ * Each reliable multicast carries the view in which it was sent and its position among the sender's
+ * multicasts in that view. It is delivered only in that view. Every member keeps a copy until the
+ * sender announces that all members have it (STABLE), which the sender learns when its reliability
+ * layer purges the multicast. The send windows therefore also bound the copies.
+ *
+ * The layer delays each view of the membership layer, the proposed view, until it has been flushed.
+ * There is no initiator; all members take the same steps:
+ *
+ *   1. Block the application's multicasts and stop delivering. Multicast a REPORT with the
+ *      installed view, the pending view, and the number of multicasts stored from each sender.
+ *   2. Wait for the reports of all members of the proposed view. Members with the same installed
+ *      view form a part. The part's cut is its highest count for each sender.
+ *   3. FETCH the missing multicasts of the cut from the first member that has them all. A REPORT
+ *      follows its sender's multicasts, so normally only those of departed senders are missing.
+ *   4. Record the view and the cut as pending, and multicast READY.
+ *   5. When all members are ready, deliver up to the cut, pass the view up and unblock.
+ *
+ *     ann                    bob                  cho
+ *      |<----------------------------- cho 7 ------|    lost on the way to bob; cho crashes
+ *      |-- REPORT cho 7 ----->|
+ *      |<----- REPORT cho 6 --|
+ *      |-- READY ------------>|
+ *      |<------ FETCH cho 7 --|
+ *      |-- FORWARD cho 7 ---->|
+ *      |<------------ READY --|                         bob delivers cho 7; both install the view
+ *
+ * A newer proposed view restarts the flush at step 1. Some members may by then have installed the
+ * view that others have pending. The reports reveal this, and the others then install it too, which
+ * they can because they stored its cut before READY.
+ *
+ * A timeout never unblocks senders. It makes the membership layer suspect the members that hold up
+ * the flush, which leads to a newer proposed view.
+ *
+ * Invariants: nothing is delivered between REPORT and the end of the flush except a pending cut. A
+ * copy is freed only when all members of its view have the multicast, or with the view itself.
+ *
+ * Source: Keidar and Khazan, "A Virtually Synchronous Group Multicast Algorithm for WANs" (2002).
+ * The guarantees are those of Chockler, Keidar and Vitenberg, "Group Communication Specifications"
+ * (2001). The layer has the purpose of FLUSH in JGroups (JGRP-1389), but not its wire format. */
+
+#include "layers/flush/flush.h"
+
+#include <stdlib.h>
+
+#include "base/minmax.h"
+#include "base/seqno.h"
+#include "wire/nested.h"
+
+/* A sender announces stability once this much memory can be freed, and otherwise after this delay,
+ * so that a slow stream of multicasts does not cause a notice for each. Both are guesses. */
+enum { STABLE_NOTICE_BYTES = 256 << 10 };
+#define STABLE_NOTICE_DELAY NEAP_MS(100)
+
+/* Unreliable messages are dropped while this many messages wait for the pending view. */
+enum { MAX_DEFERRED = 1024 };
+
+static const struct neap_header flush_headers[] = {
+  NEAP_HEADER_DEF(
+    "flush", NEAP_EXT_FLUSH, NEAP_EXT_FLUSH, neap_flush_hdr, "view and position of a multicast"),
+  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_CONTROL, NEAP_EXT_FLUSH_CONTROL, neap_flush_control_hdr,
+    "reports, forwarded multicasts and stability notices"),
+  {0},
+};
+
+#define AT(member) offsetof(struct flush, member)
+static const struct neap_attr flush_attrs[] = {
+  {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), NEAP_MS(10), NEAP_S(3600),
+    .live = NEAP_NOW,
+    .doc = "Time without progress after which the members that hold up a flush are suspected, and "
+           "so excluded. Senders stay blocked until a flush succeeds. A change applies within a "
+           "quarter of the old value."},
+  {NEAP_GAUGE, "retained", AT(retained), "messages",
+    .doc = "Number of multicasts kept for forwarding, because some member may lack them."},
+  {NEAP_GAUGE, "retained_bytes", AT(retained_bytes), "bytes",
+    .doc = "Size of the multicasts kept for forwarding."},
+  {NEAP_GAUGE, "last_duration", AT(last_duration), "ns",
+    .doc = "Time for which the last completed flush blocked multicasts."},
+  {NEAP_COUNTER, "flushes", AT(flushes), "flushes", .doc = "Number of flushes completed."},
+  {NEAP_COUNTER, "restarts", AT(restarts), "flushes",
+    .doc = "Number of times that a newer view interrupted a flush."},
+  {NEAP_COUNTER, "late_installs", AT(late_installs), "views",
+    .doc = "Number of views installed after an interrupted flush, because another member had "
+           "completed it."},
+  {NEAP_COUNTER, "timeouts", AT(timeouts), "timeouts",
+    .doc = "Number of times that a flush made no progress for `timeout`."},
+  {NEAP_COUNTER, "forwarded", AT(forwarded), "messages",
+    .doc = "Number of multicasts forwarded to members that lacked them."},
+  {NEAP_COUNTER, "recovered", AT(recovered), "messages",
+    .doc = "Number of missing multicasts obtained from other members."},
+  {NEAP_COUNTER, "dropped_other_view", AT(dropped_other_view), "messages",
+    .doc = "Number of multicasts dropped because they were sent in a view that this member has "
+           "left or never installed."},
+  {NEAP_COUNTER, "dropped_out_of_order", AT(dropped_out_of_order), "messages",
+    .doc = "Number of multicasts dropped because they were duplicates or followed a gap."},
+  {NEAP_COUNTER, "dropped_unreliable", AT(dropped_unreliable), "messages",
+    .doc = "Number of unreliable messages dropped because too many were waiting for a view."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Number of invalid protocol messages dropped."},
+  {NEAP_END},
+};
+
+struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
+  const struct neap_view *view, struct neap_flush_control_hdr hdr)
+{
+  /* Flow control must not delay a flush: the credits may be tied up in multicasts that it holds. */
+  struct neap_msg *m = neap_msg_new_internal(&f->layer, to, NEAP_NO_FC);
+  hdr.creator = view->creator;
+  hdr.view = view->number;
+  *neap_flush_control_hdr_put(m, &f->layer) = hdr;
+  return m;
+}
+
+/* Returns the stream of `sender`, or NULL if that is NULL or not in the installed view. */
+static struct flush_stream *stream_of(struct flush *f, const struct neap_peer *sender)
+{
+  int rank = sender ? neap_rank(f->installed, sender) : NEAP_NO_RANK;
+  return rank < 0 ? NULL : &f->streams[rank];
+}
+
+void flush_set_installed(struct flush *f, struct neap_view *view)
+{
+  for (uint32_t i = 0; f->installed && i < f->installed->count; i++) {
+    f->dropped_other_view += f->streams[i].held.count;
+    flush_stream_close(f, &f->streams[i]);
+  }
+  free(f->streams);
+  neap_view_unref(f->installed);
+  neap_timer_stop(&f->stable_timer);
+  f->installed = view;
+  f->streams = view ? calloc(view->count, sizeof *f->streams) : NULL;
+  NEAP_ASSERT(f->streams || !view);
+  f->sent = f->unannounced_bytes = f->upper_headers = 0;
+  for (unsigned i = 0; view && i < f->layer.position; i++)
+    f->upper_headers |= f->layer.stack->layers[i]->hdr_mask;
+}
+
+/* ---- Sending ---- */
+
+static void stamp(struct flush *f, struct neap_msg *m)
+{
+  *neap_flush_hdr_put(m, &f->layer) =
+    (struct neap_flush_hdr){.view = (uint32_t)f->installed->number,
+      .count = (uint32_t)++f->sent,
+      .no_loopback = m->marks & NEAP_NO_LOOPBACK};
+  /* The sender needs its own copy too, and every member needs the multicasts in order. */
+  m->marks &= (uint8_t)~NEAP_NO_LOOPBACK;
+  m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_SKIP_BARRIER);
+}
+
+static bool is_reliable_multicast(const struct neap_msg *m)
+{
+  return !m->to && !(m->flags & NEAP_NO_RELIABILITY);
+}
+
+static void flush_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct flush *f = (struct flush *)layer;
+  struct neap_batch out = {0};
+  struct neap_msg *m;
+  bool can_send = f->installed && (f->phase == FLUSH_IDLE || f->phase == FLUSH_BLOCKING);
+  while ((m = neap_batch_pop(batch))) {
+    if (is_reliable_multicast(m) && !can_send) {
+      neap_batch_push(&f->outgoing, m);
+      continue;
+    }
+    if (is_reliable_multicast(m)) stamp(f, m);
+    neap_batch_push(&out, m);
+  }
+  neap_pass_down(layer, &out);
+}
+
+/* ---- Stability ---- */
+
+static void announce_stable(struct flush *f)
+{
+  struct neap_flush_control_hdr hdr = {
+    .type = NEAP_FLUSH_STABLE, .count = stream_of(f, neap_self(&f->layer))->stable};
+  struct neap_msg *m = flush_control_new(f, NULL, f->installed, hdr);
+  m->marks |= NEAP_NO_LOOPBACK;
+  neap_pass_down_msg(&f->layer, m);
+  f->unannounced_bytes = 0;
+  neap_timer_stop(&f->stable_timer);
+}
+
+static void on_stable_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  (void)timer;
+  announce_stable((struct flush *)layer);
+}
+
+static void on_purged(struct flush *f, const struct neap_purged_event *event)
+{
+  /* A newer view may lack a member that is missing these multicasts and that may yet need them. */
+  if (!f->installed || !neap_view_same_id(event->view, f->installed)) return;
+  struct flush_stream *s = stream_of(f, neap_self(&f->layer));
+  uint64_t position = s->stable;
+  for (; position < s->stored; position++) {
+    const struct flush_copy *copy = flush_stream_at(s, position + 1);
+    if (neap_seqno_after(copy->seqno + copy->extra_seqnos, event->seqno)) break;
+  }
+  f->unannounced_bytes += flush_stream_purge(f, s, position);
+  if (!f->unannounced_bytes || f->installed->count == 1) return;
+  if (f->unannounced_bytes >= STABLE_NOTICE_BYTES)
+    announce_stable(f);
+  else
+    neap_timer_reduce(&f->layer, &f->stable_timer, STABLE_NOTICE_DELAY);
+}
+
+/* ---- Receiving ---- */
+
+/* Stores the stream's next multicast. Appends it to `out`, or holds it if a flush is running. Takes
+ * ownership of `m`. */
+static inline void accept(
+  struct flush *f, struct flush_stream *s, struct neap_msg *m, struct neap_batch *out)
+{
+  flush_stream_store(f, s, m);
+  if (f->phase != FLUSH_IDLE) {
+    neap_batch_push(&s->held, m);
+    return;
+  }
+  s->delivered++;
+  if (m->marks & NEAP_NO_LOOPBACK)
+    neap_msg_free(m);
+  else
+    neap_batch_push(out, m);
+}
+
+/* Handles a multicast with a flush header. Takes ownership of `m`.
+ *
+ * A view's number identifies it here: both the sender and this member belong to it, and neither can
+ * belong to two views with the same number. */
+static void on_multicast(
+  struct flush *f, struct neap_msg *m, const struct neap_flush_hdr *hdr, struct neap_batch *out)
+{
+  struct flush_stream *s = stream_of(f, m->from);
+  if (hdr->no_loopback && m->from->self) m->marks |= NEAP_NO_LOOPBACK;
+  if (m->marks & NEAP_REPLAYED) {
+    if (m->marks & NEAP_NO_LOOPBACK)
+      neap_msg_free(m);
+    else
+      neap_batch_push(out, m);
+  } else if (s && hdr->view == (uint32_t)f->installed->number) {
+    uint32_t ahead = hdr->count - (uint32_t)(s->stored + 1);
+    if (!ahead) {
+      accept(f, s, m, out);
+      f->idle_ticks = 0;
+      return;
+    }
+    /* A gap is normal after a merge, whose flush fills it. Any other gap needs a flush as well. */
+    if (ahead <= INT32_MAX && f->phase == FLUSH_IDLE) flush_request(f, 0);
+    f->dropped_out_of_order++;
+    neap_drop_msg(&f->layer, m);
+  } else if (f->pending && hdr->view == (uint32_t)f->pending->view->number &&
+             neap_in_view(f->pending->view, m->from)) {
+    neap_batch_push(&f->early, m);
+  } else {
+    f->dropped_other_view++;
+    neap_drop_msg(&f->layer, m);
+  }
+}
+
+/* Returns the stream that a FETCH or FORWARD refers to, or NULL if there is none. */
+static struct flush_stream *find_stream(struct flush *f, const struct neap_flush_control_hdr *hdr)
+{
+  if (!flush_refers_to(hdr, f->installed)) return NULL;
+  return stream_of(f, neap_peer_find(f->layer.stack, &hdr->sender));
+}
+
+static void on_fetch(struct flush *f, struct neap_peer *from, struct neap_flush_control_hdr hdr)
+{
+  const struct flush_stream *s = find_stream(f, &hdr);
+  if (!s || f->phase == FLUSH_IDLE || !neap_in_view(f->installed, from)) return;
+  uint64_t last = neap_min(hdr.last, s->stored);
+  hdr.type = NEAP_FLUSH_FORWARD;
+  for (hdr.count = neap_max(hdr.count, s->stable + 1); hdr.count <= last; hdr.count++) {
+    const struct flush_copy *copy = flush_stream_at(s, hdr.count);
+    hdr.original_seqno = copy->seqno;
+    struct neap_msg *m = flush_control_new(f, from, f->installed, hdr);
+    flush_copy_encode(copy, m);
+    neap_pass_down_msg(&f->layer, m);
+    f->forwarded++;
+  }
+  f->idle_ticks = 0;
+}
+
+/* Stores the multicast inside a FORWARD. Takes ownership of `carrier`. */
+static void on_forward(
+  struct flush *f, struct neap_msg *carrier, const struct neap_flush_control_hdr *hdr)
+{
+  struct flush_stream *s = find_stream(f, hdr);
+  if (!s || f->phase == FLUSH_IDLE || hdr->count != s->stored + 1) {
+    f->dropped_out_of_order++;
+    neap_drop_msg(&f->layer, carrier);
+    return;
+  }
+  struct neap_slice bytes = {carrier->body, carrier->len};
+  struct neap_msg *m = bytes.len ? neap_nested_decode(f->layer.stack, carrier->slab, bytes) : NULL;
+  if (!m) {
+    f->malformed++;
+    neap_drop_msg(&f->layer, carrier);
+    return;
+  }
+  neap_msg_set_from(m, f->installed->members[s - f->streams]);
+  m->seqno = hdr->original_seqno;
+  accept(f, s, m, NULL);
+  /* Like a reassembled message, `m` has no receipt. This tells the channel that it is reliable. */
+  m->fragments = carrier;
+  f->recovered++;
+  flush_on_progress(f);
+}
+
+/* Handles a message of the flush protocol. Takes ownership of `m`. */
+static void on_control(
+  struct flush *f, struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
+{
+  bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
+                         hdr->type == NEAP_FLUSH_FORWARD;
+  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_STABLE || is_unicast_type == !m->to) {
+    f->malformed++;
+  } else if (m->marks & NEAP_REPLAYED || !neap_in_view(f->layer.view, m->from)) {
+    /* Outdated: a state transfer has repeated it, or its sender has left. */
+  } else if (hdr->type == NEAP_FLUSH_FORWARD) {
+    on_forward(f, m, hdr);
+    return;
+  } else if (hdr->type == NEAP_FLUSH_FETCH) {
+    on_fetch(f, m->from, *hdr);
+  } else if (hdr->type == NEAP_FLUSH_STABLE) {
+    struct flush_stream *s = flush_refers_to(hdr, f->installed) ? stream_of(f, m->from) : NULL;
+    if (s) flush_stream_purge(f, s, hdr->count);
+  } else {
+    flush_on_control(f, m, hdr);
+  }
+  neap_msg_free(m);
+}
+
+/* Handles a unicast or an unreliable multicast. Once this member is ready, the sender may have
+ * installed the pending view, and the message must not overtake it. Takes ownership of `m`. */
+static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out)
+{
+  if (f->installed && !f->pending) {
+    neap_batch_push(out, m);
+  } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.count >= MAX_DEFERRED) {
+    f->dropped_unreliable++;
+    neap_drop_msg(&f->layer, m);
+  } else {
+    neap_batch_push(&f->deferred, m);
+  }
+}
+
+static void flush_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct flush *f = (struct flush *)layer;
+  struct neap_batch out = {0};
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(batch))) {
+    const struct neap_flush_control_hdr *control = neap_flush_control_hdr_get(m, layer);
+    const struct neap_flush_hdr *hdr = neap_flush_hdr_get(m, layer);
+    if (control) {
+      neap_pass_up(layer, &out);
+      on_control(f, m, control);
+    } else if (hdr && is_reliable_multicast(m)) {
+      on_multicast(f, m, hdr, &out);
+    } else {
+      on_other(f, m, &out);
+    }
+  }
+  neap_pass_up(layer, &out);
+  /* A barrier can release a departed sender's multicasts while they are being fetched. */
+  if (f->phase == FLUSH_FETCHING && !f->idle_ticks) flush_on_progress(f);
+}
+
+void flush_release_messages(struct flush *f)
+{
+  struct neap_batch early = f->early, outgoing = f->outgoing;
+  f->early = f->outgoing = (struct neap_batch){0};
+  flush_up(&f->layer, &early);
+  neap_pass_up(&f->layer, &f->deferred);
+  flush_down(&f->layer, &outgoing);
+}
+
+/* ---- Events ---- */
+
+static void annotate(struct flush *f, const struct neap_annotate_event *event)
+{
+  struct flush_annotation *unused = NULL;
+  for (struct flush_annotation *a = f->annotations + FLUSH_MAX_ANNOTATIONS; a-- > f->annotations;) {
+    if (a->msg && a->topic == event->topic) {
+      neap_msg_free(a->msg);
+      a->msg = NULL;
+    }
+    if (!a->msg) unused = a;
+  }
+  if (!event->msg) return;
+  if (unused && event->msg->len <= FLUSH_MAX_ANNOTATION_BYTES)
+    *unused = (struct flush_annotation){event->topic, neap_msg_clone(event->msg)};
+  else
+    neap_warn(&f->layer, NULL,
+      "ignored an annotation of topic %u; the limit is %d of %d bytes each", event->topic,
+      FLUSH_MAX_ANNOTATIONS, FLUSH_MAX_ANNOTATION_BYTES);
+}
+
+/* Passes the deferred messages up early if they include a unicast from `peer`. The layers above
+ * must see the unicasts of a connection before they learn that it has ended. */
+static void on_connection_ended(struct flush *f, const struct neap_peer *peer)
+{
+  const struct neap_msg *m = f->deferred.first;
+  while (m && !(m->to && m->from == peer)) m = m->next;
+  if (m && f->installed) neap_pass_up(&f->layer, &f->deferred);
+}
+
+static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct flush *f = (struct flush *)layer;
+  switch (event->kind) {
+  case NEAP_EVENT_VIEW:
+    if (!up) return NEAP_PASS;
+    flush_on_view(f);
+    return NEAP_STOP;
+  case NEAP_EVENT_PREPARE_FLUSH:
+    if (event->answered) flush_on_prepared(f);
+    return NEAP_STOP;
+  case NEAP_EVENT_END_OF_VIEW:
+    if (event->answered) flush_on_end_of_view(f);
+    return NEAP_STOP;
+  case NEAP_EVENT_FLUSH_REQUEST:
+    flush_request(f, event->flush_request.request_id);
+    return NEAP_STOP;
+  case NEAP_EVENT_ANNOTATE:
+    annotate(f, &event->annotate);
+    return NEAP_STOP;
+  case NEAP_EVENT_PURGED:
+    on_purged(f, &event->purged);
+    return NEAP_STOP;
+  case NEAP_EVENT_CONNECTION_OPENED:
+    on_connection_ended(f, event->connection_opened.peer);
+    return NEAP_PASS;
+  case NEAP_EVENT_CONNECTION_EXPIRED:
+    on_connection_ended(f, event->connection_expired.peer);
+    return NEAP_PASS;
+  default:
+    return NEAP_PASS;
+  }
+}
+
+/* ---- Lifecycle ---- */
+
+static int flush_open(struct neap_layer *layer, struct neap_error *err)
+{
+  struct flush *f = (struct flush *)layer;
+  (void)err;
+  neap_timer_init(layer, &f->stable_timer, on_stable_timer);
+  neap_timer_init(layer, &f->retry_timer, flush_on_retry_timer);
+  return 0;
+}
+
+static void flush_close(struct neap_layer *layer)
+{
+  struct flush *f = (struct flush *)layer;
+  neap_timer_stop(&f->retry_timer);
+  flush_set_installed(f, NULL);
+  flush_transition_free(f->next);
+  flush_transition_free(f->pending);
+  neap_batch_free(&f->outgoing);
+  neap_batch_free(&f->early);
+  neap_batch_free(&f->deferred);
+  for (unsigned i = 0; i < FLUSH_MAX_ANNOTATIONS; i++)
+    if (f->annotations[i].msg) neap_msg_free(f->annotations[i].msg);
+}
+
+static void flush_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
+{
+  (void)layer;
+  (void)peer;
+  free(((struct flush_peer *)state)->report);
+}
+
+static void flush_check(const struct neap_layer *layer)
+{
+  const struct flush *f = (const struct flush *)layer;
+  uint64_t retained = 0;
+  for (uint32_t i = 0; f->installed && i < f->installed->count; i++) {
+    const struct flush_stream *s = &f->streams[i];
+    NEAP_ASSERT(s->stable <= s->stored && s->delivered + s->held.count == s->stored);
+    NEAP_ASSERT(f->phase != FLUSH_IDLE || !s->held.first);
+    NEAP_ASSERT(!f->pending || f->pending->cut[i].count <= s->stored);
+    retained += s->stored - s->stable;
+  }
+  NEAP_ASSERT(retained == f->retained);
+  NEAP_ASSERT((f->phase == FLUSH_FETCHING) == (f->next != NULL));
+  NEAP_ASSERT(f->pending || (!f->early.first && (!f->deferred.first || !f->installed)));
+  if (f->phase != FLUSH_IDLE) {
+    NEAP_ASSERT(f->retry_timer.armed);
+  } else if (layer->view) {
+    NEAP_ASSERT(neap_view_same_id(f->installed, layer->view) && !f->pending && !f->outgoing.first);
+    NEAP_ASSERT(!f->has_request || f->retry_timer.armed);
+  }
+}
+
+static const struct neap_op flush_ops[] = {
+  {"status",
+    "Describes the running flush: phase (idle, blocking, reporting, fetching, ready or "
+    "installing), view, installed (the last view passed up), age, requested (this member has "
+    "asked for another flush), waiting_for (member names) and waiting_for_addresses.",
+    flush_op_status},
+  {0},
+};
+
+const struct neap_class neap_flush = {
+  .name = "flush",
+  .doc = "Provides virtual synchrony: members that stay together deliver the same multicasts in "
+         "each view.",
+  .requires = "view mcast_reliable mcast_fifo ucast_reliable ucast_fifo frag",
+  .provides = "sync",
+  .breaks = "jgroups5",
+  .size = sizeof(struct flush),
+  .peer_size = sizeof(struct flush_peer),
+  .peer_gone = flush_peer_gone,
+  .headers = flush_headers,
+  .attrs = flush_attrs,
+  .ops = flush_ops,
+  .readonly = "status",
+  .open = flush_open,
+  .down = flush_down,
+  .up = flush_up,
+  .bypass = NEAP_BYPASS_DOWN_UCAST,
+  .event = flush_event,
+  .close = flush_close,
+  .check = flush_check,
+};

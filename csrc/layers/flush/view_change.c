@@ -1,0 +1,328 @@
+/* The steps of a flush, flush requests and the timeout. flush.c describes the protocol.
+ *
+ *     IDLE --view--> BLOCKING --> REPORTING --> FETCHING --> READY --> INSTALLING --> IDLE
+ *                                  ^   ^  |         |          |         ^   |
+ *                                  |   +--|--newer view--------+         |   |
+ *                                  |      +--pending view was installed--+   |
+ *                                  +------the installed view is not the last-+                   */
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/minmax.h"
+#include "layers/flush/flush.h"
+
+enum {
+  /* The retry timer expires this many times per `timeout`. Counting its expirations, instead of
+   * reading the clock, keeps a member that was itself paused from suspecting the others. */
+  TICKS_PER_TIMEOUT = 4,
+  /* Multicasts per FETCH. Forwarding bypasses flow control, so it needs a limit. A guess. */
+  FETCH_COUNT = 512,
+  /* Bits of flush.merge_rank for each merge; enough for NEAP_MEMBERS_MAX parts. */
+  RANK_BITS = 10,
+};
+
+static void start_retry_timer(struct flush *f)
+{
+  neap_timer_start(&f->layer, &f->retry_timer, f->timeout / TICKS_PER_TIMEOUT);
+}
+
+/* ---- Flush requests ---- */
+
+/* Asks for the view that was requested locally or, at the coordinator, by another member. A running
+ * flush finishes first, so that frequent requests cannot keep every flush from ending. */
+static void serve_requests(struct flush *f)
+{
+  if (f->phase != FLUSH_IDLE || !f->installed) return;
+  struct neap_peer *coordinator = f->installed->members[0];
+  if (!coordinator->self && f->has_request)
+    neap_pass_down_msg(&f->layer, flush_control_new(f, coordinator, f->installed,
+                                    (struct neap_flush_control_hdr){.type = NEAP_FLUSH_REQUEST}));
+  if (coordinator->self && (f->has_request || f->wanted_view_number == f->installed->number + 1))
+    neap_event_down(&f->layer, &NEAP_EVENT(renew_view));
+  if (f->has_request) start_retry_timer(f);
+}
+
+void flush_request(struct flush *f, uint32_t request_id)
+{
+  if (request_id) f->latest_request_id = request_id;
+  if (f->has_request) return;
+  f->has_request = true;
+  serve_requests(f);
+}
+
+/* ---- Whom the flush waits for ---- */
+
+static bool is_ready(const struct flush *f, const struct neap_peer *member)
+{
+  const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  return p && flush_same_view(p->ready, f->reported);
+}
+
+static bool must_forward(const struct flush *f, const struct neap_peer *member)
+{
+  for (uint32_t i = 0; i < f->installed->count; i++)
+    if (f->streams[i].stored < f->next->cut[i].count && f->next->cut[i].holder == member)
+      return true;
+  return false;
+}
+
+/* Returns true if the current phase cannot end without a message from `member`. */
+static bool awaits(const struct flush *f, const struct neap_peer *member)
+{
+  if (f->phase == FLUSH_REPORTING) return !flush_report_of(f, member);
+  if (f->phase == FLUSH_FETCHING) return must_forward(f, member);
+  return f->phase == FLUSH_READY && !is_ready(f, member);
+}
+
+static bool awaits_any(const struct flush *f)
+{
+  for (uint32_t i = 0; i < f->layer.view->count; i++)
+    if (awaits(f, f->layer.view->members[i])) return true;
+  return false;
+}
+
+/* ---- Steps ---- */
+
+static void send_report(struct flush *f)
+{
+  flush_transition_free(f->next);
+  f->next = NULL;
+  f->phase = FLUSH_REPORTING;
+  f->reported = flush_view_id_of(f->layer.view);
+  if (f->latest_request_id) f->covered_request_id = f->latest_request_id;
+  f->latest_request_id = 0;
+  f->has_request = false;
+  neap_pass_down_msg(&f->layer, flush_report_new(f));
+}
+
+/* Requests the multicasts of the cut that are missing. Returns true if there are none. */
+static bool fetch_cut(struct flush *f)
+{
+  bool is_complete = true;
+  for (uint32_t i = 0; f->installed && i < f->installed->count; i++) {
+    struct flush_cut_entry *entry = &f->next->cut[i];
+    uint64_t stored = f->streams[i].stored;
+    if (stored >= entry->count) continue;
+    is_complete = false;
+    if (stored < entry->requested) continue;
+    entry->requested = neap_min(entry->count, stored + FETCH_COUNT);
+    struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_FETCH,
+      .sender = f->installed->members[i]->addr,
+      .count = stored + 1,
+      .last = entry->requested};
+    neap_pass_down_msg(&f->layer, flush_control_new(f, entry->holder, f->installed, hdr));
+  }
+  return is_complete;
+}
+
+static void send_ready(struct flush *f)
+{
+  /* No member of the proposed view has installed the old pending view, so this one never will. */
+  f->dropped_other_view += f->early.count;
+  neap_batch_free(&f->early);
+  flush_transition_free(f->pending);
+  f->pending = f->next;
+  f->next = NULL;
+  f->phase = FLUSH_READY;
+  neap_pass_down_msg(&f->layer, flush_control_new(f, NULL, f->layer.view,
+                                  (struct neap_flush_control_hdr){.type = NEAP_FLUSH_READY}));
+}
+
+/* Passes up the rest of the pending cut. flush_on_end_of_view() then passes up the view. */
+static void deliver_cut(struct flush *f)
+{
+  struct neap_batch out = {0};
+  for (uint32_t i = 0; f->installed && i < f->installed->count; i++) {
+    struct flush_stream *s = &f->streams[i];
+    for (; s->delivered < neap_min(f->pending->cut[i].count, s->stored); s->delivered++) {
+      struct neap_msg *m = neap_batch_pop(&s->held);
+      if (m->marks & NEAP_NO_LOOPBACK)
+        neap_msg_free(m);
+      else
+        neap_batch_push(&out, m);
+    }
+    neap_pass_up(&f->layer, &out);
+  }
+  f->phase = FLUSH_INSTALLING;
+  neap_query_up(&f->layer, &NEAP_EVENT(end_of_view));
+}
+
+static void advance(struct flush *f)
+{
+  if (f->phase == FLUSH_REPORTING && !awaits_any(f)) {
+    if (f->pending && flush_is_installed_by_any(f, flush_view_id_of(f->pending->view))) {
+      f->late_installs++;
+      deliver_cut(f);
+      return;
+    }
+    f->next = flush_transition_new(f);
+    f->phase = FLUSH_FETCHING;
+  }
+  if (f->phase == FLUSH_FETCHING && fetch_cut(f)) send_ready(f);
+  if (f->phase == FLUSH_READY && !awaits_any(f)) deliver_cut(f);
+}
+
+void flush_on_progress(struct flush *f)
+{
+  f->idle_ticks = 0;
+  advance(f);
+}
+
+static void record_merge_rank(struct flush *f, const struct neap_view *view)
+{
+  for (uint64_t rank = 0; rank < view->part_count; rank++)
+    for (uint32_t i = 0; i < view->parts[rank].count; i++)
+      if (view->parts[rank].members[i]->self)
+        f->merge_rank = f->merge_rank >> RANK_BITS | rank << (63 - RANK_BITS);
+}
+
+void flush_on_view(struct flush *f)
+{
+  record_merge_rank(f, f->layer.view);
+  f->idle_ticks = 0;
+  start_retry_timer(f);
+  if (f->phase == FLUSH_IDLE) {
+    f->phase = FLUSH_BLOCKING;
+    f->blocked_at = neap_now(&f->layer);
+    neap_event_up(&f->layer, &NEAP_EVENT(block));
+    neap_query_up(&f->layer, &NEAP_EVENT(prepare_flush));
+    return;
+  }
+  f->restarts++;
+  /* While a query is under way, the report is sent when it returns. */
+  if (f->phase != FLUSH_BLOCKING && f->phase != FLUSH_INSTALLING) send_report(f);
+}
+
+void flush_on_prepared(struct flush *f)
+{
+  if (f->phase == FLUSH_BLOCKING) send_report(f);
+}
+
+static void unblock(struct flush *f)
+{
+  f->phase = FLUSH_IDLE;
+  f->merge_rank = 0;
+  f->flushes++;
+  f->last_duration = neap_now(&f->layer) - f->blocked_at;
+  neap_timer_stop(&f->retry_timer);
+  neap_event_up(&f->layer, &NEAP_EVENT(unblock));
+  if (f->covered_request_id)
+    neap_event_up(&f->layer, &NEAP_EVENT(flush_done, .request_id = f->covered_request_id));
+  f->covered_request_id = 0;
+}
+
+void flush_on_end_of_view(struct flush *f)
+{
+  if (f->phase != FLUSH_INSTALLING) return;
+  flush_set_installed(f, neap_view_ref(f->pending->view));
+  flush_transition_free(f->pending);
+  f->pending = NULL;
+  neap_event_up(&f->layer, &NEAP_EVENT(view, .view = neap_view_ref(f->installed)));
+
+  if (neap_view_same_id(f->installed, f->layer.view))
+    unblock(f);
+  else if (flush_same_view(f->reported, flush_view_id_of(f->layer.view)))
+    f->phase = FLUSH_REPORTING;
+  else
+    send_report(f);
+  flush_release_messages(f);
+  serve_requests(f);
+  advance(f);
+}
+
+/* ---- Control messages ---- */
+
+void flush_on_control(
+  struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
+{
+  if (hdr->type == NEAP_FLUSH_REQUEST) {
+    /* A request about an older view is satisfied by the flush of the current one. */
+    if (!f->layer.view || hdr->view < f->layer.view->number) return;
+    f->wanted_view_number = hdr->view + 1;
+    serve_requests(f);
+    return;
+  }
+  struct flush_peer *p = neap_peer_state(&f->layer, m->from);
+  if (hdr->type == NEAP_FLUSH_READY) {
+    p->ready = (struct flush_view_id){hdr->creator, hdr->view, true};
+  } else {
+    struct flush_report *report = flush_report_decode(m, hdr);
+    if (!report) {
+      f->malformed++;
+      return;
+    }
+    free(p->report);
+    p->report = report;
+  }
+  if (!flush_refers_to(hdr, f->layer.view)) return;
+  if (p->suspected)
+    neap_event_down(&f->layer, &NEAP_EVENT(unsuspect, .peer = neap_peer_ref(m->from),
+                                 .reason = "it takes part in the flush again"));
+  p->suspected = false;
+  flush_on_progress(f);
+}
+
+/* ---- Timeout and status ---- */
+
+static void suspect_awaited(struct flush *f)
+{
+  char name[NEAP_ADDR_TEXT], view[NEAP_ADDR_TEXT + 32];
+  neap_view_text(f->layer.view, view, sizeof view);
+  f->timeouts++;
+  for (uint32_t i = 0; i < f->layer.view->count; i++) {
+    struct neap_peer *member = f->layer.view->members[i];
+    if (member->self || !awaits(f, member)) continue;
+    ((struct flush_peer *)neap_peer_state(&f->layer, member))->suspected = true;
+    neap_warn(&f->layer, member, "%s has held up the flush of view %s for flush.timeout",
+      neap_peer_text(member, name), view);
+    neap_event_down(&f->layer, &NEAP_EVENT(suspect, .peer = neap_peer_ref(member),
+                                 .reason = "it has held up a flush for flush.timeout"));
+  }
+}
+
+void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct flush *f = (struct flush *)layer;
+  (void)timer;
+  /* REQUEST, FETCH and FORWARD are unicasts, which a connection reset can discard. */
+  if (f->phase == FLUSH_IDLE) {
+    serve_requests(f);
+    return;
+  }
+  if (f->phase == FLUSH_FETCHING && f->idle_ticks) {
+    for (uint32_t i = 0; i < f->installed->count; i++) f->next->cut[i].requested = 0;
+    advance(f);
+  }
+  if (++f->idle_ticks % TICKS_PER_TIMEOUT == 0) suspect_awaited(f);
+  start_retry_timer(f);
+}
+
+static void list_awaited(struct flush *f, struct neap_result *result, const char *name,
+  void (*append)(struct neap_result *, const char *, const struct neap_peer *))
+{
+  neap_result_list(result, name);
+  for (uint32_t i = 0; f->layer.view && i < f->layer.view->count; i++)
+    if (awaits(f, f->layer.view->members[i])) append(result, NULL, f->layer.view->members[i]);
+  neap_result_end(result);
+}
+
+int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  static const char *const phases[] = {
+    "idle", "blocking", "reporting", "fetching", "ready", "installing"};
+  struct flush *f = (struct flush *)layer;
+  char text[NEAP_ADDR_TEXT + 32];
+  (void)argument;
+  neap_result_record(result, NULL);
+  neap_result_string(result, "phase", phases[f->phase]);
+  if (layer->view)
+    neap_result_string(result, "view", neap_view_text(layer->view, text, sizeof text));
+  if (f->installed)
+    neap_result_string(result, "installed", neap_view_text(f->installed, text, sizeof text));
+  if (f->phase != FLUSH_IDLE) neap_result_duration(result, "age", neap_now(layer) - f->blocked_at);
+  neap_result_bool(result, "requested", f->has_request);
+  list_awaited(f, result, "waiting_for", neap_result_peer);
+  list_awaited(f, result, "waiting_for_addresses", neap_result_address);
+  return 0;
+}

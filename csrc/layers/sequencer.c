@@ -1,0 +1,352 @@
+/* sequencer: total order. All members deliver multicasts in the same order.
+ *
+ * Each sender multicasts its own messages. The first member of the view, the sequencer, multicasts
+ * the order in which they have reached it, once per turn. An ORDER message is a list of runs, each
+ * naming a sender and a number of its next multicasts. A member delivers a multicast when it has
+ * arrived and is next in that order, so each sender's multicasts stay in FIFO order.
+ *
+ *     bob          ann (sequencer)         cho
+ *      |-- b1 b2 ------->|<---------- c1 ---|
+ *      |<-- ORDER (bob 2) (cho 1) --------->|      all deliver b1 b2 c1
+ *
+ * Failover needs no protocol of its own. The flush layer below gives all members that stay together
+ * the same multicasts and ORDER messages before the next view. At the end of a view, they follow
+ * those ORDER messages, skip the multicasts that no survivor has, and then deliver the unordered
+ * ones sorted by sender. A member that crashed or was cut off may have seen a different ending;
+ * this is called agreed delivery, as opposed to safe delivery.
+ *
+ * Waiting multicasts count against their senders' windows and credits, which bounds the queues.
+ *
+ * Invariant: the next multicast in the order is never left in a queue.
+ *
+ * Source: Birman, Schiper and Stephenson, "Lightweight Causal and Atomic Group Multicast" (1991).
+ * SEQUENCER in JGroups instead relays every message through the coordinator. Here, retransmission,
+ * flow control and RSVP stay with the real sender. */
+
+#include <stdlib.h>
+
+#include "base/minmax.h"
+#include "core/layer.h"
+#include "schema/protocols.h"
+
+enum {
+  RUN_SIZE = 4, /* Encoded size of a run. */
+  /* The runs of one ORDER message, chosen so that it fits in an Ethernet frame. */
+  MAX_RUNS = 256,
+};
+
+static const struct neap_header sequencer_headers[] = {
+  NEAP_HEADER_DEF("sequencer", NEAP_EXT_SEQUENCER, NEAP_EXT_SEQUENCER, neap_sequencer_ext_hdr,
+    "the order of multicasts"),
+  {0},
+};
+NEAP_HEADER_ACCESSORS(neap_sequencer_ext_hdr, 0);
+
+struct run {
+  uint16_t rank, count;
+};
+
+/* The multicasts of one member of the view. */
+struct sender {
+  struct neap_batch queue; /* Owned; arrived, but not delivered. */
+  uint64_t arrived;
+  uint64_t announced; /* At the sequencer: how many of them its ORDER messages cover. */
+};
+
+struct sequencer {
+  struct neap_layer layer;
+  /* Metrics, documented in sequencer_attrs. */
+  uint64_t waiting, orders_sent, skipped, unordered_at_view_end, malformed;
+
+  struct neap_view *view;   /* Owned; NULL before the first view and after the end of each. */
+  struct sender *senders;   /* Owned; indexed by rank. */
+  struct neap_batch orders; /* Owned; the ORDER messages that have not been carried out. */
+  uint32_t order_offset;    /* The bytes of the first one that were read. */
+  struct run run;           /* The rest of the run that was read last. */
+
+  bool is_blocked;               /* A flush is running. */
+  struct run new_runs[MAX_RUNS]; /* At the sequencer: the content of its next ORDER message. */
+  unsigned new_run_count;
+};
+
+#define AT(member) offsetof(struct sequencer, member)
+static const struct neap_attr sequencer_attrs[] = {
+  {NEAP_GAUGE, "waiting", AT(waiting), "messages",
+    .doc = "Number of multicasts that have arrived and wait for their turn."},
+  {NEAP_COUNTER, "orders_sent", AT(orders_sent), "messages",
+    .doc = "Number of ORDER messages that this member has sent as the sequencer."},
+  {NEAP_COUNTER, "skipped", AT(skipped), "messages",
+    .doc = "Number of ordered multicasts that no surviving member had at the end of their view."},
+  {NEAP_COUNTER, "unordered_at_view_end", AT(unordered_at_view_end), "messages",
+    .doc = "Number of multicasts delivered at the end of a view without an ORDER message."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+    .doc = "Number of messages dropped because they were invalid or from outside the view."},
+  {NEAP_END},
+};
+
+/* ---- Ordering, at the sequencer ---- */
+
+static bool is_ordering(const struct sequencer *q)
+{
+  return !q->is_blocked && q->view && q->view->members[0]->self;
+}
+
+static void send_order(struct sequencer *q)
+{
+  uint8_t bytes[MAX_RUNS * RUN_SIZE];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  if (!q->new_run_count) return;
+  for (unsigned i = 0; i < q->new_run_count; i++) {
+    neap_write_u16(&w, q->new_runs[i].rank);
+    neap_write_u16(&w, q->new_runs[i].count);
+  }
+  q->new_run_count = 0;
+  /* Flow control must not delay ORDER: the credits may be tied up in multicasts that await it. */
+  struct neap_msg *m = neap_msg_new_internal(&q->layer, NULL, NEAP_NO_FC);
+  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  *neap_sequencer_ext_hdr_put(m, &q->layer) =
+    (struct neap_sequencer_ext_hdr){.type = NEAP_SEQUENCER_ORDER};
+  neap_pass_down_msg(&q->layer, m);
+  q->orders_sent++;
+}
+
+/* Appends the new multicasts of a sender to the next ORDER message. */
+static void assign_order(struct sequencer *q, int rank)
+{
+  struct sender *s = &q->senders[rank];
+  while (s->announced < s->arrived) {
+    struct run *run = q->new_run_count ? &q->new_runs[q->new_run_count - 1] : NULL;
+    if (!run || run->rank != rank || run->count == UINT16_MAX) {
+      if (q->new_run_count == MAX_RUNS) send_order(q);
+      run = &q->new_runs[q->new_run_count++];
+      *run = (struct run){.rank = (uint16_t)rank};
+    }
+    uint16_t count =
+      (uint16_t)neap_min(s->arrived - s->announced, (uint64_t)UINT16_MAX - run->count);
+    run->count += count;
+    s->announced += count;
+  }
+}
+
+/* ---- Delivery ---- */
+
+/* Passes up the next `count` multicasts of a sender. */
+static void deliver(struct sequencer *q, struct sender *s, uint32_t count)
+{
+  struct neap_batch out = {0};
+  q->waiting -= count;
+  while (count--) {
+    struct neap_msg *m = neap_batch_pop(&s->queue);
+    if (m->from->self && neap_sequencer_ext_hdr_get(m, &q->layer))
+      neap_msg_free(m); /* NO_LOOPBACK */
+    else
+      neap_batch_push(&out, m);
+  }
+  neap_pass_up(&q->layer, &out);
+}
+
+static struct run read_run(const struct neap_msg *order, uint32_t offset)
+{
+  struct neap_reader r = neap_reader_of(order->body + offset, RUN_SIZE);
+  uint16_t rank = neap_read_u16(&r);
+  return (struct run){rank, neap_read_u16(&r)};
+}
+
+/* Moves the next run to q->run. Returns false if there is none. */
+static bool next_run(struct sequencer *q)
+{
+  if (!q->orders.first) return false;
+  q->run = read_run(q->orders.first, q->order_offset);
+  q->order_offset += RUN_SIZE;
+  if (q->order_offset == q->orders.first->len) {
+    neap_msg_free(neap_batch_pop(&q->orders));
+    q->order_offset = 0;
+  }
+  return true;
+}
+
+/* Delivers multicasts in order, up to the first that is missing. */
+static void follow_order(struct sequencer *q)
+{
+  do {
+    struct sender *s = &q->senders[q->run.rank];
+    uint16_t count = (uint16_t)neap_min(q->run.count, s->queue.count);
+    if (count) deliver(q, s, count);
+    q->run.count -= count;
+  } while (!q->run.count && next_run(q));
+}
+
+static void close_view(struct sequencer *q)
+{
+  for (uint32_t i = 0; q->view && i < q->view->count; i++) neap_batch_free(&q->senders[i].queue);
+  neap_batch_free(&q->orders);
+  free(q->senders);
+  neap_view_unref(q->view);
+  q->senders = NULL;
+  q->view = NULL;
+  q->run = (struct run){0};
+  q->waiting = q->order_offset = 0;
+}
+
+/* Delivers all remaining multicasts. The result depends only on the set of messages received. */
+static void end_view(struct sequencer *q)
+{
+  if (!q->view) return;
+  while (q->run.count) {
+    q->skipped += q->run.count;
+    q->run.count = 0;
+    follow_order(q);
+  }
+  q->unordered_at_view_end += q->waiting;
+  for (uint32_t i = 0; i < q->view->count; i++)
+    deliver(q, &q->senders[i], q->senders[i].queue.count);
+  close_view(q);
+}
+
+/* ---- Handlers ---- */
+
+static bool is_valid_order(const struct sequencer *q, const struct neap_msg *m)
+{
+  if (m->from != q->view->members[0] || !m->len || m->len % RUN_SIZE) return false;
+  for (uint32_t offset = 0; offset < m->len; offset += RUN_SIZE)
+    if (read_run(m, offset).rank >= q->view->count) return false;
+  return true;
+}
+
+static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct sequencer *q = (struct sequencer *)layer;
+  struct neap_msg *m;
+  if (!batch->first || batch->first->to) {
+    neap_pass_up(layer, batch);
+    return;
+  }
+  int rank = neap_rank(q->view, batch->first->from);
+  while ((m = neap_batch_pop(batch))) {
+    const struct neap_sequencer_ext_hdr *hdr = neap_sequencer_ext_hdr_get(m, layer);
+    bool is_order = hdr && hdr->type != NEAP_SEQUENCER_NO_LOOPBACK;
+    if (m->flags & NEAP_NO_RELIABILITY && !hdr) {
+      neap_pass_up_msg(layer, m);
+    } else if (rank < 0 || m->flags & NEAP_NO_RELIABILITY ||
+               (is_order && (hdr->type != NEAP_SEQUENCER_ORDER || !is_valid_order(q, m)))) {
+      q->malformed++;
+      neap_drop_msg(layer, m);
+    } else if (is_order) {
+      neap_batch_push(&q->orders, m);
+    } else {
+      neap_batch_push(&q->senders[rank].queue, m);
+      q->senders[rank].arrived++;
+      q->waiting++;
+    }
+  }
+  if (rank < 0) return;
+  if (is_ordering(q)) assign_order(q, rank);
+  follow_order(q);
+}
+
+/* A sender must count all of its multicasts, so each one has to come back to this layer. */
+static void sequencer_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  for (struct neap_msg *m = batch->first; m; m = m->next) {
+    if (m->to) continue;
+    neap_sequencer_ext_hdr_drop(m, layer); /* The message may be a clone of a received one. */
+    if (!(m->marks & NEAP_NO_LOOPBACK) || m->flags & NEAP_NO_RELIABILITY) continue;
+    m->marks &= (uint8_t)~NEAP_NO_LOOPBACK;
+    *neap_sequencer_ext_hdr_put(m, layer) =
+      (struct neap_sequencer_ext_hdr){.type = NEAP_SEQUENCER_NO_LOOPBACK};
+  }
+  neap_pass_down(layer, batch);
+}
+
+static void sequencer_end_turn(struct neap_layer *layer)
+{
+  send_order((struct sequencer *)layer);
+}
+
+static enum neap_verdict sequencer_event(
+  struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct sequencer *q = (struct sequencer *)layer;
+  if (!up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_BLOCK) {
+    /* This is the last chance to multicast in the view that the runs refer to. */
+    send_order(q);
+    q->is_blocked = true;
+  } else if (event->kind == NEAP_EVENT_END_OF_VIEW) {
+    end_view(q);
+  } else if (event->kind == NEAP_EVENT_VIEW) {
+    end_view(q);
+    q->view = neap_view_ref(layer->view);
+    q->senders = calloc(q->view->count, sizeof *q->senders);
+    NEAP_ASSERT(q->senders);
+  } else if (event->kind == NEAP_EVENT_UNBLOCK) {
+    q->is_blocked = false;
+  }
+  return NEAP_PASS;
+}
+
+static int sequencer_open(struct neap_layer *layer, struct neap_error *err)
+{
+  (void)err;
+  ((struct sequencer *)layer)->is_blocked = true;
+  return 0;
+}
+
+static void sequencer_close(struct neap_layer *layer)
+{
+  close_view((struct sequencer *)layer);
+}
+
+static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  struct sequencer *q = (struct sequencer *)layer;
+  (void)argument;
+  neap_result_record(result, NULL);
+  if (q->view) neap_result_peer(result, "sequencer", q->view->members[0]);
+  neap_result_bool(result, "blocked", q->is_blocked);
+  neap_result_uint(result, "unordered", q->waiting);
+  if (q->run.count) neap_result_peer(result, "waiting_for", q->view->members[q->run.rank]);
+  return 0;
+}
+
+static const struct neap_op sequencer_ops[] = {
+  {"status",
+    "Describes the state of the order: sequencer (a member name), blocked (a flush is running), "
+    "unordered (multicasts that wait for their turn) and waiting_for (the sender of the next "
+    "multicast, if that is ordered but has not arrived).",
+    op_status},
+  {0},
+};
+
+static void sequencer_check(const struct neap_layer *layer)
+{
+  const struct sequencer *q = (const struct sequencer *)layer;
+  uint64_t waiting = 0;
+  for (uint32_t i = 0; q->view && i < q->view->count; i++) {
+    waiting += q->senders[i].queue.count;
+    NEAP_ASSERT(!is_ordering(q) || q->senders[i].announced == q->senders[i].arrived);
+  }
+  NEAP_ASSERT(waiting == q->waiting && !q->new_run_count);
+  NEAP_ASSERT(q->run.count ? !q->senders[q->run.rank].queue.first : !q->orders.first);
+}
+
+const struct neap_class neap_sequencer = {
+  .name = "sequencer",
+  .doc = "Delivers multicasts in the same order at all members.",
+  .requires = "sync mcast_reliable mcast_fifo",
+  .provides = "total",
+  .breaks = "jgroups5",
+  .size = sizeof(struct sequencer),
+  .headers = sequencer_headers,
+  .attrs = sequencer_attrs,
+  .ops = sequencer_ops,
+  .readonly = "status",
+  .open = sequencer_open,
+  .down = sequencer_down,
+  .up = sequencer_up,
+  .bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
+  .event = sequencer_event,
+  .end_turn = sequencer_end_turn,
+  .close = sequencer_close,
+  .check = sequencer_check,
+};
