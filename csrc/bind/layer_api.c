@@ -33,6 +33,7 @@ void neap_bind_msg_redirect(struct neap_layer *layer, struct neap_msg *m, struct
   const struct neap_registry *registry = &layer->stack->registry;
   for (uint32_t i = 0; i < registry->count; i++)
     if (registry->slots[i].owner > layer->position) m->present &= ~((uint64_t)1 << i);
+  m->present &= ~registry->unowned_mask;
   neap_msg_set_from(m, neap_self(layer));
   neap_msg_set_to(m, to);
 }

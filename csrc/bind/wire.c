@@ -199,7 +199,7 @@ void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
     .len = (int32_t)m->len,
     .headers = wire->arrival.order_count,
     .stray_protocol = wire->arrival.stray_protocol,
-    .stray_below = m->stray_below,
+    .stray_below = m->marks & NEAP_STRAY ? (int32_t)neap_stray_limit(&wire->registry, m) : 0,
     .skipped = wire->arrival.skipped,
     .cluster_len = (int32_t)p->cluster.len,
     .rest = (int32_t)neap_reader_remaining(&p->r),

@@ -9,6 +9,7 @@
 #include "channel/private.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
+#include "core/stack_edit.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -159,11 +160,19 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   finish_close(channel);
 }
 
+static void on_stack_edited(struct neap_stack_owner *owner, const struct neap_edit_set *set)
+{
+  struct neap_channel *channel = CHANNEL_OF(owner);
+  for (unsigned i = 0; i < set->count; i++) neap_stack_spec_edit(&channel->spec, &set->edits[i]);
+  neap_channel_refresh(channel);
+}
+
 static const struct neap_stack_owner_ops owner_ops = {
   .up = neap_delivery_add_batch,
   .event = on_event,
   .writable = on_writable,
   .peer_freed = neap_delivery_remove_peer,
+  .edited = on_stack_edited,
   .closed = on_stack_closed,
   .check = neap_delivery_check,
 };

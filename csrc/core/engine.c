@@ -8,6 +8,7 @@
  *   3. the down mailboxes, from the top layer to the transport.
  *
  * Between sweeps, layers are told which messages the application has processed (core/receipt.h).
+ * Deferred calls, which may change the list of layers, also run there (core/stack_edit.h).
  * When all mailboxes are empty, the layers' end_turn callbacks run. The turn ends when no work is
  * left, or when the work done reaches TURN_BUDGET.
  *
@@ -130,6 +131,23 @@ static bool drain(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
+/* Drops the protocol messages of layers that the stack no longer has, or does not have yet. */
+static void drop_unowned(struct neap_stack *stack, struct neap_batch *batch)
+{
+  struct neap_batch keep = {0};
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(batch))) {
+    uint64_t unowned = m->present & stack->registry.unowned_mask;
+    if (unowned & stack->registry.control_mask || (unowned && m->marks & NEAP_NULL_BODY)) {
+      stack->strays++;
+      neap_msg_free(m);
+    } else {
+      neap_batch_push(&keep, m);
+    }
+  }
+  *batch = keep;
+}
+
 /* Passes the next s->remaining batches and events from the top layer to the stack's owner, normally
  * the channel. Returns false if a breakpoint interrupts this. */
 static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
@@ -142,11 +160,14 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
         item->event->answered = item->event->unhandled = true;
         neap_mailbox_push_event(stack, stack->layers[0]->down_box, item->event);
       } else {
-        stack->owner->ops->event(stack->owner, item->event);
+        /* The answer to a layer's query gets here only if that layer has been removed. */
+        if (!item->event->answered || !item->event->origin)
+          stack->owner->ops->event(stack->owner, item->event);
         neap_event_release(item->event);
       }
     } else {
-      stack->owner->ops->up(stack->owner, &item->batch);
+      if (item->batch.hdr_mask & stack->registry.unowned_mask) drop_unowned(stack, &item->batch);
+      if (item->batch.first) stack->owner->ops->up(stack->owner, &item->batch);
       NEAP_ASSERT(!item->batch.first);
     }
     neap_item_free(stack, item);
@@ -196,6 +217,23 @@ static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
+/* Runs the first call that neap_layer_defer() has scheduled. The call may rearrange the layers, so
+ * any others wait for the end of the next sweep. */
+static void run_deferred(struct neap_stack *stack)
+{
+  for (uint32_t i = 0; i < stack->count; i++) {
+    struct neap_layer *layer = stack->layers[i];
+    void (*callback)(struct neap_layer *) = layer->deferred;
+    if (!callback) continue;
+    layer->deferred = NULL;
+    stack->in_deferred = true;
+    callback(layer);
+    stack->in_deferred = false;
+    return;
+  }
+  stack->has_deferred = false;
+}
+
 /* Sets up a new turn (one bounded run of the stack), or restores the state of a turn that a
  * breakpoint suspended. */
 static void begin_turn(struct neap_stack *stack)
@@ -226,6 +264,7 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
   struct neap_world *world = stack->world;
   if (stack->backlog && !stack->layers[0]->down_box->first) neap_gate_clear_backlog(stack);
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
+  if (stack->removed && !stack->pending) neap_stack_free_removed(stack);
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
    * have not flushed their output, and their invariants may not hold yet. */
   if (world->checking && !work_left && !stack->closing) neap_stack_check_invariants(stack);
@@ -250,12 +289,13 @@ bool neap_stack_turn(struct neap_stack *stack)
    * the order of processing. */
   while (mid_sweep || (work_left && s->processed < TURN_BUDGET && !stack->closing)) {
     if (stack->completions && !mid_sweep) neap_completions_notify(stack);
+    if (stack->has_deferred && !mid_sweep) run_deferred(stack);
     if (!stack->pending && !mid_sweep) {
       for (uint32_t mask = stack->end_turn_mask; mask; mask &= mask - 1) {
         struct neap_layer *layer = stack->layers[__builtin_ctz(mask)];
         layer->class->end_turn(layer);
       }
-      work_left = stack->pending || stack->completions;
+      work_left = stack->pending || stack->completions || stack->has_deferred;
     }
     mid_sweep = false;
     if (!work_left || sweep(stack, s)) continue;

@@ -66,6 +66,17 @@ enum neap_bypass {
   NEAP_BYPASS_DOWN_UCAST = 8,
 };
 
+/* Properties that matter when a layer is inserted or removed at run time; see core/stack_edit.h. */
+enum neap_trait {
+  /* The layer is a failure detector. It needs no agreement with other members about the point at
+   * which it starts or stops, so it can be changed below the layer that provides "sync". */
+  NEAP_DETECTS_FAILURES = 1,
+  /* The layer's headers occur only on its own messages, never on the application's. A member that
+   * has removed the layer drops such messages. Without this trait, it drops only those that have no
+   * body. */
+  NEAP_CONTROL_ONLY = 2,
+};
+
 /* The definition of a layer. All tables and callbacks are optional. */
 struct neap_class {
   const char *name; /* The name used in stack files. */
@@ -118,7 +129,11 @@ struct neap_class {
   /* Called for each parameter of a run-time change, after all the new values are stored. */
   void (*changed)(struct neap_layer *layer, const struct neap_attr *attr);
 
-  /* Stops timers and releases the instance's resources. The layers above are already closed. */
+  /* Called before `close` if the layer is removed from a stack that keeps running. The layer passes
+   * on the messages that it holds, and ends the requests that others are waiting for. */
+  void (*removing)(struct neap_layer *layer);
+
+  /* Stops timers and releases the instance's resources. Must not send anything. */
   void (*close)(struct neap_layer *layer);
 
   /* Asserts the layer's invariants, without side effects. While world->checking is set, it runs
@@ -126,6 +141,7 @@ struct neap_class {
   void (*check)(const struct neap_layer *layer);
 
   uint8_t bypass; /* Bitwise OR of enum neap_bypass. */
+  uint8_t traits; /* Bitwise OR of enum neap_trait. */
 };
 
 /* The common part of a layer instance. It must be the first member of the instance struct. The
@@ -141,6 +157,8 @@ struct neap_layer {
    * application sends. The value is 0 until this layer first sets a limit. */
   uint8_t gate_owner;
   bool open;
+  /* The layer was inserted into a running stack, so it has missed earlier messages and events. */
+  bool inserted;
   /* As an optimization, incoming batches can skip a layer whose class allows it (class->bypass).
    * The layer sets this flag while it needs to see every incoming batch. */
   bool bypass_disabled;
@@ -155,6 +173,12 @@ struct neap_layer {
    * the view; see neap_peer_hold(). */
   uint64_t *held;
   uint32_t peers_capacity;
+
+  uint32_t trackers;         /* Number of trackers (core/receipt.h) that point to this layer. */
+  uint64_t malformed_logged; /* The `malformed` counter at the last neap_log_malformed(). */
+  uint64_t max_body_below;   /* stack->max_body before `open` if that changed it; otherwise 0. */
+  void (*deferred)(struct neap_layer *layer); /* See neap_layer_defer(). */
+  struct neap_layer *next_removed;            /* Link in stack->removed. */
 };
 
 /* ---- Passing messages and events ---- */

@@ -45,11 +45,11 @@ void neap_log_malformed(struct neap_stack *stack)
   stack->malformed_due = stack->world->now + MALFORMED_INTERVAL;
   if (!neap_logger_enabled(stack->world->logger, NEAP_LEVEL_WARNING)) return;
   for (uint32_t i = 0; i < stack->count; i++) {
-    const struct neap_layer *layer = stack->layers[i];
+    struct neap_layer *layer = stack->layers[i];
     const struct neap_attr *attr = neap_attr_find(layer->class, "malformed");
     if (!attr || attr->kind != NEAP_COUNTER) continue;
-    uint64_t total = neap_attr_get(layer, attr).number, logged = stack->malformed_logged[i];
-    stack->malformed_logged[i] = total;
+    uint64_t total = neap_attr_get(layer, attr).number, logged = layer->malformed_logged;
+    layer->malformed_logged = total;
     if (total <= logged) continue;
     char number[24];
     snprintf(number, sizeof number, "%" PRIu64, total);

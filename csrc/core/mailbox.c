@@ -70,6 +70,20 @@ struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox
   return item;
 }
 
+void neap_mailbox_move(struct neap_stack *stack, struct neap_mailbox *from, struct neap_mailbox *to)
+{
+  if (!from->first) return;
+  if (to->last)
+    to->last->next = from->first;
+  else
+    to->first = from->first;
+  to->last = from->last;
+  to->count += from->count;
+  *from = (struct neap_mailbox){0};
+  stack->nonempty_mask &= ~((uint64_t)1 << (from - stack->boxes));
+  if (to != &stack->top) stack->nonempty_mask |= (uint64_t)1 << (to - stack->boxes);
+}
+
 void neap_mailbox_push_batch(
   struct neap_stack *stack, struct neap_mailbox *box, struct neap_batch *batch)
 {
@@ -192,7 +206,7 @@ static void drop_strays(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch keep = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (m->marks & NEAP_STRAY && layer->position <= m->stray_below) {
+    if (m->marks & NEAP_STRAY && layer->position <= neap_stray_limit(&layer->stack->registry, m)) {
       layer->stack->strays++;
       neap_msg_free(m);
     } else {

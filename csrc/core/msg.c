@@ -108,7 +108,7 @@ static inline struct neap_msg *alloc_empty(struct neap_stack *stack)
   m->flags = 0;
   m->type = NEAP_TYPE_EMPTY;
   m->marks = NEAP_NULL_BODY;
-  m->charge_count = m->stray_below = 0;
+  m->charge_count = m->stray_slot = 0;
   return m;
 }
 

@@ -127,10 +127,10 @@ struct neap_msg {
   /* 1 if this message counts against the send limits (core/gate.h), as application sends do;
    * otherwise 0. Of a fragmented message, only the last fragment counts. */
   uint8_t charge_count;
-  /* Stack position of the highest layer that may see this message if it is marked NEAP_STRAY. Such
-   * a message has the header of a protocol that this stack lacks. Higher layers would misinterpret
-   * the message, so it is dropped before it reaches them. */
-  uint8_t stray_below;
+  /* If the message is marked NEAP_STRAY, it has the header of a protocol that this stack lacks.
+   * This is then the slot of the next lower header, or UINT8_MAX. The layers above that slot's
+   * owner would misinterpret the message, so it is dropped before it reaches them. */
+  uint8_t stray_slot;
   uint64_t hdrs[]; /* Header slots, laid out by core/registry.h. */
 };
 

@@ -31,6 +31,8 @@ struct neap_observer {
   void (*dropped)(const struct neap_layer *layer, struct neap_msg *m);
   /* Called, if tracing is on, before a timer of `layer` fires. */
   void (*timer)(struct neap_world *world, const struct neap_layer *layer);
+  /* Called just before a layer is removed from a running stack. */
+  void (*layer_removing)(struct neap_layer *layer);
   /* Called just before a stack closes. The observer must release its references to the stack. */
   void (*stack_closing)(struct neap_stack *stack);
   /* All stacks are closed and the world is about to be freed. */

@@ -267,6 +267,19 @@ void neap_peers_close(struct neap_stack *stack)
   }
 }
 
+void neap_peers_remove_layer(struct neap_layer *layer)
+{
+  struct neap_stack *stack = layer->stack;
+  for (uint32_t s = 0; s < stack->peers->used; s++) {
+    if (!stack->peers->slots[s]) continue;
+    state_free(layer, &stack->peers->slots[s]->peer);
+    neap_gate_clear_limit(layer, &stack->peers->slots[s]->peer);
+  }
+  neap_gate_clear_limit(layer, NULL);
+  if (layer->gate_owner) stack->gate_owners[layer->gate_owner - 1] = NULL;
+  stack->collect_due = true;
+}
+
 void neap_peers_free(struct neap_stack *stack)
 {
   struct neap_peers *peers = stack->peers;

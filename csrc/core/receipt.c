@@ -21,6 +21,7 @@ static void tracker_init(
   tracker->layer = layer;
   tracker->peer = peer;
   tracker->event = (uint8_t)event;
+  layer->trackers++;
   layer->stack->completions_in_use++;
 }
 
@@ -28,6 +29,7 @@ static void tracker_free(struct neap_stack *stack, struct neap_completion *track
 {
   NEAP_ASSERT(stack->completions_in_use && !tracker->queued);
   stack->completions_in_use--;
+  tracker->layer->trackers--;
   stack->abandoned_receipts -= tracker->abandoned;
   if (tracker->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)tracker)->bits);
   free(tracker);

@@ -9,6 +9,7 @@
 #include "base/text.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
+#include "core/stack_edit.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -43,25 +44,36 @@ static const char *planned_value(const void *context, const char *name)
   return neap_attr_text(attr, &value, plan->text, sizeof plan->text);
 }
 
-static unsigned build_configs(const struct neap_stack *stack, const struct neap_set *set,
-  struct planned *plans, struct neap_layer_config *layers)
-{
-  for (uint32_t i = 0; i < stack->count; i++) {
-    plans[i] = (struct planned){stack->layers[i], set, ""};
-    layers[i] = (struct neap_layer_config){
-      stack->layers[i]->class, stack->layers[i]->name, "", planned_value, &plans[i]};
-  }
-  return stack->count;
-}
-
-/* Appends a problem, on a line of its own, to the struct neap_text in `context`. */
-static void add_problem(void *context, const char *text)
+void neap_problem_append(void *context, const char *text)
 {
   /* Error messages have the form "file:line: text". A run-time change has no file or line, so skip
    * the separator that is left at the start. */
   while (*text == ':' || *text == ' ') text++;
   struct neap_text *reason = context;
   neap_text_add(reason, "%s%s", reason->len ? "\n" : "", text);
+}
+
+/* Checks the requirements of `layers` as if `set`, which may be NULL, had been applied. */
+static unsigned check_planned(struct neap_layer *const *layers, unsigned count,
+  const struct neap_set *set, struct neap_text *reason)
+{
+  struct planned plans[NEAP_LAYERS_MAX];
+  struct neap_layer_config configs[NEAP_LAYERS_MAX];
+  const struct neap_class *const *known_classes = layers[0]->stack->world->known_classes;
+  for (unsigned i = 0; i < count; i++) {
+    plans[i] = (struct planned){layers[i], set, ""};
+    configs[i] =
+      (struct neap_layer_config){layers[i]->class, layers[i]->name, "", planned_value, &plans[i]};
+  }
+  unsigned problems =
+    neap_guarantees_check(configs, count, known_classes, neap_problem_append, reason);
+  return problems + neap_constraints_check(configs, count, NULL, neap_problem_append, reason);
+}
+
+unsigned neap_layers_check(
+  struct neap_layer *const *layers, unsigned count, struct neap_text *reason)
+{
+  return check_planned(layers, count, NULL, reason);
 }
 
 static int validate_change(const struct neap_change *change, struct neap_text *reason)
@@ -71,7 +83,7 @@ static int validate_change(const struct neap_change *change, struct neap_text *r
   if (change->attr->kind != NEAP_PARAM || change->attr->live == NEAP_NEVER) {
     snprintf(line, sizeof line, "%s.%s cannot be changed while running", change->layer->name,
       change->attr->name);
-    add_problem(reason, line);
+    neap_problem_append(reason, line);
     return NEAP_REFUSED;
   }
   int code = class->validate
@@ -79,7 +91,7 @@ static int validate_change(const struct neap_change *change, struct neap_text *r
                : 0;
   if (code >= 0) return 0;
   snprintf(line, sizeof line, "%s.%s: %s", change->layer->name, change->attr->name, text);
-  add_problem(reason, line);
+  neap_problem_append(reason, line);
   return code;
 }
 
@@ -103,12 +115,7 @@ int neap_stack_validate_set(
     if (!code) code = result;
   }
   stack->validating = NULL;
-  struct planned plans[NEAP_LAYERS_MAX];
-  struct neap_layer_config layers[NEAP_LAYERS_MAX];
-  unsigned count = build_configs(stack, set, plans, layers);
-  unsigned problems =
-    neap_guarantees_check(layers, count, stack->world->known_classes, add_problem, &reason);
-  problems += neap_constraints_check(layers, count, NULL, add_problem, &reason);
+  unsigned problems = check_planned(stack->layers, stack->count, set, &reason);
   if (problems && !code) code = NEAP_REFUSED;
   return code;
 }
@@ -177,15 +184,16 @@ struct restored {
 };
 
 /* Returns true if journal entry `n` is the latest local (not group-wide) change of its
- * parameter. */
+ * parameter, and its layer has not been removed or replaced since. */
 static bool is_latest_local(const struct neap_journal *journal, uint64_t n)
 {
   const struct neap_journal_entry *entry = neap_journal_at(journal, n), *newer;
-  if (!entry || entry->epoch || !entry->mine) return false;
-  while ((newer = neap_journal_at(journal, ++n)))
-    if (!newer->epoch && newer->mine && !strcmp(newer->layer, entry->layer) &&
-        !strcmp(newer->attr, entry->attr))
+  if (!entry || entry->edit || entry->epoch || !entry->mine) return false;
+  while ((newer = neap_journal_at(journal, ++n))) {
+    if (strcmp(newer->layer, entry->layer)) continue;
+    if (newer->edit || (!newer->epoch && newer->mine && !strcmp(newer->attr, entry->attr)))
       return false;
+  }
   return true;
 }
 
@@ -238,6 +246,14 @@ static const char *pack_string(char **cursor, const char *text)
   return at;
 }
 
+static void free_entry(struct neap_journal_entry *entry)
+{
+  if (!entry) return;
+  neap_stack_edit_free(entry->edit);
+  neap_stack_edit_free(entry->inverse);
+  free(entry);
+}
+
 /* The entry and its strings share one allocation. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry)
 {
@@ -253,7 +269,7 @@ void neap_journal_add(struct neap_journal *journal, const struct neap_journal_en
   copy->from = pack_string(&cursor, entry->from);
   copy->to = pack_string(&cursor, entry->to);
   struct neap_journal_entry **at = &journal->entries[journal->written++ % NEAP_JOURNAL_SIZE];
-  free(*at);
+  free_entry(*at);
   *at = copy;
 }
 
@@ -271,6 +287,6 @@ void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set)
 
 void neap_journal_free(struct neap_journal *journal)
 {
-  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++) free(journal->entries[i]);
+  for (unsigned i = 0; i < NEAP_JOURNAL_SIZE; i++) free_entry(journal->entries[i]);
   *journal = (struct neap_journal){0};
 }

@@ -9,6 +9,8 @@
 #include "core/attr.h"
 
 struct neap_stack;
+struct neap_stack_edit;
+struct neap_text;
 
 /* A new value for one parameter. */
 struct neap_change {
@@ -39,6 +41,14 @@ struct neap_set {
 int neap_stack_validate_set(
   struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
 
+/* Checks that `layers`, ordered from the top, would meet each other's requirements with their
+ * current parameters. Appends one line per problem to `reason` and returns their number. */
+unsigned neap_layers_check(
+  struct neap_layer *const *layers, unsigned count, struct neap_text *reason);
+
+/* A neap_problem_fn that appends the problem as a line to the struct neap_text in `context`. */
+void neap_problem_append(void *context, const char *text);
+
 /* Validates `set`, then applies all of it and records it in the journal. Returns the result of
  * neap_stack_validate_set(); nothing changes on failure. */
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
@@ -61,6 +71,10 @@ struct neap_journal_entry {
   const char *by; /* Name of the requester. */
   /* The names of the layer and the parameter, and the old and new values as text. */
   const char *layer, *attr, *from, *to;
+  /* For a change of layers, the edit and the one that would revert it; otherwise NULL. The journal
+   * owns both. `attr` is then empty, and `from` and `to` are the old and the new layer in the
+   * syntax of a stack file, or empty. */
+  struct neap_stack_edit *edit, *inverse;
   uint8_t live;   /* enum neap_live: when the change takes effect. */
   bool mine;      /* The local member requested the change. */
   bool was_local; /* The parameter had no group-wide value before the change. */
@@ -75,7 +89,7 @@ struct neap_journal {
   struct neap_journal_entry *entries[NEAP_JOURNAL_SIZE];
 };
 
-/* Appends a copy of `entry`, including its strings. */
+/* Appends a copy of `entry`, including its strings. Takes ownership of its edits. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);
 
 /* Returns the `n`th parameter change ever recorded, counting from 0. Returns NULL if that entry was

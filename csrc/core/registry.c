@@ -1,6 +1,6 @@
 /* The header registry. Wire ids are looked up in a hash table with linear probing that is at most
  * half full. The encoding order is maintained by insertion sort, because there are few slots and
- * they are added only when a stack opens. */
+ * they change only when the layers of a stack do. */
 
 #include "core/registry.h"
 
@@ -134,7 +134,7 @@ static void place_slot(struct neap_registry *registry, struct neap_slot *slot)
     slot->at = registry->hot_size + NEAP_SLOT_PREFIX;
     registry->hot_size += bytes;
   } else {
-    slot->at = registry->size - NEAP_HDR_RESERVE + NEAP_SLOT_PREFIX;
+    slot->at = registry->size - NEAP_HDR_RESERVE + registry->reserve_used + NEAP_SLOT_PREFIX;
     registry->size += bytes;
   }
 }
@@ -179,4 +179,78 @@ int neap_registry_add(struct neap_registry *registry, const struct neap_header *
   }
   sort_slots(registry);
   return 0;
+}
+
+/* ---- Changes at run time ---- */
+
+/* Returns true if the slot can store and encode the header `def`. A class that is defined again at
+ * run time has equal fields at another address. */
+static bool has_same_fields(const struct neap_slot *slot, const struct neap_header *def)
+{
+  unsigned count;
+  const struct neap_field *fields = neap_header_fields(def, &count);
+  if (count != slot->field_count || def->size != slot->size) return false;
+  for (const struct neap_field *a = fields, *b = slot->fields; a < fields + count; a++, b++) {
+    if (strcmp(a->name, b->name) || a->at != b->at || a->type != b->type) return false;
+    if (a->when_at != b->when_at || a->when_mask != b->when_mask) return false;
+  }
+  return true;
+}
+
+static int reuse_slots(const struct neap_registry *registry, const struct neap_header *defs,
+  uint8_t *slots, char *reason, size_t size)
+{
+  unsigned headers = 0, variants = 0, slot, variant;
+  for (const struct neap_header *def = defs; def->name; def++) {
+    bool is_variant = def > defs && neap_header_same(def - 1, def);
+    variants = is_variant ? variants + 1 : 0;
+    if (!neap_registry_find(registry, def->protocol, def->class, &slot, &variant) ||
+        variant != variants || (is_variant && slot != slots[headers - 1]) ||
+        !has_same_fields(&registry->slots[slot], def))
+      return refuse(reason, size, def,
+        "differs from an earlier header with these ids, which old messages may still carry");
+    if (!is_variant) slots[headers++] = (uint8_t)slot;
+  }
+  return 0;
+}
+
+int neap_registry_extend(struct neap_registry *registry, const struct neap_header *defs,
+  uint8_t *slots, char *reason, size_t size)
+{
+  unsigned slot, variant;
+  if (neap_registry_find(registry, defs->protocol, defs->class, &slot, &variant))
+    return reuse_slots(registry, defs, slots, reason, size);
+
+  struct neap_registry grown = *registry;
+  if (neap_registry_add(&grown, defs, 0, slots, reason, size) < 0) return -1;
+  grown.reserve_used += grown.size - registry->size;
+  grown.size = registry->size;
+  if (grown.reserve_used > NEAP_HDR_RESERVE - NEAP_HDR_SLACK)
+    return refuse(reason, size, defs,
+      "does not fit into the space that messages have for the layers added at run time");
+  grown.unowned_mask |= neap_registry_mask(&grown, defs);
+  *registry = grown;
+  return 0;
+}
+
+uint64_t neap_registry_mask(const struct neap_registry *registry, const struct neap_header *defs)
+{
+  uint64_t mask = 0;
+  unsigned slot, variant;
+  for (const struct neap_header *def = defs; def && def->name; def++)
+    if (neap_registry_find(registry, def->protocol, def->class, &slot, &variant))
+      mask |= (uint64_t)1 << slot;
+  return mask;
+}
+
+void neap_registry_set_owners(struct neap_registry *registry, const uint64_t *masks, unsigned count)
+{
+  registry->unowned_mask = 0;
+  for (unsigned s = 0; s < registry->count; s++) {
+    unsigned owner = 0;
+    while (owner < count && !(masks[owner] >> s & 1)) owner++;
+    if (owner == count) registry->unowned_mask |= (uint64_t)1 << s;
+    registry->slots[s].owner = (uint8_t)(owner < count ? owner : 0);
+  }
+  sort_slots(registry);
 }

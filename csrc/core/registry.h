@@ -7,7 +7,10 @@
  *     m->hdrs:  [variant, padding][struct neap_nak_hdr][variant, padding][struct neap_rsvp_hdr]
  *                                 ^ slots[0].at                          ^ slots[1].at
  *
- * Slots are never removed or moved. Tools that decode arbitrary packets use a separate registry
+ * Slots are never removed or moved. A slot whose layer was removed from a running stack, or is
+ * about to be inserted, has no owner but is still encoded and decoded.
+ *
+ * Tools that decode arbitrary packets use a separate registry
  * that contains every known header. */
 
 #ifndef NEAP_CORE_REGISTRY_H
@@ -25,7 +28,10 @@ enum {
    * NAKACK2 and NAKACK3, share one struct; the first byte tells them apart. The rest is padding. */
   NEAP_SLOT_PREFIX = 8,
   /* Spare bytes in each message struct, for the headers of layers added at run time. */
-  NEAP_HDR_RESERVE = 128,
+  NEAP_HDR_RESERVE = 256,
+  /* The end of the reserve that no header may use, because the decoder's fast path writes up to
+   * this many bytes past a header. */
+  NEAP_HDR_SLACK = 64,
 };
 
 struct neap_slot {
@@ -49,11 +55,14 @@ struct neap_registry {
   uint32_t count;
   /* Bytes to allocate for a struct neap_msg, including all header slots and NEAP_HDR_RESERVE. */
   uint32_t size;
-  uint32_t hot_size; /* Bytes in use of the first NEAP_MSG_HOT_BYTES. */
+  uint32_t hot_size;     /* Bytes in use of the first NEAP_MSG_HOT_BYTES. */
+  uint32_t reserve_used; /* Bytes in use of NEAP_HDR_RESERVE. */
   struct neap_slot slots[NEAP_SLOTS_MAX];
   /* Indexes into `slots`, in the order in which headers are encoded: upper layers first. */
   uint8_t order[NEAP_SLOTS_MAX];
-  uint64_t seqno_mask; /* Bit i is set if the header in slots[i] has a "seqno" field. */
+  uint64_t seqno_mask;   /* Bit i is set if the header in slots[i] has a "seqno" field. */
+  uint64_t unowned_mask; /* The slots that belong to no layer of the stack. */
+  uint64_t control_mask; /* Among those, the slots of layers with the trait NEAP_CONTROL_ONLY. */
   /* Number of registered pairs of protocol id and class id. It is limited to half the size of the
    * hash table `index`. */
   uint32_t variant_count;
@@ -74,6 +83,18 @@ void neap_registry_init(struct neap_registry *registry);
 int neap_registry_add(struct neap_registry *registry, const struct neap_header *defs,
   unsigned owner, uint8_t *slots, char *reason, size_t size);
 
+/* Like neap_registry_add(), for a registry whose messages already exist and cannot grow. Reuses the
+ * slots if the same headers are registered. New slots have no owner. `slots` is required. */
+int neap_registry_extend(struct neap_registry *registry, const struct neap_header *defs,
+  uint8_t *slots, char *reason, size_t size);
+
+/* Returns the bits of neap_msg.present for the registered headers `defs`, which may be NULL. */
+uint64_t neap_registry_mask(const struct neap_registry *registry, const struct neap_header *defs);
+
+/* Gives the slots in masks[i] to the layer at position i. All other slots lose their owner. */
+void neap_registry_set_owners(
+  struct neap_registry *registry, const uint64_t *masks, unsigned count);
+
 /* Looks up a header by its wire ids, and returns false if it is unknown. Sets *slot to its index in
  * registry->slots. Headers with the same fields, such as NAKACK2 and NAKACK3, share a slot;
  * *variant tells them apart. */
@@ -91,6 +112,14 @@ static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap
 static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const struct neap_msg *m)
 {
   return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;
+}
+
+/* Returns the position of the highest layer that may see `m`, which is marked NEAP_STRAY, or
+ * UINT8_MAX if none may. */
+static inline unsigned neap_stray_limit(
+  const struct neap_registry *registry, const struct neap_msg *m)
+{
+  return m->stray_slot == UINT8_MAX ? UINT8_MAX : registry->slots[m->stray_slot].owner;
 }
 
 #endif

@@ -26,6 +26,7 @@ static const char *const reserved_names[] = {
   "applied",
   "insert",
   "remove",
+  "replace",
 };
 
 struct report {
@@ -54,7 +55,7 @@ static void format_location(const struct neap_stack_spec *spec, uint32_t line, c
     snprintf(text, LOCATION_SIZE, "%s", spec->file);
 }
 
-static const char *name_of(const struct neap_layer_spec *layer)
+const char *neap_layer_spec_name(const struct neap_layer_spec *layer)
 {
   return layer->as ? layer->as : layer->class->name;
 }
@@ -78,10 +79,12 @@ static void check_settings(
     format_location(spec, setting->line ? setting->line : layer->line, location);
     const struct neap_attr *attr = neap_attr_find(layer->class, setting->attr);
     if (!attr || attr->kind != NEAP_PARAM) {
-      neap_attr_unknown(layer->class, name_of(layer), setting->attr, reason, sizeof reason);
+      neap_attr_unknown(
+        layer->class, neap_layer_spec_name(layer), setting->attr, reason, sizeof reason);
       report_problem(report, "%s: %s", location, reason);
     } else if (parse_setting(attr, setting, &value, reason) < 0) {
-      report_problem(report, "%s: %s.%s: %s", location, name_of(layer), attr->name, reason);
+      report_problem(
+        report, "%s: %s.%s: %s", location, neap_layer_spec_name(layer), attr->name, reason);
     }
   }
 }
@@ -90,14 +93,14 @@ static void check_names(const struct neap_stack_spec *spec, struct report *repor
 {
   char location[LOCATION_SIZE];
   for (uint32_t i = 0; i < spec->count; i++) {
-    const char *name = name_of(&spec->layers[i]);
+    const char *name = neap_layer_spec_name(&spec->layers[i]);
     format_location(spec, spec->layers[i].line, location);
     for (size_t r = 0; r < sizeof reserved_names / sizeof *reserved_names; r++)
       if (!strcmp(name, reserved_names[r]))
         report_problem(report,
           "%s: a layer cannot be called '%s': stacks have a method of that name", location, name);
     for (uint32_t k = 0; k < i; k++)
-      if (!strcmp(name, name_of(&spec->layers[k])))
+      if (!strcmp(name, neap_layer_spec_name(&spec->layers[k])))
         report_problem(report,
           "%s: there are two layers called '%s': give one of them another name with "
           "as = \"...\"",
@@ -122,7 +125,8 @@ static void check_headers(const struct neap_stack_spec *spec, struct report *rep
     format_location(spec, spec->layers[i].line, location);
     if (class->headers &&
         neap_registry_add(registry, class->headers, i, slots, reason, sizeof reason) < 0)
-      report_problem(report, "%s: %s: %s", location, name_of(&spec->layers[i]), reason);
+      report_problem(
+        report, "%s: %s: %s", location, neap_layer_spec_name(&spec->layers[i]), reason);
   }
   free(registry);
 }
@@ -158,8 +162,8 @@ static void build_configs(const struct neap_stack_spec *spec, struct spec_values
   for (uint32_t i = 0; i < spec->count; i++) {
     values[i].layer = &spec->layers[i];
     format_location(spec, spec->layers[i].line, locations[i]);
-    layers[i] = (struct neap_layer_config){
-      spec->layers[i].class, name_of(&spec->layers[i]), locations[i], spec_value, &values[i]};
+    layers[i] = (struct neap_layer_config){spec->layers[i].class,
+      neap_layer_spec_name(&spec->layers[i]), locations[i], spec_value, &values[i]};
   }
 }
 
@@ -234,30 +238,73 @@ static char *name_copy(const char *name)
   return memcpy(copy, name, len);
 }
 
-static void layer_new(struct neap_stack *stack, unsigned i, const struct neap_layer_spec *spec)
+struct neap_layer *neap_layer_new(struct neap_stack *stack, const struct neap_layer_spec *spec)
 {
   struct neap_layer *layer = calloc(1, spec->class->size);
   NEAP_ASSERT(layer);
   layer->class = spec->class;
   layer->stack = stack;
-  layer->name = name_copy(name_of(spec));
-  layer->position = (uint8_t)i;
-  layer->up_box = &stack->boxes[2 * i];
-  /* engine.c relies on up mailboxes having even indexes and down mailboxes odd ones. */
-  layer->down_box = &stack->boxes[2 * i + 1];
-  char reason[REASON_SIZE];
-  if (spec->class->headers) {
-    int added = neap_registry_add(
-      &stack->registry, spec->class->headers, i, layer->slots, reason, sizeof reason);
-    NEAP_ASSERT(added >= 0); /* neap_stack_check() has verified the headers. */
-    for (uint32_t s = 0; s < stack->registry.count; s++)
-      if (stack->registry.slots[s].owner == i) layer->hdr_mask |= (uint64_t)1 << s;
-    for (int h = 0; h < NEAP_LAYER_HEADERS; h++)
-      layer->at[h] = stack->registry.slots[layer->slots[h]].at;
-  }
-  stack->layers[i] = layer;
-  if (spec->class->end_turn) stack->end_turn_mask |= (uint32_t)1 << i;
+  layer->name = name_copy(neap_layer_spec_name(spec));
   set_attributes(layer, spec);
+  return layer;
+}
+
+void neap_layer_bind_headers(struct neap_layer *layer)
+{
+  const struct neap_registry *registry = &layer->stack->registry;
+  layer->hdr_mask = neap_registry_mask(registry, layer->class->headers);
+  for (int h = 0; h < NEAP_LAYER_HEADERS; h++) layer->at[h] = registry->slots[layer->slots[h]].at;
+}
+
+int neap_layer_open(struct neap_layer *layer, struct neap_error *err)
+{
+  uint64_t max_body = layer->stack->max_body;
+  int code = layer->class->open ? layer->class->open(layer, err) : 0;
+  if (layer->stack->max_body != max_body) layer->max_body_below = max_body;
+  layer->open = code == 0;
+  if (code) neap_error(err, code, "%s: cannot open", layer->name);
+  return code;
+}
+
+void neap_stack_arrange(struct neap_stack *stack, struct neap_layer *const *layers, uint32_t count)
+{
+  struct neap_mailbox boxes[2 * NEAP_LAYERS_MAX] = {0};
+  uint64_t hdr_masks[NEAP_LAYERS_MAX];
+  stack->end_turn_mask = 0;
+  stack->nonempty_mask = 0;
+  for (uint32_t i = 0; i < count; i++) {
+    struct neap_layer *layer = stack->layers[i] = layers[i];
+    if (layer->up_box) {
+      boxes[2 * i] = *layer->up_box;
+      boxes[2 * i + 1] = *layer->down_box;
+    }
+    layer->position = (uint8_t)i;
+    /* engine.c relies on up mailboxes having even indexes and down mailboxes odd ones. */
+    layer->up_box = &stack->boxes[2 * i];
+    layer->down_box = &stack->boxes[2 * i + 1];
+    if (layer->class->end_turn) stack->end_turn_mask |= (uint32_t)1 << i;
+    hdr_masks[i] = layer->hdr_mask;
+  }
+  stack->count = count;
+  memcpy(stack->boxes, boxes, sizeof boxes);
+  for (uint32_t i = 0; i < 2 * count; i++)
+    if (boxes[i].first) stack->nonempty_mask |= (uint64_t)1 << i;
+  neap_registry_set_owners(&stack->registry, hdr_masks, count);
+}
+
+static void create_layers(struct neap_stack *stack, const struct neap_stack_spec *spec)
+{
+  struct neap_layer *layers[NEAP_LAYERS_MAX];
+  char reason[REASON_SIZE];
+  for (uint32_t i = 0; i < spec->count; i++) {
+    struct neap_layer *layer = layers[i] = neap_layer_new(stack, &spec->layers[i]);
+    if (!layer->class->headers) continue;
+    int added = neap_registry_add(
+      &stack->registry, layer->class->headers, i, layer->slots, reason, sizeof reason);
+    NEAP_ASSERT(added >= 0); /* neap_stack_check() has verified the headers. */
+    neap_layer_bind_headers(layer);
+  }
+  neap_stack_arrange(stack, layers, spec->count);
 }
 
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
@@ -267,7 +314,6 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   NEAP_ASSERT(stack && spec->count <= NEAP_LAYERS_MAX);
   stack->world = world;
   stack->owner = owner;
-  stack->count = spec->count;
   stack->rx_space = stack->max_body = UINT64_MAX;
   stack->packet_size = stack->packet_body = NEAP_SLAB_BYTES;
   neap_link_init(&stack->ready);
@@ -281,13 +327,9 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   stack->self = neap_peer_ref(neap_peer_intern(stack, &address));
   stack->self->self = true;
   neap_peer_set_name(stack->self, name, (uint32_t)strlen(name));
-  for (uint32_t i = 0; i < spec->count; i++) layer_new(stack, i, &spec->layers[i]);
+  create_layers(stack, spec);
   for (uint32_t i = spec->count; i--;) { /* Bottom up, because a layer may send from `open`. */
-    struct neap_layer *layer = stack->layers[i];
-    int code = layer->class->open ? layer->class->open(layer, err) : 0;
-    layer->open = code == 0;
-    if (code == 0) continue;
-    neap_error(err, code, "%s: cannot open", layer->name);
+    if (neap_layer_open(stack->layers[i], err) == 0) continue;
     neap_stack_close(stack);
     return NULL;
   }
@@ -308,7 +350,7 @@ static void box_clear(struct neap_stack *stack, struct neap_mailbox *box)
   }
 }
 
-static void layer_free(struct neap_layer *layer)
+void neap_layer_free(struct neap_layer *layer)
 {
   if (layer->view) neap_view_unref(layer->view);
   for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++)
@@ -318,6 +360,19 @@ static void layer_free(struct neap_layer *layer)
   free(layer->held);
   free((char *)(uintptr_t)layer->name);
   free(layer);
+}
+
+void neap_stack_free_removed(struct neap_stack *stack)
+{
+  struct neap_layer **link = &stack->removed, *layer;
+  while ((layer = *link)) {
+    if (layer->trackers) {
+      link = &layer->next_removed;
+      continue;
+    }
+    *link = layer->next_removed;
+    neap_layer_free(layer);
+  }
 }
 
 void neap_stack_close(struct neap_stack *stack)
@@ -374,8 +429,8 @@ void neap_stack_destroy(struct neap_stack *stack)
     stack->events = event->next;
     free(event);
   }
-  for (uint32_t i = 0; i < stack->count; i++)
-    if (stack->layers[i]) layer_free(stack->layers[i]);
+  for (uint32_t i = 0; i < stack->count; i++) neap_layer_free(stack->layers[i]);
+  neap_stack_free_removed(stack);
   for (uint32_t i = 0; i < stack->gates_capacity; i++) free(stack->gates[i]);
   free(stack->gates);
   neap_peers_free(stack);
@@ -396,25 +451,28 @@ static char *copy_text(const char *text)
   return text ? strdup(text) : NULL;
 }
 
+struct neap_layer_spec neap_layer_spec_copy(const struct neap_layer_spec *from)
+{
+  struct neap_layer_spec copy = *from;
+  struct neap_setting *settings = calloc(from->setting_count + 1, sizeof *settings);
+  NEAP_ASSERT(settings);
+  for (uint32_t s = 0; s < from->setting_count; s++) {
+    settings[s] = from->settings[s];
+    settings[s].attr = copy_text(from->settings[s].attr);
+    settings[s].text = copy_text(from->settings[s].text);
+  }
+  copy.as = copy_text(from->as);
+  copy.settings = settings;
+  return copy;
+}
+
 void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_spec *from)
 {
   struct neap_layer_spec *layers = calloc(from->count, sizeof *layers);
   NEAP_ASSERT(layers);
   *to = (struct neap_stack_spec){
     copy_text(from->name), copy_text(from->file), layers, from->count, false};
-  for (uint32_t i = 0; i < from->count; i++) {
-    const struct neap_layer_spec *layer = &from->layers[i];
-    struct neap_setting *settings = calloc(layer->setting_count + 1, sizeof *settings);
-    NEAP_ASSERT(settings);
-    for (uint32_t s = 0; s < layer->setting_count; s++) {
-      settings[s] = layer->settings[s];
-      settings[s].attr = copy_text(layer->settings[s].attr);
-      settings[s].text = copy_text(layer->settings[s].text);
-    }
-    layers[i] = *layer;
-    layers[i].as = copy_text(layer->as);
-    layers[i].settings = settings;
-  }
+  for (uint32_t i = 0; i < from->count; i++) layers[i] = neap_layer_spec_copy(&from->layers[i]);
 }
 
 static void free_const(const void *memory)
@@ -422,17 +480,19 @@ static void free_const(const void *memory)
   free((void *)(uintptr_t)memory);
 }
 
+void neap_layer_spec_free(const struct neap_layer_spec *layer)
+{
+  for (uint32_t s = 0; s < layer->setting_count; s++) {
+    free_const(layer->settings[s].attr);
+    free_const(layer->settings[s].text);
+  }
+  free_const(layer->settings);
+  free_const(layer->as);
+}
+
 void neap_stack_spec_free(struct neap_stack_spec *spec)
 {
-  for (uint32_t i = 0; i < spec->count; i++) {
-    const struct neap_layer_spec *layer = &spec->layers[i];
-    for (uint32_t s = 0; s < layer->setting_count; s++) {
-      free_const(layer->settings[s].attr);
-      free_const(layer->settings[s].text);
-    }
-    free_const(layer->settings);
-    free_const(layer->as);
-  }
+  for (uint32_t i = 0; i < spec->count; i++) neap_layer_spec_free(&spec->layers[i]);
   free_const(spec->layers);
   free_const(spec->name);
   free_const(spec->file);

@@ -37,6 +37,7 @@ enum { NEAP_LAYER_NAME = 24 };
 struct neap_class;
 struct neap_layer;
 struct neap_peers;
+struct neap_edit_set;
 
 /* An element of a layer's input queue (mailbox). It owns either a batch of messages or an event. */
 struct neap_item {
@@ -90,6 +91,15 @@ void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_sp
 /* Frees the contents of a specification filled in by neap_stack_spec_copy(). */
 void neap_stack_spec_free(struct neap_stack_spec *spec);
 
+/* Makes a deep copy of one layer's specification. The class is shared. */
+struct neap_layer_spec neap_layer_spec_copy(const struct neap_layer_spec *from);
+
+/* Frees the contents of a result of neap_layer_spec_copy(). */
+void neap_layer_spec_free(const struct neap_layer_spec *layer);
+
+/* Returns the instance name of a layer. */
+const char *neap_layer_spec_name(const struct neap_layer_spec *layer);
+
 /* Receives one validation error. `text` is valid only during the call. */
 typedef void neap_problem_fn(void *context, const char *text);
 
@@ -127,6 +137,8 @@ struct neap_stack_owner_ops {
   void (*writable)(struct neap_stack_owner *owner, struct neap_peer *peer);
   /* The peer is about to be freed, and its index (peer->slot) will be reused. */
   void (*peer_freed)(struct neap_stack_owner *owner, struct neap_peer *peer);
+  /* The layers of the stack have changed as `set` describes. */
+  void (*edited)(struct neap_stack_owner *owner, const struct neap_edit_set *set);
   /* The stack has closed, or has failed to open. No further callback follows. */
   void (*closed)(struct neap_stack_owner *owner, struct neap_stack *stack);
   /* Asserts the invariants of the stack's owner, normally the channel. */
@@ -158,7 +170,10 @@ struct neap_stack {
   struct neap_stack_owner *owner; /* Borrowed; NULL once the stack is closed. */
   struct neap_random random;      /* Seeded from the world's generator when the stack opens. */
   struct neap_layer *layers[NEAP_LAYERS_MAX];
-  uint32_t count;           /* Number of layers. */
+  uint32_t count; /* Number of layers. */
+  /* Owned list of closed layers that were removed at run time. They stay allocated while a queued
+   * event or a tracker may point to them. */
+  struct neap_layer *removed;
   char name[NEAP_NAME_MAX]; /* Name of the stack specification. */
   char cluster[NEAP_NAME_MAX];
   struct neap_peer *self;
@@ -204,6 +219,8 @@ struct neap_stack {
   bool paused;
   struct neap_timer *parked; /* Timers that expired during the pause, newest first. */
   bool in_turn;              /* neap_stack_turn() is executing. */
+  bool has_deferred;         /* A layer may have a call waiting; see neap_layer_defer(). */
+  bool in_deferred;          /* Such a call is executing, so the layers may be changed. */
   /* neap_stack_close() was called. If the stack was running its layers at the time, the close is
    * deferred until it stops. */
   bool closing;
@@ -221,8 +238,7 @@ struct neap_stack {
   bool collect_due;  /* Free departed peers once the stack has processed its queued work. */
   /* Number of messages dropped for having the header of a protocol that this stack lacks. */
   uint64_t strays;
-  /* The time of the next neap_log_malformed(), and each layer's count at the last one. */
-  uint64_t malformed_due, malformed_logged[NEAP_LAYERS_MAX];
+  uint64_t malformed_due; /* The time of the next neap_log_malformed(). */
   uint64_t turns;
   uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */
   uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the channel. */
@@ -290,6 +306,33 @@ void neap_stack_check_invariants(const struct neap_stack *stack);
 /* Delivers the notifications queued in stack->completions. Each is an event that tells a layer that
  * the application has finished with messages passed up by that layer. */
 void neap_completions_notify(struct neap_stack *stack);
+
+/* Allocates a layer with its parameters set. `spec` must be valid. The layer has no position or
+ * header slots yet. */
+struct neap_layer *neap_layer_new(struct neap_stack *stack, const struct neap_layer_spec *spec);
+
+/* Calls the layer's `open` handler. Returns 0, or a negative code with a message in `err`. */
+int neap_layer_open(struct neap_layer *layer, struct neap_error *err);
+
+/* Frees a layer that is not open. */
+void neap_layer_free(struct neap_layer *layer);
+
+/* Sets the layer's hdr_mask and header offsets from layer->slots. */
+void neap_layer_bind_headers(struct neap_layer *layer);
+
+/* Makes `layers` the stack's list of layers, and updates everything that depends on positions. Each
+ * layer keeps the contents of its mailboxes. Those of a layer that is left out must be empty. */
+void neap_stack_arrange(struct neap_stack *stack, struct neap_layer *const *layers, uint32_t count);
+
+/* Frees the layers in stack->removed that have no trackers. All mailboxes must be empty. */
+void neap_stack_free_removed(struct neap_stack *stack);
+
+/* Frees one closed layer's state for all peers, and lifts its send limits. */
+void neap_peers_remove_layer(struct neap_layer *layer);
+
+/* Moves all items of the mailbox `from` to the end of `to`. */
+void neap_mailbox_move(
+  struct neap_stack *stack, struct neap_mailbox *from, struct neap_mailbox *to);
 
 /* Allocates the stack's peer table. */
 void neap_peers_open(struct neap_stack *stack);

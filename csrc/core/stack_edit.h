@@ -29,7 +29,8 @@ struct neap_stack_edit {
   struct neap_layer_spec layer;
 };
 
-/* Edits that are applied atomically. Each one refers to the result of those before it. */
+/* Edits that are applied atomically. Each one refers to the result of those before it, but cannot
+ * remove or replace a layer that the same set inserts. */
 struct neap_edit_set {
   const struct neap_stack_edit *edits;
   unsigned count;
@@ -72,6 +73,10 @@ void neap_layer_defer(struct neap_layer *layer, void (*callback)(struct neap_lay
 /* Makes the same change to a specification that was filled in by neap_stack_spec_copy(). The edit
  * must be valid for it. */
 void neap_stack_spec_edit(struct neap_stack_spec *spec, const struct neap_stack_edit *edit);
+
+/* Returns the specification of a running layer, with the parameters that differ from their
+ * defaults. Release it with neap_layer_spec_free(). */
+struct neap_layer_spec neap_layer_describe(const struct neap_layer *layer);
 
 /* Returns a deep copy of `edit`, to be released with neap_stack_edit_free(). */
 struct neap_stack_edit *neap_stack_edit_copy(const struct neap_stack_edit *edit);

@@ -24,6 +24,7 @@
 
 struct neap_capture;
 struct neap_class;
+struct neap_header;
 struct neap_layer;
 struct neap_oracle;
 struct neap_port;
@@ -172,6 +173,8 @@ struct neap_world_class {
   /* Runs timers, I/O and the stacks' queued work until the application has something to process or
    * the clock reaches `until` (ns). Returns an enum neap_step. */
   int (*step)(struct neap_world *world, uint64_t until);
+  /* Optional. Called when a running stack gets the headers of a new layer. */
+  void (*add_headers)(struct neap_world *world, const struct neap_header *headers);
   /* Optional. Called when a stack has new work, so that the event loop does not go to sleep. */
   void (*wake)(struct neap_world *world);
 };

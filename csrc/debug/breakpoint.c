@@ -250,11 +250,12 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack)
 /* ---- Dropping, duplicating and delaying messages at a breakpoint ---- */
 
 /* Owns a message that the user delayed at a breakpoint. When the timer fires, the message returns
- * to the end of `mailbox`, the input queue that it came from. */
+ * to the end of the input queue that it came from. */
 struct neap_delayed_msg {
   struct neap_delayed_msg *next;
   struct neap_timer timer;
-  struct neap_mailbox *mailbox;
+  struct neap_layer *layer; /* The owner of that queue; NULL for the application. */
+  bool up;
   struct neap_msg *msg;
 };
 
@@ -343,7 +344,8 @@ static void on_delay_expired(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_delayed_msg *delayed = NEAP_CONTAINER_OF(timer, struct neap_delayed_msg, timer);
   struct neap_batch batch = {0};
   neap_batch_push(&batch, delayed->msg);
-  neap_mailbox_push_batch(stack, delayed->mailbox, &batch);
+  struct neap_mailbox *box = delayed->up ? layer->up_box : layer->down_box;
+  neap_mailbox_push_batch(stack, delayed->layer ? box : &stack->top, &batch);
   delayed_free(stack, delayed);
 }
 
@@ -359,12 +361,23 @@ int neap_held_delay(
   *link = m->next;
   m->next = NULL;
   recount(neap_held(world));
-  *delayed =
-    (struct neap_delayed_msg){.next = halt->stack->delayed, .mailbox = halt->mailbox, .msg = m};
+  *delayed = (struct neap_delayed_msg){
+    .next = halt->stack->delayed, .layer = halt->layer, .up = halt->up, .msg = m};
   halt->stack->delayed = delayed;
   neap_timer_init(layer, &delayed->timer, on_delay_expired);
   neap_timer_start(layer, &delayed->timer, delay);
   return 0;
+}
+
+void neap_breakpoints_on_layer_removing(struct neap_layer *layer)
+{
+  struct neap_stack *stack = layer->stack;
+  for (struct neap_delayed_msg *delayed = stack->delayed, *next; delayed; delayed = next) {
+    next = delayed->next;
+    if (delayed->timer.layer == layer) on_delay_expired(layer, &delayed->timer);
+  }
+  struct neap_breakpoints *state = stack->world->breakpoints;
+  if (state && state->halt.layer == layer) state->halt.layer = NULL;
 }
 
 void neap_held_free_delayed(struct neap_stack *stack)

@@ -172,6 +172,10 @@ int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, 
 int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_held_field *field,
   char *reason, size_t size);
 
+/* Called before a layer is removed from its stack. Ends the delay of the messages that wait for
+ * it, and clears the pointer to it in struct neap_halt. */
+void neap_breakpoints_on_layer_removing(struct neap_layer *layer);
+
 /* Called when a stack closes. Frees the messages that the user delayed at a breakpoint and that are
  * still waiting, and stops their timers. */
 void neap_held_free_delayed(struct neap_stack *stack);

@@ -53,6 +53,7 @@ const struct neap_observer neap_debug_observer = {
   .item = neap_trace_item,
   .dropped = neap_trace_dropped,
   .timer = on_timer,
+  .layer_removing = neap_breakpoints_on_layer_removing,
   .stack_closing = on_stack_closing,
   .world_closing = on_world_closing,
   .assertion_failed = print_recent_trace,

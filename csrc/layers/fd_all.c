@@ -755,6 +755,7 @@ const struct neap_class neap_fd_all = {
   .size = sizeof(struct fd_all),
   .peer_size = sizeof(struct fd_peer),
   .peer_gone = fd_all_peer_gone,
+  .traits = NEAP_DETECTS_FAILURES | NEAP_CONTROL_ONLY,
   .headers = fd_all_headers,
   .attrs = fd_all_attrs,
   .constraints = fd_all_constraints,

@@ -332,6 +332,7 @@ const struct neap_class neap_verify_suspect = {
   .provides = "suspicion verification",
   .size = sizeof(struct verify_suspect),
   .peer_size = sizeof(struct verification),
+  .traits = NEAP_DETECTS_FAILURES | NEAP_CONTROL_ONLY,
   .headers = verify_suspect_headers,
   .attrs = verify_suspect_attrs,
   .open = verify_suspect_open,

@@ -266,6 +266,7 @@ static void sim_wake(struct neap_world *world)
 static const struct neap_world_class sim_class = {
   .name = "sim",
   .free = sim_free,
+  .add_headers = neap_sim_register_headers,
   .port_open = neap_sim_port_open,
   .port_send = neap_sim_port_send,
   .port_flush = sim_flush,

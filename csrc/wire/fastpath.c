@@ -134,7 +134,7 @@ static ALWAYS_INLINE void fill_message(struct neap_pattern *p, struct neap_reade
   m->present = p->attached;
   m->flags = p->flags;
   m->type = NEAP_TYPE_BYTES;
-  m->marks = m->stray_below = 0;
+  m->marks = m->stray_slot = 0;
   m->body = match->body;
   m->len = match->len;
   r->at = match->body + match->len;

@@ -56,7 +56,7 @@ static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, u
   const struct neap_header *known = neap_known_header(protocol, class);
   if (known) {
     m->marks |= NEAP_STRAY;
-    m->stray_below = UINT8_MAX;
+    m->stray_slot = UINT8_MAX;
     info->stray_protocol = protocol;
   }
   neap_skip_header(r, protocol, class);
@@ -83,7 +83,7 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
   m->present |= bit;
   *neap_slot_variant(slot, m) = (uint8_t)variant;
   info->order[info->order_count++] = (uint8_t)number;
-  if ((m->marks & NEAP_STRAY) && m->stray_below == UINT8_MAX) m->stray_below = slot->owner;
+  if ((m->marks & NEAP_STRAY) && m->stray_slot == UINT8_MAX) m->stray_slot = (uint8_t)number;
 
   void *hdr = neap_slot_at(slot, m);
   memset(hdr, 0, slot->size);
@@ -177,7 +177,7 @@ bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_dec
   const uint8_t *start = p->r.at;
   m->present = 0;
   m->marks = 0;
-  m->stray_below = 0;
+  m->stray_slot = 0;
   info->order_count = 0;
   bool used_fastpath = read_message(p, m, info);
   if (p->r.fault) return false;

@@ -82,7 +82,7 @@ struct neap_decode_info {
  * packet or on a fault (see p->r.fault).
  *
  * If a header belongs to a known protocol that is not in the registry, the message is marked
- * NEAP_STRAY, and `stray_below` is the position of the last layer that may see it (255 for none).
+ * NEAP_STRAY, and neap_stray_limit() gives the position of the last layer that may see it.
  * Unknown extension headers are skipped without marking the message. */
 bool neap_packet_next(struct neap_packet *p, struct neap_msg *m, struct neap_decode_info *info);
 

@@ -169,6 +169,13 @@ static void delay_changed(struct neap_layer *layer, const struct neap_attr *attr
   update_gauges(d);
 }
 
+static void delay_removing(struct neap_layer *layer)
+{
+  struct delay *d = (struct delay *)layer;
+  neap_delay_queue_flush(&d->up_queue);
+  neap_delay_queue_flush(&d->down_queue);
+}
+
 static void delay_close(struct neap_layer *layer)
 {
   struct delay *d = (struct delay *)layer;
@@ -199,6 +206,7 @@ const struct neap_class neap_delay = {
   .event = delay_event,
   .validate = neap_selector_validate,
   .changed = delay_changed,
+  .removing = delay_removing,
   .close = delay_close,
   .check = delay_check,
 };

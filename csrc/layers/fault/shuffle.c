@@ -138,6 +138,13 @@ static void shuffle_changed(struct neap_layer *layer, const struct neap_attr *at
   if (attr->at == AT(down)) resize(s, &s->down_queue, s->down);
 }
 
+static void shuffle_removing(struct neap_layer *layer)
+{
+  struct shuffle *s = (struct shuffle *)layer;
+  release_shuffled(s, &s->up_queue);
+  release_shuffled(s, &s->down_queue);
+}
+
 static void shuffle_close(struct neap_layer *layer)
 {
   struct shuffle *s = (struct shuffle *)layer;
@@ -168,6 +175,7 @@ const struct neap_class neap_shuffle = {
   .event = shuffle_event,
   .validate = neap_selector_validate,
   .changed = shuffle_changed,
+  .removing = shuffle_removing,
   .close = shuffle_close,
   .check = shuffle_check,
 };

@@ -513,6 +513,7 @@ const struct neap_class neap_fd_sock = {
   .requires_above = "view verification",
   .size = sizeof(struct fd_sock),
   .peer_size = sizeof(struct ring_peer),
+  .traits = NEAP_DETECTS_FAILURES | NEAP_CONTROL_ONLY,
   .headers = fd_sock_headers,
   .attrs = fd_sock_attrs,
   .ops = fd_sock_ops,
