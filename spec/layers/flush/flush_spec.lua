@@ -1,0 +1,325 @@
+-- The flush protocol: the cut, interrupted flushes, merges and the timeout.
+
+local form = require("support.synchronous_group").form
+local neap = require "neap"
+local seeds = require "support.seeds"
+
+local THREE, FOUR = { "ann", "bob", "cho" }, { "ann", "bob", "cho", "dan" }
+
+local FAST_DETECTION = { fd_all = { timeout = "3s", interval = "1s" } }
+
+local function names(list) return table.concat(list, " ") end
+
+describe("flush", function()
+  local g
+  after_each(function() g:close() end)
+
+  -- Makes `sender` multicast `body`, which reaches all but `deprived`, and crash.
+  local function crash_while_sending(sender, deprived, body, options)
+    g.sim:drop { from = sender, to = deprived }
+    assert(g[sender]:send(body, options))
+    g:run "1500us"
+    g.sim:kill(sender)
+  end
+
+  describe("after a sender crashes", function()
+    it("forwards a multicast that reached only some members", function()
+      g = form(THREE)
+      crash_while_sending("cho", "bob", "c1")
+      g:agree { "ann", "bob" }
+      assert.equal("c1 {ann bob}", g:log "ann")
+      assert.equal("c1 {ann bob}", g:log "bob")
+      assert.same({ 1, 1 }, { g.ann.stack.flush.forwarded, g.bob.stack.flush.recovered })
+      assert.equal("ann bob", names(g:view("bob").transitional))
+    end)
+
+    it("delivers nothing that follows a multicast that no survivor has", function()
+      g = form(THREE)
+      g.sim:drop { body = "c2" }
+      for _, body in ipairs { "c1", "c2", "c3" } do g.cho:send(body) end
+      g:run "20ms"
+      g.sim:kill "cho"
+      g:agree { "ann", "bob" }
+      assert.equal("c1 {ann bob}", g:log "ann")
+      assert.equal("c1 {ann bob}", g:log "bob")
+    end)
+
+    it("forwards fragmented, empty, out-of-band and synchronous multicasts", function()
+      g = form(THREE)
+      local large = ("x"):rep(9000)
+      g.cho.stack.frag.frag_size = "1KB"
+      g.sim:drop { from = "cho", to = "bob" }
+      g.cho:send(large)
+      g.cho:send ""
+      g.cho:send("oob", { oob = true })
+      g.cho:send("hidden", { loopback = false })
+      g.cho:send(large .. "y", { rsvp = true, wait = false })
+      g:run_until(function() return #g.logs.ann == 5 end, "1ms")
+      assert.same({ large, "", "oob", large .. "y" }, g.logs.cho)
+      g.sim:kill "cho"
+      g:agree { "ann", "bob" }
+      assert.same({ large, "", "oob", "hidden", large .. "y", "{ann bob}" }, g.logs.bob)
+      assert.same(g.logs.ann, g.logs.bob)
+    end)
+
+    it("forwards the headers of the layers above", function()
+      local values = {}
+      local tag = neap.layer "tag" {
+        doc = "Adds a header to multicasts, and records the ones that it receives.",
+        headers = { id = 2100, { "value", "u32", "a number" } },
+        each_down = function(self, m)
+          if not m.to then self:put(m, { value = 7 }) end
+          self:pass_down(m)
+        end,
+        each_up = function(self, m)
+          local hdr = self:get(m)
+          if hdr then values[#values + 1] = hdr.value end
+          self:pass_up(m)
+        end,
+      }
+      g = form(THREE, { stack = neap.stack(function(s)
+        return s.extend("vsync", { "Test.", s.before("flush", tag {}) })
+      end) })
+      crash_while_sending("cho", "bob", "c")
+      g:agree { "ann", "bob" }
+      assert.equal("c {ann bob}", g:log "bob")
+      assert.same({ 7, 7, 7 }, values)
+    end)
+
+    it("forwards a long backlog in several steps", function()
+      g = form(THREE)
+      g.cho.stack.nakack.congestion = "off"
+      g.sim:drop { from = "cho", to = "bob" }
+      for i = 1, 1500 do assert(g.cho:send("c" .. i)) end
+      g:run_until(function() return #g.logs.ann == 1500 end, "1ms")
+      local fetches = g.sim:delay { layer = "flush", type = "fetch", by = "1ms" }
+      g.sim:kill "cho"
+      g:agree { "ann", "bob" }
+      assert.same(g.logs.ann, g.logs.bob)
+      assert.is_true(g.sim:hits(fetches) >= 3)
+      assert.equal(1500, g.ann.stack.flush.forwarded)
+    end)
+
+    it("fetches from another member if the holder crashes too", function()
+      g = form(FOUR)
+      g:drop("forward", "ann", "bob")
+      crash_while_sending("dan", "bob", "d1")
+      g:run_until(function() return g:phase "bob" == "fetching" end, "1ms")
+      assert.same({ "ann" }, g.bob.stack.flush:status().waiting_for)
+      g.sim:kill "ann"
+      g:agree { "bob", "cho" }
+      assert.equal("d1 {bob cho}", g:log "bob")
+      assert.equal("d1 {bob cho}", g:log "cho")
+    end)
+  end)
+
+  it("forwards nothing if the senders stay", function()
+    g = form(THREE)
+    local loss = g.sim:drop { from = "cho", to = "bob", body = "c1" }
+    g.cho:send "c1"
+    g:join "dan"
+    g:run "200ms"
+    assert.same({ "cho" }, g.bob.stack.flush:status().waiting_for)
+    g.sim:clear(loss)
+    g:agree(FOUR)
+    assert.equal("c1 {ann bob cho dan}", g:log "bob")
+    assert.equal("{ann bob cho dan}", g:log "dan")
+    assert.equal(0, g.bob.stack.flush.recovered)
+    assert.equal("ann bob cho", names(g:view("bob").transitional))
+    assert.equal("dan", names(g:view("dan").transitional))
+  end)
+
+  it("delivers nothing after its report that is not in the cut", function()
+    g = form(THREE)
+    -- Only bob gets c1, and his barrier holds it until he has reported.
+    g.bob.stack.barrier:close()
+    crash_while_sending("cho", "ann", "c1")
+    g:run_until(function() return g:phase "bob" == "reporting" end, "1ms")
+    g.bob.stack.barrier:open()
+    g:agree { "ann", "bob" }
+    assert.equal("{ann bob}", g:log "ann")
+    assert.equal("{ann bob}", g:log "bob")
+    assert.equal(1, g.bob.stack.flush.dropped_other_view)
+  end)
+
+  it("installs no view until all members have stored the cut", function()
+    g = form(FOUR)
+    g:drop("forward", "ann", "bob")
+    crash_while_sending("dan", "bob", "d1")
+    g:run "1s"
+    assert.same({ "ready", "fetching" }, { g:phase "ann", g:phase "bob" })
+    assert.same({ "bob" }, g.ann.stack.flush:status().waiting_for)
+    assert.equal("d1", g:log "ann")
+  end)
+
+  it("installs a pending view that another member has installed", function()
+    g = form(FOUR)
+    g:drop("ready", "cho", "bob")
+    g.sim:kill "dan"
+    g:run_until(function() return g:log "ann" == "{ann bob cho}" end, "1ms")
+    g.ann:send "a1"
+    g.cho:send "c1"
+    g:run "50ms"
+    assert.same({ "ready", "" }, { g:phase "bob", g:log "bob" })
+    g.sim:kill "cho"
+    g:agree { "ann", "bob" }
+    assert.equal("{ann bob cho} a1 c1 {ann bob}", g:log "bob")
+    assert.equal(g:log "ann", g:log "bob")
+    assert.equal(1, g.bob.stack.flush.late_installs)
+    assert.is_false(g:view("bob").merged)
+  end)
+
+  it("skips a pending view that no member has installed", function()
+    g = form(FOUR)
+    g:drop("ready", "cho")
+    g.sim:kill "dan"
+    g:run "100ms"
+    g.sim:kill "cho"
+    g:agree { "ann", "bob" }
+    assert.equal("{ann bob}", g:log "bob")
+    assert.equal("cho dan", names(g:view("bob").left))
+  end)
+
+  it("does not let a unicast overtake the view in which it was sent", function()
+    g = form(THREE)
+    local loss = g:drop("ready", "cho", "bob")
+    g:join "dan"
+    g:run_until(function() return g:view "dan" end, "1ms")
+    g.dan:send("hello", { to = "bob" })
+    g:run "50ms"
+    g.sim:clear(loss)
+    g:agree(FOUR)
+    assert.equal("{ann bob cho dan} hello", g:log "bob")
+  end)
+
+  it("blocks senders for one round trip if nothing is lost", function()
+    g = form { "a", "b", "c", "d", "e", "f", "g", "h" }
+    g.sim:spawn(function() assert(g.d:flush()) end)
+    g:run "100ms"
+    for _, name in ipairs { "a", "d", "h" } do
+      assert.equal("{a b c d e f g h}", g:log(name))
+      assert.is_true(neap.ns(g[name].stack.flush.last_duration) <= 3e6)
+    end
+  end)
+
+  describe("in a merge", function()
+    it("delivers neither side's multicasts to the other, and reports the parts", function()
+      seeds.each(4, function(seed)
+        g = form(FOUR, { seed = seed, with = FAST_DETECTION })
+        g.dan.stack.merge.priority = 5
+        g.sim:partition({ "ann", "bob" }, { "cho", "dan" })
+        g.ann:send "a1"
+        g.dan:send "d1"
+        g:agree { "ann", "bob" }
+        g:agree { "cho", "dan" }
+        g.bob:send "b1"
+        g.sim:heal()
+        g:agree(FOUR)
+        g.cho:send "c1"
+        g:run "1s"
+        assert.matches("^a1 {ann bob} b1 %b{} c1$", g:log "ann")
+        assert.matches("^d1 {cho dan} %b{} c1$", g:log "cho")
+        local view = g:view "ann"
+        assert.same({ "cho dan", "ann bob" },
+          { names(view.parts[1].members), names(view.parts[2].members) })
+        assert.same({ "ann bob", "cho dan" }, { names(view.transitional), names(view.reunited) })
+      end)
+    end)
+
+    it("reports the merge even if the flush of the merge view is interrupted", function()
+      g = form(FOUR, { with = FAST_DETECTION })
+      g.cho.stack.merge.priority = 5
+      g.sim:partition({ "ann", "bob" }, { "cho", "dan" })
+      g:agree { "ann", "bob" }
+      g:agree { "cho", "dan" }
+      g:drop("report", "dan")
+      g.sim:heal()
+      g:run_until(function() return g:phase "ann" == "reporting" end)
+      g:run "500ms"
+      g.sim:kill "dan"
+      g:agree(THREE)
+      for _, name in ipairs(THREE) do
+        local view = g:view(name)
+        assert.is_true(view.merged)
+        assert.same({ "cho", "ann bob" },
+          { names(view.parts[1].members), names(view.parts[2].members) })
+      end
+    end)
+  end)
+
+  describe("timeout", function()
+    it("excludes the member that holds up a flush, and does not unblock before", function()
+      g = form(FOUR, { with = { flush = { timeout = "2s" } } })
+      g.sim:pause "dan"
+      g.sim:kill "bob"
+      g:run "100ms"
+      g.sim:spawn(function() g.cho:send "c1" end)
+      g:run "1700ms"
+      assert.equal("", g:log "ann")
+      assert.same({ "dan" }, g.ann.stack.flush:status().waiting_for)
+      g:run "3s"
+      assert.equal("{ann cho} c1", g:log "ann")
+      assert.matches("dan has held up the flush of view ann|%d+", g.warnings.ann[1])
+    end)
+
+    it("excludes a coordinator that holds up a flush", function()
+      g = form(THREE, { with = { flush = { timeout = "2s" } } })
+      g:drop("report", "ann")
+      g.sim:kill "cho"
+      g:run "5s"
+      assert.equal("{bob}", g.logs.bob[1])
+    end)
+
+    it("does not count the time for which the member itself was paused", function()
+      g = form(THREE, { with = { flush = { timeout = "20s" } } })
+      g.bob.stack.flush.timeout = "1s"
+      local loss = g:drop("report", "ann", "bob")
+      g.sim:kill "cho"
+      g:run "100ms"
+      g.sim:pause "bob"
+      g:run "1500ms"
+      g.sim:resume "bob"
+      g:run "1ms"
+      g.sim:clear(loss)
+      assert.equal(0, g.bob.stack.flush.timeouts)
+    end)
+  end)
+
+  describe("copies", function()
+    for _, mode in ipairs { "nak", "ack" } do
+      it("are freed once all members have the multicasts, in " .. mode .. " mode", function()
+        g = form(THREE,
+          { with = { nakack = { retransmission = mode }, stable = { interval = "1s" } } })
+        local loss = g.sim:drop { from = "ann", to = "cho", body = "a2" }
+        g.ann:send "a1"
+        g.ann:send "a2"
+        g.ann:send(("x"):rep(100000))
+        g:run "10s"
+        assert.equal(2, g.bob.stack.flush.retained)
+        g.sim:clear(loss)
+        g:run "20s"
+        for _, name in ipairs(THREE) do
+          local flush = g[name].stack.flush
+          assert.same({ 0, 0 }, { flush.retained, flush.retained_bytes })
+        end
+      end)
+    end
+
+    it("are kept if only the members of a newer view have the multicasts", function()
+      g = form(FOUR,
+        { with = { nakack = { retransmission = "ack" }, flush = { timeout = "60s" } } })
+      -- bob lacks a1. ann excludes him, so that her nakack purges a1, but only she sees that view.
+      g.sim:drop { from = "ann", to = "bob" }
+      g.ann:send "a1"
+      g:run "100ms"
+      g.sim:drop { from = "ann", layer = "gms" }
+      g.ann.stack.gms:suspect "bob"
+      g:run "1s"
+      assert.is_true(g.ann.stack.nakack.highest_purged > 0)
+      assert.equal(1, g.ann.stack.flush.retained)
+      g.sim:kill "ann"
+      g:agree { "bob", "cho", "dan" }
+      assert.equal("a1 {bob cho dan}", g:log "bob")
+    end)
+  end)
+end)
