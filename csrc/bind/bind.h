@@ -31,10 +31,10 @@
 
 #define NEAP_EXPORT __attribute__((visibility("default")))
 
-/* Each world (event loop or simulation) has a Lua table with two error handlers at these indexes.
- * The first adds a traceback to an error, and the second reports that a Lua layer has failed.
- * lua/neap/runtime/world.lua stores them. */
-enum { NEAP_ENV_TRACEBACK = 1, NEAP_ENV_LAYER_FAILED = 2 };
+/* Each world (event loop or simulation) has a Lua table with functions at these indexes. The first
+ * adds a traceback to an error, the second reports that a Lua layer has failed, and the third looks
+ * up a layer class. lua/neap/runtime/world.lua stores them. */
+enum { NEAP_ENV_TRACEBACK = 1, NEAP_ENV_LAYER_FAILED = 2, NEAP_ENV_FIND_CLASS = 3 };
 
 /* SIGINT, under a name that cannot clash with the application's FFI declarations. */
 enum { NEAP_BIND_SIGINT = SIGINT };

@@ -13,6 +13,7 @@
 #include "layers/builtin.h"
 
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/random.h>
@@ -123,6 +124,24 @@ static int stack_set(lua_State *L)
   return 2;
 }
 
+/* core.edit_group(world, channel_id, edit, undo, timeout) -> code, error
+ * Starts to apply `edit`, a cdata struct neap_stack_edit, at every member. Returns a positive
+ * request id, or a negative code and a message. */
+static int stack_edit_group(lua_State *L)
+{
+  const struct neap_stack_edit *edit = lua_topointer(L, 3);
+  bool undo = lua_toboolean(L, 4);
+  uint64_t timeout = (uint64_t)luaL_checknumber(L, 5);
+  char error[NEAP_RESULT_ERROR_SIZE] = "";
+  struct neap_bind *bind = neap_bind_enter(L);
+  int64_t code = neap_channel_edit_group(
+    neap_bind_check_channel(bind), edit, undo, timeout, error, sizeof error);
+  neap_bind_leave(bind);
+  lua_pushinteger(L, (lua_Integer)code);
+  lua_pushstring(L, error);
+  return 2;
+}
+
 /* core.op(world, channel_id, layer, name, argument?) -> code, result
  * Calls the management operation `name` of a layer, and schedules the stack to process any messages
  * that the operation sent. `result` is the operation's output, or an error message if `code` is
@@ -186,6 +205,31 @@ static int spec_guarantees(lua_State *L)
 
 /* ---- Worlds ---- */
 
+/* Implements neap_world.find_class. The Lua function returns a cdata pointer to the class, the hash
+ * of its source and, for a Lua layer, its factory. */
+static const struct neap_class *find_class(
+  struct neap_world *world, const char *name, char hash[NEAP_SOURCE_HASH_SIZE])
+{
+  const struct neap_bind *bind = world->host;
+  const struct neap_class *class = NULL;
+  lua_State *L = bind->L;
+  int top = lua_gettop(L);
+  lua_checkstack(L, 8);
+  lua_rawgeti(L, bind->env, NEAP_ENV_FIND_CLASS);
+  lua_pushstring(L, name);
+  neap_bind_in_layer++;
+  if (!lua_pcall(L, 1, 3, 0) && !lua_isnil(L, -3)) {
+    class = *(const struct neap_class *const *)lua_topointer(L, -3);
+    snprintf(hash, NEAP_SOURCE_HASH_SIZE, "%s", lua_tostring(L, -2));
+    lua_pushlightuserdata(L, (void *)(uintptr_t) class);
+    lua_insert(L, -2);
+    lua_rawset(L, bind->env);
+  }
+  neap_bind_in_layer--;
+  lua_settop(L, top);
+  return class;
+}
+
 static struct neap_bind *world_push(lua_State *L)
 {
   struct neap_bind *bind = lua_newuserdata(L, sizeof *bind);
@@ -208,6 +252,7 @@ static int world_sim(lua_State *L)
   bind->world = neap_sim_new(&options);
   bind->world->host = bind;
   bind->world->known_classes = neap_classes;
+  bind->world->find_class = find_class;
   lua_getfenv(L, -1);
   return 2;
 }
@@ -225,6 +270,7 @@ static int world_real(lua_State *L)
   if (!bind->world) return luaL_error(L, "cannot create the event loop: %s", err.text);
   bind->world->host = bind;
   bind->world->known_classes = neap_classes;
+  bind->world->find_class = find_class;
   lua_getfenv(L, -1);
   return 2;
 }
@@ -329,6 +375,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"op", stack_op},
   {"check", spec_check},
   {"guarantees", spec_guarantees},
+  {"edit_group", stack_edit_group},
   {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},
   {"real", world_real},

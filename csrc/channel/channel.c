@@ -197,7 +197,8 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
 {
   struct neap_channel *channel = calloc(1, sizeof *channel);
   NEAP_ASSERT(channel);
-  channel->owner = (struct neap_stack_owner){&owner_ops, &channel->journal, channel->name};
+  channel->owner =
+    (struct neap_stack_owner){&owner_ops, &channel->journal, channel->name, &channel->layouts};
   channel->world = world;
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
@@ -209,6 +210,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   while (is_instance_taken(channel)) channel->instance++;
   neap_link_insert_before(&world->channels, &channel->link);
   neap_stack_spec_copy(&channel->spec, spec);
+  neap_stack_spec_copy(&channel->layouts.original, spec);
   if (open_stack(channel, error) == 0) return channel;
   channel->state = NEAP_CHANNEL_CLOSED;
   neap_channel_free(channel);
@@ -236,6 +238,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_link_remove(&channel->busy);
   neap_link_remove(&channel->link);
   neap_stack_spec_free(&channel->spec);
+  neap_stack_spec_free(&channel->layouts.original);
   neap_journal_free(&channel->journal);
   free(channel->spare);
   free(channel);

@@ -34,6 +34,7 @@
 #ifndef NEAP_CHANNEL_CHANNEL_H
 #define NEAP_CHANNEL_CHANNEL_H
 
+#include "core/layout.h"
 #include "core/reconfig.h"
 #include "core/stack.h"
 
@@ -121,6 +122,7 @@ struct neap_channel {
    * the lowest number that was free when the channel opened, and thus normally 0. */
   uint32_t instance;
   struct neap_journal journal; /* Parameter changes; local ones are reapplied after a rejoin. */
+  struct neap_layouts layouts; /* The layers agreed with the group. */
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 
   struct neap_delivery *queue, *queue_last;
@@ -334,6 +336,11 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
  * NEAP_CLOSED, an explanation of at most `size` bytes is written to `reason`. */
 int64_t neap_channel_set_group(
   struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size);
+
+/* Requests that all members insert, remove or replace a layer. `timeout` is in ns, or 0 for the
+ * default. The results are those of neap_channel_set_group(). */
+int64_t neap_channel_edit_group(struct neap_channel *channel, const struct neap_stack_edit *edit,
+  bool undo, uint64_t timeout, char *reason, size_t size);
 
 /* ---- Membership policy ---- */
 

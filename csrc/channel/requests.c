@@ -138,10 +138,8 @@ static int format_change(struct neap_text *text, const struct neap_change *chang
   return text->truncated ? NEAP_TOO_BIG : 0;
 }
 
-/* Checks that this member can request the group-wide parameter changes and could apply them
- * itself. */
-static int validate_changes(
-  const struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size)
+/* Checks that this member can request group-wide changes. */
+static int check_can_request(const struct neap_channel *channel, char *reason, size_t size)
 {
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
@@ -150,13 +148,14 @@ static int validate_changes(
       "a group-wide change requires the settings layer; add settings {} above gms in the stack");
     return NEAP_REFUSED;
   }
-  return neap_stack_validate_set(channel->stack, set, reason, size);
+  return 0;
 }
 
 int64_t neap_channel_set_group(
   struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size)
 {
-  int code = validate_changes(channel, set, reason, size);
+  int code = check_can_request(channel, reason, size);
+  if (!code) code = neap_stack_validate_set(channel->stack, set, reason, size);
   if (code < 0) return code;
   struct neap_stack *stack = channel->stack;
   char lines[MAX_SETTINGS_TEXT];
@@ -175,6 +174,40 @@ int64_t neap_channel_set_group(
   neap_stack_event_down(
     stack, &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
              .is_undo = set->undo, .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));
+  return request_id;
+}
+
+/* Returns true if the stack has a flush layer with the settings layer below it. */
+static bool can_change_layers(const struct neap_stack *stack)
+{
+  const struct neap_layer *flush = neap_layout_provider(stack, "sync");
+  return flush && neap_layout_provider(stack, "settings")->position > flush->position;
+}
+
+int64_t neap_channel_edit_group(struct neap_channel *channel, const struct neap_stack_edit *edit,
+  bool undo, uint64_t timeout, char *reason, size_t size)
+{
+  struct neap_stack *stack = channel->stack;
+  struct neap_edit_set set = {.edits = edit, .count = 1, .epoch = 1};
+  char request[NEAP_LAYOUT_SIZE];
+  int code = check_can_request(channel, reason, size);
+  if (code < 0) return code;
+  if (!can_change_layers(stack)) {
+    snprintf(reason, size,
+      "a group-wide change of layers requires the flush layer above settings, as in the vsync "
+      "stack");
+    return NEAP_REFUSED;
+  }
+  code = neap_stack_edit_check(stack, &set, reason, size);
+  if (code < 0) return code;
+  struct neap_text text = neap_text_of(request, sizeof request);
+  struct neap_text problem = neap_text_of(reason, size);
+  code = neap_layout_format_edit(stack, edit, &text, &problem);
+  if (code < 0) return code;
+  uint32_t request_id = neap_channel_new_request_id(channel);
+  neap_stack_event_down(stack,
+    &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = timeout, .is_undo = undo,
+      .is_edit = true, .msg = neap_msg_new_bytes(stack, request, (uint32_t)text.len)));
   return request_id;
 }
 

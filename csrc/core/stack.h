@@ -123,6 +123,7 @@ struct neap_stack_owner {
   struct neap_journal *journal; /* Borrowed; records attribute changes. */
   /* Borrowed. The journal of parameter changes shows this name as the author of local changes. */
   const char *name;
+  struct neap_layouts *layouts; /* Borrowed; the layers agreed with the group (core/layout.h). */
 };
 
 /* Callbacks from a stack to its owner, normally the channel. All are required. */

@@ -11,7 +11,9 @@
 
 #include "base/text.h"
 #include "core/guarantee.h"
+#include "core/hold.h"
 #include "core/layer.h"
+#include "core/layout.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -278,6 +280,9 @@ static struct plan *plan_new(
   memcpy(plan->layers, stack->layers, sizeof plan->layers);
   if (!set->count || set->count > NEAP_LAYERS_MAX)
     refuse(plan, "a change must have 1 to %d edits, got %u", NEAP_LAYERS_MAX, set->count);
+  const struct neap_layouts *layouts = stack->owner ? stack->owner->layouts : NULL;
+  if (!set->epoch && layouts && (layouts->voted || neap_layout_pending(layouts)))
+    refuse(plan, "a group-wide change of layers is in progress; try again");
   for (unsigned i = 0; i < set->count && !plan->problems; i++) plan_edit(plan, i);
   if (plan->problems) return plan;
   for (uint32_t i = 0; i < plan->count && !plan->problems; i++)
@@ -380,6 +385,7 @@ static void take_out(struct neap_layer *layer, bool replaced)
   if (layer->open && class->removing) class->removing(layer);
   if (layer->open && class->close) class->close(layer);
   layer->open = false;
+  neap_hold_on_removal(layer);
   neap_peers_remove_layer(layer);
   if (replaced) { /* What the old layer has just passed up must not go through the new one too. */
     struct neap_layer *replacement = stack->layers[layer->position - 1];

@@ -189,6 +189,9 @@ enum neap_step {
   NEAP_STEP_STOP, /* The simulator hit a breakpoint; see debug/breakpoint.h. */
 };
 
+/* Buffer size for the hash of a layer's source, as text. */
+enum { NEAP_SOURCE_HASH_SIZE = 17 };
+
 struct neap_world {
   const struct neap_world_class *class;
   /* Cached monotonic time in ns. It does not advance while a stack is processing its queued
@@ -229,6 +232,10 @@ struct neap_world {
    * because it needs a layer that the stack lacks, the error message suggests a layer from this
    * list. */
   const struct neap_class *const *known_classes;
+  /* Optional. Returns the layer class called `name`, valid as long as the world, or NULL if none is
+   * loaded. For a Lua layer, writes a hash of its source to `hash`. */
+  const struct neap_class *(*find_class)(
+    struct neap_world *world, const char *name, char hash[NEAP_SOURCE_HASH_SIZE]);
   void *host;                 /* User data of the language binding. */
   struct neap_link channels;  /* All channels that have not been freed, oldest first. */
   struct neap_logger *logger; /* Borrowed; must outlive the world. NULL disables logging. */

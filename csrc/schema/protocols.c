@@ -74,6 +74,8 @@ const struct neap_header neap_known_headers[] = {
     "flush", NEAP_EXT_FLUSH, NEAP_EXT_FLUSH, neap_flush_hdr, "view and position of a multicast"),
   NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_CONTROL, NEAP_EXT_FLUSH_CONTROL, neap_flush_control_hdr,
     "reports, forwarded multicasts and stability notices"),
+  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_VERSION, NEAP_EXT_FLUSH_VERSION, neap_flush_version_hdr,
+    "version of the sender's layers"),
   NEAP_HEADER_DEF("sequencer", NEAP_EXT_SEQUENCER, NEAP_EXT_SEQUENCER, neap_sequencer_ext_hdr,
     "the order of multicasts"),
   NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
@@ -125,7 +127,7 @@ static const char *const stream[] = {
 static const char *const settings[] = {
   "status", "request", "prepare", "vote", "commit", "done", "abort", "table", "result", NULL};
 static const char *const flush[] = {
-  "report", "ready", "request", "fetch", "forward", "stable", NULL};
+  "report", "ready", "request", "fetch", "forward", "stable", "drained", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 

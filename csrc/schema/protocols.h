@@ -75,6 +75,7 @@ enum neap_ext_protocol {
   NEAP_EXT_FLUSH = 1036,         /* view and position of a multicast */
   NEAP_EXT_FLUSH_CONTROL = 1037, /* the flush protocol */
   NEAP_EXT_SEQUENCER = 1038,     /* total order */
+  NEAP_EXT_FLUSH_VERSION = 1039, /* version of the layers */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -419,7 +420,7 @@ enum { NEAP_RSVP_REUNITED = 3 };
  * or the reason for a refusal, as text. */
 #define NEAP_SETTINGS_EXT_HDR(FIELD, WHEN)                                                         \
   FIELD(u8, type, "message type (enum neap_settings_type)")                                        \
-  FIELD(u8, bits, "1 undo, 2 sender awaits a result, 4 all statuses received, 8 status wanted")    \
+  FIELD(u8, bits, "1 undo, 2 sender awaits a result, 4 all statuses, 8 status wanted, 16 layers")  \
   FIELD(clong, view, "number of the sender's view")                                                \
   FIELD(clong, epoch, "version of the group settings; 0 if there are none or it is omitted")       \
   FIELD(clong, round, "round number assigned by the coordinator; 0 outside a round")               \
@@ -451,6 +452,7 @@ enum {
   NEAP_SETTINGS_HAS_ORPHANS = 2,
   NEAP_SETTINGS_ALL_STATUSES = 4,
   NEAP_SETTINGS_STATUS_WANTED = 8,
+  NEAP_SETTINGS_LAYERS = 16, /* The request, or the table's round, changes the layers. */
 };
 
 /* JGroups SEQUENCER (total order). This layout has not been verified against a capture. */
@@ -490,6 +492,7 @@ enum neap_flush_type {
   NEAP_FLUSH_FETCH,
   NEAP_FLUSH_FORWARD,
   NEAP_FLUSH_STABLE,
+  NEAP_FLUSH_DRAINED,
 };
 
 /* The messages of the flush protocol. layers/flush/report.c describes the body of REPORT. The body
@@ -504,6 +507,10 @@ enum neap_flush_type {
   WHEN(clong, last, type, NEAP_IN(4), "position of the last requested multicast")                  \
   WHEN(clong, original_seqno, type, NEAP_IN(5), "seqno of the multicast in its sender's stream")
 NEAP_HEADER(neap_flush_control_hdr, NEAP_FLUSH_CONTROL_HDR)
+
+/* A unicast or an unreliable multicast in a group that has changed its layers. */
+#define NEAP_FLUSH_VERSION_HDR(FIELD, WHEN) FIELD(u32, version, "id of the sender's layers")
+NEAP_HEADER(neap_flush_version_hdr, NEAP_FLUSH_VERSION_HDR)
 
 enum neap_sequencer_type { NEAP_SEQUENCER_ORDER = 1, NEAP_SEQUENCER_NO_LOOPBACK };
 

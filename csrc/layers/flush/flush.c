@@ -62,6 +62,8 @@ static const struct neap_header flush_headers[] = {
     "flush", NEAP_EXT_FLUSH, NEAP_EXT_FLUSH, neap_flush_hdr, "view and position of a multicast"),
   NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_CONTROL, NEAP_EXT_FLUSH_CONTROL, neap_flush_control_hdr,
     "reports, forwarded multicasts and stability notices"),
+  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_VERSION, NEAP_EXT_FLUSH_VERSION, neap_flush_version_hdr,
+    "version of the sender's layers"),
   {0},
 };
 
@@ -97,6 +99,9 @@ static const struct neap_attr flush_attrs[] = {
     .doc = "Number of multicasts dropped because they were duplicates or followed a gap."},
   {NEAP_COUNTER, "dropped_unreliable", AT(dropped_unreliable), "messages",
     .doc = "Number of unreliable messages dropped because too many were waiting for a view."},
+  {NEAP_COUNTER, "dropped_other_layers", AT(dropped_other_layers), "messages",
+    .doc = "Number of unicasts and unreliable multicasts dropped because their sender had another "
+           "version of the layers. A reliable one is dropped only if it crossed a partition."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
     .doc = "Number of invalid protocol messages dropped."},
   {NEAP_END},
@@ -166,7 +171,10 @@ static void flush_down(struct neap_layer *layer, struct neap_batch *batch)
       neap_batch_push(&f->outgoing, m);
       continue;
     }
-    if (is_reliable_multicast(m)) stamp(f, m);
+    if (is_reliable_multicast(m))
+      stamp(f, m);
+    else if (f->version)
+      *neap_flush_version_hdr_put(m, layer) = (struct neap_flush_version_hdr){f->version};
     neap_batch_push(&out, m);
   }
   neap_pass_down(layer, &out);
@@ -317,8 +325,9 @@ static void on_control(
   struct flush *f, struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
   bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
-                         hdr->type == NEAP_FLUSH_FORWARD;
-  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_STABLE || is_unicast_type == !m->to) {
+                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_DRAINED;
+  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_DRAINED ||
+      is_unicast_type == !m->to) {
     f->malformed++;
   } else if (m->marks & NEAP_REPLAYED || !neap_in_view(f->layer.view, m->from)) {
     /* Outdated: a state transfer has repeated it, or its sender has left. */
@@ -341,7 +350,7 @@ static void on_control(
 static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
   if (f->installed && !f->pending) {
-    neap_batch_push(out, m);
+    flush_layers_pass_up(f, m, out);
   } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.count >= MAX_DEFERRED) {
     f->dropped_unreliable++;
     neap_drop_msg(&f->layer, m);
@@ -372,43 +381,52 @@ static void flush_up(struct neap_layer *layer, struct neap_batch *batch)
   if (f->phase == FLUSH_FETCHING && !f->idle_ticks) flush_on_progress(f);
 }
 
+void flush_release_deferred(struct flush *f)
+{
+  struct neap_batch out = {0};
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(&f->deferred))) flush_layers_pass_up(f, m, &out);
+  neap_pass_up(&f->layer, &out);
+}
+
 void flush_release_messages(struct flush *f)
 {
   struct neap_batch early = f->early, outgoing = f->outgoing;
   f->early = f->outgoing = (struct neap_batch){0};
   flush_up(&f->layer, &early);
-  neap_pass_up(&f->layer, &f->deferred);
+  flush_release_deferred(f);
   flush_down(&f->layer, &outgoing);
 }
 
 /* ---- Events ---- */
 
-static void annotate(struct flush *f, const struct neap_annotate_event *event)
+void flush_annotate(struct flush *f, uint32_t topic, const struct neap_msg *m)
 {
   struct flush_annotation *unused = NULL;
   for (struct flush_annotation *a = f->annotations + FLUSH_MAX_ANNOTATIONS; a-- > f->annotations;) {
-    if (a->msg && a->topic == event->topic) {
+    if (a->msg && a->topic == topic) {
       neap_msg_free(a->msg);
       a->msg = NULL;
     }
     if (!a->msg) unused = a;
   }
-  if (!event->msg) return;
-  if (unused && event->msg->len <= FLUSH_MAX_ANNOTATION_BYTES)
-    *unused = (struct flush_annotation){event->topic, neap_msg_clone(event->msg)};
+  if (!m) return;
+  if (unused && m->len <= FLUSH_MAX_ANNOTATION_BYTES)
+    *unused = (struct flush_annotation){topic, neap_msg_clone(m)};
   else
     neap_warn(&f->layer, NULL,
-      "ignored an annotation of topic %u; the limit is %d of %d bytes each", event->topic,
+      "ignored an annotation of topic %u; the limit is %d of %d bytes each", topic,
       FLUSH_MAX_ANNOTATIONS, FLUSH_MAX_ANNOTATION_BYTES);
 }
 
 /* Passes the deferred messages up early if they include a unicast from `peer`. The layers above
- * must see the unicasts of a connection before they learn that it has ended. */
+ * must see the unicasts of a connection before they learn that it has ended. This is not
+ * possible if the messages may be meant for new layers. */
 static void on_connection_ended(struct flush *f, const struct neap_peer *peer)
 {
   const struct neap_msg *m = f->deferred.first;
   while (m && !(m->to && m->from == peer)) m = m->next;
-  if (m && f->installed) neap_pass_up(&f->layer, &f->deferred);
+  if (m && f->installed && !f->is_quiet) flush_release_deferred(f);
 }
 
 static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -429,7 +447,7 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     flush_request(f, event->flush_request.request_id);
     return NEAP_STOP;
   case NEAP_EVENT_ANNOTATE:
-    annotate(f, &event->annotate);
+    flush_annotate(f, event->annotate.topic, event->annotate.msg);
     return NEAP_STOP;
   case NEAP_EVENT_PURGED:
     on_purged(f, &event->purged);
@@ -441,7 +459,7 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     on_connection_ended(f, event->connection_expired.peer);
     return NEAP_PASS;
   default:
-    return NEAP_PASS;
+    return flush_layers_event(f, event);
   }
 }
 
@@ -453,6 +471,7 @@ static int flush_open(struct neap_layer *layer, struct neap_error *err)
   (void)err;
   neap_timer_init(layer, &f->stable_timer, on_stable_timer);
   neap_timer_init(layer, &f->retry_timer, flush_on_retry_timer);
+  flush_layers_open(f);
   return 0;
 }
 
@@ -472,9 +491,9 @@ static void flush_close(struct neap_layer *layer)
 
 static void flush_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  (void)layer;
-  (void)peer;
-  free(((struct flush_peer *)state)->report);
+  struct flush_peer *p = state;
+  if (p->blocked_peer && layer->open) neap_gate_clear_limit(layer, peer);
+  free(p->report);
 }
 
 static void flush_check(const struct neap_layer *layer)
@@ -501,8 +520,9 @@ static void flush_check(const struct neap_layer *layer)
 
 static const struct neap_op flush_ops[] = {
   {"status",
-    "Describes the running flush: phase (idle, blocking, reporting, fetching, ready or "
-    "installing), view, installed (the last view passed up), age, requested (this member has "
+    "Describes the running flush: phase (idle, blocking, reporting, fetching, ready, "
+    "installing or leaving), view, installed (the last view passed up), age, requested (this "
+    "member has "
     "asked for another flush), waiting_for (member names) and waiting_for_addresses.",
     flush_op_status},
   {0},
@@ -525,7 +545,6 @@ const struct neap_class neap_flush = {
   .open = flush_open,
   .down = flush_down,
   .up = flush_up,
-  .bypass = NEAP_BYPASS_DOWN_UCAST,
   .event = flush_event,
   .close = flush_close,
   .check = flush_check,

@@ -3,6 +3,7 @@
  *   flush.c        attributes, the path of messages, event dispatch, invariants
  *   view_change.c  the steps of a flush, flush requests and the timeout
  *   report.c       encoding and decoding of reports; deriving the cut and the next view from them
+ *   layers.c       changes of the stack's layers between two views
  *   stream.c       copies of one sender's multicasts
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. */
@@ -15,6 +16,7 @@
 
 NEAP_HEADER_ACCESSORS(neap_flush_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_flush_control_hdr, 1);
+NEAP_HEADER_ACCESSORS(neap_flush_version_hdr, 2);
 
 /* Limits on the annotations of one member. A guess; the built-in layers use two short ones. */
 enum { FLUSH_MAX_ANNOTATIONS = 16, FLUSH_MAX_ANNOTATION_BYTES = 64 << 10 };
@@ -24,9 +26,10 @@ enum flush_phase {
   FLUSH_IDLE,
   FLUSH_BLOCKING,   /* Waiting for the multicasts in the mailboxes above to arrive. */
   FLUSH_REPORTING,  /* Waiting for the reports of the other members. */
-  FLUSH_FETCHING,   /* Waiting for forwarded multicasts. */
+  FLUSH_FETCHING,   /* Waiting for forwarded multicasts, or for DRAINED. */
   FLUSH_READY,      /* Waiting for the other members to store their cuts. */
   FLUSH_INSTALLING, /* Waiting for the layers above to pass up the old view's multicasts. */
+  FLUSH_LEAVING,    /* This member cannot run the group's layers. */
 };
 
 /* A multicast that is kept for forwarding. This is much smaller than a message descriptor. */
@@ -86,8 +89,9 @@ struct flush_transition {
 /* What a member has last sent. Its messages can arrive before the view that they refer to. */
 struct flush_peer {
   struct flush_report *report; /* Owned, or NULL. */
-  struct flush_view_id ready;
-  bool suspected; /* By this layer's timeout. */
+  struct flush_view_id ready, drained;
+  struct neap_peer *blocked_peer; /* The member (borrowed) while unicasts to it are blocked. */
+  bool suspected;                 /* By this layer's timeout. */
 };
 
 struct flush_annotation {
@@ -103,6 +107,7 @@ struct flush {
   uint64_t retained, retained_bytes, last_duration;
   uint64_t flushes, restarts, late_installs, forwarded, recovered, timeouts;
   uint64_t dropped_other_view, dropped_out_of_order, dropped_unreliable, malformed;
+  uint64_t dropped_other_layers;
 
   struct neap_view *installed;  /* Owned; the last view passed up, or NULL. */
   struct flush_stream *streams; /* Owned; indexed by rank in `installed`. */
@@ -132,6 +137,11 @@ struct flush {
   uint64_t wanted_view_number; /* At the coordinator: a member wants a view with this number. */
   struct neap_timer retry_timer;
   unsigned idle_ticks; /* Expirations of retry_timer since the flush last made progress. */
+
+  uint32_t version; /* Identifies the applied layout. */
+  bool drains;      /* This flush changes the layers of a member, so unicasts are drained. */
+  bool is_quiet;    /* The query quiesce has returned during this flush. */
+  char failure[NEAP_EVENT_TEXT]; /* Why this member is leaving. */
 };
 
 static inline struct flush_view_id flush_view_id_of(const struct neap_view *view)
@@ -167,6 +177,12 @@ void flush_set_installed(struct flush *f, struct neap_view *view);
  * flush has ended, those in `outgoing`. */
 void flush_release_messages(struct flush *f);
 
+/* Passes up the messages in `deferred`. */
+void flush_release_deferred(struct flush *f);
+
+/* Sets or, if `m` is NULL, withdraws this member's annotation for `topic`. */
+void flush_annotate(struct flush *f, uint32_t topic, const struct neap_msg *m);
+
 /* ---- view_change.c ---- */
 
 /* Starts or restarts a flush, because layer.view has changed. */
@@ -176,7 +192,10 @@ void flush_on_view(struct flush *f);
 void flush_on_prepared(struct flush *f);
 void flush_on_end_of_view(struct flush *f);
 
-/* Handles a REPORT, READY or REQUEST. */
+/* Passes the pending view up, once its layers are in place, and continues or ends the flush. */
+void flush_install_pending(struct flush *f);
+
+/* Handles a REPORT, READY, DRAINED or REQUEST. */
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr);
 
@@ -211,6 +230,36 @@ struct flush_transition *flush_transition_new(const struct flush *f);
 
 /* Frees a transition. Accepts NULL. */
 void flush_transition_free(struct flush_transition *transition);
+
+/* ---- layers.c ---- */
+
+void flush_layers_open(struct flush *f);
+
+/* Handles the events that concern changes of layers, and passes all others. */
+enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event);
+
+/* Sets the annotation for this member's next REPORT. */
+void flush_layers_annotate(struct flush *f);
+
+/* Prepares for the layers of f->next. Returns false if this member leaves instead. */
+bool flush_layers_prepare(struct flush *f);
+
+/* Unicasts DRAINED to all members if that is due. Repeating it is harmless. */
+void flush_layers_send_drained(struct flush *f);
+
+/* Returns true if READY must wait for DRAINED from `member`. */
+bool flush_layers_await(const struct flush *f, const struct neap_peer *member);
+
+/* Applies the layers of the pending view and then calls flush_install_pending(), possibly after the
+ * current handler has returned. If that fails, this member leaves. */
+void flush_layers_install(struct flush *f);
+
+/* Allows unicasts again at the end of a flush. */
+void flush_layers_unblock(struct flush *f);
+
+/* Appends a unicast or an unreliable multicast to `out`, or drops it if other layers sent it. Takes
+ * ownership of `m`. */
+void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out);
 
 /* ---- stream.c ---- */
 

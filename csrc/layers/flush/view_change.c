@@ -61,7 +61,7 @@ static bool is_ready(const struct flush *f, const struct neap_peer *member)
 
 static bool must_forward(const struct flush *f, const struct neap_peer *member)
 {
-  for (uint32_t i = 0; i < f->installed->count; i++)
+  for (uint32_t i = 0; f->installed && i < f->installed->count; i++)
     if (f->streams[i].stored < f->next->cut[i].count && f->next->cut[i].holder == member)
       return true;
   return false;
@@ -71,7 +71,7 @@ static bool must_forward(const struct flush *f, const struct neap_peer *member)
 static bool awaits(const struct flush *f, const struct neap_peer *member)
 {
   if (f->phase == FLUSH_REPORTING) return !flush_report_of(f, member);
-  if (f->phase == FLUSH_FETCHING) return must_forward(f, member);
+  if (f->phase == FLUSH_FETCHING) return must_forward(f, member) || flush_layers_await(f, member);
   return f->phase == FLUSH_READY && !is_ready(f, member);
 }
 
@@ -93,6 +93,7 @@ static void send_report(struct flush *f)
   if (f->latest_request_id) f->covered_request_id = f->latest_request_id;
   f->latest_request_id = 0;
   f->has_request = false;
+  flush_layers_annotate(f);
   neap_pass_down_msg(&f->layer, flush_report_new(f));
 }
 
@@ -121,6 +122,7 @@ static void send_ready(struct flush *f)
   /* No member of the proposed view has installed the old pending view, so this one never will. */
   f->dropped_other_view += f->early.count;
   neap_batch_free(&f->early);
+  if (f->drains && f->installed) flush_release_deferred(f);
   flush_transition_free(f->pending);
   f->pending = f->next;
   f->next = NULL;
@@ -158,8 +160,9 @@ static void advance(struct flush *f)
     }
     f->next = flush_transition_new(f);
     f->phase = FLUSH_FETCHING;
+    if (!flush_layers_prepare(f)) return;
   }
-  if (f->phase == FLUSH_FETCHING && fetch_cut(f)) send_ready(f);
+  if (f->phase == FLUSH_FETCHING && fetch_cut(f) && !awaits_any(f)) send_ready(f);
   if (f->phase == FLUSH_READY && !awaits_any(f)) deliver_cut(f);
 }
 
@@ -191,7 +194,7 @@ void flush_on_view(struct flush *f)
   }
   f->restarts++;
   /* While a query is under way, the report is sent when it returns. */
-  if (f->phase != FLUSH_BLOCKING && f->phase != FLUSH_INSTALLING) send_report(f);
+  if (f->phase > FLUSH_BLOCKING && f->phase < FLUSH_INSTALLING) send_report(f);
 }
 
 void flush_on_prepared(struct flush *f)
@@ -206,6 +209,7 @@ static void unblock(struct flush *f)
   f->flushes++;
   f->last_duration = neap_now(&f->layer) - f->blocked_at;
   neap_timer_stop(&f->retry_timer);
+  flush_layers_unblock(f);
   neap_event_up(&f->layer, &NEAP_EVENT(unblock));
   if (f->covered_request_id)
     neap_event_up(&f->layer, &NEAP_EVENT(flush_done, .request_id = f->covered_request_id));
@@ -214,7 +218,11 @@ static void unblock(struct flush *f)
 
 void flush_on_end_of_view(struct flush *f)
 {
-  if (f->phase != FLUSH_INSTALLING) return;
+  if (f->phase == FLUSH_INSTALLING) flush_layers_install(f);
+}
+
+void flush_install_pending(struct flush *f)
+{
   flush_set_installed(f, neap_view_ref(f->pending->view));
   flush_transition_free(f->pending);
   f->pending = NULL;
@@ -246,6 +254,8 @@ void flush_on_control(
   struct flush_peer *p = neap_peer_state(&f->layer, m->from);
   if (hdr->type == NEAP_FLUSH_READY) {
     p->ready = (struct flush_view_id){hdr->creator, hdr->view, true};
+  } else if (hdr->type == NEAP_FLUSH_DRAINED) {
+    p->drained = (struct flush_view_id){hdr->creator, hdr->view, true};
   } else {
     struct flush_report *report = flush_report_decode(m, hdr);
     if (!report) {
@@ -285,15 +295,17 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct flush *f = (struct flush *)layer;
   (void)timer;
-  /* REQUEST, FETCH and FORWARD are unicasts, which a connection reset can discard. */
+  /* REQUEST, FETCH, FORWARD and DRAINED are unicasts, which a connection reset can discard. */
   if (f->phase == FLUSH_IDLE) {
     serve_requests(f);
     return;
   }
   if (f->phase == FLUSH_FETCHING && f->idle_ticks) {
-    for (uint32_t i = 0; i < f->installed->count; i++) f->next->cut[i].requested = 0;
+    for (uint32_t i = 0; f->installed && i < f->installed->count; i++)
+      f->next->cut[i].requested = 0;
     advance(f);
   }
+  if (f->idle_ticks) flush_layers_send_drained(f);
   if (++f->idle_ticks % TICKS_PER_TIMEOUT == 0) suspect_awaited(f);
   start_retry_timer(f);
 }
@@ -310,7 +322,7 @@ static void list_awaited(struct flush *f, struct neap_result *result, const char
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   static const char *const phases[] = {
-    "idle", "blocking", "reporting", "fetching", "ready", "installing"};
+    "idle", "blocking", "reporting", "fetching", "ready", "installing", "leaving"};
   struct flush *f = (struct flush *)layer;
   char text[NEAP_ADDR_TEXT + 32];
   (void)argument;

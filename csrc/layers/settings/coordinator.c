@@ -14,6 +14,8 @@
 
 #include "layers/settings/settings.h"
 
+#include "base/minmax.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,6 +24,8 @@
  * time. After this delay, the coordinator therefore unicasts PREPARE or COMMIT once to each member
  * that has not responded. The value is a guess, above the usual retransmission time. */
 #define RESEND_DELAY NEAP_MS(200)
+
+enum { BODY_SIZE = SETTINGS_TEXT_SIZE + NEAP_LAYOUT_SIZE };
 
 /* Returns this layer's state for the member at index `rank` of the view, creating it if needed. */
 static struct peer *member_at(const struct settings *s, uint32_t rank)
@@ -75,6 +79,7 @@ static struct request *enqueue_request(struct settings *s, struct neap_peer *req
   r->requester = neap_peer_ref(requester);
   r->request_id = hdr->request_id;
   r->undo = hdr->bits & NEAP_SETTINGS_UNDO;
+  r->is_edit = hdr->bits & NEAP_SETTINGS_LAYERS;
   r->timeout = hdr->time ? hdr->time : s->timeout;
   r->deadline = neap_now(&s->layer) + r->timeout;
   if (text.len) memcpy(r->text, text.at, text.len);
@@ -94,7 +99,7 @@ void settings_on_request(struct settings *s, struct neap_peer *requester,
   else if (s->queued > s->max_queued)
     fail_request(
       s, r, NEAP_WOULD_BLOCK, "too many group changes at the coordinator (settings.max_queued)");
-  else if (strlen(r->text) >= SETTINGS_TEXT_SIZE || !settings_is_valid(r->text))
+  else if (strlen(r->text) >= SETTINGS_TEXT_SIZE || (!r->is_edit && !settings_is_valid(r->text)))
     fail_request(s, r, NEAP_REFUSED, "malformed group change request");
   settings_process_queue(s);
 }
@@ -168,24 +173,38 @@ static struct neap_settings_ext_hdr phase_hdr(const struct settings *s)
     s->round.committed ? NEAP_SETTINGS_COMMIT : NEAP_SETTINGS_PREPARE, &s->round.table);
   hdr.round = s->round.number;
   hdr.time = first_request(s)->timeout;
+  if (s->round.layout.epoch) hdr.bits |= NEAP_SETTINGS_LAYERS;
   return hdr;
+}
+
+/* Returns the body of PREPARE and COMMIT: the table and, after a NUL, the layout, if any. */
+static struct neap_slice phase_body(const struct settings *s, uint8_t buffer[BODY_SIZE])
+{
+  const struct table *table = &s->round.table;
+  if (!s->round.layout.epoch) return settings_table_body(table);
+  uint32_t len = (uint32_t)strlen(s->round.layout.text);
+  memcpy(buffer, table->text, table->len + 1);
+  memcpy(buffer + table->len + 1, s->round.layout.text, len);
+  return (struct neap_slice){buffer, table->len + 1 + len};
 }
 
 static void send_phase(struct settings *s)
 {
   struct neap_settings_ext_hdr hdr = phase_hdr(s);
+  uint8_t buffer[BODY_SIZE];
   s->round.resend_at = neap_now(&s->layer) + RESEND_DELAY;
-  settings_send_all(s, &hdr, settings_table_body(&s->round.table));
+  settings_send_all(s, &hdr, phase_body(s, buffer));
 }
 
 void settings_resend_phase(struct settings *s)
 {
   struct neap_settings_ext_hdr hdr = phase_hdr(s);
+  uint8_t buffer[BODY_SIZE];
   s->round.resend_at = 0;
   for (uint32_t i = 0; i < s->layer.view->count; i++) {
-    if (!member_at(s, i)->response_pending) continue;
+    if (!member_at(s, i)->response_pending || s->layer.view->members[i]->self) continue;
     s->xmits++;
-    settings_send(s, s->layer.view->members[i], &hdr, settings_table_body(&s->round.table));
+    settings_send(s, s->layer.view->members[i], &hdr, phase_body(s, buffer));
   }
 }
 
@@ -196,7 +215,14 @@ static void commit_round(struct settings *s)
   s->round.deadline = neap_now(&s->layer) + first_request(s)->timeout;
   expect_responses(s);
   send_phase(s);
-  settings_adopt(s, &s->round.table);
+  if (!s->round.layout.epoch) {
+    settings_adopt(s, &s->round.table);
+    return;
+  }
+  /* The coordinator has to wait for the flush like the others. */
+  member_at(s, 0)->response_pending = true;
+  s->missing_responses++;
+  settings_commit_layout(s, &s->round.table, &s->round.layout, s->round.number);
 }
 
 /* Advances the two-phase commit of a settings change once all members have responded. After the
@@ -221,22 +247,41 @@ static void record_refusal(
     neap_peer_text(peer, name), (int)reason.len, (const char *)reason.at);
 }
 
-static void start_round(struct settings *s, const struct request *r)
+/* Fills in the table and the layout that result from `r`. Returns 0, or a negative error code with
+ * an explanation in `reason`. */
+static int propose(struct settings *s, const struct request *r, struct neap_text *reason)
 {
-  char text[SETTINGS_REASON_SIZE];
-  struct neap_text reason = neap_text_of(text, sizeof text);
-  s->round.table.epoch = s->current.epoch + 1;
+  /* A layout can outlive the table that it came with, for example across a rejoin. */
+  s->round.table.epoch = neap_max(s->current.epoch, settings_layouts(s)->newest.epoch) + 1;
   s->round.table.creator = neap_self(&s->layer)->addr;
   s->round.table.requester = r->requester->addr;
   s->round.table.request_id = r->request_id;
   s->round.table.undo = r->undo;
+  s->round.layout.epoch = 0;
+  if (r->is_edit) return settings_propose_edit(s, r, reason);
+  if (settings_merge(&s->current, r->text, &s->round.table) &&
+      s->round.table.len <= neap_min(s->max_bytes, s->max_payload))
+    return 0;
+  neap_text_add(reason, "the group settings would exceed settings.max_bytes or the packet size");
+  return NEAP_TOO_BIG;
+}
+
+static void start_round(struct settings *s, struct request *r)
+{
+  char text[SETTINGS_REASON_SIZE];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  int code = propose(s, r, &reason);
+  if (code < 0) {
+    fail_request(s, r, code, text);
+    return;
+  }
   s->round.active = true;
   s->round.refused = false;
   s->round.reasons = neap_text_of(s->round.reasons_text, sizeof s->round.reasons_text);
   s->round.number++;
   s->round.deadline = r->deadline;
   expect_responses(s);
-  if (settings_prepare(s, &s->round.table, &reason))
+  if (settings_prepare(s, &s->round.table, &s->round.layout, &reason))
     record_refusal(
       s, neap_self(&s->layer), (struct neap_slice){(const uint8_t *)text, (uint32_t)reason.len});
   send_phase(s);
@@ -270,10 +315,9 @@ void settings_process_queue(struct settings *s)
       fail_request(s, r, NEAP_REFUSED, text);
     } else if (s->missing_statuses) {
       if (!refuse_if_layer_missing(s, r)) return;
-    } else if (!settings_merge(&s->current, r->text, &s->round.table) ||
-               s->round.table.len > s->max_bytes || s->round.table.len > s->max_payload) {
-      fail_request(s, r, NEAP_TOO_BIG,
-        "the group settings would exceed settings.max_bytes or the packet size");
+    } else if (r->is_edit ? settings_layers_may_change(s)
+                          : neap_layout_pending(settings_layouts(s))) {
+      return;
     } else {
       start_round(s, r);
     }

@@ -70,13 +70,14 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   struct neap_slice text = {event->msg->body, event->msg->len};
   struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_REQUEST,
     .request_id = event->request_id,
-    .bits = event->is_undo ? NEAP_SETTINGS_UNDO : 0,
+    .bits = (event->is_undo ? NEAP_SETTINGS_UNDO : 0) | (event->is_edit ? NEAP_SETTINGS_LAYERS : 0),
     .time = timeout};
   unsigned slot = 0;
   while (s->requests[slot].request_id) slot++;
   /* The deadline allows one timeout for each phase of the two-phase commit. */
   s->requests[slot] = (struct local_request){.request_id = event->request_id,
     .coordinator = coordinator->addr,
+    .is_edit = event->is_edit,
     .deadline = neap_now(&s->layer) + 2 * timeout + GRACE_PERIOD};
   s->pending++;
   if (coordinator->self) {
@@ -114,18 +115,20 @@ struct local_request *settings_find_request(struct settings *s, const struct tab
   return NULL;
 }
 
+void settings_resolve_orphan(struct settings *s, const struct local_request *request)
+{
+  struct outcome outcome = {.request_id = request->request_id, .epoch = request->epoch};
+  if (!request->epoch) {
+    outcome.code = NEAP_RESET;
+    outcome.text = slice_of(request->voted ? OUTCOME_UNKNOWN : SETTINGS_VIEW_CHANGED);
+  }
+  settings_complete(s, &outcome);
+}
+
 void settings_resolve_orphans(struct settings *s)
 {
-  for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++) {
-    const struct local_request *request = &s->requests[i];
-    if (!request->request_id || !request->orphaned) continue;
-    struct outcome outcome = {.request_id = request->request_id, .epoch = request->epoch};
-    if (!request->epoch) {
-      outcome.code = NEAP_RESET;
-      outcome.text = slice_of(request->voted ? OUTCOME_UNKNOWN : SETTINGS_VIEW_CHANGED);
-    }
-    settings_complete(s, &outcome);
-  }
+  for (const struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++)
+    if (r->request_id && r->orphaned && !r->is_edit) settings_resolve_orphan(s, r);
 }
 
 /* Sends ABORT to the coordinator to cancel a change request that has timed out at this member. If
@@ -161,9 +164,11 @@ void settings_clear_prepared(struct settings *s)
 {
   s->prepared.deadline = 0;
   s->layer.stack->prepared = NULL;
+  settings_layouts(s)->voted = false;
 }
 
-int settings_prepare(struct settings *s, const struct table *table, struct neap_text *reason)
+int settings_prepare(struct settings *s, const struct table *table,
+  const struct neap_layout *layout, struct neap_text *reason)
 {
   char text[SETTINGS_REASON_SIZE] = "";
   settings_clear_prepared(s);
@@ -178,16 +183,20 @@ int settings_prepare(struct settings *s, const struct table *table, struct neap_
     (struct neap_set){.changes = s->prepared.plan.changes, .count = s->prepared.plan.count};
   int code = neap_stack_validate_set(s->layer.stack, &s->prepared.set, text, sizeof text);
   neap_text_add(reason, "%s", text);
-  if (!code) s->layer.stack->prepared = &s->prepared.set;
-  return code;
+  if (!code && layout->epoch) code = neap_layout_prepare(s->layer.stack, layout, reason);
+  if (code < 0) return code;
+  s->layer.stack->prepared = &s->prepared.set;
+  settings_layouts(s)->voted = layout->epoch > 0;
+  return 0;
 }
 
 void settings_on_prepare(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *hdr, const struct table *table)
+  const struct neap_settings_ext_hdr *hdr, const struct table *table,
+  const struct neap_layout *layout)
 {
   char text[SETTINGS_REASON_SIZE];
   struct neap_text reason = neap_text_of(text, sizeof text);
-  int code = settings_prepare(s, table, &reason);
+  int code = settings_prepare(s, table, layout, &reason);
   if (!code) s->prepared.deadline = neap_now(&s->layer) + hdr->time + GRACE_PERIOD;
   struct local_request *request = settings_find_request(s, table);
   if (request && !code) request->voted = true;

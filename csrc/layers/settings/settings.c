@@ -25,6 +25,8 @@
  * A member can still override a group setting locally. The override lasts until the next group
  * change.
  *
+ * The same rounds insert, remove and replace layers; see layers.c.
+ *
  * The protocol is specific to Neap. Changes are refused while the view has a JGroups member.
  *
  * Invariants: only the coordinator starts a round, and only when it has the status of every member
@@ -125,13 +127,20 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
       creator ? neap_peer_text(creator, name) : neap_addr_text(&s->current.creator, name));
   neap_result_list(result, "settings");
   settings_describe(s->current.text, result);
+  neap_result_end(result);
+  const struct neap_layouts *layouts = settings_layouts(s);
+  if (layouts->applied.epoch) neap_result_uint(result, "layers_epoch", layouts->applied.epoch);
+  if (neap_layout_pending(layouts))
+    neap_result_uint(result, "pending_layers_epoch", layouts->newest.epoch);
   return 0;
 }
 
 static const struct neap_op settings_ops[] = {
   {"group",
     "Returns the group-wide configuration: epoch (0 if never changed), coordinator (which created "
-    "the epoch) and settings (a list of name and value).",
+    "the epoch) and settings (a list of name and value). If the group has changed its layers, "
+    "layers_epoch is the epoch of the latest such change, and pending_layers_epoch that of one "
+    "which waits for its flush.",
     op_group},
   {0},
 };
@@ -196,18 +205,28 @@ static bool is_uuid(const struct neap_addr *addr)
   return addr->kind == NEAP_ADDR_UUID;
 }
 
-/* Copies the settings table out of a message. Returns false if it is malformed. */
-static bool read_table(
-  const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr, struct table *table)
+/* Copies the settings table out of a message, and the layout that may follow it after a NUL. Sets
+ * layout->epoch to 0 if there is none. Returns false if the message is malformed. */
+static bool read_table(const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr,
+  struct table *table, struct neap_layout *layout)
 {
+  const uint8_t *end = m->len ? memchr(m->body, 0, m->len) : NULL;
   *table = (struct table){.epoch = hdr->epoch,
     .creator = hdr->creator,
     .requester = hdr->requester,
     .request_id = hdr->request_id,
     .undo = hdr->bits & NEAP_SETTINGS_UNDO,
-    .len = m->len};
-  if (m->len >= SETTINGS_TEXT_SIZE || (m->len && memchr(m->body, 0, m->len))) return false;
-  if (m->len) memcpy(table->text, m->body, m->len);
+    .len = end ? (uint32_t)(end - m->body) : m->len};
+  if (table->len >= SETTINGS_TEXT_SIZE || !end != !(hdr->bits & NEAP_SETTINGS_LAYERS)) return false;
+  if (table->len) memcpy(table->text, m->body, table->len);
+  layout->epoch = 0;
+  if (end) {
+    uint32_t len = m->len - table->len - 1;
+    if (len >= NEAP_LAYOUT_SIZE) return false;
+    settings_label_layout(layout, table);
+    memcpy(layout->text, end + 1, len);
+    layout->text[len] = 0;
+  }
   bool has_origin = table->epoch > 0;
   return settings_is_valid(table->text) && is_uuid(&table->creator) == has_origin &&
          is_uuid(&table->requester) == has_origin;
@@ -217,7 +236,8 @@ static bool read_table(
  * `table`. COMMIT and TABLE make it adopt them if they are newer than its own. ABORT discards the
  * change that it voted for; `table` is uninitialized in that case. */
 static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
-  const struct neap_settings_ext_hdr *hdr, const struct table *table)
+  const struct neap_settings_ext_hdr *hdr, const struct table *table,
+  const struct neap_layout *layout)
 {
   struct neap_settings_ext_hdr done = {.type = NEAP_SETTINGS_DONE, .round = hdr->round};
   bool newer = has_table(hdr->type) && settings_compare(table, &s->current) > 0;
@@ -228,7 +248,9 @@ static void on_coordinator_message(struct settings *s, const struct neap_msg *m,
     settings_clear_prepared(s);
   } else if (hdr->type == NEAP_SETTINGS_PREPARE && newer && same_view &&
              hdr->round > s->finished_round) {
-    settings_on_prepare(s, m->from, hdr, table);
+    settings_on_prepare(s, m->from, hdr, table, layout);
+  } else if (hdr->type == NEAP_SETTINGS_COMMIT && layout->epoch) {
+    settings_commit_layout(s, table, layout, hdr->round);
   } else if (hdr->type == NEAP_SETTINGS_COMMIT && newer) {
     settings_adopt(s, table);
     settings_send(s, m->from, &done, (struct neap_slice){0});
@@ -247,9 +269,10 @@ static void dispatch(struct settings *s, struct neap_msg *m)
   const struct neap_view *view = s->layer.view;
   struct neap_slice body = {m->body, m->len};
   struct table table;
+  struct neap_layout layout;
   int rank = neap_rank(view, m->from);
   if (!hdr->type || hdr->type > NEAP_SETTINGS_RESULT ||
-      (has_table(hdr->type) && !read_table(m, hdr, &table)))
+      (has_table(hdr->type) && !read_table(m, hdr, &table, &layout)))
     s->malformed++;
   else if (rank < 0 || m->from->self)
     s->stale++;
@@ -267,7 +290,7 @@ static void dispatch(struct settings *s, struct neap_msg *m)
   else if (hdr->type == NEAP_SETTINGS_STATUS && s->is_coordinator && hdr->view == view->number)
     settings_on_status(s, m->from, hdr, &table);
   else if (hdr->type != NEAP_SETTINGS_STATUS && rank == 0)
-    on_coordinator_message(s, m, hdr, &table);
+    on_coordinator_message(s, m, hdr, &table, &layout);
   else
     s->stale++;
 }
@@ -368,10 +391,18 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
     update_timer(s);
     return NEAP_STOP;
   }
+  if (event->kind == NEAP_EVENT_LAYOUT_APPLIED) {
+    settings_on_layout_applied(s, &event->layout_applied);
+    update_timer(s);
+    return NEAP_STOP;
+  }
   if (event->kind == NEAP_EVENT_CONNECTION_RESET)
     on_connection_reset(s, event->connection_reset.peer);
   if (event->kind != NEAP_EVENT_VIEW || !up) return NEAP_PASS;
   pass_view(layer, event);
+  const struct neap_layer *flush = neap_layout_provider(layer->stack, "sync");
+  neap_view_unref(s->unflushed);
+  s->unflushed = flush && flush->position < layer->position ? neap_view_ref(layer->view) : NULL;
   settings_coordinator_on_view(s);
   settings_member_on_view(s);
   settings_process_queue(s);
@@ -385,6 +416,7 @@ static void settings_close(struct neap_layer *layer)
   neap_timer_stop(&s->timer);
   settings_clear_prepared(s);
   settings_free_queue(s);
+  neap_view_unref(s->unflushed);
 }
 
 static void settings_check(const struct neap_layer *layer)
@@ -405,15 +437,15 @@ static void settings_check(const struct neap_layer *layer)
   NEAP_ASSERT(s->is_coordinator || (!queued && !s->round.active));
   NEAP_ASSERT(
     !s->round.active || (queued && missing && !s->missing_statuses) || s->round.committed);
-  /* A change request may stay queued for only two reasons: a two-phase commit is running, or some
-   * member has not yet reported its settings in this view. */
-  NEAP_ASSERT(!queued || s->round.active || s->missing_statuses);
+  /* A change request may stay queued only while a two-phase commit is running, some member has not
+   * yet reported its settings in this view, or a flush may change the layers. */
+  NEAP_ASSERT(!queued || s->round.active || s->missing_statuses || settings_layers_may_change(s));
   NEAP_ASSERT(!(pending || queued) || s->timer.armed);
 }
 
 const struct neap_class neap_settings = {
   .name = "settings",
-  .doc = "Changes parameters at all members or at none, and passes the values on to joiners.",
+  .doc = "Changes parameters and layers at all members or at none, and passes them on to joiners.",
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo view",
   .provides = "settings",
   .size = sizeof(struct settings),

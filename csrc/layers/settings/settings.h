@@ -3,6 +3,7 @@
  *   settings.c     attributes, message and event dispatch, the timer, invariants
  *   coordinator.c  the request queue and the two-phase commit
  *   member.c       requesting changes and voting on them
+ *   layers.c       changes of layers, which the flush layer applies
  *   table.c        parsing, merging and applying settings tables
  *
  * Pointer arguments are borrowed unless a function says otherwise. Times are in nanoseconds. */
@@ -14,6 +15,7 @@
 #include "base/text.h"
 #include "schema/protocols.h"
 #include "core/layer.h"
+#include "core/layout.h"
 
 enum {
   SETTINGS_TEXT_SIZE = 4096, /* Buffer size for the text of a settings table or request. */
@@ -62,6 +64,7 @@ struct request {
   struct neap_peer *requester; /* Owned reference. */
   uint32_t request_id;
   bool undo;
+  bool is_edit;      /* `text` is an edit of the layers (core/layout.h) instead of settings. */
   uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
   /* The requested settings, as NUL-terminated text with one "layer.parameter=value" per line. */
@@ -75,6 +78,7 @@ struct local_request {
   /* The coordinator was replaced before it answered this request. The settings that the new
    * coordinator sends will show whether the change was committed. */
   bool orphaned;
+  bool is_edit; /* The request changes the layers. */
   bool voted; /* This member has voted for the change. Without that vote it cannot be committed. */
   uint64_t epoch; /* The version that the change produced, once adopted here; otherwise 0. */
   uint64_t deadline;
@@ -136,6 +140,17 @@ struct settings {
     uint64_t deadline; /* When to stop waiting for COMMIT or ABORT; 0 if not waiting. */
   } prepared;
 
+  /* The view whose flush has not ended yet (owned), or NULL. Until it ends, another member may know
+   * a newer layout. */
+  struct neap_view *unflushed;
+  /* The settings name a parameter that the stack lacks, but the next flush may add its layer. */
+  bool has_unapplied;
+  /* A COMMIT of a layout that this member confirms when it has applied the layout. */
+  struct {
+    uint64_t round; /* 0 if no confirmation is owed. */
+    struct neap_addr coordinator;
+  } unconfirmed;
+
   bool is_coordinator;
   struct neap_link queue; /* Owned. Members' requests to change settings, oldest first. */
   /* Number of members that have not reported their settings to this coordinator in the current
@@ -152,9 +167,10 @@ struct settings {
     /* When to resend PREPARE or COMMIT by unicast to the members that have not responded. The value
      * 0 means that no resend is scheduled. */
     uint64_t resend_at;
-    struct table table;       /* The proposed settings. */
-    bool refused;             /* At least one member has voted against the change. */
-    struct neap_text reasons; /* The name and reason of each member that refused. */
+    struct table table;        /* The proposed settings. */
+    struct neap_layout layout; /* The proposed layers; its epoch is 0 if they do not change. */
+    bool refused;              /* At least one member has voted against the change. */
+    struct neap_text reasons;  /* The name and reason of each member that refused. */
     char reasons_text[SETTINGS_REASON_SIZE];
   } round;
 
@@ -218,6 +234,42 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
  * sends a settings_changed event up. Skips, with a warning, any setting that this stack rejects. */
 void settings_adopt(struct settings *s, const struct table *table);
 
+/* Applies the current group settings again after a flush, which may have added layers. */
+void settings_reapply(struct settings *s);
+
+/* Discards the saved local values of the parameters that `table` does not set, so that adopting it
+ * does not restore them. */
+void settings_forget_dropped(struct settings *s, const struct table *table);
+
+/* Removes the settings of the layer called `layer` from `table`. */
+void settings_drop_layer(struct table *table, const char *layer);
+
+/* ---- layers.c ---- */
+
+/* Returns this member's layouts (borrowed). */
+static inline struct neap_layouts *settings_layouts(const struct settings *s)
+{
+  return s->layer.stack->owner->layouts;
+}
+
+/* Returns true if a flush that is running or requested may still change the layers. */
+bool settings_layers_may_change(const struct settings *s);
+
+/* Fills in s->round.table and s->round.layout for the edit `r`. The table's version must be set.
+ * Returns 0, or a negative error code with an explanation in `reason`. */
+int settings_propose_edit(struct settings *s, const struct request *r, struct neap_text *reason);
+
+/* Fills in all fields of `layout` but the text from the settings that are committed with it. */
+void settings_label_layout(struct neap_layout *layout, const struct table *table);
+
+/* Adopts the committed `table` and `layout` unless this member has newer ones. Once the layout is
+ * applied, confirms `round` to the coordinator. */
+void settings_commit_layout(
+  struct settings *s, const struct table *table, const struct neap_layout *layout, uint64_t round);
+
+/* Handles the end of a flush. */
+void settings_on_layout_applied(struct settings *s, const struct neap_layout_applied_event *event);
+
 /* ---- member.c ---- */
 
 /* Sends the application's request to change group settings to the coordinator. A settings_done
@@ -231,8 +283,11 @@ void settings_complete(struct settings *s, const struct outcome *outcome);
 /* Completes the change requests that this member sent to a coordinator that has since been
  * replaced. A request succeeds if this member has adopted its change, and fails with NEAP_RESET
  * otherwise. Call this only when this member has the newest settings, or a committed change could
- * be reported as failed. */
+ * be reported as failed. Changes of layers are left to the end of the flush. */
 void settings_resolve_orphans(struct settings *s);
+
+/* Like settings_resolve_orphans(), for one request of any kind. */
+void settings_resolve_orphan(struct settings *s, const struct local_request *request);
 
 /* Returns this member's pending request that produced or proposes `table`, or NULL. */
 struct local_request *settings_find_request(struct settings *s, const struct table *table);
@@ -241,10 +296,12 @@ struct local_request *settings_find_request(struct settings *s, const struct tab
  * with NEAP_TIMEOUT. */
 void settings_expire_local_requests(struct settings *s, uint64_t now);
 
-/* Checks that this member can apply the proposed group settings in `table`. If so, returns 0, and
- * the stack rejects conflicting local parameter changes until settings_clear_prepared(). Otherwise
- * returns a negative error code and appends an explanation to `reason`. */
-int settings_prepare(struct settings *s, const struct table *table, struct neap_text *reason);
+/* Checks that this member can apply the proposed group settings in `table`, and the layers in
+ * `layout` unless its epoch is 0. If so, returns 0, and the stack rejects conflicting local changes
+ * until settings_clear_prepared(). Otherwise returns a negative error code and appends an
+ * explanation to `reason`. */
+int settings_prepare(struct settings *s, const struct table *table,
+  const struct neap_layout *layout, struct neap_text *reason);
 
 /* Forgets the settings change that this member voted for, if any, so that it no longer blocks
  * conflicting local parameter changes. */
@@ -253,7 +310,8 @@ void settings_clear_prepared(struct settings *s);
 /* Answers the coordinator's PREPARE with a VOTE. The vote accepts the proposed settings in `table`
  * if this member can apply them. Otherwise it refuses them and gives the reason. */
 void settings_on_prepare(struct settings *s, struct neap_peer *from,
-  const struct neap_settings_ext_hdr *hdr, const struct table *table);
+  const struct neap_settings_ext_hdr *hdr, const struct table *table,
+  const struct neap_layout *layout);
 
 /* Sends this member's copy of the group settings to the coordinator in a STATUS message, so that
  * the coordinator can find the newest version. Only the first such message in each view counts. */

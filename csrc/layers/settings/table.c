@@ -137,6 +137,19 @@ bool settings_merge(const struct table *table, const char *change, struct table 
   return !text.truncated;
 }
 
+void settings_drop_layer(struct table *table, const char *layer)
+{
+  char kept[SETTINGS_TEXT_SIZE];
+  struct neap_text out = neap_text_of(kept, sizeof kept);
+  struct entry entry;
+  size_t len = strlen(layer);
+  for (const char *at = table->text; next_entry(&at, &entry);)
+    if (entry.name.len <= len || memcmp(entry.name.at, layer, len) || entry.name.at[len] != '.')
+      append_entry(&out, entry);
+  memcpy(table->text, kept, out.len + 1);
+  table->len = (uint32_t)out.len;
+}
+
 /* ---- Planning local changes ---- */
 
 /* Resolves "layer.parameter" into change->layer and change->attr. If the stack has no such
@@ -213,7 +226,7 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
     struct neap_change change = {0};
     if (find_entry(text, entry.name, &old) || !find_entry(s->local_values, entry.name, &old))
       continue;
-    if (!find_attr(s, entry.name, &change, &plan->problems)) continue;
+    if (!find_attr(s, entry.name, &change, NULL)) continue;
     if (slice_equals(entry.value, format_current_value(&change, value)))
       add_change(plan, change, old.value);
   }
@@ -223,7 +236,7 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
 
 /* Saves the local value of each parameter that the new group settings `text` override for the first
  * time, so that it can be restored when the setting is removed. A value that does not fit in
- * local_values is not saved, and so is never restored. */
+ * local_values is not saved. */
 static void save_local_values(struct settings *s, const char *text)
 {
   char saved[SETTINGS_TEXT_SIZE], value[VALUE_SIZE];
@@ -232,8 +245,8 @@ static void save_local_values(struct settings *s, const char *text)
   for (const char *at = text; next_entry(&at, &entry);) {
     struct neap_change change;
     size_t old_len = out.len;
-    if (find_entry(s->current.text, entry.name, &old)) {
-      if (find_entry(s->local_values, entry.name, &old)) append_entry(&out, old);
+    if (find_entry(s->local_values, entry.name, &old)) {
+      append_entry(&out, old);
     } else if (find_attr(s, entry.name, &change, NULL)) {
       format_current_value(&change, value);
       entry.value = (struct neap_slice){(const uint8_t *)value, (uint32_t)strlen(value)};
@@ -246,6 +259,11 @@ static void save_local_values(struct settings *s, const char *text)
     }
   }
   memcpy(s->local_values, saved, sizeof saved);
+}
+
+void settings_forget_dropped(struct settings *s, const struct table *table)
+{
+  save_local_values(s, table->text);
 }
 
 static void warn_not_applied(struct settings *s, const char *reason)
@@ -288,14 +306,33 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
   }
 }
 
+void settings_reapply(struct settings *s)
+{
+  struct plan plan;
+  struct neap_change change;
+  struct entry entry;
+  settings_make_plan(s, s->current.text, &plan);
+  if (s->has_unapplied && !settings_layers_may_change(s)) {
+    s->has_unapplied = false;
+    for (const char *at = s->current.text; next_entry(&at, &entry);)
+      find_attr(s, entry.name, &change, &plan.problems);
+    if (plan.problems.len) warn_not_applied(s, plan.problems_text);
+  }
+  save_local_values(s, s->current.text);
+  if (plan.count) apply_plan(s, &plan, &s->current);
+}
+
 void settings_adopt(struct settings *s, const struct table *table)
 {
   struct plan plan;
   settings_make_plan(s, table->text, &plan);
-  if (plan.problems.len) warn_not_applied(s, plan.problems_text);
+  if (plan.problems.len && settings_layers_may_change(s))
+    s->has_unapplied = true;
+  else if (plan.problems.len)
+    warn_not_applied(s, plan.problems_text);
   settings_clear_prepared(s);
   struct local_request *request = settings_find_request(s, table);
-  if (request) request->epoch = table->epoch;
+  if (request && !request->is_edit) request->epoch = table->epoch;
   if (s->merging) warn_replaced(s, &plan);
   save_local_values(s, table->text);
   if (plan.count) apply_plan(s, &plan, table);

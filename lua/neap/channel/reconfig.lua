@@ -353,9 +353,15 @@ function reconfig.reset(channel, code)
   end
 end
 
-local function apply_to_group(channel, plans, options)
+--- Waits for a group-wide change that was submitted to C, unless `options.wait` is false or the
+--- caller cannot yield.
+---@param channel neap.Channel
+---@param options table `wait` and `undoes`
+---@param request_id integer or a negative error code
+---@param problem string explains an error code
+---@return any ... the results of stack:set
+function reconfig.track_request(channel, options, request_id, problem)
   local private = channel[PRIVATE]
-  local request_id, problem = submit(channel, plans, options)
   if request_id < 0 then
     return nil, errors.code_name(request_id), problem ~= "" and problem or nil
   end
@@ -363,11 +369,17 @@ local function apply_to_group(channel, plans, options)
     id = request_id, undoes = options.undoes }, Request)
   private.pending_changes[request_id] = request
   if options.wait == false or not private.world:can_wait() then return true, request end
-  local ok, code, detail = request:wait()
-  if not ok then return nil, code, detail end
-  ok, code, detail = await_mode_switch(channel, plans)
-  if not ok then return nil, code, detail end
-  return true, request.entry
+  return request:wait()
+end
+
+local function apply_to_group(channel, plans, options)
+  local ok, result, detail = reconfig.track_request(channel, options,
+    submit(channel, plans, options))
+  if not ok then return nil, result, detail end
+  if getmetatable(result) == Request then return true, result end
+  local switched, code, missing = await_mode_switch(channel, plans)
+  if not switched then return nil, code, missing end
+  return true, result
 end
 
 -- ---- Set and undo -------------------------------------------------------------------------------

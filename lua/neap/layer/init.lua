@@ -15,6 +15,7 @@
 --   - No FFI function called from here calls back into Lua, which LuaJIT would not allow.
 
 local C = require "neap.base.cdef"
+local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local build_class = require "neap.layer.class"
 local classes = require "neap.stack.classes"
@@ -22,6 +23,7 @@ local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local fs = require "neap.base.fs"
 local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
@@ -360,6 +362,13 @@ local function new_factory(class)
   end
 end
 
+-- Returns the text of the chunk that defines a layer. The text typed at a REPL is not available, so
+-- the declared headers stand in for it.
+local function source_text(source, definition)
+  if not source:find "^[@=]" then return source end
+  return source:find "^@" and fs.read_file(source:sub(2)) or Recorder.text(definition.headers or {})
+end
+
 --- Defines a layer in Lua and registers it under `name`. Raises an error if the definition is
 --- invalid. `neap new layer NAME` generates a working layer and its spec.
 ---
@@ -384,7 +393,7 @@ function layer.define(name)
   local source = debug.getinfo(2, "S").source
   return function(definition)
     local class = errors.at(where, build_class, name, definition, layer_api.Layer)
-    class.source = source
+    class.source, class.text = source, source_text(source, definition)
     class.factory = new_factory(class)
     classes.add(class)
     return setmetatable({ name = name, class = class }, {

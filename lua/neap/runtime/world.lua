@@ -65,9 +65,13 @@ local function new_finalizer(world)
   return proxy
 end
 
+--- Looks up a layer class for C; see find_class in csrc/bind/world.c. stack/classes.lua sets it.
+---@type fun(name:string):ffi.cdata*|nil,string,function|nil
+World.find_class = nil
+
 --- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
----@param env table receives the functions that C calls when a Lua layer raises an error
+---@param env table receives the functions that C calls
 ---@param is_sim? boolean
 ---@return table world
 function World.new(handle, env, is_sim)
@@ -105,6 +109,7 @@ function World.new(handle, env, is_sim)
   world.finalizer = new_finalizer(world)
   env[1] = errors.traceback
   env[2] = failure_collector(world.layer_failures)
+  env[3] = function(name) return World.find_class(name) end
   return world
 end
 

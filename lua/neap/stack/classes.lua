@@ -7,6 +7,8 @@
 -- Load errors name the layer's file. The caller adds the line of the stack file that uses it.
 
 local C = require "neap.base.cdef"
+local World = require "neap.runtime.world"
+local bit = require "bit"
 local ffi = require "ffi"
 local readable = require("neap.stack.loader").readable
 local suggest = require "neap.base.suggest"
@@ -19,6 +21,7 @@ local by_name, names = {}, {}
 ---@field class ffi.cdata* the struct neap_class
 ---@field file? string path of the shared object (plug-ins only)
 ---@field source? string name of the chunk that defined the layer (Lua layers only)
+---@field text? string the source by which members compare the layer (Lua layers only)
 ---@field definition? neap.LayerDefinition (Lua layers only)
 ---@field factory? function creates an instance (Lua layers only)
 
@@ -61,6 +64,22 @@ function classes.find(name)
   if not package.searchpath("neap.layers." .. name, package.path) then return nil end
   local layer = require("neap.layers." .. name)
   return by_name[name] or (type(layer) == "table" and layer.class)
+end
+
+-- Returns the 64-bit FNV-1a hash of a string as 16 hexadecimal digits.
+local function hash(text)
+  local value = 0xcbf29ce484222325ULL
+  for index = 1, #text do value = bit.bxor(value, text:byte(index)) * 0x100000001b3ULL end
+  return bit.tohex(value)
+end
+
+-- A group-wide change names a class, and each member looks it up. No file is searched for: a
+-- message from the network must not make a member run code that the application has not loaded.
+function World.find_class(name)
+  local class = classes.find(name)
+  if not class then return nil end
+  class.hash = class.hash or class.text and hash(class.text) or ""
+  return ffi.cast("const struct neap_class *", class.class), class.hash, class.factory
 end
 
 --- Lists the registered classes: the built-in ones sorted, then the others in registration order.

@@ -1,6 +1,6 @@
 -- Explains why a configuration change is still waiting for other members. A change of the multicast
 -- or unicast retransmission mode waits for the receivers' acks. A change of group-wide settings
--- waits for the members' votes.
+-- waits for the members' votes, and a change of layers then for a flush.
 
 local Answer = require "neap.why.answer"
 local member = require "neap.why.member"
@@ -39,11 +39,32 @@ local function explain_unicast_mode(snapshot, channel)
   return answer
 end
 
+-- Adds the state of the flush that applies a committed change of layers. Returns false if there is
+-- no such change.
+local function explain_flush(snapshot, channel, answer)
+  local epoch = snapshot:inspect(channel, "settings", "group").pending_layers_epoch
+  if not epoch then return false end
+  answer:add("the change of layers (epoch %d) is committed, and waits for a flush", epoch)
+  local members = { channel }
+  for _, name in ipairs(channel:view() and channel:view().members or {}) do
+    members[#members + 1] = name ~= channel.name and snapshot:member(name, channel.cluster) or nil
+  end
+  for _, other in ipairs(members) do
+    local status = snapshot:inspect(other, "flush", "status")
+    if status.waiting_for and status.waiting_for[1] then
+      answer:add("%s's flush is %s, and waits for %s", other.name, status.phase,
+        text.names(status.waiting_for))
+    end
+  end
+  return true
+end
+
 local function explain_group_change(snapshot, channel)
   local pending, view = snapshot:number(channel, "settings", "pending"), channel:view()
   if pending == 0 then return nil end
   local answer = Answer.problem("%s has %s pending (coordinator: %s)", channel.name,
     text.count(pending, "group-wide change"), view and view.coordinator or "unknown")
+  if explain_flush(snapshot, channel, answer) then return answer end
   local coordinator = view and snapshot:member(view.coordinator, channel.cluster)
   if not coordinator then return answer end
 

@@ -1,0 +1,514 @@
+/* Parsing and editing layouts, and deriving the edits that make a stack match one.
+ *
+ * Members can have layers that the layout does not mention, such as checkers. A layer of the layout
+ * is therefore placed directly above the nearest layer that follows it in the layout and that the
+ * member has. A layer that replaces another takes its position. */
+
+#include "core/layout.h"
+
+#include "core/layer.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+enum {
+  /* A removal must be remembered for joiners whose stack file has the layer. The coordinator
+   * remembers all removals from its own stack file, and this many of the latest others. */
+  OTHER_REMOVALS_MAX = 8,
+  LINES_MAX = 2 * NEAP_LAYERS_MAX + OTHER_REMOVALS_MAX + 2,
+  SETTINGS_MAX = 128, /* Parameters in one layout. */
+  REASON_SIZE = 1024,
+};
+
+enum mark { SHARED = '*', POSITION = '.', ADDED = '+', REMOVED = '-' };
+
+/* One line of a layout. The pointers are borrowed. */
+struct line {
+  enum mark mark;
+  const char *name, *class, *hash;
+  uint64_t epoch;
+  const struct neap_setting *settings;
+  uint32_t setting_count;
+};
+
+struct lines {
+  struct line at[LINES_MAX];
+  unsigned count;
+};
+
+/* A parsed text, with the storage that its lines point to. */
+struct parsed {
+  struct lines lines;
+  struct neap_setting settings[SETTINGS_MAX];
+  unsigned setting_count;
+  char text[NEAP_LAYOUT_SIZE];
+};
+
+/* The edits that lead from the running stack to a layout. */
+struct plan {
+  struct parsed from, to;
+  /* The stack as the edits so far leave it. Layers that still have to go are marked REMOVED. */
+  struct lines layers;
+  struct neap_stack_edit edits[2 * LINES_MAX];
+  unsigned count;
+};
+
+int neap_layout_compare(const struct neap_layout *a, const struct neap_layout *b)
+{
+  if (a->epoch != b->epoch) return a->epoch < b->epoch ? -1 : 1;
+  return a->epoch ? neap_addr_compare(&a->creator, &b->creator) : 0;
+}
+
+struct neap_layer *neap_layout_provider(const struct neap_stack *stack, const char *guarantee)
+{
+  for (uint32_t i = stack->count; i--;)
+    for (const char *at = stack->layers[i]->class->provides; at && *at; at += strspn(at, " ")) {
+      size_t len = strcspn(at, " (");
+      if (len == strlen(guarantee) && !memcmp(at, guarantee, len)) return stack->layers[i];
+      at += strcspn(at, " ");
+    }
+  return NULL;
+}
+
+/* ---- Lists of lines ---- */
+
+/* Returns the index of the line for the layer `name`, or -1. */
+static int find_line(const struct lines *lines, const char *name)
+{
+  for (unsigned i = 0; i < lines->count; i++)
+    if (!strcmp(lines->at[i].name, name)) return (int)i;
+  return -1;
+}
+
+static bool insert_line(struct lines *lines, int index, struct line line)
+{
+  if (lines->count == LINES_MAX) return false;
+  memmove(&lines->at[index + 1], &lines->at[index], (lines->count++ - (size_t)index) * sizeof line);
+  lines->at[index] = line;
+  return true;
+}
+
+static void remove_line(struct lines *lines, int index)
+{
+  memmove(
+    &lines->at[index], &lines->at[index + 1], (--lines->count - (size_t)index) * sizeof *lines->at);
+}
+
+/* Returns the index in `layers` of the nearest layer that follows layout->at[index], or -1. */
+static int find_layer_below(const struct lines *layers, const struct lines *layout, unsigned index)
+{
+  while (++index < layout->count && layout->at[index].mark != REMOVED) {
+    int found = find_line(layers, layout->at[index].name);
+    if (found >= 0) return found;
+  }
+  return -1;
+}
+
+static void list_layers(const struct neap_stack *stack, struct lines *lines)
+{
+  const struct neap_layer *flush = neap_layout_provider(stack, "sync");
+  lines->count = stack->count;
+  for (uint32_t i = 0; i < stack->count; i++) {
+    const struct neap_layer *layer = stack->layers[i];
+    bool shared = flush && i < flush->position && layer->hdr_mask;
+    lines->at[i] = (struct line){
+      .mark = shared ? SHARED : POSITION, .name = layer->name, .class = layer->class->name};
+  }
+}
+
+static const struct neap_layer_spec *find_original(const struct neap_stack *stack, const char *name)
+{
+  const struct neap_stack_spec *spec = &stack->owner->layouts->original;
+  for (const struct neap_layer_spec *l = spec->layers; l < spec->layers + spec->count; l++)
+    if (!strcmp(l->as ? l->as : l->class->name, name)) return l;
+  return NULL;
+}
+
+/* ---- Text ---- */
+
+/* Terminates the field at *at and advances to the next. Returns NULL after the last one. */
+static char *next_field(char **at, char separator)
+{
+  char *field = *at, *end = field ? strchr(field, separator) : NULL;
+  if (end) *end = 0;
+  *at = end ? end + 1 : NULL;
+  return field;
+}
+
+static bool is_name(const char *text)
+{
+  static const char allowed[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_";
+  return text && *text && strlen(text) < NEAP_NAME_MAX && !text[strspn(text, allowed)];
+}
+
+static bool parse_line(struct parsed *p, char *at, struct line *line)
+{
+  const char *mark = next_field(&at, '\t');
+  *line = (struct line){.mark = (enum mark)mark[0], .name = next_field(&at, '\t')};
+  if (strlen(mark) != 1 || !is_name(line->name)) return false;
+  if (line->mark == POSITION || line->mark == REMOVED) return !at;
+  if (!is_name(line->class = next_field(&at, '\t'))) return false;
+  if (line->mark != ADDED) return line->mark == SHARED && !at;
+  line->hash = next_field(&at, '\t');
+  if (!at) return false;
+  line->epoch = strtoull(next_field(&at, '\t'), NULL, 10);
+  line->settings = &p->settings[p->setting_count];
+  for (char *value; (value = next_field(&at, '\t')); line->setting_count++) {
+    const char *attr = next_field(&value, '=');
+    if (!value || p->setting_count == SETTINGS_MAX) return false;
+    p->settings[p->setting_count++] = (struct neap_setting){.attr = attr, .text = value};
+  }
+  return true;
+}
+
+static bool parse(struct parsed *p, const char *text)
+{
+  p->lines.count = p->setting_count = 0;
+  if (strlen(text) >= sizeof p->text) return false;
+  for (char *at = strcpy(p->text, text); *at;) {
+    struct line line;
+    char *fields = next_field(&at, '\n');
+    if (!at || !parse_line(p, fields, &line) || find_line(&p->lines, line.name) >= 0 ||
+        !insert_line(&p->lines, (int)p->lines.count, line))
+      return false;
+  }
+  return true;
+}
+
+static void format_line(struct neap_text *text, const struct line *line)
+{
+  neap_text_add(text, "%c\t%s", (char)line->mark, line->name);
+  if (line->mark == SHARED || line->mark == ADDED) neap_text_add(text, "\t%s", line->class);
+  if (line->mark == ADDED)
+    neap_text_add(text, "\t%s\t%llu", line->hash, (unsigned long long)line->epoch);
+  for (uint32_t i = 0; i < line->setting_count; i++)
+    neap_text_add(text, "\t%s=%s", line->settings[i].attr, line->settings[i].text);
+  neap_text_add(text, "\n");
+}
+
+static int refuse(struct neap_text *reason, const char *text)
+{
+  neap_text_add(reason, "%s", text);
+  return NEAP_REFUSED;
+}
+
+static int report_too_big(struct neap_text *reason)
+{
+  neap_text_add(reason, "the description of the layers would exceed %d bytes", NEAP_LAYOUT_SIZE);
+  return NEAP_TOO_BIG;
+}
+
+void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_SIZE])
+{
+  struct neap_text out = neap_text_of(text, NEAP_LAYOUT_SIZE);
+  struct lines layers;
+  list_layers(stack, &layers);
+  for (unsigned i = 0; i < layers.count; i++)
+    if (layers.at[i].mark == SHARED) format_line(&out, &layers.at[i]);
+}
+
+/* ---- Requests ---- */
+
+static const struct neap_class *find_class(
+  struct neap_stack *stack, const char *name, char hash[NEAP_SOURCE_HASH_SIZE])
+{
+  *hash = 0;
+  return stack->world->find_class ? stack->world->find_class(stack->world, name, hash) : NULL;
+}
+
+static int format_setting(const struct neap_class *class, const struct neap_setting *setting,
+  struct neap_text *request, struct neap_text *reason)
+{
+  char buffer[REASON_SIZE];
+  const char *text = setting->text;
+  if (setting->is_number) {
+    const struct neap_attr *attr = neap_attr_find(class, setting->attr);
+    struct neap_value value;
+    if (neap_attr_number(attr, setting->number, &value, buffer, sizeof buffer) < 0)
+      return refuse(reason, buffer);
+    text = neap_attr_text(attr, &value, buffer, sizeof buffer);
+  }
+  if (strpbrk(text, "\t\n"))
+    return refuse(reason, "the value of a group-wide change must not contain a tab or a newline");
+  neap_text_add(request, "\t%s=%s", setting->attr, text);
+  return 0;
+}
+
+int neap_layout_format_edit(struct neap_stack *stack, const struct neap_stack_edit *edit,
+  struct neap_text *request, struct neap_text *reason)
+{
+  const struct neap_layer_spec *layer = &edit->layer;
+  char hash[NEAP_SOURCE_HASH_SIZE];
+  const char *op = edit->below ? "below" : "above";
+  if (edit->op != NEAP_EDIT_INSERT) op = edit->op == NEAP_EDIT_REMOVE ? "remove" : "replace";
+  neap_text_add(request, "%s\t%s\n", op, edit->target);
+  if (edit->op == NEAP_EDIT_REMOVE) return 0;
+  if (find_class(stack, layer->class->name, hash) != layer->class) {
+    neap_text_add(reason, "%s has been redefined; use its latest definition", layer->class->name);
+    return NEAP_REFUSED;
+  }
+  neap_text_add(request, "%c\t%s\t%s\t%s\t0", ADDED, layer->as ? layer->as : layer->class->name,
+    layer->class->name, hash);
+  for (uint32_t i = 0; i < layer->setting_count; i++)
+    if (format_setting(layer->class, &layer->settings[i], request, reason) < 0) return NEAP_REFUSED;
+  neap_text_add(request, "\n");
+  return request->truncated ? report_too_big(reason) : 0;
+}
+
+/* Lists the running layers, with the lines of `applied` for those that the group has added. Local
+ * changes to the layers that the group has added or removed are left out. */
+static void list_group_layers(
+  const struct neap_stack *stack, const struct lines *applied, struct lines *layers)
+{
+  list_layers(stack, layers);
+  for (unsigned i = applied->count; i--;) {
+    int index = find_line(layers, applied->at[i].name);
+    if (applied->at[i].mark == REMOVED && index >= 0) remove_line(layers, index);
+    if (applied->at[i].mark != ADDED) continue;
+    if (index >= 0)
+      layers->at[index] = applied->at[i];
+    else if ((index = find_layer_below(layers, applied, i)) >= 0)
+      insert_line(layers, index, applied->at[i]);
+  }
+}
+
+/* Writes the "-" lines, newest first. `removed` may be empty. */
+static void format_removals(const struct neap_stack *stack, const struct lines *applied,
+  const struct lines *layers, const char *removed, struct neap_text *text)
+{
+  unsigned others = 0;
+  if (*removed && find_line(layers, removed) < 0)
+    format_line(text, &(struct line){.mark = REMOVED, .name = removed});
+  for (const struct line *line = applied->at; line < applied->at + applied->count; line++) {
+    if (line->mark != REMOVED || find_line(layers, line->name) >= 0) continue;
+    if (find_original(stack, line->name) || ++others < OTHER_REMOVALS_MAX) format_line(text, line);
+  }
+}
+
+/* Applies `request` to plan->layers. plan->to provides the storage for the new line. */
+static int edit_layers(
+  struct plan *plan, const char *request, uint64_t epoch, char *removed, struct neap_text *reason)
+{
+  char first[2 * NEAP_NAME_MAX], *target = first;
+  size_t len = strcspn(request, "\n");
+  snprintf(first, sizeof first, "%.*s", (int)len, request);
+  const char *op = next_field(&target, '\t');
+  bool below = !strcmp(op, "below"), inserts = below || !strcmp(op, "above");
+  bool adds = inserts || !strcmp(op, "replace");
+  struct line *added = &plan->to.lines.at[0];
+  if (!request[len] || !is_name(target) || (!adds && strcmp(op, "remove")) ||
+      !parse(&plan->to, request + len + 1) || plan->to.lines.count != adds ||
+      (adds && added->mark != ADDED))
+    return refuse(reason, "malformed group change request");
+  int index = find_line(&plan->layers, target);
+  if (index < 0) {
+    neap_text_add(reason, "the stack has no layer called '%s'", target);
+    return NEAP_REFUSED;
+  }
+  if (!inserts) {
+    strcpy(removed, target);
+    remove_line(&plan->layers, index);
+  }
+  if (!adds) return 0;
+  if (find_line(&plan->layers, added->name) >= 0) {
+    neap_text_add(reason, "the stack already has a layer called '%s'", added->name);
+    return NEAP_REFUSED;
+  }
+  added->epoch = epoch;
+  return insert_line(&plan->layers, index + below, *added) ? 0 : report_too_big(reason);
+}
+
+int neap_layout_edit(const struct neap_stack *stack, const char *request,
+  struct neap_layout *layout, char removed[NEAP_NAME_MAX], struct neap_text *reason)
+{
+  struct neap_text text = neap_text_of(layout->text, sizeof layout->text);
+  struct plan *plan = calloc(1, sizeof *plan);
+  NEAP_ASSERT(plan);
+  *removed = 0;
+  parse(&plan->from, stack->owner->layouts->applied.text);
+  list_group_layers(stack, &plan->from.lines, &plan->layers);
+  int code = edit_layers(plan, request, layout->epoch, removed, reason);
+  for (unsigned i = 0; i < plan->layers.count; i++) format_line(&text, &plan->layers.at[i]);
+  format_removals(stack, &plan->from.lines, &plan->layers, removed, &text);
+  free(plan);
+  return !code && text.truncated ? report_too_big(reason) : code;
+}
+
+/* ---- Planning ---- */
+
+/* Returns the line with which the group has added or removed the layer `name`, or NULL. */
+static const struct line *find_change(const struct parsed *layout, const char *name)
+{
+  int index = find_line(&layout->lines, name);
+  const struct line *line = index < 0 ? NULL : &layout->lines.at[index];
+  return line && (line->mark == ADDED || line->mark == REMOVED) ? line : NULL;
+}
+
+static bool same_change(const struct line *a, const struct line *b)
+{
+  char a_text[NEAP_LAYOUT_SIZE], b_text[NEAP_LAYOUT_SIZE];
+  if (!a || !b) return a == b;
+  struct neap_text a_out = neap_text_of(a_text, sizeof a_text);
+  struct neap_text b_out = neap_text_of(b_text, sizeof b_text);
+  format_line(&a_out, a);
+  format_line(&b_out, b);
+  return !strcmp(a_text, b_text);
+}
+
+static bool is_affected(const struct plan *plan, const char *name)
+{
+  return !same_change(find_change(&plan->from, name), find_change(&plan->to, name));
+}
+
+static void plan_removal(struct plan *plan, int index)
+{
+  plan->edits[plan->count++] =
+    (struct neap_stack_edit){.op = NEAP_EDIT_REMOVE, .target = plan->layers.at[index].name};
+  remove_line(&plan->layers, index);
+}
+
+/* Returns the index of a layer that has to go and that a new layer above `below` can replace, or
+ * -1. Only layers that the layout does not mention may be between the two. */
+static int find_replaceable(const struct plan *plan, int below)
+{
+  while (below--) {
+    if (plan->layers.at[below].mark == REMOVED) return below;
+    if (find_line(&plan->to.lines, plan->layers.at[below].name) >= 0) break;
+  }
+  return -1;
+}
+
+/* Adds the edit that creates the layer on line `index` of the new layout. */
+static bool plan_insertion(struct plan *plan, unsigned index, struct neap_layer_spec spec)
+{
+  struct line line = plan->to.lines.at[index];
+  int below = find_layer_below(&plan->layers, &plan->to.lines, index);
+  if (below < 0) return false;
+  int namesake = find_line(&plan->layers, line.name);
+  if (namesake >= 0 && namesake != find_replaceable(plan, below)) {
+    plan_removal(plan, namesake);
+    below -= namesake < below;
+  }
+  int replaced = find_replaceable(plan, below);
+  plan->edits[plan->count++] =
+    (struct neap_stack_edit){.op = replaced < 0 ? NEAP_EDIT_INSERT : NEAP_EDIT_REPLACE,
+      .target = plan->layers.at[replaced < 0 ? below : replaced].name,
+      .layer = spec};
+  line.class = spec.class->name;
+  if (replaced < 0) return insert_line(&plan->layers, below, line);
+  plan->layers.at[replaced] = line;
+  return true;
+}
+
+static int resolve(struct neap_stack *stack, const struct line *line, struct neap_layer_spec *spec,
+  struct neap_text *reason)
+{
+  char hash[NEAP_SOURCE_HASH_SIZE];
+  *spec = (struct neap_layer_spec){.class = find_class(stack, line->class, hash),
+    .as = strcmp(line->name, line->class) ? line->name : NULL,
+    .settings = line->settings,
+    .setting_count = line->setting_count};
+  if (spec->class && !strcmp(hash, line->hash)) return 0;
+  if (spec->class)
+    neap_text_add(reason, "the source of layer '%s' differs from the requester's", line->class);
+  else
+    neap_text_add(reason, "no layer called '%s' is loaded", line->class);
+  return NEAP_REFUSED;
+}
+
+/* Appends the classes of the layers that all members must have from their stack files. */
+static void list_shared(const struct plan *plan, const struct lines *lines, struct neap_text *text)
+{
+  for (const struct line *line = lines->at; line < lines->at + lines->count; line++)
+    if (line->mark == SHARED && !find_change(&plan->to, line->name))
+      neap_text_add(text, "%s%s", text->len ? ", " : "", line->class);
+  if (!text->len) neap_text_add(text, "none");
+}
+
+static int compare_shared(const struct plan *plan, struct neap_text *reason)
+{
+  char mine[NEAP_LAYOUT_SIZE], theirs[NEAP_LAYOUT_SIZE];
+  struct neap_text mine_out = neap_text_of(mine, sizeof mine);
+  struct neap_text theirs_out = neap_text_of(theirs, sizeof theirs);
+  list_shared(plan, &plan->layers, &mine_out);
+  list_shared(plan, &plan->to.lines, &theirs_out);
+  if (!strcmp(mine, theirs)) return 0;
+  neap_text_add(
+    reason, "the layers above flush differ: this member has %s; the group has %s", mine, theirs);
+  return NEAP_REFUSED;
+}
+
+static int make_plan(struct neap_stack *stack, const struct neap_layout *layout, struct plan *plan,
+  struct neap_text *reason)
+{
+  parse(&plan->from, stack->owner->layouts->applied.text);
+  if (!parse(&plan->to, layout->text)) return refuse(reason, "malformed description of the layers");
+  list_layers(stack, &plan->layers);
+  for (unsigned i = 0; i < plan->layers.count; i++) {
+    const char *name = plan->layers.at[i].name;
+    const struct line *old = find_change(&plan->from, name);
+    if (is_affected(plan, name) && (find_change(&plan->to, name) || old->mark == ADDED))
+      plan->layers.at[i].mark = REMOVED;
+  }
+  /* Bottom up, so that the layers below a new one are final. */
+  for (unsigned i = plan->to.lines.count; i--;) {
+    const struct line *line = &plan->to.lines.at[i];
+    if (line->mark == REMOVED || !is_affected(plan, line->name)) continue;
+    /* Unless the layer is new, a merge has reverted this member's change to it. */
+    const struct neap_layer_spec *original = find_original(stack, line->name);
+    if (line->mark != ADDED && !original) continue;
+    struct neap_layer_spec spec;
+    if (line->mark != ADDED)
+      spec = *original;
+    else if (resolve(stack, line, &spec, reason) < 0)
+      return NEAP_REFUSED;
+    if (plan_insertion(plan, i, spec)) continue;
+    neap_text_add(reason, "the stack has no position for layer '%s'", line->name);
+    return NEAP_REFUSED;
+  }
+  for (unsigned i = plan->layers.count; i--;)
+    if (plan->layers.at[i].mark == REMOVED) plan_removal(plan, (int)i);
+  return compare_shared(plan, reason);
+}
+
+static int run_plan(
+  struct neap_stack *stack, const struct neap_layout *layout, bool apply, struct neap_text *reason)
+{
+  char name[NEAP_ADDR_TEXT], text[REASON_SIZE] = "";
+  struct plan *plan = calloc(1, sizeof *plan);
+  NEAP_ASSERT(plan);
+  int code = make_plan(stack, layout, plan, reason);
+  if (!code && plan->count) {
+    struct neap_peer *requester = neap_peer_find(stack, &layout->requester);
+    struct neap_edit_set set = {.edits = plan->edits,
+      .count = plan->count,
+      .epoch = layout->epoch,
+      .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&layout->requester, name),
+      .mine = requester && requester->self,
+      .undo = layout->undo};
+    /* The layout takes precedence over a vote for parameters, which may refer to old layers. */
+    const struct neap_set *prepared = stack->prepared;
+    stack->prepared = NULL;
+    code =
+      (apply ? neap_stack_edit_apply : neap_stack_edit_prepare)(stack, &set, text, sizeof text);
+    if (!apply) stack->prepared = prepared;
+    if (code < 0) neap_text_add(reason, "%s", text);
+  }
+  free(plan);
+  return code;
+}
+
+int neap_layout_prepare(
+  struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason)
+{
+  return run_plan(stack, layout, false, reason);
+}
+
+int neap_layout_apply(
+  struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason)
+{
+  int code = run_plan(stack, layout, true, reason);
+  if (!code) stack->owner->layouts->applied = *layout;
+  return code;
+}

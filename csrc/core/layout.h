@@ -1,0 +1,83 @@
+/* Layouts: descriptions of the layers on which a group has agreed.
+ *
+ * A layout is state, not a history of edits. A member can therefore reach it from its stack file,
+ * from an older layout, or from the layout of another partition. The settings layer creates
+ * layouts, and the flush layer applies the newest one between two views.
+ *
+ * The text has one line per layer, from top to bottom. Fields are separated by tabs:
+ *
+ *     * NAME CLASS                             From the stack file, above flush and with a header.
+ *                                              All members must have the same such layers.
+ *     . NAME                                   Any other layer from a stack file or a local change.
+ *                                              It only marks a position, and members may lack it.
+ *     + NAME CLASS HASH EPOCH PARAMETER=VALUE  Added by the group in EPOCH, with 0 or more
+ *                                              parameters. HASH identifies its Lua source.
+ *     - NAME                                   Removed by the group. These lines come last.
+ *
+ * A request for an edit is a line "above", "below", "remove" or "replace" with the name of a layer,
+ * followed by a "+" line for the new layer, if any.
+ *
+ * All texts come from the network. Functions that take `reason` return 0, or a negative error code
+ * after appending an explanation. */
+
+#ifndef NEAP_CORE_LAYOUT_H
+#define NEAP_CORE_LAYOUT_H
+
+#include "base/text.h"
+#include "core/stack_edit.h"
+
+/* Buffer size for the text of a layout or of a request. */
+enum { NEAP_LAYOUT_SIZE = 2048 };
+
+struct neap_layout {
+  uint64_t epoch; /* Epoch of the group settings that created it; 0 for an unchanged stack. */
+  struct neap_addr creator;   /* The coordinator that committed it. */
+  struct neap_addr requester; /* The member that requested the latest edit. */
+  uint32_t request_id;
+  bool undo;                   /* The latest edit reverts an earlier one. */
+  char text[NEAP_LAYOUT_SIZE]; /* NUL-terminated. */
+};
+
+/* A member's layouts. They belong to the owner of the stack, so they survive a rejoin. */
+struct neap_layouts {
+  struct neap_stack_spec original; /* Owned; the stack with which the member first joined. */
+  struct neap_layout applied;      /* The layout of the running stack. */
+  struct neap_layout newest;       /* The newest committed layout that this member knows. */
+  bool voted; /* The member has agreed to a layout that is neither committed nor abandoned yet. */
+};
+
+/* Orders two layouts by epoch and creator. The result is positive if `a` is newer. */
+int neap_layout_compare(const struct neap_layout *a, const struct neap_layout *b);
+
+/* Returns true if a committed layout has not been applied yet. */
+static inline bool neap_layout_pending(const struct neap_layouts *layouts)
+{
+  return neap_layout_compare(&layouts->newest, &layouts->applied) > 0;
+}
+
+/* Returns the lowest layer whose class provides `guarantee` (borrowed), or NULL. */
+struct neap_layer *neap_layout_provider(const struct neap_stack *stack, const char *guarantee);
+
+/* Writes the text of epoch 0, which lists only the layers that all members must have. */
+void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_SIZE]);
+
+/* Appends the request for `edit`, which must have passed neap_stack_edit_check(), to `request`. */
+int neap_layout_format_edit(struct neap_stack *stack, const struct neap_stack_edit *edit,
+  struct neap_text *request, struct neap_text *reason);
+
+/* Writes to layout->text the result of applying `request` to the stack's applied layout.
+ * layout->epoch must be set. Stores the name of the layer that is removed or replaced, or "", in
+ * `removed`. The resulting stack is not validated. */
+int neap_layout_edit(const struct neap_stack *stack, const char *request,
+  struct neap_layout *layout, char removed[NEAP_NAME_MAX], struct neap_text *reason);
+
+/* Checks that this member can run `layout`, and registers its headers; see
+ * neap_stack_edit_prepare(). The layers do not change. */
+int neap_layout_prepare(
+  struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason);
+
+/* Changes the layers to match `layout`, or none of them; see neap_stack_edit_apply(). */
+int neap_layout_apply(
+  struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason);
+
+#endif

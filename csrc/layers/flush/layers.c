@@ -1,0 +1,297 @@
+/* Changes of the stack's layers between two views. settings/layers.c describes the agreement.
+ *
+ * Each REPORT carries the member's newest layout (core/layout.h). The newest of all belongs to the
+ * next view: every member applies it after the old view's last multicast has passed the upper
+ * layers, and before the view goes up. The same rule serves a commit, a join and a merge. If no
+ * layer has ever been changed, the layers of the first member that is not a joiner count. A member
+ * that cannot run the layout leaves the group, if possible before it sends READY.
+ *
+ * Every message is received by the same version of the stack that sent it:
+ *
+ *   - A multicast is delivered in the view in which it was sent. One that an upper layer creates
+ *     during a flush waits at that layer's output (core/hold.h), so it passes no old layer.
+ *   - If the flush changes the layers of a member, all members hold their other messages in the
+ *     same way, and block the application's unicasts. Each then unicasts DRAINED to every member,
+ *     and sends READY only when it has DRAINED from all. Unicasts are FIFO, so the old layers have
+ *     seen all that were sent to them.
+ *   - Unicasts and unreliable multicasts carry the version of the layers, once those have changed.
+ *     A message of another version is dropped. It is unreliable, or it crossed a partition.
+ *
+ * The annotation is: u8 flags, u32 version of the applied layout, clong epoch, and if that is not
+ * 0, addr creator, addr requester and cint request id; then the text of the layout.
+ *
+ * Source: van Renesse et al., "Building Adaptive Systems Using Ensemble" (1998). */
+
+#include <stdio.h>
+#include <string.h>
+
+#include "core/hold.h"
+#include "core/layout.h"
+#include "layers/flush/flush.h"
+
+enum { HAS_VIEW = 1, IS_UNDO = 2 }; /* The flags of the annotation. */
+
+enum { ANNOTATION_SIZE = 128 + NEAP_LAYOUT_SIZE, REASON_SIZE = 1024 };
+
+/* A decoded annotation. */
+struct claim {
+  bool has_view; /* The member is not a joiner. */
+  uint32_t version;
+  struct neap_layout layout;
+};
+
+static struct neap_layouts *layouts_of(const struct flush *f)
+{
+  return f->layer.stack->owner->layouts;
+}
+
+/* Returns a short id for a layout, which is 0 only for an unchanged stack. The end of an address is
+ * random. */
+static uint32_t version_of(const struct neap_layout *layout)
+{
+  if (!layout->epoch) return 0;
+  struct neap_reader r = neap_reader_of(layout->creator.bytes + 12, 4);
+  return (neap_read_u32(&r) + (uint32_t)layout->epoch) | 1u << 31;
+}
+
+/* ---- The annotation ---- */
+
+void flush_layers_annotate(struct flush *f)
+{
+  const struct neap_layout *layout = &layouts_of(f)->newest;
+  uint8_t bytes[ANNOTATION_SIZE];
+  char own[NEAP_LAYOUT_SIZE];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_u8(&w, (f->installed ? HAS_VIEW : 0) | (layout->undo ? IS_UNDO : 0));
+  neap_write_u32(&w, f->version);
+  neap_write_clong(&w, layout->epoch);
+  if (layout->epoch) {
+    neap_write_addr(&w, &layout->creator);
+    neap_write_addr(&w, &layout->requester);
+    neap_write_cint(&w, layout->request_id);
+  } else {
+    neap_layout_describe(f->layer.stack, own);
+  }
+  const char *text = layout->epoch ? layout->text : own;
+  neap_write_bytes(&w, text, strlen(text));
+  NEAP_ASSERT(!w.full);
+  struct neap_msg *m = neap_msg_new_bytes(f->layer.stack, bytes, (uint32_t)(w.at - bytes));
+  flush_annotate(f, NEAP_EXT_FLUSH, m);
+  neap_msg_free(m);
+}
+
+static bool decode(const struct neap_annotation *a, struct claim *claim)
+{
+  struct neap_reader r = neap_reader_of(a->data, a->len);
+  struct neap_layout *layout = &claim->layout;
+  uint8_t flags = neap_read_u8(&r);
+  *claim = (struct claim){flags & HAS_VIEW, neap_read_u32(&r), {.undo = flags & IS_UNDO}};
+  layout->epoch = neap_read_clong(&r);
+  if (layout->epoch) {
+    neap_read_addr(&r, &layout->creator);
+    neap_read_addr(&r, &layout->requester);
+    layout->request_id = neap_read_cint(&r);
+    /* Other kinds of address point into the annotation. */
+    if (layout->creator.kind != NEAP_ADDR_UUID || layout->requester.kind != NEAP_ADDR_UUID)
+      return false;
+  }
+  if (r.fault || neap_reader_remaining(&r) >= sizeof layout->text) return false;
+  memcpy(layout->text, r.at, neap_reader_remaining(&r));
+  return true;
+}
+
+/* Stores the claim whose layout belongs to `view` in `best`. Returns false if there is none. */
+static bool choose(const struct neap_view *view, struct claim *best)
+{
+  struct claim claim;
+  bool found = false;
+  for (const struct neap_annotation *a = view->annotations; a; a = a->next) {
+    if (a->topic != NEAP_EXT_FLUSH || !decode(a, &claim)) continue;
+    int order = found ? neap_layout_compare(&claim.layout, &best->layout) : 1;
+    if (order > 0 || (!order && claim.has_view && !best->has_view)) *best = claim;
+    found = true;
+  }
+  return found;
+}
+
+/* Returns true if a member has exchanged messages with layers other than those of `layout`. */
+static bool changes_any(const struct neap_view *view, const struct neap_layout *layout)
+{
+  struct claim claim;
+  for (const struct neap_annotation *a = view->annotations; a; a = a->next)
+    if (a->topic == NEAP_EXT_FLUSH && decode(a, &claim) && claim.has_view &&
+        claim.version != version_of(layout))
+      return true;
+  return false;
+}
+
+/* ---- Leaving ---- */
+
+static void leave(struct flush *f, const char *reason)
+{
+  struct neap_text text = neap_text_of(f->failure, sizeof f->failure);
+  neap_text_add(&text, "cannot run the group's stack: %.*s", (int)strcspn(reason, "\n"), reason);
+  if (f->installed) neap_warn(&f->layer, NULL, "leaving: %s", f->failure);
+  flush_transition_free(f->next);
+  f->next = NULL;
+  f->phase = FLUSH_LEAVING;
+  neap_event_down(&f->layer, &NEAP_EVENT(disconnect));
+}
+
+/* Reports the departure as a failure. The multicasts of the last view cannot be confirmed. */
+static enum neap_verdict on_event_while_leaving(struct flush *f, const struct neap_event *event)
+{
+  struct neap_event failed = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
+  memcpy(failed.connect_failed.reason, f->failure, sizeof f->failure);
+  if (event->kind == NEAP_EVENT_DISCONNECTED || event->kind == NEAP_EVENT_REJOIN)
+    neap_event_up(&f->layer, &failed);
+  else if (event->kind == NEAP_EVENT_SYNC)
+    neap_event_down(&f->layer, &NEAP_EVENT(synced, .sync_id = event->sync.sync_id));
+  else
+    return NEAP_PASS;
+  return NEAP_STOP;
+}
+
+/* ---- Draining unicasts ---- */
+
+static void send_drained(struct flush *f, struct neap_peer *to)
+{
+  struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_DRAINED};
+  neap_pass_down_msg(&f->layer, flush_control_new(f, to, f->layer.view, hdr));
+}
+
+void flush_layers_send_drained(struct flush *f)
+{
+  if (!f->is_quiet || !f->drains || f->phase < FLUSH_FETCHING || f->phase > FLUSH_READY) return;
+  for (uint32_t i = 0; i < f->layer.view->count; i++) send_drained(f, f->layer.view->members[i]);
+}
+
+bool flush_layers_await(const struct flush *f, const struct neap_peer *member)
+{
+  const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  return f->drains && !(p && flush_same_view(p->drained, f->reported));
+}
+
+static void block_unicasts(struct flush *f, struct neap_peer *member)
+{
+  ((struct flush_peer *)neap_peer_state(&f->layer, member))->blocked_peer = member;
+  neap_gate_set_limit(
+    &f->layer, member, UINT64_MAX, neap_gate_admitted(&f->layer, member).messages);
+}
+
+bool flush_layers_prepare(struct flush *f)
+{
+  struct neap_layouts *layouts = layouts_of(f);
+  const struct neap_view *view = f->next->view;
+  char text[REASON_SIZE];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  struct claim best;
+  f->drains = false;
+  if (!choose(view, &best)) return true;
+  if (neap_layout_compare(&best.layout, &layouts->newest) > 0) layouts->newest = best.layout;
+  if (neap_layout_prepare(f->layer.stack, &best.layout, &reason) < 0) {
+    leave(f, text);
+    return false;
+  }
+  f->drains = changes_any(view, &best.layout);
+  if (!f->drains) return true;
+  for (uint32_t i = 0; i < view->count; i++) block_unicasts(f, view->members[i]);
+  if (f->is_quiet)
+    flush_layers_send_drained(f);
+  else
+    neap_query_up(&f->layer, &NEAP_EVENT(quiesce));
+  return true;
+}
+
+void flush_layers_unblock(struct flush *f)
+{
+  struct flush_peer *p;
+  neap_each_peer (&f->layer, p) {
+    if (p->blocked_peer) neap_gate_clear_limit(&f->layer, p->blocked_peer);
+    p->blocked_peer = NULL;
+  }
+  f->is_quiet = f->drains = false;
+}
+
+/* ---- Changing the layers ---- */
+
+static void hold_upper_layers(struct flush *f)
+{
+  for (unsigned i = 0; i < f->layer.position; i++) f->layer.stack->layers[i]->hold = NEAP_HOLD_ALL;
+}
+
+static void install(struct flush *f, bool changed)
+{
+  neap_event_down(&f->layer,
+    &NEAP_EVENT(layout_applied, .view = neap_view_ref(f->pending->view), .changed = changed));
+  flush_install_pending(f);
+}
+
+static void apply(struct neap_layer *layer)
+{
+  struct flush *f = (struct flush *)layer;
+  char text[REASON_SIZE];
+  struct neap_text reason = neap_text_of(text, sizeof text);
+  struct claim best;
+  choose(f->pending->view, &best);
+  if (neap_layout_apply(layer->stack, &best.layout, &reason) < 0) {
+    leave(f, text);
+    return;
+  }
+  f->version = version_of(&best.layout);
+  hold_upper_layers(f);
+  install(f, true);
+}
+
+void flush_layers_install(struct flush *f)
+{
+  struct claim best;
+  if (choose(f->pending->view, &best) &&
+      neap_layout_compare(&best.layout, &layouts_of(f)->applied) > 0)
+    neap_layer_defer(&f->layer, apply);
+  else
+    install(f, false);
+}
+
+/* ---- Versions of messages ---- */
+
+void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out)
+{
+  const struct neap_flush_version_hdr *hdr = neap_flush_version_hdr_get(m, &f->layer);
+  if ((hdr ? hdr->version : 0) == f->version) {
+    neap_batch_push(out, m);
+    return;
+  }
+  f->dropped_other_layers++;
+  neap_drop_msg(&f->layer, m);
+}
+
+/* ---- Handlers ---- */
+
+void flush_layers_open(struct flush *f)
+{
+  f->version = version_of(&layouts_of(f)->applied);
+  /* The first view may change the layers, and no flush precedes what they send until then. */
+  hold_upper_layers(f);
+}
+
+enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event)
+{
+  switch (event->kind) {
+  case NEAP_EVENT_LAYOUT_COMMITTED:
+    /* One report with the layout is enough. If its creator crashes, a flush follows anyway. */
+    if (neap_addr_equal(&layouts_of(f)->newest.creator, &neap_self(&f->layer)->addr))
+      flush_request(f, 0);
+    return NEAP_STOP;
+  case NEAP_EVENT_QUIESCE:
+    if (!event->answered || f->is_quiet) return NEAP_STOP;
+    f->is_quiet = true;
+    flush_layers_send_drained(f);
+    return NEAP_STOP;
+  case NEAP_EVENT_CONNECTION_RESET:
+    flush_layers_send_drained(f);
+    return NEAP_PASS;
+  default:
+    return f->phase == FLUSH_LEAVING ? on_event_while_leaving(f, event) : NEAP_PASS;
+  }
+}

@@ -1,0 +1,112 @@
+/* Group-wide changes of layers: the agreement. flush/layers.c makes the change.
+ *
+ * The coordinator applies the requested edit to its layout (core/layout.h) and proposes the result
+ * in an ordinary round, together with the settings table. A member votes for it if it can build the
+ * stack. COMMIT only records the layout, and the coordinator then requests a flush:
+ *
+ *     PREPARE, VOTE, COMMIT, (flush: REPORT, READY, change the layers), DONE, RESULT
+ *
+ * A member sends DONE when it has applied the layout. A successful result therefore means that all
+ * members have the new layers, and the next round finds them in place.
+ *
+ * A layout spreads through the reports of every flush, not through STATUS and TABLE. The
+ * coordinator has the newest one once the flush of its view has ended, and starts no edit before.
+ * The same flush tells a requester whose coordinator has crashed whether its edit was committed.
+ *
+ * The group settings of a layer end when it is removed or replaced. */
+
+#include "layers/settings/settings.h"
+
+#include <string.h>
+
+bool settings_layers_may_change(const struct settings *s)
+{
+  return s->unflushed || neap_layout_pending(settings_layouts(s));
+}
+
+void settings_label_layout(struct neap_layout *layout, const struct table *table)
+{
+  layout->epoch = table->epoch;
+  layout->creator = table->creator;
+  layout->requester = table->requester;
+  layout->request_id = table->request_id;
+  layout->undo = table->undo;
+}
+
+int settings_propose_edit(struct settings *s, const struct request *r, struct neap_text *reason)
+{
+  struct table *table = &s->round.table;
+  struct neap_layout *layout = &s->round.layout;
+  char removed[NEAP_NAME_MAX];
+  settings_label_layout(layout, table);
+  int code = neap_layout_edit(s->layer.stack, r->text, layout, removed, reason);
+  if (code < 0) return code;
+  memcpy(table->text, s->current.text, sizeof table->text);
+  table->len = s->current.len;
+  if (*removed) settings_drop_layer(table, removed);
+  if (table->len + 1 + strlen(layout->text) <= s->max_payload) return 0;
+  neap_text_add(reason, "the group settings and layers would exceed the packet size");
+  return NEAP_TOO_BIG;
+}
+
+/* Sends DONE for the latest COMMIT of a layout if that layout has been applied. */
+static void confirm(struct settings *s)
+{
+  struct neap_peer *coordinator = s->layer.view->members[0];
+  struct neap_settings_ext_hdr done = {.type = NEAP_SETTINGS_DONE, .round = s->unconfirmed.round};
+  if (!done.round || neap_layout_pending(settings_layouts(s))) return;
+  s->unconfirmed.round = 0;
+  if (!neap_addr_equal(&coordinator->addr, &s->unconfirmed.coordinator)) return;
+  if (coordinator->self)
+    settings_on_done(s, coordinator, &done);
+  else
+    settings_send(s, coordinator, &done, (struct neap_slice){0});
+}
+
+void settings_commit_layout(
+  struct settings *s, const struct table *table, const struct neap_layout *layout, uint64_t round)
+{
+  struct neap_layouts *layouts = settings_layouts(s);
+  /* The flush can bring the layout, and TABLE the settings, before COMMIT arrives. */
+  int order = neap_layout_compare(layout, &layouts->newest);
+  if (order < 0) {
+    s->stale++;
+    return;
+  }
+  if (order > 0) {
+    layouts->newest = *layout;
+    neap_event_up(&s->layer, &NEAP_EVENT(layout_committed, .epoch = layout->epoch));
+  }
+  if (settings_compare(table, &s->current) > 0) {
+    /* The table only drops the settings of a layer that is about to go. Restore none of them. */
+    settings_forget_dropped(s, table);
+    settings_adopt(s, table);
+  }
+  s->unconfirmed.round = round;
+  s->unconfirmed.coordinator = layout->creator;
+  confirm(s);
+}
+
+/* Completes this member's edits whose coordinator was replaced. */
+static void resolve_orphaned_edits(struct settings *s)
+{
+  const struct neap_layout *applied = &settings_layouts(s)->applied;
+  bool mine = neap_addr_equal(&applied->requester, &neap_self(&s->layer)->addr);
+  for (struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++) {
+    if (!r->request_id || !r->is_edit) continue;
+    if (mine && r->request_id == applied->request_id) r->epoch = applied->epoch;
+    if (r->orphaned && !settings_layers_may_change(s)) settings_resolve_orphan(s, r);
+  }
+}
+
+void settings_on_layout_applied(struct settings *s, const struct neap_layout_applied_event *event)
+{
+  if (s->unflushed && neap_view_same_id(s->unflushed, event->view)) {
+    neap_view_unref(s->unflushed);
+    s->unflushed = NULL;
+  }
+  if (event->changed || s->has_unapplied) settings_reapply(s);
+  resolve_orphaned_edits(s);
+  confirm(s);
+  settings_process_queue(s);
+}
