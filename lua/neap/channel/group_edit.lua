@@ -13,7 +13,7 @@ local group_edit = {}
 --- Requests an edit and yields until all members have applied it, as stack:set does with
 --- `all = true`.
 ---@param channel neap.Channel
----@param edit ffi.cdata* a struct neap_stack_edit (not a pointer to one); only read during the call
+---@param edit LayerEdit
 ---@param options table `timeout`, `wait`, `undo`, and `undoes`, the number of the journal entry
 ---  that the edit reverts
 ---@return any ... the results of stack:set
@@ -21,7 +21,7 @@ function group_edit.request(channel, edit, options)
   local private = channel[PRIVATE]
   local timeout = options.timeout and quantity.ns(options.timeout) or 0
   return reconfig.track_request(channel, options,
-    core.edit_group(private.world.handle, private.id, edit, options.undo, timeout))
+    core.edit_group(private.world.handle, private.id, edit.native, options.undo, timeout))
 end
 
 return group_edit
