@@ -2,7 +2,9 @@
  *
  * A member address is a UUID, stored in the order in which it is printed. Neap members recognize
  * each other by its layout: the four bytes "neap", one byte for the generation (the version of the
- * protocol extensions that the member supports), and eleven random bytes.
+ * protocol extensions that the member supports), and eleven random bytes. The top bit of the
+ * generation byte is set if the member's stack has the flush layer. Every packet thus tells whether
+ * its sender can be admitted, without a header that a JGroups member could not parse.
  *
  * A physical address is an IP address and a port.
  *
@@ -76,8 +78,11 @@ static inline bool neap_addr_same_host(const struct neap_addr *a, const struct n
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
 /* Returns a new random member address that identifies its owner as a Neap member with protocol
- * extension version NEAP_GENERATION. */
-struct neap_addr neap_addr_new(struct neap_random *random);
+ * extension version NEAP_GENERATION, and records whether its stack has the flush layer. */
+struct neap_addr neap_addr_new(struct neap_random *random, bool has_flush);
+
+/* Returns true if `a` is the address of a Neap member whose stack has the flush layer. */
+bool neap_addr_has_flush(const struct neap_addr *a);
 
 /* Returns the protocol extension version (generation) embedded in a Neap member's address, or 0 for
  * any other address. */

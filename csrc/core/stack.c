@@ -183,17 +183,25 @@ static void check_requirements(const struct neap_stack_spec *spec,
   free(locations);
 }
 
-bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee)
+/* Returns true if `guarantee` holds above any of the top `depth` layers of `spec`. */
+static bool holds_within(const struct neap_stack_spec *spec, uint32_t depth, const char *guarantee)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   struct spec_values *values = calloc(spec->count, sizeof *values);
   char(*locations)[LOCATION_SIZE] = calloc(spec->count, sizeof *locations);
   NEAP_ASSERT(values && locations && spec->count <= NEAP_LAYERS_MAX);
   build_configs(spec, values, locations, layers);
-  bool holds = neap_guarantee_holds(layers, spec->count, 0, guarantee);
+  bool holds = false;
+  for (uint32_t i = 0; i < depth && !holds; i++)
+    holds = neap_guarantee_holds(layers, spec->count, i, guarantee);
   free(values);
   free(locations);
   return holds;
+}
+
+bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee)
+{
+  return holds_within(spec, 1, guarantee);
 }
 
 unsigned neap_stack_check(const struct neap_stack_spec *spec,
@@ -323,7 +331,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   snprintf(stack->cluster, sizeof stack->cluster, "%s", cluster);
   neap_registry_init(&stack->registry);
   neap_peers_open(stack);
-  struct neap_addr address = neap_addr_new(&stack->random);
+  struct neap_addr address = neap_addr_new(&stack->random, holds_within(spec, spec->count, "sync"));
   stack->self = neap_peer_ref(neap_peer_intern(stack, &address));
   stack->self->self = true;
   neap_peer_set_name(stack->self, name, (uint32_t)strlen(name));

@@ -377,7 +377,8 @@ void gms_log_routine_decision(
 /* Starts joining the group. Does nothing unless the state is GMS_IDLE. */
 void gms_connect(struct gms *g);
 
-/* Returns true, and fills in `reason`, if `peer` is a Neap member of another generation. */
+/* Returns true, and fills in `reason`, if `peer` is a Neap member of another generation, or if
+ * only one of the two members has the flush layer. */
 bool gms_is_incompatible(
   const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT]);
 

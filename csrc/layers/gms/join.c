@@ -85,11 +85,20 @@ bool gms_is_incompatible(
   const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
 {
   char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
-  if (!peer->generation || peer->generation == NEAP_GENERATION) return false;
-  snprintf(reason, NEAP_EVENT_TEXT,
-    "incompatible Neap protocol versions: %.36s has version %u, %.36s has version %u",
-    neap_peer_text(peer, name), peer->generation, neap_peer_text(gms_self(g), own_name),
-    NEAP_GENERATION);
+  const struct neap_peer *self = gms_self(g);
+  if (peer->generation && peer->generation != NEAP_GENERATION) {
+    snprintf(reason, NEAP_EVENT_TEXT,
+      "incompatible Neap protocol versions: %.36s has version %u, %.36s has version %u",
+      neap_peer_text(peer, name), peer->generation, neap_peer_text(self, own_name),
+      NEAP_GENERATION);
+    return true;
+  }
+  bool has_flush = neap_addr_has_flush(&self->addr);
+  if (neap_addr_has_flush(&peer->addr) == has_flush) return false;
+  snprintf(reason, NEAP_EVENT_TEXT, "incompatible stacks: %.36s has the flush layer, but %.36s %s",
+    neap_peer_text(has_flush ? self : peer, name),
+    neap_peer_text(has_flush ? peer : self, own_name),
+    peer->generation ? "does not" : "is a JGroups member");
   return true;
 }
 

@@ -344,6 +344,7 @@ static bool accept_merge(struct gms *g, const struct neap_gms_hdr *hdr)
 static void on_merge_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   struct neap_addr addr;
+  char reason[NEAP_EVENT_TEXT];
   if (is_current(g, hdr)) {
     /* With overlapping views, a JGroups member's GET_DIGEST can precede the leader's request. */
     if (g->merge.role != GMS_MERGE_PARTICIPANT) return;
@@ -351,7 +352,7 @@ static void on_merge_req(struct gms *g, struct neap_msg *m, const struct neap_gm
     g->merge.requester = neap_peer_ref(m->from);
     g->merge.role = GMS_MERGE_RESPONDER;
     g->merge.responded = false;
-  } else if (accept_merge(g, hdr)) {
+  } else if (!gms_is_incompatible(g, m->from, reason) && accept_merge(g, hdr)) {
     gms_begin_merge(g, GMS_MERGE_RESPONDER, id_of(hdr), m->from);
   } else {
     send_rejection(g, m->from, id_of(hdr));

@@ -22,6 +22,7 @@
  *     links between them; otherwise failure detection would split them again.
  *   - If a member is lost within max_backoff of a merge with it, the next merge with it waits for
  *     max_interval, and twice as long on each repetition. This damps intermittent links.
+ *   - Members of different generations do not merge, nor do members with and without flush.
  *
  * Invariants: the INFO timer is running if and only if this member has a view and is not leaving.
  * A stored view includes the peer that reported it, and has the id that the peer last announced. */
@@ -204,6 +205,12 @@ static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
   expire_peers(mg);
 }
 
+/* True if only one of this member and `peer` has the flush layer. */
+static bool differs_in_flush(const struct merge *mg, const struct neap_peer *peer)
+{
+  return neap_addr_has_flush(&peer->addr) != neap_addr_has_flush(&neap_self(&mg->layer)->addr);
+}
+
 static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merge_hdr *hdr)
 {
   struct neap_addr creator = {0};
@@ -220,6 +227,14 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
         "cannot merge with %.32s: it has Neap protocol version %u, not %u", m->from->name,
         m->from->generation, NEAP_GENERATION);
     mg->warned.version = true;
+    return;
+  }
+  if (differs_in_flush(mg, m->from)) {
+    if (!mg->warned.flush)
+      neap_warn(&mg->layer, m->from, "cannot merge with %.32s: %s", m->from->name,
+        neap_addr_has_flush(&m->from->addr) ? "it has the flush layer, and this member does not"
+                                            : "it lacks the flush layer, which this member has");
+    mg->warned.flush = true;
     return;
   }
   if (hdr->physical_addr.kind == NEAP_ADDR_IP)
@@ -458,6 +473,8 @@ static void dispatch(struct merge *mg, struct neap_msg *m, const struct neap_mer
 {
   if (hdr->type == NEAP_MERGE_INFO)
     on_info(mg, m, hdr);
+  else if (differs_in_flush(mg, m->from))
+    return; /* A JGroups coordinator would take VIEW_RSP as a reason to start a merge. */
   else if (hdr->type == NEAP_MERGE_VIEW_REQ)
     send_view_rsp(mg, m->from);
   else if (hdr->type == NEAP_MERGE_VIEW_RSP)
