@@ -93,7 +93,7 @@ enum neap_status {
   NEAP_E_NOT_JOINED = -3,   /**< The member has not joined yet; wait for the `view` callback. */
   NEAP_E_NOT_A_MEMBER = -4, /**< The destination is not in the current view. */
   NEAP_E_TOO_BIG = -5,      /**< A payload is too large to send, or a result for its buffer. */
-  NEAP_E_WOULD_BLOCK = -6,  /**< Flow control blocks the send; retry after `writable`. */
+  NEAP_E_WOULD_BLOCK = -6,  /**< The send cannot proceed now; retry after `writable`. */
   NEAP_E_REFUSED = -7,      /**< The stack or another member rejected the request. */
   NEAP_E_RESET = -8,        /**< The connection was reset, or this member had to rejoin. */
   NEAP_E_LEFT = -9,         /**< The other member left the group before it responded. */
@@ -162,11 +162,11 @@ struct neap_callbacks {
    * again, for example if it has another destination. */
   void (*writable)(struct neap_member *member, void *context);
 
-  /** Reports the outcome of a request: neap_set_all(), neap_flush_sent(), neap_get_state(), or a
-   * send with NEAP_SEND_RSVP. It is called once for each `request_id` that these have returned, at
-   * the latest before `closed`. `code` is 0 or an enum neap_status. `detail` is never NULL: it
-   * lists the members that did not respond, separated by newlines, or explains a failure, or is
-   * empty. */
+  /** Reports the outcome of a request: neap_set_all(), neap_flush_group(), neap_flush_sent(),
+   * neap_get_state(), or a send with NEAP_SEND_RSVP. It is called once for each `request_id` that
+   * these have returned, at the latest before `closed`. `code` is 0 or an enum neap_status.
+   * `detail` is never NULL: it lists the members that did not respond, separated by newlines, or
+   * explains a failure, or is empty. */
   void (*done)(
     struct neap_member *member, int request_id, int code, const char *detail, void *context);
 
@@ -393,6 +393,11 @@ NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member 
  * The stack determines the delivery guarantees. With "lan", messages are retransmitted when lost,
  * and the multicasts of each sender are delivered in the order in which they were sent.
  *
+ * With "vsync" and "total", a multicast is delivered in the view that neap_member_view() returned
+ * when it was sent. It fails with `NEAP_E_WOULD_BLOCK` during a flush, until the `view` callback
+ * for the new view starts. With "total", all members deliver multicasts in the same order, and a
+ * multicast with any other flag than `NEAP_SEND_RSVP` fails with `NEAP_E_REFUSED`.
+ *
  * Payloads that start with the 11 bytes `"\0neap call "` are reserved for remote calls and
  * inspection, and fail with `NEAP_E_REFUSED`. To relay arbitrary data, put a byte in front of it.
  * @param member The sender.
@@ -427,6 +432,18 @@ NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t
  * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout.
  * @return A positive request id that is later passed to `done`, or an error of neap_send(). */
 NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms);
+
+/** Starts a flush: the group installs a new view, even if its members are the same. All of them
+ * have then received every multicast that any of them sent in the old view, which includes those
+ * that this member sent before the call. The stack must contain the `flush` layer, as "vsync" and
+ * "total" do. Each member gets the callbacks `block`, `view` and `unblock`.
+ * @param member     The member that requests the flush.
+ * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for 30 seconds. The flush continues after a
+ *   timeout, and `done` names the members for which it waits.
+ * @return A positive request id that is later passed to `done`. `NEAP_E_REFUSED` if the layer is
+ *   missing or 1024 requests are in progress. Other errors are `NEAP_E_NOT_JOINED`, `NEAP_E_CLOSED`
+ *   and `NEAP_E_INVALID`. */
+NEAP_API int neap_flush_group(struct neap_member *member, int timeout_ms);
 
 /** Starts fetching the application state from another member. The stack must contain the
  * `state_transfer` layer, as "state" does, and the member needs a `state_chunk` callback.

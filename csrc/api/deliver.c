@@ -179,11 +179,12 @@ static void on_warning(struct neap_member *member, struct neap_event *event)
   member->on.warning(member, text, peer, member->context);
 }
 
-static void on_rsvp_done(struct neap_member *member, struct neap_event *event)
+/* Handles an event that ends the request `id`. `list` may be NULL. */
+static void on_request_done(struct neap_member *member, struct neap_event *event, uint32_t id,
+  int code, const struct neap_member_list *list)
 {
-  const struct neap_member_list *list = event->rsvp_done.members;
   char *missing = NULL, name[NEAP_ADDR_TEXT];
-  if (list && list->count && event->rsvp_done.code < 0) {
+  if (list && list->count && code < 0) {
     size_t size = list->count * sizeof name;
     missing = malloc(size);
     NEAP_ASSERT(missing);
@@ -192,8 +193,7 @@ static void on_rsvp_done(struct neap_member *member, struct neap_event *event)
       if (!at->ignored_ack_on && !at->left && !at->split)
         neap_text_add(&text, "%s%s", text.len ? "\n" : "", neap_peer_text(at->peer, name));
   }
-  if (neap_api_finish_request(
-        member, event->rsvp_done.request_id, event->rsvp_done.code, missing ? missing : ""))
+  if (neap_api_finish_request(member, id, code, missing ? missing : ""))
     neap_channel_free_event(event);
   else
     pass_to_lua_sender(member, event);
@@ -261,7 +261,12 @@ static void deliver_event(struct neap_member *member, struct neap_event *event)
     pass_to_lua_sender(member, event);
     break;
   case NEAP_EVENT_RSVP_DONE:
-    on_rsvp_done(member, event);
+    on_request_done(
+      member, event, event->rsvp_done.request_id, event->rsvp_done.code, event->rsvp_done.members);
+    break;
+  case NEAP_EVENT_FLUSH_DONE:
+    on_request_done(member, event, event->flush_done.request_id, event->flush_done.code,
+      event->flush_done.missing);
     break;
   case NEAP_EVENT_SETTINGS_DONE:
     on_settings_done(member, event);

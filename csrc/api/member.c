@@ -264,9 +264,23 @@ int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)
   if (to && (code = neap_api_find_peer(member, to, &peer, __func__)) < 0) return code;
   uint64_t timeout = request_timeout(timeout_ms);
   neap_real_update_time(member->neap->world);
-  int64_t result = peer ? neap_channel_flush(member->channel, peer, timeout)
-                        : neap_channel_flush_all(member->channel, timeout);
+  int64_t result = peer ? neap_channel_flush_sent(member->channel, peer, timeout)
+                        : neap_channel_flush_sent_all(member->channel, timeout);
   if (result < 0)
     return fail_send(member, (int)result, 0, &(struct neap_send){.rsvp = true}, __func__);
   return neap_api_add_request(member, (uint32_t)result);
+}
+
+int neap_flush_group(struct neap_member *member, int timeout_ms)
+{
+  const char *reason;
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (timeout_ms < NEAP_NO_TIMEOUT)
+    return neap_api_fail(NEAP_E_INVALID, "neap_flush_group: invalid timeout %d", timeout_ms);
+  neap_real_update_time(member->neap->world);
+  int64_t result = neap_channel_flush(member->channel, request_timeout(timeout_ms), &reason);
+  if (result > 0) return neap_api_add_request(member, (uint32_t)result);
+  if (reason) return neap_api_fail(NEAP_E_REFUSED, "neap_flush_group: refused: %s", reason);
+  return neap_api_fail((int)result, "neap_flush_group: %s", neap_strerror((int)result));
 }

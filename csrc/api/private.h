@@ -70,8 +70,8 @@ struct neap_member {
   struct neap_view_info *view;     /* Owned; a single allocation. NULL before the first view. */
   struct neap_api_sender *senders; /* Owned; indexed by peer slot. */
   uint32_t senders_capacity;
-  /* Owned. The channel's ids of the requests that `done` has not reported, oldest first. The rsvp
-   * and settings layers bound their number. */
+  /* Owned. The channel's ids of the requests that `done` has not reported, oldest first. The
+   * channel and the layers bound their number. */
   uint32_t *requests;
   uint32_t request_count, requests_capacity;
   struct neap_api_fetch fetch;

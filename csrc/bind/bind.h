@@ -213,6 +213,8 @@ struct neap_bind_layer {
   X(const char *, neap_bind_rpc_prefix, (void))                                                    \
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \
+  X(double, neap_bind_request_flush,                                                               \
+    (struct neap_channel * channel, uint64_t timeout, const char **reason))                        \
   X(void, neap_bind_retain_view, (struct neap_channel * channel, struct neap_event * event))       \
   X(void, neap_bind_view_text, (struct neap_view * view, char *text, int size))                    \
   X(struct neap_peer *, neap_bind_peer_ref, (struct neap_peer * peer))                             \

@@ -182,8 +182,13 @@ const char *neap_bind_rpc_prefix(void)
 /* Flushes the unicasts to `to`, or all messages if `to` is NULL. */
 double neap_bind_flush_sent(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
-  return (double)(to ? neap_channel_flush(channel, to, timeout)
-                     : neap_channel_flush_all(channel, timeout));
+  return (double)(to ? neap_channel_flush_sent(channel, to, timeout)
+                     : neap_channel_flush_sent_all(channel, timeout));
+}
+
+double neap_bind_request_flush(struct neap_channel *channel, uint64_t timeout, const char **reason)
+{
+  return (double)neap_channel_flush(channel, timeout, reason);
 }
 
 void neap_bind_msg_free(struct neap_msg *m)

@@ -110,14 +110,20 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
 {
   unsigned kind = event->kind;
   if (!neap_state_on_event(channel, event)) return;
-  if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_on_done(channel, &event->rsvp_done)) return;
+  if (kind == NEAP_EVENT_RSVP_DONE && neap_flush_sent_on_done(channel, &event->rsvp_done)) return;
+  if (kind == NEAP_EVENT_FLUSH_DONE) {
+    neap_flush_on_done(channel, event->flush_done.request_id);
+    return;
+  }
   if (kind == NEAP_EVENT_VIEW) install_view(channel, event);
   if (kind == NEAP_EVENT_DRAIN) channel->suspended = event->drain.suspend_delivery;
   if (kind == NEAP_EVENT_RESUME_DELIVERY) channel->suspended = false;
   if (neap_event_describe(kind)->flags & NEAP_EVF_APP) neap_delivery_add_event(channel, event);
   if (kind == NEAP_EVENT_VIEW) neap_names_on_view(channel);
-  if (kind == NEAP_EVENT_BLOCK || kind == NEAP_EVENT_UNBLOCK)
-    neap_delivery_set_in_flush(channel, kind == NEAP_EVENT_BLOCK);
+  if (kind == NEAP_EVENT_BLOCK || kind == NEAP_EVENT_UNBLOCK) {
+    channel->in_flush = kind == NEAP_EVENT_BLOCK;
+    neap_flush_update_blocked(channel);
+  }
   if (kind == NEAP_EVENT_CONNECT_FAILED || kind == NEAP_EVENT_DISCONNECTED)
     neap_channel_close(channel);
   if (kind != NEAP_EVENT_REJOIN) return;
@@ -134,7 +140,7 @@ static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
   if (!channel->stack) return;
-  neap_flush_on_writable(channel);
+  neap_flush_sent_on_writable(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(writable, .peer = peer));
 }
 
@@ -149,6 +155,7 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   neap_delivery_free_inboxes(channel);
   neap_names_clear(channel);
   neap_flush_clear(channel);
+  neap_flush_sent_clear(channel);
   neap_state_clear(channel);
   stack->holders--;
   channel->stack = NULL;
@@ -202,7 +209,8 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   channel->world = world;
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
-  neap_link_init(&channel->flushes);
+  neap_link_init(&channel->flush_requests);
+  neap_link_init(&channel->sent_flushes);
   channel->reopen = (struct neap_timer){.world = world, .fire = reopen};
   neap_names_init(channel);
   snprintf(channel->name, sizeof channel->name, "%s", name);

@@ -27,7 +27,7 @@
  *
  * Lifecycle:
  *
- *     JOINING --first view--> JOINED --leave, flush--> LEAVING --disconnected--> CLOSED
+ *     JOINING --first view--> JOINED -----leave------> LEAVING --disconnected--> CLOSED
  *        ^                      |
  *        +--rejoin: new stack---+        neap_channel_close leads to CLOSED from any state. */
 
@@ -142,17 +142,20 @@ struct neap_channel {
   uint64_t rx_limit;
   uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
 
-  bool in_flush;           /* A block event has arrived, but not its unblock. */
-  uint32_t blocking_views; /* Entries with `blocks_multicasts` that have not been taken. */
-  bool is_blocked;         /* in_flush || blocking_views; multicasts would block. */
-  bool has_blocked_sender; /* A multicast was refused because of `is_blocked`. */
+  bool in_flush;                   /* A block event has arrived, but not its unblock. */
+  uint32_t blocking_views;         /* Entries with `blocks_multicasts` that have not been taken. */
+  bool is_blocked;                 /* in_flush || blocking_views; multicasts would block. */
+  bool has_blocked_sender;         /* A multicast was refused because of `is_blocked`. */
+  struct neap_timer blocked_timer; /* Warns if that lasts long. */
+  struct neap_link flush_requests; /* Those of neap_channel_flush, oldest first; owned. */
+  uint32_t flush_request_count;
 
   struct neap_names names;
   struct neap_state_fetch fetch;
   struct neap_state_provide provide;
 
   uint32_t last_request_id;
-  struct neap_link flushes; /* The flushes in progress, oldest first; owned. */
+  struct neap_link sent_flushes; /* Calls of flush_sent in progress, oldest first; owned. */
   bool leave_requested;
   bool sent_before_leave; /* If false, a failed flush before the leave has lost nothing. */
   /* Messages that congestion control held back when the last flush before the leave ended. */
@@ -282,11 +285,22 @@ const char *neap_channel_refusal(const struct neap_channel *channel, const struc
 /* Asks for confirmation that all earlier unicasts to `to` (or multicasts, if `to` is NULL) have
  * arrived. Returns a positive request id or a negative error code. An rsvp_done event with that id
  * reports the outcome. `timeout` is in ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
-int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout);
+int64_t neap_channel_flush_sent(
+  struct neap_channel *channel, struct neap_peer *to, uint64_t timeout);
 
-/* Like neap_channel_flush, for the multicasts and the unicasts to all members together. There is
- * one rsvp_done event, with the first failure and each member that did not ack. */
-int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout);
+/* Like neap_channel_flush_sent, for the multicasts and the unicasts to all members together. There
+ * is one rsvp_done event, with the first failure and each member that did not ack. */
+int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeout);
+
+/* The default time limit of neap_channel_flush. It leaves time to exclude a member that holds up
+ * the flush for the default flush.timeout, and to flush again. */
+enum { NEAP_FLUSH_TIMEOUT_SECONDS = 30 };
+
+/* Asks the flush layer for a new view. `timeout` is in ns, or NEAP_TIMEOUT_NONE or
+ * NEAP_TIMEOUT_DEFAULT. Returns a positive request id, for which one flush_done event follows
+ * unless the stack closes first. The errors are NEAP_NOT_JOINED, NEAP_CLOSED and NEAP_REFUSED.
+ * `*reason` is a static text for the last, and else NULL. */
+int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const char **reason);
 
 /* ---- Receiving ---- */
 
@@ -295,8 +309,8 @@ int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout);
  * caller may now take entry->count more messages from entry->inbox with neap_inbox_take.
  * Interrupted inboxes come first, with a count of 0.
  *
- * When ordered delivery holds an entry back, a notice is returned in its place: a view_held event
- * for a view, and the inbox with a count of 0 for messages. */
+ * When ordered delivery holds an entry back, a notice is returned in its place: a delivery_held
+ * event for an event, and the inbox with a count of 0 for messages. */
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry);
 
 /* Sets the number of callbacks that have started and not returned, for which ordered delivery

@@ -119,22 +119,6 @@ void neap_channel_free_event(struct neap_event *event)
   if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 
-/* ---- Blocking ---- */
-
-static void update_blocked(struct neap_channel *channel)
-{
-  channel->is_blocked = channel->in_flush || channel->blocking_views;
-  if (channel->is_blocked || !channel->has_blocked_sender) return;
-  channel->has_blocked_sender = false;
-  neap_delivery_add_event(channel, &NEAP_EVENT(writable));
-}
-
-void neap_delivery_set_in_flush(struct neap_channel *channel, bool in_flush)
-{
-  channel->in_flush = in_flush;
-  update_blocked(channel);
-}
-
 /* ---- Dequeuing ---- */
 
 /* Returns true if `entry` cannot take its turn yet, although no earlier entry is held. */
@@ -155,16 +139,18 @@ void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks)
   if (is_held_due(channel)) mark_busy(channel);
 }
 
-/* Appends `entry` to the held list. Returns true if it has stored a notice in `notice`. */
-static bool hold_entry(
+/* Appends `entry` to the held list, and stores the application's notice of that in `notice`. */
+static void hold_entry(
   struct neap_channel *channel, struct neap_delivery *entry, struct neap_delivery *notice)
 {
   struct neap_delivery *last = channel->held_last;
   *notice = (struct neap_delivery){.inbox = entry->inbox};
-  if (entry->inbox)
+  if (entry->inbox) {
     entry->inbox->held += entry->count;
-  else if (entry->event->kind == NEAP_EVENT_VIEW)
-    notice->event = copy_event(channel, &NEAP_EVENT(view_held, .view = entry->event->view.view));
+  } else {
+    struct neap_view *view = entry->event->kind == NEAP_EVENT_VIEW ? entry->event->view.view : NULL;
+    notice->event = copy_event(channel, &NEAP_EVENT(delivery_held, .view = view));
+  }
   if (entry->inbox && last && last->inbox == entry->inbox &&
       last->is_ordered == entry->is_ordered) {
     last->count += entry->count;
@@ -174,7 +160,6 @@ static bool hold_entry(
     *(last ? &last->next : &channel->held) = entry;
     channel->held_last = entry;
   }
-  return notice->inbox || notice->event;
 }
 
 /* Passes an unlinked entry to the application by moving it into `result`. */
@@ -189,7 +174,7 @@ static void hand_over(
     channel->deliverable += result->count;
   } else if (result->blocks_multicasts) {
     channel->blocking_views--;
-    update_blocked(channel);
+    neap_flush_update_blocked(channel);
   } else if (result->event->kind == NEAP_EVENT_STATE_FAILED) {
     neap_state_on_failure_taken(channel, result->event->state_failed.request_id);
   }
@@ -202,24 +187,23 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
     *entry = (struct neap_delivery){.inbox = interrupted};
     return true;
   }
-  struct neap_delivery *next = NULL;
   if (is_held_due(channel)) {
-    next = pop_entry(&channel->held, &channel->held_last);
-    if (next->inbox) next->inbox->held -= next->count;
-  }
-  while (!next && channel->queue) {
-    next = pop_entry(&channel->queue, &channel->queue_last);
-    if (!(channel->held || must_wait(channel, next)) || !takes_turn(next)) break;
-    if (hold_entry(channel, next, entry)) return true;
-    next = NULL;
-  }
-  if (next) {
-    hand_over(channel, next, entry);
+    struct neap_delivery *due = pop_entry(&channel->held, &channel->held_last);
+    if (due->inbox) due->inbox->held -= due->count;
+    hand_over(channel, due, entry);
     return true;
   }
-  neap_link_remove(&channel->busy);
-  if (channel->leave_timer.armed) neap_channel_leave_now(channel);
-  return false;
+  if (!channel->queue) {
+    neap_link_remove(&channel->busy);
+    if (channel->leave_timer.armed) neap_channel_leave_now(channel);
+    return false;
+  }
+  struct neap_delivery *first = pop_entry(&channel->queue, &channel->queue_last);
+  if ((channel->held || must_wait(channel, first)) && takes_turn(first))
+    hold_entry(channel, first, entry);
+  else
+    hand_over(channel, first, entry);
+  return true;
 }
 
 /* ---- Inboxes ---- */
@@ -409,9 +393,6 @@ static void discard_entries(struct neap_channel *channel)
 void neap_delivery_free_inboxes(struct neap_channel *channel)
 {
   discard_entries(channel);
-  channel->blocking_views = 0;
-  channel->has_blocked_sender = false;
-  neap_delivery_set_in_flush(channel, false);
   channel->suspended = false;
   for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     struct neap_inbox *inbox = channel->inboxes[i];

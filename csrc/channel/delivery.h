@@ -23,11 +23,8 @@ void neap_delivery_check(const struct neap_stack_owner *owner);
 /* Recomputes stack->rx_space, which tells the layers how many more bytes the inboxes accept. */
 void neap_delivery_update_space(struct neap_channel *channel);
 
-/* Records that a flush has begun or ended. Queues a writable event if that unblocks a sender. */
-void neap_delivery_set_in_flush(struct neap_channel *channel, bool in_flush);
-
-/* Frees all inboxes and undelivered messages, and ends a flush. Queued events remain, except those
- * that ordered delivery must not report without the messages before them. */
+/* Frees all inboxes and undelivered messages. Queued events remain, except those that ordered
+ * delivery must not report without the messages before them. */
 void neap_delivery_free_inboxes(struct neap_channel *channel);
 
 #endif

@@ -26,7 +26,7 @@ struct stream_flush {
 };
 
 struct flush {
-  struct neap_link link; /* In channel->flushes. */
+  struct neap_link link; /* In channel->sent_flushes. */
   struct neap_channel *channel;
   uint32_t request_id; /* 0 for the flush before a leave, which the application does not see. */
   uint64_t deadline;   /* 0 for none. */
@@ -97,9 +97,10 @@ static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
   }
 }
 
-bool neap_flush_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
+bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
 {
-  for (struct neap_link *at = channel->flushes.next; at != &channel->flushes; at = at->next) {
+  for (struct neap_link *at = channel->sent_flushes.next; at != &channel->sent_flushes;
+       at = at->next) {
     struct flush *flush = flush_of(at);
     for (struct stream_flush *stream = flush->streams; stream < flush->streams + flush->started;
          stream++) {
@@ -144,9 +145,10 @@ static void start_streams(struct flush *flush)
     neap_timers_start(&channel->world->timers, &flush->timer, flush->deadline);
 }
 
-void neap_flush_on_writable(struct neap_channel *channel)
+void neap_flush_sent_on_writable(struct neap_channel *channel)
 {
-  for (struct neap_link *at = channel->flushes.next; at != &channel->flushes; at = at->next)
+  for (struct neap_link *at = channel->sent_flushes.next; at != &channel->sent_flushes;
+       at = at->next)
     start_streams(flush_of(at));
 }
 
@@ -165,7 +167,7 @@ static struct flush *flush_new(
   flush->timer = (struct neap_timer){.world = channel->world, .fire = on_deadline};
   flush->members = neap_member_list_new(capacity);
   flush->streams[flush->count++].to = neap_peer_ref(to);
-  neap_link_insert_before(&channel->flushes, &flush->link);
+  neap_link_insert_before(&channel->sent_flushes, &flush->link);
   return flush;
 }
 
@@ -192,23 +194,24 @@ static int64_t admit_flush(struct neap_channel *channel, struct neap_peer *to)
   return neap_channel_new_request_id(channel);
 }
 
-int64_t neap_channel_flush(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
+int64_t neap_channel_flush_sent(
+  struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
   int64_t id = admit_flush(channel, to);
   if (id > 0) start_streams(flush_new(channel, (uint32_t)id, to, timeout));
   return id;
 }
 
-int64_t neap_channel_flush_all(struct neap_channel *channel, uint64_t timeout)
+int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeout)
 {
   int64_t id = admit_flush(channel, NULL);
   if (id > 0) flush_all(channel, (uint32_t)id, timeout);
   return id;
 }
 
-void neap_flush_clear(struct neap_channel *channel)
+void neap_flush_sent_clear(struct neap_channel *channel)
 {
-  while (!neap_list_empty(&channel->flushes)) flush_free(flush_of(channel->flushes.next));
+  while (!neap_list_empty(&channel->sent_flushes)) flush_free(flush_of(channel->sent_flushes.next));
   neap_timer_stop(&channel->leave_timer);
 }
 
@@ -220,21 +223,11 @@ struct backlog {
   uint64_t *unacked; /* By index in the view. */
 };
 
-/* Runs an operation of the layer of this class, if the stack has one. */
-static struct neap_result run_op(struct neap_channel *channel, const char *class, const char *name)
-{
-  struct neap_layer *layer = neap_requests_find_layer(channel, class);
-  struct neap_result result = {0};
-  for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, name)) op->run(layer, "", &result);
-  return result;
-}
-
 /* Adds the backlog of the layer of this class, if the stack has one. */
 static void add_backlog(struct neap_channel *channel, const char *class, struct backlog *backlog)
 {
   const struct neap_view *view = channel->stack->view;
-  struct neap_result result = run_op(channel, class, "windows");
+  struct neap_result result = neap_requests_run_op(channel, class, "windows");
   uint64_t low = 0, ignored = 0, *unacked = &ignored;
   for (const struct neap_result_item *item = result.first; item; item = item->next) {
     if (!item->name) continue;
@@ -277,7 +270,7 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
   for (uint32_t i = 0; i < view->count; i++)
     if (!view->members[i]->leave_backlog) view->members[i]->leave_backlog = backlog.unacked[i];
   free(backlog.unacked);
-  struct neap_result result = run_op(channel, "nakack", "announce_now");
+  struct neap_result result = neap_requests_run_op(channel, "nakack", "announce_now");
   neap_result_clear(&result);
   neap_stack_ready(channel->stack);
 }

@@ -4,6 +4,7 @@
 #define NEAP_CHANNEL_PRIVATE_H
 
 #include "channel/channel.h"
+#include "core/result.h"
 
 /* ---- names.c ---- */
 
@@ -28,16 +29,34 @@ struct neap_layer *neap_requests_find_layer(const struct neap_channel *channel, 
 uint64_t neap_requests_param(
   const struct neap_channel *channel, const char *class, const char *name, uint64_t fallback);
 
+/* Runs an operation of that layer, if there is one. The caller clears the result. */
+struct neap_result neap_requests_run_op(
+  struct neap_channel *channel, const char *class, const char *name);
+
+/* ---- flush.c ---- */
+
+/* Recomputes is_blocked. Queues a writable event if that unblocks a sender. */
+void neap_flush_update_blocked(struct neap_channel *channel);
+
+/* Notes that a multicast was refused because of is_blocked. Returns NEAP_WOULD_BLOCK. */
+int neap_flush_block_sender(struct neap_channel *channel);
+
+/* Queues a flush_done event for each request up to `request_id`. */
+void neap_flush_on_done(struct neap_channel *channel, uint32_t request_id);
+
+/* Ends the blocking and discards all requests without a result, because the stack has closed. */
+void neap_flush_clear(struct neap_channel *channel);
+
 /* ---- flush_sent.c ---- */
 
 /* Consumes the result of an RSVP request and returns true, if the request belongs to a flush. */
-bool neap_flush_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
+bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
 
 /* Continues the flushes that wait because of rsvp.max_pending. */
-void neap_flush_on_writable(struct neap_channel *channel);
+void neap_flush_sent_on_writable(struct neap_channel *channel);
 
 /* Discards all flushes without a result, because the stack has closed. */
-void neap_flush_clear(struct neap_channel *channel);
+void neap_flush_sent_clear(struct neap_channel *channel);
 
 /* ---- state.c ---- */
 

@@ -30,6 +30,16 @@ uint64_t neap_requests_param(
   return attr ? neap_attr_get(layer, attr).number : fallback;
 }
 
+struct neap_result neap_requests_run_op(
+  struct neap_channel *channel, const char *class, const char *name)
+{
+  struct neap_layer *layer = neap_requests_find_layer(channel, class);
+  struct neap_result result = {0};
+  for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
+    if (!strcmp(op->name, name)) op->run(layer, "", &result);
+  return result;
+}
+
 uint32_t neap_channel_new_request_id(struct neap_channel *channel)
 {
   /* Skip 0, which marks a message as asynchronous. */
@@ -77,10 +87,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
 {
   int code = validate_send(channel, send);
   if (code < 0) return code;
-  if (channel->is_blocked && !send->to) {
-    channel->has_blocked_sender = true;
-    return NEAP_WOULD_BLOCK;
-  }
+  if (channel->is_blocked && !send->to) return neap_flush_block_sender(channel);
   struct neap_stack *stack = channel->stack;
   uint32_t len = send->null_body ? 0 : send->len;
   if (send->rsvp && !neap_gate_rsvp_available(stack)) return NEAP_WOULD_BLOCK;

@@ -22,6 +22,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local ffi = require "ffi"
+local flush = require "neap.channel.flush"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local policy = require "neap.channel.policy"
@@ -166,6 +167,7 @@ function Channel.open(world, cluster, options)
     view_history = {}, -- `{ view, installed_at }` for the latest views, newest first, for `why`
     by_address = {}, addresses = {}, -- members of the current view, and their addresses by slot
     pending_sends = {}, -- synchronous sends, by request id
+    pending_flushes = {}, -- the waiters of channel:flush, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
   }
@@ -304,7 +306,23 @@ end
 ---  (default: rsvp.timeout)
 ---@return any ... the results of a synchronous channel:send
 function methods:flush_sent(options)
-  return private_of(self, "flush_sent").sender:flush(options)
+  return private_of(self, "flush_sent").sender:flush_sent(options)
+end
+
+--- Flushes the group, and yields until it has installed a new view, even with the same members. All
+--- of them have then received every multicast that any of them sent in the old view. That includes
+--- those that this member sent before the call, even if they were still queued.
+--- The stack must contain the flush layer, as "vsync" and "total" do. Call it from a coroutine, but
+--- not from a callback. It does not wait for callbacks that have yielded, even at this member.
+---@api channel:flush
+---@param options? table `timeout`: time limit (default "30s"; 0 for none), after which the flush
+---  continues in the background
+---@return true|nil ok
+---@return string? code "timeout", "refused", "not joined", "closed" or "reset"
+---@return table|string|nil detail after a timeout, `{ missing }`: the names of the members for
+---  which the flush waits
+function methods:flush(options)
+  return flush.run(private_of(self, "flush"), options)
 end
 
 --- Fetches the application state from another member and passes it to the "state" handler.
@@ -441,7 +459,8 @@ local on_event = {}
 
 -- Sends and calls learn of a held view at once, because the callback that holds it up may be
 -- waiting for a member that has left.
-function on_event.view_held(channel, payload, event)
+function on_event.delivery_held(channel, payload, event)
+  if payload.view == nil then return end
   local private = channel[PRIVATE]
   install_view(channel, payload, event)
   table.insert(private.held_views, private.view)
@@ -475,7 +494,7 @@ function on_event.block(channel) channel[PRIVATE].dispatcher:on_event "block" en
 
 function on_event.unblock(channel) channel[PRIVATE].dispatcher:on_event "unblock" end
 
-function on_event.flush_done() end
+function on_event.flush_done(channel, payload) flush.on_done(channel[PRIVATE], payload) end
 
 function on_event.connect_failed(channel, payload)
   local private = channel[PRIVATE]
@@ -599,6 +618,7 @@ function on_event.rejoin(channel)
   channel[PRIVATE].held_views = {}
   channel[PRIVATE].sender:reset "reset"
   channel[PRIVATE].rpc:reset "reset"
+  flush.reset(channel[PRIVATE], "reset")
   reconfig.reset(channel, "reset")
   channel[PRIVATE].state:reset "reset"
   refresh_address(channel)
@@ -633,6 +653,7 @@ function Channel:on_layer_failure(text, layer)
   private.failed_layer = layer
   private.sender:reset("closed", text)
   private.rpc:reset("closed", text)
+  flush.reset(private, "closed", text)
   private.state:reset("closed", text)
   wake_all(private.joiners, nil, "closed", text)
   wake_all(private.leavers, nil, "closed", text)
@@ -653,6 +674,7 @@ function Channel:mark_closed()
   private.dispatcher:retire()
   private.sender:reset "closed"
   private.rpc:reset "closed"
+  flush.reset(private, "closed")
   private.state:reset "closed"
   wake_all(private.joiners, nil, "closed", private.join_failure and private.join_failure.reason)
   wake_all(private.leavers, true, private.unconfirmed)

@@ -633,12 +633,13 @@ end
 
 --- Yields until the sends that are queued now have been passed to the stack, or have failed.
 ---@param limit? number time limit in nanoseconds
+---@param only? string a stream; by default, all of them
 ---@return string[]|nil missing after a timeout, the destinations of the sends that still wait
-function Sender:wait_for_queued(limit)
+function Sender:wait_for_queued(limit, only)
   local deadline, markers, missing, seen = limit and self.world:now() + limit, {}, nil, {}
   for _, stream in ipairs(self.streams) do
     local queue = self.queues[stream]
-    if has_entries(queue) then
+    if has_entries(queue) and (only or stream) == stream then
       local marker = { is_marker = true, waiter = self.world:waiter(), to = queue[queue.last].to,
         no_loopback = true, queue = queue }
       table.insert(markers, marker)
@@ -660,7 +661,7 @@ function Sender:wait_for_queued(limit)
 end
 
 --- Implements channel:flush_sent, which documents the parameters and results.
-function Sender:flush(options)
+function Sender:flush_sent(options)
   options = Options.check("flush_sent", options, FLUSH_OPTIONS)
   self.world:check_can_wait "flush_sent"
   local reason = self.private.dispatcher:wait_refusal "flush_sent"

@@ -11,6 +11,7 @@
 -- is sufficient. An input made while it runs also has fields that say when to replay it:
 --
 --     after = 12             after 12 items (events or inboxes) were passed to the application
+--     ..., drained = true    the same, and no further item was pending
 --     after = 12, at = 3e6   the same, and the application was then idle until this time
 --     by = "ann", call = 3   during ann's third delivery; with `late`, just after it
 --
@@ -193,7 +194,11 @@ function Recorder:add(entry)
   if world.between_steps then return add_between(self, entry) end
   if world.driving then
     entry.after = world.items_taken
-    if world.quiet then entry.at = world:now() end
+    if world.quiet then
+      entry.at = world:now()
+    elseif not world.draining and not delivery then
+      entry.drained = true
+    end
     if delivery then
       entry.by, entry.call, entry.late = delivery.by, delivery.call, delivery.late
       entry.at = nil
@@ -209,6 +214,7 @@ end
 function Recorder:add_replayed(entry)
   local copy = keys.copy(entry)
   copy.after, copy.at, copy.by, copy.call, copy.late = nil, nil, nil, nil, nil
+  copy.drained = nil
   if copy.name then self.names[copy.name] = (self.names[copy.name] or 0) + 1 end
   self:add(copy)
 end

@@ -86,6 +86,7 @@ function World.new(handle, env, is_sim)
     -- simulation is recorded, this count identifies the point at which each application call was
     -- made.
     items_taken = 0,
+    draining = false, -- World:drain is running
     quiet = true, -- the last engine step produced nothing for the application
     recorder = nil, -- records this run (recorder.lua)
     player = nil, -- replays a recording (sim/replay.lua)
@@ -366,6 +367,7 @@ end
 --- Passes the pending events and messages to their channels, in the order they left the stacks. On
 --- a real network, stops when the time slice expires.
 function World:drain()
+  self.draining = true
   while true do
     local pointer = C.neap_bind_next_delivery(self.pointer, self.next_item)
     if pointer == nil then break end
@@ -379,6 +381,7 @@ function World:drain()
     if self.first <= self.last then self:run_ready() end
     if self.player then self.player:play_due() end
   end
+  self.draining = false
   if #self.layer_failures > 0 then report_layer_failures(self) end
 end
 

@@ -177,6 +177,11 @@ function actions.send(self, entry)
   }
 end
 
+function actions.flush(self, entry)
+  local _, private = channel_of(self, entry)
+  require("neap.channel.flush").start(private, entry[3])
+end
+
 function actions.leave(self, entry)
   local _, private = channel_of(self, entry)
   core.leave(private.world.handle, private.id, entry[3])
@@ -298,6 +303,8 @@ local function is_due(self, entry)
   local world = self.world
   if not entry.after or entry.call or entry[1] == "idle" then return false end
   if entry.after < world.items_taken then raise_item_mismatch(self, entry) end
+  -- Such a call may create items, which the recorded run took only after the next engine step.
+  if entry.drained and world.draining then return false end
   if not entry.at then return entry.after == world.items_taken end
   local now = world:now()
   if entry.at < now then self:diverged "the time of the entry has already passed" end

@@ -1,0 +1,76 @@
+-- Implements channel:flush. The C channel tracks the requests and applies their time limits; see
+-- csrc/channel/flush.c.
+
+local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
+local PendingSend = require "neap.channel.pending_send"
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
+
+local flush = {}
+
+local OPTIONS = { timeout = "any" }
+
+--- Asks the C channel for a flush. Never yields.
+---@param private table the channel's private state
+---@param limit number timeout in nanoseconds, or 0
+---@return integer result a request id or a negative error code
+---@return string? reason
+function flush.start(private, limit)
+  if private.closed or private.layer_error then return C.NEAP_CLOSED, private.layer_error end
+  if private.world.tracks_input then private.world:input { "flush", private.label, limit } end
+  local reason = ffi.new "const char *[1]"
+  local id = C.neap_bind_request_flush(private.pointer, limit, reason)
+  return id, reason[0] ~= nil and ffi.string(reason[0]) or nil
+end
+
+--- Implements channel:flush, which documents the options and results.
+---@param private table the channel's private state
+function flush.run(private, options)
+  options = Options.check("flush", options, OPTIONS)
+  local limit = tonumber(quantity.ns(options.timeout or C.NEAP_FLUSH_TIMEOUT_SECONDS .. "s"))
+  private.world:check_can_wait "flush"
+  local refusal = private.dispatcher:wait_refusal "a flush"
+  if refusal then return nil, "refused", refusal end
+  -- A callback's send has reported success even if it is still queued, so the flush must follow it.
+  local began = private.world:now()
+  local timed_out = private.sender:wait_for_queued(limit > 0 and limit or nil, "all")
+  if limit > 0 then limit = math.max(limit - (private.world:now() - began), 1) end
+  if timed_out and not private.pointer.is_blocked then
+    return nil, "timeout", { missing = timed_out }
+  end
+  local id, reason = flush.start(private, limit)
+  if id < 0 then return nil, errors.code_name(id), reason end
+  private.pending_flushes[id] = private.world:waiter()
+  return private.world:wait(private.pending_flushes[id])
+end
+
+--- Wakes the caller of channel:flush.
+---@param private table the channel's private state
+---@param payload ffi.cdata* of a flush_done event; borrowed
+function flush.on_done(private, payload)
+  local waiter = private.pending_flushes[payload.request_id]
+  if not waiter then return end
+  private.pending_flushes[payload.request_id] = nil
+  if payload.code == 0 then return waiter.wake(true) end
+  local missing = {}
+  for index, member in ipairs(PendingSend.read_outcomes(payload.missing)) do
+    missing[index] = member.name
+  end
+  waiter.wake(nil, errors.code_name(payload.code), { missing = missing })
+end
+
+--- Fails all pending flushes, because the stack has closed, failed or restarted.
+---@param private table the channel's private state
+---@param code string
+---@param detail? string
+function flush.reset(private, code, detail)
+  for _, id in ipairs(keys.sorted(private.pending_flushes)) do
+    private.pending_flushes[id].wake(nil, code, detail)
+  end
+  private.pending_flushes = {}
+end
+
+return flush

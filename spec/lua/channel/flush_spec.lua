@@ -1,0 +1,308 @@
+-- The Lua API on the stacks with virtual synchrony: blocking, channel:flush, and leaving.
+
+local group = require "support.group"
+local neap = require "neap"
+local replay = require "neap.sim.replay"
+
+local function try(channel, body, options)
+  options = options or {}
+  options.block = false
+  return select(2, channel:send(body, options))
+end
+
+-- Starts a flush that waits for cho until sim:resume.
+local function stall_flush(g)
+  g.sim:pause "cho"
+  g.sim:spawn(function() g.flushed = { g.ann:flush() } end)
+  g.sim:run "100ms"
+end
+
+local function log_events(channel)
+  local log = {}
+  for _, name in ipairs { "block", "view", "unblock", "writable" } do
+    channel:on(name, function() table.insert(log, name) end)
+  end
+  channel:on("message", function(msg) table.insert(log, msg.body) end)
+  return log
+end
+
+for _, stack in ipairs { "vsync", "total" } do
+  describe("a channel on " .. stack, function()
+    local function new_group(options)
+      options = options or {}
+      options.stack = stack
+      return group.new(options)
+    end
+
+    it("delivers earlier multicasts everywhere before a flush returns", group.seeds(function()
+      local g = new_group { loss = 0.1 }
+      local number = g.ann:view().number
+      assert.is_true(g:call(function()
+        for n = 1, 5 do g.bob:send(n) end
+        assert(g.bob:flush())
+        assert.equal("1 2 3 4 5", g:received "bob")
+        assert(g.bob:view().number > number)
+        assert.same({ "ann", "bob", "cho" }, g.bob:view().transitional)
+        return true
+      end))
+      g:quiesce()
+      assert.equal("1 2 3 4 5", g:received "cho")
+    end))
+
+    it("completes every one of several concurrent flushes", function()
+      local g, done = new_group(), 0
+      for n = 1, 20 do
+        g.sim:spawn(function()
+          neap.sleep(n * 300 .. "us")
+          assert(g.bob:flush())
+          done = done + 1
+        end)
+      end
+      g.sim:run "1s"
+      assert.equal(20, done)
+    end)
+
+    it("blocks multicasts but not unicasts from block to the view", function()
+      local g = new_group()
+      local log = log_events(g.bob)
+      stall_flush(g)
+      assert.equal("would block", try(g.bob, "x"))
+      assert.is_nil(try(g.bob, "unicast", { to = "ann" }))
+      g.sim:run "100ms"
+      assert.equal("unicast", g:received "ann")
+      g.sim:resume "cho"
+      g.sim:run "1s"
+      assert.equal("block view unblock writable", table.concat(log, " "))
+      assert.same({ true }, g.flushed)
+    end)
+
+    it("accepts a multicast in the view callback, after those that were queued", function()
+      local g = new_group()
+      g.bob:on("block", function() assert(g.bob:send "1") end)
+      g.bob:on("view", function() assert.is_nil(try(g.bob, "3")) end)
+      stall_flush(g)
+      g.sim:spawn(function() assert(g.bob:send "2") end)
+      g.sim:resume "cho"
+      g.sim:run "1s"
+      assert.equal("1 2 3", g:received "ann")
+    end)
+
+    it("blocks multicasts until the application has taken the last view", function()
+      local g, codes, warning = new_group(), {}, nil
+      g.bob:on("message", function() neap.sleep "10s" end)
+      g.bob:on("view", function() table.insert(codes, try(g.bob, "x") or "sent") end)
+      g.bob:on("warning", function(w) warning = w.text end)
+      g.ann:send "1"
+      for _ = 1, 2 do assert(g:call(function() return g.bob:flush() end)) end
+      assert.equal("would block", try(g.bob, "x"))
+      g.sim:run "11s"
+      assert.same({ "would block", "sent" }, codes)
+      assert.matches("the next view waits for this member", warning)
+    end)
+
+    it("delivers each multicast in the view in which it was accepted", group.seeds(function()
+      local count = 0
+      local g = new_group { loss = 0.05, message = function(g, name, msg)
+        assert.equal(msg.body, g[name]:view().id)
+        count = count + 1
+        if count % 7 == 0 then neap.sleep "5ms" end
+      end }
+      for _, name in ipairs(g.names) do
+        g.sim:spawn(function()
+          for n = 1, 100 do
+            try(g[name], g[name]:view().id)
+            if n % 25 == 0 then assert(g[name]:flush()) else neap.sleep "2ms" end
+          end
+        end)
+      end
+      g.sim:run "30s"
+      assert(count > 30)
+    end))
+
+    it("names the members that hold up a flush", function()
+      local g, warning = new_group(), nil
+      g.bob:on("warning", function(w) warning = warning or w end)
+      g.sim:pause "cho"
+      assert.same({ nil, "timeout", { missing = { "cho" } } },
+        { g:call(function() return g.bob:flush { timeout = "1s" } end) })
+      g.sim:spawn(function() g.bob:send "x" end)
+      g.sim:run "5100ms"
+      assert.same({ peer = "cho",
+        text = "multicasts have been blocked for 5 s by a flush that waits for cho" }, warning)
+    end)
+
+    it("names the coordinator if the flush does not begin", function()
+      local g = new_group()
+      g.sim:pause "ann"
+      assert.same({ nil, "timeout", { missing = { "ann" } } },
+        { g:call(function() return g.bob:flush { timeout = "1s" } end) })
+    end)
+
+    it("lists the members that come from the previous view", function()
+      local g = new_group()
+      g:join("dan", { stack = stack })
+      local log = log_events(g.dan)
+      g.sim:run "2s"
+      assert.equal("block view unblock", table.concat(log, " "))
+      assert.same({ "ann", "bob", "cho" }, g.ann:view().transitional)
+      assert.same({ "dan" }, g.dan:view().transitional)
+    end)
+
+    it("refuses a flush in a callback", function()
+      local g, result = new_group(), nil
+      g.bob:on("message", function() result = { g.bob:flush() } end)
+      g.ann:send "1"
+      g.sim:run "1s"
+      assert.equal("refused", result[2])
+      assert.matches("cannot wait for a flush.*neap.spawn", result[3])
+    end)
+
+    it("times out a callback's synchronous send that is still queued", function()
+      local g, handle = new_group(), nil
+      g.bob:on("block", function()
+        handle = g.bob:send("x", { rsvp = true, wait = false, timeout = "1s" })
+      end)
+      stall_flush(g)
+      local _, code, detail = g:call(function() return handle:wait() end)
+      assert.same({ "timeout", false }, { code, detail.sent })
+      g.sim:resume "cho"
+      g.sim:run "1s"
+      assert.equal("", g:received "ann")
+    end)
+
+    it("completes flush_sent during a flush", function()
+      local g, result = new_group(), nil
+      g.bob:send "1"
+      stall_flush(g)
+      g.sim:spawn(function() g.bob:send "2" end)
+      g.sim:spawn(function() result = g.bob:flush_sent() end)
+      g.sim:run "100ms"
+      g.sim:resume "cho"
+      g.sim:run "2s"
+      assert.is_true(result)
+      assert.equal("1 2", g:received "cho")
+    end)
+
+    for _, leaver in ipairs { "ann", "bob" } do
+      it(("lets %s leave during a flush without losing queued sends"):format(leaver), function()
+        local g, result = new_group(), nil
+        g[leaver]:on("block", function()
+          g[leaver]:on("block", nil)
+          g[leaver]:send "2"
+        end)
+        g[leaver]:send "1"
+        stall_flush(g)
+        g.sim:spawn(function() result = { g[leaver]:leave() } end)
+        g.sim:run "100ms"
+        g.sim:resume "cho"
+        g.sim:run "3s"
+        assert.same({ true }, result)
+        assert.same({ "1 2", 2 }, { g:received "cho", #g.cho:view().members })
+      end)
+    end
+
+    it("leaves although a flush does not end", function()
+      local g = new_group()
+      stall_flush(g)
+      local began = g.sim.world:now()
+      assert.is_true((g:call(function() return g.bob:leave() end)))
+      assert(g.sim.world:now() - began < 5e9)
+    end)
+
+    it("fails the flush and the blocked sends when it closes", function()
+      local g, result = new_group(), nil
+      stall_flush(g)
+      g.sim:spawn(function() result = { g.ann:send "x" } end)
+      g.sim:run "1ms"
+      g.ann:close()
+      g.sim:run "1ms"
+      assert.same({ { nil, "closed" }, { nil, "closed" } }, { g.flushed, result })
+      assert.equal("closed", select(2, g:call(function() return g.ann:flush() end)))
+    end)
+
+    it("fails the flush when it rejoins, and sends again afterwards", function()
+      local rejoins = neap.layer("rejoins_on_" .. stack) { doc = "Rejoins on a unicast.",
+        each_down = function(self, m)
+          if m.body == "rejoin" then self:event_up("rejoin", { reason = "asked to" }) end
+          self:pass_down(m)
+        end }
+      local g, result = group.new { stack = neap.stack(function(s)
+        return s.extend(stack, { "Test.", s.before("rsvp", rejoins {}) })
+      end) }, nil
+      stall_flush(g)
+      g.sim:spawn(function() result = { g.bob:flush() } end)
+      g.sim:run "1ms"
+      assert(g.bob:send("rejoin", { to = "bob" }))
+      g.sim:resume "cho"
+      g.sim:run "1min"
+      assert.same({ nil, "reset" }, result)
+      assert.is_nil(try(g.bob, "1"))
+      g.sim:run "1s"
+      assert.equal("1", g:received "cho")
+    end)
+
+    it("serves calls to all members, also during a flush", function()
+      local g, served, results = new_group(), {}, {}
+      for _, name in ipairs(g.names) do
+        neap.serve(g[name], "who", function()
+          served[name] = (served[name] or 0) + 1
+          return neap.call(g[name], "ann", "echo", name)
+        end)
+      end
+      neap.serve(g.ann, "echo", function(text) return text end)
+      stall_flush(g)
+      for index, loopback in ipairs { true, false } do
+        g.sim:spawn(function()
+          results[index] = neap.call(g.bob, nil, "who", nil, { loopback = loopback })
+        end)
+      end
+      g.sim:resume "cho"
+      g.sim:run "1s"
+      assert.same({ ann = 2, bob = 1, cho = 2 }, served)
+      assert.same({ "bob", "cho", 2 }, { results[1].bob.value, results[2].cho.value, #results[2] })
+    end)
+
+    it("is replayed from a recording", function()
+      local path = os.tmpname()
+      finally(function() os.remove(path) end)
+      local sim, members = neap.sim { seed = 1, latency = "1ms", record = path }, {}
+      for index = 1, 3 do
+        members[index] = sim:join("g", { stack = stack, name = "m" .. index, on = {
+          block = function()
+            members[index]:send "blocked"
+            neap.sleep "100ms"
+          end,
+          message = function() neap.sleep "10ms" end,
+        } })
+        sim:run "3s"
+      end
+      sim:spawn(function() for _ = 1, 3 do assert(members[2]:flush()) end end)
+      sim:run "5s"
+      sim:close()
+      local player = replay.open(replay.read(path))
+      assert.same({ "end", true }, { player:play(), player.same })
+      player.sim:close()
+    end)
+  end)
+end
+
+describe("a channel", function()
+  it("refuses multicasts that cannot be totally ordered, but not such unicasts", function()
+    local g = group.new { stack = "total" }
+    for option, reason in pairs { oob = "out of band", reliable = "must be reliable",
+      loopback = "delivered to its sender" } do
+      local _, code, detail = g.ann:send("x", { [option] = option == "oob" })
+      assert.equal("refused", code)
+      assert.matches("with total order, a multicast .*" .. reason, detail)
+      assert(g.ann:send("x", { to = "bob", [option] = option == "oob" }))
+    end
+  end)
+
+  it("refuses a flush without the flush layer, and has no transitional set", function()
+    local g = group.new {}
+    local _, code, detail = g:call(function() return g.ann:flush() end)
+    assert.equal("refused", code)
+    assert.matches("the stack has no flush layer", detail)
+    assert.is_nil(g.ann:view().transitional)
+  end)
+end)
