@@ -198,7 +198,7 @@ describe("flush", function()
     g:run "100ms"
     for _, name in ipairs { "a", "d", "h" } do
       assert.equal("{a b c d e f g h}", g:log(name))
-      assert.is_true(neap.ns(g[name].stack.flush.last_duration) <= 3e6)
+      assert.is_true(g[name].stack.flush.last_duration.ns <= 3e6)
     end
   end)
 
