@@ -82,18 +82,25 @@ function Answer:add_findings(findings)
   return self
 end
 
+--- Adds another diagnosis as a cause of this one; its summary becomes evidence. Returns self.
+---@param cause neap.Answer|nil
+function Answer:include(cause)
+  if not cause then return self end
+  if self.summary ~= cause.summary then add_unique(self.evidence, cause.summary) end
+  for _, field in ipairs { "responsible", "evidence", "try" } do
+    for _, text in ipairs(cause[field]) do add_unique(self[field], text) end
+  end
+  return self
+end
+
 --- Merges several diagnoses into one. The first provides the summary line; the summaries of the
 --- others are listed as evidence.
 ---@param answers neap.Answer[]
 ---@return neap.Answer merged has no summary if the list is empty
 function Answer.merge(answers)
   local merged = Answer.problem()
-  for index, answer in ipairs(answers) do
-    if index == 1 then merged.summary = answer.summary else merged:add("%s", answer.summary) end
-    for _, field in ipairs { "responsible", "evidence", "try" } do
-      for _, text in ipairs(answer[field]) do add_unique(merged[field], text) end
-    end
-  end
+  merged.summary = answers[1] and answers[1].summary
+  for _, answer in ipairs(answers) do merged:include(answer) end
   return merged
 end
 

@@ -11,6 +11,7 @@ local PRIVATE = require "neap.runtime.private"
 local PendingSend = require "neap.channel.pending_send"
 local Snapshot = require "neap.why.snapshot"
 local errors = require "neap.base.errors"
+local flush = require "neap.why.flush"
 local join = require "neap.why.join"
 local member = require "neap.why.member"
 local merge = require "neap.why.merge"
@@ -68,6 +69,12 @@ function why.not_purged(channel) return query("why.not_purged", purge.explain, c
 ---@return neap.Answer answer
 function why.not_joined(channel) return query("why.not_joined", join.explain, channel) end
 
+--- Explains which member holds up a flush that the channel is in or has requested.
+---@api why.flush
+---@param channel neap.Channel
+---@return neap.Answer answer
+function why.flush(channel) return query("why.flush", flush.explain, channel) end
+
 --- Explains why a state transfer has not completed.
 ---@api why.no_state
 ---@param channel neap.Channel the requester
@@ -115,7 +122,8 @@ local function has_high_retention(snapshot, channel)
 end
 
 -- Appends a diagnosis to `answers` for each activity of the channel that is stuck: joining,
--- sending, changing parameters, fetching state or purging sent messages. Returns `answers`.
+-- flushing, sending, changing parameters, fetching state or purging sent messages. Returns
+-- `answers`.
 local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
     if answer and answer.stuck then answers[#answers + 1] = answer end
@@ -123,6 +131,8 @@ local function collect_stalls(answers, snapshot, channel)
   if channel[PRIVATE].layer_error or not channel:view() then
     add(join.explain(snapshot, channel))
   end
+  add(flush.held_multicasts(snapshot, channel))
+  add(flush.requested(snapshot, channel))
   for _, request in ipairs(snapshot:pending_sends(channel)) do
     add(send.explain(snapshot, channel, request))
   end

@@ -5,6 +5,7 @@
 
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
+local flush = require "neap.why.flush"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
 local merge = require "neap.why.merge"
@@ -146,6 +147,8 @@ function join.explain(snapshot, channel)
   local failure = channel[PRIVATE].join_failure
   if failure then answer:add("the join failed: %s (%s)", failure.code, failure.reason) end
   answer.stuck = not join.is_complete(snapshot, channel)
+  local flushing = answer.stuck and flush.running(snapshot, channel)
+  if flushing then return answer:include(flushing) end
   -- On a real network, a lone member cannot tell whether it is the first or is cut off.
   if not answer.stuck and (snapshot.sim or #channel:view().members > 1) then
     add_loopback(answer, snapshot, channel)

@@ -3,6 +3,7 @@
 
 local Answer = require "neap.why.answer"
 local dissect = require "neap.wire.dissect"
+local flush = require "neap.why.flush"
 local member = require "neap.why.member"
 local text = require "neap.why.text"
 
@@ -11,10 +12,11 @@ local message = {}
 local MAX_PACKETS = 12 -- Most packets listed in a diagnosis, to leave room for other evidence.
 
 -- Checks whether member `name` has finished processing the sender's multicast `seqno`. If not, adds
--- that member's progress and the likely causes to the diagnosis `answer`.
+-- that member's progress and the likely causes to the diagnosis `answer`, and returns true.
 local function check_receiver(answer, snapshot, sender, name, address, seqno)
   local receiver = snapshot:member(name, sender.cluster, address)
   local window = receiver and snapshot:window(receiver, sender.address)
+  local held
   if not window then
     local acks = snapshot:window(sender, address)
     if not snapshot.sim and acks and acks.acked >= seqno then return end
@@ -23,11 +25,14 @@ local function check_receiver(answer, snapshot, sender, name, address, seqno)
     return
   elseif window.received >= seqno and window.missing == 0 then
     answer:add("%s has received it but applied only up to #%d", name, window.applied)
+    held = flush.held_multicasts(snapshot, receiver)
   else
     answer:add("%s is missing it or an earlier message (highest received: #%d, missing: %d)", name,
       window.received, math.max(window.missing, seqno - window.received))
   end
-  answer:blame(name):add_findings(member.findings(snapshot, sender, name, nil, address))
+  if held then answer:include(held) else answer:blame(name) end
+  answer:add_findings(member.findings(snapshot, sender, name, nil, address))
+  return true
 end
 
 -- Returns "sent" or "retransmitted" if a logged packet carries the sender's multicast, else nil.
@@ -69,13 +74,15 @@ function message.explain(snapshot, channel, seqno)
       own.received)
   end
 
-  local answer = Answer.problem()
+  local answer, behind = Answer.problem(), {}
   for index, name in ipairs(view.members) do
-    check_receiver(answer, snapshot, channel, name, view.addresses[index], seqno)
+    if check_receiver(answer, snapshot, channel, name, view.addresses[index], seqno) then
+      behind[#behind + 1] = name
+    end
   end
-  answer.stuck = #answer.responsible > 0
+  answer.stuck = #behind > 0
   answer.summary = ("%s#%d has %s"):format(sender, seqno, answer.stuck
-    and "not been applied by " .. text.names(answer.responsible) or "been applied by all members")
+    and "not been applied by " .. text.names(behind) or "been applied by all members")
   answer:add(seqno <= own.low and "%s has purged it because all members acknowledged it"
     or "%s retains it for retransmission", sender)
   if snapshot.sim then add_packets(answer, snapshot.sim, sender, seqno) end

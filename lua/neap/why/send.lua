@@ -6,6 +6,7 @@
 
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
+local flush = require "neap.why.flush"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
 local quantity = require "neap.base.quantity"
@@ -57,8 +58,13 @@ function send.explain(snapshot, channel, request)
     local findings = member.findings(snapshot, channel, name, not request.to and request.seqno,
       address)
     has_fault = has_fault or member.has_fault(findings)
-    answer:blame(name):add_findings(findings)
+    local held = not request.to
+      and flush.held_multicasts(snapshot, snapshot:member(name, channel.cluster, address))
+    if held then answer:include(held) else answer:blame(name) end
+    has_fault = has_fault or held and held.stuck
+    answer:add_findings(findings)
   end
+  if not request.to then answer:include(flush.held_multicasts(snapshot, channel)) end
   explain_congestion(answer, snapshot, channel, request.to and "unicast" or "nakack", request.to)
   if request.ack_on then
     answer:add("the send requires acks on %s and %s", request.ack_on, request.expires_in
@@ -185,16 +191,32 @@ local function explain_gate(snapshot, channel, to, name)
       end
     end
   end
+  if not to then answer:include(flush.held_multicasts(snapshot, channel)) end
   local queued = queued_sends(channel, to)
   if queued > 1 then answer:add("%d sends are queued", queued) end
   return answer
+end
+
+-- Explains why a flush blocks the channel's multicasts. Returns nil if none does.
+local function explain_flush(snapshot, channel)
+  if not (channel:view() and channel[PRIVATE].pointer.is_blocked) then return nil end
+  local answer = Answer.problem("%s cannot multicast: blocked by a flush", channel.name)
+  local cause = flush.running(snapshot, channel)
+  if cause then
+    answer.stuck = cause.stuck
+    return answer:include(cause)
+  end
+  local findings = member.local_findings(snapshot, channel)
+  answer.stuck = member.has_fault(findings)
+  return answer:add("the flush has ended, but the new view waits for earlier callbacks at %s",
+    channel.name):blame(channel.name):add_findings(findings)
 end
 
 --- Returns a diagnosis for each destination to which sends block, and one more if the channel has
 --- reached its limit of pending synchronous sends (rsvp.max_pending).
 ---@return neap.Answer[] answers empty if no send would block
 function send.blockages(snapshot, channel)
-  local answers = { explain_gate(snapshot, channel) }
+  local answers = { explain_flush(snapshot, channel) or explain_gate(snapshot, channel) }
   for index, name in ipairs(member.view_members(channel)) do
     answers[#answers + 1] = explain_gate(snapshot, channel, channel:view().addresses[index], name)
   end

@@ -8,8 +8,10 @@ local PAGE = "lua/neap/why/README.md"
 describe("the troubleshooting guide", function()
   it("shows REPL sessions that match the actual output", function()
     local blocks = transcript.blocks(PAGE)
-    assert.equal(4, #blocks)
-    for _, block in ipairs(blocks) do transcript.check(block) end
+    assert.equal(5, #blocks)
+    for _, block in ipairs(blocks) do
+      transcript.check(block, block:find("why.flush", 1, true) and "vsync")
+    end
   end)
 
   it("has a script that runs", function()

@@ -18,11 +18,12 @@ group.usage = {
   { "why", "why.not_joined()", "explain why a member has not joined the others" },
   { "why", "why.settings(ann)", "explain why a configuration change is pending" },
   { "why", "why.no_state(ann)", "explain why a state transfer has not completed" },
+  { "why", "why.flush(ann)", "show which member holds up a flush" },
   { "puzzle", "puzzle(1)", "start a debugging exercise; puzzle() lists them",
     simulated = true },
 }
 
-local QUERIES = { "blocked", "not_purged", "not_joined", "settings", "no_state" }
+local QUERIES = { "blocked", "not_purged", "not_joined", "settings", "no_state", "flush" }
 
 --- Defines the REPL commands `why` and `puzzle` by calling `define(name, f)` for each.
 function group.register(session, define)
