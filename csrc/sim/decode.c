@@ -79,6 +79,8 @@ static bool is_omitted(const struct neap_header *header, const char *field, cons
 {
   if (!strcmp(field, "type")) return false;
   if (header->protocol == NEAP_EXT_GMS) return strcmp(field, "number") != 0;
+  /* Without the position, consecutive multicasts have one prefix, and a ladder combines them. */
+  if (header->protocol == NEAP_EXT_FLUSH) return strcmp(field, "view") != 0;
   if (header->protocol != NEAP_EXT_UNICAST) return false;
   /* Congestion probes and reports use only the body. */
   const struct neap_uni_ext_hdr *unicast = hdr;

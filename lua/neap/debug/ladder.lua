@@ -7,7 +7,8 @@
 --
 -- Each line is one packet at its send time: "o" marks the sender, ">" and "<" the receivers, and
 -- "x" a loss. The brackets give the packet's role in retransmission, the cause of a loss, and the
--- arrival time of an unusually slow packet. They also show a merged view and its parts.
+-- arrival time of an unusually slow packet. They also show a merged view and its parts, the counts
+-- of a flush report, and the runs of an order.
 --
 -- In a large group, only the members involved in the latest packets get their own lanes. The rest
 -- share one lane, which is labelled with their number, such as "+193".
@@ -24,6 +25,7 @@ local ladder = {}
 local LANE_WIDTH = 8
 local MAX_LANES = 8
 local MAX_REMARKS = 8
+local MAX_LABEL = 80 -- Characters shown of the counts in a report, or of the runs in an order.
 local DEFAULT_PACKETS = 30
 local MAX_ENTRIES = 64 -- Maximum number of message descriptions printed for one packet.
 local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by this factor.
@@ -185,11 +187,17 @@ local function find_names(log, addresses)
   return names
 end
 
--- Formats the merged view that a packet carries, with its parts. Returns nil if there is none.
-local function merged_view(packet, log)
+-- Formats the merged view with its parts, the flush report or the order that a packet carries.
+-- Returns nil if there is none.
+local function payload_label(packet, log)
   for _, message in ipairs(dissect.packet(packet.bytes).messages) do
     local view = type(message.payload) == "table" and message.payload.merge_view
     if view then return "merge " .. wire_format.value(find_names(log, view.members), view) end
+    if message.payload and message.payload_kind == "report" then
+      return "has multicasts " .. wire_format.value({}, message.payload.counts):sub(1, MAX_LABEL)
+    elseif message.payload and message.payload_kind == "order" then
+      return "order " .. wire_format.value({}, message.payload):sub(1, MAX_LABEL)
+    end
   end
 end
 
@@ -242,7 +250,7 @@ local function remarks(group, median, log)
     list[index] = format.names(names[text]) .. ": " .. text
   end
   if #list > MAX_REMARKS then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
-  local label = merged_view(group[1], log) or role(group[1])
+  local label = payload_label(group[1], log) or role(group[1])
   if label then table.insert(list, 1, label) end
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end

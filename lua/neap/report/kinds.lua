@@ -18,7 +18,7 @@ kinds.doc = {
   request = "Request for missing messages (NAK) or for flow control credits",
   ack = "Ack, stability message, credit grant, congestion report or RSVP response",
   announcement = "Announcement of a sender's progress, which reveals tail loss and congestion",
-  control = "Discovery, membership, mode change, group settings or state transfer",
+  control = "Discovery, membership, flush, order, mode change, group settings or state transfer",
   heartbeat = "Detection of failures, partitions and paths that drop large packets",
   other = "Undecodable packet, or control message of a custom layer",
 }
@@ -34,6 +34,9 @@ local HEADER_KINDS = {
   rsvp = { beacon = "announcement", response = "ack" },
   mfc = { request = "request", [true] = "ack" },
   ufc = { request = "request", [true] = "ack" },
+  flush = { report = "control", ready = "control", request = "control", fetch = "request",
+    forward = "retransmission", stable = "ack" },
+  sequencer = { order = "control" },
   gms = { [true] = "control" },
   ping = { [true] = "control" },
   merge = { info = "heartbeat", ack = "heartbeat", [true] = "control" },

@@ -18,6 +18,7 @@ local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
 local kinds = require "neap.report.kinds"
 local wire_format = require "neap.wire.format"
+local wire_payload = require "neap.wire.payload"
 
 local packets = {}
 
@@ -131,6 +132,8 @@ local function body_preview(names, message)
   local requested = requested_seqnos(message)
   if requested then return "requests " .. format_ranges(requested) end
   if message.payload_kind then return wire_format.body(names, message) end
+  local forwarded = wire_payload.forward_header(message) and message.messages[1]
+  if forwarded then return "forwards " .. body_preview(names, forwarded) end
   local body = message.body
   if not body then return "" end
   local part = body:sub(1, BODY_PREVIEW_BYTES)

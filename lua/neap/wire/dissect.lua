@@ -24,7 +24,7 @@
 ---@field payload_kind? string see payload.lua
 ---@field payload? any the decoded body
 ---@field payload_fault? string the reason why the body could not be decoded
----@field messages? wire.Message[] the contents of a composite message or early batch
+---@field messages? wire.Message[] the contents of a composite message, early batch or FORWARD
 
 ---@class wire.Header
 ---@field name string
@@ -84,7 +84,7 @@ local function read_headers(wire, count)
   return headers
 end
 
-local read_nested -- Mutually recursive with read_message.
+local read_nested, read_forwarded -- Mutually recursive with read_message.
 
 local function read_message(wire, depth)
   local decoded = message_t()
@@ -103,6 +103,8 @@ local function read_message(wire, depth)
   }
   if message.type == "composite" or message.type == "early_batch" then
     message.messages, message.payload_fault = read_nested(message, depth + 1)
+  elseif payload.forward_header(message) then
+    message.messages, message.payload_fault = read_forwarded(message, depth + 1)
   else
     message.payload_kind = payload.kind(message)
     if message.payload_kind then
@@ -137,6 +139,16 @@ function read_nested(message, depth)
     result[n], at = inner, #message.body - left
   end
   return result
+end
+
+function read_forwarded(message, depth)
+  if depth > C.NEAP_NESTING_MAX then return {}, "length" end
+  local number, used = Field.read("u16", message.body)
+  if not message_types[number] then return {}, number and "type" or used end
+  local inner, left = read_bare(message.body:sub(used + 1), message_types[number], depth)
+  if not inner then return {}, left end
+  inner.src = payload.forward_header(message).fields.sender
+  return { inner }, left > 0 and "trailing" or nil
 end
 
 --- Decodes a packet. Never raises an error for malformed input.

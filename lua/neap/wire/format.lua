@@ -49,10 +49,11 @@ end
 
 local KEY_ORDER = { "class", "kind", "bits", "creator", "number", "old_creator", "old_number",
   "member", "name", "physical_addr", "delivered", "received", "members", "parts", "left", "joined",
-  "wanted", "view", "merge_view", "delta_view", "digest", "pairs", "failure", "first", "value" }
+  "wanted", "view", "merge_view", "delta_view", "digest", "pairs", "failure", "first", "value",
+  "installed", "pending", "merge_rank", "counts", "annotations", "rank", "count" }
 
--- Formats a view as "ann|3[ann bob]", a digest entry as "ann:delivered/received", and any other
--- table as key=value pairs.
+-- Formats a view as "ann|3[ann bob]", a digest entry as "ann:delivered/received", an annotation by
+-- its topic and length, and any other table as key=value pairs.
 local function table_text(names, value)
   if value.creator and value.number and not value.old_creator then
     local id = ("%s|%s"):format(value_text(names, value.creator), number_text(value.number))
@@ -64,6 +65,7 @@ local function table_text(names, value)
     local prefix = value.member and value_text(names, value.member) .. ":" or ""
     return ("%s%s/%s"):format(prefix, number_text(value.delivered), number_text(value.received))
   end
+  if value.topic then return ("topic=%s len=%d"):format(number_text(value.topic), #value.data) end
   local parts = {}
   for _, key in ipairs(KEY_ORDER) do
     if value[key] ~= nil then

@@ -9,6 +9,8 @@
 --     addrs         gms merge request                      list of addresses
 --     view_id_opt   gms request for the current view       { creator, number }
 --     view_rsp      merge view response                    view
+--     report        flush report                           { installed, pending, counts, ... }
+--     order         sequencer order                        list of { rank, count }
 --     value         bytes with the SERIALIZED flag         wire.Object
 --     object        object message                         { class, value }, or {} for null
 --     long          long message                           integer
@@ -78,6 +80,79 @@ kinds.records = {
   end,
 }
 
+-- Returns a function that reads the next field of `bytes`, and a table with the number of bytes
+-- `used` and the first `fault`. After a fault, the function returns nil.
+local function field_reader(bytes)
+  local state = { used = 0 }
+  return function(name)
+    if state.fault then return nil end
+    local value, used = Field.read(name, bytes:sub(state.used + 1))
+    if type(used) == "string" then state.fault = used else state.used = state.used + used end
+    return value
+  end, state
+end
+
+-- The layout is described in csrc/layers/flush/report.c.
+kinds.report = {
+  read = function(bytes)
+    local read, state = field_reader(bytes)
+    local report = { counts = {}, annotations = {} }
+    report.installed = read "view_id_opt"
+    report.pending = read "view_id_opt"
+    report.merge_rank = read "clong"
+    for n = 1, read "u16" or 0 do
+      report.counts[n] = read "clong"
+      if state.fault then break end
+    end
+    for n = 1, read "u16" or 0 do
+      local topic = read "cint"
+      local len = read "cint"
+      if state.fault then break end
+      if len < 0 or len > #bytes - state.used then return nil, "length" end
+      report.annotations[n] = { topic = topic, data = bytes:sub(state.used + 1, state.used + len) }
+      state.used = state.used + len
+    end
+    if state.fault then return nil, state.fault end
+    return report, #bytes -- Receivers ignore what follows, so that the report can be extended.
+  end,
+  write = function(report)
+    local parts = {}
+    local function write(name, value) parts[#parts + 1] = Field.write(name, value) end
+    write("view_id_opt", report.installed)
+    write("view_id_opt", report.pending)
+    write("clong", report.merge_rank)
+    write("u16", #report.counts)
+    for _, count in ipairs(report.counts) do write("clong", count) end
+    write("u16", #report.annotations)
+    for _, annotation in ipairs(report.annotations) do
+      write("cint", annotation.topic)
+      write("cint", #annotation.data)
+      parts[#parts + 1] = annotation.data
+    end
+    return table.concat(parts)
+  end,
+}
+
+kinds.order = {
+  read = function(bytes)
+    local read, state = field_reader(bytes)
+    local runs = {}
+    repeat
+      local rank = read "u16"
+      runs[#runs + 1] = { rank = rank, count = read "u16" }
+      if state.fault then return nil, state.fault end
+    until state.used == #bytes
+    return runs, state.used
+  end,
+  write = function(runs)
+    local parts = {}
+    for n, run in ipairs(runs) do
+      parts[n] = Field.write("u16", run.rank) .. Field.write("u16", run.count)
+    end
+    return table.concat(parts)
+  end,
+}
+
 kinds.value = {
   read = function(bytes) return object.read(bytes, "buffer") end,
   write = function(value) return (object.write(value, "buffer")) end,
@@ -116,6 +191,24 @@ local gms_kinds = { [C.NEAP_GMS_JOIN_RSP] = "join_rsp", [C.NEAP_GMS_VIEW] = "vie
   [C.NEAP_GMS_INSTALL_MERGE] = "view_digest", [C.NEAP_GMS_DIGEST_RSP] = "view_digest",
   [C.NEAP_GMS_INSTALL_DIGEST] = "view_digest", [C.NEAP_GMS_GET_VIEW] = "view_id_opt" }
 
+-- Returns the header of `message` that has this class id and `type`. Returns nil if there is none,
+-- or if the body is only a fragment of the one that the header describes.
+local function find_extension(message, class, type)
+  local found
+  for _, header in ipairs(message.headers) do
+    if header.name == "frag" then return nil end
+    if header.class == class and header.fields.type == type then found = header end
+  end
+  return message.type == "bytes" and message.body and found or nil
+end
+
+--- Returns the flush header of a FORWARD message, whose body is a nested message, or else nil.
+---@param message wire.Message
+---@return wire.Header? header
+function payload.forward_header(message)
+  return find_extension(message, C.NEAP_EXT_FLUSH_CONTROL, C.NEAP_FLUSH_FORWARD)
+end
+
 --- Determines the format of a message's payload.
 ---@param message wire.Message
 ---@return string? kind nil if the payload is absent or opaque
@@ -129,6 +222,8 @@ function payload.kind(message)
     end
     if header.class == C.NEAP_MERGE_CLASS and #message.body > 0 then return "view_rsp" end
   end
+  if find_extension(message, C.NEAP_EXT_FLUSH_CONTROL, C.NEAP_FLUSH_REPORT) then return "report" end
+  if find_extension(message, C.NEAP_EXT_SEQUENCER, C.NEAP_SEQUENCER_ORDER) then return "order" end
   if message.flags >= SERIALIZED and message.flags % (2 * SERIALIZED) >= SERIALIZED then
     return "value"
   end

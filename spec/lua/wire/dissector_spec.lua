@@ -6,6 +6,7 @@ local capture_reader = require "neap.wire.capture_reader"
 local dissect = require "neap.wire.dissect"
 local generate = require "neap.wire.wireshark.generate"
 local Field = require "neap.wire.field"
+local flush_traffic = require "support.flush_traffic"
 local frames = require "support.frames"
 local golden = require "support.golden"
 local random = require "support.random"
@@ -102,6 +103,22 @@ describe("the Wireshark dissector", function()
     end
   end)
 
+  it("decodes a flush like the C decoder, also if its packets are corrupted", function()
+    local rng, faults = random.new(1), 0
+    for _, intact in ipairs(flush_traffic.packets()) do
+      assert.same(plain(dissect.packet(intact)), plain(reader.packet(intact)))
+      for _ = 1, 50 do
+        local bytes = rng:mutated(intact)
+        local expected, actual = dissect.packet(bytes), reader.packet(bytes)
+        for n, message in ipairs(expected.messages) do
+          assert.equal(message.payload_fault, actual.messages[n].payload_fault, Field.hex(bytes))
+          faults = faults + (message.payload_fault and 1 or 0)
+        end
+      end
+    end
+    assert(faults > 0)
+  end)
+
   -- Returns a packet with an unknown extension header.
   local function unknown_header()
     local bytes = dissect.encode { version = 0x2946, messages = { { type = "bytes", flags = 0,
@@ -133,8 +150,9 @@ describe("the Wireshark dissector", function()
     for n, name in ipairs(golden.captures) do
       parts[n + 1] = golden.text(name .. ".pcap"):sub(25)
     end
-    return table.concat(parts)
-      .. frames.pcap(1, { ethernet(big_integers()), ethernet(unknown_header()) }):sub(25)
+    local others = { ethernet(big_integers()), ethernet(unknown_header()) }
+    for _, bytes in ipairs(flush_traffic.packets()) do table.insert(others, ethernet(bytes)) end
+    return table.concat(parts) .. frames.pcap(1, others):sub(25)
   end
 
   local function unescaped(text)

@@ -321,6 +321,16 @@ end
 -- Message types whose body has no length prefix. Its extent is known only after parsing it.
 local unprefixed_bodies = { object = true, long = true, composite = true, early_batch = true }
 
+-- Reads the message inside a FORWARD whose body `outer` has just passed. An error in it does not
+-- stop the decoding of the packet.
+local function read_forwarded(outer, message, header, depth)
+  local c = scalar.cursor(outer.bytes, outer.at - #message.body, outer.at - 1)
+  local inner = read_message(c, u16(c), {}, depth)
+  if inner then inner.src = header.fields.sender end
+  if inner and left(c) > 0 then fault(c, "trailing") end
+  message.messages, message.payload_fault = { inner }, c.fault
+end
+
 local function read_body(c, message, depth)
   if depth > C.NEAP_NESTING_MAX then return fault(c, "length") end
   local at = c.at
@@ -328,6 +338,8 @@ local function read_body(c, message, depth)
   if c.fault then return end
   if unprefixed_bodies[message.type] then message.body = c.bytes:sub(at, c.at - 1) end
   message.body_at, message.body_past = at, c.at
+  local forward = payload.forward_header(message)
+  if forward then read_forwarded(c, message, forward, depth + 1) end
   message.payload_kind = not message.messages and payload.kind(message) or nil
   if message.payload_kind then
     message.payload, message.payload_fault = payload.read(message.payload_kind, message.body)
