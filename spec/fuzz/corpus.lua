@@ -1,4 +1,5 @@
--- Writes the seed corpus for `make fuzz`, mostly from the captures and vectors in spec/golden.
+-- Writes the seed corpus for `make fuzz`, mostly from the captures and vectors in spec/golden, and
+-- from a simulated flush.
 --
 --     luajit spec/fuzz/corpus.lua DIRECTORY
 --
@@ -7,11 +8,13 @@
 local root = arg[0]:match "^(.*)spec/fuzz/"
 local lib = os.getenv "NEAP_LIB" or root .. "build/lib"
 package.cpath = lib .. "/?.so;" .. package.cpath
-package.path = root .. "lua/?.lua;" .. root .. "spec/?.lua;" .. package.path
+package.path = ("%slua/?.lua;%slua/?/init.lua;%sspec/?.lua;"):format(root, root, root)
+  .. package.path
 
 local capture_reader = require "neap.wire.capture_reader"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
+local flush_traffic = require "support.flush_traffic"
 local golden = require "support.golden"
 
 local ALL, FEW, BARE, PAYLOAD = "\0", "\1", "\2", "\3"
@@ -59,4 +62,5 @@ for n = 1, 8 do
 end
 add(ALL .. dissect.encode { version = 0x2946, list = true, multicast = true, cluster = "gold",
   src = "4a470000-0000-0001-8000-000000000001", messages = stamped })
+for _, bytes in ipairs(flush_traffic.packets()) do add(ALL .. bytes) end
 io.write(("wrote %d corpus files\n"):format(count))

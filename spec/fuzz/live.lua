@@ -15,12 +15,14 @@
 -- In the first three kinds, all guarantees must hold. The last two impersonate a member and can
 -- break any guarantee, but must not cause a crash, a failed assertion, a hang or a leak.
 --
--- A round of any kind can also have the network faults of faults.lua. The members then replicate a
--- map as well. They miss messages while they are apart, but must end in one view, with equal maps.
+-- A round of any kind can run on the total stack, with frequent flushes. It can also have the
+-- network faults of faults.lua. The members then replicate a map as well. They miss messages while
+-- they are apart, but must end in one view, with equal maps.
 
 local Store = require "neap.blocks.map_store"
 local Sync = require "neap.blocks.map_sync"
 local boundary = require "fuzz.boundary"
+local checkers = require "neap.stack.checkers"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local faults = require "fuzz.faults"
@@ -311,7 +313,7 @@ end
 -- Runs a diagnostic, which must cope with any state that forged packets have caused.
 function Round:diagnose()
   local channel = self.g[pick(self.random, self.g.names)]
-  tostring(pick(self.random, { why.blocked, why.not_purged, why.not_joined })(channel))
+  tostring(pick(self.random, { why.blocked, why.not_purged, why.not_joined, why.flush })(channel))
 end
 
 -- Fuzzes the group while faults come and go, and then gives it time to merge.
@@ -361,6 +363,27 @@ function Round:join_and_leave()
   end)
 end
 
+-- A fifth member crashes when its multicast has reached only some members, so that a flush has to
+-- forward it.
+function Round:crash_while_sending()
+  local sim = self.g.sim
+  local fay = sim:join("chat", { stack = self.stack, name = "fay", with = self.with,
+    on = { message = function() end } })
+  sim:drop { from = "fay", to = "cho", body = "last" }
+  sim:spawn(function()
+    while fay:is_open() and not fay:view() do neap.sleep "1ms" end
+    fay:send "last"
+    neap.sleep "10ms"
+    sim:kill "fay"
+  end)
+end
+
+function Round:request_flush()
+  local channel = self.g[pick(self.random, self.g.names)]
+  self.g.sim:spawn(function() if channel:is_open() then channel:flush { timeout = "1s" } end end)
+  self:diagnose()
+end
+
 local function message_numbers(list)
   local parts = {}
   for n, body in ipairs(list or {}) do parts[n] = body:match "%d+" end
@@ -405,7 +428,7 @@ end
 
 --- Runs one fuzzing round (one simulation). Raises an error if a required guarantee is violated.
 ---@param options table `seed`, `kind` (one of `fuzz_live.kinds`), `steps` (of 5 ms; default 200),
----  and `faults`: whether network faults precede those steps
+---  `faults`: whether network faults precede those steps, and `total`: whether to use that stack
 ---@return integer injected number of injected packets
 ---@return table classes has the classes of the messages in the corpus as keys
 function fuzz_live.round(options)
@@ -417,6 +440,7 @@ function fuzz_live.round(options)
   }, Round)
   local boundaries = options.kind == "boundaries"
   round.stack = boundaries and "spec/fixtures/checked_state.lua" or "spec/fixtures/checked.lua"
+  if options.total then round.stack = checkers.add_to "total" end
   round.with = {
     frag = boundaries and { frag_size = "1KB" } or nil,
     nakack = { retransmission = pick(r, { "nak", "ack" }) },
@@ -439,7 +463,7 @@ function fuzz_live.round(options)
   end
   for n = 1, NON_MEMBERS do
     local address = r:member()
-    if n % 2 == 0 then address = "6e656170-02" .. address:sub(12) end -- a Neap address
+    if n % 2 == 0 then address = g.ann.address:sub(1, 11) .. address:sub(12) end -- a Neap address
     round.non_members[n] = address
   end
   core.sim_log_start(g.sim.handle, LOG_CAPACITY)
@@ -456,6 +480,8 @@ function fuzz_live.round(options)
   for step = 1, steps do
     if step == math.floor(steps / 5) then round:join_and_leave() end
     if boundaries and step % 5 == 0 then round:run_control_operation() end
+    if options.total and step == math.floor(steps / 10) then round:crash_while_sending() end
+    if options.total and step % 40 == 0 then round:request_flush() end
     g.sim:run(STEP)
     round:capture()
     round:inject()

@@ -9,6 +9,9 @@ local FAULT_MESSAGES = [[merge:info merge:ack merge:view_req merge:links gms:mer
   fd_sock:unsuspect nakack:highest nakack:window unicast:probe unicast:report path:query path:report
   path:padding path:segment map:sum map:ver map:add map:ack]]
 
+local FLUSH_MESSAGES = [[flush: flush:report flush:ready flush:request flush:fetch flush:forward
+  flush:stable sequencer:order]]
+
 local TITLES = {
   non_members = "keeps all guarantees when non-members send arbitrary packets",
   replays = "keeps all guarantees when packets are replayed",
@@ -31,7 +34,20 @@ describe("a group under fuzzing", function()
         assert(fuzz_live.round { seed = seed, kind = kind, steps = 20, faults = true } > 0)
       end)
     end)
+
+    it(TITLES[kind] .. ", with total order", function()
+      group.each_seed(2, function(seed)
+        assert(fuzz_live.round { seed = seed, kind = kind, steps = 100, total = true,
+          faults = seed % 2 == 0 } > 0)
+      end)
+    end)
   end
+
+  it("#once sends every message of flush and sequencer", function()
+    local _, classes = fuzz_live.round { seed = 1, kind = "corrupt", total = true }
+    local seen = table.concat(keys.sorted(classes), " ") .. " "
+    for name in FLUSH_MESSAGES:gmatch "%S+" do assert(seen:find(name .. " ", 1, true), name) end
+  end)
 
   it("#once sends the messages that only network faults cause", function()
     local _, classes = fuzz_live.round { seed = 1, kind = "corrupt", steps = 20, faults = true }
