@@ -24,6 +24,7 @@
 
 #include "channel/channel.h"
 #include "core/layer.h"
+#include "core/stack_edit.h"
 
 #include <lauxlib.h>
 #include <lua.h>
@@ -82,6 +83,9 @@ struct neap_box {
   /* If a Lua layer has retained the message beyond its handler, the 1-based index in that layer's
    * list of retained messages; otherwise <= 0. */
   double index;
+  /* For a message that a Lua layer took out of its input: counts such messages, and is negative if
+   * it was travelling down. 0 for a message that the layer created. */
+  double arrival;
 };
 
 /* An attribute value with the metadata needed to convert it to Lua. */
@@ -117,6 +121,7 @@ enum neap_lua_callback {
   NEAP_CALLBACK_OPEN,
   NEAP_CALLBACK_CLOSE,
   NEAP_CALLBACK_PREPARE_OP,
+  NEAP_CALLBACK_REMOVING,
 };
 
 /* An instance of a layer written in Lua. */
@@ -315,6 +320,7 @@ NEAP_BINDINGS(X)
 /* The struct neap_class handlers that all Lua layers share. Each is neap_bind_layer_<name>. */
 #define NEAP_BIND_LAYER_FUNCTIONS(X)                                                               \
   X(int, open, (struct neap_layer * layer, struct neap_error * err))                               \
+  X(void, removing, (struct neap_layer * layer))                                                   \
   X(void, close, (struct neap_layer * layer))                                                      \
   X(void, up, (struct neap_layer * layer, struct neap_batch * batch))                              \
   X(void, down, (struct neap_layer * layer, struct neap_batch * batch))                            \

@@ -70,6 +70,7 @@ static const struct layout layouts[] = {
   BEGIN(neap_box)
   FIELD(neap_box, m, "struct neap_msg *m")
   FIELD(neap_box, index, "double index")
+  FIELD(neap_box, arrival, "double arrival")
 
   BEGIN(neap_batch)
   FIELD(neap_batch, first, "struct neap_msg *first")
@@ -256,6 +257,8 @@ static const struct layout layouts[] = {
   FIELD(neap_journal_entry, attr, "const char *attr")
   FIELD(neap_journal_entry, from, "const char *from")
   FIELD(neap_journal_entry, to, "const char *to")
+  FIELD(neap_journal_entry, edit, "const struct neap_stack_edit *edit")
+  FIELD(neap_journal_entry, inverse, "const struct neap_stack_edit *inverse")
   FIELD(neap_journal_entry, live, "uint8_t live")
   FIELD(neap_journal_entry, mine, "bool mine")
   FIELD(neap_journal_entry, was_local, "bool was_local")
@@ -275,6 +278,12 @@ static const struct layout layouts[] = {
   FIELD(neap_layer_spec, line, "uint32_t line")
   FIELD(neap_layer_spec, settings, "const struct neap_setting *settings")
   FIELD(neap_layer_spec, setting_count, "uint32_t setting_count")
+
+  BEGIN(neap_stack_edit)
+  FIELD(neap_stack_edit, op, "int op")
+  FIELD(neap_stack_edit, target, "const char *target")
+  FIELD(neap_stack_edit, below, "bool below")
+  FIELD(neap_stack_edit, layer, "struct neap_layer_spec layer")
 
   BEGIN(neap_stack_spec)
   FIELD(neap_stack_spec, name, "const char *name")
@@ -336,6 +345,7 @@ static const struct layout layouts[] = {
   FIELD(neap_class, end_turn, "void *end_turn")
   FIELD(neap_class, validate, "void *validate")
   FIELD(neap_class, changed, "void *changed")
+  FIELD(neap_class, removing, "void *removing")
   FIELD(neap_class, close, "void *close")
   FIELD(neap_class, check, "void *check")
   FIELD(neap_class, bypass, "uint8_t bypass")

@@ -131,6 +131,11 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
+void neap_bind_layer_removing(struct neap_layer *layer)
+{
+  dispatch(lua_layer(layer), NEAP_CALLBACK_REMOVING);
+}
+
 void neap_bind_layer_close(struct neap_layer *layer)
 {
   struct neap_bind_layer *l = lua_layer(layer);

@@ -142,6 +142,22 @@ static int stack_edit_group(lua_State *L)
   return 2;
 }
 
+/* core.edit(world, channel_id, edit, undo) -> code, error
+ * Applies `edit`, a cdata struct neap_stack_edit, at this member. */
+static int stack_edit(lua_State *L)
+{
+  struct neap_edit_set set = {
+    .edits = lua_topointer(L, 3), .count = 1, .undo = lua_toboolean(L, 4)};
+  struct neap_bind *bind = neap_bind_enter(L);
+  struct neap_stack *stack = neap_bind_check_channel(bind)->stack;
+  char error[2 * NEAP_RESULT_ERROR_SIZE] = "";
+  int code = stack ? neap_stack_edit_apply(stack, &set, error, sizeof error) : NEAP_CLOSED;
+  neap_bind_leave(bind);
+  lua_pushinteger(L, code);
+  lua_pushstring(L, error);
+  return 2;
+}
+
 /* core.op(world, channel_id, layer, name, argument?) -> code, result
  * Calls the management operation `name` of a layer, and schedules the stack to process any messages
  * that the operation sent. `result` is the operation's output, or an error message if `code` is
@@ -372,6 +388,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"close", channel_close},
   {"free", channel_release},
   {"set", stack_set},
+  {"edit", stack_edit},
   {"op", stack_op},
   {"check", spec_check},
   {"guarantees", spec_guarantees},

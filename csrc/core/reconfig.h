@@ -72,8 +72,7 @@ struct neap_journal_entry {
   /* The names of the layer and the parameter, and the old and new values as text. */
   const char *layer, *attr, *from, *to;
   /* For a change of layers, the edit and the one that would revert it; otherwise NULL. The journal
-   * owns both. `attr` is then empty, and `from` and `to` are the old and the new layer in the
-   * syntax of a stack file, or empty. */
+   * owns both. `attr` and `from` are then empty, and `to` describes the change. */
   struct neap_stack_edit *edit, *inverse;
   uint8_t live;   /* enum neap_live: when the change takes effect. */
   bool mine;      /* The local member requested the change. */

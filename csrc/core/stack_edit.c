@@ -59,13 +59,17 @@ static void __attribute__((format(printf, 2, 3))) refuse(struct plan *plan, cons
   plan->problems++;
 }
 
-/* Returns the position of the lowest layer that provides `guarantee`, or -1. */
-static int find_provider(struct neap_layer *const *layers, uint32_t count, const char *guarantee)
+/* Returns true if the layer provides `guarantee`, whatever its parameters. */
+static bool provides(const struct neap_layer *layer, const char *guarantee)
 {
-  for (uint32_t i = count; i--;) {
-    struct neap_layer_config config = {.class = layers[i]->class};
-    if (neap_guarantee_holds(&config, 1, 0, guarantee)) return (int)i;
-  }
+  return neap_guarantee_holds(&(struct neap_layer_config){.class = layer->class}, 1, 0, guarantee);
+}
+
+/* Returns the index in the plan of the lowest layer that provides `guarantee`, or -1. */
+static int find_provider(const struct plan *plan, const char *guarantee)
+{
+  for (uint32_t i = plan->count; i--;)
+    if (provides(plan->layers[i], guarantee)) return (int)i;
   return -1;
 }
 
@@ -220,7 +224,7 @@ static void check_scope(struct plan *plan, uint32_t at)
   }
   if (!has_headers(layer->class)) return;
 
-  int sync = find_provider(plan->layers, plan->count, "sync");
+  int sync = find_provider(plan, "sync");
   const char *provider = sync < 0 ? NULL : plan->layers[sync]->name;
   if (!provider || plan->fates[sync] == ADDED)
     refuse(plan,
@@ -232,9 +236,9 @@ static void check_scope(struct plan *plan, uint32_t at)
       "%s cannot be changed while running: it has a wire header, and is neither above %s nor a "
       "failure detector",
       layer->name, provider);
-  else if (find_provider(&plan->layers[at], 1, "frag") == 0)
-    refuse(
-      plan, "%s cannot be changed while running: unicast fragments may be in flight", layer->name);
+  else if (provides(layer, "frag") || provides(layer, "flow"))
+    refuse(plan, "%s cannot be changed while running: it keeps count of messages across views",
+      layer->name);
   else if (!plan->set->epoch)
     refuse(plan, "%s has a wire header, so all members must change it together: use all = true",
       layer->name);
@@ -352,7 +356,7 @@ static struct neap_view *view_at(const struct plan *plan, uint32_t at)
 {
   const struct neap_stack *stack = plan->stack;
   if (plan->fates[at + 1] == REPLACED) return plan->layers[at + 1]->view;
-  int step = (int)at < find_provider(plan->layers, plan->count, "view") ? -1 : 1, i = (int)at;
+  int step = (int)at < find_provider(plan, "view") ? -1 : 1, i = (int)at;
   while (i >= 0 && plan->fates[i] == ADDED) i += step;
   if (i < 0) return newest_view(&stack->top, stack->view);
   const struct neap_layer *neighbor = plan->layers[i];
@@ -412,12 +416,10 @@ static void take_out(struct neap_layer *layer, bool replaced)
 
 /* ---- Journal ---- */
 
-/* Writes the new layer of `edit` as in a stack file, or nothing for a removal. Returns `buffer`. */
-static const char *layer_text(const struct neap_stack_edit *edit, char *buffer, size_t size)
+/* Writes a layer as in a stack file. */
+static void format_layer(const struct neap_layer_spec *layer, char *buffer, size_t size)
 {
-  const struct neap_layer_spec *layer = &edit->layer;
   struct neap_text text = neap_text_of(buffer, size);
-  if (edit->op == NEAP_EDIT_REMOVE) return buffer;
   neap_text_add(&text, "%s {", layer->class->name);
   if (layer->as) neap_text_add(&text, " as = \"%s\"", layer->as);
   for (uint32_t s = 0; s < layer->setting_count; s++) {
@@ -429,26 +431,32 @@ static const char *layer_text(const struct neap_stack_edit *edit, char *buffer, 
       neap_text_add(&text, "\"%s\"", setting->text);
   }
   neap_text_add(&text, "%s}", layer->setting_count || layer->as ? " " : "");
-  return buffer;
+}
+
+/* Describes an edit for people, as in "inserted drop {} above udp". Returns `text`. */
+static const char *edit_text(const struct neap_stack_edit *edit,
+  const struct neap_stack_edit *inverse, char *text, size_t size)
+{
+  char old[LINE_SIZE], new[LINE_SIZE];
+  if (edit->op != NEAP_EDIT_INSERT) format_layer(&inverse->layer, old, sizeof old);
+  if (edit->op != NEAP_EDIT_REMOVE) format_layer(&edit->layer, new, sizeof new);
+  if (edit->op == NEAP_EDIT_INSERT)
+    snprintf(text, size, "inserted %s %s %s", new, edit->below ? "below" : "above", edit->target);
+  else if (edit->op == NEAP_EDIT_REMOVE)
+    snprintf(text, size, "removed %s", old);
+  else
+    snprintf(text, size, "replaced %s by %s", old, new);
+  return text;
 }
 
 static void log_edit(const struct neap_stack *stack, const struct neap_journal_entry *entry)
 {
-  const struct neap_stack_edit *edit = entry->edit;
-  char text[3 * LINE_SIZE];
-  if (edit->op == NEAP_EDIT_INSERT)
-    snprintf(text, sizeof text, "inserted %s %s %s", entry->to, edit->below ? "below" : "above",
-      edit->target);
-  else if (edit->op == NEAP_EDIT_REMOVE)
-    snprintf(text, sizeof text, "removed %s", entry->from);
-  else
-    snprintf(text, sizeof text, "replaced %s by %s", entry->from, entry->to);
   if (!neap_logger_enabled(stack->world->logger, NEAP_LEVEL_INFO)) return;
   neap_logger_write(stack->world->logger,
-    &(struct neap_record){NEAP_LEVEL_INFO, "layer_change", text, .member = stack->self->name,
+    &(struct neap_record){NEAP_LEVEL_INFO, "layer_change", entry->to, .member = stack->self->name,
       .group = stack->cluster,
-      .fields = {{"by", entry->by}, {"scope", entry->epoch ? "group" : "local"},
-        {"old", entry->from}, {"new", entry->to}, {"layer", entry->layer}}});
+      .fields = {
+        {"by", entry->by}, {"scope", entry->epoch ? "group" : "local"}, {"layer", entry->layer}}});
 }
 
 static void journal_edits(struct plan *plan)
@@ -456,7 +464,7 @@ static void journal_edits(struct plan *plan)
   const struct neap_edit_set *set = plan->set;
   struct neap_stack *stack = plan->stack;
   struct neap_journal *journal = stack->owner->journal;
-  char from[LINE_SIZE], to[LINE_SIZE];
+  char text[3 * LINE_SIZE];
   journal->sets++;
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_stack_edit *edit = &set->edits[i];
@@ -467,8 +475,8 @@ static void journal_edits(struct plan *plan)
       .by = set->by ? set->by : stack->owner->name,
       .layer = edit->op == NEAP_EDIT_INSERT ? neap_layer_spec_name(&edit->layer) : edit->target,
       .attr = "",
-      .from = layer_text(plan->inverses[i], from, sizeof from),
-      .to = layer_text(edit, to, sizeof to),
+      .from = "",
+      .to = edit_text(edit, plan->inverses[i], text, sizeof text),
       .edit = neap_stack_edit_copy(edit),
       .inverse = plan->inverses[i],
       .live = NEAP_NOW,

@@ -320,6 +320,16 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
   }
 }
 
+static void barrier_removing(struct neap_layer *layer)
+{
+  struct barrier *b = (struct barrier *)layer;
+  if (!b->closed) return;
+  /* The error makes the layer that closed the barrier abort its transfer before the buffered
+   * messages reach it. */
+  send_close_result(b, NEAP_REFUSED);
+  open_barrier(b);
+}
+
 static void barrier_close(struct neap_layer *layer)
 {
   struct barrier *b = (struct barrier *)layer;
@@ -397,6 +407,7 @@ const struct neap_class neap_barrier = {
   .open = barrier_open,
   .up = barrier_up,
   .event = barrier_event,
+  .removing = barrier_removing,
   .close = barrier_close,
   .check = barrier_check,
 };

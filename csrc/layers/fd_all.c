@@ -572,15 +572,6 @@ static const struct neap_op fd_all_ops[] = {
 
 /* ---- Handlers ---- */
 
-static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
-{
-  struct fd_all *f = (struct fd_all *)layer;
-  (void)err;
-  neap_timer_init_background(layer, &f->tick, tick);
-  neap_timer_init_background(layer, &f->link_timer, on_link_timer);
-  return 0;
-}
-
 static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fd_all *f = (struct fd_all *)layer;
@@ -673,6 +664,18 @@ static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_
   if (p->suspected) withdraw_suspicion(f, p);
   *p =
     (struct fd_peer){.peer = peer, .last_heard = now, .joined_at = now, .joined_in = view->number};
+}
+
+static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
+{
+  struct fd_all *f = (struct fd_all *)layer;
+  (void)err;
+  neap_timer_init_background(layer, &f->tick, tick);
+  neap_timer_init_background(layer, &f->link_timer, on_link_timer);
+  const struct neap_view *view = layer->view; /* Set if the layer is inserted at run time. */
+  for (uint32_t i = 0; view && i < view->count; i++) monitor(f, view, view->members[i]);
+  if (view && view->count > 1) start_timers(f);
+  return 0;
 }
 
 static void on_view(struct fd_all *f, const struct neap_view *view)

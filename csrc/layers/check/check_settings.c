@@ -84,6 +84,8 @@ static void check_applied(struct check_settings *c, const struct neap_settings_d
     const struct check_settings *other = (const struct check_settings *)at->layer;
     const struct neap_view *view = at->layer->view;
     if (!view || other->join_time >= request_time || other->epoch >= event->epoch) continue;
+    /* A checker that was inserted at run time does not know the epoch until it next changes. */
+    if (at->layer->inserted && !other->tables_checked) continue;
     if (view->number != local_view->number ||
         !neap_addr_equal(&view->creator, &local_view->creator))
       continue;
@@ -98,7 +100,7 @@ static int check_settings_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_settings *c = (struct check_settings *)layer;
   (void)err;
-  c->join_time = UINT64_MAX;
+  c->join_time = layer->view ? neap_now(layer) : UINT64_MAX;
   neap_checker_open(&c->checker, layer);
   return 0;
 }

@@ -87,6 +87,10 @@ static int check_stable_open(struct neap_layer *layer, struct neap_error *err)
     c->purging_layer = layer->stack->layers[i];
     c->purged_attr = neap_attr_find(c->purging_layer->class, "highest_purged");
   }
+  if (layer->inserted && c->purged_attr) { /* Earlier purges may have preceded a merge. */
+    c->highest_purged = neap_attr_get(c->purging_layer, c->purged_attr).number;
+    c->purged_before_merge = c->highest_purged;
+  }
   neap_checker_open(&c->checker, layer);
   return 0;
 }

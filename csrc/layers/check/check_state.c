@@ -165,7 +165,8 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
   struct check_state *c = (struct check_state *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to || !(m->receipts || m->fragments)) continue;
-    check_delivery(c, m);
+    /* A checker that was inserted at run time does not know the digests of an earlier state. */
+    if (!layer->inserted || c->fetching || c->states_received) check_delivery(c, m);
     struct peer *p = neap_peer_state(layer, m->from);
     struct pending *b = calloc(1, sizeof *b);
     NEAP_ASSERT(b);

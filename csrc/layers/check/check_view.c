@@ -103,6 +103,7 @@ static int check_view_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_view *c = (struct check_view *)layer;
   (void)err;
+  c->previous = neap_view_ref(layer->view);
   neap_checker_open(&c->checker, layer);
   return 0;
 }

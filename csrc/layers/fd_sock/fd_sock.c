@@ -356,6 +356,7 @@ static int fd_sock_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &f->ring_timer, on_ring_timer);
   neap_timer_init_background(layer, &f->suspect_timer, on_suspect_timer);
   query_address(f, NULL);
+  if (layer->view) update_neighbor(f, 0); /* The layer is inserted at run time. */
   return 0;
 }
 

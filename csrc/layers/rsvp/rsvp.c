@@ -125,6 +125,7 @@ static int rsvp_open(struct neap_layer *layer, struct neap_error *err)
   (void)err;
   neap_link_init(&r->requests);
   neap_timer_init(layer, &r->timer, neap_rsvp_on_timer);
+  r->admitted = layer->stack->rsvp_count; /* Not 0 if the layer is inserted at run time. */
   neap_rsvp_update_gate(r);
   return 0;
 }
@@ -323,6 +324,7 @@ const struct neap_class neap_rsvp = {
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = rsvp_event,
   .changed = rsvp_changed,
+  .removing = neap_rsvp_removing,
   .close = rsvp_close,
   .check = rsvp_check,
 };

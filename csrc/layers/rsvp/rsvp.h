@@ -200,6 +200,8 @@ void neap_rsvp_reschedule_beacons(struct rsvp *r);
 /* Tells the stack how many more synchronous sends can start without blocking. Each one counts
  * against max_pending and needs an unused 16-bit id for its RSVP header. */
 void neap_rsvp_update_gate(struct rsvp *r);
+/* Fails the unfinished requests with NEAP_RESET, because the layer is being removed. */
+void neap_rsvp_removing(struct neap_layer *layer);
 /* Frees all requests without reporting results. */
 void neap_rsvp_free_requests(struct rsvp *r);
 /* Implements the `list_pending` operation: writes one record to `result` for each synchronous send

@@ -387,6 +387,15 @@ void neap_rsvp_on_view(struct rsvp *r)
     if (request_of(at)->ack_mode) expedite_beacon(r, request_of(at));
 }
 
+void neap_rsvp_removing(struct neap_layer *layer)
+{
+  struct rsvp *r = (struct rsvp *)layer;
+  for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
+    next = at->next;
+    if (!request_of(at)->finished) finish_request(r, request_of(at), NEAP_RESET);
+  }
+}
+
 void neap_rsvp_free_requests(struct rsvp *r)
 {
   while (!neap_list_empty(&r->requests)) request_free(r, request_of(r->requests.next));

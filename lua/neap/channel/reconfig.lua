@@ -123,9 +123,10 @@ end
 
 -- ---- Journal ------------------------------------------------------------------------------------
 
---- An entry of stack:journal(): a change of one or more parameters. `tostring` formats it as a
+--- An entry of stack:journal(): a change of parameters or layers. `tostring` formats it as a
 --- line. Its array part has one `{ layer, name, from, to, effect }` per parameter, where `effect`
---- says when the new value applies.
+--- says when the new value applies. A change of layers has `{ layer, op, text }` instead, where
+--- `op` is "insert", "remove" or "replace", and `text` describes the change.
 ---@class neap.JournalEntry
 ---@field time number When the change was applied, in nanoseconds.
 ---@field by string Name of the member that requested it.
@@ -153,8 +154,8 @@ end
 function Entry.__tostring(entry)
   local items = {}
   for index, item in ipairs(entry) do
-    items[index] = ("%s.%s %s -> %s (%s)"):format(item.layer, item.name, format_value(item.from),
-      format_value(item.to), item.effect)
+    items[index] = item.text or ("%s.%s %s -> %s (%s)"):format(item.layer, item.name,
+      format_value(item.from), format_value(item.to), item.effect)
   end
   return ("%s %s%s%s: %s%s"):format(format_time(entry), entry.by,
     entry.all and (" for all (epoch %d)"):format(entry.epoch) or "", entry.undo and ", undo" or "",
@@ -176,7 +177,40 @@ local function entry_of(item)
   }, Entry)
 end
 
---- Returns the history of parameter changes. Parameters that were set together form one entry.
+local function parameter_line(channel, item)
+  local layer, name = ffi.string(item.layer), ffi.string(item.attr)
+  local line = { layer = layer, name = name, from_text = ffi.string(item.from),
+    to_text = ffi.string(item.to), live = ffi.string(C.neap_bind_live_text(item.live)),
+    was_local = item.was_local }
+  line.from = attribute.from_text(channel, layer, name, line.from_text)
+  line.to = attribute.from_text(channel, layer, name, line.to_text)
+  line.effect = effect(line)
+  return line
+end
+
+local EDIT_OPS = { [C.NEAP_EDIT_INSERT] = "insert", [C.NEAP_EDIT_REMOVE] = "remove",
+  [C.NEAP_EDIT_REPLACE] = "replace" }
+
+-- Copies the inverse of an edit. Its parameter values are all text. The layer becomes a table such
+-- as { "discard", up = "0.1" }.
+local function read_inverse(c)
+  local inverse = { op = EDIT_OPS[c.op], target = ffi.string(c.target), below = c.below }
+  if inverse.op == "remove" then return inverse end
+  local spec = c.layer
+  inverse.layer = { ffi.string(spec.class.name) }
+  if spec.as ~= nil then inverse.layer.as = ffi.string(spec.as) end
+  for index = 0, spec.setting_count - 1 do
+    inverse.layer[ffi.string(spec.settings[index].attr)] = ffi.string(spec.settings[index].text)
+  end
+  return inverse
+end
+
+local function edit_line(item)
+  return { layer = ffi.string(item.layer), op = EDIT_OPS[item.edit.op], text = ffi.string(item.to),
+    inverse = read_inverse(item.inverse) }
+end
+
+--- Returns the history of changes. Parameters that were set together form one entry.
 ---@param channel neap.Channel
 ---@return neap.JournalEntry[] entries oldest first
 function reconfig.journal(channel)
@@ -189,14 +223,7 @@ function reconfig.journal(channel)
       last = entry_of(item)
       table.insert(entries, 1, last)
     end
-    local layer, name = ffi.string(item.layer), ffi.string(item.attr)
-    local line = { layer = layer, name = name, from_text = ffi.string(item.from),
-      to_text = ffi.string(item.to), live = ffi.string(C.neap_bind_live_text(item.live)),
-      was_local = item.was_local }
-    line.from = attribute.from_text(channel, layer, name, line.from_text)
-    line.to = attribute.from_text(channel, layer, name, line.to_text)
-    line.effect = effect(line)
-    table.insert(last, 1, line)
+    table.insert(last, 1, item.edit ~= nil and edit_line(item) or parameter_line(channel, item))
     back = back + 1
     item = C.neap_bind_journal(pointer, back)
   end
@@ -384,12 +411,21 @@ end
 
 -- ---- Set and undo -------------------------------------------------------------------------------
 
+--- Completes a change that C has just applied at this member.
+---@param channel neap.Channel
+---@param options table `undoes` is the number of the change that this one reverts, if any
+---@return neap.JournalEntry entry
+function reconfig.finish_local(channel, options)
+  local entry = last_entry(channel, function() return true end)
+  if options.undoes then mark_undone(channel, options.undoes) end
+  return entry
+end
+
 local function apply(channel, plans, options)
   if options.all then return apply_to_group(channel, plans, options) end
   local code, problem = submit(channel, plans, options)
   if code < 0 then return nil, errors.code_name(code), problem end
-  local entry = last_entry(channel, function() return true end)
-  if options.undoes then mark_undone(channel, options.undoes) end
+  local entry = reconfig.finish_local(channel, options)
   local ok, detail
   ok, code, detail = await_mode_switch(channel, plans)
   if not ok then return nil, code, detail end
@@ -451,14 +487,36 @@ local function changed_since(channel, item)
     newest and newest.by or "an unknown member")
 end
 
+-- Returns an error message if a layer that `entry` affects has been inserted, removed or replaced
+-- since by another member.
+local function edited_since(channel, entry)
+  local names, found = {}, nil
+  for _, line in ipairs(entry) do
+    names[line.op == "replace" and line.inverse.target or line.layer] = true
+  end
+  local newer = last_entry(channel, function(other)
+    if other.set <= entry.set or other.mine then return false end
+    for _, line in ipairs(other) do
+      if line.op and names[line.layer] then found = line end
+    end
+    return found
+  end)
+  return newer and ("%s has since %s"):format(newer.by, found.text)
+end
+
 --- Implements stack:undo, which documents the results.
-function reconfig.undo(channel)
+---@param channel neap.Channel
+---@param undo_edit fun(channel:neap.Channel,entry:neap.JournalEntry) reverts a change of layers
+function reconfig.undo(channel, undo_edit)
   local entry = last_entry(channel, function(entry)
     return entry.mine and not entry.undo and not entry.undone
   end)
   if not entry then
     return nil, "refused", ("%s has no change to undo"):format(channel.name)
   end
+  local conflict = edited_since(channel, entry)
+  if conflict then return nil, "refused", conflict end
+  if entry[1].op then return undo_edit(channel, entry) end
   local plans, problems = {}, {}
   for _, item in ipairs(entry) do
     local problem = changed_since(channel, item)

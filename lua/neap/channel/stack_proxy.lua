@@ -3,6 +3,7 @@
 --     ann.stack.stable.interval            -- read an attribute
 --     ann.stack.stable.interval = "5s"     -- set a parameter, validated as in a stack file
 --     ann.stack:set { ... }                -- set several parameters atomically
+--     ann.stack:remove "discard"           -- change the layers
 --     ann.stack.nakack:windows()           -- run an operation
 --
 -- A proxy looks up its C layer on every access, so it stays valid when a rejoin rebuilds the stack.
@@ -17,6 +18,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local layer_edit = require "neap.channel.layer_edit"
 local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
@@ -161,6 +163,13 @@ end
 
 local methods = {}
 
+-- Returns the channel of a method's `self`. Raises if the method was called with a dot.
+local function channel_of(self, name)
+  if debug.getmetatable(self) == StackProxy then return self[CHANNEL] end
+  errors.raise("%s must be called with a colon: use stack:%s(...), not stack.%s(...)", name, name,
+    name)
+end
+
 --- Options of stack:set.
 ---@class neap.SetOptions
 ---@field all? boolean Apply the change at every member of the view, or at none.
@@ -197,17 +206,73 @@ function methods:set(values, options)
   return reconfig.set(self[CHANNEL], values, options)
 end
 
---- Reverts this member's most recent parameter change that has not been reverted yet.
+--- Options of stack:insert, stack:remove and stack:replace.
+---@class neap.EditOptions
+---@field above? string For stack:insert: the layer directly above which the new one goes.
+---@field below? string For stack:insert, instead of `above`: the layer below which it goes.
+---@field all? boolean Make the change at every member of the view, or at none.
+---@field timeout? string With `all`: time limit for the members to confirm.
+---@field wait? boolean With `all`: as for stack:set.
+
+--- Inserts a layer into the running stack. No queued message is lost, and the change survives a
+--- rejoin. Raises an error if the layer is unknown or one of its parameters is invalid.
+---
+---     ann.stack:insert({ "discard", up = 0.1 }, { above = "udp" })
+---
+--- A layer without a wire header can be inserted at one member, on any stack; the call then does
+--- not yield. A layer with a header needs `all = true` and a stack with `flush`. It must go above
+--- `flush`, unless it is a failure detector.
+---@api stack:insert
+---@param layer string|table A name, a table with a name and parameters, or a layer defined with
+---  neap.layer, as in `my_layer { limit = 3 }`. The parameter `as` gives it another name.
+---@param options neap.EditOptions
+---@return true|nil ok
+---@return neap.JournalEntry|string entry Or an error code: "refused" if the resulting stack would
+---  be invalid or the change needs `all`, "closed", the code of a layer that cannot open or, with
+---  `all`, a code of stack:set. The layers are then unchanged.
+---@return any detail The reason.
+function methods:insert(layer, options)
+  return layer_edit.insert(channel_of(self, "insert"), layer, options)
+end
+
+--- Removes a layer from the running stack. The layer first passes on the messages that it holds.
+--- The rules and results are those of stack:insert.
+---@api stack:remove
+---@param name string
+---@param options? neap.EditOptions
+---@return true|nil ok
+---@return neap.JournalEntry|string entry
+---@return any detail
+function methods:remove(name, options)
+  return layer_edit.remove(channel_of(self, "remove"), name, options)
+end
+
+--- Replaces a layer of the running stack by a new one, which starts without the old one's state or
+--- parameters. The rules and results are those of stack:insert.
+---@api stack:replace
+---@param name string The existing layer.
+---@param layer string|table The new layer, as for stack:insert.
+---@param options? neap.EditOptions
+---@return true|nil ok
+---@return neap.JournalEntry|string entry
+---@return any detail
+function methods:replace(name, layer, options)
+  return layer_edit.replace(channel_of(self, "replace"), name, layer, options)
+end
+
+--- Reverts this member's most recent change of parameters or layers that has not been reverted yet.
+--- A removed layer returns with the parameters that it had, but without its state.
 --- A group-wide change is reverted at all members. They return to the previous group-wide value or,
 --- if there was none, each to its own previous value. Yields like stack:set.
 ---@api stack:undo
 ---@return true|nil ok
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
----  nothing to undo or one of the parameters has been changed again since.
+---  nothing to undo or one of the parameters or layers has been changed again since.
 ---@return any detail
-function methods:undo() return reconfig.undo(self[CHANNEL]) end
+function methods:undo() return reconfig.undo(self[CHANNEL], layer_edit.undo) end
 
---- Returns the last 256 parameter changes, including group-wide changes made by other members.
+--- Returns the last 256 changes of parameters and layers, including those that other members made
+--- for the whole group.
 ---@api stack:journal
 ---@return neap.JournalEntry[] entries oldest first
 function methods:journal() return reconfig.journal(self[CHANNEL]) end
@@ -274,15 +339,22 @@ end
 ---@param channel neap.Channel
 ---@return table stack
 function Stack.new(channel)
-  local layers = {}
-  for _, layer in ipairs(channel[PRIVATE].description.layers) do
-    layers[layer.name] = setmetatable({ [CHANNEL] = channel, [LAYER_NAME] = layer.name },
-      LayerProxy)
+  local private, layers = channel[PRIVATE], {}
+  local function proxy(name)
+    layers[name] = layers[name]
+      or setmetatable({ [CHANNEL] = channel, [LAYER_NAME] = name }, LayerProxy)
+    return layers[name]
   end
-  return setmetatable({
-    [CHANNEL] = channel,
-    [attribute.LAYER] = function(name) return layers[name] end,
-  }, StackProxy)
+  for _, layer in ipairs(private.description.layers) do proxy(layer.name) end
+  -- Without a stack, the known proxies remain, so that using one says why there is no stack.
+  local function find(name)
+    if not private.pointer or private.pointer.stack == nil then return layers[name] end
+    if type(name) ~= "string" or C.neap_bind_layer_of(private.pointer, name) == nil then
+      return nil
+    end
+    return proxy(name)
+  end
+  return setmetatable({ [CHANNEL] = channel, [attribute.LAYER] = find }, StackProxy)
 end
 
 return Stack

@@ -17,9 +17,9 @@ local suggest = require "neap.base.suggest"
 --- The argument of neap.layer. Only `doc` is required.
 ---
 --- A definition may also contain the callbacks `open`, `close`, `down`, `up`, `each_down`,
---- `each_up`, `event`, `peer`, `peer_gone`, `prepare_op`, `end_turn`, `validate`, `changed` and
---- `check`, which are documented as layer.open and so on. Callbacks must not yield. An error in
---- one stops that member's stack and is passed to the channel's "error" handler.
+--- `each_up`, `event`, `peer`, `peer_gone`, `prepare_op`, `end_turn`, `validate`, `changed`,
+--- `removing` and `check`, which are documented as layer.open and so on. Callbacks must not yield.
+--- An error in one stops that member's stack and is passed to the channel's "error" handler.
 ---
 --- Guarantees are separated by spaces; `neap help` lists them. A guarantee can depend on the
 --- layer's parameters: `stable(mode=nak,limit!=0)` applies only while both conditions hold. A
@@ -53,13 +53,21 @@ local suggest = require "neap.base.suggest"
 ---@field run function Called as `run(self, ...)`; its results are returned to the caller.
 ---@field readonly? boolean True if it has no side effects, so that a read-only REPL may call it.
 
---- Called when the stack opens. The parameters are set and the layers below are open. Raising an
---- error makes the join fail.
+--- Called when the stack opens or the layer is inserted. The parameters are set and the layers
+--- below are open. Raising an error makes the join or the insertion fail. An inserted layer gets no
+--- event for the current view, which self:view already returns.
 ---@api layer.open
 ---@param self neap.Layer
 
---- Called when the stack closes. Afterwards, Neap frees the messages retained with self:hold, stops
---- the timers, and closes the objects from self:receipts and self:byte_counter.
+--- Called before `close` if the layer is removed from a stack that keeps running. It passes on the
+--- held messages that must not be lost. Without this callback, each message that the layer received
+--- and still holds continues in its direction, in order of arrival.
+---@api layer.removing
+---@param self neap.Layer
+
+--- Called when the stack closes or the layer is removed. Afterwards, Neap frees the messages
+--- retained with self:hold, stops the timers, and closes the objects from self:receipts and
+--- self:byte_counter.
 ---@api layer.close
 ---@param self neap.Layer
 
@@ -144,6 +152,7 @@ local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
   "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event", "prepare_op",
   "end_turn", "validate", "changed", "close", "check", "bypass", "constraints", "conflicts",
+  "removing",
 }
 local STRING_FIELDS = { doc = true, requires = true, requires_above = true, provides = true,
   conflicts = true, breaks = true, bypass = true }
@@ -290,6 +299,7 @@ local function pointer(f) return ffi.cast("void *", f) end
 -- bookkeeping. The others stay NULL unless the layer defines them, which saves a call into Lua.
 local function set_callbacks(c, definition)
   c.open, c.close = pointer(C.neap_bind_layer_open), pointer(C.neap_bind_layer_close)
+  c.removing = pointer(C.neap_bind_layer_removing)
   c.changed, c.peer_gone = pointer(C.neap_bind_layer_changed), pointer(C.neap_bind_layer_peer_gone)
   if definition.up or definition.each_up then c.up = pointer(C.neap_bind_layer_up) end
   if definition.down or definition.each_down then c.down = pointer(C.neap_bind_layer_down) end

@@ -159,7 +159,9 @@ function Batch:count() return self[INSTANCE].c.batch.count end
 
 local function batch_entry(instance, direction)
   local object, batch = instance.object, instance.batch
+  local sign = direction == "up" and 1 or -1
   return function()
+    instance.direction = sign
     instance[direction](object, batch)
     finish_call(instance, instance.discarded)
   end
@@ -192,6 +194,24 @@ local callbacks = {}
 callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
   local open = instance.class.definition.open
   if open then open(instance.object) end
+  finish_call(instance)
+end
+
+-- Passes on the held messages that the layer received, in the order and direction of their arrival.
+local function pass_held(self)
+  local received = {}
+  for _, box in ipairs(self[INSTANCE].held) do
+    if box.arrival ~= 0 then received[#received + 1] = box end
+  end
+  table.sort(received, function(a, b) return math.abs(a.arrival) < math.abs(b.arrival) end)
+  for _, box in ipairs(received) do
+    if box.arrival > 0 then self:pass_up(box) else self:pass_down(box) end
+  end
+end
+
+callbacks[C.NEAP_CALLBACK_REMOVING] = function(instance)
+  local removing = instance.class.definition.removing or pass_held
+  removing(instance.object)
   finish_call(instance)
 end
 
@@ -339,7 +359,7 @@ local function new_factory(class)
       c = c, out_up = c.out_up, out_down = c.out_down, discarded = c.discarded,
       class = class, object = object, header = class.header, strict = strict,
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
-      held = {}, has_new_held = false,
+      held = {}, has_new_held = false, direction = 1, arrivals = 0,
       states = {}, names = {}, peers = {}, max_slot = -1, timers = {}, trackers = {},
     }
     instances_created = instances_created + 1

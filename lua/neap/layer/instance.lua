@@ -41,6 +41,8 @@ local view_of = require "neap.runtime.view"
 ---@field boxes_used integer number of `boxes` that the current callback has used
 ---@field pending integer number of those that have not been passed on, freed or held
 ---@field held neap.Message[] messages retained by self:hold()
+---@field direction integer 1 if the last batch came from below, -1 if from above
+---@field arrivals integer number of messages that the layer has taken out of its input batches
 ---@field has_new_held boolean true if the current callback has held one of `boxes`
 ---@field states table<integer,table> per-member state by peer slot; `names` and `peers` match it
 ---@field max_slot integer highest slot ever used in `states`, or -1
@@ -123,7 +125,8 @@ local function detach_current(instance, box)
   local boxes, count = instance.boxes, instance.boxes_used + 1
   C.neap_bind_detach_current(instance.c)
   instance.current = boxes[count] or new_box()
-  boxes[count], box.index = box, 0
+  instance.arrivals = instance.arrivals + 1
+  boxes[count], box.index, box.arrival = box, 0, instance.arrivals * instance.direction
   instance.boxes_used, instance.pending = count, instance.pending + 1
 end
 
@@ -216,7 +219,7 @@ local function wrap_message(instance, m)
     box = new_box()
     instance.boxes[count] = box
   end
-  box.m = m
+  box.m, box.arrival = m, 0
   return box
 end
 

@@ -16,7 +16,8 @@ local WORDS_MAX, KEYS_MAX = 200, 5000
 
 local CHANNEL_FIELDS = { "address", "close", "flush_sent", "get_state", "is_open", "leave",
   "name", "on", "send", "stack", "view" }
-local STACK_METHODS = { "applied", "journal", "layers", "metrics", "set", "undo" }
+local STACK_METHODS = { "applied", "insert", "journal", "layers", "metrics", "remove", "replace",
+  "set", "undo" }
 
 -- ---- Known names --------------------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ local aliases = require "neap.base.aliases"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local layers = require "neap.repl.layers"
 local readonly = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
 local show = require "neap.repl.show"
@@ -95,8 +96,8 @@ local function resolve_member(self, member)
 end
 
 -- Creates the global environment for code typed in the REPL. A name is looked up among the locals
--- of neap.repl's caller, the session's globals, members, the sandbox and _G, in that order. An
--- undefined name raises an error if it looks like a misspelling, and is nil otherwise.
+-- of neap.repl's caller, the session's globals, members, the sandbox, _G and the layers, in that
+-- order. An undefined name raises an error if it looks like a misspelling, and is nil otherwise.
 local function environment(self)
   local env = {}
   self.globals, self.builtins = {}, sandbox(self)
@@ -112,6 +113,8 @@ local function environment(self)
     if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end
     reject_remote_member(self, key)
+    value = layers.constructor(key)
+    if value then return value end
     local hint = suggest.nearest(tostring(key), complete.globals(self))
     if hint ~= "" then
       errors.raise("'%s' is not defined%s", tostring(key), expired_local_hint(self, key) or hint)

@@ -299,8 +299,8 @@ end
 local function format_journal_entry(channel, entry)
   local parts = {}
   for i, change in ipairs(entry) do
-    parts[i] = ("%s.%s %s -> %s"):format(change.layer, change.name, change.from_text,
-      change.to_text)
+    parts[i] = change.text
+      or ("%s.%s %s -> %s"):format(change.layer, change.name, change.from_text, change.to_text)
   end
   return table.concat(parts, ", ") .. (entry.by ~= channel.name and ", by " .. entry.by or "")
     .. (entry.all and ", group-wide" or "") .. (entry.undo and ", undo" or "")

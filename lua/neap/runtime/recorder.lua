@@ -106,17 +106,21 @@ local function source_of(class)
 end
 Recorder.source_of = source_of
 
--- Copies the source of a stack's Lua layers into the recording, so a replay needs no other files.
-local function add_layers(self, description)
-  for _, layer in ipairs(description.layers) do
-    local class = layer.class
-    if (class.factory or class.file) and not self.layers[class.name] then
-      self.layers[class.name] = true
-      local path, text = class.file, nil
-      if class.factory then path, text = source_of(class) end
-      self:add { "layer", class.name, file = path, text = text }
-    end
-  end
+-- Copies the source of a Lua layer into the recording, once, so a replay needs no other files.
+local function add_class(self, class)
+  if not (class.factory or class.file) or self.layers[class.name] then return end
+  self.layers[class.name] = true
+  local path, text = class.file, nil
+  if class.factory then path, text = source_of(class) end
+  self:add { "layer", class.name, file = path, text = text }
+end
+
+-- Converts a layer of a stack description to { class name, parameters }, and records its class.
+local function recorded_layer(self, layer)
+  add_class(self, layer.class)
+  local given = { as = layer.as }
+  for _, setting in ipairs(layer.settings) do given[setting.name] = plain(setting.value) end
+  return { layer.class.name, given }
 end
 
 --- Records the new code of a reloaded layer in every recording that uses the layer.
@@ -132,13 +136,8 @@ end
 
 -- Returns the number that identifies a stack configuration, and records it on first use.
 local function stack_number(self, description)
-  add_layers(self, description)
   local layers = {}
-  for index, layer in ipairs(description.layers) do
-    local given = { as = layer.as }
-    for _, setting in ipairs(layer.settings) do given[setting.name] = plain(setting.value) end
-    layers[index] = { layer.class.name, given }
-  end
+  for index, layer in ipairs(description.layers) do layers[index] = recorded_layer(self, layer) end
   local entry = { "stack", 0, description.name, description.summary, layers }
   local text = literal(entry)
   if not self.stacks[text] then
@@ -191,6 +190,9 @@ end
 function Recorder:add(entry)
   local world, delivery = self.world, self.delivery
   if entry[1] == "join" and not entry.name then entry = join_entry(self, unpack(entry, 2)) end
+  if entry[1] == "edit" and entry[5] and entry[5].class then
+    entry[5] = recorded_layer(self, entry[5])
+  end
   if world.between_steps then return add_between(self, entry) end
   if world.driving then
     entry.after = world.items_taken

@@ -69,6 +69,16 @@ function steps.change(_, entry)
   return { "set", member(entry[2]), values, entry.all and { all = true, wait = false } or nil }
 end
 
+function steps.edit(_, entry)
+  local op, target, options = entry[3], entry[4], entry.all and { all = true, wait = false } or {}
+  local layer = entry[5] and keys.copy(entry[5][2])
+  if op == "remove" then return { op, member(entry[2]), target, options } end
+  layer[1] = entry[5][1]
+  if op == "replace" then return { op, member(entry[2]), target, layer, options } end
+  options[entry.below and "below" or "above"] = target
+  return { op, member(entry[2]), layer, options }
+end
+
 function steps.state(player, entry)
   if aliases.resolve(aliases.state_opcodes, entry[3]) ~= "get_state" then return nil end
   return { "get_state", member(entry[2]),

@@ -193,6 +193,12 @@ function actions.change(self, entry)
   require("neap.channel.reconfig").replay(channel_of(self, entry), entry)
 end
 
+function actions.edit(self, entry)
+  local name, params = unpack(entry[5] or {})
+  local layer = name and stacks.layer(self.classes[name] or classes.find(name), params)
+  require("neap.channel.layer_edit").replay(channel_of(self, entry), entry, layer)
+end
+
 -- Flags a parameter change as reverted in the channel's history, as stack:undo did in the recorded
 -- run.
 function actions.undone(self, entry)

@@ -21,8 +21,9 @@ local schedule = {}
 --- A step without a time runs at the time of the previous step. Each step runs in its own coroutine
 --- and may yield. It is either a function `f(members, sim)` or an action with its arguments:
 ---
---- - send, set, undo, leave, close, get_state, flush_sent: a member name, then the arguments of the
----   channel or stack method. The step is skipped if the channel is closed.
+--- - send, set, insert, remove, replace, undo, leave, close, get_state, flush_sent: a member name,
+---   then the arguments of the channel or stack method. The step is skipped if the channel is
+---   closed.
 --- - op: a member name, a layer, an operation and its argument.
 --- - join: the name of a new member.
 --- - kill, pause, resume, inject_view, cut, heal, partition, drop, delay, duplicate, clear, inject,
@@ -53,6 +54,10 @@ function channel_actions.close(channel) return channel:close() end
 function channel_actions.get_state(channel, options) return channel:get_state(options) end
 function channel_actions.flush_sent(channel, options) return channel:flush_sent(options) end
 function channel_actions.undo(channel) return channel.stack:undo() end
+for _, name in ipairs { "insert", "remove", "replace" } do
+  channel_actions[name] = function(channel, ...) return channel.stack[name](channel.stack, ...) end
+end
+
 function channel_actions.op(channel, layer, name, ...)
   return channel.stack[layer][name](channel.stack[layer], ...)
 end

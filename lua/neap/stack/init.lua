@@ -543,9 +543,10 @@ end
 
 -- Validates a stack description and appends any errors to `problems`. Returns its struct
 -- neap_stack_spec and the memory that the struct points to. If there were earlier problems, layers
--- may be missing, so the guarantees that layers require of each other are not checked.
-local function validate(description, problems)
-  local partial = #problems > 0
+-- may be missing, so the guarantees that layers require of each other are not checked. Nor are
+-- they if `partial` is true.
+local function validate(description, problems, partial)
+  partial = partial or #problems > 0
   local spec, locations, anchors = native.build(description, function(at, ...)
     report(problems, at, ...)
   end)
@@ -585,6 +586,16 @@ function stack.prepare(source, changes)
   if description then spec, anchors = validate(description, problems) end
   raise_all(problems, type(source) == "string" and "stack " .. source or "this stack")
   spec.file = description.file
+  return { description = description, spec = spec, anchors = anchors }
+end
+
+--- Validates the name and parameters of one layer. Raises one error that lists all problems.
+---@param layer table an element of a description's `layers`
+---@return table prepared like the result of stack.prepare, for a stack of only this layer
+function stack.prepare_layer(layer)
+  local problems, description = {}, { at = layer.at, layers = { layer } }
+  local spec, anchors = validate(description, problems, true)
+  raise_all(problems, layer.name)
   return { description = description, spec = spec, anchors = anchors }
 end
 

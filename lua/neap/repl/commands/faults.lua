@@ -8,6 +8,7 @@ local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local layers = require "neap.repl.layers"
 
 local faults = { title = "Inject faults", mutates = true }
 
@@ -211,7 +212,8 @@ local function live_rule(session, layer)
     end
     if not hits[1] then
       errors.raise("no stack in this process has a %s layer; add one in the stack file, as in "
-        .. "extend(\"lan\", { before(\"udp\", %s {}) })", layer, layer)
+        .. "extend(\"lan\", { before(\"udp\", %s {}) }), or now, as in "
+        .. "ann.stack:insert(\"%s\", { above = \"udp\" })", layer, layer, layer)
     end
     table.insert(rules_of(session), { action = layer, match = options, hits = function()
       local all = 0
@@ -227,7 +229,12 @@ end
 --- Defines the fault injection commands by calling `define(name, f)` for each.
 function faults.register(session, define)
   local make = session.sim and simulated_rule or live_rule
-  for _, name in ipairs { "drop", "delay", "dupl" } do define(name, make(session, name)) end
+  for _, name in ipairs { "drop", "delay", "dupl" } do
+    local add_rule = make(session, name)
+    define(name, function(options)
+      return layers.from_command(name, options) or add_rule(options)
+    end)
+  end
   define("rules", function() return list(session) end)
   define("hits", function(id)
     if type(id) ~= "number" then

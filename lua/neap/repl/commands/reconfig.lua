@@ -15,6 +15,13 @@ reconfig.usage = {
   { "set", "ann.stack:set { ... }", "change several parameters atomically",
     example = "ann.stack:set { stable = { interval = \"5s\" }, fd_all = { timeout = \"20s\" } }" },
   { "set", "set { stable = { interval = \"5s\" } }", "change parameters on all members" },
+  { "insert", "ann.stack:insert(discard { up = 0.1 }, { above = \"udp\" })",
+    "add a layer to one member; with all = true, to all members" },
+  { "remove", "ann.stack:remove \"discard\"", "remove a layer",
+    example = "ann.stack:insert(\"dupl\", { above = \"udp\" }); ann.stack:remove \"dupl\"" },
+  { "replace", "ann.stack:replace(\"discard\", shuffle {})", "replace a layer by another",
+    example = "ann.stack:insert(\"drop\", { above = \"udp\" }); "
+      .. "ann.stack:replace(\"drop\", shuffle {})" },
   { "undo", "undo()", "revert the latest change; undo(bob) reverts the latest made by bob" },
   { "journal", "journal(ann)", "list a member's configuration changes", readonly = true },
   { "reload", "reload \"my_layer\"", "reload the code of a Lua layer, keeping its state",
