@@ -91,6 +91,10 @@ static int check_stable_open(struct neap_layer *layer, struct neap_error *err)
     c->highest_purged = neap_attr_get(c->purging_layer, c->purged_attr).number;
     c->purged_before_merge = c->highest_purged;
   }
+  for (uint32_t i = 0; i < layer->position; i++) { /* A state transfer may be in progress. */
+    const struct neap_attr *attr = neap_attr_find(layer->stack->layers[i]->class, "fetching");
+    if (attr && neap_attr_get(layer->stack->layers[i], attr).number) c->awaiting_state = true;
+  }
   neap_checker_open(&c->checker, layer);
   return 0;
 }
