@@ -174,6 +174,8 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   }
   if (!m || !parse_request(r, m, NEAP_RSVP_REQUEST, &info) || info.ack_on >= NEAP_ACK_ON_DELIVERY)
     return;
+  /* Over flush, a multicast without loopback is stored at its sender too, but never passed up. */
+  if (m->from->self && !m->to && !neap_oob(m) && !neap_rsvp_awaits(r, info.id, m->from)) return;
   /* Do not ack an OOB message yet. OOB messages are not buffered below, so the message reaches this
    * layer right after this notification and is acked then. */
   if (info.ack_on == NEAP_ACK_ON_RECEPTION && neap_oob(m)) return;

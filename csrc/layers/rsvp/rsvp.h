@@ -166,6 +166,8 @@ void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
  * also match the send's 64-bit `number`. */
 void neap_rsvp_record_ack(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, const struct neap_rsvp_ext_hdr *ext);
+/* Returns true if this member's synchronous send `id` is waiting for an ack from `peer`. */
+bool neap_rsvp_awaits(struct rsvp *r, uint16_t id, const struct neap_peer *peer);
 /* Returns the point at which this member's own synchronous send `id` is to be acked (enum
  * neap_ack_on). Returns the layer's `ack_on` parameter if no send has that id. */
 uint8_t neap_rsvp_ack_on(const struct rsvp *r, uint16_t id);

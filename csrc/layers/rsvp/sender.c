@@ -170,6 +170,12 @@ static struct target *find_waiting_target(const struct request *req, const struc
   return NULL;
 }
 
+bool neap_rsvp_awaits(struct rsvp *r, uint16_t id, const struct neap_peer *peer)
+{
+  struct request *req = find_by_id(r, id);
+  return req && find_waiting_target(req, peer);
+}
+
 void neap_rsvp_record_ack(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, const struct neap_rsvp_ext_hdr *ext)
 {
