@@ -306,7 +306,8 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     advance(f);
   }
   if (f->idle_ticks) flush_layers_send_drained(f);
-  if (++f->idle_ticks % TICKS_PER_TIMEOUT == 0) suspect_awaited(f);
+  /* While the application's queue is full, this member drops the others' reports itself. */
+  if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) suspect_awaited(f);
   start_retry_timer(f);
 }
 

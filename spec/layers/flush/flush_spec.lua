@@ -270,6 +270,20 @@ describe("flush", function()
       assert.equal("{bob}", g.logs.bob[1])
     end)
 
+    it("does not blame the others while the member's own queue is full", function()
+      g = form(THREE, { with = { flush = { timeout = "20s" } } })
+      g.ann.stack.flush.timeout = "1s"
+      g.ann[require "neap.runtime.private"].pointer.rx_limit = 1000
+      g.ann:on("message", function() neap.sleep "2s" end)
+      g.bob:send "b1"
+      g.bob:send(("x"):rep(2000))
+      g:run "100ms"
+      g.sim:kill "cho"
+      g:agree { "ann", "bob" }
+      assert.equal("{ann bob}", g:log "ann")
+      assert.equal(0, g.ann.stack.flush.timeouts)
+    end)
+
     it("does not count the time for which the member itself was paused", function()
       g = form(THREE, { with = { flush = { timeout = "20s" } } })
       g.bob.stack.flush.timeout = "1s"
