@@ -19,10 +19,20 @@ struct view_seen {
   struct view_seen *next;
   struct neap_addr creator;
   uint64_t number, members;
+  bool is_flushed; /* The flush layer builds its own view with the same id, but other parts. */
+};
+
+/* The result of neap_checker_shared() for one class. */
+struct shared {
+  struct shared *next;
+  const struct neap_class *class;
+  void *data; /* Owned. */
+  void (*release)(void *data);
 };
 
 struct neap_oracle {
   struct neap_link checkers;
+  struct shared *shared;
   struct view_seen *views;
   uint64_t violations;
   struct neap_violation *stored; /* Owned array of the first MAX_STORED violations. */
@@ -48,6 +58,13 @@ void neap_oracle_free(struct neap_world *world)
     struct view_seen *next = oracle->views->next;
     free(oracle->views);
     oracle->views = next;
+  }
+  while (oracle->shared) {
+    struct shared *shared = oracle->shared;
+    oracle->shared = shared->next;
+    shared->release(shared->data);
+    free(shared->data);
+    free(shared);
   }
   free(oracle->stored);
   free(oracle);
@@ -85,6 +102,19 @@ struct neap_checker *neap_checker_find(const struct neap_layer *layer, const str
   while ((checker = neap_checker_next(layer, checker)))
     if (neap_addr_equal(&neap_self(checker->layer)->addr, addr)) return checker;
   return NULL;
+}
+
+void *neap_checker_shared(const struct neap_layer *layer, size_t size, void (*release)(void *))
+{
+  struct neap_oracle *oracle = oracle_of(neap_world_of(layer));
+  for (struct shared *shared = oracle->shared; shared; shared = shared->next)
+    if (shared->class == layer->class) return shared->data;
+  struct shared *shared = malloc(sizeof *shared);
+  void *data = calloc(1, size);
+  NEAP_ASSERT(shared && data);
+  *shared = (struct shared){oracle->shared, layer->class, data, release};
+  oracle->shared = shared;
+  return data;
 }
 
 /* ---- Violations ---- */
@@ -137,11 +167,13 @@ bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_
 {
   struct neap_oracle *oracle = oracle_of(neap_world_of(layer));
   uint64_t members = members_hash(view);
+  bool is_flushed = view->transitional != NULL;
   for (const struct view_seen *seen = oracle->views; seen; seen = seen->next)
-    if (!neap_view_compare(view, seen->number, &seen->creator)) return seen->members == members;
+    if (!neap_view_compare(view, seen->number, &seen->creator) && seen->is_flushed == is_flushed)
+      return seen->members == members;
   struct view_seen *seen = calloc(1, sizeof *seen);
   NEAP_ASSERT(seen);
-  *seen = (struct view_seen){oracle->views, view->creator, view->number, members};
+  *seen = (struct view_seen){oracle->views, view->creator, view->number, members, is_flushed};
   oracle->views = seen;
   return true;
 }

@@ -12,6 +12,7 @@ local MAY_ALLOCATE = {
   ["check/check_rsvp.c"] = "checker state",
   ["check/check_stable.c"] = "checker state",
   ["check/check_state.c"] = "checker state",
+  ["check/check_sync.c"] = "checker state",
   ["fault/delay_queue.c"] = "the queue, when it is opened or resized",
   ["flush/flush.c"] = "the streams of each view",
   ["flush/report.c"] = "each report and cut",

@@ -14,6 +14,7 @@ local CHECKED_ELSEWHERE = {
   -- No layer can tell whether a suspect was able to respond; only the source of the faults can.
   verification = "the swarm: no member is excluded that was always reachable",
   merge = "the swarm and partial_links_spec: no two final views could be combined",
+  total = "check_total, which does not require it, so that a sequencer can be removed below it",
   flow = "the invariants and specs of mfc and ufc",
 }
 

@@ -5,9 +5,11 @@
  * - The `joined` and `left` lists are the difference from the previous view.
  * - The parts of a merge view are disjoint and cover it. The reunited members are exactly those of
  *   the other parts, and include all that were not in the previous view.
+ *   Above flush, a merge view can also have joiners. They are in the first part, and get the view
+ *   without its parts.
  * - No multicast from a non-member is delivered.
  *
- * The layer belongs above gms. It reports violations to the oracle (debug/oracle.h). */
+ * The layer belongs above gms or flush. It reports violations to the oracle (debug/oracle.h). */
 
 #include "debug/oracle.h"
 
@@ -63,10 +65,11 @@ static void verify_parts(struct check_view *c, const struct neap_view *view, con
     const struct neap_peer *member = view->members[i];
     int part = part_of(view, member);
     bool is_reunited = neap_is_reunited(view, member);
+    bool may_be_new = is_reunited || (view->transitional && part == 0);
     neap_peer_text(member, name);
     if (part < 0)
       neap_checker_violation(&c->layer, "view %s does not have %s in exactly one part", id, name);
-    else if (is_reunited != (part != own) || (!is_reunited && !neap_in_view(c->previous, member)))
+    else if (is_reunited != (part != own) || (!may_be_new && !neap_in_view(c->previous, member)))
       neap_checker_violation(&c->layer, "view %s is wrong about whether %s is reunited", id, name);
   }
 }
@@ -79,7 +82,7 @@ static void verify_view(struct check_view *c, struct neap_view *view)
   c->views++;
   if (!neap_in_view(view, neap_self(layer)))
     neap_checker_violation(layer, "installed view %s, which does not include this member", id);
-  if (!neap_checker_record_view(layer, view))
+  if ((c->previous || !view->transitional) && !neap_checker_record_view(layer, view))
     neap_checker_violation(layer, "view %s has a different member list%s at another member", id,
       view->merged ? " or different parts" : "");
   if (view->merged) verify_parts(c, view, id);
@@ -105,6 +108,7 @@ static int check_view_open(struct neap_layer *layer, struct neap_error *err)
   (void)err;
   c->previous = neap_view_ref(layer->view);
   neap_checker_open(&c->checker, layer);
+  c->previous = neap_view_ref(layer->view); /* Set if the layer is inserted at run time. */
   return 0;
 }
 

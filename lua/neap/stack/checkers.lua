@@ -1,7 +1,8 @@
 -- Adds checker layers to a stack, to verify its guarantees while it runs.
 --
 -- A checker is a registered layer named check_*. Its `requires` lists the guarantees that it
--- verifies. It is inserted directly above the topmost layer that provides one of them.
+-- verifies. It is inserted directly above the topmost layer that provides one of them, except for
+-- those in AT_TOP.
 
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
@@ -13,6 +14,11 @@ local checkers = {}
 -- that provide the guarantee. State transfer can redeliver multicasts, which check_fifo would
 -- report as duplicates.
 local OMIT_WITH = { check_fifo = "state" }
+
+-- The checkers that observe the application and so belong at the top, each with the guarantees for
+-- which it is added. check_total is idle until the stack provides "total", and a stack that
+-- provides "sync" can gain a sequencer at run time.
+local AT_TOP = { check_sync = { "sync" }, check_total = { "total", "sync" } }
 
 -- Returns the guarantee names in a layer class's `provides` or `requires`, as a set and as a list.
 -- Conditions are dropped: "stable(mode=nak)" counts as "stable".
@@ -26,10 +32,23 @@ local function guarantees_of(class, field)
   return set, list
 end
 
+local function provides(layers, guarantee)
+  for _, layer in ipairs(layers) do
+    if guarantees_of(layer.class, "provides")[guarantee] then return true end
+  end
+  return false
+end
+
 -- Finds where to insert `checker`, a layer that verifies guarantees such as FIFO order. Returns the
 -- index of the layer that will be directly below it, or nil if the stack lacks one of the
 -- guarantees.
 local function insertion_index(checker, layers)
+  if AT_TOP[checker.name] then
+    for _, guarantee in ipairs(AT_TOP[checker.name]) do
+      if provides(layers, guarantee) then return 1 end
+    end
+    return nil
+  end
   local _, required = guarantees_of(checker, "requires")
   local top
   for _, guarantee in ipairs(required) do
@@ -41,13 +60,6 @@ local function insertion_index(checker, layers)
     if not top or found < top then top = found end
   end
   return top
-end
-
-local function provides(layers, guarantee)
-  for _, layer in ipairs(layers) do
-    if guarantees_of(layer.class, "provides")[guarantee] then return true end
-  end
-  return false
 end
 
 --- Tests whether any layer of a stack declares that it provides a guarantee.

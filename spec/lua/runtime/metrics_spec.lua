@@ -183,7 +183,7 @@ describe("neap.metrics.text", function()
       local name = ffi.string(class.name)
       index = index + 1
       local stack = name:find "^check_"
-        and checkers.add_to(name == "check_fifo" and "lan" or "state")
+        and checkers.add_to(name == "check_fifo" and "lan" or "total")
       join(name, stack or neap.stack(function(s)
         if name == "fifo" then return s.stack "t" { "Test.", s.fifo {}, s.udp {} } end
         local is_fault = name:find "^d" or name == "shuffle"
