@@ -216,10 +216,11 @@ format:
 doc: built
 	@$(BUILD)/neap doc
 
-## sim: run randomized simulations (SEEDS=1..1000)
+## sim: run randomized simulations (SEEDS=1..1000, STACKS=lan or flush)
 sim: built
 	@$(DEPS) json
-	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000) $(JOBS)
+	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000) $(JOBS) \
+	  --stacks=$(or $(STACKS),lan)
 
 ## soak: run real processes under load and network faults (SECONDS=600, SEED)
 soak: built-for-tests

@@ -291,7 +291,7 @@ function faults.states(scenario, name)
   local channel, rng = scenario.channels[name], scenario.rng
   local view = channel:view()
   if not view or scenario.paused[name] then return end
-  channel.stack.state_transfer.mode = rng:pick { "applied", "barrier" }
+  channel.stack.state_transfer.mode = rng:pick(scenario.plan.state_modes)
   local options = { timeout = rng:pick { "100ms", "3s", 0 } }
   if rng:chance(0.3) then options.from = rng:pick(view.addresses) end
   scenario.sim:spawn(function() scenario:fetch(name, options) end)

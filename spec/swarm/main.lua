@@ -1,10 +1,12 @@
 -- Runs swarm seeds.
 --
---     neap run spec/swarm/main.lua FIRST..LAST [JOBS]
---     neap run spec/swarm/main.lua SEED [--verbose]
+--     neap run spec/swarm/main.lua FIRST..LAST [JOBS] [--stacks=flush]
+--     neap run spec/swarm/main.lua SEED [--verbose] [--stacks=flush]
+--
+-- The default scenarios (swarm.lua) use lan and state; those of flush.lua use vsync and total.
 --
 -- For a range, it prints one line per failing seed, and then how often each fault and each kind of
--- merge occurred. Each seed runs in a child process, so that a failed assertion or an endless loop
+-- merge occurred. The seeds run in child processes, so that a failed assertion or an endless loop
 -- does not end the run. Every twentieth seed runs twice to check determinism.
 --
 -- For one seed, it prints all violations. --verbose adds the settings, faults, views and warnings.
@@ -20,20 +22,33 @@ local json = require "dkjson"
 local keys = require "neap.base.keys"
 local swarm = require "swarm.swarm"
 
-local MAX_CPU_SECONDS = 120 -- Per seed; a typical one takes less than a second.
+local MAX_CPU_SECONDS = 120 -- Per process; a typical seed takes less than a second.
 
-local function run_seed(seed, option)
-  -- A run is too short for compilation to pay off, so only some seeds of a range test the JIT.
-  if option == "--json" and seed % 5 ~= 0 then jit.off() end
-  local failure, plan, scenario = swarm.try(seed, option == "--verbose")
-  if not failure and seed % 20 == 0 and select(3, swarm.try(seed)).hash ~= scenario.hash then
+-- The values of --stacks. The flush seeds are so short that starting a process for each would take
+-- a large part of the time.
+local SWARMS = {
+  lan = { plan = swarm.plan, seeds_per_process = 1 },
+  flush = { plan = require("swarm.flush").plan, seeds_per_process = 50 },
+}
+
+local options, words = { stacks = "lan" }, {}
+for _, word in ipairs(arg) do
+  local name, value = word:match "^%-%-(%w+)=?(.*)"
+  if name then options[name] = value else words[#words + 1] = word end
+end
+local chosen = SWARMS[options.stacks]
+
+local function try(seed)
+  local failure, plan, scenario = swarm.try(seed, options.verbose ~= nil, chosen.plan)
+  if not failure and seed % 20 == 0
+    and select(3, swarm.try(seed, false, chosen.plan)).hash ~= scenario.hash then
     failure = "two runs differ"
   end
-  if option == "--json" then
-    print(json.encode { failure = failure and failure:sub(1, 200),
-      coverage = scenario and scenario.coverage, seconds = os.clock() })
-    return true
-  end
+  return failure, plan, scenario
+end
+
+local function run_seed(seed)
+  local failure, plan, scenario = try(seed)
   if plan.verbose then
     print(plan.stack, json.encode(plan.net),
       json.encode(plan.has.mixed_settings and plan.with_of or plan.with))
@@ -43,18 +58,65 @@ local function run_seed(seed, option)
   return not failure
 end
 
--- Calls f(seed, result) for each seed of a range, in the order in which they finish.
-local function each_result(first, last, jobs, f)
-  -- Each child's output becomes one short line, so that the lines of parallel jobs do not mix.
-  local child = ([[ulimit -t %d; text=$(luajit "$0" $1 --json 2>&1) || text="exit $?: $text"
-    printf "%%s %%.4000s\n" $1 "$(printf %%s "$text" | tr "\n" " ")"]]):format(MAX_CPU_SECONDS)
-  local pipe = assert(io.popen(("seq %d %d | xargs -n 1 -P %d sh -c '%s' '%sspec/swarm/main.lua'")
-    :format(first, last, jobs, child, root)))
+-- Runs seeds for run_ranges. The lines are short, so that those of parallel jobs do not mix.
+local function run_child(first, last)
+  -- A run is too short for compilation to pay off, so only some processes test the JIT.
+  if math.ceil(first / chosen.seeds_per_process) % 5 ~= 0 then jit.off() end
+  local started = 0
+  for seed = first, last do
+    local failure, _, scenario = try(seed)
+    for event, count in pairs(scenario and scenario.coverage or {}) do
+      io.write(("count %d %d %s\n"):format(seed, count, event))
+    end
+    io.write(("result %d %f %s\n"):format(seed, os.clock() - started,
+      (failure or ""):sub(1, 200):match "[^\n]*"))
+    started = os.clock()
+  end
+  return true
+end
+
+-- Runs each of `ranges` in a child process, and calls f(seed, result) as the seeds finish. Returns
+-- the ranges that did not run, because an earlier one ended their process.
+local function run_ranges(ranges, jobs, f)
+  local child = ([[ulimit -t %d; { text=$(luajit "$0" $1 --child --stacks=%s 2>&1 >&3); } 3>&1 ||
+    printf "exit %%s %%s: %%.2000s\n" $1 $? "$(printf %%s "$text" | tr "\n" " ")"]])
+    :format(MAX_CPU_SECONDS, options.stacks)
+  local list = os.tmpname()
+  local file = assert(io.open(list, "w"))
+  file:write(table.concat(ranges, "\n"), "\n")
+  file:close()
+  local pipe = assert(io.popen(("xargs -a %s -n 1 -P %d sh -c '%s' '%sspec/swarm/main.lua'")
+    :format(list, jobs, child, root)))
+  local coverage, finished, remaining = {}, {}, {}
   for line in pipe:lines() do
-    local seed, text = line:match "^(%d+) (.*)"
-    f(tonumber(seed), text:find "^{" and json.decode(text) or { failure = text })
+    local kind, seed, value, text = line:match "^(%a+) (%d+)[ .]+([%d.]+) (.*)"
+    seed, value = tonumber(seed), tonumber(value)
+    if kind == "count" then
+      coverage[seed] = coverage[seed] or {}
+      coverage[seed][text] = value
+    elseif kind == "result" then
+      f(seed, { failure = text ~= "" and text or nil, coverage = coverage[seed], seconds = value })
+      finished[seed], coverage[seed] = true, nil
+    elseif kind == "exit" then
+      while finished[seed] and seed < value do seed = seed + 1 end
+      f(seed, { failure = "exit " .. text })
+      if seed < value then remaining[#remaining + 1] = ("%d..%d"):format(seed + 1, value) end
+    else
+      print(line)
+    end
   end
   pipe:close()
+  os.remove(list)
+  return remaining
+end
+
+-- Calls f(seed, result) for each seed of a range, in the order in which they finish.
+local function each_result(first, last, jobs, f)
+  local ranges, step = {}, chosen.seeds_per_process
+  for seed = first, last, step do
+    ranges[#ranges + 1] = ("%d..%d"):format(seed, math.min(seed + step - 1, last))
+  end
+  while #ranges > 0 do ranges = run_ranges(ranges, jobs, f) end
 end
 
 local function run_range(first, last, jobs)
@@ -81,13 +143,21 @@ local function run_range(first, last, jobs)
   local failed = last - first + 1 - passed
   print(("%d..%d: %d passed, %d failed, %.0f s of CPU time"):format(first, last, passed, failed,
     seconds))
-  if failed > 0 then print "for the details of seed N: make sim SEEDS='N --verbose'" end
+  if failed > 0 then
+    print("for the details of seed N: make sim SEEDS='N --verbose' STACKS=" .. options.stacks)
+  end
   return failed == 0
 end
 
-local seed, first, last = tonumber(arg[1]), (arg[1] or "1..20"):match "^(%d+)%.%.(%d+)$"
+if not chosen then
+  io.stderr:write(("swarm: STACKS must be lan or flush, got '%s'\n"):format(options.stacks))
+  os.exit(2)
+end
+local seed, first, last = tonumber(words[1]), (words[1] or "1..20"):match "^(%d+)%.%.(%d+)$"
+first, last = tonumber(first), tonumber(last)
 -- Closing the Lua state runs the finalizers, without which LeakSanitizer reports their objects.
-if seed then os.exit(run_seed(seed, arg[2]) and 0 or 1, true) end
-if first then os.exit(run_range(first, last, tonumber(arg[2]) or 1) and 0 or 1) end
+if seed then os.exit(run_seed(seed) and 0 or 1, true) end
+if first and options.child then os.exit(run_child(first, last) and 0 or 1, true) end
+if first then os.exit(run_range(first, last, tonumber(words[2]) or 1) and 0 or 1) end
 io.stderr:write "swarm: expected a seed or a range of seeds such as 1..1000\n"
 os.exit(2)

@@ -14,7 +14,7 @@ local PRIVATE_KEYS, SHARED_KEYS = 8, 4
 
 local function open(scenario, name)
   local with = scenario.plan.with_of[name]
-  local map, code, detail = neap.map("map", { stack = "state", name = name,
+  local map, code, detail = neap.map("map", { stack = scenario.plan.map_stack, name = name,
     with = {
       udp = { group = "239.7.7.8:7601" }, fd_all = with.fd_all, merge = with.merge,
       nakack = { retransmission = with.nakack.retransmission },

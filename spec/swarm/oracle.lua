@@ -12,7 +12,8 @@
 --   view       View numbers increase, each id has one member list, and `joined` and `left` are
 --              non-empty exactly when members were added or removed.
 --   merge      The parts of a view are the same everywhere and contain each member once. Members
---              that come from the same view are in the same part, and strangers are not.
+--              that come from the same view are in the same part, and strangers are not. With
+--              virtual synchrony, the first part also has the members that join in that view.
 --
 -- A state transfer replaces the requester's multicast history with the provider's. The requester
 -- may then lack earlier messages that were sent while the provider was not a member.
@@ -119,7 +120,7 @@ local function check_merge(oracle, member, view, before, shared)
       if before.set[address] and not shared.overlapping then
         shared.overlapping, oracle.overlapping_merges = true, oracle.overlapping_merges + 1
       end
-    elseif not before.set[address] then
+    elseif not before.set[address] and not (view.transitional and part_of[address] == 1) then
       oracle:fail("merge: %s puts %s in one part with the stranger %s", view.id, member.name, name)
     end
   end

@@ -153,6 +153,10 @@ Scenario.EXPECTED_ERRORS = {
   left = true, ["not joined"] = true, refused = true, split = true,
 }
 
+--- Passes the message `entry`, from Oracle:on_send, to channel:send and returns its results. A
+--- subclass may record more, and gets `true` as a fourth argument if the caller is a callback.
+function Scenario.transmit(_, channel, entry, options) return channel:send(entry.body, options) end
+
 --- Sends one random message and, if it is synchronous, waits for the acks. Yields.
 function Scenario:send(name)
   local channel = self.channels[name]
@@ -161,7 +165,7 @@ function Scenario:send(name)
   local view = channel:view()
   local entry = self.oracle:on_send(channel.address, name, message)
   self.waiting = self.waiting + 1
-  local ok, code, detail = channel:send(message.body, options)
+  local ok, code, detail = self:transmit(channel, entry, options)
   self.waiting = self.waiting - 1
   -- Determine when the receivers ack. `rsvp = true` leaves that to the parameter rsvp.ack_on, which
   -- is known to be "delivery" only if this run never changes parameters.
@@ -217,7 +221,7 @@ function Scenario:echo(name)
   if not message then return end
   options.rsvp, options.wait = nil, nil
   local entry = self.oracle:on_send(channel.address, name, message)
-  entry.refused = not channel:send(message.body, options)
+  entry.refused = not self:transmit(channel, entry, options, true)
 end
 
 --- Returns true if crashing the member leaves two survivors and stays within the crash limit.
@@ -313,6 +317,12 @@ function Scenario:run(seconds)
   until ok
 end
 
+--- Returns the record of what the member at `address` has delivered, which stands for its state.
+function Scenario:snapshot(address) return self.oracle:state_of(address) end
+
+--- Replaces the record of what a member has delivered with a result of Scenario:snapshot.
+function Scenario:install(address, state) self.oracle:on_state(address, state) end
+
 --- Handles a state request. Saves a snapshot of the member's deliveries in self.states, and sends
 --- its index, followed by padding, as the state.
 function Scenario:provide_state(name, out)
@@ -322,7 +332,7 @@ function Scenario:provide_state(name, out)
   -- The member may have crashed during the sleep. One that is only leaving still provides state.
   if not channel:is_open() then return "" end
   local states = self.states
-  states[#states + 1] = self.oracle:state_of(channel.address)
+  states[#states + 1] = self:snapshot(channel.address)
   local text = ("%d:"):format(#states) .. ("."):rep(size)
   states[#states].text = text
   if not pauses then return text end
@@ -352,7 +362,7 @@ function Scenario:state_handlers(name)
         self.oracle:fail("state: %s received a truncated or corrupt state", name)
       else
         self:log("%s installs the state of %s", name, state.providers[1].name)
-        self.oracle:on_state(self.channels[name].address, state)
+        self:install(self.channels[name].address, state)
       end
     end,
     abort = function() parts = nil end,
@@ -377,10 +387,10 @@ function Scenario:fetch(name, options)
   return false, code, detail
 end
 
---- Checks that after recovery every member can fetch the state in both transfer modes.
+--- Checks that after recovery every member can fetch the state in each transfer mode.
 function Scenario:check_final_transfers()
   for _, name in ipairs(self:alive()) do
-    for _, mode in ipairs { "applied", "barrier" } do
+    for _, mode in ipairs(self.plan.state_modes) do
       local stack = self.channels[name].stack
       stack.state_transfer.mode, stack.barrier.max_close_time = mode, "60s"
       local ok, code, detail
@@ -445,7 +455,7 @@ function Scenario:join(name)
   self.channels[name] = channel
   self.gone[name], self.finished[name], self.addresses[name] = nil, nil, nil
   local function is_running() return self:is_alive(name) and self.channels[name] == channel end
-  self.sim:spawn(maps.run, self, name, is_running)
+  if self.plan.map_stack then self.sim:spawn(maps.run, self, name, is_running) end
   self.sim:spawn(function()
     while not channel:view() do
       if not channel:is_open() then return end
@@ -481,6 +491,8 @@ local EMPTY = {
   settings = { "pending", "queued", "missing_responses" },
   state_transfer = { "fetching", "providing", "queued", "buffered" },
   barrier = { "closed", "buffered" },
+  flush = { "retained" },
+  sequencer = { "waiting" },
 }
 
 --- Checks that a member's layers hold no messages or pending requests.

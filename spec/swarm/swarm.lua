@@ -238,10 +238,22 @@ local function add_members(plan)
   end
 end
 
+-- The features that start_faults injects repeatedly, with the function of that name in faults.lua.
+local FAULTS = {
+  "pauses", "crashes", "leaves", "toggles", "partitions", "changes", "long_pauses",
+  "group_changes", "expiries", "table_losses", "states", "crash_points", "stream_resets",
+  "false_exclusions", "interfaces",
+}
+
 --- Returns the plan for a seed. A plan contains generator state and can be run only once.
 function swarm.plan(seed)
   local rng = Rng.new(seed)
-  local plan = { seed = seed, has = {}, kinds = {} }
+  local plan = { seed = seed, has = {}, kinds = {}, class = Scenario, faults = {},
+    map_stack = "state", state_modes = { "applied", "barrier" },
+    idle_time = "10min" } -- Lets the connections to departed members expire.
+  for _, kind in ipairs(FAULTS) do
+    table.insert(plan.faults, { kind = kind, inject = faults[kind] })
+  end
   for _, kind in ipairs(FEATURES) do
     plan.has[kind] = rng:chance(RARE[kind] or 0.5)
   end
@@ -294,21 +306,17 @@ local SETTLE_SECONDS = 2 * DETECTION_SECONDS + MERGE_BACKOFF + MERGE_SECONDS
 local MAX_INTERVAL = { toggles = 0.03, crash_points = 0.1, partitions = 0.2 }
 
 local function start_faults(scenario)
-  local kinds = {
-    "pauses", "crashes", "leaves", "toggles", "partitions", "changes", "long_pauses",
-    "group_changes", "expiries", "table_losses", "states", "crash_points", "stream_resets",
-    "false_exclusions", "interfaces",
-  }
   -- A member that is not told of its exclusion keeps its old view, which overlaps with the new one.
   scenario.notice_rule = scenario.plan.has.lost_notices
     and scenario.sim:drop { layer = "gms", type = "excluded" }
-  for _, kind in ipairs(kinds) do
+  for _, fault in ipairs(scenario.plan.faults) do
+    local kind = fault.kind
     local max_ms = (MAX_INTERVAL[kind] or 0.3) * scenario.plan.fault_seconds * 1000
     scenario:spawn_fault(function()
       while scenario.plan.has[kind] and not scenario.recovering do
         scenario:sleep(scenario.rng:between(1, max_ms))
         local name = not scenario.recovering and scenario.rng:pick(scenario:alive())
-        if name then faults[kind](scenario, name) end
+        if name then fault.inject(scenario, name) end
       end
     end)
   end
@@ -363,7 +371,7 @@ end
 --- The caller closes scenario.sim.
 function swarm.run(plan)
   local sim = neap.sim { seed = plan.seed, direct = plan.seed % 2 == 0 }
-  local scenario = Scenario.new(plan, sim)
+  local scenario = plan.class.new(plan, sim)
   sim:set(plan.net)
   for _, link in ipairs(plan.links) do sim:set(link) end
   scenario.names = { unpack(NAMES, 1, plan.count) }
@@ -390,9 +398,9 @@ function swarm.run(plan)
     scenario.oracle:fail("merge: no common view %d s after the last fault", RECOVERY_SECONDS)
   end
   sim:settle()
-  scenario:check_maps()
+  if plan.map_stack then scenario:check_maps() end
   if plan.has.states then scenario:check_final_transfers() end
-  sim:run "10min" -- Let the connections to departed members expire.
+  sim:run(plan.idle_time)
   local elapsed = (scenario.last_view_time - healed) / 1e9
   if elapsed > limit then
     scenario.oracle:fail("merge: a view changed %.0f s after the last fault; the limit is %d s",
@@ -406,11 +414,12 @@ end
 
 --- Plans and runs one seed, then closes the simulation.
 ---@param verbose? boolean print the faults, views and warnings
+---@param planner? function returns the plan for a seed (default: swarm.plan)
 ---@return string|nil failure the violations or the error raised; nil if the run passed
 ---@return table plan
 ---@return table|nil scenario `coverage` and `hash`; nil if the run raised an error
-function swarm.try(seed, verbose)
-  local plan = swarm.plan(seed)
+function swarm.try(seed, verbose, planner)
+  local plan = (planner or swarm.plan)(seed)
   plan.verbose = verbose
   local ok, scenario = xpcall(function() return swarm.run(plan) end, debug.traceback)
   if not ok then return tostring(scenario), plan end

@@ -1,0 +1,83 @@
+-- Plans for swarm runs on the vsync and total stacks: make sim STACKS=flush.
+--
+-- A plan starts from one of swarm.lua, and so has the same network faults, settings and workload
+-- features. It adds the faults of flush_faults.lua and the checks of flush_scenario.lua. Groups are
+-- smaller and send less, because the interesting states occur in view changes.
+
+local FlushScenario = require "swarm.flush_scenario"
+local Rng = require "swarm.rng"
+local flush_faults = require "swarm.flush_faults"
+local keys = require "neap.base.keys"
+local swarm = require "swarm.swarm"
+
+local flush = {}
+
+local STACKS = {
+  vsync = "spec/fixtures/checked_vsync.lua", total = "spec/fixtures/checked_total.lua",
+}
+
+-- The features that flush_faults.lua injects, each with its probability.
+local FAULTS = {
+  { "flush_points", 0.9 }, { "partial_crashes", 0.3 }, { "flushes", 0.4 },
+}
+
+-- The features that can separate live members. Some runs have none of them, so that all survivors
+-- must deliver the same multicasts.
+local SEPARATING = { "partitions", "long_partitions", "lasting_partition", "merge_points", "pauses",
+  "long_pauses", "false_exclusions", "interfaces" }
+
+local function keep_connected(plan)
+  for _, feature in ipairs(SEPARATING) do plan.has[feature] = false end
+  for _, feature in ipairs { "loss", "low_bandwidth", "bottlenecks", "black_holes" } do
+    plan.has[feature] = false
+  end
+  plan.has.stalled_callbacks = plan.has.stalled_callbacks and not plan.has.small_inboxes
+  plan.net.loss, plan.net.capacity, plan.net.bottleneck, plan.links = 0, "0B", 0, {}
+end
+
+-- Overrides the settings that swarm.plan has drawn.
+local function adjust_settings(plan, rng)
+  local seen = {}
+  for _, name in ipairs(keys.sorted(plan.with_of)) do
+    local with = plan.with_of[name]
+    if not seen[with] then
+      with.flush = { timeout = rng:pick { "2s", "10s" } }
+      with.state_transfer = with.state_transfer or {}
+      with.state_transfer.mode = rng:pick(plan.state_modes)
+    end
+    seen[with] = true
+  end
+end
+
+--- Returns the plan for a seed, for swarm.run.
+function flush.plan(seed)
+  local plan, rng = swarm.plan(seed + 1e6), Rng.new(seed + 0.125)
+  local has, stack = plan.has, rng:pick { "vsync", "total" }
+  plan.seed, plan.class, plan.stack = seed, FlushScenario, STACKS[stack]
+  plan.map_stack, plan.idle_time = rng:chance(0.05) and stack or nil, "4min"
+  for _, fault in ipairs(FAULTS) do
+    local kind, probability = unpack(fault)
+    has[kind] = rng:chance(probability)
+    table.insert(plan.faults, { kind = kind, inject = flush_faults[kind] })
+  end
+  has.lua_layers, has.table_losses = false, false
+  if rng:chance(0.35) then keep_connected(plan) end
+  plan.drops_packets = has.loss or has.low_bandwidth or has.bottlenecks or has.black_holes
+    or has.small_inboxes and has.stalled_callbacks -- A full inbox can hold up a flush for long.
+  plan.always_total = stack == "total"
+  plan.state_modes, has.states = { "applied" }, false
+  if stack == "total" then has.oob, has.no_loopback = false, false end
+  plan.count = rng:pick { 3, 4, 4, 4, 5, 5, 6 }
+  plan.sends = rng:pick { 5, 15, 40 }
+  plan.fault_seconds = has.long_partitions and 50 or 20
+  local spread = plan.fault_seconds * 1800 / plan.sends
+  plan.send_interval = rng:pick { 10, spread, spread }
+  adjust_settings(plan, rng)
+  plan.kinds = { stack }
+  for _, kind in ipairs(keys.sorted(has)) do
+    if has[kind] then plan.kinds[#plan.kinds + 1] = kind end
+  end
+  return plan
+end
+
+return flush
