@@ -485,6 +485,7 @@ NEAP_API int64_t neap_state_write(
  * Multicasts that the provider receives between `state_request` and this call, or
  * else neap_state_end(), may or may not be part of the state. The requester gets them with
  * `replayed` set and must detect duplicates. To avoid that, copy the state in `state_request`.
+ * If state_transfer.mode is `flush`, the provider instead gets no multicasts or views in that time.
  * @param member The provider.
  * @return 0, or `NEAP_E_CLOSED` if the transfer has ended. */
 NEAP_API int neap_state_copied(struct neap_member *member);

@@ -4,5 +4,6 @@
 return extend("state", {
   "The state stack with virtual synchrony: survivors deliver the same multicasts in each view.",
 
+  state_transfer { mode = "flush" },
   before("frag", flush { timeout = "10s" }),
 })

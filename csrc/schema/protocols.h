@@ -225,7 +225,7 @@ NEAP_HEADER(neap_state_hdr, NEAP_STATE_HDR)
 #define NEAP_STATE_EXT_HDR(FIELD, WHEN)                                                            \
   FIELD(u8, type, "message type (enum neap_state_type)")                                           \
   FIELD(cint, number, "transfer number, assigned by the requester")                                \
-  WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(2), "0 applied, 1 barrier")                            \
+  WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(2), "0 applied, 1 barrier, 2 flush")                   \
   WHEN(clong, view, type, NEAP_IN(1) | NEAP_IN(2), "number of the sender's view")                  \
   WHEN(clong, total, type, NEAP_IN(3), "size of the state in bytes; 0 if unknown")                 \
   WHEN(clong, bytes, type, NEAP_IN(7), "total bytes consumed by the requester's application")      \

@@ -54,7 +54,7 @@ end
 
 --- Joins a group as a replica of a map from strings to strings.
 --- Yields until the current contents have been fetched from another member. The stack must contain
---- state_transfer, as the stack "state" does.
+--- state_transfer, as the stacks "state", "vsync" and "total" do.
 ---@api neap.map
 ---@param group string group name
 ---@param options neap.MapOptions

@@ -65,6 +65,34 @@ CASE(does_not_mark_messages_that_follow_a_copy_of_the_state)
   CHECK(!is_replayed(true));
 }
 
+CASE(pauses_both_members_until_the_state_is_read_in_flush_mode)
+{
+  ann.holds_state = true;
+  join_pair(&ann, &bob, "vsync");
+  EQUAL(send_text(&bob, "before", 0), 0);
+  int id = neap_get_state(bob.member, "ann", NEAP_NO_TIMEOUT);
+  RUN_UNTIL(ann.calls[ON_STATE_REQUEST]);
+  EQUAL(ann.calls[ON_MESSAGE], 1);
+  RUN_UNTIL(bob.calls[ON_STATE_BEGIN]);
+  EQUAL(send_text(&bob, "during", 0), 0);
+  RUN_UNTIL(number(&ann, "state_transfer.deferred") == 1);
+  CHECK(ann.calls[ON_MESSAGE] == 1 && bob.calls[ON_MESSAGE] == 1);
+  EQUAL(neap_state_copied(ann.member), 0);
+  RUN_UNTIL(ann.calls[ON_MESSAGE] == 2);
+  EQUAL(bob.calls[ON_MESSAGE], 1);
+  EQUAL(neap_state_end(ann.member), 0);
+  EQUAL(outcome(&bob, id), 0);
+  RUN_UNTIL(bob.calls[ON_MESSAGE] == 2);
+  CHECK(!bob.message.replayed);
+}
+
+CASE(streams_the_state_under_total_order)
+{
+  ann.state_size = STATE_SIZE;
+  join_pair(&ann, &bob, "total");
+  fetch_from_ann();
+}
+
 CASE(explains_why_it_cannot_fetch_the_state)
 {
   struct probe lan = {0};

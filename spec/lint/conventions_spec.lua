@@ -25,6 +25,7 @@ local MAY_ALLOCATE = {
   ["sequencer.c"] = "the queues of each view",
   ["settings/coordinator.c"] = "each queued group-wide change",
   ["stable.c"] = "each hold, and a buffer for each view",
+  ["state_transfer/pause.c"] = "each batch or event that waits for a state transfer",
 }
 
 local VAGUE_FILE_NAMES = { util = true, utils = true, common = true, misc = true, helper = true,

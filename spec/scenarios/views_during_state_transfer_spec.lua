@@ -81,3 +81,63 @@ describe("a state transfer during view changes (H22)", function()
     end)
   end
 end)
+
+-- With virtual synchrony, survivors agree on cho's messages too. In mode flush, the applications of
+-- ann and dee get later views only after the transfer, so the time is taken at their flush layers.
+local function check_synchronous(seed, stack, mode, write_delay)
+  local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 200000,
+    stack = ("spec/fixtures/checked_state_%s.lua"):format(stack), write_delay = write_delay,
+    with = { state_transfer = { mode = mode, window_bytes = "10kB" },
+      nakack = { retransmission = seed % 4 < 2 and "nak" or "ack" },
+      fd_all = { timeout = "600ms", interval = "100ms" }, verify_suspect = { timeout = "200ms" } } }
+  c.sim:set { capacity = "100kB" }
+  c:start_sender("bob", 500, "5ms")
+  c:start_sender("cho", 500, "5ms")
+  c.sim:run "500ms"
+  local result = c:get("dee", { from = "ann", timeout = "60s" })
+  c.sim:run "200ms"
+  c:join "eve"
+  c.sim:run "300ms"
+  c.sim:kill("cho", { silent = true })
+  assert(c.sim:run_until(function()
+    return table.concat(c.members.bob:view().members, " ") == "ann bob dee eve"
+  end, "10s"))
+  c.sim:run "500ms"
+  for _, name in ipairs { "ann", "dee" } do
+    assert.equal(c.members.bob:view().id, c.members[name].stack.flush:status().installed)
+  end
+  assert.is_nil(result.at, "the transfer ended before the view change")
+  assert(c.sim:run_until(function() return result.at end, "60s") and result.ok, result.detail)
+  c:get("eve", { timeout = "30s" })
+  c:quiesce "10s"
+  c:check(ALL)
+  assert.equal(500, c.states.dee.bob.n)
+  c.restarts = c.members.dee.state_transfer.restarts
+  c.sim:close()
+  return c
+end
+
+describe("a state transfer during view changes with virtual synchrony (H22)", function()
+  for _, stack in ipairs { "vsync", "total" } do
+    it("is exact and never restarts in mode flush, on " .. stack, function()
+      counters.each_seed(20, function(seed)
+        local c = check_synchronous(seed, stack, "flush", seed % 3 > 0 and "20ms" or nil)
+        assert.same({ 0, 0 }, { c.replayed, c.restarts })
+      end)
+    end)
+  end
+
+  it("marks nothing as replayed if the state is read without yielding, mode applied", function()
+    counters.each_seed(20, function(seed)
+      assert.equal(0, check_synchronous(seed, "vsync", "applied").replayed)
+    end)
+  end)
+
+  for _, mode in ipairs { "applied", "barrier" } do
+    it("restarts after the flush if the provider yields, mode " .. mode, function()
+      counters.each_seed(20, function(seed)
+        assert(check_synchronous(seed, "vsync", mode, "20ms").restarts > 0)
+      end)
+    end)
+  end
+end)

@@ -37,8 +37,8 @@ end
 
 --- Creates the group.
 ---@param options table `seed`, `latency`, `names`, `with`; `faults` (for sim:set, after joining);
----  `stacks` and `delivery_delay` (by member name); `filler` (bytes of padding in the state);
----  `write_delay` (time between the provider's writes)
+---  `stack`; `stacks` and `delivery_delay` (by member name); `filler` (bytes of padding in the
+---  state); `write_delay` (time between the provider's writes)
 function counters.new(options)
   local c = setmetatable({ options = options, members = {}, states = {}, busy = 0, problems = {},
     replayed = 0, sent = {}, received = {}, aborts = 0 }, Counters)
@@ -126,8 +126,9 @@ end
 function Counters:join(name, options)
   self.states[name] = {}
   self.members[name] = self.sim:join("count", {
-    stack = (self.options.stacks or {})[name] or "spec/fixtures/checked_state.lua", name = name,
-    with = self.options.with,
+    stack = (self.options.stacks or {})[name] or self.options.stack
+      or "spec/fixtures/checked_state.lua",
+    name = name, with = self.options.with,
     on = self:handlers(name) })
   if options and options.now then return self.members[name] end
 end

@@ -22,9 +22,9 @@ function state_group.serve(g, name)
   g[name]:on("warning", function() end)
 end
 
---- Like group.new in support/group.lua, with the "state" stack and the state handlers.
+--- Like group.new in support/group.lua, with the state handlers and by default the "state" stack.
 function state_group.new(options)
-  options.stack = "state"
+  options.stack = options.stack or "state"
   local g = group.new(options)
   g.errors = {}
   for _, name in ipairs(g.names) do state_group.serve(g, name) end

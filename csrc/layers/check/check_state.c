@@ -10,6 +10,11 @@
  * that, multicasts up to the start digest must not be delivered, and exactly those up to the end
  * digest must have the replayed flag.
  *
+ * A state in mode flush has no digests. From its last view until the state has been read or
+ * installed, each side must deliver no multicast and no view, and it must have processed all
+ * earlier multicasts. That view must be the same on both sides, which is checked if they share a
+ * world. Virtual synchrony ensures that they deliver the same multicasts before and after it.
+ *
  * The layer belongs above state_transfer. It reports violations to the oracle (debug/oracle.h). */
 
 #include "debug/oracle.h"
@@ -34,12 +39,17 @@ struct peer {
    * of queued work. State digests are taken at such moments, so they are checked against this
    * value. */
   uint64_t applied_last_turn;
+  uint64_t provided_in_view; /* Number of the view of the last state for this peer in mode flush. */
 };
 
 struct check_state {
   struct neap_layer layer;
   uint64_t unapplied, delivered, states_sent, states_received;
   bool fetching;
+  bool fetching_at_view, providing_at_view; /* The transfer is in mode flush. */
+  uint32_t request_id;                      /* Of the last request for this member's state. */
+  uint64_t delivered_in_view;
+  struct neap_addr provider; /* Of the state being fetched. */
   /* Owned digests of the last installed state. That state certainly includes the multicasts up to
    * start_digest, and may include those up to end_digest. */
   struct neap_digest *start_digest, *end_digest;
@@ -56,8 +66,8 @@ static const struct neap_attr check_state_attrs[] = {
   {NEAP_COUNTER, "delivered", AT(delivered), "messages",
     .doc = "Number of multicasts delivered through this checker."},
   {NEAP_COUNTER, "states_sent", AT(states_sent), "digests",
-    .doc = "Number of digests checked while this member provided its state. A complete transfer "
-           "has two: one at its start and one at its end."},
+    .doc = "Number of digests, or positions in mode flush, checked while this member provided its "
+           "state. A complete transfer has two: one at its start and one at its end."},
   {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
     .doc = "Number of state transfers whose state was installed at this member."},
   {NEAP_END},
@@ -68,6 +78,38 @@ static void replace(struct neap_digest **at, struct neap_digest *digest)
   neap_digest_ref(digest);
   neap_digest_unref(*at);
   *at = digest;
+}
+
+/* ---- Mode flush ---- */
+
+/* Checks that the application is exactly at the start of the view, as it does `action`. */
+static void check_at_view(struct check_state *c, const char *action)
+{
+  if (c->delivered_in_view)
+    neap_checker_violation(&c->layer, "the state was %s after %llu multicasts of the new view",
+      action, (unsigned long long)c->delivered_in_view);
+  else if (c->unapplied)
+    neap_checker_violation(&c->layer, "the state was %s while %llu multicasts were not applied",
+      action, (unsigned long long)c->unapplied);
+}
+
+static void check_provider_view(struct check_state *c)
+{
+  const struct neap_checker *provider = neap_checker_find(&c->layer, &c->provider);
+  const struct neap_peer *self =
+    provider ? neap_peer_find(provider->layer->stack, &neap_self(&c->layer)->addr) : NULL;
+  const struct peer *p = self ? neap_peer_state_find(provider->layer, self) : NULL;
+  if (p && p->provided_in_view && p->provided_in_view != c->layer.view->number)
+    neap_checker_violation(&c->layer, "the state of view %llu was received in view %llu",
+      (unsigned long long)p->provided_in_view, (unsigned long long)c->layer.view->number);
+}
+
+static void on_view(struct check_state *c)
+{
+  c->delivered_in_view = 0;
+  if (c->providing_at_view || (c->fetching && c->layer.view->transitional))
+    neap_checker_violation(&c->layer, "view %llu was delivered during a state transfer",
+      (unsigned long long)c->layer.view->number);
 }
 
 /* ---- Requester ---- */
@@ -101,7 +143,19 @@ static void on_layer_event(struct check_state *c, const struct neap_event *event
 {
   if (event->kind == NEAP_EVENT_STATE_BEGIN) {
     c->fetching = true;
+    c->fetching_at_view = !event->state_begin.digest;
+    c->provider = event->state_begin.peer->addr;
     replace(&c->next_start, event->state_begin.digest);
+    if (c->fetching_at_view) check_provider_view(c);
+  } else if (event->kind == NEAP_EVENT_VIEW) {
+    on_view(c);
+  } else if (event->kind == NEAP_EVENT_STATE_REQUEST) {
+    struct peer *p = neap_peer_state(&c->layer, event->state_request.peer);
+    c->providing_at_view = event->state_request.at_view;
+    c->request_id = event->state_request.request_id;
+    if (c->providing_at_view) p->provided_in_view = c->layer.view->number;
+  } else if (event->kind == NEAP_EVENT_STATE_STOP) {
+    c->providing_at_view = false;
   } else if (event->kind == NEAP_EVENT_SKIPPED) {
     struct peer *p = neap_peer_state(&c->layer, event->skipped.peer);
     p->skipped_to = event->skipped.seqno;
@@ -136,13 +190,24 @@ static void check_digest(struct check_state *c, const struct neap_digest *digest
   }
 }
 
+static void on_read(struct check_state *c, const struct neap_event *event, bool is_start)
+{
+  if (!c->providing_at_view || neap_event_key(event) != c->request_id) {
+    check_digest(
+      c, is_start ? event->state_read_begin.digest : event->state_read_end.digest, is_start);
+    return;
+  }
+  c->states_sent++;
+  check_at_view(c, "read");
+  c->providing_at_view = is_start;
+}
+
 static void on_app_event(struct check_state *c, const struct neap_event *event)
 {
-  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN)
-    check_digest(c, event->state_read_begin.digest, true);
-  if (event->kind == NEAP_EVENT_STATE_READ_END)
-    check_digest(c, event->state_read_end.digest, false);
+  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN || event->kind == NEAP_EVENT_STATE_READ_END)
+    on_read(c, event, event->kind == NEAP_EVENT_STATE_READ_BEGIN);
   if (event->kind != NEAP_EVENT_STATE_INSTALLED || !c->fetching) return;
+  if (c->fetching_at_view) check_at_view(c, "installed");
   c->fetching = false;
   c->states_received++;
   struct peer *p;
@@ -174,6 +239,7 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
     p->pending = b;
     c->unapplied++;
     c->delivered++;
+    c->delivered_in_view++;
     neap_msg_watch(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);

@@ -246,7 +246,8 @@ static void on_multicast(
   struct flush_stream *s = stream_of(f, m->from);
   if (hdr->no_loopback && m->from->self) m->marks |= NEAP_NO_LOOPBACK;
   if (m->marks & NEAP_REPLAYED) {
-    if (m->marks & NEAP_NO_LOOPBACK)
+    /* A sender that has moved on to a view without this member may still be heard. */
+    if (m->marks & NEAP_NO_LOOPBACK || !s || hdr->view != (uint32_t)f->installed->number)
       neap_msg_free(m);
     else
       neap_batch_push(out, m);

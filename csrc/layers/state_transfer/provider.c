@@ -9,16 +9,20 @@
  * DRAINING is used after a merge. The digest then covers all earlier multicasts of the reunited
  * members, so the application must process those that it has received before it reads its state.
  *
+ * With virtual synchrony, AWAIT_DRAINED replaces DRAINING and follows every view. A request in mode
+ * flush is served when the view that carried it has been passed up. Delivery then pauses until the
+ * state has been read for all requests of that view. Other requests wait for the end of a flush.
+ *
  * The start digest lists the multicasts that the state includes. The requester must refetch the
  * later ones, so their senders must not purge them. The provider ensures this with a hold: a cap on
  * the seqnos that it confirms in acks and stability votes. In AWAIT_APP the digest is not known
  * yet, so the hold freezes those seqnos. In READING they may advance up to the start digest.
  *
  * If the hold is not renewed for hold_timeout, the requester is told to restart. A requester that
- * consumes no chunk for stall_timeout is aborted if others are waiting.
+ * consumes no chunk for stall_timeout is aborted if others are waiting, or if it prolongs a pause.
  *
  * Invariant: the hold lasts from AWAIT_APP until STORED arrives or the transfer is aborted, and the
- * hold timer runs exactly as long. */
+ * hold timer runs exactly as long. Mode flush has no hold. */
 
 #include "layers/state_transfer/state_transfer.h"
 
@@ -27,8 +31,6 @@
 
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
-
-static void serve_next(struct state_transfer *s);
 
 /* ---- Holds ---- */
 
@@ -83,7 +85,8 @@ static void finish_request(struct state_transfer *s)
   neap_digest_unref(s->provided_digest);
   s->provided_digest = NULL;
   s->send_offset = s->send_limit = 0;
-  serve_next(s);
+  s->state_was_read = false;
+  state_serve_next(s);
 }
 
 /* Aborts the current transfer, if any, and tells the application to stop writing. */
@@ -108,6 +111,7 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
   (void)timer;
   s->hold_timeouts++;
   refuse_current(s, NEAP_RESET, "the state provider's hold_timeout expired");
+  state_update(s);
 }
 
 /* Aborts a state transfer whose requester has stopped acking while other requesters are waiting.
@@ -115,16 +119,18 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
  * keep causing each other's transfers to be aborted. */
 void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
+  struct state_transfer *s = (struct state_transfer *)layer;
   (void)timer;
-  refuse_current((struct state_transfer *)layer, NEAP_REFUSED,
-    "the state requester stalled while others were waiting (stall_timeout)");
+  refuse_current(
+    s, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
+  state_update(s);
 }
 
 void state_update_stall_timer(struct state_transfer *s)
 {
   bool has_unacked =
     s->provide_step == PROVIDE_READING && s->send_offset + s->send_window > s->send_limit;
-  if (!has_unacked || state_next_request(s) == s->queued)
+  if (!has_unacked || (state_next_request(s) == s->queued && !s->paused))
     neap_timer_stop(&s->stall_timer);
   else if (!s->stall_timer.armed)
     neap_timer_start(&s->layer, &s->stall_timer, s->stall_timeout);
@@ -134,17 +140,34 @@ void state_update_stall_timer(struct state_transfer *s)
 
 static void notify_application(struct state_transfer *s)
 {
+  bool is_flush = s->current.mode == STATE_FLUSH;
   s->provide_step = PROVIDE_AWAIT_APP;
-  s->hold_id = STATE_PROVIDER_HOLD | ++s->last_hold;
-  set_hold(s, NULL);
-  neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
-  state_notify(s,
-    NEAP_EVENT(state_request, .request_id = s->provide_id, .peer = neap_peer_ref(s->current.peer)));
+  if (!is_flush) {
+    s->hold_id = STATE_PROVIDER_HOLD | ++s->last_hold;
+    set_hold(s, NULL);
+    neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
+  }
+  state_notify(s, NEAP_EVENT(state_request, .request_id = s->provide_id,
+                    .peer = neap_peer_ref(s->current.peer), .at_view = is_flush));
+}
+
+/* Continues a request for which the application has processed enough. */
+static void continue_request(struct state_transfer *s)
+{
+  if (s->current.mode != STATE_BARRIER) {
+    notify_application(s);
+    return;
+  }
+  s->provide_step = PROVIDE_CLOSING;
+  neap_query_down(&s->layer,
+    &NEAP_EVENT(close_barrier, .barrier_id = s->provide_id, .peer = neap_peer_ref(s->current.peer),
+      .timeout = s->drain_timeout, .suspend_delivery = true));
 }
 
 static void start_request(struct state_transfer *s)
 {
-  if (!s->layer.stack->abandoned_receipts) s->must_drain = false;
+  bool is_synchronous = state_is_synchronous(s->layer.view);
+  if (!is_synchronous && !s->layer.stack->abandoned_receipts) s->must_drain = false;
   if (state_is_fetching(s)) {
     /* This member began to fetch a state itself while the request was waiting. */
     send_refusal(s, s->current.peer, s->current.number, NEAP_REFUSED,
@@ -152,18 +175,16 @@ static void start_request(struct state_transfer *s)
     finish_request(s);
   } else if (s->layer.view->number < s->current.view) {
     s->provide_step = PROVIDE_AWAIT_VIEW;
+  } else if (s->must_drain && is_synchronous) {
+    s->provide_step = PROVIDE_AWAIT_DRAINED;
+    state_notify(s, NEAP_EVENT(drain, .barrier_id = STATE_PROVIDER_DRAIN | s->provide_id));
   } else if (s->must_drain) {
     if (s->provide_step != PROVIDE_DRAINING)
       s->drain_deadline = neap_now(&s->layer) + s->drain_timeout;
     s->provide_step = PROVIDE_DRAINING;
     neap_timer_start(&s->layer, &s->drain_timer, DRAIN_POLL_INTERVAL);
-  } else if (s->current.mode == STATE_BARRIER) {
-    s->provide_step = PROVIDE_CLOSING;
-    neap_query_down(&s->layer, &NEAP_EVENT(close_barrier, .barrier_id = s->provide_id,
-                                 .peer = neap_peer_ref(s->current.peer),
-                                 .timeout = s->drain_timeout, .suspend_delivery = true));
   } else {
-    notify_application(s);
+    continue_request(s);
   }
 }
 
@@ -175,12 +196,32 @@ void state_on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
     refuse_current(s, NEAP_REFUSED, "the state provider's callbacks did not return in time");
   else
     start_request(s);
+  state_update(s);
+}
+
+void state_provide_on_drained(struct state_transfer *s, int code)
+{
+  if (s->provide_step != PROVIDE_AWAIT_DRAINED) return;
+  if (code < 0) {
+    refuse_current(s, NEAP_REFUSED, "the state provider cannot process its earlier messages");
+    return;
+  }
+  s->must_drain = s->deferred_views > 0;
+  continue_request(s);
+}
+
+static bool can_serve(const struct state_transfer *s, const struct request *r)
+{
+  if (!neap_in_view(s->layer.view, r->peer)) return false;
+  return r->mode == STATE_FLUSH
+           ? r->view == s->delivered_view
+           : !s->app_blocked && !s->deferred_first && !state_provide_needs_pause(s);
 }
 
 uint64_t state_next_request(const struct state_transfer *s)
 {
   uint64_t index = 0;
-  while (index < s->queued && !neap_in_view(s->layer.view, s->queue[index].peer)) index++;
+  while (index < s->queued && !can_serve(s, &s->queue[index])) index++;
   return index;
 }
 
@@ -195,7 +236,7 @@ static bool record_request(struct state_transfer *s, struct neap_peer *peer, uin
   return true;
 }
 
-static void serve_next(struct state_transfer *s)
+void state_serve_next(struct state_transfer *s)
 {
   uint64_t index = state_next_request(s);
   if (s->provide_step || index == s->queued) return;
@@ -220,13 +261,21 @@ static bool is_valid_requester(
   return neap_in_view(s->layer.view, peer) || view > s->layer.view->number;
 }
 
+/* Returns true if the request `r` is still valid in the current view. In mode flush, that is the
+ * case as long as the requester installs the same views, including merge views. */
+static bool is_valid_request(const struct state_transfer *s, const struct request *r)
+{
+  if (r->mode != STATE_FLUSH) return is_valid_requester(s, r->peer, r->view);
+  return r->view == s->layer.view->number || state_is_transitional(s, r->peer);
+}
+
 /* Removes the queued requests of `peer` (may be NULL) and of members that have left. */
 static void remove_requests(struct state_transfer *s, const struct neap_peer *peer)
 {
   uint64_t kept = 0;
   for (uint64_t i = 0; i < s->queued; i++) {
     struct neap_peer *requester = s->queue[i].peer;
-    if (requester == peer || !is_valid_requester(s, requester, s->queue[i].view))
+    if (requester == peer || !is_valid_request(s, &s->queue[i]))
       neap_peer_unref(requester);
     else
       s->queue[kept++] = s->queue[i];
@@ -253,13 +302,13 @@ void state_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
   schedule_queue_notice(s);
 }
 
-void state_provide_on_request(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
+/* Queues or refuses a request. Borrows request.peer. */
+static void add_request(struct state_transfer *s, struct request request)
 {
-  struct neap_peer *peer = m->from;
+  struct neap_peer *peer = request.peer;
   /* Half of the queue is reserved for members, so that non-members cannot fill it. */
   uint64_t capacity = neap_in_view(s->layer.view, peer) ? STATE_QUEUE_MAX : STATE_QUEUE_MAX / 2;
-  if (!is_valid_requester(s, peer, hdr->view) || !record_request(s, peer, hdr->number)) {
+  if (!is_valid_requester(s, peer, request.view) || !record_request(s, peer, request.number)) {
     s->stale++;
     return;
   }
@@ -267,28 +316,74 @@ void state_provide_on_request(
   if (s->provide_step && s->current.peer == peer) abort_transfer(s);
   if (state_is_fetching(s)) {
     send_refusal(
-      s, peer, hdr->number, NEAP_REFUSED, "the state provider is fetching the state itself");
+      s, peer, request.number, NEAP_REFUSED, "the state provider is fetching the state itself");
   } else if (s->queued >= capacity) {
-    send_refusal(s, peer, hdr->number, NEAP_REFUSED, "the state provider's request queue is full");
+    send_refusal(
+      s, peer, request.number, NEAP_REFUSED, "the state provider's request queue is full");
   } else {
-    s->queue[s->queued++] =
-      (struct request){neap_peer_ref(peer), hdr->view, hdr->number, hdr->mode == STATE_BARRIER};
-    serve_next(s);
+    neap_peer_ref(peer);
+    s->queue[s->queued++] = request;
+    state_serve_next(s);
     schedule_queue_notice(s);
   }
+}
+
+void state_provide_on_request(
+  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
+{
+  uint8_t mode = hdr->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
+  add_request(s, (struct request){m->from, hdr->view, hdr->number, mode});
+}
+
+/* Queues the requests in mode flush that the new view carries. */
+static void add_annotated_requests(struct state_transfer *s)
+{
+  const struct neap_view *view = s->layer.view;
+  for (const struct neap_annotation *a = view->annotations; a; a = a->next) {
+    uint32_t number;
+    if (state_read_annotation(s, a, &number) != neap_self(&s->layer)) continue;
+    /* A requester that was separated may have missed the view that first carried its request. */
+    if (!state_is_transitional(s, a->member))
+      ((struct state_peer *)neap_peer_state(&s->layer, a->member))->last_request_received = 0;
+    add_request(s, (struct request){a->member, view->number, number, STATE_FLUSH});
+  }
+}
+
+static bool needs_pause(const struct state_transfer *s, const struct request *r)
+{
+  return r->mode == STATE_FLUSH && r->view == s->delivered_view;
+}
+
+bool state_provide_needs_pause(const struct state_transfer *s)
+{
+  for (uint64_t i = 0; i < s->queued; i++)
+    if (needs_pause(s, &s->queue[i])) return true;
+  return needs_pause(s, &s->current) && !s->state_was_read;
+}
+
+void state_provide_end_pause(struct state_transfer *s, const char *reason)
+{
+  while (s->provide_step && state_provide_needs_pause(s)) refuse_current(s, NEAP_RESET, reason);
+}
+
+void state_provide_on_block(struct state_transfer *s)
+{
+  if (s->provide_step && s->current.mode != STATE_FLUSH)
+    refuse_current(s, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
 void state_provide_on_view(struct state_transfer *s)
 {
   if (s->layer.view->merged) s->merge_view = s->layer.view->number;
-  s->must_drain |= s->layer.view->merged;
+  s->must_drain |= s->layer.view->merged || state_is_synchronous(s->layer.view);
   remove_requests(s, NULL);
   if (s->provide_step &&
-      (!neap_in_view(s->layer.view, s->current.peer) || s->current.view < s->merge_view))
+      (!neap_in_view(s->layer.view, s->current.peer) || !is_valid_request(s, &s->current)))
     abort_transfer(s);
   else if (s->provide_step == PROVIDE_AWAIT_VIEW)
     start_request(s);
-  serve_next(s);
+  add_annotated_requests(s);
+  state_serve_next(s);
 }
 
 /* After a connection reset, sends REFUSE so that `peer` restarts its last state transfer. This
@@ -319,24 +414,27 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
 /* Called when the provider's application starts to read its state. `digest` lists the multicasts
  * that the state includes. Sends the digest to the requester and lets the application write the
  * first window_bytes of state. Refuses the request if no accurate digest exists (`digest` is
- * NULL). */
+ * NULL). Mode flush ignores the digest. */
 static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
 {
-  if (!digest) {
+  bool is_flush = s->current.mode == STATE_FLUSH;
+  if (!digest && !is_flush) {
     refuse_current(
       s, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
     return;
   }
-  state_advance_digest(s, digest, true);
-  set_hold(s, digest);
   struct neap_msg *m = state_msg_new(s, s->current.peer,
     (struct neap_state_ext_hdr){.type = NEAP_STATE_DIGEST,
       .number = s->current.number,
       .mode = s->current.mode,
-      .view = s->layer.view->number});
-  state_write_digest(m, digest);
+      .view = is_flush ? s->current.view : s->layer.view->number});
+  if (!is_flush) {
+    state_advance_digest(s, digest, true);
+    set_hold(s, digest);
+    state_write_digest(m, digest);
+    s->provided_digest = neap_digest_ref(digest);
+  }
   neap_pass_down_msg(&s->layer, m);
-  s->provided_digest = neap_digest_ref(digest);
   s->provide_step = PROVIDE_READING;
   reopen_barrier(s);
   s->send_limit = s->send_window = s->window_bytes;
@@ -381,7 +479,7 @@ static void send_end(struct state_transfer *s)
 {
   struct neap_msg *m = state_msg_new(s, s->current.peer,
     (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = s->current.number});
-  state_write_digest(m, s->provided_digest);
+  if (s->provided_digest) state_write_digest(m, s->provided_digest);
   neap_pass_down_msg(&s->layer, m);
   s->states_sent++;
   s->provide_step = PROVIDE_ENDED;
@@ -398,7 +496,9 @@ void state_provide_on_event(struct state_transfer *s, struct neap_event *event)
   } else if (s->provide_step != PROVIDE_READING) {
     return;
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
-    if (event->state_read_end.digest) on_read_end(s, event->state_read_end.digest);
+    s->state_was_read = true;
+    if (s->provided_digest && event->state_read_end.digest)
+      on_read_end(s, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
     send_chunk(s, &event->state_write);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE_END) {
@@ -412,6 +512,7 @@ void state_provide_on_msg(
   bool is_current =
     s->provide_step && m->from == s->current.peer && hdr->number == s->current.number;
   if (!is_current && hdr->type == NEAP_STATE_CANCEL) {
+    record_request(s, m->from, hdr->number); /* The view with the request may be yet to come. */
     for (uint64_t i = 0; i < s->queued; i++)
       if (s->queue[i].peer == m->from && s->queue[i].number == hdr->number)
         remove_requests(s, m->from);

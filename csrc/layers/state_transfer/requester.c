@@ -2,6 +2,13 @@
  *
  *   IDLE -> REQUESTED -> [AWAIT_VIEW] -> [CLOSING] -> REWIND -> READING -> INSTALLING -> IDLE
  *
+ * In mode flush, the steps are
+ *
+ *   IDLE -> FLUSHING -> REQUESTED -> READING -> INSTALLING -> IDLE
+ *
+ * and delivery pauses from REQUESTED on. In the other modes, BLOCKED precedes REQUESTED while a
+ * flush is in progress.
+ *
  * AWAIT_VIEW is used if the provider has a newer view, and CLOSING in barrier mode. INSTALLING
  * begins when END has arrived, all multicasts to be replayed have arrived, and the application has
  * processed the messages that preceded the transfer.
@@ -20,7 +27,7 @@
  * recovers, gms excludes one of its ends. If that is the requester, an unfinished transfer fails.
  *
  * Invariants: `provider` is set in all steps but IDLE; `rewound` is set exactly in READING and
- * INSTALLING; multicasts are buffered only while `rewound` is set. */
+ * INSTALLING, except in mode flush; multicasts are buffered only while `rewound` is set. */
 
 #include <stdio.h>
 
@@ -49,12 +56,6 @@ static struct neap_peer *choose_provider(struct state_transfer *s);
  *
  * During a transfer nakack acks buffered multicasts although they are not applied yet. Above
  * max_buffered_bytes a hold stops these acks, so the senders block when their windows fill. */
-
-/* True for a reliable multicast, including one reassembled from fragments. */
-static bool is_reliable_mcast(const struct neap_msg *m)
-{
-  return !m->to && (m->receipts || m->fragments);
-}
 
 /* Returns true if the installed state certainly includes the multicast `m`, so that `m` must be
  * dropped. Otherwise returns false. If it is uncertain whether the state includes `m`, also sets
@@ -111,7 +112,7 @@ static void filter_and_pass_up(struct state_transfer *s, struct neap_batch *batc
   struct neap_batch out = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (is_reliable_mcast(m) && ((s->aborted && m->marks & NEAP_REPLAYED) || in_state(s, m)))
+    if (state_is_reliable_mcast(m) && ((s->aborted && m->marks & NEAP_REPLAYED) || in_state(s, m)))
       neap_msg_free(m);
     else
       neap_batch_push(&out, m);
@@ -141,7 +142,7 @@ void state_deliver(struct state_transfer *s, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (is_reliable_mcast(m) && s->fetch_mode == STATE_APPLIED) {
+    if (state_is_reliable_mcast(m) && s->fetch_mode == STATE_APPLIED) {
       s->buffered_bytes += m->len;
       s->buffered++;
       neap_batch_push(m->marks & NEAP_REPLAYED ? &s->replayed_msgs : &s->new_msgs, m);
@@ -220,6 +221,7 @@ static void reopen_barrier(struct state_transfer *s)
 
 static void reset_fetch(struct state_transfer *s)
 {
+  if (s->fetch_step == FETCH_FLUSHING) state_annotate(s, NULL, 0);
   s->fetch_step = FETCH_IDLE;
   s->begin_sent = s->app_ready = s->rewound = s->caught_up = s->end_received = false;
   s->bytes_delivered = s->bytes_consumed = 0;
@@ -251,7 +253,7 @@ static void abort_attempt(struct state_transfer *s, const char *reason)
     s->aborts++;
     state_notify(s, notification);
   }
-  if (s->fetch_step >= FETCH_REWIND) abort_rewind(s);
+  if (s->fetch_step >= FETCH_REWIND && s->fetch_mode != STATE_FLUSH) abort_rewind(s);
   reopen_barrier(s);
   reset_fetch(s);
 }
@@ -327,11 +329,22 @@ static void send_request(struct state_transfer *s)
     return;
   }
   struct state_peer *p = neap_peer_state(&s->layer, s->provider);
-  s->fetch_step = FETCH_REQUESTED;
+  s->fetch_mode = (uint8_t)s->mode;
   p->last_request_sent = ++s->number;
-  s->requests_sent++;
   s->progress_at = neap_now(&s->layer);
   neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
+  if (s->in_flush && s->fetch_mode != STATE_FLUSH) {
+    s->fetch_step = FETCH_BLOCKED;
+    return;
+  }
+  s->requests_sent++;
+  if (s->fetch_mode == STATE_FLUSH) {
+    s->fetch_step = FETCH_FLUSHING;
+    state_annotate(s, s->provider, s->number);
+    neap_event_down(&s->layer, &NEAP_EVENT(flush_request));
+    return;
+  }
+  s->fetch_step = FETCH_REQUESTED;
   neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider,
                                   (struct neap_state_ext_hdr){.type = NEAP_STATE_REQUEST,
                                     .number = s->number,
@@ -384,11 +397,12 @@ static void on_provider_stalled(struct state_transfer *s)
 void state_on_progress_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  if (awaits_application(s))
+  /* A flush has its own timeout, after which it suspects the members that hold it up. */
+  if (awaits_application(s) || s->fetch_step < FETCH_REQUESTED)
     neap_timer_start(layer, timer, s->stall_timeout);
   else
     on_provider_stalled(s);
-  s->fetching = state_is_fetching(s);
+  state_update(s);
 }
 
 /* True if `report` lists the link between this member and `peer`. Either end may report it. */
@@ -526,6 +540,50 @@ void state_fetch_on_barrier(struct state_transfer *s, int code)
     rewind_streams(s);
 }
 
+/* ---- Virtual synchrony ---- */
+
+bool state_fetch_needs_pause(const struct state_transfer *s)
+{
+  if (s->fetch_mode == STATE_FLUSH)
+    return s->fetch_step >= FETCH_REQUESTED && s->delivered_view == s->provider_view;
+  /* It is too late to restart, and the next view must not overtake the buffered multicasts. */
+  return s->fetch_step == FETCH_INSTALLING && s->app_blocked;
+}
+
+void state_fetch_end_pause(struct state_transfer *s, const char *reason)
+{
+  if (state_fetch_needs_pause(s) && s->fetch_step < FETCH_INSTALLING)
+    restart(s, reason, NEAP_RESET);
+}
+
+void state_fetch_on_flush(struct state_transfer *s)
+{
+  if (!state_is_fetching(s) || s->fetch_mode == STATE_FLUSH) return;
+  if (s->fetch_step == FETCH_BLOCKED && !s->in_flush)
+    send_request(s);
+  else if (s->fetch_step > FETCH_BLOCKED && s->fetch_step < FETCH_INSTALLING && s->in_flush)
+    restart(s, "a flush interrupted the state transfer", NEAP_RESET);
+}
+
+/* Starts the pause if the new view carries the current request. If it carries an abandoned one,
+ * cancels that again, because the provider may have been unreachable the first time. */
+static void find_own_request(struct state_transfer *s)
+{
+  for (const struct neap_annotation *a = s->layer.view->annotations; a; a = a->next) {
+    uint32_t number;
+    struct neap_peer *provider = a->member->self ? state_read_annotation(s, a, &number) : NULL;
+    if (!provider) continue;
+    if (provider != s->provider || number != s->number) {
+      send_cancel(s, provider, number);
+    } else if (s->fetch_step == FETCH_FLUSHING) {
+      s->fetch_step = FETCH_REQUESTED;
+      s->provider_view = s->layer.view->number;
+      state_annotate(s, NULL, 0);
+      record_progress(s);
+    }
+  }
+}
+
 /* ---- Chunks and installation ---- */
 
 /* Passes a chunk of state to the application. Takes ownership of m. */
@@ -550,15 +608,10 @@ static void install_if_complete(struct state_transfer *s)
     NEAP_EVENT(state_end, .request_id = s->request_id, .digest = neap_digest_ref(s->end_digest)));
 }
 
-void state_fetch_on_rewound(struct state_transfer *s)
+static void begin_reading(struct state_transfer *s)
 {
   struct neap_msg *m;
-  if (s->fetch_step != FETCH_REWIND) return;
-  if (s->layer.view->number > s->provider_view) {
-    restart(s, "the view changed during the state transfer", NEAP_RESET);
-    return;
-  }
-  s->rewound = s->begin_sent = true;
+  s->begin_sent = true;
   s->fetch_step = FETCH_READING;
   record_progress(s);
   state_notify(
@@ -568,10 +621,33 @@ void state_fetch_on_rewound(struct state_transfer *s)
   install_if_complete(s);
 }
 
+void state_fetch_on_rewound(struct state_transfer *s)
+{
+  if (s->fetch_step != FETCH_REWIND) return;
+  if (s->layer.view->number > s->provider_view) {
+    restart(s, "the view changed during the state transfer", NEAP_RESET);
+    return;
+  }
+  s->rewound = true;
+  begin_reading(s);
+}
+
+/* Handles DIGEST in mode flush. The two members can have found the request in different views, if
+ * they were separated in between. */
+static void on_state_read(struct state_transfer *s, const struct neap_state_ext_hdr *hdr)
+{
+  if (!state_fetch_needs_pause(s) || hdr->mode != STATE_FLUSH || hdr->view != s->provider_view) {
+    restart(s, "the state provider read its state in another view", NEAP_RESET);
+    return;
+  }
+  s->caught_up = true;
+  begin_reading(s);
+}
+
 void state_fetch_on_replay_progress(struct state_transfer *s)
 {
   uint64_t now = neap_now(&s->layer);
-  if (s->fetch_step != FETCH_READING) return;
+  if (s->fetch_step != FETCH_READING || !s->rewound) return;
   record_progress(s);
   if (now - s->renewed_at < state_keepalive_interval(s->hold_timeout)) return;
   s->renewed_at = now;
@@ -581,7 +657,7 @@ void state_fetch_on_replay_progress(struct state_transfer *s)
 
 void state_fetch_on_caught_up(struct state_transfer *s, int code)
 {
-  if (s->fetch_step != FETCH_READING) return;
+  if (s->fetch_step != FETCH_READING || !s->rewound) return;
   if (code < 0) {
     restart(s, "multicasts that follow the state are no longer available", code);
     return;
@@ -617,10 +693,12 @@ void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id)
 {
   if (s->fetch_step != FETCH_INSTALLING || request_id != s->request_id) return;
   s->states_received++;
-  commit_rewind(s);
-  reopen_barrier(s);
-  neap_event_down(
-    &s->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(s->layer.view->members[0])));
+  if (s->fetch_mode != STATE_FLUSH) {
+    commit_rewind(s);
+    reopen_barrier(s);
+    neap_event_down(
+      &s->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(s->layer.view->members[0])));
+  }
   reset_fetch(s);
 }
 
@@ -651,11 +729,14 @@ void state_fetch_on_msg(
       neap_batch_push(&s->early_chunks, m);
     return;
   }
-  if (is_current && s->fetch_step == FETCH_REQUESTED && hdr->type == NEAP_STATE_DIGEST) {
+  bool begins = is_current && s->fetch_step <= FETCH_REQUESTED && hdr->type == NEAP_STATE_DIGEST;
+  if (begins && s->fetch_mode == STATE_FLUSH) {
+    on_state_read(s, hdr);
+  } else if (begins && s->fetch_step == FETCH_REQUESTED) {
     on_start_digest(s, m, hdr);
   } else if (reading && hdr->type == NEAP_STATE_END) {
-    s->end_digest = state_read_digest(s, m);
-    s->end_received = s->end_digest != NULL;
+    if (s->fetch_mode != STATE_FLUSH) s->end_digest = state_read_digest(s, m);
+    s->end_received = s->end_digest || s->fetch_mode == STATE_FLUSH;
     if (s->end_received)
       install_if_complete(s);
     else
@@ -668,10 +749,10 @@ void state_fetch_on_msg(
   neap_msg_free(m);
 }
 
-void state_fetch_on_view(struct state_transfer *s)
+/* Continues or restarts a transfer that has not reached INSTALLING. */
+static void apply_view(struct state_transfer *s)
 {
   const struct neap_view *view = s->layer.view;
-  if (!state_is_fetching(s) || s->fetch_step == FETCH_INSTALLING) return;
   bool early = s->fetch_step > FETCH_REQUESTED && s->fetch_step < FETCH_READING;
   if (!neap_in_view(view, s->provider))
     restart(s,
@@ -679,7 +760,9 @@ void state_fetch_on_view(struct state_transfer *s)
         ? "a failed link or a crash separated this member from the state provider"
         : "the state provider left the group",
       NEAP_LEFT);
-  else if (view->merged)
+  else if (s->fetch_step < FETCH_REQUESTED)
+    return;
+  else if (s->fetch_mode == STATE_FLUSH ? !state_is_transitional(s, s->provider) : view->merged)
     restart(s, "groups merged during the state transfer", NEAP_RESET);
   else if (s->fetch_step == FETCH_READING && !s->caught_up && view->left_count)
     restart(s, "a member left before its multicasts could be replayed", NEAP_RESET);
@@ -687,6 +770,12 @@ void state_fetch_on_view(struct state_transfer *s)
     prepare_rewind(s);
   else if (early && view->number > s->provider_view)
     restart(s, "the view changed during the state transfer", NEAP_RESET);
+}
+
+void state_fetch_on_view(struct state_transfer *s)
+{
+  if (state_is_fetching(s) && s->fetch_step < FETCH_INSTALLING) apply_view(s);
+  find_own_request(s);
 }
 
 /* ---- Connection resets ---- */

@@ -25,6 +25,17 @@
  * the provider closes the `barrier` layer while it takes D, and the requester closes it until the
  * state is installed.
  *
+ * Mode flush needs virtual synchrony, and uses no digests, holds or replays. The requester puts its
+ * request into a flush as an annotation, so both members find it in the same view W. Both pass W up
+ * and then pause (pause.c): the provider until its application has processed everything up to W and
+ * has read the state, and the requester until the state is installed. The state therefore includes
+ * exactly the multicasts before W. DIGEST and END are empty, and DIGEST names W. Later views do not
+ * affect the transfer, unless they separate the two members.
+ *
+ * The other modes cannot describe the multicasts that a flush holds back or forwards. With virtual
+ * synchrony, such a transfer therefore lies within one view: a flush restarts it, and the provider
+ * first lets its application process the earlier views.
+ *
  * No timeout limits the duration of a transfer, only the time without progress. A requester that is
  * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the
  * requesters that wait for their turn.
@@ -49,13 +60,15 @@ static const struct neap_header state_transfer_headers[] = {
 
 #define AT(member) offsetof(struct state_transfer, member)
 static const struct neap_attr state_transfer_attrs[] = {
-  {NEAP_PARAM, "mode", AT(mode), "", STATE_APPLIED, STATE_APPLIED, STATE_BARRIER,
-    .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "applied barrier",
+  {NEAP_PARAM, "mode", AT(mode), "", STATE_APPLIED, STATE_APPLIED, STATE_FLUSH, .type = NEAP_CHOICE,
+    .live = NEAP_NOW, .choices = "applied barrier flush",
     .doc = "How the state that this member fetches is kept consistent with concurrent "
            "multicasts. With the value `applied`, the member that provides the state keeps "
            "delivering messages and reports which ones the state includes. With `barrier`, both "
-           "members pause delivery, which requires the `barrier` layer. A change applies to the "
-           "next transfer."},
+           "members pause delivery, which requires the `barrier` layer. With `flush`, both "
+           "pause at the start of a new view, so that no multicast is ever in doubt; this requires "
+           "the `flush` layer, and is the only mode allowed with total order. A change applies to "
+           "the next transfer."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(30), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "The state provider prevents the purging of multicasts that are newer than the state "
@@ -73,7 +86,8 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Number of multicast bytes that the requester buffers during a transfer before it "
-           "applies backpressure to the senders."},
+           "applies backpressure to the senders. In mode `flush`, the senders' windows are the "
+           "limit instead."},
   {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 256000, 1000, 4000000, .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent but not yet consumed by the requester's application. A "
            "change applies to the next transfer."},
@@ -90,6 +104,15 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Size of the multicasts buffered until the state is installed."},
   {NEAP_GAUGE, "buffered", AT(buffered), "messages",
     .doc = "Number of multicasts buffered until the state is installed."},
+  {NEAP_GAUGE, "paused", AT(paused), "", .type = NEAP_BOOL,
+    .doc = "True while multicasts and views are deferred until a state has been read or "
+           "installed. This happens only with virtual synchrony."},
+  {NEAP_GAUGE, "deferred", AT(deferred), "messages",
+    .doc = "Number of multicasts that wait for the end of the pause."},
+  {NEAP_GAUGE, "deferred_bytes", AT(deferred_bytes), "bytes",
+    .doc = "Size of the multicasts that wait for the end of the pause."},
+  {NEAP_GAUGE, "deferred_views", AT(deferred_views), "views",
+    .doc = "Number of views that wait for the end of the pause."},
   {NEAP_COUNTER, "requests_sent", AT(requests_sent), "requests",
     .doc = "Number of state requests sent by this member."},
   {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
@@ -148,10 +171,49 @@ struct neap_msg *state_msg_new(
   return m;
 }
 
-/* After a protocol step, updates the `fetching` and `providing` gauges and the timer that enforces
- * stall_timeout. */
-static void update_status(struct state_transfer *s)
+bool state_is_transitional(const struct state_transfer *s, const struct neap_peer *peer)
 {
+  const struct neap_view *view = s->layer.view;
+  for (uint32_t i = 0; i < view->transitional_count; i++)
+    if (view->transitional[i] == peer) return true;
+  return false;
+}
+
+/* An annotation holds the provider's address and the transfer number (u32). */
+enum { ANNOTATION_BYTES_MAX = 64 };
+
+void state_annotate(struct state_transfer *s, const struct neap_peer *provider, uint32_t number)
+{
+  struct neap_event event = NEAP_EVENT(annotate, .topic = NEAP_EXT_STATE);
+  if (provider) {
+    uint8_t bytes[ANNOTATION_BYTES_MAX];
+    struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+    neap_write_addr(&w, &provider->addr);
+    neap_write_u32(&w, number);
+    NEAP_ASSERT(!w.full);
+    event.annotate.msg = neap_msg_new_bytes(s->layer.stack, bytes, (uint32_t)(w.at - bytes));
+  }
+  neap_event_down(&s->layer, &event);
+}
+
+struct neap_peer *state_read_annotation(
+  const struct state_transfer *s, const struct neap_annotation *annotation, uint32_t *number)
+{
+  const struct neap_view *view = s->layer.view;
+  struct neap_reader r = neap_reader_of(annotation->data, annotation->len);
+  struct neap_addr addr;
+  if (annotation->topic != NEAP_EXT_STATE) return NULL;
+  neap_read_addr(&r, &addr);
+  *number = neap_read_u32(&r);
+  for (uint32_t i = 0; i < view->count && !r.fault; i++)
+    if (view->members[i] != annotation->member && neap_addr_equal(&view->members[i]->addr, &addr))
+      return view->members[i];
+  return NULL;
+}
+
+void state_update(struct state_transfer *s)
+{
+  state_update_pause(s);
   s->fetching = state_is_fetching(s);
   s->providing = s->provide_step != PROVIDE_IDLE;
   state_update_stall_timer(s);
@@ -235,13 +297,21 @@ static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
   neap_msg_free(m);
 }
 
+static void on_app_msgs(struct state_transfer *s, struct neap_batch *batch)
+{
+  if (s->paused)
+    state_defer_multicasts(s, batch);
+  else
+    state_deliver(s, batch);
+}
+
 static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
   if (!neap_batch_has(batch, layer, 0)) {
-    state_deliver(s, batch);
+    on_app_msgs(s, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
@@ -249,17 +319,34 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
       neap_batch_push(&out, m);
       continue;
     }
-    if (out.first) state_deliver(s, &out);
+    if (out.first) on_app_msgs(s, &out);
     on_protocol_msg(s, m);
   }
-  if (out.first) state_deliver(s, &out);
-  update_status(s);
+  if (out.first) on_app_msgs(s, &out);
+  state_update(s);
 }
 
 static void on_barrier_closed(struct state_transfer *s, uint64_t barrier_id, int code)
 {
   if (barrier_id == (STATE_REQUESTER_BARRIER | s->number)) state_fetch_on_barrier(s, code);
   if (barrier_id == s->provide_id) state_provide_on_barrier(s, code);
+}
+
+static enum neap_verdict on_view(struct state_transfer *s, const struct neap_event *event)
+{
+  bool is_synchronous = state_is_synchronous(s->layer.view);
+  if (is_synchronous) state_defer_event(s, event);
+  state_fetch_on_view(s);
+  state_provide_on_view(s);
+  return is_synchronous ? NEAP_STOP : NEAP_PASS;
+}
+
+static void on_block(struct state_transfer *s)
+{
+  if (!s->app_blocked) state_notify(s, NEAP_EVENT(block));
+  s->in_flush = s->app_blocked = true;
+  state_fetch_on_flush(s);
+  state_provide_on_block(s);
 }
 
 static enum neap_verdict state_transfer_event(
@@ -291,9 +378,29 @@ static enum neap_verdict state_transfer_event(
     state_provide_on_event(s, event);
     break;
   case NEAP_EVENT_VIEW:
-    if (up) state_fetch_on_view(s);
-    if (up) state_provide_on_view(s);
-    verdict = NEAP_PASS;
+    verdict = up ? on_view(s, event) : NEAP_PASS;
+    break;
+  case NEAP_EVENT_BLOCK:
+    on_block(s);
+    break;
+  case NEAP_EVENT_UNBLOCK:
+    s->in_flush = false;
+    state_fetch_on_flush(s);
+    break;
+  case NEAP_EVENT_END_OF_VIEW:
+    if (event->answered) return NEAP_STOP;
+    if (!s->paused) return NEAP_PASS;
+    /* The flush must not wait for the pause. The layers above get a query of their own later. */
+    state_defer_event(s, &NEAP_EVENT(end_of_view));
+    return NEAP_ANSWER;
+  case NEAP_EVENT_FLUSH_DONE:
+    if (!s->deferred_views) return NEAP_PASS;
+    state_defer_event(s, event);
+    break;
+  case NEAP_EVENT_DRAINED:
+    if (!(event->drained.barrier_id & STATE_PROVIDER_DRAIN)) return NEAP_PASS;
+    if (event->drained.barrier_id == (STATE_PROVIDER_DRAIN | s->provide_id))
+      state_provide_on_drained(s, event->drained.code);
     break;
   case NEAP_EVENT_CONNECTION_RESET:
     if (!neap_in_view(layer->view, event->connection_reset.peer)) return NEAP_PASS;
@@ -334,7 +441,7 @@ static enum neap_verdict state_transfer_event(
   default:
     return NEAP_PASS;
   }
-  update_status(s);
+  state_update(s);
   return verdict;
 }
 
@@ -346,6 +453,7 @@ static void state_transfer_close(struct neap_layer *layer)
   neap_timer_stop(&s->progress_timer);
   neap_timer_stop(&s->queue_timer);
   neap_timer_stop(&s->drain_timer);
+  state_free_deferred(s);
   neap_batch_free(&s->early_chunks);
   neap_batch_free(&s->new_msgs);
   neap_batch_free(&s->replayed_msgs);
@@ -375,12 +483,18 @@ static void state_transfer_check(const struct neap_layer *layer)
   NEAP_ASSERT(filtered_senders == s->filtered_senders && bytes == s->buffered_bytes);
   NEAP_ASSERT(s->buffered == s->new_msgs.count + s->replayed_msgs.count);
   NEAP_ASSERT((s->rewound || !s->buffered) && (s->replaying || !s->aborted));
-  NEAP_ASSERT(s->rewound == (s->fetch_step >= FETCH_READING));
+  NEAP_ASSERT(s->rewound == (s->fetch_step >= FETCH_READING && s->fetch_mode != STATE_FLUSH));
+  NEAP_ASSERT(s->paused == (state_fetch_needs_pause(s) || state_provide_needs_pause(s)));
+  NEAP_ASSERT(s->paused ? state_is_fetching(s) || s->provide_step : !s->deferred_first);
+  NEAP_ASSERT(s->deferred_first || (!s->deferred && !s->deferred_bytes && !s->deferred_views));
+  NEAP_ASSERT(s->app_blocked == (s->in_flush || (s->app_blocked && s->deferred_views)));
+  NEAP_ASSERT(s->fetch_step != FETCH_BLOCKED || s->in_flush);
   NEAP_ASSERT(!s->provider == !state_is_fetching(s));
   NEAP_ASSERT(s->progress_timer.armed == state_is_fetching(s));
   NEAP_ASSERT(!s->queued || s->queue_timer.armed);
   NEAP_ASSERT(s->drain_timer.armed == (s->provide_step == PROVIDE_DRAINING));
-  NEAP_ASSERT(!s->start_digest == (s->fetch_step <= FETCH_REQUESTED));
+  NEAP_ASSERT(
+    !s->start_digest == (s->fetch_step <= FETCH_REQUESTED || s->fetch_mode == STATE_FLUSH));
   NEAP_ASSERT(!s->hold_id == !s->hold_timer.armed && !s->current.peer == !s->provide_step);
   NEAP_ASSERT(!s->hold_id || s->provide_step >= PROVIDE_AWAIT_APP);
   NEAP_ASSERT(
@@ -394,13 +508,17 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   neap_result_record(result, NULL);
   if (s->provider) neap_result_peer(result, "provider", s->provider);
   if (s->current.peer) neap_result_peer(result, "requester", s->current.peer);
+  if (s->fetch_step == FETCH_BLOCKED || s->fetch_step == FETCH_FLUSHING)
+    neap_result_bool(result, "awaits_flush", true);
+  if (s->provide_step == PROVIDE_AWAIT_DRAINED) neap_result_bool(result, "awaits_callbacks", true);
   return 0;
 }
 
 static const struct neap_op state_transfer_ops[] = {
   {"status",
     "Returns the provider from which this member is fetching the state, and the requester to "
-    "which it is sending its own, if any.",
+    "which it is sending its own, if any. `awaits_flush` is set while its request waits for a "
+    "flush, and `awaits_callbacks` while it must process earlier views before it reads its state.",
     op_status},
   {0},
 };
@@ -408,7 +526,8 @@ static const struct neap_op state_transfer_ops[] = {
 const struct neap_class neap_state_transfer = {
   .name = "state_transfer",
   .doc = "Transfers the application state between members while the group keeps sending.",
-  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view",
+  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view sync(mode=flush)",
+  .conflicts = "total(mode!=flush)",
   .provides = "state",
   .breaks = "jgroups5",
   .size = sizeof(struct state_transfer),

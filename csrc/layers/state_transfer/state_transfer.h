@@ -3,6 +3,7 @@
  *   state_transfer.c   protocol description, attributes, digest encoding, dispatch
  *   requester.c        fetches a state and buffers the multicasts that arrive meanwhile
  *   provider.c         queues requests and serves them one at a time
+ *   pause.c            defers multicasts and views, on a stack with virtual synchrony
  *
  * Functions borrow their pointer arguments unless stated otherwise. */
 
@@ -16,8 +17,9 @@
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 
 /* Values of the `mode` parameter. With STATE_APPLIED, the provider keeps delivering messages during
- * a transfer. With STATE_BARRIER, both sides pause delivery briefly. */
-enum { STATE_APPLIED, STATE_BARRIER };
+ * a transfer. With STATE_BARRIER, both sides pause delivery briefly. With STATE_FLUSH, both pause
+ * at the start of the same view. */
+enum { STATE_APPLIED, STATE_BARRIER, STATE_FLUSH };
 
 /* Maximum number of state requests that wait at a provider; further ones are refused. A guess. */
 enum { STATE_QUEUE_MAX = 64 };
@@ -26,6 +28,8 @@ enum { STATE_QUEUE_MAX = 64 };
  * so they must stay in chronological order. */
 enum fetch_step {
   FETCH_IDLE,       /* No transfer is in progress. */
+  FETCH_BLOCKED,    /* Waiting for the end of a flush, in order to send the request. */
+  FETCH_FLUSHING,   /* Mode flush: waiting for the view that carries the request. */
   FETCH_REQUESTED,  /* The request was sent; waiting for the provider's digest. */
   FETCH_AWAIT_VIEW, /* Waiting for the view in which the provider took its digest. */
   FETCH_CLOSING,    /* Waiting for the barrier to close. */
@@ -44,7 +48,9 @@ enum provide_step {
   PROVIDE_IDLE, /* No request is being served. */
   /* The requester has a newer view. The provider waits until it has installed that view too. */
   PROVIDE_AWAIT_VIEW,
-  PROVIDE_DRAINING,  /* Waiting for the application to process multicasts from before a merge. */
+  PROVIDE_DRAINING, /* Waiting for the application to process multicasts from before a merge. */
+  /* With virtual synchrony: waiting for the application to process the earlier views. */
+  PROVIDE_AWAIT_DRAINED,
   PROVIDE_CLOSING,   /* Waiting for the barrier to close. */
   PROVIDE_AWAIT_APP, /* Waiting for the application to start reading its state. */
   /* The provider is sending chunks of state. It has already sent a digest, which tells the
@@ -58,9 +64,9 @@ enum provide_step {
 /* A state request received by the provider. */
 struct request {
   struct neap_peer *peer; /* The requester; owned reference. */
-  uint64_t view;          /* Number of the requester's view when it sent the request. */
-  uint32_t number;        /* Transfer number, chosen by the requester. */
-  uint8_t mode;           /* The transfer's `mode` parameter: STATE_APPLIED or STATE_BARRIER. */
+  uint64_t view;   /* Number of the view in which the request was sent, or that carried it. */
+  uint32_t number; /* Transfer number, chosen by the requester. */
+  uint8_t mode;    /* The transfer's `mode` parameter. */
 };
 
 /* Per-member state. */
@@ -88,12 +94,18 @@ struct state_transfer {
   uint64_t mode, hold_timeout, drain_timeout, stall_timeout, max_buffered_bytes, window_bytes,
     chunk_size;
   /* gauges */
-  uint64_t queued, buffered_bytes, buffered;
-  bool fetching, providing;
+  uint64_t queued, buffered_bytes, buffered, deferred_bytes, deferred, deferred_views;
+  bool fetching, providing, paused;
   /* counters */
   uint64_t requests_sent, states_received, states_sent, bytes_received, bytes_sent, restarts,
     aborts, refused, hold_timeouts;
   uint64_t skipped, replayed, stale, malformed, backpressure_events;
+
+  /* Virtual synchrony */
+  bool in_flush;           /* block has arrived from below, and unblock has not. */
+  bool app_blocked;        /* block was passed up, and unblock was not. */
+  uint64_t delivered_view; /* Number of the last view that was passed up. */
+  struct deferred *deferred_first, *deferred_last; /* Owned queue; see pause.c. */
 
   /* Requester */
   uint8_t fetch_step; /* enum fetch_step */
@@ -113,13 +125,14 @@ struct state_transfer {
   bool caught_up;
   /* True once the provider's END message, which follows the last chunk of state, has arrived. */
   bool end_received;
-  /* The `mode` parameter in effect for the current fetch: STATE_APPLIED or STATE_BARRIER. It is
-   * taken from the provider's reply. */
+  /* The `mode` parameter in effect for the current attempt. The provider's reply decides between
+   * STATE_APPLIED and STATE_BARRIER. */
   uint8_t fetch_mode;
   uint8_t connection_resets; /* Connection resets during the current get_state call. */
   uint32_t request_id;       /* The application's id for the get_state call. */
   uint32_t number;           /* Transfer number, incremented for each request sent. */
-  /* Number of the provider's view when it began to read its state and took start_digest. */
+  /* Number of the provider's view when it began to read its state and took start_digest. In mode
+   * flush, the view that carried the request. */
   uint64_t provider_view;
   uint64_t bytes_delivered; /* Bytes of state passed to the application. */
   uint64_t bytes_consumed;  /* Bytes of state that the application has processed. */
@@ -186,7 +199,10 @@ struct state_transfer {
   struct neap_timer stall_timer; /* Aborts a stalled transfer if other requesters are waiting. */
   struct neap_timer queue_timer; /* Sends QUEUED to the waiting requesters. */
 
-  bool must_drain;               /* Multicasts from before the last merge may be unprocessed. */
+  bool state_was_read; /* The application has finished reading the state being sent. */
+  /* Multicasts that no digest describes may be unprocessed: those from before the last merge or,
+   * with virtual synchrony, from before the last view. */
+  bool must_drain;
   uint64_t drain_deadline;       /* When PROVIDE_DRAINING fails. */
   struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
 };
@@ -196,6 +212,20 @@ struct state_transfer {
 #define STATE_PROVIDER_HOLD ((uint64_t)1 << 40)
 #define STATE_BACKPRESSURE_HOLD ((uint64_t)1 << 41)
 #define STATE_REQUESTER_BARRIER ((uint64_t)1 << 42)
+/* Set in the id of the provider's own drain events, to tell them from those of the barrier. */
+#define STATE_PROVIDER_DRAIN ((uint64_t)1 << 45)
+
+/* True for a reliable multicast, including one that was reassembled or that a flush forwarded. */
+static inline bool state_is_reliable_mcast(const struct neap_msg *m)
+{
+  return !m->to && (m->receipts || m->fragments);
+}
+
+/* True if the stack has virtual synchrony. `view` must not be NULL. */
+static inline bool state_is_synchronous(const struct neap_view *view)
+{
+  return view->transitional != NULL;
+}
 
 /* True while this member is fetching a state. */
 static inline bool state_is_fetching(const struct state_transfer *s)
@@ -215,6 +245,22 @@ static inline uint64_t state_keepalive_interval(uint64_t timeout)
 /* Sends an event up to the application. Takes ownership of the references in the event. */
 void state_notify(struct state_transfer *s, struct neap_event event);
 
+/* Completes a handler: starts or ends a pause, and updates the gauges and the stall timer. */
+void state_update(struct state_transfer *s);
+
+/* Returns true if `peer` was not separated from this member by the last view change. Requires
+ * virtual synchrony. */
+bool state_is_transitional(const struct state_transfer *s, const struct neap_peer *peer);
+
+/* Makes later flushes carry the request number `number` for the state of `provider`. If `provider`
+ * is NULL, withdraws the request. */
+void state_annotate(struct state_transfer *s, const struct neap_peer *provider, uint32_t number);
+
+/* Decodes a request made with state_annotate(), and returns the provider (borrowed). Returns NULL
+ * if the annotation is something else, or names no other member of the current view. */
+struct neap_peer *state_read_annotation(
+  const struct state_transfer *s, const struct neap_annotation *annotation, uint32_t *number);
+
 /* Returns a new state transfer message for `to` with the header `hdr`. The caller owns the message.
  * The message bypasses flow control. It also bypasses the receiver's barrier layer, which may block
  * other messages until the transfer ends. */
@@ -229,7 +275,33 @@ void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
  * as malformed if the payload is invalid. */
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m);
 
+/* ---- pause.c ---- */
+
+/* Takes ownership of a batch during a pause. Defers its reliable multicasts, and passes the other
+ * messages up. */
+void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch);
+
+/* Queues a copy of `event` behind the deferred multicasts, for state_update_pause() to pass up. */
+void state_defer_event(struct state_transfer *s, const struct neap_event *event);
+
+/* Passes deferred multicasts and events up until a transfer needs a pause, and serves the requests
+ * that wait for them. */
+void state_update_pause(struct state_transfer *s);
+
+/* Frees the deferred multicasts and events. */
+void state_free_deferred(struct state_transfer *s);
+
 /* ---- requester.c ---- */
+
+/* Returns true if nothing more may be passed up until the state being fetched is installed. */
+bool state_fetch_needs_pause(const struct state_transfer *s);
+
+/* Restarts the fetch if it needs a pause, unless the application is installing the state. */
+void state_fetch_end_pause(struct state_transfer *s, const char *reason);
+
+/* Called when s->in_flush has changed. A transfer in mode applied or barrier restarts after the
+ * flush. */
+void state_fetch_on_flush(struct state_transfer *s);
 
 /* Starts fetching the state for the application's get_state call, by sending a request to another
  * member. If the transfer cannot start, sends the application a state_failed event with the
@@ -322,6 +394,21 @@ void state_advance_digest(
 
 /* ---- provider.c ---- */
 
+/* Returns true if a request in mode flush needs the state as of the view last passed up. */
+bool state_provide_needs_pause(const struct state_transfer *s);
+
+/* Tells the requesters that need the current pause to start again. */
+void state_provide_end_pause(struct state_transfer *s, const char *reason);
+
+/* Called when a flush begins. Tells a requester in mode applied or barrier to start again. */
+void state_provide_on_block(struct state_transfer *s);
+
+/* Continues a transfer in PROVIDE_AWAIT_DRAINED, or refuses it if `code` is negative. */
+void state_provide_on_drained(struct state_transfer *s, int code);
+
+/* Starts to serve the next request, unless one is being served or none can be served yet. */
+void state_serve_next(struct state_transfer *s);
+
 /* Queues another member's request for the state, and starts serving it if no other request is being
  * served. Refuses the request if the queue is full or this member is fetching a state itself.
  * Ignores duplicate requests. */
@@ -352,7 +439,7 @@ void state_provide_on_barrier(struct state_transfer *s, int code);
  * sent, takes ownership of the event's message. */
 void state_provide_on_event(struct state_transfer *s, struct neap_event *event);
 
-/* Returns the index of the first queued request from a member of the view, or s->queued if none. */
+/* Returns the index of the first queued request that can be served now, or s->queued if none. */
 uint64_t state_next_request(const struct state_transfer *s);
 
 /* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer

@@ -333,7 +333,8 @@ end
 --- If neither the provider's handler nor one of its message callbacks is suspended while the state
 --- is read, each multicast is either part of the state or delivered, never both. Otherwise, those
 --- that may be both have `msg.replayed` set, and the application must detect the duplicates, for
---- example by storing seqnos in the state.
+--- example by storing seqnos in the state. With state_transfer.mode = "flush", no multicast is ever
+--- in doubt, and views are held with the multicasts.
 ---
 --- If the provider fails, or makes no progress for state_transfer.stall_timeout, `abort` is called
 --- and the transfer restarts with another member. It fails if `from` was given or no member is

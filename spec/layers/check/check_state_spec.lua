@@ -4,6 +4,7 @@
 local bit = require "bit"
 local build = require "support.build"
 local neap = require "neap"
+local state_group = require "support.state_group"
 
 local CHECKED = "spec/fixtures/checked_state.lua"
 
@@ -84,5 +85,37 @@ describe("check_state", function()
       violations_of "unmarks")
     assert.matches("bob's multicast #%d is flagged as replayed but cannot be in the state",
       violations_of "marks")
+  end)
+end)
+
+describe("check_state in mode flush", function()
+  -- cho fetches the state from ann. The member `faulty` delivers an old multicast meanwhile.
+  local function violations_with(faulty)
+    local checked = "spec/fixtures/checked_state_vsync.lua"
+    local g = state_group.new { names = { "bob" }, stack = checked }
+    for _, name in ipairs { "ann", "cho" } do
+      g:join(name, { stack = name ~= faulty and checked or build.write("remembers_vsync.lua",
+        ('return extend("%s", { "Faulty.", before("state_transfer", remembers {}) })'):format(
+          checked)) })
+      g.sim:run "2s"
+      state_group.serve(g, name)
+    end
+    g.ann:on("state_request", function()
+      neap.sleep "100ms"
+      return "state"
+    end)
+    g.bob:send "old"
+    local result = state_group.get(g, "cho", { from = "ann" })
+    g.sim:run "50ms"
+    g.bob:send("new", { to = faulty })
+    g.sim:run "1s"
+    assert.is_true(result.ok)
+    return table.concat(g.sim:violations(), "\n")
+  end
+
+  it("detects a multicast that is delivered while the state is read or received", function()
+    assert.equal("", violations_with(nil))
+    assert.matches("the state was read after 1 multicasts of the new view", violations_with "ann")
+    assert.matches("the state was installed after 1 multicasts", violations_with "cho")
   end)
 end)
