@@ -188,7 +188,7 @@ local function handlers_of(map, given)
     on[event] = given[event]
   end
   function on.view(view)
-    replica.sync:on_view()
+    replica.sync:on_view(view)
     if given.view then given.view(view) end
   end
   return on

@@ -6,6 +6,9 @@
 -- neighbors are all other members, and their only neighbor is the coordinator. A member pushes
 -- after every view, and whenever it learns of an entry that was not written in the current view.
 --
+-- With virtual synchrony, the members that stay together have delivered the same updates, even
+-- those of a writer that crashed. A view without a merge then causes pushes only to new neighbors.
+--
 -- A member need not have a map: it may be a monitoring tool. A neighbor is "mute" if it has never
 -- answered, and a request has made no progress for MUTE_TIMEOUT. If the coordinator is mute, the
 -- next member of the view takes its role as well, and so on, until an older one does answer.
@@ -51,6 +54,8 @@ function Sync.new(world, store)
     running = false,
     view_number = 0, members = {}, -- the current view; `members` has the names by address
     addresses = {}, -- of the current view, oldest first
+    is_synchronous = false, -- the stack has virtual synchrony
+    has_early_entry = false, -- an entry of the current view arrived by push, before its multicast
     neighbors = {}, -- by address
     neighbor_list = {},
     last_request_id = 0,
@@ -205,10 +210,10 @@ local function is_pushing(self)
 end
 
 --- Schedules a push to each neighbor.
----@param except? string address of a member that needs none
+---@param except? table has the addresses of the members that need none as its keys
 function Sync:push_to_neighbors(except)
   for _, neighbor in ipairs(self.neighbor_list) do
-    if neighbor.address ~= except then
+    if not (except and except[neighbor.address]) then
       if not neighbor.pushing then self.world:spawn(run_pushes, nil, self, neighbor) end
       neighbor.push_due, neighbor.pushing = true, true
     end
@@ -217,10 +222,11 @@ end
 
 -- ---- Receiving ----------------------------------------------------------------------------------
 
-local function apply(self, key, entry, from)
-  if not self.store:apply(key, entry) then return end
+local function apply(self, key, entry, from, is_multicast)
+  if not self.store:apply(key, entry) or is_multicast and self.is_synchronous then return end
   local is_current = entry.view == self.view_number and self.members[entry.writer]
-  if not is_current then self:push_to_neighbors(from) end
+  if not is_current then return self:push_to_neighbors { [from] = true } end
+  self.has_early_entry = self.has_early_entry or not is_multicast
 end
 
 local function warn_restored(self, key, from)
@@ -257,7 +263,7 @@ end
 
 local function on_put(self, text, from)
   for key, entry in self.store:decode(text) do
-    apply(self, key, entry, from)
+    apply(self, key, entry, from, true)
     -- Pushed tombstones do not count. Two members could otherwise expire them and push them to
     -- each other forever.
     if not entry.value then self.store:count_removal() end
@@ -310,7 +316,8 @@ end
 
 --- Sets the neighbors, and pushes to them. They are the older members up to the first that is not
 --- mute, or all other members if there is no such member.
-function Sync:choose_neighbors()
+---@param except? table as for Sync:push_to_neighbors
+function Sync:choose_neighbors(except)
   local addresses, is_older = {}, true
   for _, address in ipairs(self.addresses) do
     if address == self.channel.address then
@@ -322,11 +329,12 @@ function Sync:choose_neighbors()
     end
   end
   set_neighbors(self, addresses)
-  self:push_to_neighbors()
+  self:push_to_neighbors(except)
 end
 
 --- Starts the pushes for the channel's current view.
-function Sync:on_view()
+---@param delivered? neap.View the argument of the view callback
+function Sync:on_view(delivered)
   local view = self.running and self.channel:view()
   if not view then return end
   local addresses = view.addresses
@@ -336,7 +344,12 @@ function Sync:on_view()
   -- Tombstones that only some members have expired would count as differences. A merge, however,
   -- needs all that are left, until its pushes have finished.
   if not view.merged and not is_pushing(self) then self.store:expire_tombstones() end
-  self:choose_neighbors()
+  self.is_synchronous = view.transitional ~= nil
+  local is_in_sync = self.is_synchronous and delivered and not delivered.merged
+    and #delivered.transitional + #delivered.joined == #delivered.members
+    and not self.has_early_entry
+  self.has_early_entry = false
+  self:choose_neighbors(is_in_sync and self.neighbors or nil)
 end
 
 --- Starts pushing and answering, once the store has its initial contents.

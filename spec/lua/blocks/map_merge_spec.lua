@@ -1,5 +1,6 @@
 -- neap.map across partitions and merges: replicas converge, at a cost that follows the difference.
 
+local PRIVATE = require "neap.runtime.private"
 local neap = require "neap"
 local random = require "support.random"
 local seeds = require "support.seeds"
@@ -20,7 +21,7 @@ end
 function Group:join(name)
   self.joining[name] = true
   self.sim:spawn(function()
-    self.maps[name] = neap.map("prices", { stack = "state", name = name, with = WITH, on = {
+    self.maps[name] = neap.map("prices", { stack = self.stack, name = name, with = WITH, on = {
       warning = function(warning) self.warning = warning.text:match "^map: .*" or self.warning end,
       view = function() if self.on_view then self.on_view(name) end end,
     } })
@@ -85,9 +86,9 @@ function Group:cost(f)
   return total() - before
 end
 
-local function new(seed, count, mtu)
+local function new(seed, count, mtu, stack)
   local g = setmetatable({ sim = neap.sim { seed = seed, latency = "1ms", mtu = mtu }, maps = {},
-    joining = {} }, Group)
+    joining = {}, stack = stack or "state" }, Group)
   for index = 1, count do
     g:join(NAMES[index])
     g.sim:run "2s"
@@ -424,9 +425,9 @@ local function disturb(g, rng)
 end
 
 describe("neap.map under random partitions, crashes and joins", function()
-  it("ends with equal replicas that reflect every update that a survivor has seen", function()
+  local function check(stack)
     seeds.each(10, function(seed)
-      local g, rng = new(seed, 5), random.new(seed)
+      local g, rng = new(seed, 5, nil, stack), random.new(seed)
       -- Numbered keys are put only once, so their final state is known. seen[map][key] is the
       -- value, or false after a removal.
       local seen, removed = {}, {}
@@ -460,5 +461,67 @@ describe("neap.map under random partitions, crashes and joins", function()
       assert.is_nil(g.warning)
       g.sim:close()
     end)
-  end)
+  end
+
+  for _, stack in ipairs { "state", "vsync", "total" } do
+    it("ends with equal replicas that have every update that a survivor saw, on " .. stack,
+      function() check(stack) end)
+  end
 end)
+
+for _, stack in ipairs { "vsync", "total" } do
+  describe("neap.map on the stack " .. stack, function()
+    it("has the last update of a crashed writer everywhere, without an exchange", function()
+      local g = new(1, 4, nil, stack)
+      local received = 0
+      g.maps.ann.channel:on("message", (function(on_message)
+        return function(msg)
+          if msg.to then received = received + 1 end
+          on_message(msg)
+        end
+      end)(g.maps.ann.channel[PRIVATE].handlers.message))
+      g.sim:cut { from = "dee", to = "bob" }
+      g.maps.dee:put("tea", "3")
+      g.sim:run "5ms"
+      g:kill "dee"
+      g:expect { tea = "3" }
+      assert.equal(0, received)
+    end)
+
+    it("converges if the coordinator crashes at any point after a merge", function()
+      for ms = 0, 24, 3 do
+        local g = new(ms + 1, 4, nil, stack)
+        g:split({ "ann", "bob" }, { "cho", "dee" })
+        g.maps.ann:put("tea", "3")
+        g.maps.cho:put("rum", "9")
+        g.sim:run "1s"
+        g:merge()
+        g.sim:run(ms .. "ms")
+        g:kill(g.maps.ann.channel:view().coordinator)
+        g:expect { tea = "3", rum = "9" }
+        g.sim:close()
+      end
+    end)
+
+    it("lets members join together under load, and a lone holder leave after a merge", function()
+      local g = new(1, 1, nil, stack)
+      g.sim:spawn(function()
+        for n = 1, 500 do
+          assert(g.maps.ann:put("k" .. n, "old"))
+          neap.sleep "1ms"
+        end
+      end)
+      for index = 2, 5 do g:join(NAMES[index]) end
+      g.sim:run "10s"
+      assert.equal(5, #g:live())
+      g:split({ "ann" }, { "bob", "cho", "dee", "eve" })
+      g:fill("ann", 1000, "new")
+      g:merge()
+      local final = contents(g.maps.ann)
+      g.sim:spawn(function() g.maps.ann:leave() end)
+      g:expect(final)
+      assert.equal(1000, g.maps.eve:size())
+      assert.is_nil(g.warning)
+    end)
+  end)
+end
