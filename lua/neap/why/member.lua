@@ -247,6 +247,10 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   if provider then
     add(findings, "wait for the transfer, or give synchronous sends a longer timeout",
       "%s is fetching the state from %s and delivers no multicasts until it has it", name, provider)
+  elseif channel and snapshot:read(channel, "state_transfer", "paused") then
+    add(findings, "wait for the transfer, or give synchronous sends a longer timeout",
+      "%s delivers no multicasts until it has read its state for %s", name,
+      snapshot:inspect(channel, "state_transfer", "status").requester)
   elseif may_be_fetching then
     add(findings, nil,
       "%s joined recently; if it is still fetching the state, its acks wait for that", name)

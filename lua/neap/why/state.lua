@@ -16,23 +16,49 @@ local function check_provider(answer, snapshot, channel, name)
     answer:add('%s has no "state_request" handler', name)
     answer:suggest('%s:on("state_request", function() return state end)', name)
   end
+  local status = snapshot:inspect(provider, "state_transfer", "status")
+  if status.awaits_callbacks then
+    answer:add("%s must first finish its callbacks for the messages before the flush", name)
+  elseif status.requester and snapshot:read(provider, "state_transfer", "paused") then
+    answer:add("%s delivers no multicasts until it has read its state for %s", name,
+      status.requester)
+  end
   local queued = snapshot:number(provider, "state_transfer", "queued")
   if queued > 0 then answer:add("%s has %s queued", name, text.count(queued, "state request")) end
+end
+
+local function check_flush(answer, snapshot, channel)
+  answer:add "its request is waiting for a flush"
+  for _, name in ipairs(snapshot:inspect(channel, "flush", "status").waiting_for or {}) do
+    answer:blame(name):add("the flush is waiting for %s", name)
+    answer:add_findings(member.findings(snapshot, channel, name))
+  end
 end
 
 --- Explains what the channel's pending state request is waiting for.
 ---@return neap.Answer|nil answer nil if no transfer is in progress
 function state.pending(snapshot, channel)
-  local fetch, view = channel[PRIVATE].state.fetch, channel:view()
+  local fetch = channel[PRIVATE].state.fetch
   if not fetch then return nil end
-  local provider = fetch.from or view and view.coordinator ~= channel.name and view.coordinator
+  local status = snapshot:inspect(channel, "state_transfer", "status")
+  local provider = status.provider or fetch.from
   local answer = Answer.problem("%s is waiting for state from %s (received so far: %s)",
     channel.name, provider or "another member", quantity.size(fetch.bytes or 0))
-  if provider then check_provider(answer, snapshot, channel, provider) end
+  if status.awaits_flush then
+    check_flush(answer, snapshot, channel)
+  elseif provider then
+    check_provider(answer, snapshot, channel, provider)
+  end
   local buffered = snapshot:number(channel, "state_transfer", "buffered")
+    + snapshot:number(channel, "state_transfer", "deferred")
   if buffered > 0 then
     answer:add("%s holds %s until then, which delays synchronous sends", channel.name,
       text.count(buffered, "multicast"))
+  end
+  local views = snapshot:number(channel, "state_transfer", "deferred_views")
+  if views > 0 then
+    answer:add("%s holds %s until then, and cannot multicast", channel.name,
+      text.count(views, "view"))
   end
   answer:add_findings(member.local_findings(snapshot, channel))
   local restarts = snapshot:number(channel, "state_transfer", "restarts")

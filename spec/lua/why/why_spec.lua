@@ -417,6 +417,30 @@ describe("why.no_state", function()
     local lan = group.new { names = { "ann", "bob" } }
     has(why.no_state(lan.ann), "its stack has no state_transfer layer")
   end)
+
+  it("follows a transfer in mode flush through its steps", function()
+    local g = group.new { stack = "vsync" }
+    g.bob:on("state", function() end)
+    g.ann:on("message", function() neap.sleep "3s" end)
+    g.ann:on("state_request", function() neap.sleep "60s" end)
+    g.cho:send "slow"
+    g.sim:run "10ms"
+    g.sim:pause "cho"
+    g.sim:spawn(function() g.bob:get_state() end)
+    g.sim:run "1s"
+    has(why.no_state(g.bob), "its request is waiting for a flush", "the flush is waiting for cho")
+    g.sim:resume "cho"
+    g.sim:run "1s"
+    has(why.no_state(g.bob), "ann must first finish its callbacks")
+    g.sim:run "2s"
+    local handle = g.cho:send("now", { rsvp = true, wait = false, timeout = "60s" })
+    g.sim:run "1s"
+    has(why(handle), "ann delivers no multicasts until it has read its state for bob")
+    g.sim:spawn(function() g.cho:flush() end)
+    g.sim:run "1s"
+    has(why.no_state(g.bob), "ann delivers no multicasts until it has read its state for bob",
+      "bob holds 1 multicast", "bob holds 1 view until then, and cannot multicast")
+  end)
 end)
 
 describe("a stack without membership", function()
