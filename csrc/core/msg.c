@@ -18,13 +18,15 @@ enum { MSG_POOL_MAX = 16384, SLAB_POOL_MAX = 128 };
 
 struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size)
 {
+  return neap_slab_new_exact(world, size < NEAP_SLAB_BYTES ? NEAP_SLAB_BYTES : size);
+}
+
+struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size)
+{
   struct neap_slab *slab = NULL;
-  if (size <= NEAP_SLAB_BYTES) {
-    size = NEAP_SLAB_BYTES;
-    if ((slab = world->slabs)) {
-      world->slabs = slab->next;
-      world->slab_count--;
-    }
+  if (size == NEAP_SLAB_BYTES && (slab = world->slabs)) {
+    world->slabs = slab->next;
+    world->slab_count--;
   }
   if (!slab) slab = malloc(sizeof *slab + size);
   NEAP_ASSERT(slab);

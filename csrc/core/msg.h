@@ -242,6 +242,9 @@ static inline bool neap_oob(const struct neap_msg *m)
 /* Returns an empty buffer (slab) of at least `size` bytes, with one reference. */
 struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
 
+/* Like neap_slab_new, but does not round `size` up. For little data that is kept for long. */
+struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size);
+
 /* Releases one reference. The last one frees the slab or returns it to the world's pool. */
 void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
 

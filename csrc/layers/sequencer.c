@@ -130,14 +130,30 @@ static void assign_order(struct sequencer *q, int rank)
 
 /* ---- Delivery ---- */
 
+/* Moves up to `max` messages from the front of `batch` to `to` in one step. Stops at one that is
+ * unreliable or has this layer's header. Returns their number. */
+static uint32_t move_plain(
+  struct sequencer *q, struct neap_batch *batch, uint32_t max, struct neap_batch *to)
+{
+  struct neap_msg *last = NULL;
+  uint32_t count = 0, bytes = 0;
+  for (struct neap_msg *m = batch->first; m && count < max; last = m, m = m->next) {
+    if (m->present & q->layer.hdr_mask || m->flags & NEAP_NO_RELIABILITY) break;
+    count++;
+    bytes += m->len;
+  }
+  if (last) neap_batch_move_first(batch, last, count, bytes, to);
+  return count;
+}
+
 /* Passes up the next `count` multicasts of a sender. */
 static void deliver(struct sequencer *q, struct sender *s, uint32_t count)
 {
   struct neap_batch out = {0};
   q->waiting -= count;
-  while (count--) {
+  for (; (count -= move_plain(q, &s->queue, count, &out)); count--) {
     struct neap_msg *m = neap_batch_pop(&s->queue);
-    if (m->from->self && neap_sequencer_ext_hdr_get(m, &q->layer))
+    if (m->from->self)
       neap_msg_free(m); /* NO_LOOPBACK */
     else
       neap_batch_push(&out, m);
@@ -222,6 +238,11 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
     return;
   }
   int rank = neap_rank(q->view, batch->first->from);
+  if (rank >= 0) {
+    uint32_t count = move_plain(q, batch, batch->count, &q->senders[rank].queue);
+    q->senders[rank].arrived += count;
+    q->waiting += count;
+  }
   while ((m = neap_batch_pop(batch))) {
     const struct neap_sequencer_ext_hdr *hdr = neap_sequencer_ext_hdr_get(m, layer);
     bool is_order = hdr && hdr->type != NEAP_SEQUENCER_NO_LOOPBACK;

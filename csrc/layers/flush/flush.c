@@ -160,12 +160,28 @@ static bool is_reliable_multicast(const struct neap_msg *m)
   return !m->to && !(m->flags & NEAP_NO_RELIABILITY);
 }
 
+/* Stamps the reliable multicasts at the front of `batch`, and moves them to `out` in one step. */
+static void stamp_leading(struct flush *f, struct neap_batch *batch, struct neap_batch *out)
+{
+  struct neap_msg *last = NULL;
+  uint32_t count = 0, bytes = 0;
+  for (struct neap_msg *m = batch->first; m && is_reliable_multicast(m); last = m, m = m->next) {
+    stamp(f, m);
+    count++;
+    bytes += m->len;
+  }
+  if (!last) return;
+  neap_batch_move_first(batch, last, count, bytes, out);
+  out->hdr_mask |= last->present;
+}
+
 static void flush_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct flush *f = (struct flush *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
   bool can_send = f->installed && (f->phase == FLUSH_IDLE || f->phase == FLUSH_BLOCKING);
+  if (can_send) stamp_leading(f, batch, &out);
   while ((m = neap_batch_pop(batch))) {
     if (is_reliable_multicast(m) && !can_send) {
       neap_batch_push(&f->outgoing, m);
@@ -360,12 +376,36 @@ static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out
   }
 }
 
+/* The common case of on_multicast(). While no flush is running, stores one sender's consecutive
+ * multicasts from the front of `batch`, and moves them to `out` in one step. */
+static void accept_leading(struct flush *f, struct neap_batch *batch, struct neap_batch *out)
+{
+  struct neap_msg *last = NULL, *m = batch->first;
+  struct flush_stream *s = m && !batch->mixed ? stream_of(f, m->from) : NULL;
+  if (!s || f->phase != FLUSH_IDLE) return;
+  uint32_t count = 0, bytes = 0, view = (uint32_t)f->installed->number;
+  for (; m && is_reliable_multicast(m); last = m, m = m->next) {
+    const struct neap_flush_hdr *hdr = neap_flush_hdr_get(m, &f->layer);
+    if (!hdr || hdr->view != view || hdr->count != (uint32_t)(s->stored + 1)) break;
+    if (hdr->no_loopback && m->from->self) break;
+    if (m->marks & (NEAP_REPLAYED | NEAP_NO_LOOPBACK)) break;
+    if (neap_flush_control_hdr_get(m, &f->layer)) break;
+    flush_stream_store(f, s, m);
+    count++;
+    bytes += m->len;
+  }
+  if (!last) return;
+  s->delivered += count;
+  f->idle_ticks = 0;
+  neap_batch_move_first(batch, last, count, bytes, out);
+}
+
 static void flush_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct flush *f = (struct flush *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  while ((m = neap_batch_pop(batch))) {
+  while (accept_leading(f, batch, &out), (m = neap_batch_pop(batch))) {
     const struct neap_flush_control_hdr *control = neap_flush_control_hdr_get(m, layer);
     const struct neap_flush_hdr *hdr = neap_flush_hdr_get(m, layer);
     if (control) {

@@ -34,8 +34,8 @@ enum flush_phase {
 
 /* A multicast that is kept for forwarding. This is much smaller than a message descriptor. */
 struct flush_copy {
-  struct neap_slab *slab; /* Owned; contains `body`. If NULL, `body` is owned and from malloc. */
-  uint8_t *body;
+  struct neap_slab *slab; /* Owned; contains `body`. */
+  const uint8_t *body;
   uint64_t seqno;        /* Assigned by the reliability layer to the first fragment. */
   uint32_t extra_seqnos; /* The number of further fragments. */
   uint32_t len;

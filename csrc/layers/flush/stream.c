@@ -2,7 +2,7 @@
  *
  * A copy normally shares the slab in which the multicast arrived. A slab can also contain other
  * traffic, so a few small multicasts could keep much memory allocated. When the stream moves on to
- * another slab and has used little of the previous one, the bodies in that one are duplicated. */
+ * another slab and has used little of the previous one, the bodies in that one are compacted. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -22,27 +22,34 @@ static uint64_t size_of(const struct flush_copy *copy)
   return sizeof *copy + copy->len;
 }
 
-/* Gives `copy` a body of its own, and releases its slab. */
-static void duplicate_body(struct flush *f, struct flush_copy *copy)
+/* Moves the bodies of the latest `count` copies to one new slab that has just their size. */
+static void compact(struct flush *f, struct flush_stream *s, uint64_t count)
 {
-  uint8_t *body = malloc(copy->len + 1u);
-  NEAP_ASSERT(body);
-  if (copy->len) memcpy(body, copy->body, copy->len);
-  if (copy->slab) neap_slab_free(neap_world_of(&f->layer), copy->slab);
-  copy->slab = NULL;
-  copy->body = body;
+  struct neap_world *world = neap_world_of(&f->layer);
+  uint32_t size = 0;
+  for (uint64_t i = 0; i < count; i++) size += flush_stream_at(s, s->stored - i)->len;
+  struct neap_slab *slab = neap_slab_new_exact(world, size);
+  for (uint64_t i = 0; i < count; i++) {
+    struct flush_copy *copy = flush_stream_at(s, s->stored - i);
+    if (copy->len) memcpy(slab->at + slab->used, copy->body, copy->len);
+    if (copy->slab) neap_slab_free(world, copy->slab);
+    copy->slab = neap_slab_ref(slab);
+    copy->body = slab->at + slab->used;
+    slab->used += copy->len;
+  }
+  neap_slab_free(world, slab);
 }
 
 /* Called when no further copy will share the slab of the latest ones. */
-static void end_sharing(struct flush *f, struct flush_stream *s)
+static __attribute__((noinline)) void end_sharing(struct flush *f, struct flush_stream *s)
 {
   uint64_t count = neap_min(s->sharing_count, s->stored - s->stable);
   if (count && s->sharing_bytes < flush_stream_at(s, s->stored)->slab->size / MIN_SLAB_SHARE)
-    for (uint64_t i = 0; i < count; i++) duplicate_body(f, flush_stream_at(s, s->stored - i));
+    compact(f, s, count);
   s->sharing_count = s->sharing_bytes = 0;
 }
 
-static void grow(struct flush_stream *s)
+static __attribute__((noinline)) void grow(struct flush_stream *s)
 {
   uint64_t capacity = neap_max(2 * s->capacity, MIN_CAPACITY);
   struct flush_copy *copies = malloc(capacity * sizeof *copies);
@@ -74,7 +81,7 @@ void flush_stream_store(struct flush *f, struct flush_stream *s, struct neap_msg
   if (s->stored - s->stable == s->capacity) grow(s);
 
   struct flush_copy *copy = flush_stream_at(s, ++s->stored);
-  *copy = (struct flush_copy){.body = (uint8_t *)(uintptr_t)m->body,
+  *copy = (struct flush_copy){.body = m->body,
     .len = m->len,
     .seqno = m->seqno,
     /* The fragments are listed from last to first. */
@@ -88,7 +95,7 @@ void flush_stream_store(struct flush *f, struct flush_stream *s, struct neap_msg
     s->sharing_bytes += size_of(copy);
   } else {
     if (is_nested) nest(f, copy, m);
-    duplicate_body(f, copy);
+    compact(f, s, 1);
   }
   f->retained++;
   f->retained_bytes += copy->len;
@@ -102,10 +109,7 @@ uint64_t flush_stream_purge(struct flush *f, struct flush_stream *s, uint64_t po
     size += size_of(copy);
     f->retained--;
     f->retained_bytes -= copy->len;
-    if (copy->slab)
-      neap_slab_free(neap_world_of(&f->layer), copy->slab);
-    else
-      free(copy->body);
+    neap_slab_free(neap_world_of(&f->layer), copy->slab);
   }
   return size;
 }
