@@ -5,4 +5,7 @@ return extend("vsync", {
   "The vsync stack with total order: all members deliver multicasts in the same order.",
 
   before("flush", sequencer {}),
+  -- A member that lacks the order holds up to one send window per sender, at about 2 kB of memory
+  -- for even the smallest message. This keeps four senders below 64 MB.
+  nakack { window_messages = 4096 },
 })

@@ -25,6 +25,7 @@ end
 
 local function add_summary_row(...) add_row("api summary", ...) end
 local function add_detail_row(...) add_row("api detail", ...) end
+local function add_sync_row(...) add_row("api sync", ...) end
 
 -- ---- Throughput ---------------------------------------------------------------------------------
 
@@ -54,6 +55,13 @@ local function rate_ratio(name, min_ratio)
   end
 end
 
+local function jgroups_ratio(min_ratio)
+  return function(series, base)
+    return { { "ratio", series:median "rate" / base:median "rate", min = min_ratio },
+      { "vs_its_best_run", series:median "rate" / base:max "rate" } }
+  end
+end
+
 local function cpu_per_byte(series, size)
   return series:median(function(result) return result.cores / (result.rate * size) end)
 end
@@ -80,10 +88,7 @@ add_summary_row("throughput 1kB JGroups", { flood.jgroups }, rate_figures)
 for index, min_ratio in ipairs { 2.5, 1.5 } do
   local name, program = unpack(APIS[index])
   add_summary_row(("throughput 1kB %s vs JGroups"):format(name), { flood[program], flood.jgroups },
-    function(series, base)
-      return { { "ratio", series:median "rate" / base:median "rate", min = min_ratio },
-        { "vs_its_best_run", series:median "rate" / base:max "rate" } }
-    end)
+    jgroups_ratio(min_ratio))
 end
 add_summary_row("throughput 1kB Lua batch", { { program = "lua", batch = 1 }, flood.c },
   rate_ratio "vs_C")
@@ -104,8 +109,8 @@ add_detail_row("throughput 100B Lua batch",
   { { program = "lua", size = 100, batch = 1 }, small.c }, rate_ratio "vs_C")
 add_raw_row(add_detail_row, "throughput 10kB C", { program = "c", size = 10000 },
   { bytes = 0.6 })
-add_detail_row("all send 1kB C", { { program = "c", senders = 4 }, flood.c },
-  rate_ratio("vs_one_sender", 0.6))
+local all_send = { program = "c", senders = 4, seconds = 1 }
+add_detail_row("all send 1kB C", { all_send, flood.c }, rate_ratio("vs_one_sender", 0.6))
 add_detail_row("ack mode 1kB C",
   { { program = "c", edit = 'nakack { retransmission = "ack" }' }, flood.c },
   rate_ratio("vs_nak", 0.85))
@@ -225,18 +230,23 @@ local function valgrind_unavailable()
 end
 
 -- Subtracting a short run from a long one cancels the cost of starting and joining.
-local function under_callgrind(count)
+local function under_callgrind(stack, count)
   return { runs = 1, count = count, unavailable = valgrind_unavailable, measure = function()
     return run_in_one_process(("valgrind --tool=callgrind --callgrind-out-file='%s/callgrind.out'")
-      :format(build.dir), "workload=multicast stack=lan members=2 size=100 count=" .. count)
+      :format(build.dir), ("workload=multicast stack=%s members=2 size=100 count=%d")
+      :format(stack, count))
   end }
 end
 
-local short_run, long_run = under_callgrind(64000), under_callgrind(256000)
-add_summary_row("instructions 100B C", { short_run, long_run }, function(short, long)
-  local extra = long:max "instructions" - short:max "instructions"
-  return { { "per_multicast_at_2_members", extra / (long_run.count - short_run.count), 1800 } }
-end)
+local function add_instructions_row(add, name, stack, limit)
+  local short_run, long_run = under_callgrind(stack, 64000), under_callgrind(stack, 256000)
+  add(name, { short_run, long_run }, function(short, long)
+    local extra = long:max "instructions" - short:max "instructions"
+    return { { "per_multicast_at_2_members", extra / (long_run.count - short_run.count), limit } }
+  end)
+end
+
+add_instructions_row(add_summary_row, "instructions 100B C", "lan", 1800)
 
 -- ---- Joins and state transfer -------------------------------------------------------------------
 
@@ -270,6 +280,54 @@ for _, mode in ipairs { "applied", "barrier" } do
       { "blocked_ms", series:max "blocked" * 1e3, mode == "applied" and 0.5 or nil },
       { "provider_gap_ms", series:max "gap" * 1e3 } }
   end)
+end
+
+-- ---- Virtual synchrony and total order ----------------------------------------------------------
+
+local vsync = { program = "c", base = "vsync", senders = 4, seconds = 1 }
+local total = { program = "c", base = "total", senders = 4, seconds = 1 }
+local sequencer = { program = "jgroups", config = "sequencer.xml", senders = 4, seconds = 1 }
+add_sync_row("4 senders 1kB lan", { all_send }, rate_figures)
+add_sync_row("4 senders 1kB vsync", { vsync, all_send }, rate_ratio("vs_lan", 0.85))
+add_sync_row("4 senders 1kB total", { total, all_send }, rate_ratio("vs_lan", 0.6))
+add_sync_row("4 senders 1kB JGroups SEQUENCER", { sequencer }, rate_figures)
+add_sync_row("4 senders 1kB total vs JGroups", { total, sequencer }, jgroups_ratio(3))
+
+for _, stack in ipairs { "vsync", "total" } do
+  add_instructions_row(add_sync_row, "instructions 100B " .. stack, stack)
+end
+
+for _, members in ipairs { 4, 16, 64 } do
+  local function confirmed_by(workload, stack)
+    return { runs = 3, measure = function()
+      return run_in_one_process("", ("workload=%s stack=%s members=%d size=100 count=50")
+        :format(workload, stack, members))
+    end }
+  end
+  add_sync_row(("RSVP vs FLUSH, %d members"):format(members),
+    { confirmed_by("rsvp", "lan"), confirmed_by("flush", "vsync") }, function(rsvp, flush)
+      return {
+        { "rsvp_us", rsvp:median "p50" * MILLION }, { "rsvp_packets", rsvp:median "packets" },
+        { "flush_us", flush:median "p50" * MILLION }, { "flush_packets", flush:median "packets" },
+      }
+    end)
+end
+
+-- The first member is the sequencer. While it is paused, the others also queue unordered messages.
+for _, row in ipairs { { "member", "vsync", 4 }, { "member", "total", 4 },
+  { "sequencer", "total", 1 } } do
+  local role, stack, rank = unpack(row)
+  for _, size in ipairs { { "1kB", 1000 }, { "100B", 100 } } do
+    for _, mode in ipairs { "nak", "ack" } do
+      local case = { program = "c", base = stack, senders = 4, size = size[2], paused = rank,
+        seconds = 3, runs = 1, edit = ("nakack { retransmission = %q }"):format(mode) }
+      add_sync_row(("paused %s %s %s %s"):format(role, stack, size[1], mode), { case },
+        function(series)
+          return { { "retained", series:max "retained" },
+            { "peak_MB", series:max "peak_rss" / MILLION, 64 } }
+        end)
+    end
+  end
 end
 
 return rows

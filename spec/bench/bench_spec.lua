@@ -64,6 +64,11 @@ describe("a benchmark group #once", function()
     assert_positive(measure { program = "c", workload = "echo" }, "p50")
   end)
 
+  it("measures the multicasts that are retained while a member is paused", function()
+    local result = measure { program = "c", base = "total", members = 3, senders = 3, paused = 1 }
+    assert_positive(result, "rate", "retained", "peak_rss")
+  end)
+
   it("measures raw UDP", function()
     assert_positive(measure { program = "raw", seconds = 0.5 }, "rate", "cores")
     assert_positive(measure { program = "raw", workload = "echo", seconds = 0.5 }, "p50")
@@ -86,6 +91,15 @@ describe("a benchmark group #once", function()
     assert.equal(0, code, text)
     assert_positive(group.parse(text), "seconds", "peak_rss")
   end)
+
+  for _, workload in ipairs { "rsvp", "flush" } do
+    it("measures the time and packets of " .. workload, function()
+      local text, code = build.run(("%s/bench/one_process group=%s workload=%s members=3 "
+        .. "stack=vsync size=100 count=5"):format(build.dir, group.name, workload))
+      assert.equal(0, code, text)
+      assert_positive(group.parse(text), "p50", "packets")
+    end)
+  end
 end)
 
 describe("the benchmark driver #once", function()

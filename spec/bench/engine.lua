@@ -5,9 +5,9 @@ local build = require "support.build"
 
 local engine = { rows = {} }
 
-local function add_row(name, measure, unavailable)
+local function add_row(name, measure, unavailable, tags)
   table.insert(engine.rows,
-    { name = "engine: " .. name, measure = measure, unavailable = unavailable })
+    { name = "engine: " .. name, measure = measure, unavailable = unavailable, tags = tags })
 end
 
 local function run(command)
@@ -154,6 +154,22 @@ for _, mode in ipairs { "nak", "ack" } do
 end
 
 add_row("RSVP, 5 members", function() return { { "round_trips", latency.synchronous {}, 1 } } end)
+
+for _, stack in ipairs { "vsync", "total" } do
+  add_row("flush of 8 members, " .. stack, function()
+    local flush = latency.confirmation { members = 8, by = "flush", stack = stack }
+    return { { "blocked_round_trips", flush.blocked, 3 } }
+  end, nil, "sync")
+end
+
+for _, members in ipairs { 4, 16, 64 } do
+  add_row(("RSVP vs FLUSH, %d members"):format(members), function()
+    local rsvp = latency.confirmation { members = members, by = "rsvp", stack = "lan" }
+    local flush = latency.confirmation { members = members, by = "flush", stack = "vsync" }
+    return { { "rsvp_round_trips", rsvp.round_trips }, { "rsvp_packets", rsvp.packets },
+      { "flush_round_trips", flush.round_trips }, { "flush_packets", flush.packets } }
+  end, nil, "sync")
+end
 
 for _, sync in ipairs { "timestamp", "handshake" } do
   add_row("unicast state lost, " .. sync, function()

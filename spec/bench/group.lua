@@ -10,6 +10,7 @@
 --     loss      probability that the discard layer drops an incoming message
 --     cpus      pins the members to this many CPUs, in turn
 --     hosts     gives each member its own network namespace, with MTU 1500
+--     paused    the rank of a member that is stopped for the length of the measurement
 
 local build = require "support.build"
 local ffi = require "ffi"
@@ -21,11 +22,11 @@ int bench_kill(int pid, int signal) asm("kill");
 int bench_getpid(void) asm("getpid");
 ]]
 
-local SIGKILL, SIGTERM = 9, 15
+local SIGKILL, SIGTERM, SIGCONT, SIGSTOP = 9, 15, 18, 19
 local POLL_SECONDS, TIMEOUT_SECONDS = 0.02, 180
 local IDLE_SECONDS = 1
 local OPTIONS = { "workload", "members", "senders", "size", "warmup", "seconds", "count", "burst",
-  "interval", "late", "batch", "offload", "state" }
+  "interval", "late", "batch", "offload", "state", "config", "paused" }
 local DEFAULTS = { workload = "multicast", members = 4, senders = 1, size = 1000, warmup = 0.2,
   seconds = 0.5 }
 local PROGRAMS = {
@@ -176,8 +177,13 @@ function Group:collect(case)
     result[name] = result[name] and combine(result[name], value) or value
   end
   self.runs = self.runs + 1
+  if case.paused then
+    for rank = 1, case.senders do self:await(rank, "measuring", 1) end
+    ffi.C.bench_kill(self[case.paused].pid, SIGSTOP)
+  end
   -- Stay off the CPU for as long as the run is known to last.
   if not case.count then netns.sleep(case.senders == 0 and IDLE_SECONDS or case.seconds) end
+  if case.paused then ffi.C.bench_kill(self[case.paused].pid, SIGCONT) end
   for rank = 1, case.senders > 0 and #self or 0 do
     local fields = group.parse(self:await(rank, "result", self.runs))
     if rank == 1 and case.senders == 1 and case.program ~= "raw" then fields.rate = nil end
@@ -193,26 +199,29 @@ function Group:collect(case)
   return result
 end
 
-local warm_groups = {} -- JGroups members by workload, idle between runs.
+local warm_groups = {} -- JGroups members by workload and configuration, idle between runs.
 
 local function measure_jgroups(case)
-  local members = warm_groups[case.workload]
+  local key = ("%s %s"):format(case.workload, case.config)
+  local members = warm_groups[key]
   if not members then
     local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
-      warmup = 0, seconds = jgroups.WARMUP_SECONDS }
+      config = case.config, senders = case.senders, warmup = 0, seconds = jgroups.WARMUP_SECONDS }
     members = new_group()
-    warm_groups[case.workload] = members
+    warm_groups[key] = members
     members:start(warmup, jgroups.command())
     members:collect(warmup)
   end
-  members[1].input:write(format_options(case), "\n")
-  members[1].input:flush()
+  for rank = 1, case.senders do
+    members[rank].input:write(format_options(case), "\n")
+    members[rank].input:flush()
+  end
   return members:collect(case)
 end
 
 --- Runs a case once. Raises an error if a member fails or misses a message.
----@return table result `rate` in messages/s, `cores`, `drops`, `p50` and `p99` in seconds, and
----  `rss` and `peak_rss` in bytes, as far as the workload reports them
+---@return table result `rate` in messages/s, `cores`, `drops`, `p50` and `p99` in seconds,
+---  `retained` in messages, and `rss` and `peak_rss` in bytes, as far as the workload reports them
 function group.measure(case)
   with_defaults(case)
   if case.program == "jgroups" then return measure_jgroups(case) end

@@ -1,5 +1,5 @@
 -- Protocol latency and overhead in virtual time. `make bench` prints these measurements, and
--- spec/layers/nakack/latency_spec.lua asserts limits on them.
+-- latency_spec.lua in spec/layers/nakack and spec/layers/flush assert limits on them.
 --
 -- Every function accepts `options.seed`. The one-way latency is 1 ms unless stated otherwise.
 
@@ -13,7 +13,8 @@ local function group(options)
   local g = { names = options.names, sim = neap.sim { seed = options.seed or 1, latency = "1ms",
     jitter = options.jitter or "0ms", checking = options.checking } }
   for index, name in ipairs(g.names) do
-    g[name] = g.sim:join("gates", { stack = "lan", name = name, with = options.with,
+    g[name] = g.sim:join("gates", { stack = options.stack or "lan", name = name,
+      with = options.with,
       on = { message = function(msg) if g.on_message then g.on_message(name, msg) end end } })
     if index == 1 or not options.concurrent then g.sim:run "2s" end
   end
@@ -23,6 +24,12 @@ local function group(options)
   end
   g.sim:settle()
   return g
+end
+
+local function numbered_names(count)
+  local names = {}
+  for i = 1, count do names[i] = ("m%02d"):format(i) end
+  return names
 end
 
 local THREE_MEMBERS = { "ann", "bob", "cho" }
@@ -147,6 +154,40 @@ function measure.synchronous(options)
   return elapsed / (2 * MS)
 end
 
+--- Measures how the last member of a group confirms that all members have a multicast.
+---@param options table `members`: their number; `by`: "rsvp" or "flush"; `stack`
+---@return table result `round_trips` until the call returns, `blocked` (the longest time for which
+---  a member cannot multicast, in round trips), and the `packets` that all members send in 50 ms
+function measure.confirmation(options)
+  local neap = require "neap"
+  local names = numbered_names(options.members)
+  local g = group { names = names, stack = options.stack, seed = options.seed, concurrent = true,
+    checking = false }
+  local result, sender = { blocked = 0 }, g[names[#names]]
+  for _, name in ipairs(names) do
+    local blocked_at
+    g[name]:on("block", function() blocked_at = neap.now() end)
+    g[name]:on("unblock", function()
+      result.blocked = math.max(result.blocked, (neap.now() - blocked_at) / (2 * MS))
+    end)
+  end
+  local function count_packets()
+    local sum = 0
+    for _, name in ipairs(names) do sum = sum + g[name].stack.udp.packets_sent end
+    return sum
+  end
+  call(g, function()
+    local start, packets_before = neap.now(), count_packets()
+    assert(sender:send("now", { rsvp = options.by == "rsvp" }))
+    if options.by == "flush" then assert(sender:flush()) end
+    result.round_trips = (neap.now() - start) / (2 * MS)
+    neap.sleep "50ms" -- Long enough for the announcements of last messages, and their acks.
+    result.packets = count_packets() - packets_before
+  end)
+  g.sim:close()
+  return result
+end
+
 --- Measures recovery after a unicast receiver loses its connection state.
 ---@param options table `sync`: the value of unicast.sync
 ---@return table result `delay_ms` until ten messages are delivered, the receiver's sync `requests`
@@ -177,8 +218,7 @@ end
 ---@param options table `latency`: the one-way latency, for example "5ms"
 ---@return table averages `requests` and `responses` per lost message
 function measure.shared_loss(options)
-  local names = {}
-  for i = 1, 64 do names[i] = ("m%02d"):format(i) end
+  local names = numbered_names(64)
   local g = group { names = names, seed = options.seed, concurrent = true, checking = false }
   g.sim:set { latency = options.latency }
   local function lose()

@@ -1,6 +1,6 @@
-// A benchmark member that uses JGroups with its stock udp.xml. It runs until it is killed.
+// A benchmark member that uses JGroups with a stock configuration. It runs until it is killed.
 //
-// ../README.md describes the options, the messages and the output. To keep the JVM warm, the sender
+// ../README.md describes the options, the messages and the output. To keep the JVM warm, a sender
 // starts another run for each line of options on its standard input.
 
 import java.io.BufferedReader;
@@ -19,17 +19,20 @@ import org.jgroups.protocols.pbcast.GMS;
 import org.jgroups.stack.ProtocolStack;
 
 public class Member implements Receiver {
-  // A body starts with its kind and the number of DATA messages sent before it.
+  // A body starts with its kind, its sender's rank and the number of DATA messages sent before it.
   static final byte DATA = 0, START = 1, END = 2;
-  static final int BURST = 250, SAMPLES_PER_BURST = 16, START_BYTES = 25;
+  static final int BURST = 250, SAMPLES_PER_BURST = 16, START_BYTES = 26, MAX_MEMBERS = 16;
 
   final Map<String, String> options = new HashMap<>();
   JChannel channel;
-  boolean isSender;
-  int sent;
+  int rank, senders, sent;
 
-  // JGroups delivers the messages of one sender one at a time, so these need no lock.
-  int received, receivedAtStart, burst;
+  // JGroups delivers the messages of one sender one at a time, and SEQUENCER relays those of several
+  // through one member, so these need no lock. The measured interval lasts from the first START to
+  // the first END.
+  final int[] nextSeqno = new int[MAX_MEMBERS + 1];
+  int received, receivedAtStart, burst, starts, ends;
+  String rates;
   long startTime, startCpu, firstDue, interval;
   final long[] latencies = new long[1 << 20];
   int recorded;
@@ -59,16 +62,18 @@ public class Member implements Receiver {
   @Override
   public void receive(Message message) {
     ByteBuffer body = ByteBuffer.wrap(message.getArray(), message.getOffset(), message.getLength());
-    byte kind = body.get();
-    if (body.getInt() != received) {
+    byte kind = body.get(), sender = body.get();
+    if (body.getInt() != nextSeqno[sender]) {
       System.out.println("failed: a message is missing");
       Runtime.getRuntime().halt(1);
     }
     if (kind == DATA) {
-      if (burst > 0 && !isSender && received % (1 + burst / SAMPLES_PER_BURST) == 0)
+      if (burst > 0 && rank != 1 && received % (1 + burst / SAMPLES_PER_BURST) == 0)
         record(System.nanoTime() - (firstDue + (received - receivedAtStart) / burst * interval));
       received++;
+      nextSeqno[sender]++;
     } else if (kind == START) {
+      if (starts++ > 0) return;
       firstDue = body.getLong();
       interval = body.getLong();
       burst = body.getInt();
@@ -76,15 +81,23 @@ public class Member implements Receiver {
       startCpu = cpu();
       startTime = System.nanoTime();
     } else {
-      printResult();
-      burst = recorded = 0;
+      onEnd();
     }
   }
 
+  void onEnd() {
+    if (ends++ == 0) {
+      double elapsed = System.nanoTime() - startTime;
+      rates = "rate=" + (received - receivedAtStart) / elapsed * 1e9
+          + " cores=" + (cpu() - startCpu) / elapsed;
+    }
+    if (ends < senders) return;
+    printResult();
+    burst = recorded = starts = ends = 0;
+  }
+
   void printResult() {
-    double elapsed = System.nanoTime() - startTime;
-    String line = "result rate=" + (received - receivedAtStart) / elapsed * 1e9
-        + " cores=" + (cpu() - startCpu) / elapsed;
+    String line = "result " + rates;
     int count = Math.min(recorded, latencies.length);
     Arrays.sort(latencies, 0, count);
     if (count > 0)
@@ -97,7 +110,7 @@ public class Member implements Receiver {
 
   // JGroups keeps a reference to the array for retransmission, so each message needs its own.
   ByteBuffer newBody(byte kind, int size) {
-    return ByteBuffer.allocate(size).put(kind).putInt(kind == DATA ? sent++ : sent);
+    return ByteBuffer.allocate(size).put(kind).put((byte) rank).putInt(kind == DATA ? sent++ : sent);
   }
 
   void sendFor(long start, long duration, boolean isMeasured) throws Exception {
@@ -129,8 +142,9 @@ public class Member implements Receiver {
 
   void run(String[] arguments) throws Exception {
     readOptions(arguments);
-    isSender = number("rank") == 1;
-    channel = new JChannel("udp.xml").name("m" + options.get("rank")).setReceiver(this);
+    rank = (int) number("rank");
+    senders = (int) number("senders");
+    channel = new JChannel(options.getOrDefault("config", "udp.xml")).name("m" + rank).setReceiver(this);
     if (options.get("workload").equals("rsvp")) {
       // udp.xml has no RSVP. The JGroups manual places it above GMS.
       RSVP rsvp = new RSVP();
@@ -141,7 +155,7 @@ public class Member implements Receiver {
     channel.connect(options.get("group"));
     System.out.println("joined");
     while (channel.getView().size() < number("members")) Thread.sleep(5);
-    if (isSender) runSender();
+    if (rank <= senders) runSender();
     BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
     for (String line; (line = input.readLine()) != null; ) {
       options.clear();

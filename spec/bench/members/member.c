@@ -46,6 +46,10 @@ static unsigned starts, ends;
 static uint64_t delivered;
 static double start_time, start_cpu, rate, cores, late;
 
+/* With the option `paused`: the highest value of flush.retained so far. */
+static bool samples_retained;
+static double retained;
+
 static int check(int code, const char *what)
 {
   if (code < 0) harness_fail(what, neap_last_error());
@@ -55,6 +59,10 @@ static int check(int code, const char *what)
 static void step(int timeout_ms)
 {
   check(neap_step(neap, timeout_ms), "step");
+  if (!samples_retained) return;
+  double value;
+  check(neap_get_number(self, "flush.retained", &value), "get");
+  if (value > retained) retained = value;
 }
 
 /* ---- Receiving ---- */
@@ -92,6 +100,7 @@ static void on_end(void)
   if (ends < senders) return;
   check(neap_get(self, "udp.receive_overflow", drops, sizeof drops), "get");
   printf("result rate=%g cores=%g drops=%g", rate, cores, atof(drops));
+  if (samples_retained) printf(" retained=%g", retained);
   harness_print_latencies();
 }
 
@@ -204,6 +213,7 @@ static void run_sender(void)
   send_for(&plan, harness_number("warmup"), 0, false);
   plan.start = harness_now();
   send_message(START, &plan.header, sizeof plan, NULL, 0);
+  printf("measuring\n");
   send_for(&plan, harness_number("seconds"), harness_number("count"), true);
   send_message(END, body, sizeof *body, NULL, 0);
 }
@@ -227,6 +237,7 @@ int main(int argc, char **argv)
   if (neap) self = neap_join(neap, harness_text("group"), harness_text("stack"), name, &on, NULL);
   if (!self || !body) harness_fail("join", neap_last_error());
   while (view_size < members) step(STEP_MS);
+  samples_retained = harness_number("paused") > 0;
   if (rank <= senders) run_sender();
   for (;;) step(STEP_MS);
 }
