@@ -219,11 +219,16 @@ static struct neap_inbox *get_or_create_inbox(struct neap_channel *channel, stru
   return channel->inboxes[peer->slot];
 }
 
-void neap_delivery_update_space(struct neap_channel *channel)
+/* The stack must be open, which it is while an inbox has messages. */
+static inline void update_space(struct neap_channel *channel)
 {
-  if (!channel->stack) return;
   channel->stack->rx_space =
     channel->rx_limit > channel->rx_bytes ? channel->rx_limit - channel->rx_bytes : 0;
+}
+
+void neap_delivery_update_space(struct neap_channel *channel)
+{
+  if (channel->stack) update_space(channel);
 }
 
 void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
@@ -281,7 +286,7 @@ static inline struct neap_msg *unlink_message(
   channel->rx_bytes -= m->len + MSG_OVERHEAD;
   if (!m->to && (m->receipts || m->fragments) && m->seqno > inbox->highest_taken)
     inbox->highest_taken = m->seqno;
-  neap_delivery_update_space(channel);
+  update_space(channel);
   return m;
 }
 

@@ -139,3 +139,23 @@ CASE(keeps_the_total_order_across_time_slices)
   SAME_TEXT(order[0], order[1]);
   EQUAL(order[0][40], '|');
 }
+
+CASE(keeps_a_view_behind_the_messages_of_a_suspended_delivery)
+{
+  join(&ann, "ann", "spec/api/scripted_vsync.lua");
+  join_bob("spec/api/scripted_vsync.lua");
+  RUN_UNTIL(strstr(events, "unblock"));
+  *events = 0;
+  EQUAL(neap_send(bob.member, "ann", "suspend", 7, 0), 0);
+  RUN_UNTIL(ann.calls[ON_MESSAGE]);
+  EQUAL(send_text(&ann, "1", 0), 0);
+  EQUAL(outcome(&ann, neap_flush_sent(ann.member, NULL, 0)), 0);
+  uint64_t number = neap_member_view(bob.member)->number;
+  EQUAL(outcome(&bob, neap_flush_group(bob.member, 0)), 0);
+  SAME_TEXT(events, "");
+  EQUAL(neap_member_view(bob.member)->number, number);
+  FAILS(send_text(&bob, "x", 0), NEAP_E_WOULD_BLOCK, "would block");
+  EQUAL(neap_send(bob.member, "ann", "resume", 6, 0), 0);
+  RUN_UNTIL(strstr(events, "unblock"));
+  SAME_TEXT(events, "1 block view unblock");
+}

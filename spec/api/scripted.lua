@@ -1,4 +1,5 @@
--- A layer that misbehaves when the application sends "warn", "fail" or "rejoin".
+-- A layer that misbehaves when the application sends "warn", "fail", "rejoin", "suspend" or
+-- "resume".
 
 return require("neap").layer "scripted" {
   doc = "Obeys the messages that it is asked to send.",
@@ -6,6 +7,8 @@ return require("neap").layer "scripted" {
     if m.body == "warn" then self:warn("look", m.from) end
     if m.body == "fail" then error "boom" end
     if m.body == "rejoin" then self:event_up("rejoin", { reason = "asked to" }) end
+    if m.body == "suspend" then self:event_up("drain", { suspend_delivery = true }) end
+    if m.body == "resume" then self:event_up "resume_delivery" end
     self:pass_down(m)
   end,
 }

@@ -262,6 +262,25 @@ for _, stack in ipairs { "vsync", "total" } do
       assert.same({ "bob", "cho", 2 }, { results[1].bob.value, results[2].cho.value, #results[2] })
     end)
 
+    it("carries a replicated map through a join and a crash", function()
+      local sim, maps = neap.sim { seed = 1, latency = "1ms" }, {}
+      for index, name in ipairs { "ann", "bob", "cho" } do
+        sim:spawn(function()
+          maps[index] = assert(neap.map("m", { stack = stack, name = name }))
+          assert(maps[index]:put(name, tostring(index)))
+        end)
+        sim:run "3s"
+      end
+      sim:kill "ann"
+      sim:spawn(function() assert(maps[2]:put("ann", "4")) end)
+      sim:run "30s"
+      for index = 2, 3 do
+        assert.same({ "4", "2", "3" },
+          { maps[index]:get "ann", maps[index]:get "bob", maps[index]:get "cho" })
+      end
+      sim:close()
+    end)
+
     it("is replayed from a recording", function()
       local path = os.tmpname()
       finally(function() os.remove(path) end)

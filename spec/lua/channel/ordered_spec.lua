@@ -147,6 +147,30 @@ describe("ordered delivery", function()
     assert.equal("1 . 2 . 3 .", log_of(g))
   end)
 
+  it("begins only when the callbacks from before a change of layers have returned", function()
+    local g = new_group(function(_, text) neap.sleep(text == "1" and "5s" or "1s") end,
+      { stack = "lan" })
+    send(g, "ann", "1")
+    send(g, "bob", "2")
+    send(g, "bob", "3")
+    assert(g.cho.stack:insert("asks_ordered", { above = "rsvp" }))
+    send(g, "bob", "4")
+    send(g, "ann", "5")
+    g.sim:run "10s"
+    assert.equal("1 2 . 3 . . 4 . 5 .", log_of(g))
+  end)
+
+  it("ends only when the messages that arrived before a change of layers are done", function()
+    local g = new_group(function() neap.sleep "1s" end)
+    send(g, "ann", "1")
+    send(g, "bob", "2")
+    assert(g.cho.stack:remove "asks_ordered")
+    send(g, "ann", "3")
+    send(g, "bob", "4")
+    g.sim:run "10s"
+    assert.equal("1 . 2 . 3 4 . .", log_of(g))
+  end)
+
   it("refuses the waits of a callback that may need later deliveries", function()
     local results = {}
     local g = new_group(function(g, text)

@@ -1,0 +1,2 @@
+-- luacheck: globals extend before scripted
+return extend("vsync", { before("state_transfer", scripted {}) })
