@@ -517,6 +517,24 @@ NEAP_API int neap_set(struct neap_member *member, const char *attribute, const c
  * @return A positive request id that is later passed to `done`, or a negative error code. */
 NEAP_API int neap_set_all(struct neap_member *member, const char *attribute, const char *value);
 
+/** Inserts a layer without a wire header, such as a fault injector, into one running member. No
+ * queued message is lost. A change at all members can be made through the member's REPL.
+ * @param member The member to change.
+ * @param layer  The layer as it is written in a stack file, such as "discard { up = 0.1 }". The
+ *   text is run as Lua code, so it must be trusted.
+ * @param above  The name of the layer directly above which the new one goes, such as "udp".
+ * @return 0, `NEAP_E_INVALID` if the layer or one of its parameters is invalid, `NEAP_E_REFUSED` if
+ *   the stack does not allow the change, `NEAP_E_CLOSED`, or the code of a layer that cannot open.
+ *   After an error, the layers are unchanged. */
+NEAP_API int neap_insert_layer(struct neap_member *member, const char *layer, const char *above);
+
+/** Removes a layer without a wire header from one running member. The layer first passes on the
+ * messages that it holds.
+ * @param member The member to change.
+ * @param name   The name of the layer.
+ * @return As for neap_insert_layer(). */
+NEAP_API int neap_remove_layer(struct neap_member *member, const char *name);
+
 /** Reads a parameter or a metric of a layer as text.
  * @param member    The member to read from.
  * @param attribute Layer and attribute, such as "stable.interval" or "udp.packets_received".

@@ -63,6 +63,39 @@ int neap_set_all(struct neap_member *member, const char *attribute, const char *
   return code;
 }
 
+/* Calls a function of the embed module that changes the layers. It gets the channel id and the
+ * strings, and returns nothing or an error code's name and a message. */
+static int edit_layers(struct neap_member *member, const char *operation, const char *name,
+  const char *layer, const char *function)
+{
+  lua_State *L = member->neap->L;
+  lua_pushinteger(L, member->channel->id);
+  lua_pushstring(L, name);
+  lua_pushstring(L, layer);
+  int code = neap_api_call(member->neap, operation, 3, 2, function);
+  if (code < 0) return code;
+  if (!lua_isnil(L, -2))
+    code = neap_api_fail(code_of(lua_tostring(L, -2)), "%s: %s", function, lua_tostring(L, -1));
+  lua_pop(L, 2);
+  return code;
+}
+
+int neap_insert_layer(struct neap_member *member, const char *layer, const char *above)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  if (!layer || !above) return neap_api_fail_null(__func__, layer ? "above" : "layer");
+  return edit_layers(member, "insert_layer", above, layer, __func__);
+}
+
+int neap_remove_layer(struct neap_member *member, const char *name)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  if (!name) return neap_api_fail_null(__func__, "name");
+  return edit_layers(member, "remove_layer", name, NULL, __func__);
+}
+
 /* ---- Reading ---- */
 
 /* Reads the attribute `path`, such as "udp.packets_received". Returns NULL on failure. */

@@ -160,6 +160,37 @@ function embed.current_name(id, path)
   return pointer ~= nil and attribute.renames(pointer.class)[name] or name
 end
 
+-- ---- Layers -------------------------------------------------------------------------------------
+
+-- Globals under which `discard { up = 0.1 }` evaluates to { "discard", up = 0.1 }.
+local LAYER_NAMES = setmetatable({}, { __index = function(_, name)
+  return setmetatable({ name }, { __call = function(_, params)
+    params[1] = name
+    return params
+  end })
+end })
+
+local function edit_failure(ok, code, detail)
+  if not ok then return code, tostring(detail or code) end
+end
+
+--- Inserts a layer at this member. Raises an error if `text` is not a valid layer.
+---@param id integer
+---@param above string
+---@param text string the layer as in a stack file
+---@return string|nil code an error code of stack:insert
+---@return string|nil error
+function embed.insert_layer(id, above, text)
+  local chunk, problem = load("return " .. text, "=layer", "t", LAYER_NAMES)
+  if not chunk then error(problem, 0) end
+  return edit_failure(world.channels[id].stack:insert(chunk(), { above = above }))
+end
+
+--- Removes a layer at this member. The results are those of embed.insert_layer.
+---@param id integer
+---@param name string
+function embed.remove_layer(id, name) return edit_failure(world.channels[id].stack:remove(name)) end
+
 -- ---- Event loop ---------------------------------------------------------------------------------
 
 --- Passes an event to a channel.

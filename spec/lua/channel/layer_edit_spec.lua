@@ -294,8 +294,8 @@ describe("changing the layers of one member", function()
       end,
       removing = function(self)
         self:after("1ms", count)
-        self:event_down("get_digest", { query = true })
-        self:event_up("get_digest", { query = true })
+        self:event_down "get_digest"
+        self:event_up "get_digest"
       end,
       close = function() closed = true end }
     local finished = 0
