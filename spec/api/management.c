@@ -37,6 +37,26 @@ CASE(reads_and_changes_parameters)
   FAILS(neap_set(ann.member, "udp.group", "239.1.1.1:1"), NEAP_E_INVALID, "udp.group");
 }
 
+CASE(inserts_and_removes_layers)
+{
+  char text[16];
+  join_pair(&ann, &bob, "lan");
+  EQUAL(neap_insert_layer(bob.member, "delay { up = '600s' }", "rsvp"), 0);
+  EQUAL(send_text(&ann, "held", 0), 0);
+  RUN_UNTIL(number(&bob, "delay.buffered_up") == 1);
+  EQUAL(bob.calls[ON_MESSAGE], 0);
+  EQUAL(neap_remove_layer(bob.member, "delay"), 0);
+  RUN_UNTIL(bob.calls[ON_MESSAGE] == 1);
+  FAILS(neap_get(bob.member, "delay.up", text, sizeof text), NEAP_E_INVALID, "no layer called");
+  EQUAL(neap_insert_layer(bob.member, "drop", "udp"), 0);
+  FAILS(neap_insert_layer(bob.member, "drop", "udp"), NEAP_E_REFUSED, "two layers called 'drop'");
+  FAILS(neap_insert_layer(bob.member, "dupl { up = 7 }", "udp"), NEAP_E_INVALID, "dupl.up");
+  FAILS(neap_insert_layer(bob.member, "dupl {", "udp"), NEAP_E_INVALID, "neap_insert_layer: ");
+  FAILS(neap_insert_layer(bob.member, NULL, "udp"), NEAP_E_INVALID, "'layer'");
+  FAILS(neap_remove_layer(bob.member, "rsvp"), NEAP_E_REFUSED, "rsvp has a wire header");
+  FAILS(neap_remove_layer(bob.member, NULL), NEAP_E_INVALID, "'name'");
+}
+
 CASE(parses_a_value_by_the_type_of_its_parameter)
 {
   char text[16];

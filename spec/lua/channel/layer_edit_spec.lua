@@ -1,6 +1,7 @@
 -- stack:insert, stack:remove and stack:replace at one member.
 
 local build = require "support.build"
+local counters = require "support.counters"
 local neap = require "neap"
 local replay = require "neap.sim.replay"
 local seeds = require "support.seeds"
@@ -294,8 +295,8 @@ describe("changing the layers of one member", function()
       end,
       removing = function(self)
         self:after("1ms", count)
-        self:event_down "get_digest"
-        self:event_up "get_digest"
+        self:event_down("get_digest", { query = true })
+        self:event_up("get_digest", { query = true })
       end,
       close = function() closed = true end }
     local finished = 0
@@ -419,6 +420,50 @@ return neap.layer "edit_third" {
   end)
 end)
 
+describe("changing layers during a state transfer", function()
+  -- Starts a slow transfer to bob under load, and calls `change` every few milliseconds.
+  local function transfer(seed, mode, change)
+    local c = counters.new { seed = seed, names = { "ann", "bob", "cho" }, write_delay = "40ms",
+      filler = 200000, delivery_delay = { bob = "1ms" },
+      with = { stable = { interval = "20ms" }, state_transfer = { mode = mode } } }
+    c:start_sender("ann", 300, "2ms")
+    c:start_sender("cho", 300, "2ms")
+    c.sim:run "20ms"
+    local result = c:get "bob"
+    c.sim:run(5 * seed .. "ms")
+    for _ = 1, 60 do
+      change(c.members)
+      c.sim:run "13ms"
+    end
+    c:quiesce()
+    c:check { "ann", "bob", "cho" }
+    c.sim:close()
+    return result
+  end
+
+  it("causes no false violation if they are checkers", function()
+    seeds.each(6, function(seed)
+      local round = 0
+      local result = transfer(seed, seed % 2 == 0 and "barrier" or "applied", function(members)
+        round = round + 1
+        if round > 8 then return end -- The last checkers see the end of the transfer.
+        local stack = members[round % 3 == 0 and "ann" or "bob"].stack
+        assert(stack:replace("check_state", "check_state"))
+        assert(stack:replace("check_stable", "check_stable"))
+      end)
+      assert.is_truthy(result.ok)
+    end)
+  end)
+
+  it("aborts the transfer, and loses or repeats nothing, if one is the closed barrier", function()
+    local result = transfer(3, "barrier", function(members)
+      local bob = members.bob
+      if bob.barrier and bob.barrier.buffered > 0 then assert(bob.stack:remove "barrier") end
+    end)
+    assert.is_string(result.code)
+  end)
+end)
+
 describe("a layer that all members change", function()
   local g
   before_each(function() g = synchronous_group.form { "ann", "bob", "cho" } end)
@@ -464,6 +509,25 @@ describe("a layer that all members change", function()
     local _, _, detail = at_all("insert", stamp(2300, { "b", "i64", "B" }),
       { above = "flush", all = true })
     assert.matches("differs from an earlier header", detail)
+  end)
+
+  it("cannot be undone after another member has changed it again", function()
+    assert(at_all("insert", "sequencer", { above = "flush", all = true }))
+    assert(g.bob.stack:replace("sequencer", "sequencer", { all = true }))
+    g:run "1s"
+    assert.same({ nil, "refused", "bob has since replaced sequencer {} by sequencer {}" },
+      { at_all "undo" })
+  end)
+
+  it("leaves none of its protocol messages to the application", function()
+    g.sim:delay { layer = "fd_all", by = "5s" }
+    assert(at_all("set", { fd_all = { interval = "100ms" } }, { all = true }))
+    local suspicious = neap.layer "edit_suspicious" { doc = "Stands in.", provides = "suspicion" }
+    assert(at_all("insert", suspicious, { below = "fd_all", all = true }))
+    g:run "20s"
+    assert(at_all("remove", "fd_all", { all = true }))
+    g:run "10s"
+    assert.equal("", (g:log("bob"):gsub(" ?%b{}", "")))
   end)
 
   it("detects failures from the moment it is inserted", function()

@@ -149,6 +149,15 @@ describe("the log", function()
         { shared.text, shared.by, shared.scope })
     end)
 
+    it("has changes of layers", function()
+      local sim, group = start "ann"
+      assert(group.ann.stack:insert("drop", { above = "udp" }))
+      sim:run "1ms"
+      local record = last("layer_change", "ann")
+      assert.same({ "inserted drop {} above udp", "drop", "ann", "local" },
+        { record.text, record.layer, record.by, record.scope })
+    end)
+
     it("has a refused join and a rejoin", function()
       local sim, group = start "ann"
       group.ann.stack.gms.max_members = 1

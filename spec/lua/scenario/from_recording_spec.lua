@@ -89,6 +89,19 @@ local function shrink_command(...)
 end
 
 describe("a recording converted to a scenario", function()
+  it("has the changes of layers", function()
+    local case, player = from_recording.read(record("lan", function(_, m)
+      m.bob.stack:insert({ "delay", up = "2ms" }, { below = "ping" })
+      m.bob.stack:replace("delay", "dupl")
+      m.bob.stack:remove "dupl"
+    end))
+    player.sim:close()
+    local steps = { unpack(case.steps, #case.steps - 2) }
+    for _, step in ipairs(steps) do step.at = nil end
+    assert.same({ { "insert", "bob", { "delay", up = "2ms" }, { below = "ping" } },
+      { "replace", "bob", "delay", { "dupl" }, {} }, { "remove", "bob", "dupl", {} } }, steps)
+  end)
+
   it("has timed steps that refer to members by name", function()
     local case, player = from_recording.read(record("lan", workload))
     assert.is_true(player.same)
