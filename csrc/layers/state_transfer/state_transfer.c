@@ -262,6 +262,8 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &s->progress_timer, state_on_progress_timeout);
   neap_timer_init_background(layer, &s->queue_timer, state_on_queue_timer);
   neap_timer_init(layer, &s->drain_timer, state_on_drain_timer);
+  /* A layer with a header is inserted during a flush, after block has passed its position. */
+  s->in_flush = s->app_blocked = layer->inserted;
   return 0;
 }
 
@@ -533,6 +535,7 @@ const struct neap_class neap_state_transfer = {
   .size = sizeof(struct state_transfer),
   .peer_size = sizeof(struct state_peer),
   .peer_gone = state_transfer_peer_gone,
+  .traits = NEAP_CONTROL_ONLY,
   .headers = state_transfer_headers,
   .attrs = state_transfer_attrs,
   .constraints = state_transfer_constraints,

@@ -383,12 +383,15 @@ return neap.layer "edit_third" {
       each_down = function(self, m) self:pass_down(m) end }
     local choices = {
       { { "discard", up = 0.1, down = 0.1 }, "udp" }, { { "dupl", up = 0.3 }, "udp" },
-      { { "shuffle", up = 4, down = 3 }, "udp" }, { { "delay", up = "3ms", down = "2ms" } },
+      { { "shuffle", up = 4, down = 3 }, "udp" }, { { "delay", up = "3ms", down = "2ms" }, "udp" },
       { pass {} }, { { "check_view" }, "rsvp" }, { { "check_settings" }, "settings" },
-      { { "check_stable" }, "unicast" },
+      { { "check_stable" }, "unicast" }, { { "check_total" }, "rsvp" },
+      { { "check_sync" }, "rsvp" },
     }
     seeds.each(12, function(seed)
-      start(({ "lan", "vsync", "total" })[seed % 3 + 1], seed)
+      local stack = ({ "lan", "vsync", "total" })[seed % 3 + 1]
+      local count = stack == "lan" and #choices - 1 or #choices -- check_sync needs flush.
+      start(stack, seed)
       math.randomseed(seed)
       assert(ann.stack:set({ stable = { interval = "100ms" } }, { all = true }))
       local original, cho = ann.stack:layers(), nil
@@ -399,17 +402,17 @@ return neap.layer "edit_third" {
         end
       end)
       for step = 1, 400 do
-        local member, choice = math.random(2) == 1 and ann or bob, choices[math.random(#choices)]
+        local member, choice = math.random(2) == 1 and ann or bob, choices[math.random(count)]
         local name = choice[1].name or choice[1][1]
         if not member[name] then
-          local above = choice[2] or (name == "delay" and "udp") or original[math.random(#original)]
+          local above = choice[2] or original[math.random(#original)]
           assert(member.stack:insert(choice[1], { above = above }))
         elseif math.random(2) == 1 then
           assert(member.stack:replace(name, choice[1]))
         else
           assert(member.stack:remove(name))
         end
-        if step == 100 then cho = join("cho", ({ "lan", "vsync", "total" })[seed % 3 + 1]) end
+        if step == 100 then cho = join("cho", stack) end
         if step == 300 then cho:close() end
         sim:run(math.random(0, 10000) .. "us")
       end
@@ -528,6 +531,21 @@ describe("a layer that all members change", function()
     assert(at_all("remove", "fd_all", { all = true }))
     g:run "10s"
     assert.equal("", (g:log("bob"):gsub(" ?%b{}", "")))
+  end)
+
+  it("lets the application send and fetch a state if it is a new state_transfer", function()
+    assert(at_all("remove", "state_transfer", { all = true }))
+    assert(at_all "undo")
+    local state
+    g.ann:on("state_request", function() return "the state" end)
+    g.bob:on("state", function(text) state = text end)
+    g.sim:spawn(function()
+      assert(g.bob:send "after")
+      assert(g.bob:get_state())
+    end)
+    g:run "5s"
+    assert.matches("after", g:log "cho")
+    assert.equal("the state", state)
   end)
 
   it("detects failures from the moment it is inserted", function()
