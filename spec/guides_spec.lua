@@ -13,7 +13,7 @@ local GUIDES = {
   { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },
   { path = "lua/SERVICE.md", lua_blocks = 5, sessions = 0, real = true },
   { path = "lua/neap/layer/README.md", lua_blocks = 6, sessions = 2 },
-  { path = "lua/neap/repl/README.md", lua_blocks = 3, sessions = 7, real = true },
+  { path = "lua/neap/repl/README.md", lua_blocks = 3, sessions = 8, real = true },
 }
 
 local function read(path) return (assert(fs.read_file(path))) end

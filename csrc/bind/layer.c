@@ -45,6 +45,11 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
     l->error, sizeof l->error, "%.*s", (int)strcspn(text ? text : "", "\n"), text ? text : "");
   snprintf(event.warning.text, sizeof event.warning.text, "%s: %.120s", l->layer.name,
     text ? l->error : "error");
+  /* A layer that fails to open is not inserted, and the stack continues without it. */
+  if (l->layer.inserted && !l->layer.open) {
+    lua_pop(L, 1);
+    return;
+  }
   lua_rawgeti(L, l->bind->env, NEAP_ENV_LAYER_FAILED);
   lua_insert(L, -2);
   lua_pushinteger(L, (lua_Integer)(neap_channel_of(stack) ? neap_channel_of(stack)->id : 0));

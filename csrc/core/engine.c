@@ -17,7 +17,7 @@
 
 #include "core/stack.h"
 
-#include "core/hold.h"
+#include "core/cork.h"
 #include "core/layer.h"
 
 /* Number of queued batches and events that a stack processes in one turn before it yields to timers
@@ -68,7 +68,7 @@ static void forward_event(struct neap_layer *layer, struct neap_event *event, bo
 static void dispatch_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   enum neap_verdict verdict = NEAP_PASS;
-  neap_hold_on_event(layer, event);
+  neap_cork_on_event(layer, event);
   if (event->answered) { /* An answer is shown only to the layer that sent the query. */
     if (event->origin != layer) {
       forward_event(layer, event, up);

@@ -157,8 +157,8 @@ struct neap_layer {
    * application sends. The value is 0 until this layer first sets a limit. */
   uint8_t gate_owner;
   bool open;
-  uint8_t hold;                  /* enum neap_hold; nonzero only during a flush (core/hold.h). */
-  struct neap_batch held_output; /* Owned; what the layer has passed down under that hold. */
+  uint8_t cork;                    /* enum neap_cork; nonzero only during a flush (core/cork.h). */
+  struct neap_batch corked_output; /* Owned; what the layer has passed down while corked. */
   /* The layer was inserted into a running stack, so it has missed earlier messages and events. */
   bool inserted;
   /* As an optimization, incoming batches can skip a layer whose class allows it (class->bypass).

@@ -7,7 +7,7 @@
  * Invariants: every queued batch is a single run; stack->pending and stack->nonempty_mask reflect
  * the contents of the mailboxes. */
 
-#include "core/hold.h"
+#include "core/cork.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -243,7 +243,7 @@ void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)
 
 void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch)
 {
-  if (layer->hold) neap_hold_filter(layer, batch);
+  if (layer->cork) neap_cork_filter(layer, batch);
   if (!batch->first) return;
   struct neap_mailbox *box = route_down(layer, batch);
   NEAP_ASSERT(box); /* The bottom layer must transmit messages instead of passing them down. */

@@ -395,7 +395,7 @@ void neap_stack_close(struct neap_stack *stack)
     struct neap_layer *layer = stack->layers[i];
     if (layer->open && layer->class->close) layer->class->close(layer);
     layer->open = false;
-    neap_batch_free(&layer->held_output);
+    neap_batch_free(&layer->corked_output);
   }
   neap_peers_close(stack);
   for (uint32_t i = 0; i < 2 * stack->count; i++) box_clear(stack, &stack->boxes[i]);

@@ -11,7 +11,7 @@
 
 #include "base/text.h"
 #include "core/guarantee.h"
-#include "core/hold.h"
+#include "core/cork.h"
 #include "core/layer.h"
 #include "core/layout.h"
 
@@ -224,7 +224,7 @@ static void check_scope(struct plan *plan, uint32_t at)
   }
   if (!has_headers(layer->class)) return;
 
-  int sync = find_provider(plan, "sync");
+  int sync = find_provider(plan, "sync"), state = find_provider(plan, "state");
   const char *provider = sync < 0 ? NULL : plan->layers[sync]->name;
   if (!provider || plan->fates[sync] == ADDED)
     refuse(plan,
@@ -242,6 +242,11 @@ static void check_scope(struct plan *plan, uint32_t at)
   else if (!plan->set->epoch)
     refuse(plan, "%s has a wire header, so all members must change it together: use all = true",
       layer->name);
+  else if ((int)at < state && plan->fates[state] == KEPT)
+    refuse(plan,
+      "%s has a wire header and cannot be changed above %s, which may delay multicasts until "
+      "after the change",
+      layer->name, plan->layers[state]->name);
 }
 
 static void check_result(struct plan *plan)
@@ -389,7 +394,7 @@ static void take_out(struct neap_layer *layer, bool replaced)
   if (layer->open && class->removing) class->removing(layer);
   if (layer->open && class->close) class->close(layer);
   layer->open = false;
-  neap_hold_on_removal(layer);
+  neap_cork_on_removal(layer);
   neap_peers_remove_layer(layer);
   if (replaced) { /* What the old layer has just passed up must not go through the new one too. */
     struct neap_layer *replacement = stack->layers[layer->position - 1];

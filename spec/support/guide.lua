@@ -7,7 +7,7 @@
 --                  must be 0, or 1 if the command ends in `# fails`. A command that ends in `&`
 --                  runs until the end of the guide.
 --
--- Blocks in other languages are not run.
+-- Blocks in other languages are not run. The directory has a link to examples/.
 
 local build = require "support.build"
 local fs = require "neap.base.fs"
@@ -104,6 +104,7 @@ function guide.run(path, check)
   local text = assert(fs.read_file(path))
   local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {},
     lua_blocks = 0, commands = 0, sessions = 0 }
+  build.run(("ln -s $PWD/examples %s/examples"):format(run.dir))
   local ok, err = pcall(function()
     for language, body, after in text:gmatch "\n```(%l*)\n(.-)\n```()" do
       if language == "lua" then

@@ -561,7 +561,8 @@ static void flush_check(const struct neap_layer *layer)
 
 static const struct neap_op flush_ops[] = {
   {"status",
-    "Describes the running flush: phase (idle, blocking, reporting, fetching, ready, "
+    "Describes the running flush: phase (idle, blocking, reporting, fetching, draining, "
+    "ready, "
     "installing or leaving), view, installed (the last view passed up), age, requested (this "
     "member has "
     "asked for another flush), waiting_for (member names) and waiting_for_addresses.",

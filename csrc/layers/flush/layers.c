@@ -9,7 +9,7 @@
  * Every message is received by the same version of the stack that sent it:
  *
  *   - A multicast is delivered in the view in which it was sent. One that an upper layer creates
- *     during a flush waits at that layer's output (core/hold.h), so it passes no old layer.
+ *     during a flush waits at that layer's output (core/cork.h), so it passes no old layer.
  *   - If the flush changes the layers of a member, all members hold their other messages in the
  *     same way, and block the application's unicasts. Each then unicasts DRAINED to every member,
  *     and sends READY only when it has DRAINED from all. Unicasts are FIFO, so the old layers have
@@ -25,7 +25,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "core/hold.h"
+#include "core/cork.h"
 #include "core/layout.h"
 #include "layers/flush/flush.h"
 
@@ -215,9 +215,9 @@ void flush_layers_unblock(struct flush *f)
 
 /* ---- Changing the layers ---- */
 
-static void hold_upper_layers(struct flush *f)
+static void cork_upper_layers(struct flush *f)
 {
-  for (unsigned i = 0; i < f->layer.position; i++) f->layer.stack->layers[i]->hold = NEAP_HOLD_ALL;
+  for (unsigned i = 0; i < f->layer.position; i++) f->layer.stack->layers[i]->cork = NEAP_CORK_ALL;
 }
 
 static void install(struct flush *f, bool changed)
@@ -239,7 +239,7 @@ static void apply(struct neap_layer *layer)
     return;
   }
   f->version = version_of(&best.layout);
-  hold_upper_layers(f);
+  cork_upper_layers(f);
   install(f, true);
 }
 
@@ -272,7 +272,7 @@ void flush_layers_open(struct flush *f)
 {
   f->version = version_of(&layouts_of(f)->applied);
   /* The first view may change the layers, and no flush precedes what they send until then. */
-  hold_upper_layers(f);
+  cork_upper_layers(f);
 }
 
 enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event)

@@ -320,6 +320,15 @@ static void list_awaited(struct flush *f, struct neap_result *result, const char
   neap_result_end(result);
 }
 
+/* Returns true if only DRAINED messages are missing for READY. */
+static bool is_draining(const struct flush *f)
+{
+  if (f->phase != FLUSH_FETCHING) return false;
+  for (uint32_t i = 0; i < f->layer.view->count; i++)
+    if (must_forward(f, f->layer.view->members[i])) return false;
+  return true;
+}
+
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   static const char *const phases[] = {
@@ -328,7 +337,7 @@ int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_
   char text[NEAP_ADDR_TEXT + 32];
   (void)argument;
   neap_result_record(result, NULL);
-  neap_result_string(result, "phase", phases[f->phase]);
+  neap_result_string(result, "phase", is_draining(f) ? "draining" : phases[f->phase]);
   if (layer->view)
     neap_result_string(result, "view", neap_view_text(layer->view, text, sizeof text));
   if (f->installed)

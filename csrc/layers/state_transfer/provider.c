@@ -366,6 +366,12 @@ void state_provide_end_pause(struct state_transfer *s, const char *reason)
   while (s->provide_step && state_provide_needs_pause(s)) refuse_current(s, NEAP_RESET, reason);
 }
 
+void state_provide_on_removal(struct state_transfer *s)
+{
+  while (s->queued) neap_peer_unref(s->queue[--s->queued].peer);
+  abort_transfer(s);
+}
+
 void state_provide_on_block(struct state_transfer *s)
 {
   if (s->provide_step && s->current.mode != STATE_FLUSH)

@@ -556,6 +556,11 @@ void state_fetch_end_pause(struct state_transfer *s, const char *reason)
     restart(s, reason, NEAP_RESET);
 }
 
+void state_fetch_on_removal(struct state_transfer *s)
+{
+  if (state_is_fetching(s)) fail(s, NEAP_REFUSED, "the state transfer layer was removed");
+}
+
 void state_fetch_on_flush(struct state_transfer *s)
 {
   if (!state_is_fetching(s) || s->fetch_mode == STATE_FLUSH) return;

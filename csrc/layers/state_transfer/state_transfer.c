@@ -447,6 +447,18 @@ static enum neap_verdict state_transfer_event(
   return verdict;
 }
 
+/* Ends all transfers, and passes up what they have held back. */
+static void state_transfer_removing(struct neap_layer *layer)
+{
+  struct state_transfer *s = (struct state_transfer *)layer;
+  state_fetch_on_removal(s);
+  /* A deferred view can carry further requests. */
+  do {
+    state_provide_on_removal(s);
+    state_update(s);
+  } while (s->provide_step);
+}
+
 static void state_transfer_close(struct neap_layer *layer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
@@ -545,6 +557,7 @@ const struct neap_class neap_state_transfer = {
   .up = state_transfer_up,
   .bypass = NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = state_transfer_event,
+  .removing = state_transfer_removing,
   .close = state_transfer_close,
   .check = state_transfer_check,
 };

@@ -299,6 +299,9 @@ bool state_fetch_needs_pause(const struct state_transfer *s);
 /* Restarts the fetch if it needs a pause, unless the application is installing the state. */
 void state_fetch_end_pause(struct state_transfer *s, const char *reason);
 
+/* Fails the application's request, if any, because the layer is being removed. */
+void state_fetch_on_removal(struct state_transfer *s);
+
 /* Called when s->in_flush has changed. A transfer in mode applied or barrier restarts after the
  * flush. */
 void state_fetch_on_flush(struct state_transfer *s);
@@ -399,6 +402,9 @@ bool state_provide_needs_pause(const struct state_transfer *s);
 
 /* Tells the requesters that need the current pause to start again. */
 void state_provide_end_pause(struct state_transfer *s, const char *reason);
+
+/* Ends the current and the queued transfers, because the layer is being removed at all members. */
+void state_provide_on_removal(struct state_transfer *s);
 
 /* Called when a flush begins. Tells a requester in mode applied or barrier to start again. */
 void state_provide_on_block(struct state_transfer *s);

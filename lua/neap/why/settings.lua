@@ -3,6 +3,7 @@
 -- waits for the members' votes, and a change of layers then for a flush.
 
 local Answer = require "neap.why.answer"
+local flush = require "neap.why.flush"
 local member = require "neap.why.member"
 local text = require "neap.why.text"
 
@@ -45,17 +46,7 @@ local function explain_flush(snapshot, channel, answer)
   local epoch = snapshot:inspect(channel, "settings", "group").pending_layers_epoch
   if not epoch then return false end
   answer:add("the change of layers (epoch %d) is committed, and waits for a flush", epoch)
-  local members = { channel }
-  for _, name in ipairs(channel:view() and channel:view().members or {}) do
-    members[#members + 1] = name ~= channel.name and snapshot:member(name, channel.cluster) or nil
-  end
-  for _, other in ipairs(members) do
-    local status = snapshot:inspect(other, "flush", "status")
-    if status.waiting_for and status.waiting_for[1] then
-      answer:add("%s's flush is %s, and waits for %s", other.name, status.phase,
-        text.names(status.waiting_for))
-    end
-  end
+  answer:include(flush.explain(snapshot, channel))
   return true
 end
 

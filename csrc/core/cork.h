@@ -1,4 +1,4 @@
-/* Holding the output of the layers above flush.
+/* Corking: holding back the output of the layers above flush.
  *
  * A flush may change the layers. A message that has passed an old layer must then not be sent in
  * the next view, and cannot be restored to what it was. During a flush, the engine therefore keeps
@@ -10,22 +10,22 @@
  *
  * The queries share the mailboxes with the batches, so no message is caught halfway. */
 
-#ifndef NEAP_CORE_HOLD_H
-#define NEAP_CORE_HOLD_H
+#ifndef NEAP_CORE_CORK_H
+#define NEAP_CORE_CORK_H
 
 #include "core/layer.h"
 
-/* The values of neap_layer.hold. */
-enum neap_hold { NEAP_HOLD_NONE, NEAP_HOLD_MULTICASTS, NEAP_HOLD_ALL };
+/* The values of neap_layer.cork. */
+enum neap_cork { NEAP_CORK_NONE, NEAP_CORK_MULTICASTS, NEAP_CORK_ALL };
 
-/* Starts or ends the hold if `event`, which has reached `layer`, calls for it. */
-void neap_hold_on_event(struct neap_layer *layer, const struct neap_event *event);
+/* Corks or uncorks the layer if `event`, which has reached it, calls for it. */
+void neap_cork_on_event(struct neap_layer *layer, const struct neap_event *event);
 
-/* Moves the messages that must wait from `batch` to layer->held_output. */
-void neap_hold_filter(struct neap_layer *layer, struct neap_batch *batch);
+/* Moves the messages that must wait from `batch` to layer->corked_output. */
+void neap_cork_filter(struct neap_layer *layer, struct neap_batch *batch);
 
-/* Ends the hold of a layer that is being removed. Its own protocol messages are dropped, because no
+/* Uncorks a layer that is being removed. Its own protocol messages are dropped, because no
  * member will have the layer. Other messages go down without its headers. */
-void neap_hold_on_removal(struct neap_layer *layer);
+void neap_cork_on_removal(struct neap_layer *layer);
 
 #endif
