@@ -1233,6 +1233,12 @@ return {
       from = "commit_rewind(s); reopen_barrier(s);",
       to = "commit_rewind(s); reopen_barrier(s); reset_fetch(s); return;" },
   },
+  ["csrc/layers/state_transfer/state_transfer.c"] = {
+    { id = 5411, specs = { "layers/state_transfer/flush_spec" },
+      doc = "The end of a view overtakes its deferred multicasts.",
+      from = "if (!s->paused) return NEAP_PASS;",
+      to = "if (true) return NEAP_PASS;" },
+  },
   ["csrc/layers/transport/addr_cache.c"] = {
     { id = 2314, specs = { "layers/fd_sock_spec" },
       doc = "Refusals are not relayed.",

@@ -86,7 +86,7 @@ end)
 -- ann and dee get later views only after the transfer, so the time is taken at their flush layers.
 local function check_synchronous(seed, stack, mode, write_delay)
   local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" }, filler = 200000,
-    stack = ("spec/fixtures/checked_state_%s.lua"):format(stack), write_delay = write_delay,
+    stack = ("spec/fixtures/checked_%s.lua"):format(stack), write_delay = write_delay,
     with = { state_transfer = { mode = mode, window_bytes = "10kB" },
       nakack = { retransmission = seed % 4 < 2 and "nak" or "ack" },
       fd_all = { timeout = "600ms", interval = "100ms" }, verify_suspect = { timeout = "200ms" } } }

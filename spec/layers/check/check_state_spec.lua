@@ -91,7 +91,7 @@ end)
 describe("check_state in mode flush", function()
   -- cho fetches the state from ann. The member `faulty` delivers an old multicast meanwhile.
   local function violations_with(faulty)
-    local checked = "spec/fixtures/checked_state_vsync.lua"
+    local checked = "spec/fixtures/checked_vsync.lua"
     local g = state_group.new { names = { "bob" }, stack = checked }
     for _, name in ipairs { "ann", "cho" } do
       g:join(name, { stack = name ~= faulty and checked or build.write("remembers_vsync.lua",

@@ -7,8 +7,8 @@ local counters = require "support.counters"
 local neap = require "neap"
 local random = require "support.random"
 
-local VSYNC = "spec/fixtures/checked_state_vsync.lua"
-local TOTAL = "spec/fixtures/checked_state_total.lua"
+local VSYNC = "spec/fixtures/checked_vsync.lua"
+local TOTAL = "spec/fixtures/checked_total.lua"
 local NAMES = { "ann", "bob", "cho", "dee" }
 
 -- Returns a group of four whose state takes about `options.write_delay` times five to read.
@@ -131,6 +131,31 @@ describe("state transfer in mode flush", function()
       table.concat(logs.dee, " "))
     assert(flushed >= 9, "flush returned before its view was delivered")
     assert.same({}, c.sim:violations())
+  end)
+
+  it("tells a layer above about the end of a view only after its deferred multicasts", function()
+    local log = {}
+    neap.layer "logs_end" { doc = "Logs multicasts and the end of each view.", attrs = {},
+      each_up = function(self, m)
+        log[#log + 1] = m.body
+        self:pass_up(m)
+      end,
+      event = function(_, event)
+        if event.kind == "end_of_view" then log[#log + 1] = "end" end
+      end }
+    local c = new { write_delay = "500ms", stacks = { dee = build.write("logs_end.lua",
+      ('return extend("%s", { "Logs.", before("check_total", logs_end {}) })'):format(VSYNC)) } }
+    local result = c:get "dee"
+    await_reading(c, "dee")
+    log = {}
+    c.sim:spawn(function()
+      c.members.bob:send "one"
+      c.members.bob:flush()
+      c.members.bob:send "two"
+    end)
+    finish(c, result)
+    check_exact(c, NAMES)
+    assert.equal("one end two", table.concat(log, " "))
   end)
 
   it("resumes the provider once the state is read, before it is sent", function()
