@@ -399,6 +399,7 @@ const struct neap_class neap_barrier = {
   .name = "barrier",
   .doc = "Buffers incoming application messages while closed and delivers them when reopened.",
   .requires = "mcast_reliable ucast_reliable view",
+  .conflicts = "sync", /* A view would overtake the buffered multicasts of the previous one. */
   .size = sizeof(struct barrier),
   .peer_size = sizeof(struct peer),
   .peer_gone = barrier_peer_gone,

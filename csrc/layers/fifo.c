@@ -205,13 +205,14 @@ static void fifo_check(const struct neap_layer *layer)
 /* The layer's definition. `requires` names the properties that lower layers must supply, `provides`
  * those that this layer adds, and `breaks` those that it removes. They are checked when a stack is
  * built. JGroups does not know the fifo header, so this layer breaks "jgroups5" (wire compatibility
- * with JGroups 5). */
+ * with JGroups 5). It buffers each sender separately and ignores views, so it also breaks total
+ * order and virtual synchrony. */
 const struct neap_class neap_fifo = {
   .name = "fifo",
   .doc = "Delivers each sender's multicasts in FIFO order, without retransmission.",
   .requires = "multicast",
   .provides = "mcast_fifo",
-  .breaks = "jgroups5",
+  .breaks = "jgroups5 total sync",
   .size = sizeof(struct fifo),
   .peer_size = sizeof(struct peer),
   .peer_gone = fifo_peer_gone,

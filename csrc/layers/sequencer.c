@@ -355,6 +355,8 @@ const struct neap_class neap_sequencer = {
   .name = "sequencer",
   .doc = "Delivers multicasts in the same order at all members.",
   .requires = "sync mcast_reliable mcast_fifo",
+  /* A state from a lower layer would not correspond to a position in the order. */
+  .conflicts = "total state",
   .provides = "total",
   .breaks = "jgroups5",
   .size = sizeof(struct sequencer),

@@ -255,8 +255,8 @@ return {
   },
   ["csrc/layers/check/check_view.c"] = {
     { id = 972, specs = { "layers/check/check_spec" },
-      from = "if (!neap_checker_record_view(layer, view))",
-      to = "if (!neap_checker_record_view(layer, view) && !view->count)" },
+      from = "!neap_checker_record_view(layer, view))",
+      to = "!neap_checker_record_view(layer, view) && !view->count)" },
   },
   ["csrc/layers/fault/delay.c"] = {
     { id = 1106, specs = { "layers/fault/delay_spec" },

@@ -7,7 +7,8 @@
  *     ordered = false    1 at 4 ms, 3 at 6 ms, 2 at 9 ms
  *
  * No message is lost: a full queue releases the message that is due next. A view is not delayed,
- * and releases all messages queued before it. */
+ * and releases all messages queued before it. The events of a flush overtake the queues, so even an
+ * ordered delay breaks virtual synchrony. */
 
 #include "layers/fault/selector.h"
 
@@ -197,7 +198,7 @@ const struct neap_class neap_delay = {
   .doc = "Delays messages by a fixed or random time, for testing.",
   .breaks =
     "mcast_fifo(ordered=false,declare_breaks=true) ucast_fifo(ordered=false,declare_breaks=true) "
-    "total(ordered=false,declare_breaks=true)",
+    "total(ordered=false,declare_breaks=true) sync(declare_breaks=true)",
   .size = sizeof(struct delay),
   .attrs = delay_attrs,
   .open = delay_open,

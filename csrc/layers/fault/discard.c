@@ -89,7 +89,7 @@ static void discard_up(struct neap_layer *layer, struct neap_batch *batch)
 const struct neap_class neap_discard = {
   .name = "discard",
   .doc = "Drops messages with a given probability, for testing.",
-  .breaks = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo",
+  .breaks = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo total sync",
   .size = sizeof(struct discard),
   .attrs = discard_attrs,
   .down = discard_down,

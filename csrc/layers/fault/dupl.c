@@ -96,7 +96,8 @@ const struct neap_class neap_dupl = {
   .name = "dupl",
   .doc = "Duplicates messages with a given probability, for testing.",
   .breaks =
-    "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true)",
+    "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true) "
+    "sync(declare_breaks=true)",
   .size = sizeof(struct dupl),
   .attrs = dupl_attrs,
   .open = dupl_open,

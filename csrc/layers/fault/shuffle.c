@@ -166,7 +166,8 @@ const struct neap_class neap_shuffle = {
   .name = "shuffle",
   .doc = "Reorders messages at random, for testing.",
   .breaks =
-    "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true)",
+    "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true) "
+    "sync(declare_breaks=true)",
   .size = sizeof(struct shuffle),
   .attrs = shuffle_attrs,
   .open = shuffle_open,

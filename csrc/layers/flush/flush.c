@@ -575,6 +575,8 @@ const struct neap_class neap_flush = {
   .doc = "Provides virtual synchrony: members that stay together deliver the same multicasts in "
          "each view.",
   .requires = "view mcast_reliable mcast_fifo ucast_reliable ucast_fifo frag",
+  /* Lower layers would confirm multicasts, or include them in a state, that a flush may discard. */
+  .conflicts = "sync rsvp state",
   .provides = "sync",
   .breaks = "jgroups5",
   .size = sizeof(struct flush),

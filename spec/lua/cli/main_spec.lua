@@ -52,14 +52,16 @@ describe("neap help", function()
     has(text, "state - a joining member can fetch the application state\n"
       .. "Provided by: state_transfer\n")
     has(text, "stack state - The lan stack")
-    has(neap "help sync", "Provided by: no layer\nBroken by: drop\n\nunicast.sync - ")
+    has(neap "help sync", "Provided by: flush\n", "Not allowed below: barrier flush\n"
+      .. "Broken by: delay discard drop dupl fifo shuffle\n\nunicast.sync - ")
+    has(neap "help sealed", "Provided by: no layer")
   end)
 
   it("shows the conditions under which a guarantee is required or broken", function()
     local unwrapped = neap("help nakack"):gsub("\n  ", " ")
     has(unwrapped, "Requires above: view, stable (if retransmission = nak and "
       .. "force = false), ")
-    has(neap "help dupl", "Breaks: mcast_fifo ucast_fifo total (if declare_breaks = true)\n")
+    has(neap "help dupl", "Breaks: mcast_fifo ucast_fifo total sync (if declare_breaks = true)\n")
   end)
 
   it("suggests the nearest topic for an unknown one", function()
