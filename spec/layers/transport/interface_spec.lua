@@ -115,7 +115,7 @@ end)
 
 describe("NEAP_INTERFACE", function()
   it("selects the interface of every shipped stack", function()
-    for _, name in ipairs { "bare", "lan", "lossy", "state", "teaching" } do
+    for _, name in ipairs { "bare", "lan", "lossy", "state", "teaching", "total", "vsync" } do
       local text = build.run(("NEAP_INTERFACE=eth7 %s show %s"):format(build.neap, name))
       assert.matches('interface%s+"?eth7', text)
     end

@@ -58,6 +58,18 @@ describe("the log", function()
   end)
 
   describe("of a group", function()
+    it("names the member that holds up a flush, and only the views that are delivered", function()
+      local sim, group = start("ann bob cho", "total")
+      local views = #logged("view", "ann")
+      sim:pause "cho"
+      sim:spawn(function() group.ann:flush() end)
+      sim:run "20s"
+      has(last("warning", "bob").text, "flush: cho has held up the flush of view ann|3")
+      has(last("view", "ann").text, "cho left", "it has held up a flush")
+      assert.equal(views + 1, #logged("view", "ann"))
+      sim:close()
+    end)
+
     it("has each member's join and views, in virtual time", function()
       local _, group = start "ann bob cho"
       assert.equal(group.bob.address, last("join", "bob").address)

@@ -343,7 +343,7 @@ describe("neap.stack", function()
 end)
 
 describe("the shipped stacks", function()
-  for _, name in ipairs { "lan", "lossy", "teaching", "bare" } do
+  for _, name in ipairs { "lan", "state", "vsync", "total", "lossy", "teaching", "bare" } do
     it("are valid: " .. name, function()
       assert.same({}, (stacks.problems(name)))
     end)
