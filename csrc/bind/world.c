@@ -158,6 +158,16 @@ static int stack_edit(lua_State *L)
   return 2;
 }
 
+static bool is_readonly(const struct neap_class *class, const char *op_name)
+{
+  for (const char *at = class->readonly; at && *at; at += strspn(at, " ")) {
+    size_t len = strcspn(at, " ");
+    if (len == strlen(op_name) && !memcmp(at, op_name, len)) return true;
+    at += len;
+  }
+  return false;
+}
+
 /* core.op(world, channel_id, layer, name, argument?) -> code, result
  * Calls the management operation `name` of a layer, and schedules the stack to process any messages
  * that the operation sent. `result` is the operation's output, or an error message if `code` is
@@ -171,9 +181,12 @@ static int stack_op(lua_State *L)
   struct neap_layer *layer = channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
   struct neap_result result = {0};
   int code = NEAP_CLOSED;
+  bool has_effects = layer && !is_readonly(layer->class, op_name);
   for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
     if (!strcmp(op->name, op_name)) code = neap_op_run(layer, op, argument, &result);
-  if (channel->stack) neap_stack_ready(channel->stack);
+  /* An idle turn would count as a step of a simulation, and keep a poll from advancing the time. */
+  struct neap_stack *stack = channel->stack;
+  if (stack && (stack->pending || has_effects)) neap_stack_ready(stack);
   neap_bind_leave(bind);
   return neap_bind_push_result(L, code, &result);
 }

@@ -356,6 +356,17 @@ describe("sim:step", function()
     assert.same({ nil, "timeout" }, { g.sim:run_until(function() end, "1ms") })
   end)
 
+  it("advances time while a predicate calls a read-only operation", function()
+    local sim = require("neap").sim { seed = 1 }
+    local ann, polls = sim:join("g", { stack = "lan", name = "ann" }), 0
+    assert.is_true(sim:run_until(function()
+      polls = polls + 1
+      assert(polls < 10000, "the time does not advance")
+      return #ann.stack.rsvp:list_pending() == 0 and ann:view()
+    end))
+    sim:close()
+  end)
+
   it("leaves the simulation usable after an invalid argument", function()
     local g = group.new()
     fails("step_paused: expected a member name or channel", g.sim.step_paused, g.sim, true)
