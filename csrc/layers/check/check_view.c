@@ -106,7 +106,6 @@ static int check_view_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_view *c = (struct check_view *)layer;
   (void)err;
-  c->previous = neap_view_ref(layer->view);
   neap_checker_open(&c->checker, layer);
   c->previous = neap_view_ref(layer->view); /* Set if the layer is inserted at run time. */
   return 0;

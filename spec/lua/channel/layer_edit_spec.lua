@@ -271,6 +271,16 @@ describe("changing the layers of one member", function()
     assert.same({ "ann bob", "ann bob", "ann bob", "ann bob" }, seen)
   end)
 
+  it("reports no false violation if the first view of a checker is a merge view", function()
+    sim:partition({ "ann" }, { "bob" })
+    sim:run "2min"
+    assert(bob.stack:insert("check_view", { above = "rsvp" }))
+    sim:heal()
+    sim:run "1min"
+    assert.same({ 1, 2 }, { bob.check_view.views, #bob:view().members })
+    assert.same({}, sim:violations())
+  end)
+
   it("lifts the send limit of a removed layer and wakes the sender", function()
     local stopper = neap.layer "edit_stopper" { doc = "Blocks sends.",
       open = function(self) self:set_send_limit(self:admitted()) end }
@@ -522,14 +532,20 @@ describe("a layer that all members change", function()
       { at_all "undo" })
   end)
 
-  it("leaves none of its protocol messages to the application", function()
-    g.sim:delay { layer = "fd_all", by = "5s" }
-    assert(at_all("set", { fd_all = { interval = "100ms" } }, { all = true }))
-    local suspicious = neap.layer "edit_suspicious" { doc = "Stands in.", provides = "suspicion" }
-    assert(at_all("insert", suspicious, { below = "fd_all", all = true }))
-    g:run "20s"
-    assert(at_all("remove", "fd_all", { all = true }))
-    g:run "10s"
+  it("sends nothing to the application of a member that does not have it yet", function()
+    local stand_in = neap.layer "edit_stand_in" { doc = "Suspects nobody.", provides = "suspicion" }
+    g:close()
+    g = synchronous_group.form({ "ann", "bob", "cho" }, { stack = neap.stack(function(s)
+      return s.extend("vsync", { s.replace("fd_all", stand_in {}) })
+    end) })
+    g:drop("ready", "cho", "bob")
+    assert(g.ann.stack:insert({ "fd_all", interval = "100ms" }, { above = "fd_sock", all = true }))
+    g:run "1s"
+    assert.is_true(g.ann.fd_all ~= nil and g.bob.fd_all == nil)
+    g.sim:kill "cho" -- This restarts bob's flush.
+    g:drop("report", "ann", "bob")
+    g:run "2s"
+    assert.is_nil(g.bob.fd_all)
     assert.equal("", (g:log("bob"):gsub(" ?%b{}", "")))
   end)
 
