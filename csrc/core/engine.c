@@ -133,23 +133,6 @@ static bool drain(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
-/* Drops the protocol messages of layers that the stack no longer has, or does not have yet. */
-static void drop_unowned(struct neap_stack *stack, struct neap_batch *batch)
-{
-  struct neap_batch keep = {0};
-  struct neap_msg *m;
-  while ((m = neap_batch_pop(batch))) {
-    uint64_t unowned = m->present & stack->registry.unowned_mask;
-    if (unowned & stack->registry.control_mask || (unowned && m->marks & NEAP_NULL_BODY)) {
-      stack->strays++;
-      neap_msg_free(m);
-    } else {
-      neap_batch_push(&keep, m);
-    }
-  }
-  *batch = keep;
-}
-
 /* Passes the next s->remaining batches and events from the top layer to the stack's owner, normally
  * the channel. Returns false if a breakpoint interrupts this. */
 static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
@@ -168,8 +151,7 @@ static bool drain_top(struct neap_stack *stack, struct neap_sweep *s)
         neap_event_release(item->event);
       }
     } else {
-      if (item->batch.hdr_mask & stack->registry.unowned_mask) drop_unowned(stack, &item->batch);
-      if (item->batch.first) stack->owner->ops->up(stack->owner, &item->batch);
+      stack->owner->ops->up(stack->owner, &item->batch);
       NEAP_ASSERT(!item->batch.first);
     }
     neap_item_free(stack, item);

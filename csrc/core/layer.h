@@ -71,10 +71,6 @@ enum neap_trait {
   /* The layer is a failure detector. It needs no agreement with other members about the point at
    * which it starts or stops, so it can be changed below the layer that provides "sync". */
   NEAP_DETECTS_FAILURES = 1,
-  /* The layer's headers occur only on its own messages, never on the application's. A member that
-   * has removed the layer drops such messages. Without this trait, it drops only those that have no
-   * body. */
-  NEAP_CONTROL_ONLY = 2,
 };
 
 /* The definition of a layer. All tables and callbacks are optional. */

@@ -62,7 +62,6 @@ struct neap_registry {
   uint8_t order[NEAP_SLOTS_MAX];
   uint64_t seqno_mask;   /* Bit i is set if the header in slots[i] has a "seqno" field. */
   uint64_t unowned_mask; /* The slots that belong to no layer of the stack. */
-  uint64_t control_mask; /* Among those, the slots of layers with the trait NEAP_CONTROL_ONLY. */
   /* Number of registered pairs of protocol id and class id. It is limited to half the size of the
    * hash table `index`. */
   uint32_t variant_count;

@@ -271,8 +271,6 @@ static void plan_headers(struct plan *plan, struct neap_layer *layer)
   if (!has_headers(layer->class)) return;
   if (neap_registry_extend(&plan->registry, headers, layer->slots, reason, sizeof reason) < 0)
     refuse(plan, "%s: %s", layer->name, reason);
-  else if (layer->class->traits & NEAP_CONTROL_ONLY)
-    plan->registry.control_mask |= neap_registry_mask(&plan->registry, headers);
 }
 
 /* Plans and checks `set`. The result, which the caller frees, is usable if it has no problems. */
@@ -412,7 +410,6 @@ static void take_out(struct neap_layer *layer, bool replaced)
   for (uint32_t i = 0; i < stack->count; i++)
     if (stack->layers[i] != layer) layers[count++] = stack->layers[i];
   neap_stack_arrange(stack, layers, count);
-  if (class->traits & NEAP_CONTROL_ONLY) stack->registry.control_mask |= layer->hdr_mask;
   neap_view_unref(layer->view);
   layer->view = NULL;
   layer->next_removed = stack->removed;

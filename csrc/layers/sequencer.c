@@ -360,7 +360,6 @@ const struct neap_class neap_sequencer = {
   .provides = "total",
   .breaks = "jgroups5",
   .size = sizeof(struct sequencer),
-  .traits = NEAP_CONTROL_ONLY,
   .headers = sequencer_headers,
   .attrs = sequencer_attrs,
   .ops = sequencer_ops,

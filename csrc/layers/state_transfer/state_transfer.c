@@ -547,7 +547,6 @@ const struct neap_class neap_state_transfer = {
   .size = sizeof(struct state_transfer),
   .peer_size = sizeof(struct state_peer),
   .peer_gone = state_transfer_peer_gone,
-  .traits = NEAP_CONTROL_ONLY,
   .headers = state_transfer_headers,
   .attrs = state_transfer_attrs,
   .constraints = state_transfer_constraints,
