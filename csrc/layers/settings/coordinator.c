@@ -457,6 +457,11 @@ void settings_coordinator_on_view(struct settings *s)
 {
   const struct neap_view *view = s->layer.view;
   s->is_coordinator = view->members[0]->self;
+  /* The state of a departed member can survive until a merge brings it back. */
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    struct peer *p = neap_peer_state_find(&s->layer, view->left[i]);
+    if (p) p->response_pending = false;
+  }
   if (s->round.active) update_round_for_view(s);
   for (struct neap_link *at = s->queue.next, *next; at != &s->queue; at = next) {
     struct request *r = NEAP_CONTAINER_OF(at, struct request, link);
