@@ -251,9 +251,8 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
   neap_pass_up(layer, &out);
 }
 
-static void on_suspect(struct verify_suspect *v, struct neap_suspect_event *event)
+static void on_suspect(struct verify_suspect *v, struct neap_peer *peer, const char *reason)
 {
-  struct neap_peer *peer = event->peer;
   if (peer->self || !neap_in_view(v->layer.view, peer)) return;
   struct verification *entry = neap_peer_state(&v->layer, peer);
   if (entry->pending) return;
@@ -261,7 +260,7 @@ static void on_suspect(struct verify_suspect *v, struct neap_suspect_event *even
   neap_timer_init(&v->layer, &entry->request_timer, on_request_timer);
   entry->peer = peer;
   neap_peer_hold(&v->layer, peer);
-  snprintf(entry->reason, sizeof entry->reason, "%s", event->reason);
+  snprintf(entry->reason, sizeof entry->reason, "%s", reason);
   v->pending_verifications++;
   if (!v->timer.armed) start_timer(v);
   start_verification(v, entry);
@@ -287,7 +286,11 @@ static enum neap_verdict verify_suspect_event(
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SUSPECT && up) {
-    on_suspect(v, &event->suspect);
+    on_suspect(v, event->suspect.peer, event->suspect.reason);
+    return NEAP_STOP;
+  }
+  if (event->kind == NEAP_EVENT_VERIFY_MEMBER) {
+    on_suspect(v, event->verify_member.peer, event->verify_member.reason);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_UNSUSPECT) clear_suspicion(v, event->unsuspect.peer);

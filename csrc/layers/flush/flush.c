@@ -72,8 +72,9 @@ static const struct neap_attr flush_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time without progress after which the members that hold up a flush are suspected, and "
-           "so excluded. Senders stay blocked until a flush succeeds. A change applies within a "
-           "quarter of the old value."},
+           "so excluded. A member that has reported may be waiting for another; if it still "
+           "responds, it gets three times as long. Senders stay blocked until a flush succeeds. A "
+           "change applies within a quarter of the old value."},
   {NEAP_GAUGE, "retained", AT(retained), "messages",
     .doc = "Number of multicasts kept for forwarding, because some member may lack them."},
   {NEAP_GAUGE, "retained_bytes", AT(retained_bytes), "bytes",

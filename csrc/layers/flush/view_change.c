@@ -16,6 +16,9 @@ enum {
   /* The retry timer expires this many times per `timeout`. Counting its expirations, instead of
    * reading the clock, keeps a member that was itself paused from suspecting the others. */
   TICKS_PER_TIMEOUT = 4,
+  /* A member that has not sent READY may itself be waiting for a crashed one. For this many
+   * timeouts, only members that do not respond at all are therefore suspected. */
+  READY_TIMEOUTS = 3,
   /* Multicasts per FETCH. Forwarding bypasses flow control, so it needs a limit. A guess. */
   FETCH_COUNT = 512,
   /* Bits of flush.merge_rank for each merge; enough for NEAP_MEMBERS_MAX parts. */
@@ -279,7 +282,6 @@ static void suspect_awaited(struct flush *f)
 {
   char name[NEAP_ADDR_TEXT], view[NEAP_ADDR_TEXT + 32];
   neap_view_text(f->layer.view, view, sizeof view);
-  f->timeouts++;
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     struct neap_peer *member = f->layer.view->members[i];
     if (member->self || !awaits(f, member)) continue;
@@ -289,6 +291,24 @@ static void suspect_awaited(struct flush *f)
     neap_event_down(&f->layer, &NEAP_EVENT(suspect, .peer = neap_peer_ref(member),
                                  .reason = "it has held up a flush for flush.timeout"));
   }
+}
+
+/* A member that has not sent READY may lack the report of any other, which may have crashed. */
+static void verify_members(struct flush *f)
+{
+  for (uint32_t i = 0; i < f->layer.view->count; i++)
+    neap_event_down(
+      &f->layer, &NEAP_EVENT(verify_member, .peer = neap_peer_ref(f->layer.view->members[i]),
+                   .reason = "a flush has made no progress for flush.timeout"));
+}
+
+static void on_timeout(struct flush *f)
+{
+  f->timeouts++;
+  if (f->phase == FLUSH_READY && f->idle_ticks < READY_TIMEOUTS * TICKS_PER_TIMEOUT)
+    verify_members(f);
+  else
+    suspect_awaited(f);
 }
 
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -307,7 +327,7 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   }
   if (f->idle_ticks) flush_layers_send_drained(f);
   /* While the application's queue is full, this member drops the others' reports itself. */
-  if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) suspect_awaited(f);
+  if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) on_timeout(f);
   start_retry_timer(f);
 }
 

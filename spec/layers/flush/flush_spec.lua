@@ -270,6 +270,26 @@ describe("flush", function()
       assert.equal("{bob}", g.logs.bob[1])
     end)
 
+    it("spares a member that is itself waiting for the report of a crashed one", function()
+      g = form(FOUR, { with = { flush = { timeout = "2s" } } })
+      g:drop("report", "dan", "bob")
+      g.sim:kill "cho"
+      g:run_until(function() return g:phase "ann" == "ready" end)
+      g.sim:kill("dan", { silent = true })
+      g:agree { "ann", "bob" }
+      assert.equal("{ann bob}", g:log "ann")
+    end)
+
+    it("excludes a member that reports but never becomes ready", function()
+      g = form(THREE, { with = { flush = { timeout = "2s" } } })
+      g:drop("ready", "bob", "ann")
+      g.sim:kill "cho"
+      g:run "5s"
+      assert.equal("", g:log "ann")
+      g:run "2s"
+      assert.equal("{ann}", g.logs.ann[1])
+    end)
+
     it("does not blame the others while the member's own queue is full", function()
       g = form(THREE, { with = { flush = { timeout = "20s" } } })
       g.ann.stack.flush.timeout = "1s"
