@@ -62,7 +62,7 @@ void neap_oracle_free(struct neap_world *world)
   while (oracle->shared) {
     struct shared *shared = oracle->shared;
     oracle->shared = shared->next;
-    shared->release(shared->data);
+    if (shared->release) shared->release(shared->data);
     free(shared->data);
     free(shared);
   }

@@ -40,7 +40,8 @@ struct neap_checker *neap_checker_find(
   const struct neap_layer *layer, const struct neap_addr *addr);
 
 /* Returns `size` bytes, initially zero, that all checkers of the same class as `layer` share and
- * that outlive them. When the world closes, `release` is called and the memory is freed. */
+ * that outlive them. When the world closes, the memory is passed to `release`, if that is not
+ * NULL, and freed. */
 void *neap_checker_shared(const struct neap_layer *layer, size_t size, void (*release)(void *));
 
 /* Records that `layer` has detected a violation of a guarantee, such as FIFO order. The member,

@@ -14,8 +14,9 @@
  * a view, it records how far it got in each stream. Senders without a checker have no log, and only
  * the numbers of their multicasts are compared.
  *
- * A transferred state replaces some multicasts and may cause others to be delivered again. For the
- * rest of that view, the requester only has to deliver a subsequence of each stream.
+ * A state that comes with a digest replaces some multicasts and may cause others to be delivered
+ * again. For the rest of that view, the requester only has to deliver a subsequence of each stream.
+ * A state in mode flush has no digest, and changes nothing here.
  *
  * The layer belongs at the top of the stack. If it is inserted into a running stack, it starts with
  * the next view. It reports violations to the oracle (debug/oracle.h).
@@ -88,8 +89,8 @@ struct check_sync {
   struct stay *oldest, *current; /* Owned list; NULL before the first view. */
   struct neap_view *previous;    /* Owned reference; the latest view, even one without a stay. */
   uint64_t stays;
-  bool is_installing;   /* The application has a complete state, and has not installed it yet. */
-  uint64_t gms_number;  /* Number of the latest view seen at the bottom of the stack. */
+  bool state_has_digest; /* Describes the last state that has arrived. */
+  uint64_t gms_number;   /* Number of the latest view seen at the bottom of the stack. */
   bool may_have_merged; /* A view at the bottom since `previous` was a merge view, or was missed. */
 };
 
@@ -339,7 +340,6 @@ static void begin_stay(struct check_sync *c, struct neap_view *view)
   *stay = (struct stay){.view = neap_view_ref(view),
     .log = get_log(c->shared, view),
     .serial = ++c->stays,
-    .has_state = c->is_installing,
     .positions = allocate(view->count, sizeof *stay->positions)};
   stay->log->users++;
   *(c->current ? &c->current->next : &c->oldest) = stay;
@@ -360,7 +360,6 @@ static void begin_stay(struct check_sync *c, struct neap_view *view)
 static void on_view(struct check_sync *c, struct neap_view *view)
 {
   if (!neap_in_view(view, neap_self(&c->layer))) return; /* check_view reports this. */
-  if (c->current) c->current->has_state |= c->is_installing;
   observe_merges(&c->layer);
   begin_stay(c, view);
   check_transitional(c, c->current);
@@ -425,7 +424,7 @@ static void on_consumed(struct check_sync *c, const struct neap_msg_consumed_eve
 static void on_state_installed(struct check_sync *c)
 {
   struct stay *stay = c->current;
-  if (!stay) return;
+  if (!stay || !c->state_has_digest) return;
   stay->has_state = true;
   memset(stay->positions, 0, stay->view->count * sizeof *stay->positions);
 }
@@ -434,28 +433,13 @@ static enum neap_verdict check_sync_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct check_sync *c = (struct check_sync *)layer;
-  switch (event->kind) {
-  case NEAP_EVENT_MSG_CONSUMED:
+  if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
     on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
-  case NEAP_EVENT_VIEW:
-    if (up) on_view(c, event->view.view);
-    break;
-  case NEAP_EVENT_STATE_INSTALLED:
-    on_state_installed(c);
-    c->is_installing = false;
-    break;
-  case NEAP_EVENT_STATE_END:
-    c->is_installing = true;
-    break;
-  case NEAP_EVENT_STATE_ABORTED:
-  case NEAP_EVENT_STATE_FAILED:
-  case NEAP_EVENT_STATE_CANCEL:
-    c->is_installing = false;
-    break;
-  default:
-    break;
   }
+  if (event->kind == NEAP_EVENT_VIEW && up) on_view(c, event->view.view);
+  if (event->kind == NEAP_EVENT_STATE_END) c->state_has_digest = event->state_end.digest != NULL;
+  if (event->kind == NEAP_EVENT_STATE_INSTALLED) on_state_installed(c);
   return NEAP_PASS;
 }
 

@@ -31,7 +31,7 @@ typedef uint64_t view_key;
 
 struct delivery {
   uint64_t id;       /* A hash of the sender plus the seqno. */
-  uint64_t position; /* Among the member's deliveries, starting at 1. */
+  uint64_t position; /* From *clock, so later deliveries have higher positions. */
   uint32_t view;     /* The value of `views` when the multicast was passed up. */
   bool is_ending;
 };
@@ -54,7 +54,13 @@ struct check_total {
   struct neap_layer layer;
   uint64_t delivered, compared; /* counters */
   struct neap_checker checker;
+  /* Counts the deliveries of all members. Unlike `delivered`, it keeps increasing if this layer is
+   * replaced while others remember its positions. */
+  uint64_t *clock;
   bool is_total, is_blocked;
+  /* The first view number for which is_total holds. Older views can still arrive after a change of
+   * layers, because a state transfer defers them. */
+  uint64_t total_since;
   uint32_t layer_count; /* The size of the stack when is_total was determined. */
   uint32_t views;
   view_key view_keys[VIEWS_MAX]; /* Indexed by `views` modulo VIEWS_MAX. */
@@ -149,7 +155,8 @@ static void on_consumed(struct check_total *c, const struct neap_msg_consumed_ev
 {
   uint64_t id = hash_of(&event->peer->addr) + event->seqno;
   struct delivery *mine = &c->deliveries[id % DELIVERIES_MAX];
-  *mine = (struct delivery){id, ++c->delivered, (uint32_t)(event->tag / 2), event->tag % 2};
+  c->delivered++;
+  *mine = (struct delivery){id, ++*c->clock, (uint32_t)(event->tag / 2), event->tag % 2};
   struct conflict conflict = {key_at(c, mine->view), event->peer->addr, event->seqno};
   if (!conflict.view) return;
   for (struct neap_checker *j = NULL; (j = neap_checker_next(&c->layer, j));)
@@ -166,8 +173,17 @@ static void forget_deliveries(struct check_total *c)
 
 static void update_is_total(struct check_total *c)
 {
-  c->is_total = neap_stack_provides(c->layer.stack, "total");
-  c->layer_count = c->layer.stack->count;
+  const struct neap_stack *stack = c->layer.stack;
+  const struct neap_view *newest = stack->layers[stack->count - 1]->view;
+  if (!c->is_total) c->total_since = newest ? newest->number : 0;
+  c->is_total = neap_stack_provides(stack, "total");
+  c->layer_count = stack->count;
+}
+
+static void observe_layers(struct neap_layer *layer)
+{
+  struct check_total *c = (struct check_total *)layer;
+  if (c->layer_count != layer->stack->count) update_is_total(c);
 }
 
 static void add_view(struct check_total *c, const struct neap_view *view)
@@ -182,6 +198,7 @@ static int check_total_open(struct neap_layer *layer, struct neap_error *err)
   struct check_total *c = (struct check_total *)layer;
   (void)err;
   neap_checker_open(&c->checker, layer);
+  c->clock = neap_checker_shared(layer, sizeof *c->clock, NULL);
   if (!layer->view) return 0;
   add_view(c, layer->view);
   c->is_blocked = true; /* A flush may be in progress. */
@@ -191,8 +208,9 @@ static int check_total_open(struct neap_layer *layer, struct neap_error *err)
 static void check_total_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_total *c = (struct check_total *)layer;
-  if (c->layer_count != layer->stack->count) update_is_total(c);
-  for (struct neap_msg *m = batch->first; c->is_total && m; m = m->next) {
+  observe_layers(layer);
+  bool is_active = c->is_total && layer->view && layer->view->number >= c->total_since;
+  for (struct neap_msg *m = batch->first; is_active && m; m = m->next) {
     if (m->to || !m->seqno || m->flags & (NEAP_NO_RELIABILITY | NEAP_OOB) ||
         m->marks & NEAP_INTERNAL)
       continue;
@@ -238,5 +256,6 @@ const struct neap_class neap_check_total = {
   .open = check_total_open,
   .up = check_total_up,
   .event = check_total_event,
+  .end_turn = observe_layers,
   .close = check_total_close,
 };

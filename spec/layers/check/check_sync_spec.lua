@@ -126,6 +126,20 @@ describe("the checkers of a stack with virtual synchrony", function()
     assert.same({}, g.sim:violations())
   end))
 
+  it("can be replaced at one member while it delivers", group.seeds(function()
+    local g = group.new { stack = checkers.add_to "total" }
+    send(g, "ann", "1", "bob", "2", "ann", "3")
+    for _, checker in ipairs { "check_sync", "check_total" } do
+      assert(g.ann.stack:replace(checker, checker))
+    end
+    send(g, "ann", "4", "bob", "5")
+    change_view(g, checkers.add_to "total")
+    send(g, "ann", "6")
+    assert.equal(1, g.ann.stack.check_sync.checked)
+    assert.equal(3, g.ann.stack.check_total.delivered)
+    assert.same({}, g.sim:violations())
+  end))
+
   it("leave no record of a synchronous multicast without loopback", group.seeds(function()
     local g = group.new { stack = checkers.add_to "vsync" }
     assert(g:call(function() return g.ann:send("1", { rsvp = "reception", loopback = false }) end))
@@ -224,6 +238,18 @@ describe("check_total", function()
     g.sim:run "10s"
     assert.equal("swap 2 swap 1", g:received "cho")
     assert.matches(CONFLICT, violations(g, "check_total"))
+  end))
+
+  it("follows the insertion and removal of a sequencer", group.seeds(function()
+    local g = group.new { stack = stack_with("vsync", "sync_swaps") }
+    local stack = g.bob.stack
+    assert(g:call(function() return stack:insert("sequencer", { above = "flush", all = true }) end))
+    send(g, "ann", "swap 1", "bob", "swap 2")
+    local reported = violations(g, "check_total")
+    assert.matches(CONFLICT, reported)
+    assert(g:call(function() return stack:remove("sequencer", { all = true }) end))
+    send(g, "ann", "swap 3", "bob", "swap 4")
+    assert.equal(reported, violations(g, "check_total"))
   end))
 
   it("is idle without total order", group.seeds(function()
