@@ -19,6 +19,7 @@ local STACKS = {
 -- The features that flush_faults.lua injects, each with its probability.
 local FAULTS = {
   { "flush_points", 0.9 }, { "partial_crashes", 0.3 }, { "flushes", 0.4 },
+  { "sequencer_changes", 0.35 }, { "local_layer_changes", 0.35 },
 }
 
 -- The features that can separate live members. Some runs have none of them, so that all survivors
@@ -41,7 +42,8 @@ local function adjust_settings(plan, rng)
   for _, name in ipairs(keys.sorted(plan.with_of)) do
     local with = plan.with_of[name]
     if not seen[with] then
-      with.flush = { timeout = rng:pick { "2s", "10s" } }
+      -- The short timeout can expire before two silent crashes have been detected.
+      with.flush = { timeout = not plan.drops_packets and "10s" or rng:pick { "2s", "10s" } }
       with.state_transfer = with.state_transfer or {}
       with.state_transfer.mode = rng:pick(plan.state_modes)
     end
@@ -61,12 +63,17 @@ function flush.plan(seed)
     table.insert(plan.faults, { kind = kind, inject = flush_faults[kind] })
   end
   has.lua_layers, has.table_losses = false, false
+  -- Without loopback, a provider's state would lack its own multicasts.
+  has.states = has.states or rng:chance(0.15)
+  has.no_loopback = has.no_loopback and not has.states
   if rng:chance(0.35) then keep_connected(plan) end
   plan.drops_packets = has.loss or has.low_bandwidth or has.bottlenecks or has.black_holes
     or has.small_inboxes and has.stalled_callbacks -- A full inbox can hold up a flush for long.
-  plan.always_total = stack == "total"
-  plan.state_modes, has.states = { "applied" }, false
-  if stack == "total" then has.oob, has.no_loopback = false, false end
+  plan.always_total = stack == "total" and not has.sequencer_changes
+  -- A sequencer allows only the mode in which no multicast is replayed.
+  plan.state_modes = (stack == "total" or has.sequencer_changes) and { "flush" }
+    or { "flush", "applied", "barrier" }
+  if plan.always_total then has.oob, has.no_loopback = false, false end
   plan.count = rng:pick { 3, 4, 4, 4, 5, 5, 6 }
   plan.sends = rng:pick { 5, 15, 40 }
   plan.fault_seconds = has.long_partitions and 50 or 20

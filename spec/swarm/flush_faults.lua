@@ -33,6 +33,47 @@ function flush_faults.flushes(scenario, name)
   end)
 end
 
+--- Inserts the sequencer at all members, or removes it. Changes may overlap.
+function flush_faults.sequencer_changes(scenario, name)
+  local channel = scenario.channels[name]
+  if not channel:view() then return end
+  local options = { all = true, timeout = scenario.rng:pick { "5ms", "10s", "1min" } }
+  scenario.sim:spawn(function()
+    if not channel:is_open() then return end
+    local stack = channel.stack
+    local method = scenario:has_layer(name, "sequencer") and "remove" or "insert"
+    options.above = method == "insert" and "flush" or nil
+    if call(scenario, name, method, stack[method], stack, "sequencer", options) then
+      scenario:count("layer changes, group-wide " .. method)
+    end
+  end)
+end
+
+-- Layers without a header, and the layers above which they can go; nil stands for any.
+local LOCAL_LAYERS = {
+  { "passing" }, { "counting" }, { "check_sync", "state_transfer" },
+  { "check_total", "state_transfer" }, { "delay", "udp", { up = "3ms", down = "1ms" } },
+}
+
+--- Inserts, replaces or removes a layer without a header at the member alone.
+function flush_faults.local_layer_changes(scenario, name)
+  local rng, stack = scenario.rng, scenario.channels[name].stack
+  local layer, above, settings = unpack(rng:pick(LOCAL_LAYERS))
+  local definition, method = { layer }, "insert"
+  for key, value in pairs(settings or {}) do definition[key] = value end
+  local arguments = { definition, { above = above or rng:pick(stack:layers()) } }
+  if scenario:has_layer(name, layer) then
+    method = rng:pick { "remove", "replace" }
+    arguments = { layer, method == "replace" and definition or nil }
+  end
+  local ok, code, detail = stack[method](stack, unpack(arguments))
+  if not ok then
+    if tostring(detail):find "try again" or tostring(detail):find "breakpoint" then return end
+    return scenario.oracle:fail("%s: %s at %s: %s (%s)", method, layer, name, code, detail)
+  end
+  scenario:on_fault("layer changes, local " .. method, ("%s at %s"):format(layer, name))
+end
+
 -- Drops the member's packets to some of the others, but not to all. Returns a function that ends
 -- this. Only the member's death may follow, because the group would take it for a partition.
 local function mute_partly(scenario, name)
@@ -121,7 +162,8 @@ function flush_faults.flush_points(scenario, name)
     if not scenario.recovering then strike(scenario, member, kind, moment) end
   end
   for _, sender in ipairs(scenario:alive()) do scenario:send_burst(sender) end
-  cause = cause or rng:pick { "flushes", "partial_crashes" }
+  cause = cause or rng:pick { "flushes", "partial_crashes",
+    scenario.plan.has.sequencer_changes and "sequencer_changes" or nil }
   if cause ~= "traffic" then flush_faults[cause](scenario, name) end
   for _ = 1, 10 * scenario.plan.failure_seconds do
     if remaining <= 0 or scenario.recovering then break end

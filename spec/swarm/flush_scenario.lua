@@ -41,6 +41,16 @@ end
 
 function FlushScenario:size() return math.max(Scenario.size(self), LABEL_BYTES) end
 
+function FlushScenario:await_views(name)
+  local channel = self.channels[name]
+  local installed = channel:is_open() and channel.stack.flush:status().installed
+  local number = tonumber(installed and installed:match "|(%d+)$" or 0)
+  while channel:is_open() and tonumber(channel:view().id:match "|(%d+)$") < number do
+    self:sleep(1)
+  end
+  return channel:is_open()
+end
+
 function FlushScenario:random_message(name)
   local message, options = Scenario.random_message(self, name)
   if message and not message.to then message.oob = nil end -- flush delivers it in order.
@@ -49,6 +59,10 @@ end
 
 function FlushScenario:transmit(channel, entry, options, in_callback)
   if options.to then return channel:send(entry.body, options) end
+  if in_callback and self.plan.has.sequencer_changes then
+    -- A sequencer forbids these options, and a callback would not learn that its send has failed.
+    options.oob, options.loopback, entry.loopback = nil, nil, nil
+  end
   local message = self.synchrony:on_send(channel.address, channel.name, entry.body, entry.loopback)
   local started = self.sim:now()
   local ok, code, detail = channel:send(entry.body, options)
@@ -74,7 +88,10 @@ end
 function FlushScenario:on_message(name, message)
   if not message.to then
     self.synchrony:on_receive(self.channels[name].address, name, message.body, message.replayed)
-    if message.replayed then self:count "multicasts replayed after a state" end
+  end
+  if message.replayed then
+    self:count "multicasts replayed after a state"
+    if #self.plan.state_modes == 1 then self.oracle:fail("state: %s got a replay", name) end
   end
   callback(self, name, "message", Scenario.on_message, self, name, message)
 end
@@ -104,7 +121,11 @@ function FlushScenario:on_view(name, address, view)
   if self.channels[name]:is_open() then note_order(self, name, shared) end
   if self.plan.always_total then shared.is_total = true end
   callback(self, name, "view", function()
+    local changed_at = self.last_view_time
     Scenario.on_view(self, name, address, view)
+    -- The final state transfers flush, but must not change the members.
+    local is_renewal = #view.transitional == #view.members and #view.left == 0
+    if self.is_final_transfer and is_renewal then self.last_view_time = changed_at end
     act_in_callback(self, name)
   end)
 end
@@ -135,6 +156,12 @@ function FlushScenario:fetch(name, options)
   local ok, code, detail = Scenario.fetch(self, name, options)
   if ok then self:count("state transfers completed in mode " .. mode) end
   return ok, code, detail
+end
+
+function FlushScenario:check_final_transfers()
+  self.is_final_transfer = true
+  Scenario.check_final_transfers(self)
+  self.is_final_transfer = false
 end
 
 function FlushScenario:snapshot(address)

@@ -132,20 +132,31 @@ end
 function Scenario:check_rsvp(name, entry, view, ack_on, result)
   local split = keys.set(result.split or {})
   if ack_on ~= "delivery" then return end
+  local lacking = {}
   for index, address in ipairs(view.addresses) do
     local other = view.members[index]
     local target = not entry.stream.to or entry.stream.to == address
     local mine = address == entry.stream.from
     if target and self:is_alive(other) and not (mine and entry.loopback == false)
-      and self.channels[other].address == address and self.oracle:always_in_view(entry, address)
-      and not (split[other] and self.oracle:was_split(entry, address))
-      and not self.oracle:delivered(entry, address) then
+      and self.channels[other].address == address and not self.oracle:delivered(entry, address) then
+      lacking[#lacking + 1] = index
+    end
+  end
+  for _, index in ipairs(lacking) do
+    local other, address = view.members[index], view.addresses[index]
+    if self:await_views(name) and (not split[other] or self:await_views(other))
+      and self.oracle:always_in_view(entry, address)
+      and not (split[other] and self.oracle:was_split(entry, address)) then
       self:log("%s has a false ack from %s, for a message sent in %s", name, other, view.id)
       self.oracle:fail("rsvp: send by %s returned before %s delivered %q", name, other,
         entry.body:sub(1, 30))
     end
   end
 end
+
+--- Returns true once the member's application has seen the views that its stack has now, or false
+--- if it never will. Without ordered delivery, it has seen them already.
+function Scenario.await_views() return true end
 
 --- Error codes that a call may legitimately return while faults are being injected.
 Scenario.EXPECTED_ERRORS = {
@@ -489,7 +500,7 @@ local EMPTY = {
   gms = { "pending_joins", "holds" },
   rsvp = { "pending", "pending_acks", "lingering" },
   settings = { "pending", "queued", "missing_responses" },
-  state_transfer = { "fetching", "providing", "queued", "buffered" },
+  state_transfer = { "fetching", "providing", "queued", "buffered", "paused", "deferred" },
   barrier = { "closed", "buffered" },
   flush = { "retained" },
   sequencer = { "waiting" },
