@@ -186,4 +186,21 @@ describe("examples", function()
     assert_matches(text, '{ "delay", { by = "30ms", layer = "impatient", times = 1, to = "bob" } }')
     os.remove(text:match "neap replay (%S+)")
   end)
+
+  it("20 applies transfers and refuses those that exceed a balance #real", function()
+    local input = "alice bruno 70\\nalice carla 70\\nalice zoe 1\\n"
+    local text = example("20-ledger/main.lua", "ann bank-" .. os.time(), input)
+    assert_matches(text, "alice bruno 70: done\n")
+    assert_matches(text, "alice carla 70: insufficient funds\n")
+    assert_matches(text, "alice zoe 1: invalid\n  length=3 hash=%x+ alice=30 bruno=170 carla=100 ")
+  end)
+
+  it("20 keeps the ledger of the larger side after a partition", function()
+    local text, code = build.run(build.neap .. " run spec/fixtures/ledger_merge.lua")
+    assert(code == 0, text)
+    assert_matches(text, "split\nann length=2 [^\n]* alice=0 bruno=130 carla=170 ")
+    local ledger = text:match "\nbob (length=2 [^\n]* alice=0 bruno=130 carla=100 dmitri=170 .-\n)"
+    assert(ledger, text)
+    assert.equal(("ann %sbob %scho %s"):format(ledger, ledger, ledger), text:match "merged\n(.*)")
+  end)
 end)
