@@ -388,6 +388,27 @@ describe("a group-wide change of layers is refused", function()
     assert.equal(ORDERED, upper(g.ann))
   end)
 
+  it("if the request is malformed", function()
+    local forger = neap.layer "forger" { doc = "Sends requests.",
+      ops = { ask = { doc = "Requests an edit.", run = function(self, text)
+        self:event_down("settings_request",
+          { request_id = 1e6, is_edit = true, msg = self:new { body = text } })
+      end } } }
+    local stack = stack_with(function(s) return { s.before("rsvp", forger {}) } end)
+    local g = new_group { stack = stack }
+    local requests = { "\n", "above", "above\tflush\n", "move\trsvp\n", "remove\tnonesuch\n",
+      "remove\trsvp\n-\tx\n", "above\tflush\n+\n", "above\tflush\n+\tx\tsequencer\n",
+      "above\tflush\n+\tx\tsequencer\t\t0", "above\tflush\n+\tx\t../x\t\t0\n",
+      "above\tflush\n+\tx\tsequencer\t\t0\tno_value\n", "below\tudp\n+\tx\tdrop\t\t0\n",
+      "above\tflush\n+\tx\tsequencer\t\t0\tnonesuch=1\n", "remove\tudp\n", "remove\tflush\n",
+      "above\tudp\n+\tx\tdiscard\t\t0" .. ("\tup=0"):rep(200) .. "\n", ("x"):rep(3000) }
+    for _, text in ipairs(requests) do
+      g.bob.forger:ask(text)
+      g.sim:run "100ms"
+    end
+    assert.same({ #requests, 0 }, { g.ann.settings.refused, g.ann.settings.epoch })
+  end)
+
   -- The members of a simulation share their classes, so these cases change the class after the
   -- request has been made.
   local function define(version)
