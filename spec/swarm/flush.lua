@@ -8,13 +8,19 @@ local FlushScenario = require "swarm.flush_scenario"
 local Rng = require "swarm.rng"
 local flush_faults = require "swarm.flush_faults"
 local keys = require "neap.base.keys"
+local stacks = require "neap.stack"
 local swarm = require "swarm.swarm"
 
 local flush = {}
 
-local STACKS = {
-  vsync = "spec/fixtures/checked_vsync.lua", total = "spec/fixtures/checked_total.lua",
-}
+-- Loading the stack files for every join would take a quarter of the time.
+local descriptions = {}
+
+local function description_of(stack)
+  descriptions[stack] = descriptions[stack]
+    or stacks.describe(("spec/fixtures/checked_%s.lua"):format(stack))
+  return descriptions[stack]
+end
 
 -- The features that flush_faults.lua injects, each with its probability.
 local FAULTS = {
@@ -55,8 +61,8 @@ end
 function flush.plan(seed)
   local plan, rng = swarm.plan(seed + 1e6), Rng.new(seed + 0.125)
   local has, stack = plan.has, rng:pick { "vsync", "total" }
-  plan.seed, plan.class, plan.stack = seed, FlushScenario, STACKS[stack]
-  plan.map_stack, plan.idle_time = rng:chance(0.05) and stack or nil, "4min"
+  plan.seed, plan.class, plan.stack = seed, FlushScenario, description_of(stack)
+  plan.map_stack, plan.idle_time = rng:chance(0.03) and stack or nil, "4min"
   for _, fault in ipairs(FAULTS) do
     local kind, probability = unpack(fault)
     has[kind] = rng:chance(probability)
@@ -64,7 +70,7 @@ function flush.plan(seed)
   end
   has.lua_layers, has.table_losses = false, false
   -- Without loopback, a provider's state would lack its own multicasts.
-  has.states = has.states or rng:chance(0.15)
+  has.states = has.states or rng:chance(0.05)
   has.no_loopback = has.no_loopback and not has.states
   if rng:chance(0.35) then keep_connected(plan) end
   plan.drops_packets = has.loss or has.low_bandwidth or has.bottlenecks or has.black_holes
@@ -74,8 +80,8 @@ function flush.plan(seed)
   plan.state_modes = (stack == "total" or has.sequencer_changes) and { "flush" }
     or { "flush", "applied", "barrier" }
   if plan.always_total then has.oob, has.no_loopback = false, false end
-  plan.count = rng:pick { 3, 4, 4, 4, 5, 5, 6 }
-  plan.sends = rng:pick { 5, 15, 40 }
+  plan.count = rng:pick { 3, 4, 4, 4, 4, 5 }
+  plan.sends = rng:pick { 5, 15, 25 }
   plan.fault_seconds = has.long_partitions and 50 or 20
   local spread = plan.fault_seconds * 1800 / plan.sends
   plan.send_interval = rng:pick { 10, spread, spread }

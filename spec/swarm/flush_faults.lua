@@ -117,10 +117,13 @@ function flush_faults.partial_crashes(scenario, name)
 end
 
 -- The messages at which faults strike, each with the fault or request that causes it to be sent.
+-- FETCH and FORWARD are listed twice, because their cause does not always lead to them.
 local POINTS = {
   { "flush", "report" }, { "flush", "ready" }, { "flush", "request", "flushes" },
   { "flush", "fetch", "partial_crashes" }, { "flush", "forward", "partial_crashes" },
-  { "flush", "stable", "traffic" }, { "sequencer", "order", "traffic" },
+  { "flush", "fetch", "partial_crashes" }, { "flush", "forward", "partial_crashes" },
+  { "flush", "stable", "traffic" }, { "flush", "drained", "sequencer_changes" },
+  { "sequencer", "order", "traffic" }, { "sequencer", "order", "partial_crashes" },
 }
 
 local MOMENTS = { "before sending", "after sending", "after sending to some", "before receiving",
@@ -151,6 +154,7 @@ function flush_faults.flush_points(scenario, name)
   local rng, sim = scenario.rng, scenario.sim
   local layer, kind, cause = unpack(rng:pick(POINTS))
   if not scenario:has_layer(name, layer) then return end
+  if cause == "sequencer_changes" and not scenario.plan.has[cause] then return end
   local moment, remaining = rng:pick(MOMENTS), rng:between(1, cause and 1 or 4)
   local is_sent = moment:find "sending"
   local id = sim:stop_when { header = layer, type = kind, layer = is_sent and "udp" or layer,

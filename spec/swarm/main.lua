@@ -50,7 +50,8 @@ end
 local function run_seed(seed)
   local failure, plan, scenario = try(seed)
   if plan.verbose then
-    print(plan.stack, json.encode(plan.net),
+    print(type(plan.stack) == "string" and plan.stack or plan.stack.name,
+      json.encode(plan.net),
       json.encode(plan.has.mixed_settings and plan.with_of or plan.with))
   end
   print(swarm.describe(plan), scenario and scenario.hash)
