@@ -8,8 +8,9 @@
  *
  *     reception    The message is stored or was passed up.
  *     completion   The message is stored with no gap before it, or was passed up. It must be passed
- *                  up within RECHECK_INTERVAL, unless the receiver is paused or its barrier is
- *                  closed.
+ *                  up within RECHECK_INTERVAL, unless the receiver is paused, its barrier is
+ *                  closed, or a flush or a sequencer holds multicasts back. A flush discards the
+ *                  message if it separates the receiver from the sender.
  *     delivery     The application has processed the message.
  *
  * The layer belongs above rsvp. It reports violations to the oracle (debug/oracle.h). */
@@ -37,6 +38,7 @@ struct record {
   /* `passed_up` is set when this layer passes the message up. `applied` is set when the application
    * has finished processing the message. */
   bool passed_up, applied;
+  bool is_separated; /* A flush has separated the receiver from the sender. */
 };
 
 /* A synchronous (RSVP) send by this member, remembered until its receivers have been checked. */
@@ -61,6 +63,7 @@ struct check_rsvp {
   /* True while the barrier layer pauses delivery. Late delivery is not a violation during that
    * time. */
   bool barrier_closed;
+  bool is_blocked; /* A flush is running. */
   struct neap_checker checker;
   struct request *requests;
   struct record *records;
@@ -167,6 +170,20 @@ static const char *describe_violation(const struct request *req, const struct re
   return rec->passed_up ? "is still processing it" : "has not received it";
 }
 
+/* Returns true if a member may have stored multicasts that it cannot pass up yet. */
+static bool is_holding_back(const struct check_rsvp *c)
+{
+  const struct neap_stack *stack = c->layer.stack;
+  for (uint32_t i = c->layer.position + 1u; i < stack->count; i++) {
+    const struct neap_class *class = stack->layers[i]->class;
+    const struct neap_attr *attr = neap_attr_find(class, "waiting");
+    if (attr && class->provides && !strcmp(class->provides, "total") &&
+        neap_attr_get(stack->layers[i], attr).number)
+      return true;
+  }
+  return stack->paused || c->barrier_closed || c->is_blocked;
+}
+
 /* Checks one receiver of a successful synchronous send and reports any violation. Returns false if
  * the check must be repeated later, for example because the receiver is paused or has acked the
  * message without passing it up yet. */
@@ -185,8 +202,8 @@ static bool check_target(struct check_rsvp *c, const struct request *req, struct
         target->name, violation);
     return violation || (rec && rec->passed_up);
   }
-  if (remote->layer->stack->paused || ((const struct check_rsvp *)remote->layer)->barrier_closed)
-    return false;
+  if (is_holding_back((const struct check_rsvp *)remote->layer)) return false;
+  if (rec && rec->is_separated) return true;
   if (req->ack_on == NEAP_ACK_ON_COMPLETION && !(rec && rec->passed_up))
     neap_checker_violation(layer,
       "synchronous send %u succeeded, but %s is still missing earlier messages", req->request_id,
@@ -300,6 +317,17 @@ static void on_stored(struct check_rsvp *c, const struct neap_stored_event *even
   if (rec) rec->in_order |= event->in_order;
 }
 
+static void on_flushed_view(struct check_rsvp *c, const struct neap_view *view)
+{
+  for (struct record *rec = c->records; rec; rec = rec->next) {
+    uint32_t i = 0;
+    while (
+      i < view->transitional_count && !neap_addr_equal(&view->transitional[i]->addr, &rec->from))
+      i++;
+    rec->is_separated |= i == view->transitional_count;
+  }
+}
+
 static void check_rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
@@ -325,6 +353,10 @@ static enum neap_verdict check_rsvp_event(
   } else if (event->kind == NEAP_EVENT_CLOSE_BARRIER || event->kind == NEAP_EVENT_OPEN_BARRIER) {
     c->barrier_closed = event->kind == NEAP_EVENT_CLOSE_BARRIER && event->close_barrier.code >= 0 &&
                         !event->unhandled;
+  } else if (event->kind == NEAP_EVENT_BLOCK || event->kind == NEAP_EVENT_UNBLOCK) {
+    c->is_blocked = event->kind == NEAP_EVENT_BLOCK;
+  } else if (event->kind == NEAP_EVENT_VIEW && layer->view->transitional) {
+    on_flushed_view(c, layer->view);
   } else if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
     struct record *rec =
       *find_record(c, &event->msg_consumed.peer->addr, (uint32_t)event->msg_consumed.tag);

@@ -140,6 +140,22 @@ describe("the checkers of a stack with virtual synchrony", function()
     assert.same({}, g.sim:violations())
   end))
 
+  it("accept an ack for a multicast that waits for its turn, but not its loss", function()
+    local g = group.new { stack = stack_with("total", "sync_loses", nil, "rsvp") }
+    local function send_acked(body)
+      assert(g:call(function() return g.bob:send(body, { rsvp = "completion" }) end))
+      g.sim:run "5s"
+    end
+    local rule = g.sim:drop { layer = "sequencer", type = "order", to = "cho" }
+    send_acked "1"
+    assert.equal("", g:received "cho")
+    g.sim:clear(rule)
+    g:quiesce()
+    assert.same({}, g.sim:violations())
+    send_acked "lost"
+    assert.matches("cho is still missing earlier messages", violations(g, "check_rsvp"))
+  end)
+
   it("leave no record of a synchronous multicast without loopback", group.seeds(function()
     local g = group.new { stack = checkers.add_to "vsync" }
     assert(g:call(function() return g.ann:send("1", { rsvp = "reception", loopback = false }) end))
