@@ -35,11 +35,15 @@ function flush.run(private, options)
   local refusal = private.dispatcher:wait_refusal "a flush"
   if refusal then return nil, "refused", refusal end
   -- A callback's send has reported success even if it is still queued, so the flush must follow it.
-  local began = private.world:now()
-  local timed_out = private.sender:wait_for_queued(limit > 0 and limit or nil, "all")
-  if limit > 0 then limit = math.max(limit - (private.world:now() - began), 1) end
-  if timed_out and not private.pointer.is_blocked then
-    return nil, "timeout", { missing = timed_out }
+  if private.sender:count_queued_by_callbacks() > 0 then
+    -- The sends may be waiting for a member that hangs, which a preliminary flush excludes.
+    if not private.pointer.is_blocked then flush.start(private, limit) end
+    local began = private.world:now()
+    local timed_out = private.sender:wait_for_queued(limit > 0 and limit or nil, "all")
+    if limit > 0 then limit = math.max(limit - (private.world:now() - began), 1) end
+    if timed_out and not private.pointer.is_blocked then
+      return nil, "timeout", { missing = timed_out }
+    end
   end
   local id, reason = flush.start(private, limit)
   if id < 0 then return nil, errors.code_name(id), reason end

@@ -49,6 +49,26 @@ for _, stack in ipairs { "vsync", "total" } do
       assert.equal("1 2 3 4 5", g:received "cho")
     end))
 
+    for _, source in ipairs { "a coroutine", "a callback" } do
+      it(("begins a flush although the sends of %s wait for a paused member"):format(source),
+        function()
+          local g = new_group { with = { nakack = { window_messages = 16 } } }
+          local function send_many() for n = 1, 100 do g.bob:send(n) end end
+          g.sim:pause "cho"
+          if source == "a coroutine" then
+            g.sim:spawn(send_many)
+          else
+            g.bob:on("message", function(msg) if msg.body == "go" then send_many() end end)
+            g.bob:send "go"
+          end
+          g.sim:run "1s"
+          local result = { g:call(function() return g.bob:flush { timeout = "1s" } end) }
+          assert.same({ nil, "timeout", { missing = { "cho" } } }, result)
+          g.sim:run "11s"
+          assert.same({ "ann", "bob" }, g.bob:view().members)
+        end)
+    end
+
     it("completes every one of several concurrent flushes", function()
       local g, done = new_group(), 0
       for n = 1, 20 do
