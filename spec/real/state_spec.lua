@@ -44,12 +44,11 @@ local function transfer(mode)
         neap.sleep "1ms"
       end
     end)
-    neap.sleep "20ms"
+    while count.ann <= 20 do neap.sleep "1ms" end
     ok = bob:get_state { timeout = "20s" }
     sending = false
     assert(first)
-    assert(ann:flush_sent())
-    neap.sleep "20ms"
+    assert(ann:send("last", { rsvp = "delivery" }))
     bob:close()
     ann:close()
   end)
@@ -62,7 +61,6 @@ for _, mode in ipairs { "applied", "barrier" } do
       local ok, bytes, count, replayed = transfer(mode)
       assert.is_true(ok)
       assert.equal(#CHUNK * CHUNKS + 20, bytes)
-      assert.is_true(count.ann > 20)
       -- Installing the state overwrites bob's count, so the messages that the state does not
       -- include are delivered to bob again. Those are counted separately, in `replayed`.
       assert.equal(count.ann, count.bob + replayed)
