@@ -325,7 +325,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   neap_result_record(result, NULL);
   if (q->view) neap_result_peer(result, "sequencer", q->view->members[0]);
   neap_result_bool(result, "blocked", q->is_blocked);
-  neap_result_uint(result, "unordered", q->waiting);
+  neap_result_uint(result, "waiting", q->waiting);
   if (q->run.count) neap_result_peer(result, "waiting_for", q->view->members[q->run.rank]);
   return 0;
 }
@@ -333,7 +333,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
 static const struct neap_op sequencer_ops[] = {
   {"status",
     "Describes the state of the order: sequencer (a member name), blocked (a flush is running), "
-    "unordered (multicasts that wait for their turn) and waiting_for (the sender of the next "
+    "waiting (multicasts that wait for their turn) and waiting_for (the sender of the next "
     "multicast, if that is ordered but has not arrived).",
     op_status},
   {0},

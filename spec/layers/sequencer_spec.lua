@@ -27,7 +27,7 @@ describe("sequencer", function()
     g.ann:send "a1"
     g:run "100ms"
     assert.equal("", g:log "cho")
-    assert.same({ sequencer = "ann", blocked = false, unordered = 1, waiting_for = "bob" },
+    assert.same({ sequencer = "ann", blocked = false, waiting = 1, waiting_for = "bob" },
       g.cho.stack.sequencer:status())
     g.sim:clear(loss)
     g:run "2s"

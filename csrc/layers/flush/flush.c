@@ -299,6 +299,10 @@ static void on_fetch(struct flush *f, struct neap_peer *from, struct neap_flush_
 {
   const struct flush_stream *s = find_stream(f, &hdr);
   if (!s || f->phase == FLUSH_IDLE || !neap_in_view(f->installed, from)) return;
+  if (hdr.last - hdr.count >= FLUSH_FETCH_COUNT) {
+    f->malformed++;
+    return;
+  }
   uint64_t last = neap_min(hdr.last, s->stored);
   hdr.type = NEAP_FLUSH_FORWARD;
   for (hdr.count = neap_max(hdr.count, s->stable + 1); hdr.count <= last; hdr.count++) {

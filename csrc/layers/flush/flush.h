@@ -21,6 +21,9 @@ NEAP_HEADER_ACCESSORS(neap_flush_version_hdr, 2);
 /* Limits on the annotations of one member. A guess; the built-in layers use two short ones. */
 enum { FLUSH_MAX_ANNOTATIONS = 16, FLUSH_MAX_ANNOTATION_BYTES = 64 << 10 };
 
+/* Multicasts per FETCH. Forwarding bypasses flow control, so it needs a limit. A guess. */
+enum { FLUSH_FETCH_COUNT = 512 };
+
 /* The order matches the names in view_change.c. */
 enum flush_phase {
   FLUSH_IDLE,

@@ -1,10 +1,13 @@
 /* The steps of a flush, flush requests and the timeout. flush.c describes the protocol.
  *
- *     IDLE --view--> BLOCKING --> REPORTING --> FETCHING --> READY --> INSTALLING --> IDLE
- *                                  ^   ^  |         |          |         ^   |
- *                                  |   +--|--newer view--------+         |   |
- *                                  |      +--pending view was installed--+   |
- *                                  +------the installed view is not the last-+                   */
+ *     IDLE --> BLOCKING --> REPORTING --> FETCHING --> READY --> INSTALLING --> IDLE
+ *
+ * A proposed view starts this sequence. There are four other transitions:
+ *
+ *     FETCHING, READY --> REPORTING    a newer view is proposed
+ *     REPORTING --> INSTALLING         another member has installed the pending view
+ *     INSTALLING --> REPORTING         the view just installed is not the latest proposed one
+ *     to LEAVING                       this member cannot run the group's layers (layers.c) */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,8 +22,6 @@ enum {
   /* A member that has not sent READY may itself be waiting for a crashed one. For this many
    * timeouts, only members that do not respond at all are therefore suspected. */
   READY_TIMEOUTS = 3,
-  /* Multicasts per FETCH. Forwarding bypasses flow control, so it needs a limit. A guess. */
-  FETCH_COUNT = 512,
   /* Bits of flush.merge_rank for each merge; enough for NEAP_MEMBERS_MAX parts. */
   RANK_BITS = 10,
 };
@@ -110,7 +111,7 @@ static bool fetch_cut(struct flush *f)
     if (stored >= entry->count) continue;
     is_complete = false;
     if (stored < entry->requested) continue;
-    entry->requested = neap_min(entry->count, stored + FETCH_COUNT);
+    entry->requested = neap_min(entry->count, stored + FLUSH_FETCH_COUNT);
     struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_FETCH,
       .sender = f->installed->members[i]->addr,
       .count = stored + 1,
@@ -175,6 +176,8 @@ void flush_on_progress(struct flush *f)
   advance(f);
 }
 
+/* Several merges can precede one successful flush. Its parts are then ranked by the latest merge,
+ * and parts that were already together in that one by the merge before. */
 static void record_merge_rank(struct flush *f, const struct neap_view *view)
 {
   for (uint64_t rank = 0; rank < view->part_count; rank++)

@@ -127,10 +127,10 @@ end
 
 local function explain_order(snapshot, channel)
   local status = snapshot:inspect(channel, "sequencer", "status")
-  if (status.unordered or 0) == 0 then return nil end
+  if (status.waiting or 0) == 0 then return nil end
   local name = status.waiting_for or status.sequencer
   local answer = Answer.problem("%s holds %s and is waiting for %s %s", channel.name,
-    text.count(status.unordered, "multicast"), status.waiting_for
+    text.count(status.waiting, "multicast"), status.waiting_for
       and "the next one in the order, from" or "an ORDER message from the sequencer", name)
   local findings = member.findings(snapshot, channel, name)
   answer.stuck = member.has_fault(findings)
