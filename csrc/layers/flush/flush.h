@@ -12,6 +12,7 @@
 #define NEAP_LAYERS_FLUSH_H
 
 #include "core/layer.h"
+#include "core/layout.h"
 #include "schema/protocols.h"
 
 NEAP_HEADER_ACCESSORS(neap_flush_hdr, 0);
@@ -209,6 +210,9 @@ void flush_on_progress(struct flush *f);
 void flush_request(struct flush *f, uint32_t request_id);
 
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Appends the names of the members that the running flush waits for, one per line. */
+void flush_name_awaited(const struct flush *f, struct neap_text *names);
 
 /* The `status` operation. */
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result);

@@ -258,20 +258,25 @@ void flush_on_control(
     return;
   }
   struct flush_peer *p = neap_peer_state(&f->layer, m->from);
+  struct flush_view_id view = {hdr->creator, hdr->view, true}, previous = {0};
   if (hdr->type == NEAP_FLUSH_READY) {
-    p->ready = (struct flush_view_id){hdr->creator, hdr->view, true};
+    previous = p->ready;
+    p->ready = view;
   } else if (hdr->type == NEAP_FLUSH_DRAINED) {
-    p->drained = (struct flush_view_id){hdr->creator, hdr->view, true};
+    previous = p->drained;
+    p->drained = view;
   } else {
     struct flush_report *report = flush_report_decode(m, hdr);
     if (!report) {
       f->malformed++;
       return;
     }
+    if (p->report) previous = p->report->proposed;
     free(p->report);
     p->report = report;
   }
-  if (!flush_refers_to(hdr, f->layer.view)) return;
+  /* A repeated message is not progress, and must not postpone the timeout. */
+  if (!flush_refers_to(hdr, f->layer.view) || flush_same_view(previous, view)) return;
   if (p->suspected)
     neap_event_down(&f->layer, &NEAP_EVENT(unsuspect, .peer = neap_peer_ref(m->from),
                                  .reason = "it takes part in the flush again"));
@@ -332,6 +337,16 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   /* While the application's queue is full, this member drops the others' reports itself. */
   if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) on_timeout(f);
   start_retry_timer(f);
+}
+
+void flush_name_awaited(const struct flush *f, struct neap_text *names)
+{
+  char name[NEAP_ADDR_TEXT];
+  for (uint32_t i = 0; f->layer.view && i < f->layer.view->count; i++) {
+    const struct neap_peer *member = f->layer.view->members[i];
+    if (awaits(f, member))
+      neap_text_add(names, "%s%s", names->len ? "\n" : "", neap_peer_text(member, name));
+  }
 }
 
 static void list_awaited(struct flush *f, struct neap_result *result, const char *name,

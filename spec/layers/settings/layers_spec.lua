@@ -529,6 +529,30 @@ describe("a crash during a change of layers", function()
   end)
 end)
 
+describe("a member that hangs during a change of layers", function()
+  local function hang(options)
+    local g = new_group { stack = "vsync" }
+    local _, request = g.bob.stack:insert("sequencer", options)
+    g.sim:run_until(function() return g.cho.stack.flush:status().phase == "reporting" end, "5s")
+    g.sim:run "1us"
+    g.sim:pause "cho"
+    return g, request
+  end
+
+  it("is excluded after flush.timeout", function()
+    local g = hang(ABOVE_FLUSH)
+    g.sim:run "20s"
+    assert.same({ "ann", "bob" }, g.ann:view().members)
+    assert.equal(ORDERED, upper(g.bob))
+  end)
+
+  it("is the only one that the requester's timeout names", function()
+    local g, request = hang { above = "flush", all = true, timeout = "1s" }
+    local _, code, detail = g:call(function() return request:wait() end)
+    assert.same({ "timeout", { "cho" }, true }, { code, detail.missing, detail.committed })
+  end)
+end)
+
 describe("a joiner", function()
   it("gets the group's layers before its first view, under load", group.seeds(function()
     local g = new_group { loss = 0.05 }
