@@ -266,6 +266,9 @@ end
 --- also wait during a flush. With total order, they are refused if they have `oob`,
 --- `reliable = false` or `loopback = false`.
 ---
+--- If a send that a callback has queued fails later, for example because its destination has left
+--- or the channel closes, the channel emits a warning.
+---
 --- A timeout does not cancel a message that has been sent, so it may still be delivered. If the
 --- send was still blocked when it timed out, `detail.sent` is false and the message is never sent.
 ---
@@ -369,8 +372,9 @@ end
 
 local function leave(channel)
   local private = channel[PRIVATE]
+  private.is_leaving = true
   local waited = channel:is_open() and send_queued_before_leave(channel) or nil
-  if private.closed then return true end
+  if private.closed then return true, private.unconfirmed end
   if private.world.tracks_input then private.world:input { "leave", private.label, waited } end
   core.leave(private.world.handle, private.id, waited)
   local waiter = private.world:waiter()
@@ -504,20 +508,6 @@ function on_event.connect_failed(channel, payload)
   wake_all(private.joiners, nil, code, reason)
 end
 
--- A send that a message callback queued was reported as successful, so its loss needs a warning.
-local function warn_unsent(private)
-  local count = private.sender:count_queued_by_callbacks()
-  if count == 0 then return end
-  private.unconfirmed = private.unconfirmed or { missing = {} }
-  private.unconfirmed.unsent = count
-  private.dispatcher:warn { text = ("leave: %d queued messages were not sent"):format(count) }
-end
-
-function on_event.disconnected(channel)
-  warn_unsent(channel[PRIVATE])
-  wake_all(channel[PRIVATE].leavers, true, channel[PRIVATE].unconfirmed)
-end
-
 function on_event.closed(channel)
   Channel.mark_closed(channel)
 end
@@ -538,7 +528,9 @@ local function on_leave_unconfirmed(channel, members)
     local entry = members.entries[index]
     if not entry.left then missing[#missing + 1] = message.name(entry.peer) end
   end
-  channel[PRIVATE].unconfirmed = { missing = missing }
+  local private = channel[PRIVATE]
+  private.unconfirmed = private.unconfirmed or {}
+  private.unconfirmed.missing = missing
 end
 
 function on_event.rsvp_done(channel, payload)

@@ -5,7 +5,8 @@
 -- the message is accepted. A message callback continues instead, because blocking delivery could
 -- deadlock the group. Callbacks may queue up to QUEUE_MAX messages per stream; further sends fail
 -- with "would block". With ordered delivery, a flush can block every callback's send, so the limit
--- is larger: all their queued messages together, the outbox, may take OUTBOX_BYTES.
+-- is larger: all their queued messages together, the outbox, may take OUTBOX_BYTES. A queued
+-- send has returned true to its callback, so a warning reports it if it fails later.
 --
 -- A synchronous send also needs one of the rsvp.max_pending slots. Its timeout runs from the call
 -- and includes the time spent in the queue.
@@ -524,19 +525,49 @@ function Sender:notify_writable(queue)
   self.world:start(function() self.private.dispatcher:call(handler, name) end)
 end
 
+-- Warns that `count` sends have failed after they returned true to a callback. A leave that is in
+-- progress also reports them in its result.
+local function report_unsent(self, count, code, detail)
+  local private = self.private
+  if count == 0 or self.world.finished then return end
+  local text = ("%d queued messages were not sent"):format(count)
+  if private.is_leaving then
+    private.unconfirmed = private.unconfirmed or { missing = {} }
+    private.unconfirmed.unsent = (private.unconfirmed.unsent or 0) + count
+  end
+  private.dispatcher:warn { text = private.is_leaving and code == "closed" and "leave: " .. text
+    or ("send: %s: %s"):format(text, detail or code) }
+end
+
+-- Like Sender:try, for a queued send. The stack may have gained total order since it was queued.
+-- A callback cannot repeat its send, so this drops `oob` and `reliable = false`, which only permit
+-- a weaker delivery.
+local function retry(self, entry)
+  local code = self:try(entry)
+  if code ~= C.NEAP_REFUSED or not entry.from_callback or entry.flags == 0 then return code end
+  entry.flags = 0
+  return self:try(entry)
+end
+
 -- Retries blocked sends in order, until the queue is empty or the stack would block again.
 function Sender:send_queued(queue)
   local had_entries = has_entries(queue)
+  local unsent, failure, detail = 0, nil, nil
   while has_entries(queue) do
     local entry = queue[queue.first]
     local has_timed_out = entry.waiter and entry.waiter.done -- Its coroutine has yet to resume.
-    local code = not has_timed_out and (entry.is_marker and 0 or self:try(entry))
-    if code == WOULD_BLOCK then return end
+    local code = not has_timed_out and (entry.is_marker and 0 or retry(self, entry))
+    if code == WOULD_BLOCK then break end
     queue[queue.first] = nil
     queue.first = queue.first + 1
     release(self, queue, entry)
-    if entry.waiter and code then entry.waiter.wake(self:outcome(entry, code)) end
+    if entry.waiter then
+      if code then entry.waiter.wake(self:outcome(entry, code)) end
+    elseif code < 0 then
+      unsent, failure, detail = unsent + 1, select(2, self:outcome(entry, code))
+    end
   end
+  report_unsent(self, unsent, failure, detail)
   if had_entries then self:notify_writable(queue) end
 end
 
@@ -583,15 +614,17 @@ function Sender:view_changed()
   self.streams = prune(self, self.streams, self.queues)
 end
 
--- Empties a queue and returns the error to the coroutines that wait in it.
+-- Empties a queue. Returns the error to the coroutines that wait in it, and warns of the others.
 function Sender:fail_queued(queue, code, detail)
+  local unsent = 0
   while has_entries(queue) do
     local entry = queue[queue.first]
     queue[queue.first] = nil
     queue.first = queue.first + 1
     release(self, queue, entry)
-    if entry.waiter then entry.waiter.wake(nil, code, detail) end
+    if entry.waiter then entry.waiter.wake(nil, code, detail) else unsent = unsent + 1 end
   end
+  report_unsent(self, unsent, code, detail)
 end
 
 --- Fails all queued and pending sends, because the stack has closed, failed or restarted.
@@ -620,14 +653,6 @@ function Sender:count_queued()
     local queue = self.queues[stream]
     for index = queue.first, queue.last do count = count + (queue[index].is_marker and 0 or 1) end
   end
-  return count
-end
-
---- Returns how many of the queued sends were made by message callbacks, which do not wait for them.
----@return integer count
-function Sender:count_queued_by_callbacks()
-  local count = 0
-  for _, stream in ipairs(self.streams) do count = count + self.queues[stream].from_callbacks end
   return count
 end
 

@@ -325,6 +325,73 @@ for _, stack in ipairs { "vsync", "total" } do
   end)
 end
 
+describe("a send that a callback has queued", function()
+  -- Returns a group in which bob sends "x" when the next flush begins, and logs his warnings.
+  local function new_group(options)
+    local g = group.new { stack = "vsync" }
+    g.warnings = {}
+    g.bob:on("warning", function(warning)
+      if warning.text:find "not sent" then table.insert(g.warnings, warning.text) end
+    end)
+    g.bob:on("block", function()
+      g.bob:on("block", nil)
+      assert.is_true(g.bob:send("x", options))
+    end)
+    return g
+  end
+
+  local function insert_sequencer(g)
+    assert(g:call(function()
+      return g.ann.stack:insert("sequencer", { above = "flush", all = true })
+    end))
+    g.sim:run "1s"
+  end
+
+  for _, option in ipairs { "oob", "reliable" } do
+    it(("is sent without its option %s if the stack gains total order"):format(option), function()
+      local g = new_group { [option] = option == "oob" }
+      insert_sequencer(g)
+      assert.same({ "x", {} }, { g:received "cho", g.warnings })
+    end)
+  end
+
+  it("is reported if total order rules it out", function()
+    local g = new_group { loopback = false }
+    insert_sequencer(g)
+    assert.same({ "send: 1 queued messages were not sent: with total order, a multicast is also "
+      .. "delivered to its sender" }, g.warnings)
+  end)
+
+  it("is reported if the channel is closed", function()
+    local g = new_group()
+    stall_flush(g)
+    g.bob:close()
+    assert.same({ "send: 1 queued messages were not sent: closed" }, g.warnings)
+  end)
+
+  it("is reported by a leave that gives up", function()
+    local g = new_group()
+    stall_flush(g)
+    assert.equal(1, select(2, g:call(function() return g.bob:leave() end)).unsent)
+    assert.same({ "leave: 1 queued messages were not sent" }, g.warnings)
+  end)
+
+  it("is reported if its destination leaves", function()
+    local g = new_group()
+    g.bob:on("message", function(msg)
+      for _ = 1, msg.to and 15 or 0 do assert(g.bob:send(("x"):rep(200000), { to = "cho" })) end
+    end)
+    g.sim:pause "cho"
+    for _ = 1, 2 do
+      g.ann:send("go", { to = "bob" })
+      g.sim:run "100ms"
+    end
+    g.sim:kill "cho"
+    g.sim:run "1min"
+    assert.matches("^send: %d+ queued messages were not sent: 'cho' has left", g.warnings[1])
+  end)
+end)
+
 describe("a channel", function()
   it("refuses multicasts that cannot be totally ordered, but not such unicasts", function()
     local g = group.new { stack = "total" }
