@@ -385,6 +385,8 @@ end
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
 --- First waits up to gms.leave_timeout for earlier messages to reach their destinations, and longer
 --- while a slow link or receiver makes progress. If it gives up, it warns and still leaves.
+--- In a callback with ordered delivery, it behaves as with `wait = false`, because the earlier
+--- messages may need a view that waits for the callback.
 ---@api channel:leave
 ---@param options? table `wait = false` returns at once and leaves in the background
 ---@return true|nil ok
@@ -396,7 +398,8 @@ function methods:leave(options)
   local private = private_of(self, "leave")
   if private.closed then return true end
   if private.layer_error then return self:close() end
-  if type(options) == "table" and options.wait == false then
+  local in_background = type(options) == "table" and options.wait == false
+  if in_background or private.dispatcher:in_ordered_callback() then
     private.world:spawn(leave, nil, self)
     return true
   end

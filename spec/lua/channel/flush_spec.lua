@@ -221,6 +221,18 @@ for _, stack in ipairs { "vsync", "total" } do
       end)
     end
 
+    it("sends what a callback has queued before it leaves", function()
+      local g = new_group()
+      g.bob:on("block", function()
+        g.bob:on("block", nil)
+        g.bob:send "bye"
+        assert.same({ true }, { g.bob:leave() })
+      end)
+      assert(g:call(function() return g.ann:flush() end))
+      g.sim:run "5s"
+      assert.same({ "bye", false }, { g:received "cho", g.bob:is_open() })
+    end)
+
     it("leaves although a flush does not end", function()
       local g = new_group()
       stall_flush(g)
