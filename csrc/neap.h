@@ -142,7 +142,8 @@ struct neap_view_info {
   unsigned part_count;
   int merged; /**< Non-zero if the view is the result of a merge. */
   /** With virtual synchrony, the members that come from this member's previous view and have
-   * delivered the same multicasts in it, including this one. Otherwise empty. */
+   * delivered the same multicasts in it, including this one. Otherwise empty. A recent joiner is
+   * among them even if it has not fetched the application state yet. */
   struct neap_member_set transitional;
 };
 

@@ -329,8 +329,10 @@ function methods:flush(options)
 end
 
 --- Fetches the application state from another member and passes it to the "state" handler.
---- Yields until the transfer ends. Call it from a coroutine, but not from a message callback. The
---- stack must contain state_transfer. A member that is alone returns at once.
+--- Yields until the transfer ends. Call it from a coroutine, but not from a message callback. With
+--- ordered delivery, as on "vsync" and "total", it is also refused in a view, block or unblock
+--- callback; use neap.spawn there. The stack must contain state_transfer. A member that is alone
+--- returns at once.
 ---
 --- No message callback runs from `begin` to `commit`; multicasts are held and delivered afterwards.
 --- If neither the provider's handler nor one of its message callbacks is suspended while the state

@@ -346,6 +346,8 @@ local function refusal(self)
   if self.channel.state_transfer and not self.private.handlers.state then
     return "refused", "no state handler is registered: set one with on(\"state\", f)"
   end
+  local reason = self.private.dispatcher:wait_refusal "get_state"
+  if reason then return "refused", reason end
   if self.private.dispatcher:current() then
     return "refused", "get_state in a message callback would wait for itself; use neap.spawn"
   end

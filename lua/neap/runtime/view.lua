@@ -40,7 +40,8 @@ end
 ---@field reunited string[] Members from which this member was separated until this merge. Their
 ---  multicasts from that time are not delivered.
 ---@field transitional? string[] With virtual synchrony, the members that come from this member's
----  previous view and have delivered the same multicasts in it, including this one.
+---  previous view and have delivered the same multicasts in it, including this one. A recent
+---  joiner is among them even if it has not fetched the application state yet.
 
 --- Copies a view. The result does not refer to C memory.
 ---@param pointer ffi.cdata* struct neap_view

@@ -177,6 +177,16 @@ for _, stack in ipairs { "vsync", "total" } do
       assert.matches("cannot wait for a flush.*neap.spawn", result[3])
     end)
 
+    it("explains why it refuses get_state in a view callback", function()
+      local g, result = new_group(), nil
+      g.bob:on("state", function() end)
+      g.bob:on("view", function() result = { g.bob:get_state() } end)
+      assert(g:call(function() return g.ann:flush() end))
+      g.sim:run "1s"
+      assert.equal("refused", result[2])
+      assert.matches("ordered delivery, a callback cannot wait for get_state.*spawn", result[3])
+    end)
+
     it("times out a callback's synchronous send that is still queued", function()
       local g, handle = new_group(), nil
       g.bob:on("block", function()
