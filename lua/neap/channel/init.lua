@@ -46,6 +46,7 @@ local view_of = require "neap.runtime.view"
 ---@field address string Unique logical address; it changes when the member rejoins.
 ---@field stack table The running stack; see stack:set.
 local Channel = {}
+local methods = {} -- the public ones
 
 --- Options of neap.join and sim:join.
 ---@class neap.JoinOptions
@@ -174,7 +175,7 @@ function Channel.open(world, cluster, options)
   channel[PRIVATE].sender, channel[PRIVATE].rpc = Sender.new(channel), Rpc.new(channel)
   channel[PRIVATE].dispatcher = Dispatcher.new(channel)
   channel[PRIVATE].state = State.new(channel)
-  channel.stack = Stack.new(channel)
+  channel.stack = Stack.new(channel, { flush = methods.flush })
   refresh_address(channel)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.collector then world.collector:on_open(channel) end
@@ -196,8 +197,6 @@ function Channel.join(world, cluster, options)
 end
 
 -- ---- Public methods -----------------------------------------------------------------------------
-
-local methods = {}
 
 -- Returns the private state of a method's `self`. Raises if the method was called with a dot.
 local function private_of(channel, method)
@@ -317,6 +316,8 @@ end
 --- those that this member sent before the call, even if they were still queued.
 --- The stack must contain the flush layer, as "vsync" and "total" do. Call it from a coroutine, but
 --- not from a callback. It does not wait for callbacks that have yielded, even at this member.
+---
+--- `channel.flush` is also the layer, as in `ann.flush:status()` and `ann.flush.timeout = "2s"`.
 ---@api channel:flush
 ---@param options? table `timeout`: time limit (default "30s"; 0 for none), after which the flush
 ---  continues in the background
@@ -709,8 +710,10 @@ end
 
 -- ---- Metamethods --------------------------------------------------------------------------------
 
--- Resolves channel.KEY. A channel method takes precedence over a layer of the same name.
+-- Resolves channel.KEY. A channel method takes precedence over a layer of the same name, except
+-- that the layer `flush` stands for both: calling its proxy calls the method.
 function Channel.__index(channel, key)
+  if key == "flush" then return channel.stack[attribute.LAYER](key) or methods.flush end
   local method = methods[key] or Channel[key]
   if method ~= nil then return method end
   local stack = rawget(channel, "stack")

@@ -14,8 +14,8 @@ local complete = {}
 
 local WORDS_MAX, KEYS_MAX = 200, 5000
 
-local CHANNEL_FIELDS = { "address", "close", "flush_sent", "get_state", "is_open", "leave",
-  "name", "on", "send", "stack", "view" }
+local CHANNEL_FIELDS = { "address", "close", "flush", "flush_sent", "get_state", "is_open",
+  "leave", "name", "on", "send", "stack", "view" }
 local STACK_METHODS = { "applied", "insert", "journal", "layers", "metrics", "remove", "replace",
   "set", "undo" }
 

@@ -426,6 +426,20 @@ describe("a channel", function()
     end
   end)
 
+  it("has `flush` as both a method and a layer", function()
+    local g = group.new { stack = "vsync" }
+    g.ann.flush.timeout = "2s"
+    assert.equal("2s", tostring(g.ann.stack.flush.timeout))
+    assert(g:call(function() return g.ann:flush { timeout = "1s" } end))
+    local readonly = require("neap.repl.readonly").wrap(g.ann)
+    assert.same({ "idle", "idle" }, { g.ann.flush:status().phase, readonly.flush:status().phase })
+    assert.error_matches(function() readonly:flush() end, "flush%(%) is not allowed")
+    assert.error_matches(function() g.ann.flush() end, "flush must be called with a colon")
+    assert.error_matches(function() g.ann:nakack() end, "nakack is a layer, not a method")
+    g.ann:close()
+    assert.equal("closed", select(2, g:call(function() return g.ann:flush() end)))
+  end)
+
   it("refuses a flush without the flush layer, and has no transitional set", function()
     local g = group.new {}
     local _, code, detail = g:call(function() return g.ann:flush() end)
