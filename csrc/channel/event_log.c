@@ -119,6 +119,8 @@ void neap_channel_log_event(const struct neap_channel *channel, const struct nea
       log_view(channel, event->view.view);
     break;
   case NEAP_EVENT_CONNECT_FAILED:
+    /* A member that has a view was not joining. The layer that made it leave has logged why. */
+    if (channel->stack && channel->stack->view) break;
     log_text(channel, NEAP_LEVEL_ERROR, "join_failed", event->connect_failed.reason, NULL);
     break;
   case NEAP_EVENT_REJOIN:

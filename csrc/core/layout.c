@@ -204,8 +204,7 @@ void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_
   struct neap_text out = neap_text_of(text, NEAP_LAYOUT_SIZE);
   struct lines layers;
   list_layers(stack, &layers);
-  for (unsigned i = 0; i < layers.count; i++)
-    if (layers.at[i].mark == SHARED) format_line(&out, &layers.at[i]);
+  for (unsigned i = 0; i < layers.count; i++) format_line(&out, &layers.at[i]);
 }
 
 /* ---- Requests ---- */

@@ -2,7 +2,7 @@
  *
  * A layout is state, not a history of edits. A member can therefore reach it from its stack file,
  * from an older layout, or from the layout of another partition. The settings layer creates
- * layouts, and the flush layer applies the newest one between two views.
+ * layouts, and the flush layer chooses one for each view and applies it.
  *
  * The text has one line per layer, from top to bottom. Fields are separated by tabs:
  *
@@ -31,7 +31,7 @@ enum { NEAP_LAYOUT_SIZE = 2048 };
 
 struct neap_layout {
   uint64_t epoch; /* Epoch of the group settings that created it; 0 for an unchanged stack. */
-  struct neap_addr creator;   /* The coordinator that committed it. */
+  struct neap_addr creator;   /* The coordinator that committed it, or an id from a merge. */
   struct neap_addr requester; /* The member that requested the latest edit. */
   uint32_t request_id;
   bool undo;                   /* The latest edit reverts an earlier one. */
@@ -58,7 +58,7 @@ static inline bool neap_layout_pending(const struct neap_layouts *layouts)
 /* Returns the lowest layer whose class provides `guarantee` (borrowed), or NULL. */
 struct neap_layer *neap_layout_provider(const struct neap_stack *stack, const char *guarantee);
 
-/* Writes the text of epoch 0, which lists only the layers that all members must have. */
+/* Writes the text of epoch 0, which lists the running layers. */
 void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_SIZE]);
 
 /* Appends the request for `edit`, which must have passed neap_stack_edit_check(), to `request`. */

@@ -490,8 +490,8 @@ return {
       to = "hdr || !hdr" },
     { id = 5605, specs = { "layers/settings/layers_spec" },
       doc = "The first member's layout wins instead of the newest.",
-      from = "if (order > 0 || (!order",
-      to = "if (!found || (!order" },
+      from = "if (!found || neap_layout_compare(&claim.layout, &t->layout) > 0)",
+      to = "if (!found)" },
   },
   ["csrc/layers/flush/report.c"] = {
     { id = 1304, specs = { "layers/flush/flush_spec" },

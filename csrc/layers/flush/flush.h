@@ -86,7 +86,10 @@ struct flush_cut_entry {
 
 /* A step from the installed view to the next. */
 struct flush_transition {
-  struct neap_view *view;       /* Owned; the view to pass up. */
+  struct neap_view *view; /* Owned; the view to pass up. */
+  /* By rank in `view`: the member is in the first part and not a joiner, or all are joiners. */
+  bool in_first_part[NEAP_MEMBERS_MAX];
+  struct neap_layout layout;    /* The layers for `view`; set by flush_layers_prepare(). */
   struct flush_cut_entry cut[]; /* Indexed by rank in the installed view. */
 };
 

@@ -1,10 +1,11 @@
 /* Changes of the stack's layers between two views. settings/layers.c describes the agreement.
  *
- * Each REPORT carries the member's newest layout (core/layout.h). The newest of all belongs to the
- * next view: every member applies it after the old view's last multicast has passed the upper
- * layers, and before the view goes up. The same rule serves a commit, a join and a merge. If no
- * layer has ever been changed, the layers of the first member that is not a joiner count. A member
- * that cannot run the layout leaves the group, if possible before it sends READY.
+ * Each REPORT carries the member's newest layout (core/layout.h). The newest in the first part
+ * belongs to the next view: every member applies it after the old view's last multicast has passed
+ * the upper layers, and before the view goes up. The same rule serves a commit, a join and a merge.
+ * If no layer has ever been changed, the layers of that part's first member count. A member that
+ * cannot run the layout leaves the group, if possible before it sends READY. The first part has
+ * voted for its layout, so neither a joiner nor another part can force it out.
  *
  * Every message is received by the same version of the stack that sent it:
  *
@@ -99,37 +100,61 @@ static bool decode(const struct neap_annotation *a, struct claim *claim)
   return true;
 }
 
-/* Stores the claim whose layout belongs to `view` in `best`. Returns false if there is none. */
-static bool choose(const struct neap_view *view, struct claim *best)
+/* Makes `layout` newer than `epoch` without changing its layers. The creator is derived from the id
+ * of `view`, so that all members get the same result, and no other layout has its identity. */
+static void supersede(struct neap_layout *layout, uint64_t epoch, const struct neap_view *view)
 {
-  struct claim claim;
-  bool found = false;
-  for (const struct neap_annotation *a = view->annotations; a; a = a->next) {
-    if (a->topic != NEAP_EXT_FLUSH || !decode(a, &claim)) continue;
-    int order = found ? neap_layout_compare(&claim.layout, &best->layout) : 1;
-    if (order > 0 || (!order && claim.has_view && !best->has_view)) *best = claim;
-    found = true;
-  }
-  return found;
+  if (!layout->epoch) layout->requester = view->creator;
+  layout->epoch = epoch + 1;
+  layout->undo = false;
+  layout->creator = view->creator;
+  for (unsigned i = 0; i < 4; i++)
+    layout->creator.bytes[15 - i] ^= (uint8_t)((view->number + 1) >> 8 * i);
 }
 
-/* Returns true if a member has exchanged messages with layers other than those of `layout`. */
-static bool changes_any(const struct neap_view *view, const struct neap_layout *layout)
+/* Sets t->layout. Returns true if a member has exchanged messages with other layers. */
+static bool choose_layout(struct flush_transition *t)
 {
   struct claim claim;
-  for (const struct neap_annotation *a = view->annotations; a; a = a->next)
-    if (a->topic == NEAP_EXT_FLUSH && decode(a, &claim) && claim.has_view &&
-        claim.version != version_of(layout))
-      return true;
-  return false;
+  struct neap_layout newest = {0};
+  uint32_t version = 0;
+  bool found = false, has_version = false, versions_differ = false;
+  for (const struct neap_annotation *a = t->view->annotations; a; a = a->next) {
+    if (a->topic != NEAP_EXT_FLUSH || !decode(a, &claim)) continue;
+    if (claim.has_view) {
+      versions_differ |= has_version && claim.version != version;
+      version = claim.version;
+      has_version = true;
+    }
+    if (neap_layout_compare(&claim.layout, &newest) > 0) newest = claim.layout;
+    if (!t->in_first_part[neap_rank(t->view, a->member)]) continue;
+    if (!found || neap_layout_compare(&claim.layout, &t->layout) > 0) t->layout = claim.layout;
+    found = true;
+  }
+  if (!found) t->layout = newest;
+  /* A member only ever moves to a newer layout. */
+  if (neap_layout_compare(&newest, &t->layout) > 0) supersede(&t->layout, newest.epoch, t->view);
+  return versions_differ || (has_version && version != version_of(&t->layout));
 }
 
 /* ---- Leaving ---- */
 
 static void leave(struct flush *f, const char *reason)
 {
+  static const char prefix[] = "cannot run the group's stack";
+  const struct neap_stack *stack = f->layer.stack;
+  char line[sizeof prefix + 2 + REASON_SIZE];
+  snprintf(line, sizeof line, "%s: %s", prefix, reason);
+  neap_logger_write(
+    stack->world->logger, &(struct neap_record){NEAP_LEVEL_ERROR, "layers_refused", line,
+                            .member = stack->self->name, .group = stack->cluster});
+  /* An event has less room than the log, and the warning adds a prefix. */
+  bool fits = strlen(line) + strlen(f->layer.name) + sizeof ": leaving: " <= sizeof f->failure;
   struct neap_text text = neap_text_of(f->failure, sizeof f->failure);
-  neap_text_add(&text, "cannot run the group's stack: %.*s", (int)strcspn(reason, "\n"), reason);
+  if (fits || !f->installed)
+    neap_text_add(&text, "%s", line);
+  else
+    neap_text_add(&text, "%s; the log record layers_refused has the reason", prefix);
   if (f->installed) neap_warn(&f->layer, NULL, "leaving: %s", f->failure);
   flush_transition_free(f->next);
   f->next = NULL;
@@ -184,15 +209,14 @@ bool flush_layers_prepare(struct flush *f)
   const struct neap_view *view = f->next->view;
   char text[REASON_SIZE];
   struct neap_text reason = neap_text_of(text, sizeof text);
-  struct claim best;
-  f->drains = false;
-  if (!choose(view, &best)) return true;
-  if (neap_layout_compare(&best.layout, &layouts->newest) > 0) layouts->newest = best.layout;
-  if (neap_layout_prepare(f->layer.stack, &best.layout, &reason) < 0) {
+  const struct neap_layout *layout = &f->next->layout;
+  f->drains = choose_layout(f->next);
+  if (neap_layout_compare(layout, &layouts->newest) > 0) layouts->newest = *layout;
+  /* The text is empty if no valid annotation has described the layers. */
+  if (*layout->text && neap_layout_prepare(f->layer.stack, layout, &reason) < 0) {
     leave(f, text);
     return false;
   }
-  f->drains = changes_any(view, &best.layout);
   if (!f->drains) return true;
   for (uint32_t i = 0; i < view->count; i++) block_unicasts(f, view->members[i]);
   if (f->is_quiet)
@@ -231,22 +255,18 @@ static void apply(struct neap_layer *layer)
   struct flush *f = (struct flush *)layer;
   char text[REASON_SIZE];
   struct neap_text reason = neap_text_of(text, sizeof text);
-  struct claim best;
-  choose(f->pending->view, &best);
-  if (neap_layout_apply(layer->stack, &best.layout, &reason) < 0) {
+  if (neap_layout_apply(layer->stack, &f->pending->layout, &reason) < 0) {
     leave(f, text);
     return;
   }
-  f->version = version_of(&best.layout);
+  f->version = version_of(&f->pending->layout);
   cork_upper_layers(f);
   install(f, true);
 }
 
 void flush_layers_install(struct flush *f)
 {
-  struct claim best;
-  if (choose(f->pending->view, &best) &&
-      neap_layout_compare(&best.layout, &layouts_of(f)->applied) > 0)
+  if (neap_layout_compare(&f->pending->layout, &layouts_of(f)->applied) > 0)
     neap_layer_defer(&f->layer, apply);
   else
     install(f, false);

@@ -232,6 +232,9 @@ struct flush_transition *flush_transition_new(const struct flush *f)
     /* A joiner has nothing to merge, so its first view is a regular one. */
     is_merge |= f->installed && o->view.is_set && !is_transitional;
   }
+  const struct origin *first = find_best_without_part(origins, view->count);
+  for (uint32_t i = 0; i < view->count; i++)
+    t->in_first_part[i] = !first || flush_same_view(origins[i].view, first->view);
   if (is_merge) add_parts(view, origins);
   for (uint32_t i = view->count; i--;) add_annotations(view, &origins[i]);
   free(origins);

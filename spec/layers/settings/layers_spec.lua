@@ -613,6 +613,20 @@ describe("a joiner", function()
     assert.equal(PLAIN .. " kick wrap", common_layers(g))
   end)
 
+  it("that rejoins does not impose the layers that it has changed alone", function()
+    local kick = neap.layer "kick" { doc = "Makes the member rejoin.",
+      ops = { now = { doc = "Rejoins.", run = function(self) self:event_up "rejoin" end } } }
+    local g = new_group {}
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g.sim:run "20s"
+    assert(change(g, "cho", "insert", kick {}, ABOVE_FLUSH))
+    g.sim:heal()
+    g.cho.kick:now()
+    g.sim:run "10s"
+    settings_group.await_view(g)
+    assert.equal(PLAIN, common_layers(g))
+  end)
+
   local function assert_join_fails(g, stack, text)
     local joiner, views = g.sim:join("chat", { stack = stack, name = "dee" }), 0
     joiner:on("view", function() views = views + 1 end)
@@ -666,7 +680,10 @@ end)
 describe("a merge", function()
   local function split(options)
     options.names = FOUR
+    local first = options.first
+    options.first = nil
     local g = new_group(options)
+    if first then g[first].stack.merge.priority = 1 end
     g.sim:partition({ "ann", "bob" }, { "cho", "dee" })
     g.sim:run "20s"
     return g
@@ -692,8 +709,8 @@ describe("a merge", function()
     return common_layers(g)
   end
 
-  it("spreads the change of one part", group.seeds(function()
-    local g = split { loss = 0.02 }
+  it("spreads the change of the first part", group.seeds(function()
+    local g = split { loss = 0.02, first = "dee" }
     assert(change(g, "dee", "insert", wrap { key = 1 }, ABOVE_FLUSH))
     for _, interval in ipairs { "7s", "8s" } do
       assert(change(g, "ann", "set", { stable = { interval = interval } }, ALL))
@@ -703,15 +720,53 @@ describe("a merge", function()
     assert.equal(PLAIN, common_layers(g))
   end))
 
-  it("reverts the changes of the part with the lower epoch", group.seeds(function()
-    local g = split { with = { rsvp = { timeout = "9s" } } }
-    assert(change(g, "ann", "remove", "rsvp", ALL))
-    assert(change(g, "ann", "insert", "sequencer", ABOVE_FLUSH))
-    assert(change(g, "dee", "insert", wrap { key = 1 }, ABOVE_FLUSH))
-    for key = 2, 3 do assert(change(g, "dee", "replace", "wrap", wrap { key = key }, ALL)) end
-    assert.equal(PLAIN .. " wrap", merge(g))
-    assert.same({ 3, "9s" }, { g.bob.wrap.key, tostring(g.bob.rsvp.timeout) })
+  for _, changes in ipairs { 0, 1, 3 } do
+    it(("reverts the two changes of the other part, if the first has %d"):format(changes),
+      group.seeds(function()
+        local g = split { with = { rsvp = { timeout = "9s" } }, first = "dee" }
+        assert(change(g, "ann", "remove", "rsvp", ALL))
+        assert(change(g, "ann", "insert", "sequencer", ABOVE_FLUSH))
+        if changes > 0 then assert(change(g, "dee", "insert", wrap { key = 1 }, ABOVE_FLUSH)) end
+        for key = 2, changes do
+          assert(change(g, "dee", "replace", "wrap", wrap { key = key }, ALL))
+        end
+        assert.equal(changes > 0 and PLAIN .. " wrap" or PLAIN, merge(g))
+        assert.equal("9s", tostring(g.bob.rsvp.timeout))
+        if changes > 0 then assert.equal(changes, g.bob.wrap.key) end
+        assert(change(g, "bob", "insert", "sequencer", ABOVE_FLUSH))
+        assert.matches("sequencer$", common_layers(g))
+      end))
+  end
+
+  -- Isolates cho. The members in `unable` get a setting that rules out a sequencer.
+  local function isolate_cho(unable)
+    local g = new_group {}
+    for _, name in ipairs(unable) do g[name].stack.state_transfer.mode = "applied" end
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g.sim:run "20s"
+    return g
+  end
+
+  it("does not impose the layers of an isolated member", group.seeds(function()
+    local g = isolate_cho { "ann", "bob" }
+    assert(change(g, "cho", "insert", "sequencer", ABOVE_FLUSH))
+    g.sim:heal()
+    g.sim:run "2min"
+    for _, name in ipairs(g.names) do assert.is_true(g[name]:is_open(), name) end
+    assert.same({ 3, PLAIN }, { #g.ann:view().members, common_layers(g) })
   end))
+
+  it("logs the whole reason at a member that cannot run the first part's layers", function()
+    local g, errors = isolate_cho { "cho" }, {}
+    finally(function() neap.log.configure { level = false, sink = false } end)
+    neap.log.configure { level = "error", sink = function(_, r) errors[#errors + 1] = r end }
+    assert(change(g, "ann", "insert", "sequencer", ABOVE_FLUSH))
+    g.sim:heal()
+    g.sim:run "2min"
+    assert.same({ false, { "ann", "bob" } }, { g.cho:is_open(), g.ann:view().members })
+    assert.same({ 1, "layers_refused", "cho" }, { #errors, errors[1].event, errors[1].member })
+    assert.matches("state_transfer conflicts.*remove sequencer$", errors[1].text)
+  end)
 
   it("chooses one of two changes with the same epoch", group.seeds(function()
     local g = split {}
