@@ -18,6 +18,9 @@ local client = {}
 -- Time to wait for the server's hello. It exceeds the 2 s for which another client's code may block
 -- the server by default.
 local HELLO_TIMEOUT_MS = 3000
+-- Once the wanted member has answered, time to wait for another process with the same member name.
+local DUPLICATE_TIMEOUT_MS = 100
+local HELLO_POLL_MS = 10
 local COMPLETE_TIMEOUT_MS = 300 -- Wait for Tab completions. Short, because typing is blocked.
 local POLL_INTERVAL_MS = 100
 
@@ -58,8 +61,7 @@ local function request(conn, kind, text, response)
   frames.write(conn.fd, kind, text)
 end
 
--- Connects to a process and exchanges hello frames. Returns the connection, nil if the process is
--- not listening, or false if it does not respond.
+-- Connects to a process and sends hello. Returns the connection, or nil if it is not listening.
 local function connect(directory, pid, mode)
   local path = directory .. "/" .. pid
   local fd, err = core.unix_connect(path)
@@ -69,15 +71,33 @@ local function connect(directory, pid, mode)
   end
   local conn = { fd = fd, bytes = "", pid = pid, outstanding = {} }
   request(conn, "hello", mode, "hello")
-  conn.names = await(conn, "hello", HELLO_TIMEOUT_MS)
-  if conn.names then return conn end
-  core.unix_close(fd)
-  return false
+  return conn
 end
 
 local function matches(conn, name)
   if not name or conn.pid == name or conn.pid:match "^%d+" == name then return true end
   return (" " .. conn.names .. " "):find(" " .. name .. " ", 1, true) ~= nil
+end
+
+-- Waits for the hellos of all connections at once, and sets `names` in those that answer. A process
+-- that does not respond causes little delay if another one matches `name`.
+local function await_hellos(conns, name)
+  local remaining = HELLO_TIMEOUT_MS
+  while true do
+    local pending
+    for _, conn in ipairs(conns) do
+      if not conn.names and not conn.closed then
+        conn.names = await(conn, "hello", 0)
+        if conn.names and name and matches(conn, name) then
+          remaining = math.min(remaining, DUPLICATE_TIMEOUT_MS)
+        end
+        if not conn.names and not conn.closed then pending = conn end
+      end
+    end
+    if not pending or remaining <= 0 then return end
+    core.unix_wait(pending.fd, HELLO_POLL_MS)
+    remaining = remaining - HELLO_POLL_MS
+  end
 end
 
 local function format_processes(conns)
@@ -96,16 +116,19 @@ local function find(name, mode)
   local all, found, known, unresponsive = {}, {}, {}, {}
   local pids = core.line_files(directory)
   table.sort(pids)
-  for _, pid in ipairs(pids) do
-    local conn = connect(directory, pid, mode)
-    if conn == false then unresponsive[#unresponsive + 1] = pid end
-    if conn then
+  local conns = {}
+  for _, pid in ipairs(pids) do conns[#conns + 1] = connect(directory, pid, mode) end
+  await_hellos(conns, name)
+  for _, conn in ipairs(conns) do
+    if not conn.names then
+      unresponsive[#unresponsive + 1] = conn.pid
+    else
       all[#all + 1] = conn
       known[#known + 1] = conn.names
       if matches(conn, name) then found[#found + 1] = conn end
     end
   end
-  for _, conn in ipairs(all) do
+  for _, conn in ipairs(conns) do
     if conn ~= found[1] or found[2] then core.unix_close(conn.fd) end
   end
   if found[2] then

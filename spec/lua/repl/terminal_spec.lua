@@ -46,6 +46,29 @@ describe("a REPL with its own group #real", function()
     bob:signal(18) -- SIGCONT
   end)
 
+  it("attaches without waiting for a stopped process, and detects a duplicate name", function()
+    local run = "run --repl " .. build.write("terminal.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        neap.join(arg[1], { stack = "bare", name = arg[2] })
+        print "ready"
+      end)]]) .. " " .. home:match "%w+$"
+    local function attach(name, seconds)
+      return build.run(("echo 6 \\* 7 | XDG_RUNTIME_DIR=%s timeout %d %s repl --attach %s")
+        :format(home, seconds, build.neap, name))
+    end
+    local bob, stopped = start(run .. " bob", "ready"), {}
+    finally(function() for _, t in ipairs(stopped) do t:signal(18) end end) -- SIGCONT
+    for index = 1, 2 do
+      stopped[index] = start(run .. " cho", "ready")
+    end
+    has(attach("cho", 20), "several processes match")
+    for _, t in ipairs(stopped) do t:signal(19) end -- SIGSTOP
+    -- The limit is the time for which the client waits for a hello.
+    for _, name in ipairs { "bob", bob.pid } do assert.same({ "42\n", 0 }, { attach(name, 3) }) end
+    has(attach("cho", 20), "is not responding")
+  end)
+
   it("interrupts an idle simulation on Ctrl-C", function()
     local t = start "repl --nodes ann"
     t:type "kill(ann) run '1s' print('go' .. 'ne') run '100000h'\r"
