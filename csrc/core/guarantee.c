@@ -243,10 +243,24 @@ static void report_problem(struct validator *validator, const struct neap_text *
   validator->problem(validator->context, text->at);
 }
 
+/* Returns the location to blame for `t`: that of the parameter on which it depends, if any. */
+static const char *locate(const struct neap_layer_config *layer, const struct term *t)
+{
+  const char *list = t->conditions;
+  struct condition c;
+  if (!layer->where_set || !next_condition(&list, &c)) return layer->where;
+  char attr[NEAP_WORD_MAX + 1];
+  struct neap_text name = neap_text_of(attr, sizeof attr);
+  neap_text_add(&name, "%.*s", (int)c.attr_len, c.attr);
+  const char *where = layer->where_set(layer->context, attr);
+  return where ? where : layer->where;
+}
+
 static void begin_problem(struct neap_text *text, const struct neap_layer_config *layer,
   const char *verb, const struct term *t)
 {
-  if (layer->where && *layer->where) neap_text_add(text, "%s: ", layer->where);
+  const char *where = locate(layer, t);
+  if (where && *where) neap_text_add(text, "%s: ", where);
   neap_text_add(text, "%s %s '%.*s'", layer->name, verb, (int)t->name_len, t->guarantee);
   if (!t->conditions) return;
   neap_text_add(text, " (because ");
@@ -318,8 +332,13 @@ static void check_conflicts(struct validator *validator, unsigned at)
     begin_problem(&text, layer, "conflicts with", &t);
     neap_text_add(
       &text, " (%s), which %s provides below it; ", neap_guarantees[guarantee].doc, provider->name);
+    const char *conditions = t.conditions;
+    struct condition c;
     if (evaluate_list(layer, layer->class->provides) >> guarantee & 1)
       neap_text_add(&text, "remove one of the two");
+    else if (next_condition(&conditions, &c) && c.negated)
+      neap_text_add(&text, "set %.*s = \"%.*s\" in %s, or remove %s", (int)c.attr_len, c.attr,
+        (int)c.value_len, c.value, layer->name, provider->name);
     else if (t.conditions)
       neap_text_add(&text, "reconfigure %s or remove %s", layer->name, provider->name);
     else
@@ -400,7 +419,8 @@ bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee)
   struct neap_layer_config layers[NEAP_LAYERS_MAX];
   for (unsigned i = 0; i < stack->count; i++) {
     const struct neap_layer *layer = stack->layers[i];
-    layers[i] = (struct neap_layer_config){layer->class, layer->name, "", running_value, layer};
+    layers[i] =
+      (struct neap_layer_config){layer->class, layer->name, "", running_value, layer, NULL};
   }
   return neap_guarantee_holds(layers, stack->count, 0, guarantee);
 }

@@ -32,6 +32,9 @@ struct neap_layer_config {
   /* Returns an attribute's value as text, valid until the next call, or NULL if it is unknown. */
   const char *(*value)(const void *context, const char *attr);
   const void *context;
+  /* Returns the source location that sets an attribute, valid until the next call, or NULL if there
+   * is none. May be NULL. */
+  const char *(*where_set)(const void *context, const char *attr);
 };
 
 /* Checks that every property (guarantee) that a layer requires, such as "mcast_fifo", is provided

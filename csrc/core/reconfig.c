@@ -62,8 +62,8 @@ static unsigned check_planned(struct neap_layer *const *layers, unsigned count,
   const struct neap_class *const *known_classes = layers[0]->stack->world->known_classes;
   for (unsigned i = 0; i < count; i++) {
     plans[i] = (struct planned){layers[i], set, ""};
-    configs[i] =
-      (struct neap_layer_config){layers[i]->class, layers[i]->name, "", planned_value, &plans[i]};
+    configs[i] = (struct neap_layer_config){
+      layers[i]->class, layers[i]->name, "", planned_value, &plans[i], NULL};
   }
   unsigned problems =
     neap_guarantees_check(configs, count, known_classes, neap_problem_append, reason);

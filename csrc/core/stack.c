@@ -133,9 +133,22 @@ static void check_headers(const struct neap_stack_spec *spec, struct report *rep
 
 /* Context for reading attribute values from a layer specification, falling back to defaults. */
 struct spec_values {
+  const struct neap_stack_spec *spec;
   const struct neap_layer_spec *layer;
-  char text[REASON_SIZE];
+  char text[REASON_SIZE], location[LOCATION_SIZE];
 };
+
+static const char *spec_where_set(const void *context, const char *name)
+{
+  struct spec_values *d = (struct spec_values *)(uintptr_t)context;
+  for (uint32_t s = d->layer->setting_count; s--;) {
+    const struct neap_setting *setting = &d->layer->settings[s];
+    if (strcmp(setting->attr, name) || !setting->line) continue;
+    format_location(d->spec, setting->line, d->location);
+    return d->location;
+  }
+  return NULL;
+}
 
 static const char *spec_value(const void *context, const char *name)
 {
@@ -160,10 +173,11 @@ static void build_configs(const struct neap_stack_spec *spec, struct spec_values
   char (*locations)[LOCATION_SIZE], struct neap_layer_config *layers)
 {
   for (uint32_t i = 0; i < spec->count; i++) {
+    values[i].spec = spec;
     values[i].layer = &spec->layers[i];
     format_location(spec, spec->layers[i].line, locations[i]);
     layers[i] = (struct neap_layer_config){spec->layers[i].class,
-      neap_layer_spec_name(&spec->layers[i]), locations[i], spec_value, &values[i]};
+      neap_layer_spec_name(&spec->layers[i]), locations[i], spec_value, &values[i], spec_where_set};
   }
 }
 

@@ -44,8 +44,8 @@ static unsigned check(const struct neap_class *const *classes, const char *mode)
   unsigned count = 0;
   for (; classes[count]; count++) {
     snprintf(where[count], sizeof where[count], "my.lua:%u", count + 2);
-    layers[count] =
-      (struct neap_layer_config){classes[count], classes[count]->name, where[count], mode_of, mode};
+    layers[count] = (struct neap_layer_config){
+      classes[count], classes[count]->name, where[count], mode_of, mode, NULL};
   }
   problems[0] = 0;
   return neap_guarantees_check(layers, count, NULL, collect_problem, NULL);

@@ -56,6 +56,14 @@ describe("neap.layer", function()
     fails("needy requires 'view'", sim.join, sim, "g", { stack = stack, name = "ann" })
   end)
 
+  it("blames a conflict on the line that sets the parameter, and names the remedy", function()
+    local build = require "support.build"
+    local path = build.write("applied.lua",
+      'return extend("total", { "S.",\n  state_transfer { mode = "applied" } })')
+    assert.matches('applied.lua:2: state_transfer conflicts with .*; set mode = "flush" in ',
+      (build.run(build.neap .. " check " .. path)))
+  end)
+
   it("rejects a conflicting guarantee below it, at load and when a parameter changes", function()
     local wary = neap.layer "wary" { doc = "x", conflicts = "rsvp(mode=strict)",
       attrs = {
