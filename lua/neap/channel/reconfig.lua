@@ -128,7 +128,8 @@ end
 --- says when the new value applies. A change of layers has `{ layer, op, text }` instead, where
 --- `op` is "insert", "remove" or "replace", and `text` describes the change.
 ---@class neap.JournalEntry
----@field time number When the change was applied, in nanoseconds.
+---@field time number When the change was applied, in nanoseconds of the monotonic or virtual clock.
+---@field unix_time? number The same in seconds since 1970; nil in a simulation.
 ---@field by string Name of the member that requested it.
 ---@field all boolean The change is group-wide.
 ---@field epoch? integer Version of the group's settings after a group-wide change.
@@ -146,8 +147,9 @@ end
 
 local MS = 1e6 -- One millisecond, in nanoseconds.
 
--- Formats the time of a journal entry, rounded to milliseconds.
+-- Formats the time of a journal entry: in UTC like the log, or else as virtual time.
 local function format_time(entry)
+  if entry.unix_time then return os.date("!%Y-%m-%dT%H:%M:%SZ", math.floor(entry.unix_time)) end
   return tostring(quantity.time(math.floor(tonumber(entry.time) / MS + 0.5) * MS))
 end
 
@@ -169,8 +171,10 @@ function Journal.__tostring(journal)
   return #lines > 0 and table.concat(lines, "\n") or "nothing was set"
 end
 
-local function entry_of(item)
+local function entry_of(world, item)
+  local age = tonumber(world:now() - item.time) / 1e9
   return setmetatable({
+    unix_time = world.wall_clock and world.wall_clock() - age or nil,
     set = tonumber(item.set), time = tonumber(item.time), by = ffi.string(item.by),
     all = item.epoch ~= 0, epoch = item.epoch ~= 0 and tonumber(item.epoch) or nil,
     undo = item.undo, undone = item.undone, mine = item.mine,
@@ -220,7 +224,7 @@ function reconfig.journal(channel)
   while item ~= nil do
     local last = entries[1]
     if not last or last.set ~= tonumber(item.set) then
-      last = entry_of(item)
+      last = entry_of(channel[PRIVATE].world, item)
       table.insert(entries, 1, last)
     end
     table.insert(last, 1, item.edit ~= nil and edit_line(item) or parameter_line(channel, item))

@@ -91,6 +91,8 @@ describe("an attached REPL #real", function()
       .. "bob.stable.interval\nbob:send 'one'\nneap.sleep '50ms'\n")
     has(text, "3s\n")
     has(text, "bob, undo: stable.interval 3s -> 20s")
+    local time = assert(text:match "(%d+%-%d+%-%d+T[%d:]+)Z bob, undo", text)
+    assert(time > os.date("!%FT%T", os.time() - 60) and time <= os.date "!%FT%T", time)
     member:expect "bob got\tone"
     text = attach("bob --write", "drop { direction = 'up', body = 'lost' }\nbob:send 'lost'\n"
       .. "neap.sleep '50ms'\nhits(1)\nrules()\nclear(1)\nrules()\nbob:send 'kept'\n")
