@@ -394,10 +394,28 @@ NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member 
  * The stack determines the delivery guarantees. With "lan", messages are retransmitted when lost,
  * and the multicasts of each sender are delivered in the order in which they were sent.
  *
- * With "vsync" and "total", a multicast is delivered in the view that neap_member_view() returned
- * when it was sent. It fails with `NEAP_E_WOULD_BLOCK` during a flush, until the `view` callback
- * for the new view starts. With "total", all members deliver multicasts in the same order, and a
- * multicast with any other flag than `NEAP_SEND_RSVP` fails with `NEAP_E_REFUSED`.
+ * With "vsync" and "total", a reliable multicast is delivered in the view that neap_member_view()
+ * returned when it was sent, and `NEAP_SEND_OOB` has no effect on it. With "total", all members
+ * deliver multicasts in the same order, and a multicast with any other flag than `NEAP_SEND_RSVP`
+ * fails with `NEAP_E_REFUSED`.
+ *
+ * On these stacks, a multicast fails with `NEAP_E_WOULD_BLOCK` during a flush, until the `view`
+ * callback for the new view starts. That can happen in any callback, and unlike the Lua API, this
+ * function does not keep the message. Put it in a queue of your own, and call a function like this
+ * one both then and as the `writable` callback:
+ *
+ * @code
+ * static void send_queued(struct neap_member *member, void *context)
+ * {
+ *   struct queue *queue = context;
+ *   while (queue->first) {
+ *     int code = neap_send(member, NULL, queue->first->body, queue->first->len, 0);
+ *     if (code == NEAP_E_WOULD_BLOCK) return;
+ *     if (code < 0) fprintf(stderr, "%s\n", neap_last_error());
+ *     remove_first(queue);
+ *   }
+ * }
+ * @endcode
  *
  * Payloads that start with the 11 bytes `"\0neap call "` are reserved for remote calls and
  * inspection, and fail with `NEAP_E_REFUSED`. To relay arbitrary data, put a byte in front of it.
@@ -409,8 +427,9 @@ NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member 
  * @param flags  Bitwise OR of `enum neap_send_flags`, or 0.
  * @return 0 if the message was queued; with `NEAP_SEND_RSVP`, a positive request id that is later
  *   passed to `done`. `NEAP_E_WOULD_BLOCK` if the send window or the flow control credits are
- *   exhausted: retry after `writable`. Other errors are `NEAP_E_NOT_JOINED`, `NEAP_E_CLOSED`,
- *   `NEAP_E_NOT_A_MEMBER`, `NEAP_E_TOO_BIG`, `NEAP_E_REFUSED` and `NEAP_E_INVALID`. */
+ *   exhausted, or during a flush: retry after `writable`. Other errors are `NEAP_E_NOT_JOINED`,
+ *   `NEAP_E_CLOSED`, `NEAP_E_NOT_A_MEMBER`, `NEAP_E_TOO_BIG`, `NEAP_E_REFUSED` and
+ *   `NEAP_E_INVALID`. */
 NEAP_API int neap_send(
   struct neap_member *member, const char *to, const void *body, size_t len, unsigned flags);
 

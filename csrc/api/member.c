@@ -225,7 +225,10 @@ static inline int send_message(struct neap_member *member, const char *to, const
   int64_t result = neap_channel_send(member->channel, &send);
   if (result == 0) return 0;
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
-  return fail_send(member, (int)result, len, &send, "neap_send");
+  code = fail_send(member, (int)result, len, &send, "neap_send");
+  if (code != NEAP_WOULD_BLOCK || to || !member->channel->is_blocked) return code;
+  return neap_api_fail(
+    code, "neap_send: would block: a flush is in progress; retry in the 'writable' callback");
 }
 
 int neap_send(

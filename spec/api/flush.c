@@ -31,7 +31,7 @@ static void on_block(struct neap_member *member, void *context)
   CHECK(member == bob.member && context == &bob);
   note("block");
   if (!bob.calls[ON_VIEW]) return;
-  FAILS(send_text(&bob, "x", 0), NEAP_E_WOULD_BLOCK, "would block");
+  FAILS(send_text(&bob, "x", 0), NEAP_E_WOULD_BLOCK, "would block: a flush is in progress");
   EQUAL(neap_send(member, "ann", "x", 1, 0), 0);
 }
 

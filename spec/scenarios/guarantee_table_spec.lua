@@ -77,7 +77,7 @@ local EXPERIMENTS = {
     return log(g, "bob") == log(g, "ann")
   end,
 
-  ["A multicast is delivered in the view in which it was sent"] = function(g)
+  ["A reliable multicast is delivered in the view in which it was sent"] = function(g)
     local rule = g.sim:drop { from = "cho", to = "bob", body = "early" }
     g.cho:send "early"
     join(g, "dee")

@@ -58,7 +58,8 @@ local OOB, NO_RELIABILITY, WOULD_BLOCK = C.NEAP_OOB, C.NEAP_NO_RELIABILITY, C.NE
 --- Options of channel:send.
 ---@class neap.SendOptions
 ---@field to? string Name or address of the destination. By default the message is a multicast.
----@field oob? boolean Out of band: the message may overtake earlier ones.
+---@field oob? boolean Out of band: the message may overtake earlier ones. With virtual synchrony,
+---  this has no effect on a reliable multicast.
 ---@field reliable? boolean If false, the message is not retransmitted and may be lost.
 ---@field loopback? boolean If false, a multicast is not delivered to its sender.
 ---@field block? boolean If false, return "would block" instead of waiting for capacity.
