@@ -258,6 +258,12 @@ local function values_text(list, limits)
     parts[index] = (type(value) == "string" and list.n > 1) and scalar(value, limits)
       or value_text(value, limits)
   end
+  -- The reason of a failure can have one line per problem.
+  local reason = list.n == 3 and list[1] == nil and list[3]
+  if type(reason) == "string" and reason:find "\n" and not reason:find "[^%C\n]" then
+    local lines = value_text(reason, limits):gsub("\n", "\n  ")
+    return table.concat(parts, "\t", 1, 2) .. "\n  " .. lines
+  end
   return table.concat(parts, "\t")
 end
 

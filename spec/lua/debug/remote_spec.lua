@@ -163,7 +163,8 @@ describe("diff", function()
       text[row.name] = row
     end
     assert.equal("5.5.7", text["udp.version"].dee)
-    assert(text["(layers)"].ann:find "frag" and not text["(layers)"].dee:find "frag")
+    assert.same({ "rsvp frag ufc ...", "rsvp ufc ..." },
+      { text["(layers)"].ann, text["(layers)"].dee })
   end)
 
   it("names a member that does not reply", function()

@@ -98,6 +98,10 @@ describe("a member argument", function()
 end)
 
 describe("REPL output", function()
+  it("shows each line of a failure's reason", function()
+    assert.equal('nil\t"refused"\n  one\n  two', output { "nil, 'refused', 'one\\ntwo'" })
+  end)
+
   it("includes nil results, irregular tables, partial lines and breakpoint hits", function()
     local t = repl_session.new { "ann", "bob" }
     assert.equal("1\tnil", t:eval "1, nil")

@@ -240,6 +240,30 @@ local function add_by_value(results, key, names, lists)
   results[#results + 1] = { name = key, value = omitted, who = "" }
 end
 
+-- Replaces the layers that have the same neighbors at all members by "...", so that the differences
+-- fit into a column.
+local function shorten_layers(lists)
+  local function is_common(pair)
+    for _, list in ipairs(lists) do
+      if not ("^ %s $"):format(list["(layers)"]):find(pair, 1, true) then return false end
+    end
+    return true
+  end
+  local texts = {}
+  for index, list in ipairs(lists) do
+    local layers, kept = {}, {}
+    for name in list["(layers)"]:gmatch "%S+" do layers[#layers + 1] = name end
+    for i, name in ipairs(layers) do
+      local above = layers[i - 1] and " " .. layers[i - 1] or "^"
+      local below = layers[i + 1] and layers[i + 1] .. " " or "$"
+      local word = is_common(("%s %s %s"):format(above, name, below)) and "..." or name
+      if word ~= kept[#kept] then kept[#kept + 1] = word end
+    end
+    texts[index] = table.concat(kept, " ")
+  end
+  for index, list in ipairs(lists) do list["(layers)"] = texts[index] end
+end
+
 local function diff(session, ...)
   local names, lists = {}, {}
   for index = 1, select("#", ...) do
@@ -259,6 +283,7 @@ local function diff(session, ...)
     for key in keys.each(lists[index]) do keys_seen[key] = true end -- any order: sorted below
   end
   if failures[1] then return nil, table.concat(failures, "; ") end
+  shorten_layers(lists)
   local results = {}
   for _, key in ipairs(keys.sorted(keys_seen)) do
     local result, differs = { name = key }, false
