@@ -206,21 +206,22 @@ static void append_providers(struct neap_text *text, const char *prefix,
   }
 }
 
-/* Extends the error message for a required property (guarantee) that is missing. Names the layer at
- * or below `position` that breaks the property, or else a layer that provides it but is too high in
- * the stack. Returns false and appends nothing if there is no such layer. */
-static bool append_cause(struct neap_text *text, const struct neap_layer_config *layers,
-  unsigned count, unsigned position, int guarantee)
+/* Returns the index of the layer that takes away a guarantee that layers[at] lacks, or -1. */
+static int find_breaker(
+  const struct neap_layer_config *layers, unsigned count, unsigned at, int guarantee)
 {
-  uint64_t bit = (uint64_t)1 << guarantee;
-  for (unsigned i = position; i < count; i++) {
-    if (evaluate_list(&layers[i], layers[i].class->breaks) & bit) {
-      neap_text_add(text, "; %s breaks it", layers[i].name);
-      return true;
-    }
-  }
+  for (unsigned i = at + 1; i < count; i++)
+    if (guarantees_at(layers, count, i) >> guarantee & 1) return i > at + 1 ? (int)i - 1 : -1;
+  return -1;
+}
+
+/* Extends the error message for a missing guarantee with a layer above `position` that provides it.
+ * Returns false and appends nothing if there is no such layer. */
+static bool append_higher_provider(
+  struct neap_text *text, const struct neap_layer_config *layers, unsigned position, int guarantee)
+{
   for (unsigned i = 0; i < position; i++) {
-    if (evaluate_list(&layers[i], layers[i].class->provides) & bit) {
+    if (evaluate_list(&layers[i], layers[i].class->provides) >> guarantee & 1) {
       neap_text_add(text, "; %s provides it but is higher in the stack", layers[i].name);
       return true;
     }
@@ -232,7 +233,7 @@ struct validator {
   const struct neap_layer_config *layers;
   unsigned count;
   const struct neap_class *const *known_classes;
-  neap_problem_fn *problem;
+  neap_problem_fn *problem; /* NULL to only count the problems. */
   void *context;
   unsigned problems;
 };
@@ -240,7 +241,7 @@ struct validator {
 static void report_problem(struct validator *validator, const struct neap_text *text)
 {
   validator->problems++;
-  validator->problem(validator->context, text->at);
+  if (validator->problem) validator->problem(validator->context, text->at);
 }
 
 /* Returns the location to blame for `t`: that of the parameter on which it depends, if any. */
@@ -277,15 +278,70 @@ static void check_requires(struct validator *validator, unsigned at)
   while (next_term(&list, &t)) {
     int guarantee = find_guarantee(t.guarantee, t.name_len);
     if (guarantee < 0 || !applies(layer, &t) || (available >> guarantee & 1)) continue;
+    /* check_breaks() reports these, once for each cause. */
+    if (find_breaker(validator->layers, validator->count, at, guarantee) >= 0) continue;
     char buffer[PROBLEM_TEXT];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
     begin_problem(&text, layer, "requires", &t);
     neap_text_add(&text, " (%s) below it; available there:", neap_guarantees[guarantee].doc);
     append_names(&text, available);
-    if (!append_cause(&text, validator->layers, validator->count, at + 1, guarantee))
+    if (!append_higher_provider(&text, validator->layers, at + 1, guarantee))
       append_providers(&text, "; it is provided by ", validator->known_classes, guarantee);
     report_problem(validator, &text);
   }
+}
+
+/* Returns true if the stack would be valid with layers[from] moved to index `to`. */
+static bool can_move(const struct validator *validator, unsigned from, unsigned to)
+{
+  struct neap_layer_config moved[NEAP_LAYERS_MAX];
+  NEAP_ASSERT(validator->count <= NEAP_LAYERS_MAX);
+  for (unsigned i = 0, old = 0; i < validator->count; i++) {
+    if (old == from) old++;
+    moved[i] = validator->layers[i == to ? from : old++];
+  }
+  return !neap_guarantees_check(moved, validator->count, NULL, NULL, NULL);
+}
+
+/* Appends the nearest lower and higher positions at which layers[at] would be valid, if any. */
+static void append_positions(struct neap_text *text, const struct validator *validator, unsigned at)
+{
+  unsigned lower = at + 1, higher = at;
+  while (lower + 1 < validator->count && !can_move(validator, at, lower)) lower++;
+  while (higher && !can_move(validator, at, higher - 1)) higher--;
+  bool has_lower = lower + 1 < validator->count;
+  if (has_lower) neap_text_add(text, "; it can go below %s", validator->layers[lower].name);
+  if (higher)
+    neap_text_add(
+      text, "%s above %s", has_lower ? " or" : "; it can go", validator->layers[higher - 1].name);
+}
+
+/* Reports, as one problem, all requirements that fail because layers[at] breaks a guarantee. */
+static void check_breaks(struct validator *validator, unsigned at)
+{
+  const struct neap_layer_config *layers = validator->layers;
+  char buffer[PROBLEM_TEXT];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  uint64_t broken = evaluate_list(&layers[at], layers[at].class->breaks);
+  unsigned guarantees = 0;
+  if (layers[at].where && *layers[at].where) neap_text_add(&text, "%s: ", layers[at].where);
+  neap_text_add(&text, "%s breaks", layers[at].name);
+  for (int g = 0; neap_guarantees[g].name; g++) {
+    unsigned users = 0;
+    for (unsigned i = 0; broken >> g & 1 && i < at; i++) {
+      if (!(evaluate_list(&layers[i], layers[i].class->requires) >> g & 1) ||
+          find_breaker(layers, validator->count, i, g) != (int)at)
+        continue;
+      if (!users)
+        neap_text_add(
+          &text, "%s '%s' (required by", guarantees++ ? "," : "", neap_guarantees[g].name);
+      neap_text_add(&text, "%s %s", users++ ? "," : "", layers[i].name);
+    }
+    if (users) neap_text_add(&text, ")");
+  }
+  if (!guarantees) return;
+  if (validator->problem) append_positions(&text, validator, at);
+  report_problem(validator, &text);
 }
 
 static void check_requires_above(struct validator *validator, unsigned at)
@@ -388,6 +444,7 @@ unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned 
     check_names(&validator, i, "provides", class->provides);
     check_names(&validator, i, "breaks", class->breaks);
     check_requires(&validator, i);
+    check_breaks(&validator, i);
     check_requires_above(&validator, i);
     check_conflicts(&validator, i);
   }

@@ -38,9 +38,9 @@ struct neap_layer_config {
 };
 
 /* Checks that every property (guarantee) that a layer requires, such as "mcast_fifo", is provided
- * in the stack. Calls `problem` for each missing or unknown guarantee, and returns the number of
- * problems. Error messages suggest layers to add from `known_classes`, an optional NULL-terminated
- * list. */
+ * in the stack. Calls `problem`, unless it is NULL, for each missing or unknown guarantee, but only
+ * once for all that one layer breaks. Returns the number of problems. Error messages suggest
+ * layers to add from `known_classes`, an optional NULL-terminated list. */
 unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned count,
   const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
 

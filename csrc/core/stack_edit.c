@@ -226,12 +226,16 @@ static void check_scope(struct plan *plan, uint32_t at)
 
   int sync = find_provider(plan, "sync"), state = find_provider(plan, "state");
   const char *provider = sync < 0 ? NULL : plan->layers[sync]->name;
+  bool is_too_low = (int)at >= sync && !(layer->class->traits & NEAP_DETECTS_FAILURES);
   if (!provider || plan->fates[sync] == ADDED)
     refuse(plan,
       "%s has a wire header, so all members must change it together (all = true). That needs "
       "the flush layer, which this stack lacks",
       layer->name);
-  else if ((int)at >= sync && !(layer->class->traits & NEAP_DETECTS_FAILURES))
+  else if (is_too_low && plan->fates[at] == ADDED && plan->fates[at + 1] != REPLACED)
+    refuse(plan, "%s needs %s below it: a layer with a wire header can only be inserted above %s",
+      layer->name, provider, provider);
+  else if (is_too_low)
     refuse(plan,
       "%s cannot be changed while running: it has a wire header, and is neither above %s nor a "
       "failure detector",

@@ -156,7 +156,7 @@ describe("a layer that loses, reorders or holds multicasts", function()
 
   for _, name in ipairs { "delay", "discard", "drop", "dupl", "fifo", "shuffle" } do
     it(name .. " is rejected between sequencer and flush", function()
-      assert.matches("sequencer requires 'sync'.*" .. name .. " breaks it",
+      assert.matches(name .. " breaks.* 'sync' %(required by [^)]*sequencer",
         problems(with(name, "flush")))
     end)
 
@@ -171,7 +171,7 @@ describe("a layer that loses, reorders or holds multicasts", function()
       if name == "delay" or name == "fifo" then
         seeds.each(5, function(seed) exercise(names, seed) end)
       else
-        assert.matches("flush requires 'mcast_fifo'.*" .. name .. " breaks it", problems(names))
+        assert.matches(name .. " breaks.* 'mcast_fifo' %(required by [^)]*flush", problems(names))
       end
     end)
   end

@@ -65,9 +65,8 @@ void test_guarantee(void)
   NEAP_ASSERT(strstr(problems, "reconfigure orders, which needs it while mode = nak"));
 
   NEAP_ASSERT(check(STACK(&views, &loses, &votes, &orders, &wire), "nak") == 1);
-  NEAP_ASSERT(strstr(problems, "my.lua:2: views requires 'mcast_reliable'"));
-  NEAP_ASSERT(
-    strstr(problems, "available there: unicast multicast digest stable; loses breaks it"));
+  NEAP_ASSERT(!strcmp(problems, "my.lua:3: loses breaks 'mcast_reliable' (required by views); "
+                                "it can go below orders or above views\n"));
 
   NEAP_ASSERT(check(STACK(&orders, &views, &votes, &wire), "nak") == 4); /* Wrong layer order. */
   NEAP_ASSERT(strstr(problems, "my.lua:4: votes requires 'digest'"));

@@ -168,8 +168,7 @@ describe("delay", function()
     end
     local ok, text = try_stack { ordered = false }
     assert.is_false(ok)
-    assert.truthy(text:find("frag requires 'mcast_fifo'", 1, true), text)
-    assert.truthy(text:find("delay breaks it", 1, true), text)
+    assert.matches("delay breaks.* 'mcast_fifo' %(required by [^)]*frag", text)
     local _, g = try_stack { ordered = true, up = "1ms" }
     assert.has_error(function() g.ann.stack.delay.ordered = false end)
     g.ann:send "1"

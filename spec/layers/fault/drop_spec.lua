@@ -128,8 +128,7 @@ describe("drop", function()
 
   it("loses messages permanently above nakack and declares that it breaks reliability", function()
     local text = error_of(group.new, { stack = stack "stable" })
-    assert.truthy(text:find("gms requires 'mcast_reliable'", 1, true), text)
-    assert.truthy(text:find("drop breaks it", 1, true), text)
+    assert.matches("drop breaks.* 'mcast_reliable' %(required by [^)]*gms", text)
     local g = group.new { stack = stack("rsvp", { when = "body=two direction=up" }) }
     for _, body in ipairs { "one", "two", "three" } do g.ann:send(body) end
     g.sim:settle()

@@ -97,6 +97,8 @@ describe("changing the layers of one member", function()
       assert_refused("use all = true", ann, "insert", "sequencer", { above = "flush" })
       assert_refused("neither above flush nor a failure detector", ann, "remove", "mfc",
         { all = true })
+      assert_refused("sequencer needs flush below it", ann, "insert", "sequencer",
+        { below = "flush", all = true })
       assert_refused("flush cannot be changed", ann, "remove", "flush", { all = true })
     end)
 
@@ -111,7 +113,8 @@ describe("changing the layers of one member", function()
     end)
 
     it("if a layer would lose a guarantee, judging by its current parameters", function()
-      assert_refused("discard breaks it", ann, "insert", "discard", { above = "nakack" })
+      assert_refused("discard breaks 'mcast_reliable'", ann, "insert", "discard",
+        { above = "nakack" })
       local source = neap.layer "edit_source" { doc = "Provides.", provides = "sealed" }
       local user = neap.layer "edit_user" { doc = "Requires.", requires = "sealed(strict=true)",
         attrs = { neap.param { "strict", default = false, live = "now", doc = "Require it." } } }
@@ -121,6 +124,13 @@ describe("changing the layers of one member", function()
       assert_refused("edit_user requires 'sealed'", ann, "remove", "edit_source")
       ann.edit_user.strict = false
       assert(ann.stack:remove "edit_source")
+    end)
+
+    it("with one line for all that a layer breaks, which says where it can go", function()
+      start "total"
+      local _, _, reason = ann.stack:insert("discard", { above = "nakack" })
+      assert.matches("^discard breaks [^\n]*; it can go below nakack or above [%w_]+$", reason)
+      assert(ann.stack:insert("discard", { below = "nakack" }))
     end)
 
     it("beyond the maximum number of layers", function()
