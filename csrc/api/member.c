@@ -187,6 +187,7 @@ static int fail_send(struct neap_member *member, int code, size_t len, const str
   if (code == NEAP_TOO_BIG)
     return neap_api_fail(code, "%s: too big: %zu bytes; this stack carries at most %llu", function,
       len, (unsigned long long)member->channel->stack->max_body);
+  if (code == NEAP_CLOSED) return neap_api_fail(code, "%s: closed or leaving", function);
   if (code != NEAP_REFUSED) return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
   return neap_api_fail(
     code, "%s: refused: %s", function, neap_channel_refusal(member->channel, send));
@@ -205,9 +206,6 @@ static inline int send_message(struct neap_member *member, const char *to, const
   int code = neap_api_check_member(member, "neap_send");
   if (code < 0) return code;
   if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_send: no body, but %zu bytes", len);
-  /* The leave would not wait for this message. */
-  if (member->channel->leave_requested)
-    return neap_api_fail(NEAP_E_CLOSED, "neap_send: closed or leaving");
   struct neap_send send = {.body = body,
     .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
     .null_body = !body,

@@ -19,6 +19,9 @@
  * default send window. Above the limit, new messages are dropped. */
 #define RX_LIMIT ((uint64_t)16 << 20)
 
+/* Limit on the flushed views that wait for the application; they take about 10 MB. */
+enum { MAX_QUEUED_VIEWS = 1024 };
+
 /* Bounds of the backoff between attempts to reopen the stack. The values are guesses. */
 #define REOPEN_BACKOFF_MIN NEAP_MS(500)
 #define REOPEN_BACKOFF_MAX NEAP_S(10)
@@ -103,7 +106,19 @@ static void install_view(struct neap_channel *channel, struct neap_event *event)
   stack->view = neap_view_ref(event->view.view);
   stack->collect_due = true;
   clear_departures(stack->view);
+  neap_delivery_update_space(channel);
   if (channel->state == NEAP_CHANNEL_JOINING) channel->state = NEAP_CHANNEL_JOINED;
+}
+
+/* Views can be neither dropped nor refused without blocking the group, so the member leaves. */
+static void leave_if_views_pile_up(struct neap_channel *channel)
+{
+  if (channel->blocking_views < MAX_QUEUED_VIEWS || channel->leave_requested) return;
+  struct neap_event event = NEAP_EVENT(warning);
+  snprintf(event.warning.text, sizeof event.warning.text,
+    "leaving the group: %d views are waiting for a callback to return", MAX_QUEUED_VIEWS);
+  neap_delivery_add_event(channel, &event);
+  neap_channel_leave(channel);
 }
 
 void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *event)
@@ -119,7 +134,10 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (kind == NEAP_EVENT_DRAIN) channel->suspended = event->drain.suspend_delivery;
   if (kind == NEAP_EVENT_RESUME_DELIVERY) channel->suspended = false;
   if (neap_event_describe(kind)->flags & NEAP_EVF_APP) neap_delivery_add_event(channel, event);
-  if (kind == NEAP_EVENT_VIEW) neap_names_on_view(channel);
+  if (kind == NEAP_EVENT_VIEW) {
+    neap_names_on_view(channel);
+    leave_if_views_pile_up(channel);
+  }
   if (kind == NEAP_EVENT_BLOCK || kind == NEAP_EVENT_UNBLOCK) {
     channel->in_flush = kind == NEAP_EVENT_BLOCK;
     neap_flush_update_blocked(channel);

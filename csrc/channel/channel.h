@@ -140,7 +140,8 @@ struct neap_channel {
   /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted
    * later. */
   uint64_t rx_limit;
-  uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
+  uint64_t rx_capacity; /* The limit for reliable messages, which virtual synchrony raises. */
+  uint64_t rx_dropped;  /* Unreliable messages dropped because the receive queues were full. */
 
   bool in_flush;                   /* A block event has arrived, but not its unblock. */
   uint32_t blocking_views;         /* Entries with `blocks_multicasts` that have not been taken. */
@@ -195,8 +196,8 @@ enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
  * has not joined or has no membership layer. Further calls have no effect.
  *
  * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while a slow link
- * or receiver makes progress. Until then the state remains JOINED: messages are delivered and can
- * be sent, but the leave does not wait for new ones. If it gives up, it queues a warning, and an
+ * or receiver makes progress. Until then the state remains JOINED: messages are delivered, but
+ * only those of remote calls can be sent. If the leave gives up, it queues a warning, and an
  * rsvp_done event with request id 0 that lists the members that have not confirmed. */
 void neap_channel_leave(struct neap_channel *channel);
 

@@ -223,12 +223,17 @@ static struct neap_inbox *get_or_create_inbox(struct neap_channel *channel, stru
 static inline void update_space(struct neap_channel *channel)
 {
   channel->stack->rx_space =
-    channel->rx_limit > channel->rx_bytes ? channel->rx_limit - channel->rx_bytes : 0;
+    channel->rx_capacity > channel->rx_bytes ? channel->rx_capacity - channel->rx_bytes : 0;
 }
 
 void neap_delivery_update_space(struct neap_channel *channel)
 {
-  if (channel->stack) update_space(channel);
+  if (!channel->stack) return;
+  /* The messages of a flush follow their senders' multicasts. Unless every sender's window fits
+   * into the queue, a slow application would hold up each view change for the whole group. */
+  const struct neap_view *view = channel->stack->view;
+  channel->rx_capacity = channel->rx_limit * (view && view->transitional ? view->count : 1);
+  update_space(channel);
 }
 
 void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)

@@ -394,7 +394,10 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
 {
   if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
   channel->leave_requested = true;
-  if (channel->state != NEAP_CHANNEL_JOINED || !channel->has_membership) {
+  if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
+      neap_stack_provides(channel->stack, "sync")) {
+    disconnect(channel); /* The group may have admitted this member, and be waiting for it. */
+  } else if (channel->state != NEAP_CHANNEL_JOINED || !channel->has_membership) {
     channel->state = NEAP_CHANNEL_LEAVING;
     neap_channel_close(channel);
   } else if (channel->has_rsvp) {

@@ -293,7 +293,7 @@ describe("flush", function()
     it("does not blame the others while the member's own queue is full", function()
       g = form(THREE, { with = { flush = { timeout = "20s" } } })
       g.ann.stack.flush.timeout = "1s"
-      g.ann[require "neap.runtime.private"].pointer.rx_limit = 1000
+      g.ann[require "neap.runtime.private"].pointer.rx_limit = 300
       g.ann:on("message", function() neap.sleep "2s" end)
       g.bob:send "b1"
       g.bob:send(("x"):rep(2000))

@@ -1,5 +1,6 @@
 -- The Lua API on the stacks with virtual synchrony: blocking, channel:flush, and leaving.
 
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 local replay = require "neap.sim.replay"
@@ -68,6 +69,53 @@ for _, stack in ipairs { "vsync", "total" } do
           assert.same({ "ann", "bob" }, g.bob:view().members)
         end)
     end
+
+    it("does not wait for a slow application with more than one window of messages", function()
+      local g = new_group()
+      g.cho[PRIVATE].pointer.rx_limit = 20000
+      g.cho:on("message", function() neap.sleep "1s" end)
+      for _ = 1, 10 do
+        for _, sender in ipairs { g.ann, g.bob } do sender:send(("x"):rep(1500)) end
+        g.sim:run "10ms"
+      end
+      assert.is_true(g:call(function() return g.ann:flush { timeout = "100ms" } end))
+      assert.same({ "ann", "bob", "cho" }, g.ann:view().members)
+    end)
+
+    it("leaves if its application lets too many views pile up", function()
+      local g, flushes, warning = new_group(), 0, nil
+      g.cho:on("message", function() neap.sleep "1h" end)
+      g.cho:on("warning", function(w) warning = warning or w.text end)
+      g.ann:send "x"
+      g:call(function()
+        while #g.ann:view().members == 3 and flushes < 1100 do
+          assert(g.ann:flush())
+          flushes = flushes + 1
+        end
+      end)
+      assert.is_true(flushes >= 1024 and flushes < 1100)
+      assert.matches("1024 views are waiting", warning)
+    end)
+
+    it("tells the group when it leaves during its first flush", function()
+      local g = new_group()
+      g.sim:drop { layer = "flush", type = "report", to = "dan" }
+      local dan = g.sim:join(g.ann.cluster, { stack = stack, name = "dan" })
+      assert(g.sim:run_until(function() return dan.stack.flush:status().phase == "reporting" end))
+      local requests = g.sim:delay { layer = "gms", type = "leave_req", by = "1us" }
+      assert.is_true(g:call(function() return dan:leave() end))
+      assert.is_true(g.sim:hits(requests) > 0)
+    end)
+
+    it("refuses sends that a leave would not wait for", function()
+      local g = new_group()
+      g.bob:send "1"
+      g.bob:leave { wait = false }
+      g.sim:run "1us"
+      assert.equal("closed", try(g.bob, "2"))
+      g.sim:run "1s"
+      assert.equal("1", g:received "ann")
+    end)
 
     it("completes every one of several concurrent flushes", function()
       local g, done = new_group(), 0
