@@ -35,7 +35,7 @@ function flush.run(private, options)
   local refusal = private.dispatcher:wait_refusal "a flush"
   if refusal then return nil, "refused", refusal end
   -- A callback's send has reported success even if it is still queued, so the flush must follow it.
-  if private.sender:count_queued_by_callbacks() > 0 then
+  if private.sender.outbox_bytes > 0 then
     -- The sends may be waiting for a member that hangs, which a preliminary flush excludes.
     if not private.pointer.is_blocked then flush.start(private, limit) end
     local began = private.world:now()
