@@ -179,7 +179,7 @@ int neap_api_find_peer(
   return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
 }
 
-/* Reports that the channel has rejected a send or flush with `code`. */
+/* Reports that the channel has rejected a send or flush_sent with `code`. */
 static int fail_send(struct neap_member *member, int code, size_t len, const struct neap_send *send,
   const char *function)
 {

@@ -228,7 +228,7 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
   neap_link_init(&channel->flush_requests);
-  neap_link_init(&channel->sent_flushes);
+  neap_link_init(&channel->confirmations);
   channel->reopen = (struct neap_timer){.world = world, .fire = reopen};
   neap_names_init(channel);
   snprintf(channel->name, sizeof channel->name, "%s", name);

@@ -156,10 +156,10 @@ struct neap_channel {
   struct neap_state_provide provide;
 
   uint32_t last_request_id;
-  struct neap_link sent_flushes; /* Calls of flush_sent in progress, oldest first; owned. */
+  struct neap_link confirmations; /* Those in progress, oldest first; owned. See flush_sent.c. */
   bool leave_requested;
-  bool sent_before_leave; /* If false, a failed flush before the leave has lost nothing. */
-  /* Messages that congestion control held back when the last flush before the leave ended. */
+  bool sent_before_leave; /* If false, a failed confirmation before the leave has lost nothing. */
+  /* Messages that congestion control held back when the leave's last confirmation ended. */
   uint64_t leave_backlog;
   /* Runs while a leave waits for deliveries that the time slice has postponed. */
   struct neap_timer leave_timer;
@@ -253,7 +253,7 @@ static inline bool neap_channel_is_rpc(const void *body, uint32_t len)
   return len > NEAP_RPC_PREFIX_LEN && !memcmp(body, NEAP_RPC_PREFIX, NEAP_RPC_PREFIX_LEN);
 }
 
-/* Special values for the timeout of a synchronous send or a flush. */
+/* Special values for the timeout of a synchronous send, flush_sent or a flush. */
 #define NEAP_TIMEOUT_NONE UINT64_C(0)
 #define NEAP_TIMEOUT_DEFAULT UINT64_MAX /* The parameter rsvp.timeout. */
 
@@ -280,7 +280,7 @@ struct neap_send {
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send);
 
 /* Returns a static text that explains why neap_channel_send refuses `send`, or NULL if it does not.
- * The stack must be open. A flush is refused like a synchronous send without a body. */
+ * The stack must be open. flush_sent is refused like a synchronous send without a body. */
 const char *neap_channel_refusal(const struct neap_channel *channel, const struct neap_send *send);
 
 /* Asks for confirmation that all earlier unicasts to `to` (or multicasts, if `to` is NULL) have

@@ -1,12 +1,12 @@
-/* Flushing sent messages, and the graceful leave that begins with a flush.
+/* Confirming that sent messages have arrived, for flush_sent and before a graceful leave.
  *
  * The rsvp layer confirms one stream at a time: the multicasts, or the unicasts to one member. A
- * flush makes one such request for each stream that it covers. The requests run in parallel, as far
- * as rsvp.max_pending allows, and their results are merged into one rsvp_done event. A unicast
- * stream needs a request if it has messages that no flush has confirmed yet.
+ * confirmation makes one such request for each stream that it covers. The requests run in parallel,
+ * as far as rsvp.max_pending allows, and their results are merged into one rsvp_done event. A
+ * unicast stream needs a request if it has messages that have not been confirmed yet.
  *
- * Invariant: the timer of a flush with a deadline is running while one of its requests waits to
- * start. A request that has started is timed by the rsvp layer. */
+ * Invariant: the timer of a confirmation with a deadline is running while one of its requests waits
+ * to start. A request that has started is timed by the rsvp layer. */
 
 #include "base/text.h"
 #include "channel/delivery.h"
@@ -19,114 +19,113 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct stream_flush {
+struct stream_request {
   struct neap_peer *to; /* Owned; NULL for the multicasts. */
   uint64_t unicasts;    /* to->unicasts_sent when the request started. */
   uint32_t request_id;  /* 0 unless the request is in progress. */
 };
 
-struct flush {
-  struct neap_link link; /* In channel->sent_flushes. */
+struct confirmation {
+  struct neap_link link; /* In channel->confirmations. */
   struct neap_channel *channel;
-  uint32_t request_id; /* 0 for the flush before a leave, which the application does not see. */
+  uint32_t request_id; /* 0 before a leave, where the application does not see it. */
   uint64_t deadline;   /* 0 for none. */
   struct neap_timer timer;
-  struct neap_timer probe_timer;    /* Only for the flush before a leave; see on_probe_timer. */
+  struct neap_timer probe_timer;    /* Only before a leave; see on_probe_timer. */
   int code;                         /* The first failure of a stream, or 0. */
   struct neap_member_list *members; /* Owned; those that did not ack as requested. */
   uint32_t count, started, finished;
-  struct stream_flush streams[];
+  struct stream_request streams[];
 };
 
 static void continue_leave(struct neap_channel *channel, const struct neap_event *done);
 
-static struct flush *flush_of(struct neap_link *link)
+static struct confirmation *confirmation_of(struct neap_link *link)
 {
-  return NEAP_CONTAINER_OF(link, struct flush, link);
+  return NEAP_CONTAINER_OF(link, struct confirmation, link);
 }
 
-static void flush_free(struct flush *flush)
+static void confirmation_free(struct confirmation *c)
 {
-  neap_link_remove(&flush->link);
-  neap_timer_stop(&flush->timer);
-  neap_timer_stop(&flush->probe_timer);
-  for (uint32_t i = 0; i < flush->count; i++) neap_peer_unref(flush->streams[i].to);
-  neap_member_list_unref(flush->members);
-  free(flush);
+  neap_link_remove(&c->link);
+  neap_timer_stop(&c->timer);
+  neap_timer_stop(&c->probe_timer);
+  for (uint32_t i = 0; i < c->count; i++) neap_peer_unref(c->streams[i].to);
+  neap_member_list_unref(c->members);
+  free(c);
 }
 
 /* ---- Merging the results ---- */
 
-static void add_member(struct flush *flush, struct neap_member_info entry)
+static void add_member(struct confirmation *c, struct neap_member_info entry)
 {
-  struct neap_member_list *list = flush->members;
+  struct neap_member_list *list = c->members;
   if (neap_member_list_contains(list, entry.peer)) return;
   if (list->count == list->capacity) {
-    flush->members = neap_member_list_new(2 * list->capacity);
-    for (uint32_t i = 0; i < list->count; i++)
-      neap_member_list_add(flush->members, list->entries[i]);
+    c->members = neap_member_list_new(2 * list->capacity);
+    for (uint32_t i = 0; i < list->count; i++) neap_member_list_add(c->members, list->entries[i]);
     neap_member_list_unref(list);
   }
-  neap_member_list_add(flush->members, entry);
+  neap_member_list_add(c->members, entry);
 }
 
-/* Records the result of one stream. After the last, reports the merged result and frees `flush`. */
-static void finish_stream(struct flush *flush, int code)
+/* Records the result of one stream. After the last, reports the merged result and frees `c`. */
+static void finish_stream(struct confirmation *c, int code)
 {
-  struct neap_channel *channel = flush->channel;
-  if (!flush->code) flush->code = code;
-  if (++flush->finished < flush->count) return;
-  struct neap_event done = NEAP_EVENT(
-    rsvp_done, .request_id = flush->request_id, .code = flush->code, .members = flush->members);
-  if (flush->request_id)
+  struct neap_channel *channel = c->channel;
+  if (!c->code) c->code = code;
+  if (++c->finished < c->count) return;
+  struct neap_event done =
+    NEAP_EVENT(rsvp_done, .request_id = c->request_id, .code = c->code, .members = c->members);
+  if (c->request_id)
     neap_delivery_add_event(channel, &done);
   else
     continue_leave(channel, &done);
-  flush_free(flush);
+  confirmation_free(c);
 }
 
 /* Fails the streams whose requests have not started by the deadline. */
 static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct flush *flush = NEAP_CONTAINER_OF(timer, struct flush, timer);
+  struct confirmation *c = NEAP_CONTAINER_OF(timer, struct confirmation, timer);
   (void)layer;
-  for (uint32_t left = flush->count - flush->started; left; left--) {
-    struct neap_peer *to = flush->streams[flush->started++].to;
-    if (to) add_member(flush, (struct neap_member_info){.peer = to});
-    finish_stream(flush, NEAP_TIMEOUT);
+  for (uint32_t left = c->count - c->started; left; left--) {
+    struct neap_peer *to = c->streams[c->started++].to;
+    if (to) add_member(c, (struct neap_member_info){.peer = to});
+    finish_stream(c, NEAP_TIMEOUT);
   }
 }
 
 bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done)
 {
-  for (struct neap_link *at = channel->sent_flushes.next; at != &channel->sent_flushes;
+  for (struct neap_link *at = channel->confirmations.next; at != &channel->confirmations;
        at = at->next) {
-    struct flush *flush = flush_of(at);
-    for (struct stream_flush *stream = flush->streams; stream < flush->streams + flush->started;
-         stream++) {
+    struct confirmation *c = confirmation_of(at);
+    for (struct stream_request *stream = c->streams; stream < c->streams + c->started; stream++) {
       if (stream->request_id != done->request_id) continue;
       stream->request_id = 0;
-      if (stream->to && !done->code && stream->unicasts > stream->to->unicasts_flushed)
-        stream->to->unicasts_flushed = stream->unicasts;
+      if (stream->to && !done->code && stream->unicasts > stream->to->unicasts_confirmed)
+        stream->to->unicasts_confirmed = stream->unicasts;
       for (uint32_t i = 0; done->members && i < done->members->count; i++)
-        add_member(flush, done->members->entries[i]);
-      finish_stream(flush, done->code);
+        add_member(c, done->members->entries[i]);
+      finish_stream(c, done->code);
       return true;
     }
   }
   return false;
 }
 
-/* ---- Starting a flush ---- */
+/* ---- Starting a confirmation ---- */
 
-static void start_stream(struct flush *flush, struct stream_flush *stream)
+static void start_stream(struct confirmation *c, struct stream_request *stream)
 {
-  struct neap_channel *channel = flush->channel;
+  struct neap_channel *channel = c->channel;
   uint64_t now = channel->world->now, timeout = 0;
-  if (flush->deadline) timeout = flush->deadline > now ? flush->deadline - now : 1;
-  /* The first stream has the id of the flush, so that list_pending and traces show that id. */
-  bool has_flush_id = stream == flush->streams && flush->request_id;
-  stream->request_id = has_flush_id ? flush->request_id : neap_channel_new_request_id(channel);
+  if (c->deadline) timeout = c->deadline > now ? c->deadline - now : 1;
+  /* The first stream has the id of the confirmation, so that list_pending and traces show that
+   * id. */
+  bool has_public_id = stream == c->streams && c->request_id;
+  stream->request_id = has_public_id ? c->request_id : neap_channel_new_request_id(channel);
   stream->unicasts = stream->to ? stream->to->unicasts_sent : 0;
   neap_gate_admit_rsvp(channel->stack);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = stream->request_id,
@@ -134,59 +133,61 @@ static void start_stream(struct flush *flush, struct stream_flush *stream)
 }
 
 /* Starts the requests of as many streams as rsvp.max_pending allows. */
-static void start_streams(struct flush *flush)
+static void start_streams(struct confirmation *c)
 {
-  struct neap_channel *channel = flush->channel;
-  while (flush->started < flush->count && neap_gate_rsvp_available(channel->stack))
-    start_stream(flush, &flush->streams[flush->started++]);
-  if (flush->started == flush->count)
-    neap_timer_stop(&flush->timer);
-  else if (flush->deadline && !flush->timer.armed)
-    neap_timers_start(&channel->world->timers, &flush->timer, flush->deadline);
+  struct neap_channel *channel = c->channel;
+  while (c->started < c->count && neap_gate_rsvp_available(channel->stack))
+    start_stream(c, &c->streams[c->started++]);
+  if (c->started == c->count)
+    neap_timer_stop(&c->timer);
+  else if (c->deadline && !c->timer.armed)
+    neap_timers_start(&channel->world->timers, &c->timer, c->deadline);
 }
 
 void neap_flush_sent_on_writable(struct neap_channel *channel)
 {
-  for (struct neap_link *at = channel->sent_flushes.next; at != &channel->sent_flushes;
+  for (struct neap_link *at = channel->confirmations.next; at != &channel->confirmations;
        at = at->next)
-    start_streams(flush_of(at));
+    start_streams(confirmation_of(at));
 }
 
-/* Creates a flush whose first stream is for `to`, with space for one more stream per member. */
-static struct flush *flush_new(
+/* Creates a confirmation whose first stream is for `to`, with space for one more stream per
+ * member. */
+static struct confirmation *confirmation_new(
   struct neap_channel *channel, uint32_t request_id, struct neap_peer *to, uint64_t timeout)
 {
   uint32_t capacity = 1 + channel->stack->view->count;
-  struct flush *flush = calloc(1, sizeof *flush + capacity * sizeof *flush->streams);
-  NEAP_ASSERT(flush);
+  struct confirmation *c = calloc(1, sizeof *c + capacity * sizeof *c->streams);
+  NEAP_ASSERT(c);
   if (timeout == NEAP_TIMEOUT_DEFAULT) timeout = neap_requests_param(channel, "rsvp", "timeout", 0);
   uint64_t now = channel->world->now;
-  flush->channel = channel;
-  flush->request_id = request_id;
-  flush->deadline = timeout && timeout < UINT64_MAX - now ? now + timeout : 0;
-  flush->timer = (struct neap_timer){.world = channel->world, .fire = on_deadline};
-  flush->members = neap_member_list_new(capacity);
-  flush->streams[flush->count++].to = neap_peer_ref(to);
-  neap_link_insert_before(&channel->sent_flushes, &flush->link);
-  return flush;
+  c->channel = channel;
+  c->request_id = request_id;
+  c->deadline = timeout && timeout < UINT64_MAX - now ? now + timeout : 0;
+  c->timer = (struct neap_timer){.world = channel->world, .fire = on_deadline};
+  c->members = neap_member_list_new(capacity);
+  c->streams[c->count++].to = neap_peer_ref(to);
+  neap_link_insert_before(&channel->confirmations, &c->link);
+  return c;
 }
 
-static struct flush *flush_all(struct neap_channel *channel, uint32_t request_id, uint64_t timeout)
+static struct confirmation *confirm_all(
+  struct neap_channel *channel, uint32_t request_id, uint64_t timeout)
 {
   const struct neap_view *view = channel->stack->view;
-  struct flush *flush = flush_new(channel, request_id, NULL, timeout);
+  struct confirmation *c = confirmation_new(channel, request_id, NULL, timeout);
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
-    if (!peer->self && peer->unicasts_sent != peer->unicasts_flushed)
-      flush->streams[flush->count++].to = neap_peer_ref(peer);
+    if (!peer->self && peer->unicasts_sent != peer->unicasts_confirmed)
+      c->streams[c->count++].to = neap_peer_ref(peer);
   }
-  start_streams(flush);
-  return flush;
+  start_streams(c);
+  return c;
 }
 
-/* Returns a request id if a flush can start now, and otherwise a negative code. Requiring space for
- * the first stream bounds the number of flushes. */
-static int64_t admit_flush(struct neap_channel *channel, struct neap_peer *to)
+/* Returns a request id if a confirmation can start now, and otherwise a negative code. Requiring
+ * space for the first stream bounds the number of confirmations. */
+static int64_t admit_confirmation(struct neap_channel *channel, struct neap_peer *to)
 {
   int code = neap_requests_validate_rsvp(channel, to);
   if (code < 0) return code;
@@ -197,21 +198,22 @@ static int64_t admit_flush(struct neap_channel *channel, struct neap_peer *to)
 int64_t neap_channel_flush_sent(
   struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
-  int64_t id = admit_flush(channel, to);
-  if (id > 0) start_streams(flush_new(channel, (uint32_t)id, to, timeout));
+  int64_t id = admit_confirmation(channel, to);
+  if (id > 0) start_streams(confirmation_new(channel, (uint32_t)id, to, timeout));
   return id;
 }
 
 int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeout)
 {
-  int64_t id = admit_flush(channel, NULL);
-  if (id > 0) flush_all(channel, (uint32_t)id, timeout);
+  int64_t id = admit_confirmation(channel, NULL);
+  if (id > 0) confirm_all(channel, (uint32_t)id, timeout);
   return id;
 }
 
 void neap_flush_sent_clear(struct neap_channel *channel)
 {
-  while (!neap_list_empty(&channel->sent_flushes)) flush_free(flush_of(channel->sent_flushes.next));
+  while (!neap_list_empty(&channel->confirmations))
+    confirmation_free(confirmation_of(channel->confirmations.next));
   neap_timer_stop(&channel->leave_timer);
 }
 
@@ -257,12 +259,13 @@ static struct backlog get_backlog(struct neap_channel *channel)
   return backlog;
 }
 
-/* Halfway through a flush, takes the first measurement of each member's backlog. At the start, the
- * messages may not have reached the reliable layers. Also asks for acks, because nakack does so
- * less and less often. */
+/* Halfway through a confirmation, takes the first measurement of each member's backlog. At the
+ * start, the messages may not have reached the reliable layers. Also asks for acks, because nakack
+ * does so less and less often. */
 static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct flush, probe_timer)->channel;
+  struct neap_channel *channel =
+    NEAP_CONTAINER_OF(timer, struct confirmation, probe_timer)->channel;
   const struct neap_view *view = channel->stack->view;
   (void)layer;
   if (channel->stack->paused) return;
@@ -275,7 +278,8 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_stack_ready(channel->stack);
 }
 
-/* Returns true if a slow link or one of the `missing` members has made progress during a flush. */
+/* Returns true if a slow link or one of the `missing` members has made progress during a
+ * confirmation. */
 static bool has_progressed(struct neap_channel *channel, const struct neap_member_list *missing)
 {
   const struct neap_view *view = channel->stack->view;
@@ -298,14 +302,14 @@ static uint64_t leave_timeout(const struct neap_channel *channel)
   return neap_requests_param(channel, "gms", "leave_timeout", NEAP_LEAVE_TIMEOUT);
 }
 
-static void flush_before_leave(struct neap_channel *channel, uint64_t waited)
+static void confirm_before_leave(struct neap_channel *channel, uint64_t waited)
 {
   uint64_t limit = leave_timeout(channel);
   uint64_t timeout = limit > waited ? limit - waited : 1;
   struct neap_world *world = channel->world;
-  struct flush *flush = flush_all(channel, 0, timeout);
-  flush->probe_timer = (struct neap_timer){.world = world, .fire = on_probe_timer};
-  neap_timers_start(&world->timers, &flush->probe_timer, world->now + timeout / 2);
+  struct confirmation *c = confirm_all(channel, 0, timeout);
+  c->probe_timer = (struct neap_timer){.world = world, .fire = on_probe_timer};
+  neap_timers_start(&world->timers, &c->probe_timer, world->now + timeout / 2);
 }
 
 static void disconnect(struct neap_channel *channel)
@@ -359,8 +363,8 @@ static void warn_unconfirmed(struct neap_channel *channel, const struct neap_mem
   neap_delivery_add_event(channel, &event);
 }
 
-/* Returns true if a flush has failed for a member that is still there. A refusal means that a
- * JGroups member cannot be asked, which is no sign of a loss. */
+/* Returns true if a confirmation has failed for a member that is still there. A refusal means that
+ * a JGroups member cannot be asked, which is no sign of a loss. */
 static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
 {
   if (done->code >= 0 || done->code == NEAP_REFUSED) return false;
@@ -369,13 +373,14 @@ static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
   return done->code == NEAP_TIMEOUT;
 }
 
-/* Leaves after a flush with the result `done`, or tries again if it failed but made progress. */
+/* Leaves after a confirmation with the result `done`, or tries again if it failed but made
+ * progress. */
 static void continue_leave(struct neap_channel *channel, const struct neap_event *done)
 {
   const struct neap_rsvp_done_event *result = &done->rsvp_done;
   if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
   if (result->code < 0 && has_progressed(channel, result->members)) {
-    flush_before_leave(channel, 0);
+    confirm_before_leave(channel, 0);
     return;
   }
   if (is_unconfirmed(result) && channel->sent_before_leave) {
@@ -401,8 +406,8 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
     channel->state = NEAP_CHANNEL_LEAVING;
     neap_channel_close(channel);
   } else if (channel->has_rsvp) {
-    channel->sent_before_leave = has_sent(channel->stack); /* The flush counts as a send too. */
-    flush_before_leave(channel, waited);
+    channel->sent_before_leave = has_sent(channel->stack); /* A confirmation is a send too. */
+    confirm_before_leave(channel, waited);
   } else {
     disconnect_after_deliveries(channel);
   }

@@ -49,13 +49,13 @@ void neap_flush_clear(struct neap_channel *channel);
 
 /* ---- flush_sent.c ---- */
 
-/* Consumes the result of an RSVP request and returns true, if the request belongs to a flush. */
+/* Consumes the result of an RSVP request and returns true, if it belongs to a confirmation. */
 bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
 
-/* Continues the flushes that wait because of rsvp.max_pending. */
+/* Continues the confirmations that wait because of rsvp.max_pending. */
 void neap_flush_sent_on_writable(struct neap_channel *channel);
 
-/* Discards all flushes without a result, because the stack has closed. */
+/* Discards all confirmations without a result, because the stack has closed. */
 void neap_flush_sent_clear(struct neap_channel *channel);
 
 /* ---- state.c ---- */

@@ -45,8 +45,8 @@ struct neap_peer {
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
 
   /* The remaining fields belong to the channel. */
-  /* The application's unicasts to the peer, and how many of them a flush has confirmed. */
-  uint64_t unicasts_sent, unicasts_flushed;
+  /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */
+  uint64_t unicasts_sent, unicasts_confirmed;
   /* For a leaving channel: the lowest number of unacked messages measured for this peer, or 0. */
   uint64_t leave_backlog;
   uint64_t shadowed_at; /* When a newer member with the same name appeared, or 0. */

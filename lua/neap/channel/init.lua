@@ -528,7 +528,7 @@ function on_event.rsvp_ack(channel, payload)
   handle:on_acked(name, tonumber(payload.elapsed), is_newest and name or message.address(peer))
 end
 
--- Keeps the result of a failed flush for channel:leave.
+-- Keeps the result of a failed confirmation for channel:leave.
 local function on_leave_unconfirmed(channel, members)
   local missing = {}
   for index = 0, members.count - 1 do

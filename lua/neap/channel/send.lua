@@ -696,7 +696,7 @@ function Sender:flush_sent(options)
     { to = options.to, rsvp = "completion", timeout = options.timeout, loopback = false })
   if not entry then return nil, code, detail end
   entry.flush = true
-  if not entry.to and self:count_queued() > 0 then -- The flush must follow the sends of all queues.
+  if not entry.to and self:count_queued() > 0 then -- It must follow the sends of all queues.
     local began, limit = self.world:now(), limit_of(entry)
     local missing = self:wait_for_queued(limit)
     if missing then return nil, "timeout", { missing = missing, left = {} } end
