@@ -34,9 +34,9 @@ void neap_channel_refresh(struct neap_channel *channel)
   channel->has_rsvp = neap_stack_provides(stack, "rsvp");
   channel->has_membership = neap_stack_provides(stack, "view");
   channel->is_total = neap_stack_provides(stack, "total");
-  channel->is_ordered = channel->is_total || neap_stack_provides(stack, "sync") ||
-                        neap_stack_provides(stack, "causal") ||
-                        neap_stack_provides(stack, "ordered");
+  channel->stack_is_ordered = channel->is_total || neap_stack_provides(stack, "sync") ||
+                              neap_stack_provides(stack, "causal") ||
+                              neap_stack_provides(stack, "ordered");
 }
 
 static int open_stack(struct neap_channel *channel, struct neap_error *error)

@@ -13,13 +13,13 @@
  * interrupted continues before the next entry of the queue, so the order is not affected.
  *
  * Ordered delivery applies to the entries that arrive while the stack provides "total", "sync",
- * "causal" or "ordered". Messages, views, block and unblock then take turns: such an entry is
+ * "causal" or "ordered". Messages, views, block and unblock then keep their order: such an entry is
  * dequeued only when all deliverable messages have been taken and no callback is running. Until
- * then it waits in the `held` list, and so do all later ones. Other events pass them, because a
+ * then it waits in the `deferred` list, and so do all later ones. Other events pass them, because a
  * callback may be waiting for one:
  *
  *     queue:        [rsvp_done] [ann: 2]
- *     held:         [bob: 1] [view] [ann: 1]      the callback for an earlier message has yielded
+ *     deferred:     [bob: 1] [view] [ann: 1]      the callback for an earlier message has yielded
  *
  * During a flush, multicasts would block from the arrival of block until unblock has arrived and
  * the application has taken the views in between. A multicast is therefore delivered in the view
@@ -56,8 +56,8 @@ struct neap_inbox {
    * neap_channel_next() raises it as it works through the delivery queue, so that a message cannot
    * overtake an earlier event such as a view. */
   uint32_t deliverable;
-  uint32_t held;  /* Number of further messages whose entries are in the channel's `held` list. */
-  uint64_t bytes; /* This inbox's share of the channel's rx_bytes. */
+  uint32_t deferred; /* Number of further messages whose entries are in channel->deferred. */
+  uint64_t bytes;    /* This inbox's share of the channel's rx_bytes. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
   bool is_interrupted; /* The time slice expired while the application was taking messages. */
@@ -73,7 +73,7 @@ struct neap_delivery {
   uint32_t count;
   bool is_ordered;        /* The entry is subject to ordered delivery. */
   bool blocks_multicasts; /* The entry is a view that arrived during a flush. */
-  uint64_t number;        /* Increases along the `held` list. */
+  uint64_t number;        /* Increases along the `deferred` list. */
 };
 
 /* The members of the current view, by name. */
@@ -126,11 +126,12 @@ struct neap_channel {
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 
   struct neap_delivery *queue, *queue_last;
-  struct neap_delivery *held, *held_last; /* Entries that wait for their turn; see above. */
-  uint64_t held_total;                    /* Entries that have ever been held. */
-  uint32_t deliverable;                   /* The sum over all inboxes. */
-  uint32_t running_callbacks;             /* See neap_channel_set_running. */
-  bool in_order; /* The last entry that took a turn was subject to ordered delivery. */
+  struct neap_delivery *deferred, *deferred_last; /* See ordered delivery above. */
+  uint64_t deferred_total;                        /* Entries that have ever been deferred. */
+  uint32_t deliverable;                           /* The sum over all inboxes. */
+  uint32_t running_callbacks;                     /* See neap_channel_set_running. */
+  /* The last messages, view, block or unblock handed over were subject to ordered delivery. */
+  bool last_was_ordered;
   struct neap_delivery *spare; /* An unused delivery queue entry kept for reuse, or NULL. */
   struct neap_inbox **inboxes; /* Indexed by peer slot; NULL where there is no inbox. */
   uint32_t inboxes_capacity;
@@ -163,10 +164,10 @@ struct neap_channel {
   uint64_t leave_backlog;
   /* Runs while a leave waits for deliveries that the time slice has postponed. */
   struct neap_timer leave_timer;
-  bool has_membership; /* The stack provides views, so a destination must be a member. */
-  bool has_rsvp;       /* The stack supports synchronous sends. */
-  bool is_ordered;     /* The stack asks for ordered delivery. */
-  bool is_total;       /* The stack provides total order. */
+  bool has_membership;   /* The stack provides views, so a destination must be a member. */
+  bool has_rsvp;         /* The stack supports synchronous sends. */
+  bool stack_is_ordered; /* The stack asks for ordered delivery. */
+  bool is_total;         /* The stack provides total order. */
   /* The application has a membership policy: it chooses the member order of each new view by
    * answering order_view events. */
   bool has_policy;
@@ -310,7 +311,7 @@ int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const
  * caller may now take entry->count more messages from entry->inbox with neap_inbox_take.
  * Interrupted inboxes come first, with a count of 0.
  *
- * When ordered delivery holds an entry back, a notice is returned in its place: a delivery_held
+ * When ordered delivery defers an entry, a notice is returned in its place: a delivery_deferred
  * event for an event, and the inbox with a count of 0 for messages. */
 bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry);
 
@@ -321,8 +322,8 @@ void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks);
 /* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */
 void neap_channel_free_event(struct neap_event *event);
 
-/* Iterates over the inboxes that have deliverable or held messages. Set *slot to 0 before the first
- * call. Returns NULL at the end, or if delivery is suspended. */
+/* Iterates over the inboxes that have deliverable or deferred messages. Set *slot to 0 before the
+ * first call. Returns NULL at the end, or if delivery is suspended. */
 struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot);
 
 /* Removes and returns the oldest deliverable message, or NULL if there is none or delivery is
@@ -335,7 +336,7 @@ struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox);
 
 /* Like neap_inbox_take, but skips messages whose payload does not start with `prefix`, and also
- * searches the held messages. */
+ * searches the deferred messages. */
 struct neap_msg *neap_inbox_take_matching(
   struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len);
 

@@ -1,7 +1,7 @@
 /* The delivery queue and the per-sender inboxes of a channel; channel.h describes the scheme.
  *
  * Invariants: rx_bytes is the sum of the inboxes' bytes, and the channel is in the world's busy
- * list whenever its queue is not empty, an inbox is interrupted or a held entry is due. */
+ * list whenever its queue is not empty, an inbox is interrupted or a deferred entry is due. */
 
 #include "channel/delivery.h"
 
@@ -72,7 +72,7 @@ static void recycle_entry(struct neap_channel *channel, struct neap_delivery *en
 
 /* ---- Events ---- */
 
-/* An event in the delivery queue or held by the application. */
+/* An event in the delivery queue or owned by the application. */
 struct queued_event {
   struct neap_event event;
   /* The stack that the event came from, or NULL. The event holds a reference to the stack, because
@@ -91,7 +91,7 @@ static struct neap_event *copy_event(struct neap_channel *channel, const struct 
 }
 
 /* Returns true for the entries whose order matters in ordered delivery. */
-static bool takes_turn(const struct neap_delivery *entry)
+static bool must_keep_order(const struct neap_delivery *entry)
 {
   if (entry->inbox) return true;
   unsigned kind = entry->event->kind;
@@ -102,7 +102,7 @@ void neap_delivery_add_event(struct neap_channel *channel, const struct neap_eve
 {
   struct neap_delivery *entry = append_entry(channel);
   entry->event = copy_event(channel, event);
-  entry->is_ordered = channel->is_ordered && takes_turn(entry);
+  entry->is_ordered = channel->stack_is_ordered && must_keep_order(entry);
   entry->blocks_multicasts = channel->in_flush && event->kind == NEAP_EVENT_VIEW;
   channel->blocking_views += entry->blocks_multicasts;
   neap_channel_log_event(channel, event);
@@ -121,44 +121,44 @@ void neap_channel_free_event(struct neap_event *event)
 
 /* ---- Dequeuing ---- */
 
-/* Returns true if `entry` cannot take its turn yet, although no earlier entry is held. */
+/* Returns true if `entry` cannot be handed over yet, although no earlier entry is deferred. */
 static bool must_wait(const struct neap_channel *channel, const struct neap_delivery *entry)
 {
-  return (entry->is_ordered || channel->in_order) &&
+  return (entry->is_ordered || channel->last_was_ordered) &&
          (channel->deliverable || channel->running_callbacks);
 }
 
-static bool is_held_due(const struct neap_channel *channel)
+static bool is_deferred_due(const struct neap_channel *channel)
 {
-  return channel->held && !must_wait(channel, channel->held);
+  return channel->deferred && !must_wait(channel, channel->deferred);
 }
 
 void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks)
 {
   channel->running_callbacks = callbacks;
-  if (is_held_due(channel)) mark_busy(channel);
+  if (is_deferred_due(channel)) mark_busy(channel);
 }
 
-/* Appends `entry` to the held list, and stores the application's notice of that in `notice`. */
-static void hold_entry(
+/* Appends `entry` to the deferred list, and stores the application's notice of that in `notice`. */
+static void defer_entry(
   struct neap_channel *channel, struct neap_delivery *entry, struct neap_delivery *notice)
 {
-  struct neap_delivery *last = channel->held_last;
+  struct neap_delivery *last = channel->deferred_last;
   *notice = (struct neap_delivery){.inbox = entry->inbox};
   if (entry->inbox) {
-    entry->inbox->held += entry->count;
+    entry->inbox->deferred += entry->count;
   } else {
     struct neap_view *view = entry->event->kind == NEAP_EVENT_VIEW ? entry->event->view.view : NULL;
-    notice->event = copy_event(channel, &NEAP_EVENT(delivery_held, .view = view));
+    notice->event = copy_event(channel, &NEAP_EVENT(delivery_deferred, .view = view));
   }
   if (entry->inbox && last && last->inbox == entry->inbox &&
       last->is_ordered == entry->is_ordered) {
     last->count += entry->count;
     recycle_entry(channel, entry);
   } else {
-    entry->number = ++channel->held_total;
-    *(last ? &last->next : &channel->held) = entry;
-    channel->held_last = entry;
+    entry->number = ++channel->deferred_total;
+    *(last ? &last->next : &channel->deferred) = entry;
+    channel->deferred_last = entry;
   }
 }
 
@@ -168,7 +168,7 @@ static void hand_over(
 {
   *result = *entry;
   recycle_entry(channel, entry);
-  if (takes_turn(result)) channel->in_order = result->is_ordered;
+  if (must_keep_order(result)) channel->last_was_ordered = result->is_ordered;
   if (result->inbox) {
     result->inbox->deliverable += result->count;
     channel->deliverable += result->count;
@@ -187,9 +187,9 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
     *entry = (struct neap_delivery){.inbox = interrupted};
     return true;
   }
-  if (is_held_due(channel)) {
-    struct neap_delivery *due = pop_entry(&channel->held, &channel->held_last);
-    if (due->inbox) due->inbox->held -= due->count;
+  if (is_deferred_due(channel)) {
+    struct neap_delivery *due = pop_entry(&channel->deferred, &channel->deferred_last);
+    if (due->inbox) due->inbox->deferred -= due->count;
     hand_over(channel, due, entry);
     return true;
   }
@@ -199,8 +199,8 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
     return false;
   }
   struct neap_delivery *first = pop_entry(&channel->queue, &channel->queue_last);
-  if ((channel->held || must_wait(channel, first)) && takes_turn(first))
-    hold_entry(channel, first, entry);
+  if ((channel->deferred || must_wait(channel, first)) && must_keep_order(first))
+    defer_entry(channel, first, entry);
   else
     hand_over(channel, first, entry);
   return true;
@@ -269,14 +269,14 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
   if (!count) return;
   neap_delivery_update_space(channel);
   struct neap_delivery *last = channel->queue_last;
-  if (last && last->inbox == inbox && last->is_ordered == channel->is_ordered) {
+  if (last && last->inbox == inbox && last->is_ordered == channel->stack_is_ordered) {
     last->count += count;
     return;
   }
   struct neap_delivery *entry = append_entry(channel);
   entry->inbox = inbox;
   entry->count = count;
-  entry->is_ordered = channel->is_ordered;
+  entry->is_ordered = channel->stack_is_ordered;
 }
 
 /* Removes `m` from the inbox and returns it. `prev` is its predecessor, or NULL if it is first. */
@@ -295,17 +295,17 @@ static inline struct neap_msg *unlink_message(
   return m;
 }
 
-/* Removes one message from the counts of the held list. `index` is its position among the held
- * messages of `inbox`. */
-static void uncount_held(struct neap_channel *channel, struct neap_inbox *inbox, uint32_t index)
+/* Removes one message from the counts of the deferred list. `index` is its position among the
+ * deferred messages of `inbox`. */
+static void uncount_deferred(struct neap_channel *channel, struct neap_inbox *inbox, uint32_t index)
 {
-  struct neap_delivery *prev = NULL, *entry = channel->held;
+  struct neap_delivery *prev = NULL, *entry = channel->deferred;
   for (; entry->inbox != inbox || index >= entry->count; prev = entry, entry = entry->next)
     if (entry->inbox == inbox) index -= entry->count;
-  inbox->held--;
+  inbox->deferred--;
   if (--entry->count) return;
-  *(prev ? &prev->next : &channel->held) = entry->next;
-  if (channel->held_last == entry) channel->held_last = prev;
+  *(prev ? &prev->next : &channel->deferred) = entry->next;
+  if (channel->deferred_last == entry) channel->deferred_last = prev;
   recycle_entry(channel, entry);
 }
 
@@ -322,16 +322,16 @@ struct neap_msg *neap_inbox_take_matching(
 {
   if (channel->suspended) return NULL;
   struct neap_msg *prev = NULL, *m = inbox->first;
-  for (uint32_t i = 0; i < inbox->deliverable + inbox->held; i++, prev = m, m = m->next) {
+  for (uint32_t i = 0; i < inbox->deliverable + inbox->deferred; i++, prev = m, m = m->next) {
     bool matches = !len || (m->len >= len && !memcmp(m->body, prefix, len));
     if (!matches) continue;
     if (i < inbox->deliverable) {
       take_deliverable(channel, inbox, prev, m);
     } else {
-      uncount_held(channel, inbox, i - inbox->deliverable);
+      uncount_deferred(channel, inbox, i - inbox->deliverable);
       unlink_message(channel, inbox, prev, m);
     }
-    if (is_held_due(channel)) mark_busy(channel);
+    if (is_deferred_due(channel)) mark_busy(channel);
     return m;
   }
   return NULL;
@@ -357,7 +357,7 @@ struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_
 {
   for (; *slot < channel->inboxes_capacity && !channel->suspended; ++*slot) {
     struct neap_inbox *inbox = channel->inboxes[*slot];
-    if (inbox && (inbox->deliverable || inbox->held)) {
+    if (inbox && (inbox->deliverable || inbox->deferred)) {
       ++*slot;
       return inbox;
     }
@@ -383,13 +383,13 @@ static void discard_entry(struct neap_delivery *entry)
 
 static void discard_entries(struct neap_channel *channel)
 {
-  bool in_order = channel->in_order || channel->held;
-  while (channel->held) discard_entry(pop_entry(&channel->held, &channel->held_last));
+  bool after_ordered = channel->last_was_ordered || channel->deferred;
+  while (channel->deferred) discard_entry(pop_entry(&channel->deferred, &channel->deferred_last));
   channel->queue_last = NULL;
   for (struct neap_delivery **link = &channel->queue; *link;) {
     struct neap_delivery *entry = *link;
-    in_order |= entry->is_ordered;
-    if (entry->inbox || (in_order && takes_turn(entry))) {
+    after_ordered |= entry->is_ordered;
+    if (entry->inbox || (after_ordered && must_keep_order(entry))) {
       *link = entry->next;
       discard_entry(entry);
     } else {
@@ -422,14 +422,14 @@ void neap_delivery_check(const struct neap_stack_owner *owner)
   for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     const struct neap_inbox *inbox = channel->inboxes[i];
     if (!inbox) continue;
-    NEAP_ASSERT(inbox->deliverable + inbox->held <= inbox->count);
-    NEAP_ASSERT(!inbox->first == !inbox->count && (channel->held || !inbox->held));
+    NEAP_ASSERT(inbox->deliverable + inbox->deferred <= inbox->count);
+    NEAP_ASSERT(!inbox->first == !inbox->count && (channel->deferred || !inbox->deferred));
     deliverable += inbox->deliverable;
     bytes += inbox->bytes;
   }
   NEAP_ASSERT(bytes == channel->rx_bytes && deliverable == channel->deliverable);
-  NEAP_ASSERT(!channel->held == !channel->held_last);
-  NEAP_ASSERT(!is_held_due(channel) || !neap_list_empty(&channel->busy));
+  NEAP_ASSERT(!channel->deferred == !channel->deferred_last);
+  NEAP_ASSERT(!is_deferred_due(channel) || !neap_list_empty(&channel->busy));
   NEAP_ASSERT(channel->is_blocked || !channel->has_blocked_sender);
   NEAP_ASSERT(!channel->queue == !channel->queue_last);
 }

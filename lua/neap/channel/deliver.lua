@@ -5,7 +5,7 @@
 -- The messages in use are tracked in C (`worker.in_flight`), so they are freed even if the world
 -- ends while the callback is suspended.
 --
--- Ordered delivery uses the same workers. C is told how many callbacks are running, and holds back
+-- Ordered delivery uses the same workers. C is told how many callbacks are running, and defers
 -- the next messages and views until there are none; see csrc/channel/channel.h.
 --
 -- On a real network, C stops handing out messages when its time slice expires. The worker then goes
@@ -49,7 +49,7 @@ function Dispatcher.new(channel)
     busy = 0,
     events = {}, -- view, block and unblock callbacks that have not returned, oldest first
     event_waits = false, -- one of them is subject to ordered delivery and has not returned at once
-    turn_waiters = {}, -- coroutines that wait in `drain` for ordered delivery to advance
+    order_waiters = {}, -- coroutines that wait in `drain` for ordered delivery to advance
     errors = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
   }, Dispatcher)
@@ -102,8 +102,8 @@ local function update_running(self)
   if pointer then C.neap_bind_set_running(pointer, self.busy + (self.event_waits and 1 or 0)) end
 end
 
-local function wake_turn_waiters(self)
-  while self.turn_waiters[1] do table.remove(self.turn_waiters, 1).wake(true) end
+local function wake_order_waiters(self)
+  while self.order_waiters[1] do table.remove(self.order_waiters, 1).wake(true) end
 end
 
 --- Makes ordered delivery wait for an event callback that has yielded, or lets it continue.
@@ -112,7 +112,7 @@ function Dispatcher:set_event_waits(waits)
   if self.world.tracks_input then self.world:input { "event_waits", self.private.label, waits } end
   self.event_waits = waits
   update_running(self)
-  wake_turn_waiters(self)
+  wake_order_waiters(self)
 end
 
 local function call_event_handlers(self)
@@ -131,9 +131,9 @@ end
 ---@param name string "view", "block" or "unblock"
 ---@param value? neap.View
 function Dispatcher:on_event(name, value)
-  wake_turn_waiters(self)
+  wake_order_waiters(self)
   if not self.handlers[name] then return end
-  local is_ordered = self.private.pointer.in_order
+  local is_ordered = self.private.pointer.last_was_ordered
   table.insert(self.events, { name = name, value = value, is_ordered = is_ordered })
   if #self.events == 1 then self.world:start(call_event_handlers, self) end
   if is_ordered and self.events[1] then self:set_event_waits(true) end
@@ -279,7 +279,7 @@ end
 ---@param slot integer the sender's index in the peer table
 function Dispatcher:on_messages(slot)
   if self.private.closed then return end
-  if self.turn_waiters[1] then wake_turn_waiters(self) end
+  if self.order_waiters[1] then wake_order_waiters(self) end
   if self.handlers.message or self.handlers.batch or next_is_rpc(self, slot) then
     local worker = worker_of(self, slot)
     if not worker.busy then
@@ -325,28 +325,29 @@ local function drain_targets(self)
   end
 end
 
--- Yields until ordered delivery has handed over the entries that it holds now, and the event
+-- Yields until ordered delivery has handed over the entries that are deferred now, and the event
 -- callbacks among them have returned. Returns false if that needs a handler that is not set.
-local function wait_for_held(self)
+local function wait_for_deferred(self)
   local private = self.private
-  local last = not private.closed and not private.pointer.suspended and private.pointer.held_total
+  if private.closed then return false end
+  local last = not private.pointer.suspended and private.pointer.deferred_total
   while not private.closed do
-    local held = private.pointer.held
-    if not (self.event_waits or last and held ~= nil and held.number <= last) then return true end
+    local first = private.pointer.deferred
+    if not (self.event_waits or last and first ~= nil and first.number <= last) then return true end
     if not drain_targets(self) then return false end
     local waiter = self.world:waiter()
-    table.insert(self.turn_waiters, waiter)
+    table.insert(self.order_waiters, waiter)
     self.world:wait(waiter)
   end
   return false
 end
 
 --- Yields until the application's callbacks have processed all messages that are deliverable now.
---- With ordered delivery, that includes the messages and views that wait for their turn.
+--- With ordered delivery, that includes the deferred messages and views.
 ---@return boolean ok false if the channel is closed, or if messages are waiting and the application
 ---  has set no message or batch handler
 function Dispatcher:drain()
-  local targets = wait_for_held(self) and drain_targets(self)
+  local targets = wait_for_deferred(self) and drain_targets(self)
   if not targets then return false end
   for at = 0, self.max_slot do
     local worker, target = self.workers[at], targets[at] or 0
@@ -362,7 +363,7 @@ end
 --- Ends the per-sender delivery coroutines when the stack closes or restarts. A coroutine that is
 --- inside a message callback ends when the callback returns.
 function Dispatcher:retire()
-  wake_turn_waiters(self)
+  wake_order_waiters(self)
   for slot = 0, self.max_slot do
     local worker = self.workers[slot]
     if worker then
@@ -412,7 +413,7 @@ end
 function Dispatcher:in_ordered_callback()
   if not self:current() or self.private.closed then return false end
   local pointer = self.private.pointer
-  return pointer.is_ordered or pointer.in_order or pointer.held ~= nil
+  return pointer.stack_is_ordered or pointer.last_was_ordered or pointer.deferred ~= nil
 end
 
 --- Returns an explanation if the caller is such a callback, and so must not wait for `operation`.

@@ -164,8 +164,8 @@ function Channel.open(world, cluster, options)
     label = recorded and recorded[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     view = nil, -- the newest view that is known to be installed in the stack
-    delivered_view = nil, -- the application's view, which lags if ordered delivery holds views back
-    held_views = {}, -- the views in between, and `view` itself if it is held; oldest first
+    delivered_view = nil, -- the application's view, which lags if ordered delivery defers views
+    deferred_views = {}, -- the views in between, and `view` itself if deferred; oldest first
     view_history = {}, -- `{ view, installed_at }` for the latest views, newest first, for `why`
     by_address = {}, addresses = {}, -- members of the current view, and their addresses by slot
     pending_sends = {}, -- synchronous sends, by request id
@@ -243,7 +243,7 @@ function methods:on(event, handler)
   end
 end
 
---- Returns the current view. With ordered delivery, that is the last view whose turn has come, so
+--- Returns the current view. With ordered delivery, that is the last view delivered, so
 --- in a message callback it is the view in which the message is delivered.
 ---@api channel:view
 ---@return neap.View|nil view nil before the first view
@@ -469,13 +469,13 @@ end
 -- returns true if it takes ownership of the event.
 local on_event = {}
 
--- Sends and calls learn of a held view at once, because the callback that holds it up may be
+-- Sends and calls learn of a deferred view at once, because the callback that delays it may be
 -- waiting for a member that has left.
-function on_event.delivery_held(channel, payload, event)
+function on_event.delivery_deferred(channel, payload, event)
   if payload.view == nil then return end
   local private = channel[PRIVATE]
   install_view(channel, payload, event)
-  table.insert(private.held_views, private.view)
+  table.insert(private.deferred_views, private.view)
   if private.delivered_view then
     private.sender:warn_no_handler "a view cannot be delivered"
   else -- The caller of join may be the one to set the message handler.
@@ -489,17 +489,17 @@ end
 
 function on_event.view(channel, payload, event)
   local private = channel[PRIVATE]
-  local held = table.remove(private.held_views, 1)
-  if not held then install_view(channel, payload, event) end
-  local view = held or private.view
+  local deferred = table.remove(private.deferred_views, 1)
+  if not deferred then install_view(channel, payload, event) end
+  local view = deferred or private.view
   private.delivered_view = view
   wake_all(private.joiners, true)
   private.sender:view_changed()
-  if not held then private.rpc:view_changed(payload.view) end
+  if not deferred then private.rpc:view_changed(payload.view) end
   if private.world.collector then private.world.collector:on_view(channel, view) end
   if private.world.repl_server then private.world.repl_server:view(channel, view) end
   private.dispatcher:on_event("view", view)
-  return not held
+  return not deferred
 end
 
 function on_event.block(channel) channel[PRIVATE].dispatcher:on_event "block" end
@@ -615,7 +615,7 @@ function on_event.rejoin(channel)
   channel[PRIVATE].dispatcher:retire()
   C.neap_bind_retain_view(channel[PRIVATE].pointer, nil)
   channel[PRIVATE].by_address, channel[PRIVATE].addresses = {}, {}
-  channel[PRIVATE].held_views = {}
+  channel[PRIVATE].deferred_views = {}
   channel[PRIVATE].sender:reset "reset"
   channel[PRIVATE].rpc:reset "reset"
   flush.reset(channel[PRIVATE], "reset")
