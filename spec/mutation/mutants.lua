@@ -1167,7 +1167,7 @@ return {
     { id = 5405, specs = { "layers/state_transfer/flush_spec" },
       output = "multicasts were not applied",
       doc = "The provider reads its state before it has processed the earlier views.",
-      from = "|| state_is_synchronous(s->layer.view);",
+      from = "|| state_has_virtual_synchrony(s->layer.view);",
       to = ";" },
     { id = 5406, specs = { "layers/state_transfer/flush_spec" },
       doc = "A stalled requester keeps the provider paused.",

@@ -166,8 +166,8 @@ static void continue_request(struct state_transfer *s)
 
 static void start_request(struct state_transfer *s)
 {
-  bool is_synchronous = state_is_synchronous(s->layer.view);
-  if (!is_synchronous && !s->layer.stack->abandoned_receipts) s->must_drain = false;
+  bool has_vsync = state_has_virtual_synchrony(s->layer.view);
+  if (!has_vsync && !s->layer.stack->abandoned_receipts) s->must_drain = false;
   if (state_is_fetching(s)) {
     /* This member began to fetch a state itself while the request was waiting. */
     send_refusal(s, s->current.peer, s->current.number, NEAP_REFUSED,
@@ -175,7 +175,7 @@ static void start_request(struct state_transfer *s)
     finish_request(s);
   } else if (s->layer.view->number < s->current.view) {
     s->provide_step = PROVIDE_AWAIT_VIEW;
-  } else if (s->must_drain && is_synchronous) {
+  } else if (s->must_drain && has_vsync) {
     s->provide_step = PROVIDE_AWAIT_DRAINED;
     state_notify(s, NEAP_EVENT(drain, .barrier_id = STATE_PROVIDER_DRAIN | s->provide_id));
   } else if (s->must_drain) {
@@ -381,7 +381,7 @@ void state_provide_on_block(struct state_transfer *s)
 void state_provide_on_view(struct state_transfer *s)
 {
   if (s->layer.view->merged) s->merge_view = s->layer.view->number;
-  s->must_drain |= s->layer.view->merged || state_is_synchronous(s->layer.view);
+  s->must_drain |= s->layer.view->merged || state_has_virtual_synchrony(s->layer.view);
   remove_requests(s, NULL);
   if (s->provide_step &&
       (!neap_in_view(s->layer.view, s->current.peer) || !is_valid_request(s, &s->current)))

@@ -336,11 +336,11 @@ static void on_barrier_closed(struct state_transfer *s, uint64_t barrier_id, int
 
 static enum neap_verdict on_view(struct state_transfer *s, const struct neap_event *event)
 {
-  bool is_synchronous = state_is_synchronous(s->layer.view);
-  if (is_synchronous) state_defer_event(s, event);
+  bool has_vsync = state_has_virtual_synchrony(s->layer.view);
+  if (has_vsync) state_defer_event(s, event);
   state_fetch_on_view(s);
   state_provide_on_view(s);
-  return is_synchronous ? NEAP_STOP : NEAP_PASS;
+  return has_vsync ? NEAP_STOP : NEAP_PASS;
 }
 
 static void on_block(struct state_transfer *s)

@@ -222,7 +222,7 @@ static inline bool state_is_reliable_mcast(const struct neap_msg *m)
 }
 
 /* True if the stack has virtual synchrony. `view` must not be NULL. */
-static inline bool state_is_synchronous(const struct neap_view *view)
+static inline bool state_has_virtual_synchrony(const struct neap_view *view)
 {
   return view->transitional != NULL;
 }
