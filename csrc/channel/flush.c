@@ -32,23 +32,13 @@ struct request {
 /* Returns the members for which the flush layer waits. The caller unrefs the list. */
 static struct neap_member_list *awaited_members(struct neap_channel *channel)
 {
-  struct neap_stack *stack = channel->stack;
-  struct neap_result status = neap_requests_run_op(channel, "flush", "status");
-  struct neap_member_list *members = neap_member_list_new(NEAP_MEMBERS_MAX);
-  const struct neap_layer *flush = neap_requests_find_layer(channel, "flush");
-  /* The view that is being flushed includes joiners, which stack->view does not. */
-  const struct neap_view *view = flush && flush->view ? flush->view : stack->view;
-  const struct neap_result_item *item = status.first;
-  while (item && !(item->name && !strcmp(item->name, "waiting_for_addresses"))) item = item->next;
-  for (; view && item && item->type != NEAP_RESULT_END; item = item->next) {
-    for (uint32_t i = 0; item->type == NEAP_RESULT_STRING && i < view->count; i++) {
-      char address[NEAP_ADDR_TEXT];
-      neap_addr_text(&view->members[i]->addr, address);
-      if (strlen(address) == item->number && !memcmp(address, item->string, item->number))
-        neap_member_list_add(members, (struct neap_member_info){.peer = view->members[i]});
-    }
-  }
-  neap_result_clear(&status);
+  struct neap_layer *flush = neap_requests_find_layer(channel, "flush");
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  query.query = true;
+  if (flush) flush->class->event(flush, &query, false);
+  struct neap_member_list *members = query.get_awaited.members;
+  if (!members) members = neap_member_list_new(1);
+  const struct neap_view *view = flush && flush->view ? flush->view : channel->stack->view;
   /* A flush that has not begun waits for the coordinator to announce a view. */
   if (view && !channel->in_flush && !members->count)
     neap_member_list_add(members, (struct neap_member_info){.peer = view->members[0]});

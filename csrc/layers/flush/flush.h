@@ -217,6 +217,9 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer);
 /* Appends the names of the members that the running flush waits for, one per line. */
 void flush_name_awaited(const struct flush *f, struct neap_text *names);
 
+/* Returns the members for which the current phase waits. The caller unrefs the list. */
+struct neap_member_list *flush_awaited_members(const struct flush *f);
+
 /* The `status` operation. */
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result);
 

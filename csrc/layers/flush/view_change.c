@@ -349,13 +349,24 @@ void flush_name_awaited(const struct flush *f, struct neap_text *names)
   }
 }
 
+struct neap_member_list *flush_awaited_members(const struct flush *f)
+{
+  const struct neap_view *view = f->layer.view;
+  struct neap_member_list *members = neap_member_list_new(view ? view->count : 1);
+  for (uint32_t i = 0; view && i < view->count; i++)
+    if (awaits(f, view->members[i]))
+      neap_member_list_add(members, (struct neap_member_info){.peer = view->members[i]});
+  return members;
+}
+
 static void list_awaited(struct flush *f, struct neap_result *result, const char *name,
   void (*append)(struct neap_result *, const char *, const struct neap_peer *))
 {
+  struct neap_member_list *members = flush_awaited_members(f);
   neap_result_list(result, name);
-  for (uint32_t i = 0; f->layer.view && i < f->layer.view->count; i++)
-    if (awaits(f, f->layer.view->members[i])) append(result, NULL, f->layer.view->members[i]);
+  for (uint32_t i = 0; i < members->count; i++) append(result, NULL, members->entries[i].peer);
   neap_result_end(result);
+  neap_member_list_unref(members);
 }
 
 /* Returns true if only DRAINED messages are missing for READY. */
