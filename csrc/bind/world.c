@@ -151,7 +151,7 @@ static int stack_edit(lua_State *L)
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_stack *stack = neap_bind_check_channel(bind)->stack;
   char error[2 * NEAP_RESULT_ERROR_SIZE] = "";
-  int code = stack ? neap_stack_edit_apply(stack, &set, error, sizeof error) : NEAP_CLOSED;
+  int code = stack ? neap_layout_edit_locally(stack, &set, error, sizeof error) : NEAP_CLOSED;
   neap_bind_leave(bind);
   lua_pushinteger(L, code);
   lua_pushstring(L, error);

@@ -189,15 +189,15 @@ int64_t neap_channel_set_group(
 /* Returns true if the stack has a flush layer with the settings layer below it. */
 static bool can_change_layers(const struct neap_stack *stack)
 {
-  const struct neap_layer *flush = neap_layout_provider(stack, "sync");
-  return flush && neap_layout_provider(stack, "settings")->position > flush->position;
+  int flush = neap_find_provider(stack->layers, stack->count, "sync");
+  return flush >= 0 && neap_find_provider(stack->layers, stack->count, "settings") > flush;
 }
 
 int64_t neap_channel_edit_group(struct neap_channel *channel, const struct neap_stack_edit *edit,
   bool undo, uint64_t timeout, char *reason, size_t size)
 {
   struct neap_stack *stack = channel->stack;
-  struct neap_edit_set set = {.edits = edit, .count = 1, .epoch = 1};
+  struct neap_edit_set set = {.edits = edit, .count = 1, .is_group_wide = true};
   char request[NEAP_LAYOUT_SIZE];
   int code = check_can_request(channel, reason, size);
   if (code < 0) return code;

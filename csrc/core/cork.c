@@ -15,12 +15,17 @@ void neap_cork_on_event(struct neap_layer *layer, const struct neap_event *event
   }
 }
 
+void neap_cork_above(struct neap_layer *layer)
+{
+  for (unsigned i = 0; i < layer->position; i++) layer->stack->layers[i]->cork = NEAP_CORK_ALL;
+}
+
 void neap_cork_filter(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_batch rest = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    bool waits = layer->cork == NEAP_CORK_ALL || (!m->to && !(m->flags & NEAP_NO_RELIABILITY));
+    bool waits = layer->cork == NEAP_CORK_ALL || neap_msg_is_reliable_mcast(m);
     neap_batch_push(waits ? &layer->corked_output : &rest, m);
   }
   *batch = rest;

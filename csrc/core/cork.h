@@ -21,6 +21,10 @@ enum neap_cork { NEAP_CORK_NONE, NEAP_CORK_MULTICASTS, NEAP_CORK_ALL };
 /* Corks or uncorks the layer if `event`, which has reached it, calls for it. */
 void neap_cork_on_event(struct neap_layer *layer, const struct neap_event *event);
 
+/* Holds back all output of the layers above `layer` until unblock. This is for new layers, which
+ * the queries have not passed. */
+void neap_cork_above(struct neap_layer *layer);
+
 /* Moves the messages that must wait from `batch` to layer->corked_output. */
 void neap_cork_filter(struct neap_layer *layer, struct neap_batch *batch);
 

@@ -471,6 +471,16 @@ static const char *running_value(const void *context, const char *attr)
   return neap_attr_text(def, &value, text, sizeof text);
 }
 
+int neap_find_provider(struct neap_layer *const *layers, unsigned count, const char *guarantee)
+{
+  for (unsigned i = count; i--;) {
+    struct neap_layer_config config = {
+      .class = layers[i]->class, .value = running_value, .context = layers[i]};
+    if (neap_guarantee_holds(&config, 1, 0, guarantee)) return (int)i;
+  }
+  return -1;
+}
+
 bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];

@@ -49,6 +49,10 @@ unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned 
 bool neap_guarantee_holds(
   const struct neap_layer_config *layers, unsigned count, unsigned position, const char *guarantee);
 
+/* Returns the index of the lowest of `layers` that provides `guarantee` with its current
+ * parameters, or -1. */
+int neap_find_provider(struct neap_layer *const *layers, unsigned count, const char *guarantee);
+
 /* Returns true if a running stack, with its current parameters, provides the property `guarantee`
  * (such as "mcast_fifo") to the application. */
 bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee);

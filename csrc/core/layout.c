@@ -6,6 +6,7 @@
 
 #include "core/layout.h"
 
+#include "core/guarantee.h"
 #include "core/layer.h"
 
 #include <stdio.h>
@@ -60,17 +61,6 @@ int neap_layout_compare(const struct neap_layout *a, const struct neap_layout *b
   return a->epoch ? neap_addr_compare(&a->creator, &b->creator) : 0;
 }
 
-struct neap_layer *neap_layout_provider(const struct neap_stack *stack, const char *guarantee)
-{
-  for (uint32_t i = stack->count; i--;)
-    for (const char *at = stack->layers[i]->class->provides; at && *at; at += strspn(at, " ")) {
-      size_t len = strcspn(at, " (");
-      if (len == strlen(guarantee) && !memcmp(at, guarantee, len)) return stack->layers[i];
-      at += strcspn(at, " ");
-    }
-  return NULL;
-}
-
 /* ---- Lists of lines ---- */
 
 /* Returns the index of the line for the layer `name`, or -1. */
@@ -107,11 +97,11 @@ static int find_layer_below(const struct lines *layers, const struct lines *layo
 
 static void list_layers(const struct neap_stack *stack, struct lines *lines)
 {
-  const struct neap_layer *flush = neap_layout_provider(stack, "sync");
+  int flush = neap_find_provider(stack->layers, stack->count, "sync");
   lines->count = stack->count;
   for (uint32_t i = 0; i < stack->count; i++) {
     const struct neap_layer *layer = stack->layers[i];
-    bool shared = flush && i < flush->position && layer->hdr_mask;
+    bool shared = (int)i < flush && layer->hdr_mask;
     lines->at[i] = (struct line){
       .mark = shared ? SHARED : POSITION, .name = layer->name, .class = layer->class->name};
   }
@@ -121,7 +111,7 @@ static const struct neap_layer_spec *find_original(const struct neap_stack *stac
 {
   const struct neap_stack_spec *spec = &stack->owner->layouts->original;
   for (const struct neap_layer_spec *l = spec->layers; l < spec->layers + spec->count; l++)
-    if (!strcmp(l->as ? l->as : l->class->name, name)) return l;
+    if (!strcmp(neap_layer_spec_name(l), name)) return l;
   return NULL;
 }
 
@@ -247,8 +237,8 @@ int neap_layout_format_edit(struct neap_stack *stack, const struct neap_stack_ed
     neap_text_add(reason, "%s has been redefined; use its latest definition", layer->class->name);
     return NEAP_REFUSED;
   }
-  neap_text_add(request, "%c\t%s\t%s\t%s\t0", ADDED, layer->as ? layer->as : layer->class->name,
-    layer->class->name, hash);
+  neap_text_add(
+    request, "%c\t%s\t%s\t%s\t0", ADDED, neap_layer_spec_name(layer), layer->class->name, hash);
   for (uint32_t i = 0; i < layer->setting_count; i++)
     if (format_setting(layer->class, &layer->settings[i], request, reason) < 0) return NEAP_REFUSED;
   neap_text_add(request, "\n");
@@ -482,6 +472,7 @@ static int run_plan(
     struct neap_peer *requester = neap_peer_find(stack, &layout->requester);
     struct neap_edit_set set = {.edits = plan->edits,
       .count = plan->count,
+      .is_group_wide = true,
       .epoch = layout->epoch,
       .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&layout->requester, name),
       .mine = requester && requester->self,
@@ -510,4 +501,14 @@ int neap_layout_apply(
   int code = run_plan(stack, layout, true, reason);
   if (!code) stack->owner->layouts->applied = *layout;
   return code;
+}
+
+int neap_layout_edit_locally(
+  struct neap_stack *stack, const struct neap_edit_set *set, char *reason, size_t size)
+{
+  const struct neap_layouts *layouts = stack->owner->layouts;
+  if (stack->closing || !(layouts->voted || neap_layout_pending(layouts)))
+    return neap_stack_edit_apply(stack, set, reason, size);
+  snprintf(reason, size, "a group-wide change of layers is in progress; try again");
+  return NEAP_REFUSED;
 }

@@ -55,9 +55,6 @@ static inline bool neap_layout_pending(const struct neap_layouts *layouts)
   return neap_layout_compare(&layouts->newest, &layouts->applied) > 0;
 }
 
-/* Returns the lowest layer whose class provides `guarantee` (borrowed), or NULL. */
-struct neap_layer *neap_layout_provider(const struct neap_stack *stack, const char *guarantee);
-
 /* Writes the text of epoch 0, which lists the running layers. */
 void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_SIZE]);
 
@@ -79,5 +76,10 @@ int neap_layout_prepare(
 /* Changes the layers to match `layout`, or none of them; see neap_stack_edit_apply(). */
 int neap_layout_apply(
   struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason);
+
+/* Calls neap_stack_edit_apply() for a change at this member only. Refuses it while the member is
+ * bound to a layout that it has not applied, because the change could invalidate its vote. */
+int neap_layout_edit_locally(
+  struct neap_stack *stack, const struct neap_edit_set *set, char *reason, size_t size);
 
 #endif

@@ -343,4 +343,10 @@ void neap_batch_append(struct neap_batch *batch, struct neap_batch *more);
 /* Frees all messages in the batch and leaves it empty. */
 void neap_batch_free(struct neap_batch *batch);
 
+/* Returns true if `m` is a multicast that its sender did not mark as unreliable. */
+static inline bool neap_msg_is_reliable_mcast(const struct neap_msg *m)
+{
+  return !m->to && !(m->flags & NEAP_NO_RELIABILITY);
+}
+
 #endif

@@ -13,7 +13,6 @@
 #include "core/guarantee.h"
 #include "core/cork.h"
 #include "core/layer.h"
-#include "core/layout.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -59,18 +58,9 @@ static void __attribute__((format(printf, 2, 3))) refuse(struct plan *plan, cons
   plan->problems++;
 }
 
-/* Returns true if the layer provides `guarantee`, whatever its parameters. */
-static bool provides(const struct neap_layer *layer, const char *guarantee)
-{
-  return neap_guarantee_holds(&(struct neap_layer_config){.class = layer->class}, 1, 0, guarantee);
-}
-
-/* Returns the index in the plan of the lowest layer that provides `guarantee`, or -1. */
 static int find_provider(const struct plan *plan, const char *guarantee)
 {
-  for (uint32_t i = plan->count; i--;)
-    if (provides(plan->layers[i], guarantee)) return (int)i;
-  return -1;
+  return neap_find_provider(plan->layers, plan->count, guarantee);
 }
 
 /* ---- Edits and specifications ---- */
@@ -240,10 +230,11 @@ static void check_scope(struct plan *plan, uint32_t at)
       "%s cannot be changed while running: it has a wire header, and is neither above %s nor a "
       "failure detector",
       layer->name, provider);
-  else if (provides(layer, "frag") || provides(layer, "flow"))
+  else if (neap_find_provider(&plan->layers[at], 1, "frag") >= 0 ||
+           neap_find_provider(&plan->layers[at], 1, "flow") >= 0)
     refuse(plan, "%s cannot be changed while running: it keeps count of messages across views",
       layer->name);
-  else if (!plan->set->epoch)
+  else if (!plan->set->is_group_wide)
     refuse(plan, "%s has a wire header, so all members must change it together: use all = true",
       layer->name);
   else if ((int)at < state && plan->fates[state] == KEPT)
@@ -291,9 +282,6 @@ static struct plan *plan_new(
   memcpy(plan->layers, stack->layers, sizeof plan->layers);
   if (!set->count || set->count > NEAP_LAYERS_MAX)
     refuse(plan, "a change must have 1 to %d edits, got %u", NEAP_LAYERS_MAX, set->count);
-  const struct neap_layouts *layouts = stack->owner ? stack->owner->layouts : NULL;
-  if (!set->epoch && layouts && (layouts->voted || neap_layout_pending(layouts)))
-    refuse(plan, "a group-wide change of layers is in progress; try again");
   for (unsigned i = 0; i < set->count && !plan->problems; i++) plan_edit(plan, i);
   if (plan->problems) return plan;
   for (uint32_t i = 0; i < plan->count && !plan->problems; i++)

@@ -34,12 +34,11 @@ struct neap_stack_edit {
 struct neap_edit_set {
   const struct neap_stack_edit *edits;
   unsigned count;
-  /* 0 for a change at this member only. Any other value makes the change group-wide, and is shown
-   * in the journal as its epoch. */
-  uint64_t epoch;
-  const char *by; /* Name of the requester, or NULL for the local application. */
-  bool mine;      /* The requester named in `by` is the local member. */
-  bool undo;      /* This set reverts an earlier one. */
+  bool is_group_wide; /* All members make the change at the same point. */
+  uint64_t epoch;     /* For the journal: the epoch of a group-wide change, otherwise 0. */
+  const char *by;     /* Name of the requester, or NULL for the local application. */
+  bool mine;          /* The requester named in `by` is the local member. */
+  bool undo;          /* This set reverts an earlier one. */
 };
 
 /* Checks `set` without side effects. The resulting stack must be valid with the current parameter

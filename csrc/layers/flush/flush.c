@@ -156,17 +156,13 @@ static void stamp(struct flush *f, struct neap_msg *m)
   m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_SKIP_BARRIER);
 }
 
-static bool is_reliable_multicast(const struct neap_msg *m)
-{
-  return !m->to && !(m->flags & NEAP_NO_RELIABILITY);
-}
-
 /* Stamps the reliable multicasts at the front of `batch`, and moves them to `out` in one step. */
 static void stamp_leading(struct flush *f, struct neap_batch *batch, struct neap_batch *out)
 {
   struct neap_msg *last = NULL;
   uint32_t count = 0, bytes = 0;
-  for (struct neap_msg *m = batch->first; m && is_reliable_multicast(m); last = m, m = m->next) {
+  for (struct neap_msg *m = batch->first; m && neap_msg_is_reliable_mcast(m);
+       last = m, m = m->next) {
     stamp(f, m);
     count++;
     bytes += m->len;
@@ -184,11 +180,11 @@ static void flush_down(struct neap_layer *layer, struct neap_batch *batch)
   bool can_send = f->installed && (f->phase == FLUSH_IDLE || f->phase == FLUSH_BLOCKING);
   if (can_send) stamp_leading(f, batch, &out);
   while ((m = neap_batch_pop(batch))) {
-    if (is_reliable_multicast(m) && !can_send) {
+    if (neap_msg_is_reliable_mcast(m) && !can_send) {
       neap_batch_push(&f->outgoing, m);
       continue;
     }
-    if (is_reliable_multicast(m))
+    if (neap_msg_is_reliable_mcast(m))
       stamp(f, m);
     else if (f->version)
       *neap_flush_version_hdr_put(m, layer) = (struct neap_flush_version_hdr){f->version};
@@ -389,7 +385,7 @@ static void accept_leading(struct flush *f, struct neap_batch *batch, struct nea
   struct flush_stream *s = m && !batch->mixed ? stream_of(f, m->from) : NULL;
   if (!s || f->phase != FLUSH_IDLE) return;
   uint32_t count = 0, bytes = 0, view = (uint32_t)f->installed->number;
-  for (; m && is_reliable_multicast(m); last = m, m = m->next) {
+  for (; m && neap_msg_is_reliable_mcast(m); last = m, m = m->next) {
     const struct neap_flush_hdr *hdr = neap_flush_hdr_get(m, &f->layer);
     if (!hdr || hdr->view != view || hdr->count != (uint32_t)(s->stored + 1)) break;
     if (hdr->no_loopback && m->from->self) break;
@@ -416,7 +412,7 @@ static void flush_up(struct neap_layer *layer, struct neap_batch *batch)
     if (control) {
       neap_pass_up(layer, &out);
       on_control(f, m, control);
-    } else if (hdr && is_reliable_multicast(m)) {
+    } else if (hdr && neap_msg_is_reliable_mcast(m)) {
       on_multicast(f, m, hdr, &out);
     } else {
       on_other(f, m, &out);

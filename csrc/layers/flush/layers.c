@@ -238,11 +238,6 @@ void flush_layers_unblock(struct flush *f)
 
 /* ---- Changing the layers ---- */
 
-static void cork_upper_layers(struct flush *f)
-{
-  for (unsigned i = 0; i < f->layer.position; i++) f->layer.stack->layers[i]->cork = NEAP_CORK_ALL;
-}
-
 static void install(struct flush *f, bool changed)
 {
   neap_event_down(&f->layer,
@@ -260,7 +255,7 @@ static void apply(struct neap_layer *layer)
     return;
   }
   f->version = version_of(&f->pending->layout);
-  cork_upper_layers(f);
+  neap_cork_above(&f->layer);
   install(f, true);
 }
 
@@ -307,7 +302,7 @@ void flush_layers_open(struct flush *f)
 {
   f->version = version_of(&layouts_of(f)->applied);
   /* The first view may change the layers, and no flush precedes what they send until then. */
-  cork_upper_layers(f);
+  neap_cork_above(&f->layer);
 }
 
 enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event)

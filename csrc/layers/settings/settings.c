@@ -38,6 +38,7 @@
 #include <string.h>
 
 #include "base/minmax.h"
+#include "core/guarantee.h"
 
 static const struct neap_header settings_headers[] = {
   NEAP_HEADER_DEF("settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr,
@@ -400,9 +401,9 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
     on_connection_reset(s, event->connection_reset.peer);
   if (event->kind != NEAP_EVENT_VIEW || !up) return NEAP_PASS;
   pass_view(layer, event);
-  const struct neap_layer *flush = neap_layout_provider(layer->stack, "sync");
+  bool is_flushed = neap_find_provider(layer->stack->layers, layer->position, "sync") >= 0;
   neap_view_unref(s->unflushed);
-  s->unflushed = flush && flush->position < layer->position ? neap_view_ref(layer->view) : NULL;
+  s->unflushed = is_flushed ? neap_view_ref(layer->view) : NULL;
   settings_coordinator_on_view(s);
   settings_member_on_view(s);
   settings_process_queue(s);
