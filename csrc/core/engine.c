@@ -201,21 +201,21 @@ static bool sweep(struct neap_stack *stack, struct neap_sweep *s)
   return true;
 }
 
-/* Runs the first call that neap_layer_defer() has scheduled. The call may rearrange the layers, so
- * any others wait for the end of the next sweep. */
-static void run_deferred(struct neap_stack *stack)
+/* Runs the first call that neap_layer_after_sweep() has scheduled. The call may rearrange the
+ * layers, so any others wait for the end of the next sweep. */
+static void run_after_sweep(struct neap_stack *stack)
 {
   for (uint32_t i = 0; i < stack->count; i++) {
     struct neap_layer *layer = stack->layers[i];
-    void (*callback)(struct neap_layer *) = layer->deferred;
+    void (*callback)(struct neap_layer *) = layer->after_sweep;
     if (!callback) continue;
-    layer->deferred = NULL;
-    stack->in_deferred = true;
+    layer->after_sweep = NULL;
+    stack->in_sweep_call = true;
     callback(layer);
-    stack->in_deferred = false;
+    stack->in_sweep_call = false;
     return;
   }
-  stack->has_deferred = false;
+  stack->has_sweep_call = false;
 }
 
 /* Sets up a new turn (one bounded run of the stack), or restores the state of a turn that a
@@ -273,13 +273,13 @@ bool neap_stack_turn(struct neap_stack *stack)
    * the order of processing. */
   while (mid_sweep || (work_left && s->processed < TURN_BUDGET && !stack->closing)) {
     if (stack->completions && !mid_sweep) neap_completions_notify(stack);
-    if (stack->has_deferred && !mid_sweep) run_deferred(stack);
+    if (stack->has_sweep_call && !mid_sweep) run_after_sweep(stack);
     if (!stack->pending && !mid_sweep) {
       for (uint32_t mask = stack->end_turn_mask; mask; mask &= mask - 1) {
         struct neap_layer *layer = stack->layers[__builtin_ctz(mask)];
         layer->class->end_turn(layer);
       }
-      work_left = stack->pending || stack->completions || stack->has_deferred;
+      work_left = stack->pending || stack->completions || stack->has_sweep_call;
     }
     mid_sweep = false;
     if (!work_left || sweep(stack, s)) continue;

@@ -175,8 +175,8 @@ struct neap_layer {
   uint32_t trackers;         /* Number of trackers (core/receipt.h) that point to this layer. */
   uint64_t malformed_logged; /* The `malformed` counter at the last neap_log_malformed(). */
   uint64_t max_body_below;   /* stack->max_body before `open` if that changed it; otherwise 0. */
-  void (*deferred)(struct neap_layer *layer); /* See neap_layer_defer(). */
-  struct neap_layer *next_removed;            /* Link in stack->removed. */
+  void (*after_sweep)(struct neap_layer *layer); /* See neap_layer_after_sweep(). */
+  struct neap_layer *next_removed;               /* Link in stack->removed. */
 };
 
 /* ---- Passing messages and events ---- */

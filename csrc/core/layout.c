@@ -22,7 +22,7 @@ enum {
   REASON_SIZE = 1024,
 };
 
-enum mark { SHARED = '*', POSITION = '.', ADDED = '+', REMOVED = '-' };
+enum mark { MARK_SHARED = '*', MARK_POSITION = '.', MARK_ADDED = '+', MARK_REMOVED = '-' };
 
 /* One line of a layout. The pointers are borrowed. */
 struct line {
@@ -47,9 +47,9 @@ struct parsed {
 };
 
 /* The edits that lead from the running stack to a layout. */
-struct plan {
+struct migration {
   struct parsed from, to;
-  /* The stack as the edits so far leave it. Layers that still have to go are marked REMOVED. */
+  /* The stack as the edits so far leave it. Layers that still have to go have MARK_REMOVED. */
   struct lines layers;
   struct neap_stack_edit edits[2 * LINES_MAX];
   unsigned count;
@@ -88,7 +88,7 @@ static void remove_line(struct lines *lines, int index)
 /* Returns the index in `layers` of the nearest layer that follows layout->at[index], or -1. */
 static int find_layer_below(const struct lines *layers, const struct lines *layout, unsigned index)
 {
-  while (++index < layout->count && layout->at[index].mark != REMOVED) {
+  while (++index < layout->count && layout->at[index].mark != MARK_REMOVED) {
     int found = find_line(layers, layout->at[index].name);
     if (found >= 0) return found;
   }
@@ -102,8 +102,9 @@ static void list_layers(const struct neap_stack *stack, struct lines *lines)
   for (uint32_t i = 0; i < stack->count; i++) {
     const struct neap_layer *layer = stack->layers[i];
     bool shared = (int)i < flush && layer->hdr_mask;
-    lines->at[i] = (struct line){
-      .mark = shared ? SHARED : POSITION, .name = layer->name, .class = layer->class->name};
+    lines->at[i] = (struct line){.mark = shared ? MARK_SHARED : MARK_POSITION,
+      .name = layer->name,
+      .class = layer->class->name};
   }
 }
 
@@ -137,9 +138,9 @@ static bool parse_line(struct parsed *p, char *at, struct line *line)
   const char *mark = next_field(&at, '\t');
   *line = (struct line){.mark = (enum mark)mark[0], .name = next_field(&at, '\t')};
   if (strlen(mark) != 1 || !is_name(line->name)) return false;
-  if (line->mark == POSITION || line->mark == REMOVED) return !at;
+  if (line->mark == MARK_POSITION || line->mark == MARK_REMOVED) return !at;
   if (!is_name(line->class = next_field(&at, '\t'))) return false;
-  if (line->mark != ADDED) return line->mark == SHARED && !at;
+  if (line->mark != MARK_ADDED) return line->mark == MARK_SHARED && !at;
   line->hash = next_field(&at, '\t');
   if (!at) return false;
   line->epoch = strtoull(next_field(&at, '\t'), NULL, 10);
@@ -169,15 +170,16 @@ static bool parse(struct parsed *p, const char *text)
 static void format_line(struct neap_text *text, const struct line *line)
 {
   neap_text_add(text, "%c\t%s", (char)line->mark, line->name);
-  if (line->mark == SHARED || line->mark == ADDED) neap_text_add(text, "\t%s", line->class);
-  if (line->mark == ADDED)
+  if (line->mark == MARK_SHARED || line->mark == MARK_ADDED)
+    neap_text_add(text, "\t%s", line->class);
+  if (line->mark == MARK_ADDED)
     neap_text_add(text, "\t%s\t%llu", line->hash, (unsigned long long)line->epoch);
   for (uint32_t i = 0; i < line->setting_count; i++)
     neap_text_add(text, "\t%s=%s", line->settings[i].attr, line->settings[i].text);
   neap_text_add(text, "\n");
 }
 
-static int refuse(struct neap_text *reason, const char *text)
+static int report_refusal(struct neap_text *reason, const char *text)
 {
   neap_text_add(reason, "%s", text);
   return NEAP_REFUSED;
@@ -215,11 +217,12 @@ static int format_setting(const struct neap_class *class, const struct neap_sett
     const struct neap_attr *attr = neap_attr_find(class, setting->attr);
     struct neap_value value;
     if (neap_attr_number(attr, setting->number, &value, buffer, sizeof buffer) < 0)
-      return refuse(reason, buffer);
+      return report_refusal(reason, buffer);
     text = neap_attr_text(attr, &value, buffer, sizeof buffer);
   }
   if (strpbrk(text, "\t\n"))
-    return refuse(reason, "the value of a group-wide change must not contain a tab or a newline");
+    return report_refusal(
+      reason, "the value of a group-wide change must not contain a tab or a newline");
   neap_text_add(request, "\t%s=%s", setting->attr, text);
   return 0;
 }
@@ -237,8 +240,8 @@ int neap_layout_format_edit(struct neap_stack *stack, const struct neap_stack_ed
     neap_text_add(reason, "%s has been redefined; use its latest definition", layer->class->name);
     return NEAP_REFUSED;
   }
-  neap_text_add(
-    request, "%c\t%s\t%s\t%s\t0", ADDED, neap_layer_spec_name(layer), layer->class->name, hash);
+  neap_text_add(request, "%c\t%s\t%s\t%s\t0", MARK_ADDED, neap_layer_spec_name(layer),
+    layer->class->name, hash);
   for (uint32_t i = 0; i < layer->setting_count; i++)
     if (format_setting(layer->class, &layer->settings[i], request, reason) < 0) return NEAP_REFUSED;
   neap_text_add(request, "\n");
@@ -253,8 +256,8 @@ static void list_group_layers(
   list_layers(stack, layers);
   for (unsigned i = applied->count; i--;) {
     int index = find_line(layers, applied->at[i].name);
-    if (applied->at[i].mark == REMOVED && index >= 0) remove_line(layers, index);
-    if (applied->at[i].mark != ADDED) continue;
+    if (applied->at[i].mark == MARK_REMOVED && index >= 0) remove_line(layers, index);
+    if (applied->at[i].mark != MARK_ADDED) continue;
     if (index >= 0)
       layers->at[index] = applied->at[i];
     else if ((index = find_layer_below(layers, applied, i)) >= 0)
@@ -268,16 +271,16 @@ static void format_removals(const struct neap_stack *stack, const struct lines *
 {
   unsigned others = 0;
   if (*removed && find_line(layers, removed) < 0)
-    format_line(text, &(struct line){.mark = REMOVED, .name = removed});
+    format_line(text, &(struct line){.mark = MARK_REMOVED, .name = removed});
   for (const struct line *line = applied->at; line < applied->at + applied->count; line++) {
-    if (line->mark != REMOVED || find_line(layers, line->name) >= 0) continue;
+    if (line->mark != MARK_REMOVED || find_line(layers, line->name) >= 0) continue;
     if (find_original(stack, line->name) || ++others < OTHER_REMOVALS_MAX) format_line(text, line);
   }
 }
 
-/* Applies `request` to plan->layers. plan->to provides the storage for the new line. */
+/* Applies `request` to m->layers. m->to provides the storage for the new line. */
 static int edit_layers(
-  struct plan *plan, const char *request, uint64_t epoch, char *removed, struct neap_text *reason)
+  struct migration *m, const char *request, uint64_t epoch, char *removed, struct neap_text *reason)
 {
   char first[2 * NEAP_NAME_MAX], *target = first;
   size_t len = strcspn(request, "\n");
@@ -285,42 +288,42 @@ static int edit_layers(
   const char *op = next_field(&target, '\t');
   bool below = !strcmp(op, "below"), inserts = below || !strcmp(op, "above");
   bool adds = inserts || !strcmp(op, "replace");
-  struct line *added = &plan->to.lines.at[0];
+  struct line *added = &m->to.lines.at[0];
   if (!request[len] || !is_name(target) || (!adds && strcmp(op, "remove")) ||
-      !parse(&plan->to, request + len + 1) || plan->to.lines.count != adds ||
-      (adds && added->mark != ADDED))
-    return refuse(reason, "malformed group change request");
-  int index = find_line(&plan->layers, target);
+      !parse(&m->to, request + len + 1) || m->to.lines.count != adds ||
+      (adds && added->mark != MARK_ADDED))
+    return report_refusal(reason, "malformed group change request");
+  int index = find_line(&m->layers, target);
   if (index < 0) {
     neap_text_add(reason, "the stack has no layer called '%s'", target);
     return NEAP_REFUSED;
   }
   if (!inserts) {
     strcpy(removed, target);
-    remove_line(&plan->layers, index);
+    remove_line(&m->layers, index);
   }
   if (!adds) return 0;
-  if (find_line(&plan->layers, added->name) >= 0) {
+  if (find_line(&m->layers, added->name) >= 0) {
     neap_text_add(reason, "the stack already has a layer called '%s'", added->name);
     return NEAP_REFUSED;
   }
   added->epoch = epoch;
-  return insert_line(&plan->layers, index + below, *added) ? 0 : report_too_big(reason);
+  return insert_line(&m->layers, index + below, *added) ? 0 : report_too_big(reason);
 }
 
 int neap_layout_edit(const struct neap_stack *stack, const char *request,
   struct neap_layout *layout, char removed[NEAP_NAME_MAX], struct neap_text *reason)
 {
   struct neap_text text = neap_text_of(layout->text, sizeof layout->text);
-  struct plan *plan = calloc(1, sizeof *plan);
-  NEAP_ASSERT(plan);
+  struct migration *m = calloc(1, sizeof *m);
+  NEAP_ASSERT(m);
   *removed = 0;
-  parse(&plan->from, stack->owner->layouts->applied.text);
-  list_group_layers(stack, &plan->from.lines, &plan->layers);
-  int code = edit_layers(plan, request, layout->epoch, removed, reason);
-  for (unsigned i = 0; i < plan->layers.count; i++) format_line(&text, &plan->layers.at[i]);
-  format_removals(stack, &plan->from.lines, &plan->layers, removed, &text);
-  free(plan);
+  parse(&m->from, stack->owner->layouts->applied.text);
+  list_group_layers(stack, &m->from.lines, &m->layers);
+  int code = edit_layers(m, request, layout->epoch, removed, reason);
+  for (unsigned i = 0; i < m->layers.count; i++) format_line(&text, &m->layers.at[i]);
+  format_removals(stack, &m->from.lines, &m->layers, removed, &text);
+  free(m);
   return !code && text.truncated ? report_too_big(reason) : code;
 }
 
@@ -331,7 +334,7 @@ static const struct line *find_change(const struct parsed *layout, const char *n
 {
   int index = find_line(&layout->lines, name);
   const struct line *line = index < 0 ? NULL : &layout->lines.at[index];
-  return line && (line->mark == ADDED || line->mark == REMOVED) ? line : NULL;
+  return line && (line->mark == MARK_ADDED || line->mark == MARK_REMOVED) ? line : NULL;
 }
 
 static bool same_change(const struct line *a, const struct line *b)
@@ -345,48 +348,48 @@ static bool same_change(const struct line *a, const struct line *b)
   return !strcmp(a_text, b_text);
 }
 
-static bool is_affected(const struct plan *plan, const char *name)
+static bool is_affected(const struct migration *m, const char *name)
 {
-  return !same_change(find_change(&plan->from, name), find_change(&plan->to, name));
+  return !same_change(find_change(&m->from, name), find_change(&m->to, name));
 }
 
-static void plan_removal(struct plan *plan, int index)
+static void plan_removal(struct migration *m, int index)
 {
-  plan->edits[plan->count++] =
-    (struct neap_stack_edit){.op = NEAP_EDIT_REMOVE, .target = plan->layers.at[index].name};
-  remove_line(&plan->layers, index);
+  m->edits[m->count++] =
+    (struct neap_stack_edit){.op = NEAP_EDIT_REMOVE, .target = m->layers.at[index].name};
+  remove_line(&m->layers, index);
 }
 
 /* Returns the index of a layer that has to go and that a new layer above `below` can replace, or
  * -1. Only layers that the layout does not mention may be between the two. */
-static int find_replaceable(const struct plan *plan, int below)
+static int find_replaceable(const struct migration *m, int below)
 {
   while (below--) {
-    if (plan->layers.at[below].mark == REMOVED) return below;
-    if (find_line(&plan->to.lines, plan->layers.at[below].name) >= 0) break;
+    if (m->layers.at[below].mark == MARK_REMOVED) return below;
+    if (find_line(&m->to.lines, m->layers.at[below].name) >= 0) break;
   }
   return -1;
 }
 
 /* Adds the edit that creates the layer on line `index` of the new layout. */
-static bool plan_insertion(struct plan *plan, unsigned index, struct neap_layer_spec spec)
+static bool plan_insertion(struct migration *m, unsigned index, struct neap_layer_spec spec)
 {
-  struct line line = plan->to.lines.at[index];
-  int below = find_layer_below(&plan->layers, &plan->to.lines, index);
+  struct line line = m->to.lines.at[index];
+  int below = find_layer_below(&m->layers, &m->to.lines, index);
   if (below < 0) return false;
-  int namesake = find_line(&plan->layers, line.name);
-  if (namesake >= 0 && namesake != find_replaceable(plan, below)) {
-    plan_removal(plan, namesake);
+  int namesake = find_line(&m->layers, line.name);
+  if (namesake >= 0 && namesake != find_replaceable(m, below)) {
+    plan_removal(m, namesake);
     below -= namesake < below;
   }
-  int replaced = find_replaceable(plan, below);
-  plan->edits[plan->count++] =
+  int replaced = find_replaceable(m, below);
+  m->edits[m->count++] =
     (struct neap_stack_edit){.op = replaced < 0 ? NEAP_EDIT_INSERT : NEAP_EDIT_REPLACE,
-      .target = plan->layers.at[replaced < 0 ? below : replaced].name,
+      .target = m->layers.at[replaced < 0 ? below : replaced].name,
       .layer = spec};
   line.class = spec.class->name;
-  if (replaced < 0) return insert_line(&plan->layers, below, line);
-  plan->layers.at[replaced] = line;
+  if (replaced < 0) return insert_line(&m->layers, below, line);
+  m->layers.at[replaced] = line;
   return true;
 }
 
@@ -407,71 +410,73 @@ static int resolve(struct neap_stack *stack, const struct line *line, struct nea
 }
 
 /* Appends the classes of the layers that all members must have from their stack files. */
-static void list_shared(const struct plan *plan, const struct lines *lines, struct neap_text *text)
+static void list_shared(
+  const struct migration *m, const struct lines *lines, struct neap_text *text)
 {
   for (const struct line *line = lines->at; line < lines->at + lines->count; line++)
-    if (line->mark == SHARED && !find_change(&plan->to, line->name))
+    if (line->mark == MARK_SHARED && !find_change(&m->to, line->name))
       neap_text_add(text, "%s%s", text->len ? ", " : "", line->class);
   if (!text->len) neap_text_add(text, "none");
 }
 
-static int compare_shared(const struct plan *plan, struct neap_text *reason)
+static int compare_shared(const struct migration *m, struct neap_text *reason)
 {
   char mine[NEAP_LAYOUT_SIZE], theirs[NEAP_LAYOUT_SIZE];
   struct neap_text mine_out = neap_text_of(mine, sizeof mine);
   struct neap_text theirs_out = neap_text_of(theirs, sizeof theirs);
-  list_shared(plan, &plan->layers, &mine_out);
-  list_shared(plan, &plan->to.lines, &theirs_out);
+  list_shared(m, &m->layers, &mine_out);
+  list_shared(m, &m->to.lines, &theirs_out);
   if (!strcmp(mine, theirs)) return 0;
   neap_text_add(
     reason, "the layers above flush differ: this member has %s; the group has %s", mine, theirs);
   return NEAP_REFUSED;
 }
 
-static int make_plan(struct neap_stack *stack, const struct neap_layout *layout, struct plan *plan,
-  struct neap_text *reason)
+static int plan_migration(struct neap_stack *stack, const struct neap_layout *layout,
+  struct migration *m, struct neap_text *reason)
 {
-  parse(&plan->from, stack->owner->layouts->applied.text);
-  if (!parse(&plan->to, layout->text)) return refuse(reason, "malformed description of the layers");
-  list_layers(stack, &plan->layers);
-  for (unsigned i = 0; i < plan->layers.count; i++) {
-    const char *name = plan->layers.at[i].name;
-    const struct line *old = find_change(&plan->from, name);
-    if (is_affected(plan, name) && (find_change(&plan->to, name) || old->mark == ADDED))
-      plan->layers.at[i].mark = REMOVED;
+  parse(&m->from, stack->owner->layouts->applied.text);
+  if (!parse(&m->to, layout->text))
+    return report_refusal(reason, "malformed description of the layers");
+  list_layers(stack, &m->layers);
+  for (unsigned i = 0; i < m->layers.count; i++) {
+    const char *name = m->layers.at[i].name;
+    const struct line *old = find_change(&m->from, name);
+    if (is_affected(m, name) && (find_change(&m->to, name) || old->mark == MARK_ADDED))
+      m->layers.at[i].mark = MARK_REMOVED;
   }
   /* Bottom up, so that the layers below a new one are final. */
-  for (unsigned i = plan->to.lines.count; i--;) {
-    const struct line *line = &plan->to.lines.at[i];
-    if (line->mark == REMOVED || !is_affected(plan, line->name)) continue;
+  for (unsigned i = m->to.lines.count; i--;) {
+    const struct line *line = &m->to.lines.at[i];
+    if (line->mark == MARK_REMOVED || !is_affected(m, line->name)) continue;
     /* Unless the layer is new, a merge has reverted this member's change to it. */
     const struct neap_layer_spec *original = find_original(stack, line->name);
-    if (line->mark != ADDED && !original) continue;
+    if (line->mark != MARK_ADDED && !original) continue;
     struct neap_layer_spec spec;
-    if (line->mark != ADDED)
+    if (line->mark != MARK_ADDED)
       spec = *original;
     else if (resolve(stack, line, &spec, reason) < 0)
       return NEAP_REFUSED;
-    if (plan_insertion(plan, i, spec)) continue;
+    if (plan_insertion(m, i, spec)) continue;
     neap_text_add(reason, "the stack has no position for layer '%s'", line->name);
     return NEAP_REFUSED;
   }
-  for (unsigned i = plan->layers.count; i--;)
-    if (plan->layers.at[i].mark == REMOVED) plan_removal(plan, (int)i);
-  return compare_shared(plan, reason);
+  for (unsigned i = m->layers.count; i--;)
+    if (m->layers.at[i].mark == MARK_REMOVED) plan_removal(m, (int)i);
+  return compare_shared(m, reason);
 }
 
-static int run_plan(
+static int migrate(
   struct neap_stack *stack, const struct neap_layout *layout, bool apply, struct neap_text *reason)
 {
   char name[NEAP_ADDR_TEXT], text[REASON_SIZE] = "";
-  struct plan *plan = calloc(1, sizeof *plan);
-  NEAP_ASSERT(plan);
-  int code = make_plan(stack, layout, plan, reason);
-  if (!code && plan->count) {
+  struct migration *m = calloc(1, sizeof *m);
+  NEAP_ASSERT(m);
+  int code = plan_migration(stack, layout, m, reason);
+  if (!code && m->count) {
     struct neap_peer *requester = neap_peer_find(stack, &layout->requester);
-    struct neap_edit_set set = {.edits = plan->edits,
-      .count = plan->count,
+    struct neap_edit_set set = {.edits = m->edits,
+      .count = m->count,
       .is_group_wide = true,
       .epoch = layout->epoch,
       .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&layout->requester, name),
@@ -485,20 +490,20 @@ static int run_plan(
     if (!apply) stack->prepared = prepared;
     if (code < 0) neap_text_add(reason, "%s", text);
   }
-  free(plan);
+  free(m);
   return code;
 }
 
 int neap_layout_prepare(
   struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason)
 {
-  return run_plan(stack, layout, false, reason);
+  return migrate(stack, layout, false, reason);
 }
 
 int neap_layout_apply(
   struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason)
 {
-  int code = run_plan(stack, layout, true, reason);
+  int code = migrate(stack, layout, true, reason);
   if (!code) stack->owner->layouts->applied = *layout;
   return code;
 }

@@ -220,8 +220,8 @@ struct neap_stack {
   bool paused;
   struct neap_timer *parked; /* Timers that expired during the pause, newest first. */
   bool in_turn;              /* neap_stack_turn() is executing. */
-  bool has_deferred;         /* A layer may have a call waiting; see neap_layer_defer(). */
-  bool in_deferred;          /* Such a call is executing, so the layers may be changed. */
+  bool has_sweep_call;       /* A layer may have a call waiting; see neap_layer_after_sweep(). */
+  bool in_sweep_call;        /* Such a call is executing, so the layers may be changed. */
   /* neap_stack_close() was called. If the stack was running its layers at the time, the close is
    * deferred until it stops. */
   bool closing;

@@ -491,9 +491,9 @@ static int carry_out(struct plan *plan)
   struct neap_stack *stack = plan->stack;
   struct neap_error error = {""};
   /* The layers' callbacks run as if in a turn, so they can neither close nor edit the stack. */
-  bool in_turn = stack->in_turn, in_deferred = stack->in_deferred;
+  bool in_turn = stack->in_turn, in_sweep_call = stack->in_sweep_call;
   stack->in_turn = true;
-  stack->in_deferred = false;
+  stack->in_sweep_call = false;
   register_headers(plan);
   neap_stack_arrange(stack, plan->layers, plan->count);
   int code = open_layers(plan, &error);
@@ -508,7 +508,7 @@ static int carry_out(struct plan *plan)
     stack->owner->ops->edited(stack->owner, plan->set);
   }
   stack->in_turn = in_turn;
-  stack->in_deferred = in_deferred;
+  stack->in_sweep_call = in_sweep_call;
   stack->foreground = true;
   neap_stack_ready(stack);
   return code;
@@ -522,7 +522,7 @@ int neap_stack_edit_apply(
     return NEAP_CLOSED;
   }
   struct plan *plan = plan_new(stack, set, reason, size);
-  if (stack->suspended || (stack->in_turn && !stack->in_deferred))
+  if (stack->suspended || (stack->in_turn && !stack->in_sweep_call))
     refuse(plan, "layers cannot be changed while the stack is %s",
       stack->suspended ? "stopped at a breakpoint" : "running a layer's handler");
   int code = plan->problems ? NEAP_REFUSED : carry_out(plan);
@@ -530,9 +530,9 @@ int neap_stack_edit_apply(
   return code;
 }
 
-void neap_layer_defer(struct neap_layer *layer, void (*callback)(struct neap_layer *layer))
+void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer))
 {
-  layer->deferred = callback;
-  layer->stack->has_deferred = true;
+  layer->after_sweep = callback;
+  layer->stack->has_sweep_call = true;
   neap_stack_ready(layer->stack);
 }

@@ -60,14 +60,14 @@ int neap_stack_edit_prepare(
  * failure, including that of a new layer's `open`, the stack has the same layers as before.
  *
  * The edit is refused while a handler of the stack runs or a breakpoint has stopped it. A layer
- * calls this function from a neap_layer_defer() callback. */
+ * calls this function from a neap_layer_after_sweep() callback. */
 int neap_stack_edit_apply(
   struct neap_stack *stack, const struct neap_edit_set *set, char *reason, size_t size);
 
 /* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer
- * has at most one deferred call, which a new one replaces. The call is canceled if the layer
+ * has at most one such call, which a new one replaces. The call is canceled if the layer
  * closes. */
-void neap_layer_defer(struct neap_layer *layer, void (*callback)(struct neap_layer *layer));
+void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer));
 
 /* Makes the same change to a specification that was filled in by neap_stack_spec_copy(). The edit
  * must be valid for it. */

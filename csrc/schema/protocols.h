@@ -492,7 +492,7 @@ enum neap_flush_type {
   NEAP_FLUSH_FETCH,
   NEAP_FLUSH_FORWARD,
   NEAP_FLUSH_STABLE,
-  NEAP_FLUSH_DRAINED,
+  NEAP_FLUSH_QUIESCED,
 };
 
 /* The messages of the flush protocol. layers/flush/report.c describes the body of REPORT. The body

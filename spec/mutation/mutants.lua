@@ -482,7 +482,7 @@ return {
   ["csrc/layers/flush/layers.c"] = {
     { id = 5603, specs = { "layers/settings/layers_spec" },
       doc = "READY does not wait for the unicasts of the old layers.",
-      from = "return f->drains && !(p",
+      from = "return f->changes_layers && !(p",
       to = "return false && !(p" },
     { id = 5604, specs = { "layers/settings/layers_spec" },
       doc = "A message of another version of the layers is delivered.",
@@ -490,7 +490,7 @@ return {
       to = "hdr || !hdr" },
     { id = 5605, specs = { "layers/settings/layers_spec" },
       doc = "The first member's layout wins instead of the newest.",
-      from = "if (!found || neap_layout_compare(&claim.layout, &t->layout) > 0)",
+      from = "if (!found || neap_layout_compare(&reported.layout, &t->layout) > 0)",
       to = "if (!found)" },
   },
   ["csrc/layers/flush/report.c"] = {

@@ -122,7 +122,7 @@ local POINTS = {
   { "flush", "report" }, { "flush", "ready" }, { "flush", "request", "flushes" },
   { "flush", "fetch", "partial_crashes" }, { "flush", "forward", "partial_crashes" },
   { "flush", "fetch", "partial_crashes" }, { "flush", "forward", "partial_crashes" },
-  { "flush", "stable", "traffic" }, { "flush", "drained", "sequencer_changes" },
+  { "flush", "stable", "traffic" }, { "flush", "quiesced", "sequencer_changes" },
   { "sequencer", "order", "traffic" }, { "sequencer", "order", "partial_crashes" },
 }
 

@@ -343,8 +343,8 @@ static void on_control(
   struct flush *f, struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
   bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
-                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_DRAINED;
-  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_DRAINED ||
+                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED;
+  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_QUIESCED ||
       is_unicast_type == !m->to) {
     f->malformed++;
   } else if (m->marks & NEAP_REPLAYED || !neap_in_view(f->layer.view, m->from)) {
@@ -468,7 +468,7 @@ static void on_connection_ended(struct flush *f, const struct neap_peer *peer)
 {
   const struct neap_msg *m = f->deferred.first;
   while (m && !(m->to && m->from == peer)) m = m->next;
-  if (m && f->installed && !f->is_quiet) flush_release_deferred(f);
+  if (m && f->installed && !f->is_quiesced) flush_release_deferred(f);
 }
 
 static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -566,7 +566,7 @@ static void flush_check(const struct neap_layer *layer)
 
 static const struct neap_op flush_ops[] = {
   {"status",
-    "Describes the running flush: phase (idle, blocking, reporting, fetching, draining, "
+    "Describes the running flush: phase (idle, blocking, reporting, fetching, quiescing, "
     "ready, "
     "installing or leaving), view, installed (the last view passed up), age, requested (this "
     "member has "

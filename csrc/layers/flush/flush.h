@@ -30,7 +30,7 @@ enum flush_phase {
   FLUSH_IDLE,
   FLUSH_BLOCKING,   /* Waiting for the multicasts in the mailboxes above to arrive. */
   FLUSH_REPORTING,  /* Waiting for the reports of the other members. */
-  FLUSH_FETCHING,   /* Waiting for forwarded multicasts, or for DRAINED. */
+  FLUSH_FETCHING,   /* Waiting for forwarded multicasts, or for QUIESCED. */
   FLUSH_READY,      /* Waiting for the other members to store their cuts. */
   FLUSH_INSTALLING, /* Waiting for the layers above to pass up the old view's multicasts. */
   FLUSH_LEAVING,    /* This member cannot run the group's layers. */
@@ -96,7 +96,7 @@ struct flush_transition {
 /* What a member has last sent. Its messages can arrive before the view that they refer to. */
 struct flush_peer {
   struct flush_report *report; /* Owned, or NULL. */
-  struct flush_view_id ready, drained;
+  struct flush_view_id ready, quiesced;
   struct neap_peer *blocked_peer; /* The member (borrowed) while unicasts to it are blocked. */
   bool suspected;                 /* By this layer's timeout. */
 };
@@ -145,9 +145,9 @@ struct flush {
   struct neap_timer retry_timer;
   unsigned idle_ticks; /* Expirations of retry_timer since the flush last made progress. */
 
-  uint32_t version; /* Identifies the applied layout. */
-  bool drains;      /* This flush changes the layers of a member, so unicasts are drained. */
-  bool is_quiet;    /* The query quiesce has returned during this flush. */
+  uint32_t version;    /* Identifies the applied layout. */
+  bool changes_layers; /* This flush changes the layers of a member, so unicasts wait too. */
+  bool is_quiesced;    /* The query quiesce has returned during this flush. */
   char failure[NEAP_EVENT_TEXT]; /* Why this member is leaving. */
 };
 
@@ -202,7 +202,7 @@ void flush_on_end_of_view(struct flush *f);
 /* Passes the pending view up, once its layers are in place, and continues or ends the flush. */
 void flush_install_pending(struct flush *f);
 
-/* Handles a REPORT, READY, DRAINED or REQUEST. */
+/* Handles a REPORT, READY, QUIESCED or REQUEST. */
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr);
 
@@ -257,10 +257,10 @@ void flush_layers_annotate(struct flush *f);
 /* Prepares for the layers of f->next. Returns false if this member leaves instead. */
 bool flush_layers_prepare(struct flush *f);
 
-/* Unicasts DRAINED to all members if that is due. Repeating it is harmless. */
-void flush_layers_send_drained(struct flush *f);
+/* Unicasts QUIESCED to all members if that is due. Repeating it is harmless. */
+void flush_layers_send_quiesced(struct flush *f);
 
-/* Returns true if READY must wait for DRAINED from `member`. */
+/* Returns true if READY must wait for QUIESCED from `member`. */
 bool flush_layers_await(const struct flush *f, const struct neap_peer *member);
 
 /* Applies the layers of the pending view and then calls flush_install_pending(), possibly after the

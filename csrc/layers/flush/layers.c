@@ -12,8 +12,8 @@
  *   - A multicast is delivered in the view in which it was sent. One that an upper layer creates
  *     during a flush waits at that layer's output (core/cork.h), so it passes no old layer.
  *   - If the flush changes the layers of a member, all members hold their other messages in the
- *     same way, and block the application's unicasts. Each then unicasts DRAINED to every member,
- *     and sends READY only when it has DRAINED from all. Unicasts are FIFO, so the old layers have
+ *     same way, and block the application's unicasts. Each then unicasts QUIESCED to every member,
+ *     and sends READY only when it has QUIESCED from all. Unicasts are FIFO, so the old layers have
  *     seen all that were sent to them.
  *   - Unicasts and unreliable multicasts carry the version of the layers, once those have changed.
  *     A message of another version is dropped. It is unreliable, or it crossed a partition.
@@ -34,7 +34,7 @@ enum { HAS_VIEW = 1, IS_UNDO = 2 }; /* The flags of the annotation. */
 enum { ANNOTATION_SIZE = 128 + NEAP_LAYOUT_SIZE, REASON_SIZE = 1024 };
 
 /* A decoded annotation. */
-struct claim {
+struct reported_layers {
   bool has_view; /* The member is not a joiner. */
   uint32_t version;
   struct neap_layout layout;
@@ -80,12 +80,13 @@ void flush_layers_annotate(struct flush *f)
   neap_msg_free(m);
 }
 
-static bool decode(const struct neap_annotation *a, struct claim *claim)
+static bool decode(const struct neap_annotation *a, struct reported_layers *reported)
 {
   struct neap_reader r = neap_reader_of(a->data, a->len);
-  struct neap_layout *layout = &claim->layout;
+  struct neap_layout *layout = &reported->layout;
   uint8_t flags = neap_read_u8(&r);
-  *claim = (struct claim){flags & HAS_VIEW, neap_read_u32(&r), {.undo = flags & IS_UNDO}};
+  *reported =
+    (struct reported_layers){flags & HAS_VIEW, neap_read_u32(&r), {.undo = flags & IS_UNDO}};
   layout->epoch = neap_read_clong(&r);
   if (layout->epoch) {
     neap_read_addr(&r, &layout->creator);
@@ -115,20 +116,21 @@ static void supersede(struct neap_layout *layout, uint64_t epoch, const struct n
 /* Sets t->layout. Returns true if a member has exchanged messages with other layers. */
 static bool choose_layout(struct flush_transition *t)
 {
-  struct claim claim;
+  struct reported_layers reported;
   struct neap_layout newest = {0};
   uint32_t version = 0;
   bool found = false, has_version = false, versions_differ = false;
   for (const struct neap_annotation *a = t->view->annotations; a; a = a->next) {
-    if (a->topic != NEAP_EXT_FLUSH || !decode(a, &claim)) continue;
-    if (claim.has_view) {
-      versions_differ |= has_version && claim.version != version;
-      version = claim.version;
+    if (a->topic != NEAP_EXT_FLUSH || !decode(a, &reported)) continue;
+    if (reported.has_view) {
+      versions_differ |= has_version && reported.version != version;
+      version = reported.version;
       has_version = true;
     }
-    if (neap_layout_compare(&claim.layout, &newest) > 0) newest = claim.layout;
+    if (neap_layout_compare(&reported.layout, &newest) > 0) newest = reported.layout;
     if (!t->in_first_part[neap_rank(t->view, a->member)]) continue;
-    if (!found || neap_layout_compare(&claim.layout, &t->layout) > 0) t->layout = claim.layout;
+    if (!found || neap_layout_compare(&reported.layout, &t->layout) > 0)
+      t->layout = reported.layout;
     found = true;
   }
   if (!found) t->layout = newest;
@@ -176,24 +178,25 @@ static enum neap_verdict on_event_while_leaving(struct flush *f, const struct ne
   return NEAP_STOP;
 }
 
-/* ---- Draining unicasts ---- */
+/* ---- Quiescing ---- */
 
-static void send_drained(struct flush *f, struct neap_peer *to)
+static void send_quiesced(struct flush *f, struct neap_peer *to)
 {
-  struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_DRAINED};
+  struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_QUIESCED};
   neap_pass_down_msg(&f->layer, flush_control_new(f, to, f->layer.view, hdr));
 }
 
-void flush_layers_send_drained(struct flush *f)
+void flush_layers_send_quiesced(struct flush *f)
 {
-  if (!f->is_quiet || !f->drains || f->phase < FLUSH_FETCHING || f->phase > FLUSH_READY) return;
-  for (uint32_t i = 0; i < f->layer.view->count; i++) send_drained(f, f->layer.view->members[i]);
+  if (!f->is_quiesced || !f->changes_layers || f->phase < FLUSH_FETCHING || f->phase > FLUSH_READY)
+    return;
+  for (uint32_t i = 0; i < f->layer.view->count; i++) send_quiesced(f, f->layer.view->members[i]);
 }
 
 bool flush_layers_await(const struct flush *f, const struct neap_peer *member)
 {
   const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
-  return f->drains && !(p && flush_same_view(p->drained, f->reported));
+  return f->changes_layers && !(p && flush_same_view(p->quiesced, f->reported));
 }
 
 static void block_unicasts(struct flush *f, struct neap_peer *member)
@@ -210,17 +213,17 @@ bool flush_layers_prepare(struct flush *f)
   char text[REASON_SIZE];
   struct neap_text reason = neap_text_of(text, sizeof text);
   const struct neap_layout *layout = &f->next->layout;
-  f->drains = choose_layout(f->next);
+  f->changes_layers = choose_layout(f->next);
   if (neap_layout_compare(layout, &layouts->newest) > 0) layouts->newest = *layout;
   /* The text is empty if no valid annotation has described the layers. */
   if (*layout->text && neap_layout_prepare(f->layer.stack, layout, &reason) < 0) {
     leave(f, text);
     return false;
   }
-  if (!f->drains) return true;
+  if (!f->changes_layers) return true;
   for (uint32_t i = 0; i < view->count; i++) block_unicasts(f, view->members[i]);
-  if (f->is_quiet)
-    flush_layers_send_drained(f);
+  if (f->is_quiesced)
+    flush_layers_send_quiesced(f);
   else
     neap_query_up(&f->layer, &NEAP_EVENT(quiesce));
   return true;
@@ -233,7 +236,7 @@ void flush_layers_unblock(struct flush *f)
     if (p->blocked_peer) neap_gate_clear_limit(&f->layer, p->blocked_peer);
     p->blocked_peer = NULL;
   }
-  f->is_quiet = f->drains = false;
+  f->is_quiesced = f->changes_layers = false;
 }
 
 /* ---- Changing the layers ---- */
@@ -262,7 +265,7 @@ static void apply(struct neap_layer *layer)
 void flush_layers_install(struct flush *f)
 {
   if (neap_layout_compare(&f->pending->layout, &layouts_of(f)->applied) > 0)
-    neap_layer_defer(&f->layer, apply);
+    neap_layer_after_sweep(&f->layer, apply);
   else
     install(f, false);
 }
@@ -316,12 +319,12 @@ enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *e
   case NEAP_EVENT_SETTINGS_DONE:
     return on_settings_done(f, event);
   case NEAP_EVENT_QUIESCE:
-    if (!event->answered || f->is_quiet) return NEAP_STOP;
-    f->is_quiet = true;
-    flush_layers_send_drained(f);
+    if (!event->answered || f->is_quiesced) return NEAP_STOP;
+    f->is_quiesced = true;
+    flush_layers_send_quiesced(f);
     return NEAP_STOP;
   case NEAP_EVENT_CONNECTION_RESET:
-    flush_layers_send_drained(f);
+    flush_layers_send_quiesced(f);
     return NEAP_PASS;
   default:
     return f->phase == FLUSH_LEAVING ? on_event_while_leaving(f, event) : NEAP_PASS;

@@ -126,7 +126,7 @@ static void send_ready(struct flush *f)
   /* No member of the proposed view has installed the old pending view, so this one never will. */
   f->dropped_other_view += f->early.count;
   neap_batch_free(&f->early);
-  if (f->drains && f->installed) flush_release_deferred(f);
+  if (f->changes_layers && f->installed) flush_release_deferred(f);
   flush_transition_free(f->pending);
   f->pending = f->next;
   f->next = NULL;
@@ -262,9 +262,9 @@ void flush_on_control(
   if (hdr->type == NEAP_FLUSH_READY) {
     previous = p->ready;
     p->ready = view;
-  } else if (hdr->type == NEAP_FLUSH_DRAINED) {
-    previous = p->drained;
-    p->drained = view;
+  } else if (hdr->type == NEAP_FLUSH_QUIESCED) {
+    previous = p->quiesced;
+    p->quiesced = view;
   } else {
     struct flush_report *report = flush_report_decode(m, hdr);
     if (!report) {
@@ -323,7 +323,7 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct flush *f = (struct flush *)layer;
   (void)timer;
-  /* REQUEST, FETCH, FORWARD and DRAINED are unicasts, which a connection reset can discard. */
+  /* REQUEST, FETCH, FORWARD and QUIESCED are unicasts, which a connection reset can discard. */
   if (f->phase == FLUSH_IDLE) {
     serve_requests(f);
     return;
@@ -333,7 +333,7 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
       f->next->cut[i].requested = 0;
     advance(f);
   }
-  if (f->idle_ticks) flush_layers_send_drained(f);
+  if (f->idle_ticks) flush_layers_send_quiesced(f);
   /* While the application's queue is full, this member drops the others' reports itself. */
   if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) on_timeout(f);
   start_retry_timer(f);
@@ -369,8 +369,8 @@ static void list_awaited(struct flush *f, struct neap_result *result, const char
   neap_member_list_unref(members);
 }
 
-/* Returns true if only DRAINED messages are missing for READY. */
-static bool is_draining(const struct flush *f)
+/* Returns true if only QUIESCED messages are missing for READY. */
+static bool is_quiescing(const struct flush *f)
 {
   if (f->phase != FLUSH_FETCHING) return false;
   for (uint32_t i = 0; i < f->layer.view->count; i++)
@@ -386,7 +386,7 @@ int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_
   char text[NEAP_ADDR_TEXT + 32];
   (void)argument;
   neap_result_record(result, NULL);
-  neap_result_string(result, "phase", is_draining(f) ? "draining" : phases[f->phase]);
+  neap_result_string(result, "phase", is_quiescing(f) ? "quiescing" : phases[f->phase]);
   if (layer->view)
     neap_result_string(result, "view", neap_view_text(layer->view, text, sizeof text));
   if (f->installed)

@@ -18,7 +18,7 @@ local PHASES = {
   blocking = { rank = 1, waits = "its own layers to stop sending" },
   reporting = { rank = 2, waits = "a report from %s" },
   fetching = { rank = 3, waits = "%s to forward missing multicasts" },
-  draining = { rank = 3, waits = "the last unicasts that %s sent before a change of layers" },
+  quiescing = { rank = 3, waits = "the last unicasts that %s sent before a change of layers" },
   ready = { rank = 4, waits = "%s to become ready" },
   installing = { rank = 5, waits = "its own layers to finish the old view" },
   leaving = { rank = 6, waits = "its departure, because it cannot run the group's layers" },
