@@ -114,9 +114,11 @@ describe("sequencer", function()
     g.sim:clear(loss)
     g.bob:send "b2"
     g:run "2s"
+    g.cho:send "c1"
+    g:run "1s"
     assert.is_true(g.bob.stack.rsvp.payloads_sent > 0)
     assert.same({}, send.missing)
-    for _, name in ipairs(THREE) do assert.equal("b1 b2", g:log(name)) end
+    for _, name in ipairs(THREE) do assert.equal("b1 b2 c1", g:log(name)) end
   end)
 
   it("loses and repeats nothing when the sequencer crashes at any point (JGRP-1449)", function()

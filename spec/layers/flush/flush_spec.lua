@@ -236,8 +236,11 @@ describe("flush", function()
       g.sim:heal()
       g:run_until(function() return g:phase "ann" == "reporting" end)
       g:run "500ms"
+      -- The order of the next view must not affect the ranking of the parts.
+      for _, name in ipairs(THREE) do g[name]:on("membership", function() return THREE end) end
       g.sim:kill "dan"
       g:agree(THREE)
+      assert.same(THREE, g:view("ann").members)
       for _, name in ipairs(THREE) do
         local view = g:view(name)
         assert.is_true(view.merged)
