@@ -36,7 +36,8 @@ void neap_cork_on_removal(struct neap_layer *layer)
   struct neap_msg *m;
   layer->cork = NEAP_CORK_NONE;
   while ((m = neap_batch_pop(&layer->corked_output))) {
-    if (m->present & layer->hdr_mask && !m->charge_count) {
+    if (m->present & layer->hdr_mask && (m->marks & NEAP_INTERNAL || !m->charge_count)) {
+      neap_gate_refund(m);
       neap_drop_msg(layer, m);
       continue;
     }

@@ -144,6 +144,13 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
   return true;
 }
 
+void neap_gate_refund(const struct neap_msg *m)
+{
+  struct neap_gate_class *class = class_of(m->stack, m->to);
+  class->admitted.bytes -= m->charge;
+  class->admitted.messages -= m->charge_count;
+}
+
 bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to)
 {
   struct neap_gate_class *class = class_of(stack, to);

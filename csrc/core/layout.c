@@ -167,6 +167,12 @@ static bool parse(struct parsed *p, const char *text)
   return true;
 }
 
+bool neap_layout_is_well_formed(const char *text)
+{
+  struct parsed parsed;
+  return parse(&parsed, text);
+}
+
 static void format_line(struct neap_text *text, const struct line *line)
 {
   neap_text_add(text, "%c\t%s", (char)line->mark, line->name);

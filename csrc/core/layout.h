@@ -55,6 +55,9 @@ static inline bool neap_layout_pending(const struct neap_layouts *layouts)
   return neap_layout_compare(&layouts->newest, &layouts->applied) > 0;
 }
 
+/* Returns true if `text` has the syntax of a layout. */
+bool neap_layout_is_well_formed(const char *text);
+
 /* Writes the text of epoch 0, which lists the running layers. */
 void neap_layout_describe(const struct neap_stack *stack, char text[NEAP_LAYOUT_SIZE]);
 

@@ -98,7 +98,7 @@ static bool decode(const struct neap_annotation *a, struct reported_layers *repo
   }
   if (r.fault || neap_reader_remaining(&r) >= sizeof layout->text) return false;
   memcpy(layout->text, r.at, neap_reader_remaining(&r));
-  return true;
+  return neap_layout_is_well_formed(layout->text);
 }
 
 /* Makes `layout` newer than `epoch` without changing its layers. The creator is derived from the id

@@ -500,7 +500,7 @@ static struct neap_msg *new_payload_beacon(struct rsvp *r, const struct request 
   m->charge_count = 1;
   m->request_id = 0;
   m->flags = (uint16_t)((m->flags & ~NEAP_OOB) | NEAP_RSVP);
-  m->marks |= NEAP_NO_LOOPBACK;
+  m->marks |= NEAP_INTERNAL | NEAP_NO_LOOPBACK;
   r->payloads_sent++;
   return m;
 }

@@ -188,6 +188,29 @@ describe("a group-wide change of layers", function()
       for _, name in ipairs(g.names) do assert.equal(sent, g[name].chatty.multicasts) end
     end))
 
+  it("does not deliver the beacons of a replaced rsvp layer", function()
+    local g, bodies = new_group {}, {}
+    g.cho:on("message", function(msg) table.insert(bodies, msg.body or "no body") end)
+    g.bob:send "x"
+    g.ann.stack:replace("rsvp", "rsvp", ALL)
+    assert(g.sim:run_until(function() return g.bob.stack.flush:status().phase == "reporting" end))
+    g.sim:spawn(function() g.bob:flush_sent() end)
+    g.sim:run "20s"
+    assert.same({ "x" }, bodies)
+  end)
+
+  it("ignores a malformed layout in a report", function()
+    local g = new_group {}
+    g.sim:stop_when { member = "ann", layer = "frag", direction = "down", header = "flush",
+      times = 1 }
+    g.sim:spawn(function() g.flushed = g.bob:flush() end)
+    assert.equal("stopped", select(2, g.sim:run "1s"))
+    g.sim:held_edit(1, { body = g.sim:held()[1].body:sub(1, -2) .. "?" })
+    g.sim:run "1s"
+    assert.is_true(g.flushed)
+    assert.same({ "ann", "bob", "cho" }, g.ann:view().members)
+  end)
+
   it("waits for a unicast of the old layers that has to be retransmitted", function()
     local g = new_group {}
     assert(change(g, "ann", "insert", wrap { key = 1 }, ABOVE_FLUSH))
