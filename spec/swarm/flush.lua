@@ -51,9 +51,6 @@ local function adjust_settings(plan, rng)
       -- The short timeout can expire before two silent crashes have been detected.
       with.flush = { timeout = not plan.drops_packets and "10s" or rng:pick { "2s", "10s" } }
       with.state_transfer = with.state_transfer or {}
-      -- Thousands of tiny chunks can take longer than flush.timeout to pass a window of a few
-      -- messages. A FETCH would wait behind them, and its receiver would be excluded.
-      if with.state_transfer.chunk_size == "100B" then with.state_transfer.chunk_size = "2kB" end
       with.state_transfer.mode = rng:pick(plan.state_modes)
     end
     seen[with] = true

@@ -113,6 +113,8 @@ struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
 {
   /* Flow control must not delay a flush: the credits may be tied up in multicasts that it holds. */
   struct neap_msg *m = neap_msg_new_internal(&f->layer, to, NEAP_NO_FC);
+  /* Nor must a backlog of unicasts, except that QUIESCED marks the end of that backlog. */
+  if (to && hdr.type != NEAP_FLUSH_QUIESCED) m->flags |= NEAP_OOB;
   hdr.creator = view->creator;
   hdr.view = view->number;
   *neap_flush_control_hdr_put(m, &f->layer) = hdr;
@@ -312,16 +314,9 @@ static void on_fetch(struct flush *f, struct neap_peer *from, struct neap_flush_
   f->idle_ticks = 0;
 }
 
-/* Stores the multicast inside a FORWARD. Takes ownership of `carrier`. */
-static void on_forward(
-  struct flush *f, struct neap_msg *carrier, const struct neap_flush_control_hdr *hdr)
+/* Stores the multicast inside a FORWARD as the stream's next. Takes ownership of `carrier`. */
+static void accept_forward(struct flush *f, struct flush_stream *s, struct neap_msg *carrier)
 {
-  struct flush_stream *s = find_stream(f, hdr);
-  if (!s || f->phase == FLUSH_IDLE || hdr->count != s->stored + 1) {
-    f->dropped_out_of_order++;
-    neap_drop_msg(&f->layer, carrier);
-    return;
-  }
   struct neap_slice bytes = {carrier->body, carrier->len};
   struct neap_msg *m = bytes.len ? neap_nested_decode(f->layer.stack, carrier->slab, bytes) : NULL;
   if (!m) {
@@ -330,11 +325,38 @@ static void on_forward(
     return;
   }
   neap_msg_set_from(m, f->installed->members[s - f->streams]);
-  m->seqno = hdr->original_seqno;
+  m->seqno = neap_flush_control_hdr_get(carrier, &f->layer)->original_seqno;
   accept(f, s, m, NULL);
   /* Like a reassembled message, `m` has no receipt. This tells the channel that it is reliable. */
   m->fragments = carrier;
   f->recovered++;
+}
+
+/* Stores the forwarded multicasts that are next in order. Takes ownership of `carrier`. */
+static void on_forward(
+  struct flush *f, struct neap_msg *carrier, const struct neap_flush_control_hdr *hdr)
+{
+  struct flush_stream *s = find_stream(f, hdr);
+  struct neap_msg **slot = NULL;
+  if (s && f->phase != FLUSH_IDLE && hdr->count - (s->stored + 1) < FLUSH_FETCH_COUNT) {
+    if (!s->forwards) s->forwards = calloc(FLUSH_FETCH_COUNT, sizeof *s->forwards);
+    NEAP_ASSERT(s->forwards);
+    slot = &s->forwards[hdr->count % FLUSH_FETCH_COUNT];
+  }
+  if (!slot) {
+    f->dropped_out_of_order++;
+    neap_drop_msg(&f->layer, carrier);
+    return;
+  }
+  if (*slot) neap_msg_free(*slot);
+  *slot = carrier;
+  /* A slot can be outdated, if the multicast has meanwhile arrived from its sender. */
+  while (*(slot = &s->forwards[(s->stored + 1) % FLUSH_FETCH_COUNT]) &&
+         neap_flush_control_hdr_get(*slot, &f->layer)->count == s->stored + 1) {
+    carrier = *slot;
+    *slot = NULL;
+    accept_forward(f, s, carrier);
+  }
   flush_on_progress(f);
 }
 
@@ -567,10 +589,9 @@ static void flush_check(const struct neap_layer *layer)
 static const struct neap_op flush_ops[] = {
   {"status",
     "Describes the running flush: phase (idle, blocking, reporting, fetching, quiescing, "
-    "ready, "
-    "installing or leaving), view, installed (the last view passed up), age, requested (this "
-    "member has "
-    "asked for another flush), waiting_for (member names) and waiting_for_addresses.",
+    "ready, installing or leaving), view, installed (the last view passed up), age, requested "
+    "(this member has asked for another flush), waiting_for (member names) and "
+    "waiting_for_addresses.",
     flush_op_status},
   {0},
 };

@@ -55,7 +55,9 @@ struct flush_copy {
  *                               |<- held ->|                                                     */
 struct flush_stream {
   uint64_t stable, delivered, stored;
-  struct neap_batch held;    /* Owned; the multicasts that arrived during the flush. */
+  struct neap_batch held; /* Owned; the multicasts that arrived during the flush. */
+  /* Owned, or NULL; FORWARD messages that arrived early, at position % FLUSH_FETCH_COUNT. */
+  struct neap_msg **forwards;
   struct flush_copy *copies; /* Owned ring, indexed by position modulo `capacity`. */
   uint64_t capacity;         /* A power of two, or 0. */
   /* The latest copies that share one slab: their number, and about how much of it they occupy. */

@@ -136,5 +136,8 @@ void flush_stream_close(struct flush *f, struct flush_stream *s)
 {
   flush_stream_purge(f, s, s->stored);
   neap_batch_free(&s->held);
+  for (unsigned i = 0; s->forwards && i < FLUSH_FETCH_COUNT; i++)
+    if (s->forwards[i]) neap_msg_free(s->forwards[i]);
+  free(s->forwards);
   free(s->copies);
 }

@@ -100,6 +100,18 @@ describe("flush", function()
       assert.equal(1500, g.ann.stack.flush.forwarded)
     end)
 
+    it("reorders forwarded multicasts", function()
+      g = form(THREE)
+      g.sim:drop { from = "cho", to = "bob" }
+      local delay = g.sim:delay { layer = "flush", type = "forward", count = 1, by = "500us" }
+      for _, body in ipairs { "c1", "c2", "c3" } do g.cho:send(body) end
+      g:run "5ms"
+      g.sim:kill "cho"
+      g:run "100ms"
+      assert.is_true(g.sim:hits(delay) > 0)
+      assert.equal("c1 c2 c3 {ann bob}", g:log "bob")
+    end)
+
     it("fetches from another member if the holder crashes too", function()
       g = form(FOUR)
       g:drop("forward", "ann", "bob")
@@ -306,6 +318,24 @@ describe("flush", function()
       assert.equal("{ann bob}", g:log "ann")
       assert.equal(0, g.ann.stack.flush.timeouts)
     end)
+
+    for _, route in ipairs { { "ann", "bob" }, { "bob", "ann" } } do
+      it(("is not caused by a backlog of unicasts from %s to %s"):format(unpack(route)), function()
+        g = form(THREE, { with = { flush = { timeout = "1s" } } })
+        local from, to = unpack(route)
+        g.sim:drop { from = "cho", to = "bob" }
+        g.cho:send "c1"
+        g:run "5ms"
+        -- The stack accepts these at once, and then takes about 2 s to send them.
+        g.sim:set { capacity = "1MB" }
+        assert(g[from]:send(("x"):rep(2000000), { to = to }))
+        g.sim:kill "cho"
+        g:run "10s"
+        assert.same({ "ann", "bob" }, g:view("ann").members)
+        assert.equal(1, g.bob.stack.flush.recovered)
+        assert.is_false(g:view("ann").merged)
+      end)
+    end
 
     it("does not count the time for which the member itself was paused", function()
       g = form(THREE, { with = { flush = { timeout = "20s" } } })
