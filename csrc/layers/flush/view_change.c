@@ -86,6 +86,17 @@ static bool awaits_any(const struct flush *f)
   return false;
 }
 
+/* Returns a member that has reported for a view that is newer than the proposed one, or NULL. */
+static struct neap_peer *find_member_ahead(const struct flush *f)
+{
+  const struct neap_view *view = f->layer.view;
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct flush_peer *p = neap_peer_state_find(&f->layer, view->members[i]);
+    if (p && p->report && p->report->proposed.number > view->number) return view->members[i];
+  }
+  return NULL;
+}
+
 /* ---- Steps ---- */
 
 static void send_report(struct flush *f)
@@ -214,7 +225,7 @@ static void unblock(struct flush *f)
   f->merge_rank = 0;
   f->flushes++;
   f->last_duration = neap_now(&f->layer) - f->blocked_at;
-  neap_timer_stop(&f->retry_timer);
+  if (!find_member_ahead(f)) neap_timer_stop(&f->retry_timer);
   flush_layers_unblock(f);
   neap_event_up(&f->layer, &NEAP_EVENT(unblock));
   if (f->covered_request_id)
@@ -274,6 +285,7 @@ void flush_on_control(
     if (p->report) previous = p->report->proposed;
     free(p->report);
     p->report = report;
+    if (hdr->view > f->layer.view->number && !f->retry_timer.armed) start_retry_timer(f);
   }
   /* A repeated message is not progress, and must not postpone the timeout. */
   if (!flush_refers_to(hdr, f->layer.view) || flush_same_view(previous, view)) return;
@@ -323,6 +335,10 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct flush *f = (struct flush *)layer;
   (void)timer;
+  /* The coordinator may have crashed before its view got here. The members that have the view would
+   * then blame this one for its missing report. */
+  struct neap_peer *ahead = find_member_ahead(f);
+  if (ahead) neap_event_down(layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(ahead)));
   /* REQUEST, FETCH, FORWARD and QUIESCED are unicasts, which a connection reset can discard. */
   if (f->phase == FLUSH_IDLE) {
     serve_requests(f);

@@ -337,6 +337,18 @@ describe("flush", function()
       end)
     end
 
+    it("does not blame a member that has missed the view of a crashed coordinator", function()
+      g = form(THREE)
+      g.sim:drop { from = "ann", to = "bob" }
+      g.sim:spawn(function() g.ann:flush() end)
+      g:run "5ms"
+      g.sim:kill("ann", { silent = true })
+      assert.same({ "idle", "reporting" }, { g:phase "bob", g:phase "cho" })
+      g:run "15s"
+      assert.equal("{bob cho}", g:log "bob")
+      assert.equal("{bob cho}", g:log "cho")
+    end)
+
     it("does not count the time for which the member itself was paused", function()
       g = form(THREE, { with = { flush = { timeout = "20s" } } })
       g.bob.stack.flush.timeout = "1s"
