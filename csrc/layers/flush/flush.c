@@ -389,6 +389,8 @@ static void on_control(
  * installed the pending view, and the message must not overtake it. Takes ownership of `m`. */
 static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
+  /* The sender's QUIESCED follows its backlog of unicasts. */
+  if (m->to && f->phase == FLUSH_FETCHING && flush_layers_await(f, m->from)) f->idle_ticks = 0;
   if (f->installed && !f->pending) {
     flush_layers_pass_up(f, m, out);
   } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.count >= MAX_DEFERRED) {

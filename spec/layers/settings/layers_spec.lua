@@ -188,6 +188,18 @@ describe("a group-wide change of layers", function()
       for _, name in ipairs(g.names) do assert.equal(sent, g[name].chatty.multicasts) end
     end))
 
+  it("waits for a backlog of unicasts for as long as it makes progress", function()
+    local g, received = new_group { with = { flush = { timeout = "1s" } } }, 0
+    g.cho:on("message", function() received = received + 1 end)
+    for n = 1, 5 do
+      g.sim:delay { from = "bob", to = "cho", body = "m" .. n, by = n * 400 .. "ms" }
+      g.bob:send("m" .. n, { to = "cho" })
+    end
+    assert(change(g, "ann", "insert", "sequencer", ABOVE_FLUSH))
+    assert.equal(5, received)
+    assert.equal(0, g.cho.stack.flush.timeouts)
+  end)
+
   it("does not deliver the beacons of a replaced rsvp layer", function()
     local g, bodies = new_group {}, {}
     g.cho:on("message", function(msg) table.insert(bodies, msg.body or "no body") end)
