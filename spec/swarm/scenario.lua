@@ -244,7 +244,8 @@ end
 function Scenario:crash(name)
   self.crashed = self.crashed + 1
   self.gone[name] = true
-  if self.addresses[name] then self.oracle:gone(self.addresses[name]) end
+  local address = self.addresses[name] or self.channels[name].address -- It may have no view yet.
+  if address then self.oracle:gone(address) end
   local silent = self.rng:chance(0.5)
   self:on_fault(silent and "kills, silent" or "kills, ordinary", name)
   self.sim:kill(name, { silent = silent })
