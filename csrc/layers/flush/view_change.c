@@ -19,7 +19,7 @@ enum {
   /* The retry timer expires this many times per `timeout`. Counting its expirations, instead of
    * reading the clock, keeps a member that was itself paused from suspecting the others. */
   TICKS_PER_TIMEOUT = 4,
-  /* A member that has not sent READY may itself be waiting for a crashed one. For this many
+  /* A member that has reported may itself be waiting for a crashed one. For this many
    * timeouts, only members that do not respond at all are therefore suspected. */
   READY_TIMEOUTS = 3,
   /* Bits of flush.merge_rank for each merge; enough for NEAP_MEMBERS_MAX parts. */
@@ -313,7 +313,17 @@ static void suspect_awaited(struct flush *f)
   }
 }
 
-/* A member that has not sent READY may lack the report of any other, which may have crashed. */
+/* Returns true if only QUIESCED messages are missing for READY. */
+static bool is_quiescing(const struct flush *f)
+{
+  if (f->phase != FLUSH_FETCHING) return false;
+  for (uint32_t i = 0; i < f->layer.view->count; i++)
+    if (must_forward(f, f->layer.view->members[i])) return false;
+  return true;
+}
+
+/* A member that has not sent QUIESCED or READY may lack the report of any other, which may have
+ * crashed. */
 static void verify_members(struct flush *f)
 {
   for (uint32_t i = 0; i < f->layer.view->count; i++)
@@ -325,7 +335,8 @@ static void verify_members(struct flush *f)
 static void on_timeout(struct flush *f)
 {
   f->timeouts++;
-  if (f->phase == FLUSH_READY && f->idle_ticks < READY_TIMEOUTS * TICKS_PER_TIMEOUT)
+  bool waits_indirectly = f->phase == FLUSH_READY || is_quiescing(f);
+  if (waits_indirectly && f->idle_ticks < READY_TIMEOUTS * TICKS_PER_TIMEOUT)
     verify_members(f);
   else
     suspect_awaited(f);
@@ -383,15 +394,6 @@ static void list_awaited(struct flush *f, struct neap_result *result, const char
   for (uint32_t i = 0; i < members->count; i++) append(result, NULL, members->entries[i].peer);
   neap_result_end(result);
   neap_member_list_unref(members);
-}
-
-/* Returns true if only QUIESCED messages are missing for READY. */
-static bool is_quiescing(const struct flush *f)
-{
-  if (f->phase != FLUSH_FETCHING) return false;
-  for (uint32_t i = 0; i < f->layer.view->count; i++)
-    if (must_forward(f, f->layer.view->members[i])) return false;
-  return true;
 }
 
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)

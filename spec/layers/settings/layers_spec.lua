@@ -200,6 +200,18 @@ describe("a group-wide change of layers", function()
     assert.equal(0, g.cho.stack.flush.timeouts)
   end)
 
+  it("does not blame a member that waits for the report of a crashed one", function()
+    local g = new_group { with = { flush = { timeout = "1s" } } }
+    g.sim:drop { layer = "flush", type = "report", from = "bob", to = "cho" }
+    g.ann.stack:insert("sequencer", ABOVE_FLUSH)
+    assert(g.sim:run_until(function() return g.ann.stack.flush:status().phase == "quiescing" end))
+    g.sim:kill("bob", { silent = true })
+    local excluded = {}
+    g.ann:on("view", function(view) table.insert(excluded, table.concat(view.left, " ")) end)
+    g.sim:run "10s"
+    assert.same({ "bob" }, excluded)
+  end)
+
   it("does not deliver the beacons of a replaced rsvp layer", function()
     local g, bodies = new_group {}, {}
     g.cho:on("message", function(msg) table.insert(bodies, msg.body or "no body") end)
