@@ -194,7 +194,8 @@ void neap_channel_refresh(struct neap_channel *channel);
 enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
 
 /* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
- * has not joined or has no membership layer. Further calls have no effect.
+ * has no membership layer or has not joined, except that a joiner with virtual synchrony first
+ * tells the group. Further calls have no effect.
  *
  * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while a slow link
  * or receiver makes progress. Until then the state remains JOINED: messages are delivered, but

@@ -389,6 +389,7 @@ end
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
 --- First waits up to gms.leave_timeout for earlier messages to reach their destinations, and longer
 --- while a slow link or receiver makes progress. If it gives up, it warns and still leaves.
+--- Once the sends that flow control has queued are out, further sends fail with "closed".
 --- In a callback with ordered delivery, it behaves as with `wait = false`, because the earlier
 --- messages may need a view that waits for the callback.
 ---@api channel:leave
