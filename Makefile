@@ -9,13 +9,14 @@ VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | pas
 
 # CPPFLAGS, CFLAGS and LDFLAGS belong to the user. They follow the required flags, so they win.
 pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
+LIBRARIES = libuv libedit libsodium libcares
 SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
 WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers
-LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit libuv libedit)
+LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))
 ALL_CFLAGS = $(OPT) -fPIC -fvisibility=hidden -pthread $(if $(SAN),$(SANITIZE)) $(CFLAGS)
 COMPILE = $(CC) $(LANGUAGE) $(WARNINGS) $(if $(WERROR),-Werror) $(CPPFLAGS) $(ALL_CFLAGS)
 LINK = $(CC) $(ALL_CFLAGS) $(LDFLAGS)
-LIBS = $(call pkg,--libs libuv libedit) -ldl -lm $(LDLIBS)
+LIBS = $(call pkg,--libs $(LIBRARIES)) -ldl -lm $(LDLIBS)
 
 # The version that the metric neap_build_info reports.
 LANGUAGE += -DNEAP_BUILD_VERSION=\"$(VERSION)\"
@@ -87,8 +88,8 @@ $(BUILD)/neap: lua/neap/cli/neap.sh.in $(BUILD)/source-dir
 	@$(call write_launcher,$@,$(BUILD),lua,$(BUILD)/lib)
 
 check-libraries:
-	@$(PKG_CONFIG) --exists luajit libuv libedit 2>/dev/null || { echo "neap: pkg-config cannot" \
-	  "find luajit, libuv and libedit; 'make deps' installs or lists what is missing" >&2; exit 1; }
+	@$(PKG_CONFIG) --exists luajit $(LIBRARIES) 2>/dev/null || { echo "neap: pkg-config cannot" \
+	  "find all of luajit $(LIBRARIES); 'make deps' installs or lists what is missing" >&2; exit 1; }
 
 ## deps: install the packages needed to build and run Neap, or list them if apt is missing
 deps:

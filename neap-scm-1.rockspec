@@ -1,7 +1,7 @@
 -- `luarocks make` in this directory installs the Lua module and the neap command. Use
 -- `make install` to get the C library and the manual page as well.
 --
--- LuaJIT, libuv, libedit and argparse come from the system; `make deps` installs
+-- LuaJIT, libuv, libedit, libsodium, c-ares and argparse come from the system; `make deps` installs
 -- or lists them. The build always uses LuaJIT's headers, whichever Lua 5.1 runs LuaRocks.
 
 rockspec_format = "3.0"

@@ -64,8 +64,8 @@ static const struct layout layouts[] = {
   FIELD(neap_msg, seqno, "uint64_t seqno")
   FIELD(neap_msg, request_id, "uint32_t request_id")
   FIELD(neap_msg, flags, "uint16_t flags")
+  FIELD(neap_msg, marks, "uint16_t marks")
   FIELD(neap_msg, type, "uint8_t type")
-  FIELD(neap_msg, marks, "uint8_t marks")
 
   BEGIN(neap_box)
   FIELD(neap_box, m, "struct neap_msg *m")

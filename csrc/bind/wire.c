@@ -240,7 +240,7 @@ void neap_wire_fill(
   memset(m, 0, wire->registry.size);
   m->type = (uint8_t)type;
   m->flags = (uint16_t)flags;
-  m->marks = (uint8_t)marks;
+  m->marks = (uint16_t)marks;
   m->body = (const uint8_t *)body;
   m->len = (uint32_t)len;
   wire->arena_used = 0;

@@ -240,7 +240,7 @@ static inline void set_slice(
   m->body = at;
   m->len = len;
   m->type = NEAP_TYPE_BYTES;
-  m->marks &= (uint8_t)~NEAP_NULL_BODY;
+  m->marks &= (uint16_t)~NEAP_NULL_BODY;
 }
 
 void neap_msg_set_slice(struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)

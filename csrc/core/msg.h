@@ -55,6 +55,9 @@ enum neap_mark {
   /* The multicast is delivered again as part of a state transfer. The transferred state may already
    * include its effect. */
   NEAP_REPLAYED = 128,
+  /* The multicast is meant for members outside the view too. Without IP multicast, the transport
+   * sends it to every address that it knows; see the add_seed event. */
+  NEAP_TO_SEEDS = 256,
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -122,8 +125,8 @@ struct neap_msg {
   uint32_t refs;
   uint32_t request_id; /* Identifies an RSVP send of the local application; otherwise 0. */
   uint16_t flags;      /* Bitwise OR of enum neap_flag. */
+  uint16_t marks;      /* Bitwise OR of enum neap_mark. */
   uint8_t type;        /* enum neap_msg_type */
-  uint8_t marks;       /* Bitwise OR of enum neap_mark. */
   /* 1 if this message counts against the send limits (core/gate.h), as application sends do;
    * otherwise 0. Of a fragmented message, only the last fragment counts. */
   uint8_t charge_count;

@@ -437,7 +437,7 @@ int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, 
   m->body = slab->at + at;
   m->len = len;
   if (m->type != NEAP_TYPE_NIO && m->type != NEAP_TYPE_FRAGMENT) m->type = NEAP_TYPE_BYTES;
-  m->marks &= (uint8_t)~NEAP_NULL_BODY;
+  m->marks &= (uint16_t)~NEAP_NULL_BODY;
   recount(neap_held(world));
   return 0;
 }

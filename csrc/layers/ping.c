@@ -179,6 +179,7 @@ static void send_request(struct ping *p, struct neap_slice wanted)
     .cluster = {(const uint8_t *)cluster, (uint32_t)strlen(cluster)},
     .initial = !p->layer.view,
   };
+  m->marks |= NEAP_TO_SEEDS;
   p->requests_sent++;
   neap_pass_down_msg(&p->layer, m);
 }

@@ -272,7 +272,7 @@ static void sequencer_down(struct neap_layer *layer, struct neap_batch *batch)
     if (m->to) continue;
     neap_sequencer_ext_hdr_drop(m, layer); /* The message may be a clone of a received one. */
     if (!(m->marks & NEAP_NO_LOOPBACK) || m->flags & NEAP_NO_RELIABILITY) continue;
-    m->marks &= (uint8_t)~NEAP_NO_LOOPBACK;
+    m->marks &= (uint16_t)~NEAP_NO_LOOPBACK;
     *neap_sequencer_ext_hdr_put(m, layer) =
       (struct neap_sequencer_ext_hdr){.type = NEAP_SEQUENCER_NO_LOOPBACK};
   }

@@ -95,8 +95,9 @@ static bool matches(const struct ifaddrs *entry, const struct neap_port_spec *sp
 {
   const struct neap_addr *bind = &spec->bind;
   if (!entry->ifa_addr) return false;
-  int family = spec->group.size == 16 ? AF_INET6 : AF_INET;
-  if (entry->ifa_addr->sa_family != family) return false;
+  int family = entry->ifa_addr->sa_family, size = spec->group.size ? spec->group.size : bind->size;
+  if (family != AF_INET && family != AF_INET6) return false;
+  if (size && size != (family == AF_INET ? 4 : 16)) return false;
   if (*spec->interface && strcmp(entry->ifa_name, spec->interface)) return false;
   if (is_wildcard(bind)) return true;
   struct neap_addr addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
@@ -143,15 +144,18 @@ static bool is_link_local(const struct neap_addr *addr)
 static const struct ifaddrs *best_match(
   const struct ifaddrs *list, const struct neap_port_spec *spec, const struct neap_addr *current)
 {
-  enum { IS_CURRENT = 1, IS_ROUTABLE = 2 };
+  enum { IS_IPV4 = 1, IS_EXTERNAL = 2, IS_CURRENT = 4, IS_ROUTABLE = 8 };
   const struct ifaddrs *best = NULL;
   int min_score = current->size && !is_link_local(current) ? IS_ROUTABLE : 0;
   for (const struct ifaddrs *entry = list; entry; entry = entry->ifa_next) {
     if (!matches(entry, spec)) continue;
     struct neap_addr addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
+    if (current->size && addr.size != current->size) continue;
     addr.port = current->port;
     int score = is_link_local(&addr) ? 0 : IS_ROUTABLE;
     if (neap_addr_equal(&addr, current)) score += IS_CURRENT;
+    if ((entry->ifa_flags & (IFF_RUNNING | IFF_LOOPBACK)) == IFF_RUNNING) score += IS_EXTERNAL;
+    if (addr.size == 4) score += IS_IPV4;
     if (score < min_score) continue;
     best = entry;
     min_score = score + 1;
@@ -166,7 +170,7 @@ static int unknown_interface(const char *name, struct neap_error *err)
   struct in6_addr ip;
   if (inet_pton(AF_INET, name, &ip) == 1 || inet_pton(AF_INET6, name, &ip) == 1)
     return neap_error(err, NEAP_SYSTEM,
-      "interface %s: no such interface (to select one by IP address, set udp.bind_addr)", name);
+      "interface %s: no such interface (to select one by IP address, set bind_addr)", name);
   struct if_nameindex *list = if_nameindex();
   if (!list) return neap_real_error(err, ENODEV, "interface %s", name);
   char names[(MAX_LISTED + 1) * (IF_NAMESIZE + 2)] = "";
@@ -184,7 +188,7 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
   struct neap_port_spec spec = *requested;
   struct ifaddrs *list;
   char text[NEAP_ADDR_TEXT], group[NEAP_ADDR_TEXT];
-  if (!is_wildcard(&spec.bind) && spec.bind.size != spec.group.size)
+  if (spec.group.size && !is_wildcard(&spec.bind) && spec.bind.size != spec.group.size)
     return neap_error(err, NEAP_SYSTEM, "bind %s: not the same IP version as the group %s",
       neap_addr_text(&spec.bind, text), neap_addr_text(&spec.group, group));
   if (*spec.interface && !if_nametoindex(spec.interface)) {
@@ -192,7 +196,8 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
     if (current->size) return neap_real_error(err, ENODEV, "interface %s", spec.interface);
     return unknown_interface(spec.interface, err);
   }
-  if (!*spec.interface && is_wildcard(&spec.bind) && bind_by_route(&spec, err)) return NEAP_SYSTEM;
+  if (spec.group.size && !*spec.interface && is_wildcard(&spec.bind) && bind_by_route(&spec, err))
+    return NEAP_SYSTEM;
   if (getifaddrs(&list)) return neap_real_error(err, errno, "cannot list network interfaces");
   const struct ifaddrs *entry = best_match(list, &spec, current);
   bool found = entry, up = entry && entry->ifa_flags & IFF_UP;
@@ -210,7 +215,9 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
   if (found) return neap_error(err, NEAP_SYSTEM, "interface %s: link is down", interface->name);
   if (!is_wildcard(&spec.bind))
     return neap_real_error(err, EADDRNOTAVAIL, "bind %s", neap_addr_text(&spec.bind, text));
-  return neap_error(err, NEAP_SYSTEM, "interface %s: %s", spec.interface,
-    current->size ? "its address was removed"
-                  : "no address of the same IP version as the multicast group");
+  const char *reason = "no address of the requested IP version";
+  if (spec.group.size) reason = "no address of the same IP version as the multicast group";
+  if (current->size) reason = "its address was removed";
+  return neap_error(
+    err, NEAP_SYSTEM, "interface %s: %s", *spec.interface ? spec.interface : "(any)", reason);
 }

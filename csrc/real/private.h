@@ -129,7 +129,8 @@ struct interface {
 };
 
 /* Selects a network interface by name, by bind address or, if neither is given, by the route to
- * the group. For a wildcard spec->bind, also selects an address: a routable one if possible, and
+ * the group. Without a group, it then prefers an interface that leads to other hosts, and IPv4.
+ * For a wildcard spec->bind, also selects an address: a routable one if possible, and
  * among equals `current`, the address in use, which may be the null address. A routable address is
  * never replaced by a link-local one. Returns 0, or a negative code with `err` set. */
 int neap_real_interface(const struct neap_port_spec *spec, const struct neap_addr *current,

@@ -3,7 +3,8 @@
  *   unicast  Bound to the member's physical address. It sends all packets, including multicasts,
  *            so that their source address identifies the member.
  *   group    Bound to the multicast address and port, which other members on the host share.
- *            It only receives, and joins the group on a single interface.
+ *            It only receives, and joins the group on a single interface. A port without a
+ *            multicast group lacks this socket.
  *
  * Group membership and the choice of the outgoing interface are lost when an interface is deleted.
  * A port that is not on the loopback interface therefore listens for link and address changes on a
@@ -142,18 +143,19 @@ static void enable_offload(struct real_port *p)
 {
   p->use_gso = p->port.spec.offload && !set_option(p->unicast.fd, SOL_UDP, UDP_SEGMENT, 0);
   p->use_gro = p->port.spec.offload && !set_option(p->unicast.fd, SOL_UDP, UDP_GRO, 1) &&
-               !set_option(p->group.fd, SOL_UDP, UDP_GRO, 1);
+               (p->group.fd < 0 || !set_option(p->group.fd, SOL_UDP, UDP_GRO, 1));
 }
 
 static void configure_buffers(struct real_port *p)
 {
   struct neap_port *port = &p->port;
   uint32_t receive_bytes = port->spec.receive_buffer, send_bytes = port->spec.send_buffer;
-  uint32_t unicast = set_buffer_size(p->unicast.fd, SO_RCVBUFFORCE, SO_RCVBUF, receive_bytes);
-  uint32_t group = set_buffer_size(p->group.fd, SO_RCVBUFFORCE, SO_RCVBUF, receive_bytes);
-  port->receive_granted = unicast < group ? unicast : group;
+  port->receive_granted = set_buffer_size(p->unicast.fd, SO_RCVBUFFORCE, SO_RCVBUF, receive_bytes);
   port->send_granted = set_buffer_size(p->unicast.fd, SO_SNDBUFFORCE, SO_SNDBUF, send_bytes);
   set_option(p->unicast.fd, SOL_SOCKET, SO_RXQ_OVFL, 1);
+  if (p->group.fd < 0) return;
+  uint32_t group = set_buffer_size(p->group.fd, SO_RCVBUFFORCE, SO_RCVBUF, receive_bytes);
+  if (group < port->receive_granted) port->receive_granted = group;
   set_option(p->group.fd, SOL_SOCKET, SO_RXQ_OVFL, 1);
 }
 
@@ -207,24 +209,31 @@ static int bind_unicast(struct real_port *p, const struct neap_addr *addr, struc
   return 0;
 }
 
+static int attach_group(
+  struct real_port *p, const struct interface *interface, struct neap_error *err)
+{
+  struct neap_addr group = p->port.spec.group;
+  if (group.size == 16 && !group.scope) group.scope = interface->index;
+  int code = bind_socket(&p->group, &group, true, err);
+  if (!code) code = join_group(p, interface, err);
+  if (!code) code = set_multicast_options(p, interface, err);
+  p->group_len = neap_real_sockaddr(&group, &p->group_name);
+  return code;
+}
+
 /* Sets the UDP sockets up for `interface`, unless they already are. */
 static int attach(struct real_port *p, const struct interface *interface, struct neap_error *err)
 {
   struct neap_port *port = &p->port;
-  struct neap_addr group = port->spec.group;
-  port->mtu = interface->mtu - (group.size == 16 ? NEAP_UDP6_HEADERS : NEAP_UDP4_HEADERS);
+  port->mtu = interface->mtu - (interface->addr.size == 16 ? NEAP_UDP6_HEADERS : NEAP_UDP4_HEADERS);
   if (port->mtu > MAX_DATAGRAM) port->mtu = MAX_DATAGRAM;
   bool is_bound =
     neap_addr_equal(&port->local, &interface->addr) && port->local.scope == interface->addr.scope;
   if (is_bound && p->interface_index == interface->index) return 0;
 
-  if (group.size == 16 && !group.scope) group.scope = interface->index;
   int code = is_bound ? 0 : bind_unicast(p, &interface->addr, err);
-  if (!code) code = bind_socket(&p->group, &group, true, err);
-  if (!code) code = join_group(p, interface, err);
-  if (!code) code = set_multicast_options(p, interface, err);
+  if (!code && port->spec.group.size) code = attach_group(p, interface, err);
   if (code) return code;
-  p->group_len = neap_real_sockaddr(&group, &p->group_name);
   p->interface_index = interface->index;
   p->filtering = false;
   p->filtered = 0;
@@ -363,7 +372,7 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   if (!code && !interface.is_loopback) code = open_netlink(p, err);
   if (!code && !interface.is_loopback) code = start_polling(p, &p->netlink, err);
   if (!code) code = start_polling(p, &p->unicast, err);
-  if (!code) code = start_polling(p, &p->group, err);
+  if (!code && p->group.fd >= 0) code = start_polling(p, &p->group, err);
   if (code) {
     destroy_port(p);
     return code;

@@ -270,9 +270,9 @@ static ALWAYS_INLINE uint32_t write_batch(const struct neap_pattern *p, struct n
 {
   struct neap_writer local = *w; /* A local copy can stay in registers. */
   uint32_t count = 0;
-  uint8_t all = NEAP_BACKGROUND;
+  uint16_t all = NEAP_BACKGROUND;
   for (; m; m = m->next, count++) {
-    if (m->type != NEAP_TYPE_BYTES || m->marks & NEAP_NULL_BODY) break;
+    if (m->type != NEAP_TYPE_BYTES || m->marks & (NEAP_NULL_BODY | NEAP_TO_SEEDS)) break;
     if (!write_message(p, &local, m, implicit, has_counter)) break;
     all &= m->marks;
   }

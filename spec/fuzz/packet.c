@@ -130,7 +130,7 @@ static void check_fastpath_read(
   neap_fastpath_begin_packet(&patterns);
   while (neap_packet_next(&slow, first, &slow_info)) {
     uint32_t size = write_first(registry, written, slow_info.order, slow_info.order_count);
-    uint8_t marks = first->marks;
+    uint16_t marks = first->marks;
     NEAP_ASSERT(neap_packet_next(&fast, first, &fast_info) && first->marks == marks);
     NEAP_ASSERT(write_first(registry, rewritten, fast_info.order, fast_info.order_count) == size);
     NEAP_ASSERT(!memcmp(written, rewritten, size) && slow.own_source == fast.own_source);

@@ -1001,7 +1001,7 @@ return {
       to = "q->run.count = 0;" },
     { id = 1312, specs = { "layers/sequencer_spec" },
       doc = "A sender does not count the multicasts that it does not deliver.",
-      from = "m->marks &= (uint8_t)~NEAP_NO_LOOPBACK;",
+      from = "m->marks &= (uint16_t)~NEAP_NO_LOOPBACK;",
       to = "" },
   },
   ["csrc/layers/settings/coordinator.c"] = {

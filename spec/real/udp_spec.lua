@@ -187,7 +187,7 @@ describe("udp socket setup #real", function()
     end)
     with_channel({ udp = { interface = "10.9.0.4" } }, function(_, _, detail)
       assert.equal("udp: cannot open: interface 10.9.0.4: no such interface "
-        .. "(to select one by IP address, set udp.bind_addr)", detail)
+        .. "(to select one by IP address, set bind_addr)", detail)
     end)
     with_channel({ udp = { bind_addr = "10.99.98.97" } }, function(_, code, detail)
       assert.equal("system", code)

@@ -36,6 +36,8 @@ probe() {
     library luajit libluajit-5.1-dev
     library libuv libuv1-dev
     library libedit libedit-dev
+    library libsodium libsodium-dev
+    library libcares libc-ares-dev
     lua_module argparse lua-argparse
     ;;
   test)

@@ -52,9 +52,9 @@ static void send_greeting(struct fd_sock *f, struct fd_sock_connection *c)
 {
   uint8_t bytes[FD_SOCK_MAX_FRAME];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  struct neap_addr addr = f->local;
+  struct neap_addr addr = f->advertised;
   /* JGroups needs a unique address even from a member without a listener. */
-  if (f->listener) addr.port = (uint16_t)f->local_port;
+  if (f->listener) addr.port = (uint16_t)(addr.port + f->local_port - f->local.port);
   neap_write_u32(&w, COOKIE);
   neap_write_u16(&w, f->version);
   struct neap_writer size = w;

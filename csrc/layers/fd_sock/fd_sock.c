@@ -208,9 +208,11 @@ static void on_neighbor_address(struct fd_sock *f, const struct neap_addr *addr)
   try_next_port(f);
 }
 
-static void on_local_address(struct fd_sock *f, const struct neap_addr *addr)
+static void on_local_address(
+  struct fd_sock *f, const struct neap_addr *advertised, const struct neap_addr *local)
 {
-  f->local = *addr;
+  f->advertised = *advertised;
+  f->local = *local;
   fd_sock_close_all(f, true);
   fd_sock_listen(&f->layer, &f->listen_timer);
   reconnect(f, 0);
@@ -442,7 +444,7 @@ static void on_address(struct fd_sock *f, const struct neap_get_physical_addr_ev
 {
   f->version = (uint16_t)answer->version;
   if (!answer->peer)
-    on_local_address(f, &answer->addr);
+    on_local_address(f, &answer->addr, &answer->local_addr);
   else if (answer->peer == f->neighbor)
     on_neighbor_address(f, &answer->addr);
 }
@@ -456,7 +458,8 @@ static enum neap_verdict fd_sock_event(struct neap_layer *layer, struct neap_eve
     on_address(f, &event->get_physical_addr);
     return NEAP_STOP;
   case NEAP_EVENT_PHYSICAL_ADDR_CHANGED:
-    on_local_address(f, &event->physical_addr_changed.addr);
+    on_local_address(
+      f, &event->physical_addr_changed.addr, &event->physical_addr_changed.local_addr);
     break;
   case NEAP_EVENT_PEER_RESOLVED:
     if (event->peer_resolved.peer == f->neighbor) query_address(f, f->neighbor);

@@ -67,8 +67,8 @@ struct fd_sock {
   uint64_t local_port, open_connections, connected, suspects;
   uint64_t connects, connect_failures, suspected, unsuspected, malformed;
 
-  struct neap_addr local; /* The transport's physical address. */
-  uint16_t version;       /* The transport's JGroups version. */
+  struct neap_addr local, advertised; /* The transport's addresses, which differ behind NAT. */
+  uint16_t version;                   /* The transport's JGroups version. */
   bool leaving;
 
   struct neap_stream *listener; /* Owned, or NULL. */

@@ -154,7 +154,7 @@ static void stamp(struct flush *f, struct neap_msg *m)
       .count = (uint32_t)++f->sent,
       .no_loopback = m->marks & NEAP_NO_LOOPBACK};
   /* The sender needs its own copy too, and every member needs the multicasts in order. */
-  m->marks &= (uint8_t)~NEAP_NO_LOOPBACK;
+  m->marks &= (uint16_t)~NEAP_NO_LOOPBACK;
   m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_SKIP_BARRIER);
 }
 

@@ -173,6 +173,8 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   m->type = NEAP_TYPE_EMPTY;
   if (to)
     *neap_merge_ext_hdr_put(m, &mg->layer) = (struct neap_merge_ext_hdr){.type = NEAP_MERGE_ACK};
+  else
+    m->marks |= NEAP_TO_SEEDS;
   neap_pass_down_msg(&mg->layer, m);
 }
 

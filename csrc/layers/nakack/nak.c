@@ -62,7 +62,7 @@ static bool use_multicast_naks(const struct nakack *n)
   if (!n->layer.view) return false;
   if (n->config.use_mcast_xmit_req != NAKACK_MCAST_NAK_AUTO)
     return n->config.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
-  return n->all_neap && n->layer.view->count >= LARGE_GROUP;
+  return n->all_neap && !n->layer.stack->fan_out && n->layer.view->count >= LARGE_GROUP;
 }
 
 /* Returns true if the sender's highest known seqno rose within THIRD_PARTY_XMIT_TIMEOUT. */

@@ -132,12 +132,13 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "use_mcast_xmit", AT(config.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Retransmit a message by multicast when three or more members request it or the path "
-           "is congested, instead of by unicast to each."},
+           "is congested, instead of by unicast to each. Ignored without IP multicast."},
   {NEAP_PARAM, "use_mcast_xmit_req", AT(config.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
     NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto",
     .live = NEAP_NOW,
     .doc = "Send NAKs by multicast, so that members missing the same messages can suppress "
-           "theirs. The value `auto` enables this in views of 32 or more Neap members."},
+           "theirs. The value `auto` enables this in views of 32 or more Neap members that "
+           "use IP multicast."},
   {NEAP_PARAM, "xmit_from_random_member", AT(config.xmit_from_random_member), "", 0,
     .type = NEAP_BOOL, .live = NEAP_NOW,
     .doc = "Send NAKs to a random member instead of only to the sender. To answer such NAKs, each "

@@ -667,7 +667,8 @@ static enum xmit_method choose_xmit_method(
   bool is_same = recent->seqno == seqno && recent->stream == sender;
   uint32_t slot = requester.peer->slot + 1;
   bool is_congested = s && stream == n->own && s->path.congestion.is_congested;
-  bool multicast = (requester.by_multicast || is_congested) && n->config.use_mcast_xmit;
+  bool may_multicast = n->config.use_mcast_xmit && !n->layer.stack->fan_out;
+  bool multicast = (requester.by_multicast || is_congested) && may_multicast;
 
   /* A record that is in use for another message is kept. The requester will retry. */
   if (!is_same && is_pending && n->pacer.paths) return XMIT_SUPPRESS;
@@ -677,7 +678,7 @@ static enum xmit_method choose_xmit_method(
     return multicast ? XMIT_MULTICAST : XMIT_UNICAST;
   }
   if (recent->multicast || recent->first == slot || recent->second == slot) return XMIT_SUPPRESS;
-  if (!multicast && (!recent->second || !n->config.use_mcast_xmit)) {
+  if (!multicast && (!recent->second || !may_multicast)) {
     recent->second = slot;
     return XMIT_UNICAST;
   }

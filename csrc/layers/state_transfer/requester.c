@@ -63,7 +63,7 @@ static struct neap_peer *choose_provider(struct state_transfer *s);
 static bool in_state(struct state_transfer *s, struct neap_msg *m)
 {
   struct state_peer *p = neap_peer_state_find(&s->layer, m->from);
-  m->marks &= (uint8_t)~NEAP_REPLAYED;
+  m->marks &= (uint16_t)~NEAP_REPLAYED;
   if (!p || !p->filtering) return false;
   if (!neap_seqno_after(m->seqno, p->start_seqno)) {
     s->skipped++;

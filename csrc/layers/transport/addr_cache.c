@@ -109,7 +109,14 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   if (up) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_VIEW) neap_transport_path_view(t, event->view.view);
+  if (event->kind == NEAP_EVENT_VIEW) {
+    neap_transport_path_view(t, event->view.view);
+    neap_transport_fan_out_view(t, event->view.view);
+  }
+  if (event->kind == NEAP_EVENT_ADD_SEED) {
+    neap_transport_add_seed(t, event->add_seed.addr, event->add_seed.lifetime);
+    return NEAP_STOP;
+  }
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
     if (!event->add_physical_addr.peer->self)
       add_address(t, event->add_physical_addr.peer, &event->add_physical_addr.addr);
@@ -122,6 +129,7 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
     const struct neap_addr_entry *p = query->peer ? neap_peer_state_find(layer, query->peer) : NULL;
     if (!query->peer || query->peer->self) query->addr = t->physical_addr;
     if (p && p->known) query->addr = p->physical_addr;
+    query->local_addr = t->local_addr;
     query->version = t->version;
     return NEAP_ANSWER;
   }

@@ -145,7 +145,8 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
     memcpy(at, body.at, body.len);
   else
     memset(at, 0, body.len);
-  t->send_packet(t, to ? &to->physical_addr : NULL, slab, begin, headers + body.len, background);
+  neap_transport_send(t, to ? &to->physical_addr : NULL, slab, begin, headers + body.len,
+    background ? NEAP_BACKGROUND : 0);
   recycle_slab(t, slab, w.at);
 }
 
@@ -170,7 +171,8 @@ static void transmit(struct neap_transport *t, struct neap_bundle *b)
   if (should_segment(t, b->to, len))
     neap_transport_send_segments(t, to, (struct neap_slice){begin, len}, b->background);
   else
-    t->send_packet(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len, b->background);
+    neap_transport_send(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len,
+      (b->marks & NEAP_TO_SEEDS) | (b->background ? NEAP_BACKGROUND : 0));
 }
 
 static void packet_send(struct neap_transport *t, struct neap_bundle *b)
@@ -278,6 +280,9 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
     t->dropped_no_address++;
     return;
   }
+  /* Other multicasts must not go to the seeds with it. */
+  bool alone = t->fan_out && m->marks & NEAP_TO_SEEDS;
+  if (alone && b->slab) packet_send(t, b);
   if (!b->slab) packet_open(t, b, false);
   if (!encode_fast(t, b, m) && !encode(t, b, m)) {
     packet_send(t, b);
@@ -287,7 +292,7 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
     if (!encode_fast(t, b, m) && !encode(t, b, m)) send_oversize(t, b, m);
   }
   if (m->flags & NEAP_DONT_BUNDLE) t->urgent = true;
-  if (m->flags & NEAP_DONT_BUNDLE || !b->slab) bundle_release(t, b);
+  if (m->flags & NEAP_DONT_BUNDLE || alone || !b->slab) bundle_release(t, b);
 }
 
 /* Adds a clone of the outgoing message `m` to the batch `up`, for delivery to this member. A clone

@@ -168,8 +168,9 @@ static void pass_batch_up(
   neap_pass_up(&t->layer, batch);
 }
 
-/* Decodes the messages of `p` and passes them up in batches. The packet header is already read. */
-static void read_all(struct neap_transport *t, struct neap_packet *p, struct neap_slab *slab)
+/* Decodes the messages of `p` and passes them up in batches. The packet header is already read.
+ * Returns false if the packet has no messages or an invalid one. */
+static bool read_all(struct neap_transport *t, struct neap_packet *p, struct neap_slab *slab)
 {
   struct neap_peer *self = t->layer.stack->self, *from = NULL;
   struct neap_batch batch = {0};
@@ -178,18 +179,20 @@ static void read_all(struct neap_transport *t, struct neap_packet *p, struct nea
   if (p->bits & NEAP_PACKET_LIST && !neap_addr_none(&p->src)) from = sender_of(t, &p->src);
   if (from && from->self) from = NULL;
   struct neap_batch_origin list = {from, neap_addr_none(&p->dest) ? NULL : self, slab};
-  while (p->left > 0) {
+  bool is_valid = p->left > 0;
+  while (is_valid && p->left > 0) {
     uint32_t run = from ? neap_packet_read_batch(p, BATCH, &list, &batch) : 0;
     t->messages_received += run;
     if (batch.count >= BATCH) pass_batch_up(t, &batch, slab);
     /* Use the general decoder below only for a message that the fast path could not decode. */
     if (run == BATCH || p->left <= 0) continue;
     struct neap_msg *m = neap_msg_new_received(from ? from : self, list.to, slab);
-    if (!read_next(t, p, &batch, m)) break;
+    is_valid = read_next(t, p, &batch, m);
   }
   if (!p->left && !p->r.fault && neap_reader_remaining(&p->r))
     neap_transport_count_bad(t, NEAP_FAULT_TRAILING);
   pass_batch_up(t, &batch, slab);
+  return is_valid;
 }
 
 /* Decodes and validates the packet header. On failure, counts the reason and returns false. */
@@ -247,23 +250,23 @@ static void observe_packet(
   if (multicast && !neap_addr_equal(from, &entry->physical_addr)) neap_transport_refresh(t, entry);
 }
 
-void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
+bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
   struct neap_stack *stack = t->layer.stack;
   struct neap_packet p;
 
-  if (neap_addr_equal(from, &t->physical_addr)) {
+  if (neap_addr_equal(from, &t->physical_addr) || neap_addr_equal(from, &t->local_addr)) {
     t->dropped_own++;
-    return;
+    return false;
   }
   t->source = from;
   if (!open_packet(t, &p, at, len)) {
     if (p.r.fault == NEAP_FAULT_VERSION)
       warn_version(t, p.version, (struct neap_slice){at, len}, from);
-    return;
+    return false;
   }
-  read_all(t, &p, slab);
+  bool is_valid = read_all(t, &p, slab);
   observe_packet(t, &p, len, from);
   struct neap_slab *whole = t->reassembled;
   if (whole) {
@@ -274,19 +277,10 @@ void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
   }
   if (!slab->background) stack->foreground = true;
   neap_stack_ready(stack);
+  return is_valid;
 }
 
 /* ---- Lifecycle ---- */
-
-bool neap_transport_parse_version(const char *text, uint16_t *version)
-{
-  unsigned major, minor, micro;
-  char trailing;
-  if (sscanf(text, "%u.%u.%u%c", &major, &minor, &micro, &trailing) != 3) return false;
-  if (major > 31 || minor > 31 || micro > 63) return false;
-  *version = (uint16_t)(major << 11 | minor << 6 | micro);
-  return true;
-}
 
 /* Returns true if the stack has a reliable multicast layer. Such a layer delivers this member's own
  * multicasts locally, so the transport must not loop them back too. */
@@ -319,6 +313,7 @@ void neap_transport_open(struct neap_transport *t)
   struct neap_stack *stack = t->layer.stack;
   t->cluster =
     (struct neap_slice){(const uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
+  stack->fan_out = t->fan_out;
   t->loopback = !looped_above(stack);
   /* Limit payloads to what fits in one datagram. A frag layer, if present, raises the limit
    * later. */
@@ -334,6 +329,7 @@ void neap_transport_close(struct neap_transport *t)
   neap_timer_stop(&t->reaper);
   neap_timer_stop(&t->relay_timer);
   neap_transport_bundler_close(t);
+  neap_transport_fan_out_close(t);
   neap_timer_stop(&t->check_timer);
   neap_timer_stop(&t->round_timer);
   neap_transport_discard_segments(t);

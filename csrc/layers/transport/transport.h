@@ -1,6 +1,8 @@
 /* Code shared by transport layers, independent of the socket type (TP in JGroups).
  *
  *   bundler.c      encodes outgoing messages into one open packet per destination
+ *   fanout.c       sends packets; emulates multicast where the network has none
+ *   endpoint.c     the local and the advertised address
  *   addr_cache.c   maps members to their physical addresses
  *   path.c         detects paths that drop large packets or multicasts
  *   segment.c      splits and reassembles packets that are too large for such a path
@@ -39,6 +41,7 @@ enum {
   /* Number of packets that can be reassembled from segments at once, in at most 4 MB. All senders
    * share these slots, so one can evict the incomplete packet of another. */
   NEAP_SEGMENT_SLOTS = 61,
+  NEAP_SEEDS_MAX = 2048, /* Number of seeds that are remembered; see fanout.c. */
 };
 
 /* An outgoing packet under construction. It collects the messages for one destination. */
@@ -53,7 +56,7 @@ struct neap_bundle {
   uint8_t *begin;
   uint8_t *count_at, *first; /* Positions of the message count and of the first message. */
   uint32_t count;            /* Messages in the packet. */
-  uint8_t marks;   /* Union of the marks of the messages, except those encoded as a batch. */
+  uint16_t marks;  /* Union of the marks of the messages, except those encoded as a batch. */
   bool background; /* The packet has only periodic traffic, such as heartbeats. */
 };
 
@@ -98,6 +101,12 @@ struct neap_mismatch {
   uint64_t expires_at; /* Time from which the entry can be reused. */
 };
 
+/* A physical address at which a member may be listening. */
+struct neap_seed {
+  struct neap_addr addr;
+  uint64_t expires_at;
+};
+
 /* Per-member state: an entry of the address cache. */
 struct neap_addr_entry {
   /* The member that this address belongs to. neap_peer_hold keeps the peer from being freed while
@@ -119,17 +128,22 @@ struct neap_addr_entry {
 
 struct neap_transport {
   struct neap_layer layer;
-  /* Sends `len` bytes at `at`, inside the borrowed buffer `slab`. Multicasts them if `to` is NULL.
+  /* Sends `len` bytes at `at`, inside the borrowed buffer `slab`. Multicasts them if `to` is NULL,
+   * which it never is with `fan_out`. Only neap_transport_send() calls this function.
    * `background` is true if the packet has only periodic traffic, such as heartbeats. */
   void (*send_packet)(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
   /* Hands the packets that send_packet has queued to the network. */
   void (*flush)(struct neap_transport *t);
+  /* The transport has no IP multicast, so a multicast is sent to each destination in turn. */
+  bool fan_out;
 
   /* params */
+  char *bind_addr, *interface, *external_addr, *version_text;
+  uint64_t bind_port, port_range, external_port;
   uint64_t max_packet, cache_max_size, cache_expiration, lookup_interval;
   /* gauges and counters */
-  uint64_t effective_max_packet, cached_addresses;
+  uint64_t local_port, effective_max_packet, cached_addresses;
   uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
     dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
     probes_ignored, path_checks, segmented;
@@ -138,7 +152,8 @@ struct neap_transport {
   uint64_t bad_log_due[NEAP_FAULTS]; /* Earliest time at which each fault is logged again. */
   const struct neap_addr *source;    /* Borrowed; valid only while a packet is being decoded. */
 
-  struct neap_addr physical_addr; /* This member's own address. */
+  struct neap_addr local_addr;    /* The address to which the transport is bound. */
+  struct neap_addr physical_addr; /* The address that it advertises, which differs behind NAT. */
   uint16_t version;
   /* True if the transport delivers this member's own multicasts locally. It does so only if the
    * stack has no reliable multicast layer to do that. */
@@ -173,6 +188,10 @@ struct neap_transport {
    * of each outgoing packet. */
   uint8_t mcast_hdr[NEAP_PACKET_MIN], ucast_hdr[NEAP_PACKET_MIN];
   uint32_t mcast_hdr_len, ucast_hdr_len;
+  struct neap_view *fan_out_view; /* Owned, or NULL. The members that receive multicasts. */
+  struct neap_seed *seeds;        /* Owned. */
+  struct neap_addr *destinations; /* Owned. Scratch space for the destinations of a multicast. */
+  uint32_t seed_count, seed_capacity, destination_capacity;
   struct neap_timer reaper;      /* Evicts unused entries from the address cache. */
   struct neap_timer relay_timer; /* Relays refusals to the other members on this host. */
 };
@@ -188,6 +207,37 @@ extern const struct neap_header neap_transport_headers[];
   {                                                                                                \
     NEAP_COUNTER, "bad_" name, NEAP_TRANSPORT_AT(bad) + 8 * (fault), "packets",                    \
       .doc = "Number of packets dropped, entirely or in part, because " reason "."                 \
+  }
+#define NEAP_TRANSPORT_ENDPOINT_ATTRS(default_port)                                                \
+  {NEAP_PARAM, "bind_addr", NEAP_TRANSPORT_AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",   \
+    .validate_text = neap_transport_validate_bind_addr,                                            \
+    .doc = "Local IP address. `auto` selects an address of the network interface named by the "    \
+           "`interface` parameter, preferably a routable one. Without an interface, it selects "   \
+           "127.0.0.1. \"0.0.0.0\" and \"::\" select one address of that IP version, on any "      \
+           "interface that leads to other hosts."},                                                \
+    {NEAP_PARAM, "interface", NEAP_TRANSPORT_AT(interface), "", .type = NEAP_TEXT, .text = "",     \
+      .validate_text = neap_transport_validate_interface,                                          \
+      .doc = "Network interface, for example eth0. Empty selects the interface whose address is "  \
+             "the `bind_addr` parameter."},                                                        \
+    {NEAP_PARAM, "bind_port", NEAP_TRANSPORT_AT(bind_port), "port", default_port, 0, 65535,        \
+      .doc = "Local port. 0 selects any free port."},                                              \
+    {NEAP_PARAM, "port_range", NEAP_TRANSPORT_AT(port_range), "ports", 10, 0, 1000,                \
+      .doc = "Number of following ports to try if `bind_port` is in use. Ignored if `bind_port` "  \
+             "is 0."},                                                                             \
+    {NEAP_PARAM, "external_addr", NEAP_TRANSPORT_AT(external_addr), "", .type = NEAP_TEXT,         \
+      .text = "", .validate_text = neap_transport_validate_external_addr,                          \
+      .doc = "IP address at which other members reach this one through NAT. Empty advertises the " \
+             "local address."},                                                                    \
+    {NEAP_PARAM, "external_port", NEAP_TRANSPORT_AT(external_port), "port", 0, 0, 65535,           \
+      .doc = "Port at which other members reach this one through NAT. 0 advertises the local "     \
+             "port."},                                                                             \
+    {NEAP_PARAM, "version", NEAP_TRANSPORT_AT(version_text), "", .type = NEAP_TEXT,                \
+      .text = "5.5.6", .validate_text = neap_transport_validate_version,                           \
+      .doc = "JGroups version written into each packet. Packets with a different major or minor "  \
+             "version are dropped."},                                                              \
+  {                                                                                                \
+    NEAP_GAUGE, "local_port", NEAP_TRANSPORT_AT(local_port), "port",                               \
+      .doc = "Port to which the transport is bound."                                               \
   }
 #define NEAP_TRANSPORT_ATTRS                                                                       \
   {NEAP_PARAM, "max_packet", NEAP_TRANSPORT_AT(max_packet), "bytes", 0, 0, NEAP_PACKET_MAX,        \
@@ -254,10 +304,49 @@ extern const struct neap_header neap_transport_headers[];
     NEAP_TRANSPORT_BAD("target", NEAP_FAULT_TARGET, "they were addressed to another member"),      \
     NEAP_TRANSPORT_BAD("java", NEAP_FAULT_JAVA, "decoding the payload requires Java")
 
+/* ---- endpoint.c ---- */
+
+/* Parameter validators: each returns NULL for valid text, or describes what is expected. */
+const char *neap_transport_validate_bind_addr(const char *text);
+const char *neap_transport_validate_external_addr(const char *text);
+const char *neap_transport_validate_interface(const char *text);
+const char *neap_transport_validate_version(const char *text);
+
+/* Sets t->version, spec->interface and spec->bind (with port 0) from the parameters. */
+void neap_transport_configure(struct neap_transport *t, struct neap_port_spec *spec);
+
+/* Records the address to which the transport is bound, and derives the advertised one. */
+void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr);
+
+/* Adds physical_address, local_address and multicast to the record of a `status` operation. */
+void neap_transport_address_status(const struct neap_transport *t, struct neap_result *result);
+
+/* ---- fanout.c ---- */
+
+/* Sends the packet of `len` bytes at `at`, inside the borrowed buffer `slab`, or multicasts it if
+ * `to` is NULL. `marks` may have NEAP_BACKGROUND and NEAP_TO_SEEDS. */
+void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks);
+
+/* Makes `addr` a seed for at least `lifetime` ns, or for ever if that is 0. Port 0 stands for
+ * bind_port. Does nothing with IP multicast, or if the address has another IP version. */
+void neap_transport_add_seed(struct neap_transport *t, struct neap_addr addr, uint64_t lifetime);
+
+/* Implements the `list_seeds` operation. Ignores `argument` and always returns 0. */
+int neap_transport_list_seeds(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
+
+/* Sends the partly filled packets to the previous view, and later multicasts to `view`. */
+void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *view);
+
+/* Frees the seeds and releases the view. */
+void neap_transport_fan_out_close(struct neap_transport *t);
+
 /* ---- receive.c ---- */
 
-/* Initializes the bundler and the address cache of `t`. The caller must first open its socket and
- * set the fields send_packet, flush, physical_addr, version, auto_packet and max_datagram. */
+/* Initializes the bundler and the address cache of `t`. The caller must first open its socket with
+ * neap_transport_configure() and neap_transport_set_local_addr(), and set the fields send_packet,
+ * flush, fan_out, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t);
 
 /* Sends the partly filled packets, frees the transport's buffers and stops its timer. Call this
@@ -270,15 +359,13 @@ void neap_transport_check(const struct neap_transport *t);
 /* Recomputes effective_max_packet after a change of max_packet, auto_packet or path_limit. */
 void neap_transport_update_max_packet(struct neap_transport *t);
 
-/* Converts a JGroups version such as "5.5.6" to its wire form. Returns false if it is invalid. */
-bool neap_transport_parse_version(const char *text, uint16_t *version);
-
 /* Counts a fault in the packet that is being decoded, and logs it at a limited rate. */
 void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault);
 
 /* Decodes the packet of `len` bytes at `at`, received from the physical address `from`, and passes
- * its messages up. Each message takes its own reference to `slab`, which contains the packet. */
-void neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
+ * its messages up. Each message takes its own reference to `slab`, which contains the packet.
+ * Returns true if the packet was well-formed and came from another member of this cluster. */
+bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
 
 /* ---- bundler.c ---- */
@@ -350,8 +437,8 @@ void neap_transport_discard_segments(struct neap_transport *t);
 /* Starts the periodic eviction of unused addresses. */
 void neap_transport_cache_open(struct neap_transport *t);
 
-/* Event handler for transports. For add_physical_addr, caches the peer's address and returns
- * NEAP_STOP. For get_physical_addr, stores the requested address in the event and returns
+/* Event handler for transports. For add_physical_addr and add_seed, stores the address and
+ * returns NEAP_STOP. For get_physical_addr, stores the requested address in the event and returns
  * NEAP_ANSWER. Returns NEAP_PASS for all other events. */
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up);
 

@@ -2,7 +2,8 @@
  *
  * Each member sends all its packets from one unicast socket, whose address the discovery layer
  * announces. A second socket receives the multicasts of the group. The world provides the pair as a
- * struct neap_port, so the same code runs on a real network and in the simulator.
+ * struct neap_port, so the same code runs on a real network and in the simulator. With
+ * multicast = false there is no second socket, and multicasts are emulated (fanout.c).
  *
  * Outgoing messages are bundled into packets per destination (bundler.c), and incoming packets are
  * validated and decoded (receive.c). Packets may be lost, duplicated or reordered; reliability is
@@ -22,8 +23,6 @@
 
 #include <stdio.h>
 
-enum { INTERFACE_NAME = sizeof((struct neap_port_spec *)0)->interface };
-
 /* Multicast counts as blocked if LOOPBACK_PACKETS were sent and, LOOPBACK_TIMEOUT later, none
  * has been received. Their local copies never cross the network, so packet loss plays no part. */
 enum { LOOPBACK_PACKETS = 4 };
@@ -36,11 +35,11 @@ enum { LOOPBACK_PACKETS = 4 };
 
 struct udp {
   struct neap_transport t;
-  char *group, *bind_addr, *interface, *version; /* params */
-  uint64_t bind_port, port_range, ip_ttl, receive_buffer, send_buffer;
-  bool offload;
-  uint64_t local_port, effective_receive_buffer, effective_send_buffer; /* gauges */
-  struct neap_port_counts counts;                                       /* counters */
+  char *group; /* params */
+  uint64_t ip_ttl, receive_buffer, send_buffer;
+  bool multicast, offload;
+  uint64_t effective_receive_buffer, effective_send_buffer; /* gauges */
+  struct neap_port_counts counts;                           /* counters */
   /* Copy of `counts` at the last packet loss warning. The next warning reports the increase since
    * then. */
   struct neap_port_counts warned;
@@ -54,23 +53,11 @@ struct udp {
   uint64_t loopback_due;    /* Time at which loopback_timer should fire. */
 };
 
-/* Parses an IP address without a port, such as "127.0.0.1" or "::1". Returns false if invalid. */
-static bool parse_ip(const char *text, struct neap_addr *addr)
-{
-  char with_port[NEAP_ADDR_TEXT];
-  const char *format = strchr(text, ':') ? "[%s]:0" : "%s:0";
-  int len = snprintf(with_port, sizeof with_port, format, text);
-  return len > 0 && (size_t)len < sizeof with_port && neap_addr_parse(with_port, addr) &&
-         addr->kind == NEAP_ADDR_IP;
-}
-
 static bool is_multicast(const struct neap_addr *a)
 {
   return a->kind == NEAP_ADDR_IP && a->port &&
          (a->size == 4 ? (a->bytes[0] & 0xf0) == 0xe0 : a->bytes[0] == 0xff);
 }
-
-/* Parameter validators: each returns NULL for valid text, or describes what is expected. */
 
 static const char *validate_group(const char *text)
 {
@@ -79,44 +66,16 @@ static const char *validate_group(const char *text)
   return valid ? NULL : "a multicast address and port such as \"239.7.7.7:7600\"";
 }
 
-static const char *validate_bind_addr(const char *text)
-{
-  struct neap_addr addr;
-  bool valid = !strcmp(text, "auto") || parse_ip(text, &addr);
-  return valid ? NULL : "an address such as \"127.0.0.1\", or \"auto\"";
-}
-
-static const char *validate_interface(const char *text)
-{
-  return strlen(text) < INTERFACE_NAME ? NULL : "the name of an interface such as \"eth0\"";
-}
-
-static const char *validate_version(const char *text)
-{
-  uint16_t version;
-  return neap_transport_parse_version(text, &version) ? NULL : "a version such as \"5.5.6\"";
-}
-
 #define AT(member) offsetof(struct udp, member)
 static const struct neap_attr udp_attrs[] = {
   {NEAP_PARAM, "group", AT(group), "", .type = NEAP_TEXT, .text = "239.7.7.7:7600",
     .validate_text = validate_group,
     .doc = "IP multicast address and port shared by all members (mcast_addr and mcast_port in "
            "JGroups)."},
-  {NEAP_PARAM, "bind_addr", AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",
-    .validate_text = validate_bind_addr,
-    .doc = "Local IP address of the unicast socket. `auto` selects an address of the network "
-           "interface named by the `interface` parameter, preferably a routable one, and follows "
-           "it when it changes. Without an interface, it selects 127.0.0.1."},
-  {NEAP_PARAM, "interface", AT(interface), "", .type = NEAP_TEXT, .text = "",
-    .validate_text = validate_interface,
-    .doc = "Network interface for multicast, for example eth0. Empty selects the interface whose "
-           "address is the `bind_addr` parameter."},
-  {NEAP_PARAM, "bind_port", AT(bind_port), "port", 0, 0, 65535,
-    .doc = "Local port of the unicast socket. 0 selects any free port."},
-  {NEAP_PARAM, "port_range", AT(port_range), "ports", 10, 0, 1000,
-    .doc = "Number of following ports to try if `bind_port` is in use. Ignored if `bind_port` is "
-           "0."},
+  {NEAP_PARAM, "multicast", AT(multicast), "", 1, .type = NEAP_BOOL,
+    .doc = "Use IP multicast (ip_mcast in JGroups). Otherwise a multicast is sent to each member "
+           "in turn, and discovery needs a source of addresses such as tcpping."},
+  NEAP_TRANSPORT_ENDPOINT_ATTRS(0),
   {NEAP_PARAM, "ip_ttl", AT(ip_ttl), "hops", 8, 0, 255,
     .doc = "Time to live of multicast packets. 0 keeps them on this host."},
   {NEAP_PARAM, "receive_buffer", AT(receive_buffer), "bytes", 8u << 20, 0, 1u << 30,
@@ -126,13 +85,7 @@ static const struct neap_attr udp_attrs[] = {
     .doc = "Send buffer size (SO_SNDBUF) to request. 0 uses the kernel's default."},
   {NEAP_PARAM, "offload", AT(offload), "", 1, .type = NEAP_BOOL,
     .doc = "Use UDP segmentation and receive offload (GSO and GRO) if the kernel supports them."},
-  {NEAP_PARAM, "version", AT(version), "", .type = NEAP_TEXT, .text = "5.5.6",
-    .validate_text = validate_version,
-    .doc = "JGroups version written into each packet. Packets with a different major or minor "
-           "version are dropped."},
   NEAP_TRANSPORT_ATTRS,
-  {NEAP_GAUGE, "local_port", AT(local_port), "port",
-    .doc = "Port to which the unicast socket is bound."},
   {NEAP_GAUGE, "effective_receive_buffer", AT(effective_receive_buffer), "bytes",
     .doc = "Socket receive buffer size reported by the kernel. Send window limits that are set "
            "to `auto` are derived from it."},
@@ -224,11 +177,12 @@ static void on_port_timer(struct neap_layer *layer, struct neap_timer *timer)
   u->outage = port->outage;
   u->t.auto_packet = port->mtu;
   neap_transport_update_max_packet(&u->t);
-  if (neap_addr_equal(&port->local, &u->t.physical_addr)) return;
+  if (neap_addr_equal(&port->local, &u->t.local_addr)) return;
   neap_warn(layer, NULL, "the local address has changed from %s to %s",
-    neap_addr_text(&u->t.physical_addr, before), neap_addr_text(&port->local, after));
-  u->t.physical_addr = port->local;
-  neap_event_up(layer, &NEAP_EVENT(physical_addr_changed, .addr = port->local));
+    neap_addr_text(&u->t.local_addr, before), neap_addr_text(&port->local, after));
+  neap_transport_set_local_addr(&u->t, &port->local);
+  neap_event_up(layer,
+    &NEAP_EVENT(physical_addr_changed, .addr = u->t.physical_addr, .local_addr = u->t.local_addr));
 }
 
 static void on_port_changed(struct neap_layer *layer)
@@ -283,21 +237,15 @@ static void on_packet(struct neap_layer *layer, struct neap_slab *slab, const ui
 static void make_port_spec(struct udp *u, struct neap_port_spec *spec)
 {
   *spec = (struct neap_port_spec){
-    .bind.kind = NEAP_ADDR_NONE,
+    .group.kind = NEAP_ADDR_NONE,
     .ttl = (uint8_t)u->ip_ttl,
     .loop = true,
     .receive_buffer = (uint32_t)u->receive_buffer,
     .send_buffer = (uint32_t)u->send_buffer,
     .offload = u->offload,
   };
-  bool valid = neap_addr_parse(u->group, &spec->group);
-  valid &= neap_transport_parse_version(u->version, &u->t.version);
-  if (strcmp(u->bind_addr, "auto"))
-    valid &= parse_ip(u->bind_addr, &spec->bind);
-  else if (!*u->interface)
-    valid &= parse_ip("127.0.0.1", &spec->bind);
-  NEAP_ASSERT(valid);
-  snprintf(spec->interface, sizeof spec->interface, "%s", u->interface);
+  if (u->multicast) neap_addr_parse(u->group, &spec->group);
+  neap_transport_configure(&u->t, spec);
 }
 
 /* ---- Handlers ---- */
@@ -309,9 +257,9 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   struct neap_port_spec spec;
   int code = 0;
   make_port_spec(u, &spec);
-  uint64_t last = u->bind_port ? u->bind_port + u->port_range : 0;
+  uint64_t last = u->t.bind_port ? u->t.bind_port + u->t.port_range : 0;
   if (last > 65535) last = 65535;
-  for (uint64_t port = u->bind_port; port <= last; port++) {
+  for (uint64_t port = u->t.bind_port; port <= last; port++) {
     struct neap_error port_err = {0};
     spec.bind.port = (uint16_t)port;
     code = world->class->port_open(world, layer, &spec, on_packet, &u->port, &port_err);
@@ -322,12 +270,12 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   }
   if (code) return code;
 
-  u->local_port = u->port->local.port;
+  neap_transport_set_local_addr(&u->t, &u->port->local);
   u->effective_receive_buffer = layer->stack->rx_buffer = u->port->receive_granted;
   u->effective_send_buffer = u->port->send_granted;
   u->t.send_packet = send_packet;
   u->t.flush = flush_port;
-  u->t.physical_addr = u->port->local;
+  u->t.fan_out = !u->multicast;
   u->t.auto_packet = u->port->mtu;
   u->t.max_datagram = u->port->max_datagram;
   neap_timer_init_background(layer, &u->warning_timer, warn_losses);
@@ -382,10 +330,9 @@ static void udp_check(const struct neap_layer *layer)
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct udp *u = (const struct udp *)layer;
-  char text[NEAP_ADDR_TEXT];
   (void)argument;
   neap_result_record(result, NULL);
-  neap_result_string(result, "physical_address", neap_addr_text(&u->t.physical_addr, text));
+  neap_transport_address_status(&u->t, result);
   neap_result_bool(result, "multicast_blocked", u->multicast_blocked);
   if (*u->port->outage.text) neap_result_string(result, "outage", u->port->outage.text);
   return 0;
@@ -393,13 +340,18 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
 
 static const struct neap_op udp_ops[] = {
   {"status",
-    "Returns physical_address, multicast_blocked (no multicast has ever arrived) and, while the "
-    "network interface is unusable, the reason as outage.",
+    "Returns physical_address (as advertised), local_address, multicast (IP multicast is used), "
+    "multicast_blocked (no multicast has ever arrived) and, while the network interface is "
+    "unusable, the reason as outage.",
     op_status},
   {"list_addresses",
     "Lists the address cache: member, physical_address and non_member (not in the view). A "
     "faulty path also has max_packet or multicast_blocked.",
     neap_transport_list_addresses},
+  {"list_seeds",
+    "Lists the addresses outside the cache that get discovery requests if IP multicast is not "
+    "used.",
+    neap_transport_list_seeds},
   {0},
 };
 
@@ -413,7 +365,7 @@ const struct neap_class neap_udp = {
   .headers = neap_transport_headers,
   .attrs = udp_attrs,
   .ops = udp_ops,
-  .readonly = "list_addresses status",
+  .readonly = "list_addresses list_seeds status",
   .open = udp_open,
   .down = udp_down,
   .event = neap_transport_event,

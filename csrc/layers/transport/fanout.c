@@ -1,0 +1,158 @@
+/* Hands encoded packets to the transport, and emulates multicast where the network has none.
+ *
+ * Without IP multicast, a multicast packet is encoded once and sent to each destination:
+ *
+ *   an ordinary multicast           the other members of the view
+ *   marked NEAP_TO_SEEDS, or sent   also every cached address and every seed
+ *   before the first view
+ *
+ * A seed is a physical address at which a member may be listening. Discovery layers supply seeds
+ * with add_seed events. The address of a member that has left the view becomes one as well, so that
+ * subgroups find each other after a partition even if neither has a configured seed.
+ *
+ * Invariant: a multicast goes to the view that was current when it entered the bundler. */
+
+#include "layers/transport/transport.h"
+
+#include "base/array.h"
+
+#include <stdlib.h>
+
+/* How long the address of a former member stays a seed. A longer partition heals only through the
+ * seeds of the discovery layer. The value is a guess. */
+#define FORMER_MEMBER_LIFETIME NEAP_S(86400)
+
+static bool is_own_address(const struct neap_transport *t, const struct neap_addr *addr)
+{
+  return neap_addr_equal(addr, &t->physical_addr) || neap_addr_equal(addr, &t->local_addr);
+}
+
+/* ---- Seeds ---- */
+
+/* Returns the entry for `addr`. If there is none, returns an expired entry, a new one or, if the
+ * table is full, the one that expires first. */
+static struct neap_seed *seed_entry(struct neap_transport *t, const struct neap_addr *addr)
+{
+  struct neap_seed *earliest = NULL;
+  for (uint32_t i = 0; i < t->seed_count; i++) {
+    struct neap_seed *seed = &t->seeds[i];
+    if (neap_addr_equal(&seed->addr, addr)) return seed;
+    if (!earliest || seed->expires_at < earliest->expires_at) earliest = seed;
+  }
+  bool has_expired = earliest && earliest->expires_at <= neap_now(&t->layer);
+  if (!has_expired && t->seed_count < NEAP_SEEDS_MAX) {
+    NEAP_ARRAY_RESERVE(t->seeds, t->seed_capacity, t->seed_count + 1);
+    earliest = &t->seeds[t->seed_count++];
+  }
+  *earliest = (struct neap_seed){.addr = *addr};
+  return earliest;
+}
+
+void neap_transport_add_seed(struct neap_transport *t, struct neap_addr addr, uint64_t lifetime)
+{
+  if (!addr.port) addr.port = (uint16_t)t->bind_port;
+  if (!t->fan_out || addr.kind != NEAP_ADDR_IP || !addr.port) return;
+  if (addr.size != t->local_addr.size) return; /* The socket cannot reach another IP version. */
+  struct neap_seed *seed = seed_entry(t, &addr);
+  uint64_t expires_at = UINT64_MAX, now = neap_now(&t->layer);
+  if (lifetime && lifetime < UINT64_MAX - now) expires_at = now + lifetime;
+  if (expires_at > seed->expires_at) seed->expires_at = expires_at;
+}
+
+int neap_transport_list_seeds(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct neap_transport *t = (const struct neap_transport *)layer;
+  char text[NEAP_ADDR_TEXT];
+  (void)argument;
+  neap_result_list(result, NULL);
+  for (uint32_t i = 0; i < t->seed_count; i++) {
+    const struct neap_seed *seed = &t->seeds[i];
+    if (seed->expires_at > neap_now(layer) && !is_own_address(t, &seed->addr))
+      neap_result_string(result, NULL, neap_addr_text(&seed->addr, text));
+  }
+  return 0;
+}
+
+/* ---- Destinations of a multicast ---- */
+
+static void add_destination(struct neap_transport *t, uint32_t *count, const struct neap_addr *addr)
+{
+  if (is_own_address(t, addr)) return;
+  NEAP_ARRAY_RESERVE(t->destinations, t->destination_capacity, *count + 1);
+  t->destinations[(*count)++] = *addr;
+}
+
+/* Fills t->destinations with the members of the view and returns their number. A member whose
+ * address is unknown is skipped and looked up. */
+static uint32_t collect_members(struct neap_transport *t)
+{
+  uint32_t count = 0;
+  for (uint32_t i = 0; i < t->fan_out_view->count; i++) {
+    struct neap_peer *member = t->fan_out_view->members[i];
+    const struct neap_addr_entry *p = member->self ? NULL : neap_transport_resolve(t, member);
+    if (p) add_destination(t, &count, &p->physical_addr);
+  }
+  return count;
+}
+
+static int compare_addrs(const void *a, const void *b)
+{
+  return neap_addr_compare(a, b);
+}
+
+/* Fills t->destinations with all cached addresses and seeds, each once. Returns their number. */
+static uint32_t collect_all(struct neap_transport *t)
+{
+  const struct neap_addr_entry *p;
+  uint32_t count = 0, unique = 1;
+  neap_each_peer (&t->layer, p)
+    if (p->known) add_destination(t, &count, &p->physical_addr);
+  for (uint32_t i = 0; i < t->seed_count; i++)
+    if (t->seeds[i].expires_at > neap_now(&t->layer)) add_destination(t, &count, &t->seeds[i].addr);
+  if (!count) return 0;
+  qsort(t->destinations, count, sizeof *t->destinations, compare_addrs);
+  for (uint32_t i = 1; i < count; i++)
+    if (!neap_addr_equal(&t->destinations[i], &t->destinations[unique - 1]))
+      t->destinations[unique++] = t->destinations[i];
+  return unique;
+}
+
+void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
+{
+  bool background = marks & NEAP_BACKGROUND;
+  if (to || !t->fan_out) {
+    t->send_packet(t, to, slab, at, len, background);
+    return;
+  }
+  uint32_t count = marks & NEAP_TO_SEEDS || !t->fan_out_view ? collect_all(t) : collect_members(t);
+  for (uint32_t i = 0; i < count; i++)
+    t->send_packet(t, &t->destinations[i], slab, at, len, background);
+}
+
+/* ---- Lifecycle ---- */
+
+void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *view)
+{
+  if (!t->fan_out) return;
+  neap_transport_flush(t);
+  for (uint32_t i = 0; i < view->left_count; i++) {
+    const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->left[i]);
+    if (p && p->known) neap_transport_add_seed(t, p->physical_addr, FORMER_MEMBER_LIFETIME);
+  }
+  neap_view_ref(view);
+  neap_view_unref(t->fan_out_view);
+  t->fan_out_view = view;
+}
+
+void neap_transport_fan_out_close(struct neap_transport *t)
+{
+  neap_view_unref(t->fan_out_view);
+  free(t->seeds);
+  free(t->destinations);
+  t->fan_out_view = NULL;
+  t->seeds = NULL;
+  t->destinations = NULL;
+  t->seed_count = t->seed_capacity = t->destination_capacity = 0;
+}
