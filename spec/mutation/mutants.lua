@@ -877,8 +877,8 @@ return {
   ["csrc/layers/nakack/sender.c"] = {
     { id = 2312, specs = { "scenarios/jgroups_interop_spec" },
       doc = "An announcement in nak mode has a NAKACK4 header.",
-      from = "solicits_ack && n->sender.mode == NAKACK_ACK",
-      to = "solicits_ack" },
+      from = "uint8_t variant = nakack_variant(n, n->sender.mode);",
+      to = "uint8_t variant = solicits_ack ? 2 : nakack_variant(n, n->sender.mode);" },
     { id = 301, specs = { "layers/nakack/nakack_spec" }, asserts = true,
       doc = "The sender purges messages that other members have not acked.",
       from = "if (neap_seqno_after(to, w->hd)) to = w->hd;",

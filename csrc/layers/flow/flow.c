@@ -123,8 +123,8 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
 {
   uint8_t number[9]; /* A compressed long: one length byte and up to eight value bytes. */
   struct neap_writer w = {number, number + sizeof number, false};
-  struct neap_msg *m =
-    neap_msg_new_internal(&f->layer, c->peer, NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_NO_FC);
+  /* JGroups passes a message with NO_FC to the application without looking for this header. */
+  struct neap_msg *m = neap_msg_new_internal(&f->layer, c->peer, NEAP_OOB | NEAP_DONT_BUNDLE);
   neap_write_clong(&w, bytes);
   neap_msg_set_body(m, number, (uint32_t)(w.at - number));
   m->type = NEAP_TYPE_LONG;

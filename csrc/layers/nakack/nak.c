@@ -93,7 +93,7 @@ static uint64_t send_nak(struct nakack *n, struct stream *s, uint64_t from, uint
 {
   struct neap_peer *destination = use_multicast_naks(n) ? NULL : nak_destination(n, s);
   struct neap_msg *m = neap_msg_new_internal(&n->layer, destination, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(s->mode)) =
+  *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, s->mode)) =
     (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = s->peer->addr};
   uint64_t last =
     neap_seqnos_write_missing(m, &s->win, from, to, (uint32_t)n->config.max_xmit_req_size);

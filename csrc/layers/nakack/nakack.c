@@ -44,8 +44,8 @@
 static const struct neap_header nakack_headers[] = {
   NEAP_HEADER_DEF(
     "nakack", NEAP_P_NAKACK2, 78, neap_nak_hdr, "NAKACK2 (nak mode): data, NAKs and announcements"),
-  NEAP_HEADER_DEF(
-    "nakack", NEAP_P_NAKACK3, 99, neap_nak_hdr, "NAKACK3: accepted from JGroups members"),
+  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK3, 99, neap_nak_hdr,
+    "NAKACK3: like NAKACK2, with the header of NAKACK4"),
   NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr,
     "NAKACK4 (ack mode): data, NAKs, announcements and acks"),
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
@@ -62,6 +62,11 @@ static const struct neap_attr nakack_attrs[] = {
            "all members have it. `ack`: receivers also send acks, and the sender keeps each "
            "message until all have acked it. A change applies from the next seqno and completes "
            "when all members have acked the change."},
+  {NEAP_PARAM, "protocol", AT(config.protocol), "", NAKACK_PROTOCOL_AUTO, .type = NEAP_CHOICE,
+    .choices = "auto NAKACK2 NAKACK3 NAKACK4",
+    .doc = "JGroups protocol whose header this member sends. It must be the one that the JGroups "
+           "members of the group use; Neap members accept all three. `auto` means NAKACK2 in nak "
+           "mode and NAKACK4 in ack mode."},
   {NEAP_PARAM, "mode_timeout", AT(config.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all members to ack a change of the `retransmission` "

@@ -30,6 +30,9 @@ enum {
   NAKACK_ACK,
 };
 
+/* Value `auto` of the `protocol` parameter. Any other value is an enum neap_nak_variant plus 1. */
+enum { NAKACK_PROTOCOL_AUTO };
+
 /* Values of the `use_mcast_xmit_req` parameter. */
 enum { NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_ON, NAKACK_MCAST_NAK_AUTO };
 
@@ -243,7 +246,8 @@ struct stream {
 
 /* Parameters, described in the attribute table in nakack.c. */
 struct nakack_config {
-  uint64_t retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay, ack_delay;
+  uint64_t protocol, retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay,
+    ack_delay;
   uint64_t window_bytes, window_messages, max_in_flight_bytes, congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
   uint64_t max_xmit_req_size, use_mcast_xmit_req, become_server_queue_size, first_seqno;
@@ -388,10 +392,10 @@ struct nakack {
   struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
 
-/* Returns the JGroups header format for data and NAKs: NAKACK4 if the sender's `mode` is
- * NAKACK_ACK, otherwise NAKACK2. */
-static inline uint8_t nakack_variant(uint8_t mode)
+/* Returns the JGroups header format for the messages of a stream in the given `mode`. */
+static inline uint8_t nakack_variant(const struct nakack *n, uint8_t mode)
 {
+  if (n->config.protocol != NAKACK_PROTOCOL_AUTO) return (uint8_t)(n->config.protocol - 1);
   return mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
 }
 

@@ -354,7 +354,7 @@ static void on_control(
     nakack_on_nak(n, m, hdr);
   } else if (hdr->type == NEAP_NAK_HIGHEST) {
     if (is_remote && m->len && s->peer->generation) on_probe(n, s, m);
-    bool solicits_ack = variant != NEAP_NAK_VARIANT_2 || m->flags & NEAP_RSVP;
+    bool solicits_ack = (variant == NEAP_NAK_VARIANT_4 && !m->len) || m->flags & NEAP_RSVP;
     if (is_remote) on_announcement(n, s, hdr->seqno, solicits_ack);
   } else if (hdr->type == NEAP_NAK_ACK) {
     nakack_on_ack(n, s, m, hdr->seqno);
@@ -395,11 +395,11 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
   }
 }
 
-/* Infers whether a JGroups sender expects acks from its header: NAKACK4 does, NAKACK2 does not. */
+/* Infers whether a JGroups sender expects acks from its header: only NAKACK4 does. */
 static void infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
   if (m->from->generation || !has_header(n, m, NAKACK_HDR)) return;
-  uint8_t mode = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_2 ? NAKACK_NAK : NAKACK_ACK;
+  uint8_t mode = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_4 ? NAKACK_ACK : NAKACK_NAK;
   if (mode == s->mode) return;
   s->mode = mode;
   nakack_on_progress(n, s);

@@ -118,7 +118,7 @@ static bool near_send_limit(const struct nakack *n)
  * when it becomes idle (JGRP-1904). It repeats the announcement with exponential backoff, so the
  * delay after an outage is at most about as long as the outage.
  *
- * An announcement with a NAKACK4 header or the RSVP flag solicits an ack.
+ * An announcement with a NAKACK4 header or the RSVP flag solicits an ack, unless it is a probe.
  *
  * The sender needs acks in ack mode, and in nak mode during a mode change, until a joiner's first
  * ack and near a send limit. It then announces until all members have applied everything. Otherwise
@@ -233,10 +233,9 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
 {
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, NEAP_OOB | NEAP_NO_FC);
   /* JGroups members outside the view get this too, and pass a message with the header of
-   * another protocol to their application. Nak mode therefore uses only the NAKACK2 header. */
-  if (solicits_ack && n->sender.mode == NAKACK_NAK) m->flags |= NEAP_RSVP;
-  uint8_t variant =
-    solicits_ack && n->sender.mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
+   * another protocol to their application. The header is therefore always that of the data. */
+  uint8_t variant = nakack_variant(n, n->sender.mode);
+  if (solicits_ack && variant != NEAP_NAK_VARIANT_4) m->flags |= NEAP_RSVP;
   *neap_nak_hdr_put_variant(m, &n->layer, variant) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = highest_transmitted(n)};
   n->stats.announcements_sent++;
@@ -363,7 +362,8 @@ static inline __attribute__((always_inline)) void sequence_message(
 {
   struct neap_window *w = &n->own->win;
   uint64_t seqno = w->high + 1;
-  struct neap_nak_hdr *hdr = neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n->sender.mode));
+  struct neap_nak_hdr *hdr =
+    neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, n->sender.mode));
   hdr->type = NEAP_NAK_MSG;
   hdr->seqno = seqno;
 

@@ -86,6 +86,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   struct peer *p = neap_peer_state(layer, peer);
   if (p->peer) return p;
   p->peer = peer;
+  p->variant = (uint8_t)u->protocol;
   p->mode = (uint8_t)u->retransmission;
   p->is_member = neap_in_view(layer->view, peer);
   p->left_at = neap_now(layer);

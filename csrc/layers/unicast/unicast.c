@@ -67,6 +67,9 @@ static const struct neap_attr unicast_attrs[] = {
            "`stable_interval`, or when a quarter of the send window is unacked. A change "
            "completes when all receivers have acked it. Connections to JGroups members always use "
            "`ack`."},
+  {NEAP_PARAM, "protocol", AT(protocol), "", 0, .type = NEAP_CHOICE, .choices = "UNICAST3 UNICAST4",
+    .doc = "JGroups protocol whose header this member sends. It must be the one that the JGroups "
+           "members of the group use; Neap members accept both."},
   {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all receivers to ack a change of the `retransmission` "

@@ -219,8 +219,8 @@ struct recv_conn {
 
 struct peer {
   struct neap_peer *peer; /* Borrowed; NULL until this state is initialized. */
-  /* The header format (UNICAST3 or UNICAST4) that the peer last used. Messages to the peer use the
-   * same format. */
+  /* The header format (UNICAST3 or UNICAST4) of messages to the peer: the one that the peer last
+   * used, or else the `protocol` parameter. An incompatible joiner can thus read its rejection. */
   uint8_t variant;
   uint8_t mode;   /* Configured mode (ack or nak) for sending to this peer. */
   bool is_member; /* The peer is in the current view. */
@@ -252,7 +252,7 @@ struct recent_xmit {
 struct unicast {
   struct neap_layer layer;
   /* Parameters; unicast_attrs documents these and the metrics. */
-  uint64_t retransmission, mode_timeout, sync, congestion;
+  uint64_t protocol, retransmission, mode_timeout, sync, congestion;
   uint64_t window_messages, window_bytes, xmit_interval, gap_delay, tail_delay, ack_delay;
   uint64_t stable_interval, ack_threshold, max_xmit_req_size, sync_min_interval, max_buffered_early;
   uint64_t first_seqno, first_conn_id, first_timestamp;
