@@ -185,6 +185,14 @@ void neap_byte_counter_close(struct neap_byte_counter *counter)
   tracker_close(&counter->completion);
 }
 
+void neap_byte_counter_detach(struct neap_msg *m)
+{
+  if (!m->byte_counter) return;
+  m->byte_counter->bytes += m->len;
+  tracker_detach(m->stack, &m->byte_counter->completion, true);
+  m->byte_counter = NULL;
+}
+
 void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
 {
   struct neap_msg_watch *watch = calloc(1, sizeof *watch);
@@ -207,10 +215,7 @@ void neap_msg_release_trackers(struct neap_msg *m)
     if (advanced && !(m->marks & NEAP_BACKGROUND)) stack->foreground = true;
     tracker_detach(stack, &m->receipts->completion, advanced);
   }
-  if (m->byte_counter) {
-    m->byte_counter->bytes += m->len;
-    tracker_detach(stack, &m->byte_counter->completion, true);
-  }
+  neap_byte_counter_detach(m);
   for (struct neap_msg_watch *watch = m->watches, *next; watch; watch = next) {
     next = watch->next;
     stack->foreground = true;

@@ -139,6 +139,9 @@ static inline void neap_byte_counter_attach(struct neap_byte_counter *counter, s
   counter->completion.outstanding++;
 }
 
+/* Counts m->len now instead of when `m` is freed. Does nothing if `m` has no counter. */
+void neap_byte_counter_detach(struct neap_msg *m);
+
 /* ---- Watches ---- */
 
 /* A watch that notifies a layer when one message has been processed, for example so that it can

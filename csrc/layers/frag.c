@@ -8,6 +8,10 @@
  * the fragments into one buffer, but frees them only with the reassembled message, so that acks and
  * flow control credits wait until the application has processed it.
  *
+ * A JGroups sender needs credits for each fragment, so it could never finish a message that exceeds
+ * its credits. They are therefore returned to it as soon as the application has processed its
+ * earlier fragmented messages.
+ *
  * Each fragment fits in one packet. With IP fragmentation, one lost frame would instead lose a
  * whole datagram, whose other frames then occupy the receiver's reassembly memory (RFC 8900).
  *
@@ -31,7 +35,13 @@
  * is passed up at once; the layer keeps a peer's state alive (neap_peer_hold) exactly while it has
  * partial messages from that peer.
  *
- * Source: FRAG2 in JGroups, with the same wire format. */
+ * Source: FRAG2, FRAG3 and FRAG4 in JGroups, with the same wire formats. The layer sends the one
+ * that `protocol` names and receives all three. They differ as follows:
+ *
+ *            header                          a serialized message
+ *   FRAG2    id, index, count                starts with its type; the header has `encoded`
+ *   FRAG3    also total length and offset    the same
+ *   FRAG4    as FRAG2                        lacks its type; its fragments have type FRAGMENT */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -58,6 +68,9 @@ enum { MEMBER_BYTES_MAX = 4 * MESSAGE_MAX, MEMBER_PARTIALS_MAX = 32768 };
  * be assumed to arrive in order only if their flags are equal. KIND_REPLAYED marks a multicast that
  * nakack delivers again for a state transfer. */
 enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
+
+/* Values of the `protocol` parameter. */
+enum { FRAG2, FRAG3, FRAG4 };
 
 /* A message that is being reassembled. */
 struct partial {
@@ -108,13 +121,16 @@ struct peer {
   uint64_t nonmember_since;
   /* A merge has cut off the sender's multicasts up to this seqno. 0 once they are discarded. */
   uint64_t skipped_to;
+  /* JGroups senders only: the reassembled unicasts [0] and multicasts [1] that the application has
+   * not processed yet. */
+  uint32_t unprocessed[2];
 };
 
 struct frag {
   struct neap_layer layer;
-  uint64_t frag_size, max_message, max_partials, max_partial_bytes;         /* params */
-  uint64_t effective_frag_size, partials, partial_bytes;                    /* gauges */
-  uint64_t fragmented, frags_sent, frags_received, reassembled, serialized; /* counters */
+  uint64_t protocol, frag_size, max_message, max_partials, max_partial_bytes; /* params */
+  uint64_t effective_frag_size, partials, partial_bytes;                      /* gauges */
+  uint64_t fragmented, frags_sent, frags_received, reassembled, serialized;   /* counters */
   uint64_t duplicates, abandoned, malformed;
   /* Earliest time for the next warning about a discarded incomplete message. Such warnings are
    * limited to one per second. */
@@ -128,13 +144,23 @@ struct frag {
 };
 
 NEAP_HEADER_ACCESSORS(neap_frag_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_frag3_hdr, 1);
+
+/* Variants of neap_frag_hdr, in the order of frag_headers. */
+enum { VARIANT_FRAG2, VARIANT_FRAG4 };
 
 static const struct neap_header frag_headers[] = {
   NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "identifies a fragment and its message"),
+  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_4, 52, neap_frag_hdr, "the same, with the id of FRAG4"),
+  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "the same with an offset (FRAG3)"),
   {0},
 };
 #define AT(member) offsetof(struct frag, member)
 static const struct neap_attr frag_attrs[] = {
+  {NEAP_PARAM, "protocol", AT(protocol), "", FRAG2, FRAG2, FRAG4, .type = NEAP_CHOICE,
+    .choices = "FRAG2 FRAG3 FRAG4",
+    .doc = "The JGroups protocol in whose format fragments are sent. It must be the one in the "
+           "stack of the JGroups members, if there are any. Neap members receive all three."},
   {NEAP_PARAM, "frag_size", AT(frag_size), "bytes", 60000, NEAP_FRAG_SIZE_MIN, 1 << 20,
     .live = NEAP_NOW,
     .doc = "Maximum fragment size. Fragments are smaller if the transport's packets are; see "
@@ -183,6 +209,43 @@ static const struct neap_constraint frag_constraints[] = {
     .reason = "receivers would discard large unreliable messages that send accepts"},
   {0},
 };
+
+/* ---- Headers ---- */
+
+static bool is_fragment(const struct frag *f, const struct neap_msg *m)
+{
+  return neap_frag_hdr_get(m, &f->layer) || neap_frag3_hdr_get(m, &f->layer);
+}
+
+/* Returns the fields that the headers of all three protocols have. `m` must be a fragment. */
+static struct neap_frag_hdr header_of(const struct frag *f, const struct neap_msg *m)
+{
+  const struct neap_frag3_hdr *hdr = neap_frag3_hdr_get(m, &f->layer);
+  if (!hdr) return *neap_frag_hdr_get(m, &f->layer);
+  return (struct neap_frag_hdr){
+    .id = hdr->id, .index = hdr->index, .count = hdr->count, .encoded = hdr->encoded};
+}
+
+/* Adds the header of f->protocol to a fragment that starts at `offset` of `length` bytes. */
+static void put_header(struct frag *f, struct neap_msg *fragment, struct neap_frag_hdr hdr,
+  uint32_t offset, uint32_t length)
+{
+  if (f->protocol == FRAG3) {
+    *neap_frag3_hdr_put(fragment, &f->layer) = (struct neap_frag3_hdr){.id = (uint32_t)hdr.id,
+      .index = hdr.index,
+      .count = hdr.count,
+      .length = length,
+      .offset = offset,
+      .encoded = hdr.encoded};
+    return;
+  }
+  if (f->protocol == FRAG4 && hdr.encoded) {
+    fragment->type = NEAP_TYPE_FRAGMENT;
+    hdr.encoded = false;
+  }
+  uint8_t variant = f->protocol == FRAG4 ? VARIANT_FRAG4 : VARIANT_FRAG2;
+  *neap_frag_hdr_put_variant(fragment, &f->layer, variant) = hdr;
+}
 
 /* ---- Partial messages ---- */
 
@@ -288,11 +351,13 @@ static void schedule_expiry(struct frag *f, struct peer *p)
 }
 
 /* Returns the reassembly record for the message that fragment `m` belongs to, creating the record
- * if needed. Returns NULL if the fragment's index or count is invalid. */
+ * if needed. Returns NULL if the fragment's index, count or offset is invalid. */
 static struct partial *get_partial(
   struct frag *f, const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
   struct peer *p = neap_peer_state(&f->layer, m->from);
+  const struct neap_frag3_hdr *range = neap_frag3_hdr_get(m, &f->layer);
+  if (range && (uint64_t)range->offset + m->len > range->length) return NULL;
   if (!hdr->count || hdr->count > NEAP_FRAG_COUNT_MAX || hdr->index >= hdr->count) return NULL;
   for (struct partial *t = p->first; t; t = t->next)
     if (t->id == hdr->id && t->kind == kind_of(m)) return t->count == hdr->count ? t : NULL;
@@ -435,7 +500,7 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
     fragment->charge = last || charge < frag_len ? charge : frag_len;
     charge -= fragment->charge;
     fragment->charge_count = last ? m->charge_count : 0;
-    *neap_frag_hdr_put(fragment, &f->layer) = hdr;
+    put_header(f, fragment, hdr, hdr.index * size, len);
     neap_batch_push(out, fragment);
   }
   f->fragmented++;
@@ -448,7 +513,8 @@ static void serialize_and_split(struct frag *f, struct neap_msg *m, struct neap_
 {
   struct neap_slab *slab = neap_nested_encode(m);
   f->serialized++;
-  split(f, m, slab, slab->at, slab->used, true, out);
+  uint32_t type_len = f->protocol == FRAG4 ? sizeof(uint16_t) : 0;
+  split(f, m, slab, slab->at + type_len, slab->used - type_len, true, out);
   neap_slab_free(neap_world_of(&f->layer), slab);
 }
 
@@ -481,8 +547,8 @@ static void frag_down(struct neap_layer *layer, struct neap_batch *batch)
 static bool insert_fragment(struct frag *f, struct partial *t, struct neap_msg *m, uint32_t index)
 {
   struct neap_msg **at = &t->frags;
-  while (*at && neap_frag_hdr_get(*at, &f->layer)->index > index) at = &(*at)->next;
-  if (t->delivered || (*at && neap_frag_hdr_get(*at, &f->layer)->index == index)) return false;
+  while (*at && header_of(f, *at).index > index) at = &(*at)->next;
+  if (t->delivered || (*at && header_of(f, *at).index == index)) return false;
   m->next = *at;
   *at = m;
   if (!index) t->first_frag = m;
@@ -504,28 +570,53 @@ static struct neap_msg *decode(struct frag *f, const struct partial *t, struct n
   return whole;
 }
 
-/* Builds the message from a complete set of fragments. Returns NULL if it is malformed. */
-static struct neap_msg *reassemble(struct frag *f, struct partial *t)
+/* Returns false if a FRAG3 header contradicts the sizes of the fragments, which are complete. */
+static bool has_valid_offsets(const struct frag *f, const struct partial *t)
+{
+  uint64_t offset = t->bytes;
+  for (const struct neap_msg *m = t->frags; m; m = m->next) {
+    const struct neap_frag3_hdr *hdr = neap_frag3_hdr_get(m, &f->layer);
+    offset -= m->len;
+    if (hdr && (hdr->offset != offset || hdr->length != t->bytes)) return false;
+  }
+  return true;
+}
+
+/* Returns the message that a complete set of fragments holds, or NULL if it is malformed. The
+ * buffer is sized by the bytes received, never by a length in a header. */
+static struct neap_msg *concatenate(struct frag *f, const struct partial *t)
 {
   struct neap_world *world = neap_world_of(&f->layer);
-  struct neap_frag_hdr hdr = *neap_frag_hdr_get(t->first_frag, &f->layer);
-  struct neap_slab *slab = neap_slab_new(world, (uint32_t)t->bytes);
+  struct neap_frag_hdr hdr = header_of(f, t->first_frag);
+  bool lacks_type = t->first_frag->type == NEAP_TYPE_FRAGMENT;
+  uint32_t type_len = lacks_type ? sizeof(uint16_t) : 0, len = type_len + (uint32_t)t->bytes;
+  struct neap_slab *slab = neap_slab_new(world, len);
+  struct neap_writer w = {slab->at, slab->at + type_len, false};
   struct neap_msg *whole;
-  slab->used = (uint32_t)t->bytes;
-  uint8_t *at = slab->at + t->bytes;
+  if (lacks_type) neap_write_u16(&w, (uint16_t)hdr.type);
+  slab->used = len;
+  uint8_t *at = slab->at + len;
   for (const struct neap_msg *m = t->frags; m; m = m->next) {
     at -= m->len;
     if (m->len) memcpy(at, m->body, m->len);
   }
-  if (hdr.encoded) {
+  if (hdr.encoded || lacks_type) {
     whole = decode(f, t, slab);
   } else {
     whole = neap_msg_clone(t->first_frag);
     neap_msg_set_slice(whole, slab, slab->at, slab->used);
     if (hdr.type == NEAP_TYPE_NIO) whole->type = NEAP_TYPE_NIO;
     neap_frag_hdr_drop(whole, &f->layer);
+    neap_frag3_hdr_drop(whole, &f->layer);
   }
   neap_slab_free(world, slab); /* The message has its own reference to the slab. */
+  return whole;
+}
+
+/* Builds the message from a complete set of fragments. Returns NULL if it is malformed. */
+static struct neap_msg *reassemble(struct frag *f, struct partial *t)
+{
+  struct neap_msg *whole = has_valid_offsets(f, t) ? concatenate(f, t) : NULL;
   if (whole) {
     whole->seqno = t->first_frag->seqno;
     whole->marks |= t->first_frag->marks & NEAP_REPLAYED;
@@ -555,10 +646,21 @@ static bool missed_first_fragment(const struct neap_msg *m, const struct neap_fr
   return !neap_seqno_after(m->seqno - hdr->index, gone);
 }
 
+/* Records that the application has processed a reassembled message of a JGroups sender. After the
+ * last one, returns the credits of the fragments that have arrived meanwhile. */
+static void on_processed(struct frag *f, const struct neap_peer *sender, bool is_mcast)
+{
+  struct peer *p = neap_peer_state_find(&f->layer, sender);
+  if (!p || !p->unprocessed[is_mcast] || --p->unprocessed[is_mcast]) return;
+  for (struct partial *t = p->first; t; t = t->next)
+    for (struct neap_msg *m = t->frags; m && !m->to == is_mcast; m = m->next)
+      neap_byte_counter_detach(m);
+}
+
 /* Takes ownership of a fragment. Returns the reassembled message if it is now complete, or NULL. */
 static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
 {
-  struct neap_frag_hdr hdr = *neap_frag_hdr_get(m, &f->layer);
+  struct neap_frag_hdr hdr = header_of(f, m);
   struct partial *t = get_partial(f, m, &hdr);
   f->frags_received++;
   if (t && missed_first_fragment(m, &hdr)) {
@@ -575,9 +677,15 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
     return NULL;
   }
   if (t->received == 1) abandon_older(f, t, m);
+  bool from_jgroups = !m->from->generation, is_mcast = !m->to;
+  if (from_jgroups && !t->peer->unprocessed[is_mcast]) neap_byte_counter_detach(m);
   struct neap_msg *whole = NULL;
   if (t->received == t->count) {
     whole = reassemble(f, t);
+    if (whole && from_jgroups) {
+      t->peer->unprocessed[is_mcast]++;
+      neap_msg_watch(&f->layer, whole, is_mcast, 0);
+    }
     f->partials--;
     t->delivered = true;
     if (!t->tagged || t->stored_in_order == t->count) partial_free(f, t);
@@ -590,12 +698,12 @@ static void frag_up(struct neap_layer *layer, struct neap_batch *batch)
   struct frag *f = (struct frag *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  if (!neap_batch_has(batch, layer, 0)) { /* The batch contains no fragments. */
+  if (!neap_batch_has(batch, layer, 0) && !neap_batch_has(batch, layer, 1)) { /* No fragments. */
     neap_pass_up(layer, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    if (neap_frag_hdr_get(m, layer)) m = on_fragment(f, m);
+    if (is_fragment(f, m)) m = on_fragment(f, m);
     if (m) neap_batch_push(&out, m);
   }
   enforce_limits(f);
@@ -619,13 +727,13 @@ static void send_stored(struct frag *f, struct partial *t, bool in_order)
  * rsvp layer can ack it. */
 static void on_stored(struct frag *f, const struct neap_stored_event *event)
 {
-  const struct neap_frag_hdr *hdr = neap_frag_hdr_get(event->msg, &f->layer);
-  struct partial *t = get_partial(f, event->msg, hdr);
+  struct neap_frag_hdr hdr = header_of(f, event->msg);
+  struct partial *t = get_partial(f, event->msg, &hdr);
   /* Ignore an invalid header here. It is counted as malformed when the fragment itself arrives. */
   if (!t) return;
   t->tagged = true;
   if (!t->event_msg) t->seqno = event->seqno;
-  if (!hdr->index && !t->event_msg) {
+  if (!hdr.index && !t->event_msg) {
     t->event_msg = neap_msg_clone(event->msg);
     t->conn_id = event->conn_id;
   }
@@ -645,6 +753,10 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
 {
   struct frag *f = (struct frag *)layer;
   (void)up;
+  if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
+    on_processed(f, event->msg_consumed.peer, event->msg_consumed.tag);
+    return NEAP_STOP;
+  }
   if (event->kind == NEAP_EVENT_DRAIN) f->barrier_closed = true;
   if (event->kind == NEAP_EVENT_RESUME_DELIVERY) f->barrier_closed = false;
   if (event->kind == NEAP_EVENT_VIEW || event->kind == NEAP_EVENT_RESUME_DELIVERY)
@@ -658,9 +770,8 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
     on_connection_ended(f, event->connection_expired.peer);
   if (event->kind != NEAP_EVENT_SENT && event->kind != NEAP_EVENT_STORED) return NEAP_PASS;
   struct neap_msg *m = event->kind == NEAP_EVENT_SENT ? event->sent.msg : event->stored.msg;
-  const struct neap_frag_hdr *hdr = neap_frag_hdr_get(m, layer);
-  if (!hdr) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_SENT) return hdr->index ? NEAP_STOP : NEAP_PASS;
+  if (!is_fragment(f, m)) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_SENT) return header_of(f, m).index ? NEAP_STOP : NEAP_PASS;
   on_stored(f, &event->stored);
   enforce_limits(f);
   return NEAP_STOP;
@@ -716,8 +827,8 @@ static void frag_check(const struct neap_layer *layer)
     uint64_t frag_bytes = 0, index = t->count;
     uint32_t received = 0;
     for (const struct neap_msg *m = t->frags; m; m = m->next, received++) {
-      NEAP_ASSERT(neap_frag_hdr_get(m, layer)->index < index);
-      index = neap_frag_hdr_get(m, layer)->index;
+      NEAP_ASSERT(header_of(f, m).index < index);
+      index = header_of(f, m).index;
       frag_bytes += m->len;
     }
     NEAP_ASSERT(frag_bytes == t->bytes && t->bytes <= t->peer->bytes && t->peer->entries);

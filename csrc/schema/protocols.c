@@ -42,7 +42,7 @@ const struct neap_header neap_known_headers[] = {
     "merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr, "discovery of subgroups to merge"),
   NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "fragment (FRAG2)"),
   NEAP_HEADER_DEF("frag", NEAP_P_FRAG_4, 52, neap_frag_hdr, "fragment (FRAG4)"),
-  NEAP_HEADER_DEF("frag3", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "fragment with a byte offset"),
+  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "fragment with a byte offset (FRAG3)"),
   NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credits for multicasts"),
   NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits for unicasts"),
   NEAP_HEADER_DEF("sequencer", NEAP_P_SEQUENCER, 61, neap_sequencer_hdr, "total order"),

@@ -553,7 +553,7 @@ return {
       from = "if (t && missed_first_fragment(m, &hdr)) {",
       to = "if (!t) {" },
     { id = 841, specs = { "layers/frag_spec" }, asserts = true,
-      from = "while (*at && neap_frag_hdr_get(*at, &f->layer)->index > index) at",
+      from = "while (*at && header_of(f, *at).index > index) at",
       to = "while (*at) at" },
     { id = 842, specs = { "layers/frag_spec" }, asserts = true,
       from = "t->bytes += m->len; f->partial_bytes += m->len;",

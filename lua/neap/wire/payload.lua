@@ -191,12 +191,20 @@ local gms_kinds = { [C.NEAP_GMS_JOIN_RSP] = "join_rsp", [C.NEAP_GMS_VIEW] = "vie
   [C.NEAP_GMS_INSTALL_MERGE] = "view_digest", [C.NEAP_GMS_DIGEST_RSP] = "view_digest",
   [C.NEAP_GMS_INSTALL_DIGEST] = "view_digest", [C.NEAP_GMS_GET_VIEW] = "view_id_opt" }
 
+-- True if the body is only a part of the one that the message's other headers and flags describe.
+local function is_fragment(message)
+  for _, header in ipairs(message.headers) do
+    if header.name == "frag" then return true end
+  end
+  return false
+end
+
 -- Returns the header of `message` that has this class id and `type`. Returns nil if there is none,
--- or if the body is only a fragment of the one that the header describes.
+-- or if the message is a fragment.
 local function find_extension(message, class, type)
+  if is_fragment(message) then return nil end
   local found
   for _, header in ipairs(message.headers) do
-    if header.name == "frag" then return nil end
     if header.class == class and header.fields.type == type then found = header end
   end
   return message.type == "bytes" and message.body and found or nil
@@ -214,7 +222,7 @@ end
 ---@return string? kind nil if the payload is absent or opaque
 function payload.kind(message)
   if message.type == "object" or message.type == "long" then return message.type end
-  if message.type ~= "bytes" or not message.body then return nil end
+  if message.type ~= "bytes" or not message.body or is_fragment(message) then return nil end
   for _, header in ipairs(message.headers) do
     if header.class == C.NEAP_PING_CLASS then return "records" end
     if header.class == C.NEAP_GMS_CLASS then
