@@ -231,6 +231,12 @@ soak: built-for-tests
 	@$(WITH_BUILD) NEAP_OUTAGE=30 luajit $$(command -v busted) --ignore-lua \
 	  --filter "interface outage" spec/real/multiprocess_spec.lua
 
+## interop: run the specs against JGroups (SHORT=1; SPECS, CONFIGS, ROLES, VERSIONS select some)
+interop: built-for-tests
+	@$(DEPS) java
+	@$(WITH_BUILD) NEAP_CONFIGS="$(CONFIGS)" NEAP_ROLES="$(ROLES)" NEAP_VERSIONS="$(VERSIONS)" \
+	  luajit spec/interop/main.lua $(JOBS) $(if $(SHORT),--short) $(SPECS)
+
 ## mutants: check that the specs detect each deliberate bug (N="301 302" selects some)
 mutants: built-for-tests
 	@luajit spec/mutation/main.lua $(BUILD) $(N)
@@ -318,5 +324,5 @@ help:
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  deps doc format fuzz fuzz-live fuzz-repl help install install-lua lint mutant mutants repl run \
-  shrink sim soak test test-full uninstall FORCE
+  deps doc format fuzz fuzz-live fuzz-repl help install install-lua interop lint mutant mutants \
+  repl run shrink sim soak test test-full uninstall FORCE

@@ -62,6 +62,10 @@ probe() {
     # Only root can create network namespaces.
     [ "$(id -u)" != 0 ] || { program ip iproute2 && program nft nftables; }
     ;;
+  java)
+    program javac default-jdk-headless
+    program mvn maven
+    ;;
   systemd) program systemd-analyze systemd ;;
   prometheus) program promtool prometheus ;;
   format) program clang-format clang-format ;;

@@ -59,7 +59,9 @@ local function plan_jobs(variant, log_dir)
       :format(TIMEOUT_SECONDS, FEW_SEEDS, variant.lua, filter, path, log, log)
     jobs[#jobs + 1] = { path = path, log = log, command = command, real = real }
   end
-  local paths = build.run(("find %s -name '*_spec.lua' | sort"):format(variant.paths or "spec"))
+  -- The specs in spec/interop need Java, and have their own runner.
+  local paths = build.run(("find %s -name '*_spec.lua' ! -path 'spec/interop/*' | sort")
+    :format(variant.paths or "spec"))
   for path in paths:gmatch "[^\n]+" do
     add(path, false)
     if variant.real and read_file(path):find "#real" then add(path, true) end

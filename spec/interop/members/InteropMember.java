@@ -1,0 +1,287 @@
+// A JGroups member that ../harness.lua controls. member.lua is its counterpart for Neap, and
+// describes the commands, the output and the format of messages and states.
+
+import java.io.*;
+import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
+import java.util.*;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.logging.*;
+import java.util.stream.Collectors;
+import org.jgroups.*;
+import org.jgroups.stack.Protocol;
+import org.jgroups.stack.ProtocolStack;
+import org.jgroups.util.MessageBatch;
+import org.jgroups.util.Util;
+
+public class InteropMember implements Receiver {
+  static final byte MAGIC = (byte) 0xA7;
+  static final int HEADER_BYTES = 7, PERIOD = 251, MAX_STRAYS = 10;
+
+  /** What has been delivered of one stream. */
+  static class Stream {
+    final BitSet seen = new BitSet();
+    boolean multicast;
+    int count, first, highest, duplicates, reordered, corrupt, oob, smallest, largest;
+  }
+
+  /** Reports suspicions before they are verified, and changes nothing. */
+  static class SuspicionTap extends Protocol {
+    @Override public Object up(Event event) {
+      if (event.getType() == Event.SUSPECT) {
+        for (Address peer : event.<Collection<Address>>getArg())
+          emit("event", "suspect", "peer", peer);
+      }
+      return up_prot.up(event);
+    }
+
+    @Override public void up(MessageBatch batch) { up_prot.up(batch); }
+  }
+
+  final String name;
+  final Map<Integer, Stream> streams = new TreeMap<>(); // Guarded by this, like the strays.
+  final List<String> strays = new ArrayList<>();
+  final Set<Integer> stopped = ConcurrentHashMap.newKeySet();
+  int strayCount;
+  volatile JChannel channel;
+  volatile Map<String, String> provided = Map.of();
+  volatile Map<String, Object> fetched;
+
+  InteropMember(String name) { this.name = name; }
+
+  // ---- Output ----
+
+  static Map<String, Object> table(Object... pairs) {
+    Map<String, Object> table = new LinkedHashMap<>();
+    for (int i = 0; i < pairs.length; i += 2) table.put((String) pairs[i], pairs[i + 1]);
+    return table;
+  }
+
+  static String json(Object value) {
+    if (value == null || value instanceof Number || value instanceof Boolean) return "" + value;
+    if (value instanceof Collection<?> list)
+      return list.stream().map(InteropMember::json).collect(Collectors.joining(",", "[", "]"));
+    if (value instanceof Map<?, ?> map) {
+      return map.entrySet().stream().map(e -> json("" + e.getKey()) + ":" + json(e.getValue()))
+          .collect(Collectors.joining(",", "{", "}"));
+    }
+    StringBuilder text = new StringBuilder("\"");
+    for (char c : value.toString().toCharArray())
+      text.append(c < ' ' || c > '~' || c == '"' || c == '\\' ? "\\u%04x".formatted((int) c) : c);
+    return text + "\"";
+  }
+
+  static void emit(Object... pairs) {
+    Map<String, Object> line = table(pairs);
+    line.put("time", System.nanoTime() / 1e9);
+    System.out.println(json(line));
+  }
+
+  static void reportWarnings() {
+    Logger root = Logger.getLogger("");
+    for (Handler handler : root.getHandlers()) root.removeHandler(handler);
+    root.addHandler(new Handler() {
+      @Override public void publish(LogRecord record) {
+        boolean warns = record.getLevel().intValue() >= Level.WARNING.intValue();
+        String cause = record.getThrown() == null ? "" : ": " + record.getThrown();
+        emit("event", warns ? "warning" : "log", "text", record.getMessage() + cause);
+      }
+
+      @Override public void flush() {}
+
+      @Override public void close() {}
+    });
+  }
+
+  // ---- Messages and states ----
+
+  static void fill(byte[] bytes, int from, int seed) {
+    for (int i = from; i < bytes.length; i++) bytes[i] = (byte) ((seed + i - from) % PERIOD);
+  }
+
+  static boolean isFilled(ByteBuffer bytes, int seed) {
+    for (int i = seed; bytes.hasRemaining(); i++)
+      if (bytes.get() != (byte) (i % PERIOD)) return false;
+    return true;
+  }
+
+  static ByteBuffer payload(Message msg) {
+    if (msg instanceof ObjectMessage && msg.getObject() instanceof byte[] bytes)
+      return ByteBuffer.wrap(bytes);
+    if (!msg.hasArray() || msg.getArray() == null) return ByteBuffer.allocate(0);
+    return ByteBuffer.wrap(msg.getArray(), msg.getOffset(), msg.getLength());
+  }
+
+  @Override public synchronized void receive(Message msg) {
+    ByteBuffer body = payload(msg);
+    int size = body.remaining();
+    if (size < HEADER_BYTES || body.get() != MAGIC) {
+      if (strayCount++ < MAX_STRAYS) strays.add(msg + " " + msg.printHeaders());
+      return;
+    }
+    Stream stream = streams.computeIfAbsent(body.getShort() & 0xffff, id -> new Stream());
+    int number = body.getInt();
+    if (number < 1 || !isFilled(body, number)) {
+      stream.corrupt++;
+      return;
+    }
+    if (stream.seen.get(number)) {
+      stream.duplicates++;
+      return;
+    }
+    stream.seen.set(number);
+    stream.multicast = msg.getDest() == null;
+    if (stream.count++ > 0 && number != stream.highest + 1) stream.reordered++;
+    if (msg.isFlagSet(Message.Flag.OOB)) stream.oob++;
+    stream.first = stream.seen.nextSetBit(0);
+    stream.highest = Math.max(stream.highest, number);
+    stream.smallest = stream.smallest == 0 ? size : Math.min(stream.smallest, size);
+    stream.largest = Math.max(stream.largest, size);
+  }
+
+  @Override public void viewAccepted(View view) {
+    List<Object> parts = new ArrayList<>();
+    if (view instanceof MergeView merged)
+      for (View part : merged.getSubgroups()) parts.add(part.getMembers());
+    emit("event", "view", "number", view.getViewId().getId(), "members", view.getMembers(),
+        "merged", view instanceof MergeView, "parts", parts);
+  }
+
+  @Override public void getState(OutputStream out) throws IOException {
+    if (provided.containsKey("fail")) throw new IOException("the state is not available");
+    if (provided.containsKey("empty")) return;
+    StringBuilder line = new StringBuilder();
+    synchronized (this) {
+      streams.forEach((id, stream) -> {
+        if (stream.multicast) line.append(id + ":" + stream.highest + " ");
+      });
+    }
+    byte[] filler = new byte[number(provided, "size", 0)];
+    fill(filler, 0, 0);
+    out.write((line + "\n").getBytes(StandardCharsets.US_ASCII));
+    out.write(filler);
+  }
+
+  @Override public synchronized void setState(InputStream in) throws IOException {
+    byte[] state = in.readAllBytes();
+    if (state.length == 0) return;
+    int end = 0;
+    while (state[end] != '\n') end++;
+    streams.values().removeIf(stream -> stream.multicast);
+    for (String entry : new String(state, 0, end, StandardCharsets.US_ASCII).split(" ")) {
+      if (entry.isEmpty()) continue;
+      Stream stream = new Stream();
+      stream.multicast = true;
+      stream.first = 1;
+      stream.count = stream.highest = Integer.parseInt(entry.split(":")[1]);
+      stream.seen.set(1, stream.highest + 1);
+      streams.put(Integer.parseInt(entry.split(":")[0]), stream);
+    }
+    int size = state.length - end - 1;
+    fetched = table("size", size, "intact", isFilled(ByteBuffer.wrap(state, end + 1, size), 0));
+  }
+
+  // ---- Commands ----
+
+  static int number(Map<String, String> args, String key, int otherwise) {
+    return args.containsKey(key) ? Integer.parseInt(args.get(key)) : otherwise;
+  }
+
+  Address member(String wanted) {
+    if (wanted == null) return null;
+    return channel.getView().getMembers().stream().filter(a -> a.toString().equals(wanted))
+        .findFirst().orElseThrow(() -> new IllegalArgumentException(wanted + " is not a member"));
+  }
+
+  Object connect(Map<String, String> args) throws Exception {
+    channel = new JChannel(args.get("config")).name(name).setReceiver(this);
+    if (args.containsKey("uuid"))
+      channel.addAddressGenerator(() -> org.jgroups.util.UUID.fromString(args.get("uuid")));
+    ProtocolStack stack = channel.getProtocolStack();
+    Protocol verifier = stack.findProtocol("VERIFY_SUSPECT2");
+    if (verifier != null)
+      stack.insertProtocolInStack(new SuspicionTap(), verifier, ProtocolStack.Position.BELOW);
+    channel.connect(args.get("cluster"));
+    return table("address", ((org.jgroups.util.UUID) channel.getAddress()).toStringLong());
+  }
+
+  Object send(Map<String, String> args) throws Exception {
+    int id = number(args, "stream", 0), count = number(args, "count", 0), sent = 0;
+    int size = number(args, "size", 0), interval = number(args, "interval_ms", 0);
+    Address to = member(args.get("to"));
+    long started = System.nanoTime(), longest = 0;
+    while (sent < count && !stopped.contains(id)) {
+      byte[] body = new byte[size];
+      ByteBuffer.wrap(body).put(MAGIC).putShort((short) id).putInt(++sent);
+      fill(body, HEADER_BYTES, sent);
+      Message msg =
+          args.containsKey("object") ? new ObjectMessage(to, body) : new BytesMessage(to, body);
+      if (args.containsKey("oob")) msg.setFlag(Message.Flag.OOB);
+      if (args.containsKey("rsvp")) msg.setFlag(Message.Flag.RSVP);
+      long before = System.nanoTime();
+      channel.send(msg);
+      longest = Math.max(longest, System.nanoTime() - before);
+      if (interval > 0) Thread.sleep(interval);
+    }
+    return table("sent", sent, "seconds", (System.nanoTime() - started) / 1e9,
+        "longest", longest / 1e9);
+  }
+
+  synchronized Object received(int id) {
+    Stream s = streams.getOrDefault(id, new Stream());
+    return table("count", s.count, "first", s.first, "highest", s.highest, "oob", s.oob,
+        "duplicates", s.duplicates, "reordered", s.reordered, "corrupt", s.corrupt,
+        "smallest", s.smallest, "largest", s.largest);
+  }
+
+  Object attribute(String layer, String key) throws Exception {
+    Protocol protocol = channel.getProtocolStack().findProtocol(layer);
+    java.lang.reflect.Field field = Util.getField(protocol.getClass(), key);
+    if (field != null) return Util.getField(field, protocol);
+    return protocol.getClass().getMethod(key).invoke(protocol);
+  }
+
+  Object execute(String command, Map<String, String> args) throws Exception {
+    switch (command) {
+      case "connect": return connect(args);
+      case "send": return send(args);
+      case "stop": return stopped.add(number(args, "stream", 0));
+      case "received": return received(number(args, "stream", 0));
+      case "strays":
+        synchronized (this) { return table("count", strayCount, "first", List.copyOf(strays)); }
+      case "provide_state": return provided = args;
+      case "get_state":
+        fetched = table("empty", true);
+        channel.getState(member(args.get("from")), number(args, "timeout_ms", 0));
+        return fetched;
+      case "get": return attribute(args.get("layer"), args.get("name"));
+      case "leave":
+        channel.close();
+        return true;
+      default: throw new IllegalArgumentException("unknown command " + command);
+    }
+  }
+
+  void answer(String[] words) {
+    Map<String, String> args = new HashMap<>();
+    for (int i = 2; i < words.length; i++)
+      args.put(words[i].split("=", 2)[0], words[i].split("=", 2)[1]);
+    try {
+      emit("reply", Integer.parseInt(words[0]), "result", execute(words[1], args));
+    } catch (Throwable problem) {
+      String cause = problem.getCause() == null ? "" : ": " + problem.getCause();
+      emit("reply", Integer.parseInt(words[0]), "error", problem + cause);
+    }
+  }
+
+  public static void main(String[] argv) throws IOException {
+    reportWarnings();
+    InteropMember member = new InteropMember(argv[0]);
+    BufferedReader in = new BufferedReader(new InputStreamReader(System.in));
+    for (String line; (line = in.readLine()) != null;) {
+      String[] words = line.split(" ");
+      new Thread(() -> member.answer(words)).start();
+    }
+    System.exit(0);
+  }
+}
