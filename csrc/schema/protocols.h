@@ -99,14 +99,15 @@ NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 
 /* A message from one Neap transport to another, always alone in its packet. */
 #define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
-  FIELD(u8, type, "1 path query, 2 path report, 3 padding, 4 segment of a packet, 5 refusal")      \
+  FIELD(u8, type, "1 path query, 2 path report, 3 padding, 4 segment, 5 refusal, 6 unreachable")   \
   WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
   WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4), "largest unicast received, or whole packet size") \
   WHEN(u16, multicast_size, type, NEAP_IN(2), "largest multicast received")                        \
   WHEN(u32, id, type, NEAP_TP_NUMBERED, "id of the check, or hash of the packet")                  \
   WHEN(u8, count, type, NEAP_IN(4), "total number of segments")                                    \
   WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2), "a multicast is requested, or was sent")    \
-  WHEN(addr, refused, type, NEAP_IN(5), "physical address that has refused a datagram")
+  WHEN(addr, refused, type, NEAP_IN(5), "physical address that has refused a datagram")            \
+  WHEN(addr, source, type, NEAP_IN(6), "address from which the receiver's packets arrive")
 #define NEAP_TP_NUMBERED (NEAP_IN(1) | NEAP_IN(2) | NEAP_IN(4))
 NEAP_HEADER(neap_tp_ext_hdr, NEAP_TP_EXT_HDR)
 
@@ -116,6 +117,7 @@ enum {
   NEAP_TP_PADDING = 3,
   NEAP_TP_SEGMENT = 4,
   NEAP_TP_REFUSAL = 5,
+  NEAP_TP_UNREACHABLE = 6,
 };
 
 /* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */

@@ -78,4 +78,6 @@ void neap_transport_address_status(const struct neap_transport *t, struct neap_r
   neap_result_string(result, "physical_address", neap_addr_text(&t->physical_addr, text));
   neap_result_string(result, "local_address", neap_addr_text(&t->local_addr, text));
   neap_result_bool(result, "multicast", !t->fan_out);
+  if (t->observed_addr.kind == NEAP_ADDR_IP && (!t->layer.view || t->layer.view->count == 1))
+    neap_result_string(result, "observed_address", neap_addr_text(&t->observed_addr, text));
 }

@@ -18,6 +18,9 @@
  * A check also starts if only unicasts have arrived from a member for MULTICAST_SILENCE. Its
  * queries ask for a multicast. If none arrives in MAX_ROUNDS answered rounds, a warning is raised.
  *
+ * Without IP multicast, a check also starts if a peer's packets do not come from the address that
+ * it advertises, as happens behind NAT. If no query to that address is answered, both members warn.
+ *
  * Paths to JGroups members are not checked. They would log an error for each multicast PADDING, so
  * in a view that has one, the size of multicasts is tested with unicasts.
  *
@@ -46,6 +49,8 @@ enum {
 #define RAISE_INTERVAL NEAP_S(600) /* PMTU_RAISE_TIMER in RFC 8899. */
 /* Longer than a healthy member goes without a multicast at the default heartbeat interval. */
 #define MULTICAST_SILENCE NEAP_S(20)
+/* Minimum time between two checks of, or warnings about, an advertised address. A guess. */
+#define ADDRESS_CHECK_INTERVAL NEAP_S(60)
 
 /* The minimum MTUs of IPv4 and IPv6, typical tunnels, Ethernet and jumbo frames. */
 static const uint16_t common_mtus[] = {576, 1000, 1280, 1400, 1450, 1500, 4000, 9000};
@@ -69,6 +74,37 @@ static void update_limit(struct neap_transport *t)
       t->path_limit = p->path.limit;
   neap_transport_update_max_packet(t);
   if (t->path_limit) neap_timer_reduce(&t->layer, &t->check_timer, CHECK_DELAY);
+}
+
+/* ---- Unreachable addresses ---- */
+
+void neap_transport_report_unreachable(struct neap_transport *t, struct neap_peer *peer,
+  const struct neap_addr *advertised, const struct neap_addr *source,
+  const struct neap_addr *reply_to)
+{
+  char name[NEAP_ADDR_TEXT], advertised_text[NEAP_ADDR_TEXT], source_text[NEAP_ADDR_TEXT];
+  neap_warn(&t->layer, peer,
+    "cannot reach %s at its advertised address %s; its packets come from %s; check its "
+    "external_addr and external_port",
+    neap_peer_text(peer, name), neap_addr_text(advertised, advertised_text),
+    neap_addr_text(source, source_text));
+  struct neap_addr_entry to = {.peer = peer, .physical_addr = *reply_to};
+  struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_UNREACHABLE, .source = *source};
+  neap_transport_send_control(t, &to, &hdr, (struct neap_slice){0}, true);
+}
+
+void neap_transport_on_unreachable(
+  struct neap_transport *t, struct neap_peer *from, const struct neap_addr *source)
+{
+  char sender[NEAP_ADDR_TEXT], advertised[NEAP_ADDR_TEXT], observed[NEAP_ADDR_TEXT];
+  if (source->kind != NEAP_ADDR_IP || neap_now(&t->layer) < t->unreachable_log_due) return;
+  t->unreachable_log_due = neap_now(&t->layer) + ADDRESS_CHECK_INTERVAL;
+  t->observed_addr = *source;
+  neap_warn(&t->layer, from,
+    "the member at %s cannot reach this one at %s, and gets its packets from %s; behind NAT, set "
+    "external_addr and external_port",
+    neap_addr_text(t->source, sender), neap_addr_text(&t->physical_addr, advertised),
+    neap_addr_text(source, observed));
 }
 
 /* ---- Running a check ---- */
@@ -122,6 +158,16 @@ static void start_check(
   neap_timer_reduce(&t->layer, &t->round_timer, TICK);
 }
 
+void neap_transport_check_address(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source)
+{
+  if (!p->peer->generation || p->path.check.running) return;
+  if (neap_now(&t->layer) < p->path.source_check_due) return;
+  p->path.source_check_due = neap_now(&t->layer) + ADDRESS_CHECK_INTERVAL;
+  p->path.source = *source;
+  start_check(t, p, (struct neap_path_check){.of_address = true});
+}
+
 static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
@@ -129,6 +175,11 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct padding_sizes multicast = {0};
   neap_each_peer (layer, p) {
     struct neap_path_check *c = &p->path.check;
+    /* A peer that has moved now advertises the source, and a member has been reached before. */
+    if (c->running && c->of_address && c->ticks == TIMEOUT_TICKS &&
+        !neap_in_view(layer->view, p->peer) && !neap_addr_equal(&p->path.source, &p->physical_addr))
+      neap_transport_report_unreachable(
+        t, p->peer, &p->physical_addr, &p->path.source, &p->path.source);
     if (!p->known || c->ticks == TIMEOUT_TICKS) c->running = false;
     if (!c->running) continue;
     /* A JGroups member may have joined since the check began. */

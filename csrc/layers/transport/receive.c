@@ -108,6 +108,7 @@ void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault)
 static void on_control(struct neap_transport *t, struct neap_msg *m)
 {
   const struct neap_tp_ext_hdr *hdr = neap_tp_ext_hdr_get(m, &t->layer);
+  if (hdr->type == NEAP_TP_UNREACHABLE) neap_transport_on_unreachable(t, m->from, &hdr->source);
   struct neap_addr_entry *p = m->from->generation ? neap_transport_resolve(t, m->from) : NULL;
   if (p && hdr->type == NEAP_TP_QUERY) neap_transport_on_query(t, p, hdr);
   if (p && hdr->type == NEAP_TP_REPORT) neap_transport_on_report(t, p, hdr);
@@ -115,7 +116,7 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
   /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
   if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
     t->reassembled = neap_transport_add_segment(t, hdr, (struct neap_slice){m->body, m->len});
-  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_REFUSAL)
+  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_UNREACHABLE)
     neap_transport_count_bad(t, NEAP_FAULT_VALUE);
   neap_msg_free(m);
 }
@@ -247,7 +248,10 @@ static void observe_packet(
   if (!entry || !entry->known) return;
   bool multicast = p->bits & NEAP_PACKET_MULTICAST;
   neap_transport_path_received(t, entry, len, multicast);
-  if (multicast && !neap_addr_equal(from, &entry->physical_addr)) neap_transport_refresh(t, entry);
+  if (!multicast || neap_addr_equal(from, &entry->physical_addr)) return;
+  /* The sender has moved, or is behind NAT. */
+  if (!neap_addr_equal(from, &entry->path.source)) neap_transport_refresh(t, entry);
+  if (t->fan_out) neap_transport_check_address(t, entry, from);
 }
 
 bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,

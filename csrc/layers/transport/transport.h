@@ -67,6 +67,7 @@ enum neap_packet_kind { NEAP_KIND_UNICAST, NEAP_KIND_MULTICAST, NEAP_KINDS };
 struct neap_path_check {
   bool running;
   bool awaiting_multicast; /* The check needs a multicast from the peer to succeed. */
+  bool of_address;         /* The check tests whether the advertised address is reachable. */
   uint8_t round;
   uint8_t ticks; /* Age of the current round. */
   uint32_t id;
@@ -84,6 +85,9 @@ struct neap_transport_path {
   uint64_t raise_at;      /* Time at which to test whether `limit` still applies. */
   uint64_t multicast_due; /* Time by which the peer's next multicast is expected, or 0. */
   bool multicast_blocked; /* The peer's multicasts do not arrive, although its unicasts do. */
+  /* The source of the peer's packets, if it differs from the advertised address. */
+  struct neap_addr source;
+  uint64_t source_check_due; /* Earliest time for another check of the advertised address. */
   struct neap_path_check check;
 };
 
@@ -154,6 +158,10 @@ struct neap_transport {
 
   struct neap_addr local_addr;    /* The address to which the transport is bound. */
   struct neap_addr physical_addr; /* The address that it advertises, which differs behind NAT. */
+  /* Set once a member has reported that it cannot reach physical_addr: the source address that it
+   * sees. unreachable_log_due limits the rate of the warning. */
+  struct neap_addr observed_addr;
+  uint64_t unreachable_log_due;
   uint16_t version;
   /* True if the transport delivers this member's own multicasts locally. It does so only if the
    * stack has no reliable multicast layer to do that. */
@@ -318,7 +326,8 @@ void neap_transport_configure(struct neap_transport *t, struct neap_port_spec *s
 /* Records the address to which the transport is bound, and derives the advertised one. */
 void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr);
 
-/* Adds physical_address, local_address and multicast to the record of a `status` operation. */
+/* Adds physical_address, local_address, multicast and, if it is set, observed_address to the record
+ * of a `status` operation. */
 void neap_transport_address_status(const struct neap_transport *t, struct neap_result *result);
 
 /* ---- fanout.c ---- */
@@ -411,6 +420,21 @@ void neap_transport_path_sent(
 /* Records the arrival of a packet of `len` bytes from a peer whose address is known. */
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast);
+
+/* Checks whether the advertised address of `p` is reachable, because a packet of that peer has come
+ * from the different address `source`. */
+void neap_transport_check_address(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source);
+
+/* Warns that `peer`, whose packets come from `source`, cannot be reached at `advertised`. Tells it
+ * so with a packet to `reply_to`. */
+void neap_transport_report_unreachable(struct neap_transport *t, struct neap_peer *peer,
+  const struct neap_addr *advertised, const struct neap_addr *source,
+  const struct neap_addr *reply_to);
+
+/* Handles such a packet. */
+void neap_transport_on_unreachable(
+  struct neap_transport *t, struct neap_peer *from, const struct neap_addr *source);
 
 /* Handle a path query or report from a peer whose address is known. */
 void neap_transport_on_query(

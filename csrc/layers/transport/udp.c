@@ -342,7 +342,8 @@ static const struct neap_op udp_ops[] = {
   {"status",
     "Returns physical_address (as advertised), local_address, multicast (IP multicast is used), "
     "multicast_blocked (no multicast has ever arrived) and, while the network interface is "
-    "unusable, the reason as outage.",
+    "unusable, the reason as outage. A lone member that others cannot reach also has "
+    "observed_address, the source address of its packets.",
     op_status},
   {"list_addresses",
     "Lists the address cache: member, physical_address and non_member (not in the view). A "

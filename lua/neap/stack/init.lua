@@ -534,7 +534,7 @@ end
 local function check_bottom(layers, problems)
   for index = 2, #layers do
     local above, layer = layers[index - 1], layers[index]
-    if above.class.name == "udp" then
+    if above.class.name == "udp" or above.class.name == "tcp" then
       report(problems, layer.at, "%s is below the transport %s and would get no messages; "
         .. "insert it with before(%q, ...)", layer.name, above.name, above.name)
     end

@@ -32,20 +32,26 @@ local STATES = {
 }
 
 local function add_dropped_packets(answer, snapshot, channel)
+  local transport = snapshot:transport(channel)
   for _, mismatch in ipairs(MISMATCHES) do
-    local count = snapshot:number(channel, "udp", mismatch.counter)
+    local count = snapshot:number(channel, transport, mismatch.counter)
     if count > 0 then
-      answer:add("%s has dropped %s %s (udp.%s)", channel.name, text.count(count, "packet"),
-        mismatch.description, mismatch.counter)
+      answer:add("%s has dropped %s %s (%s.%s)", channel.name, text.count(count, "packet"),
+        mismatch.description, transport, mismatch.counter)
     end
   end
 end
 
-local function group_address(snapshot, channel) return snapshot:read(channel, "udp", "group") end
+-- Returns the IP multicast address, or nil if the transport uses none.
+local function group_address(snapshot, channel)
+  if not snapshot:transport_status(channel).multicast then return nil end
+  return snapshot:read(channel, "udp", "group")
+end
 
 -- Reports other clusters on the same multicast address, which suggest a mistyped cluster name.
 local function add_other_clusters(answer, snapshot, channel)
   local members, address = {}, group_address(snapshot, channel)
+  if not address then return end
   for _, other in ipairs(snapshot.channels) do
     if other.cluster ~= channel.cluster and group_address(snapshot, other) == address then
       members[other.cluster] = members[other.cluster] or {}
@@ -63,8 +69,11 @@ end
 local function add_same_cluster(answer, snapshot, channel)
   for _, other in ipairs(snapshot.channels) do
     if other ~= channel and other.cluster == channel.cluster then
-      local address = group_address(snapshot, other)
-      if address ~= group_address(snapshot, channel) then
+      local address, own = group_address(snapshot, other), group_address(snapshot, channel)
+      if snapshot:transport(other) ~= snapshot:transport(channel) or not address ~= not own then
+        answer:add("%s uses the same cluster name but another transport", other.name)
+        answer:suggest "use the same transport, and the same udp.multicast, at all members"
+      elseif address ~= own then
         answer:add("%s uses the same cluster name but the address %s", other.name, address)
         answer:suggest "set the same udp.group at all members"
       end
@@ -75,18 +84,29 @@ end
 
 -- Reports that the channel is bound to loopback, and returns true, if it is.
 local function add_loopback(answer, snapshot, channel)
-  local address = snapshot:inspect(channel, "udp", "status").physical_address or ""
+  local address = snapshot:transport_status(channel).local_address or ""
   if address:find "^127%." or address:find "^%[::1%]" then
     answer:add("%s is bound to loopback (%s), so it cannot reach other hosts", channel.name,
       address)
-    answer:suggest "to span hosts, set udp.interface, or NEAP_INTERFACE with a shipped stack"
+    answer:suggest("to span hosts, set %s.interface, or NEAP_INTERFACE with a shipped stack",
+      snapshot:transport(channel))
     return true
   end
 end
 
 -- Lists the possible causes when a member on a real network sees no others.
 local function add_network_hints(answer, snapshot, channel)
-  if not add_loopback(answer, snapshot, channel) then
+  local is_loopback = add_loopback(answer, snapshot, channel)
+  if not group_address(snapshot, channel) then
+    local transport = snapshot:transport(channel)
+    answer:suggest("check that %s:list_seeds() has the address of a running member", transport)
+    if not is_loopback then
+      answer:suggest("check that firewalls allow %s to %s.bind_port", transport:upper(), transport)
+    end
+    answer:suggest "check that all members use the same cluster name"
+    return
+  end
+  if not is_loopback then
     answer:suggest "check that the network forwards IP multicast; many cloud networks do not"
     answer:suggest "check that firewalls allow IGMP, and UDP to udp.group and udp.bind_port"
     answer:suggest "check udp.interface at the other members; the default is loopback"
@@ -130,8 +150,8 @@ end
 --- pending.
 function join.is_complete(snapshot, channel)
   if not snapshot:layer_name(channel, "gms") then return true end
-  local view, udp = channel:view(), snapshot:inspect(channel, "udp", "status")
-  local is_cut_off = udp.outage or udp.multicast_blocked
+  local view, status = channel:view(), snapshot:transport_status(channel)
+  local is_cut_off = status.outage or status.multicast_blocked or status.observed_address
   return view ~= nil and #missing_members(snapshot, channel) == 0
     and (#view.members > 1 or #snapshot.channels == 1 and not is_cut_off)
     and not merge.is_pending(snapshot, channel)

@@ -34,7 +34,7 @@ local function add(findings, try, format, ...)
 end
 
 local function check_interface(findings, snapshot, channel)
-  local status = snapshot:inspect(channel, "udp", "status")
+  local status = snapshot:transport_status(channel)
   if status.outage then
     add(findings, "restore the network interface; the member then recovers by itself",
       "%s has no network: %s", channel.name, status.outage)
@@ -42,13 +42,17 @@ local function check_interface(findings, snapshot, channel)
     local group = snapshot:read(channel, "udp", "group")
     add(findings, ("allow incoming UDP to %s in the host's firewall"):format(group),
       "%s receives no multicasts, not even its own", channel.name)
+  elseif status.observed_address then
+    add(findings, "set external_addr and external_port to an address that the gateway forwards",
+      "%s cannot be reached at its advertised address %s; its packets arrive from %s", channel.name,
+      status.physical_address, status.observed_address)
   end
 end
 
 -- Reports the faults that the channel's transport has found on the path to the named member, or on
 -- all paths if that is the channel itself.
 local function check_paths(findings, snapshot, channel, name)
-  for _, path in ipairs(snapshot:inspect(channel, "udp", "list_addresses")) do
+  for _, path in ipairs(snapshot:inspect(channel, snapshot:transport(channel), "list_addresses")) do
     local is_relevant = name == channel.name or name == path.member
     if is_relevant and path.max_packet then
       add(findings, "correct the MTU of the hosts or the path, or set udp.max_packet",

@@ -78,6 +78,14 @@ function Snapshot.layer_name(_, channel, class)
   return layer and ffi.string(layer.name)
 end
 
+--- Returns the class of the channel's transport: "tcp" or "udp".
+function Snapshot.transport(_, channel) return find_layer(channel, "tcp") and "tcp" or "udp" end
+
+--- Returns the result of the transport's `status` operation.
+function Snapshot:transport_status(channel)
+  return self:inspect(channel, self:transport(channel), "status")
+end
+
 --- Returns `{ name, instance }` for each of the channel's layers that is written in Lua.
 function Snapshot.lua_layers(_, channel)
   local list = {}
