@@ -114,6 +114,13 @@ void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint6
   if (!timer->armed || timer->at > neap_now(layer) + delay) neap_timer_start(layer, timer, delay);
 }
 
+void neap_timer_promote(struct neap_timer *timer)
+{
+  if (!timer->armed || !timer->background_now) return;
+  timer->background_now = false;
+  timer->world->timers.foreground++;
+}
+
 void neap_timer_stop(struct neap_timer *timer)
 {
   if (timer->armed) neap_timers_stop(&timer->world->timers, timer);

@@ -56,6 +56,9 @@ void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64
 /* Like neap_timer_start(), but does not postpone a timer that is already running. */
 void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 
+/* Makes a running timer count as foreground work until it expires. */
+void neap_timer_promote(struct neap_timer *timer);
+
 /* Stops the timer if it is running. */
 void neap_timer_stop(struct neap_timer *timer);
 

@@ -113,7 +113,11 @@ enum neap_stream_event {
   NEAP_STREAM_DATA,      /* Bytes have arrived, in order but split at arbitrary offsets. */
   NEAP_STREAM_WRITABLE,  /* There is buffer space again after a short write. */
   NEAP_STREAM_ENDED,     /* The last event; see end_code. The layer must still close the stream. */
+  /* A listener cannot accept a connection, for the reason in `error`. It tries again later. */
+  NEAP_STREAM_ACCEPT_FAILED,
 };
+
+enum { NEAP_STREAM_PIECES = 256 }; /* Maximum number of pieces per stream_write. */
 
 /* Called from the event loop, never from a stream method. `data` is borrowed, and is empty unless
  * the event is NEAP_STREAM_DATA. The callback may write to or close any stream. */
@@ -129,6 +133,12 @@ struct neap_stream {
   /* Valid from NEAP_STREAM_ENDED on: NEAP_CLOSED (by the other side), NEAP_RESET, NEAP_TIMEOUT, or
    * NEAP_REFUSED if the connection could not be established. */
   int end_code;
+  int error; /* The errno value behind end_code, or 0. */
+  /* A listener's own address, or the other side's. A simulated client has port number 0. */
+  struct neap_addr addr;
+  /* Optional, set by the layer. Returns the buffer for the next read and stores its size, which is
+   * not 0, in *size. NEAP_STREAM_DATA follows only if there was input. */
+  uint8_t *(*get_buffer)(struct neap_stream *stream, uint32_t *size);
 };
 
 /* ---- Worlds ---- */
@@ -154,8 +164,9 @@ struct neap_world_class {
   void (*port_flush)(struct neap_port *port);
   /* Closes the port, which must not be used afterwards. */
   void (*port_close)(struct neap_port *port);
-  /* Listens at `local`: the IP address of an open port, and a nonzero port number. Stores the
-   * listener in *stream and returns 0, or returns a negative error code and sets `err`. */
+  /* Listens at `local`: the IP address of an open port, and a port number, which may be 0 if the
+   * port's is. Stores the listener in *stream and returns 0, or returns a negative error code and
+   * sets `err`. */
   int (*stream_listen)(struct neap_layer *layer, const struct neap_addr *local,
     neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
   /* Starts connecting from the IP address of `local` to `to`. Returns like stream_listen. The
@@ -163,10 +174,14 @@ struct neap_world_class {
   int (*stream_connect)(struct neap_layer *layer, const struct neap_addr *local,
     const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
     struct neap_error *err);
-  /* Copies as many bytes as fit into the stream's bounded send buffer, and returns their number.
-   * NEAP_STREAM_WRITABLE or NEAP_STREAM_ENDED follows a short write. Returns 0 if the connection is
-   * not established. */
-  uint32_t (*stream_write)(struct neap_stream *stream, const uint8_t *bytes, uint32_t len);
+  /* Copies as many bytes of `pieces` as fit into the stream's bounded send buffer, and returns
+   * their number. NEAP_STREAM_WRITABLE or NEAP_STREAM_ENDED follows a short write. Returns 0 if the
+   * connection is not established. */
+  uint32_t (*stream_write)(
+    struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
+  /* Makes an established connection end with NEAP_TIMEOUT once its output or a keepalive probe has
+   * stayed unacknowledged for `timeout` ns. */
+  void (*stream_set_timeout)(struct neap_stream *stream, uint64_t timeout);
   /* Closes and frees a stream. No callback follows. Written bytes are still sent, unless unread
    * input causes a reset. */
   void (*stream_close)(struct neap_stream *stream);

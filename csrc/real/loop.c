@@ -337,6 +337,7 @@ static const struct neap_world_class real_class = {
   .stream_listen = neap_real_stream_listen,
   .stream_connect = neap_real_stream_connect,
   .stream_write = neap_real_stream_write,
+  .stream_set_timeout = neap_real_stream_set_timeout,
   .stream_close = neap_real_stream_close,
   .step = real_step,
   .wake = real_wake,

@@ -193,7 +193,9 @@ int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *lo
 int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
   const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
   struct neap_error *err);
-uint32_t neap_real_stream_write(struct neap_stream *stream, const uint8_t *bytes, uint32_t len);
+uint32_t neap_real_stream_write(
+  struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
+void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout);
 void neap_real_stream_close(struct neap_stream *stream);
 
 #endif

@@ -13,6 +13,10 @@
 /* How long polling is suspended when a ready socket cannot be served. The value is a guess. */
 #define SUSPEND_TIME NEAP_MS(100)
 
+/* Seconds of silence before the first keepalive probe, and between probes. The first value is below
+ * the time after which firewalls and NAT routers forget an idle connection. */
+enum { KEEPALIVE_IDLE = 30, KEEPALIVE_INTERVAL = 5 };
+
 enum stream_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
 
 struct real_stream {
@@ -22,7 +26,7 @@ struct real_stream {
   int fd;
   enum stream_state state;
   bool awaiting_writable;
-  bool write_failed; /* send() consumed the socket's error, so recv() reports only end of file. */
+  int write_error; /* The socket's error if a write consumed it; recv() then reports end of file. */
   struct neap_timer resume_timer;
 };
 
@@ -76,12 +80,14 @@ static void notify(struct neap_stream *stream, enum neap_stream_event event)
 /* Reports the end of a connection. `error` is an errno value, or 0 for end of file. */
 static void end_stream(struct real_stream *s, int error)
 {
+  if (!error) error = s->write_error;
+  s->stream.error = error;
   if (error == ETIMEDOUT)
     s->stream.end_code = NEAP_TIMEOUT;
   else if (s->state == CONNECTING)
     s->stream.end_code = NEAP_REFUSED;
   else
-    s->stream.end_code = error || s->write_failed ? NEAP_RESET : NEAP_CLOSED;
+    s->stream.end_code = error ? NEAP_RESET : NEAP_CLOSED;
   s->state = ENDED;
   uv_poll_stop(&s->poll);
   neap_timer_stop(&s->resume_timer);
@@ -90,14 +96,21 @@ static void end_stream(struct real_stream *s, int error)
 
 static void accept_stream(struct real_stream *s)
 {
-  int fd = accept4(s->fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+  struct sockaddr_storage name;
+  int fd = accept4(
+    s->fd, (struct sockaddr *)&name, &(socklen_t){sizeof name}, SOCK_NONBLOCK | SOCK_CLOEXEC);
   if (fd < 0) {
+    if (errno == EAGAIN || errno == ECONNABORTED) return;
+    s->stream.error = errno;
     /* Without a free descriptor, the connection stays queued and the socket stays readable. */
-    if (errno != EAGAIN && errno != ECONNABORTED) suspend_polling(s);
+    suspend_polling(s);
+    notify(&s->stream, NEAP_STREAM_ACCEPT_FAILED);
     return;
   }
   struct neap_stream *accepted = stream_new(s->stream.layer, s->stream.callback, fd, ESTABLISHED);
-  if (accepted) notify(accepted, NEAP_STREAM_ACCEPTED);
+  if (!accepted) return;
+  accepted->addr = neap_real_addr(&name);
+  notify(accepted, NEAP_STREAM_ACCEPTED);
 }
 
 static void finish_connect(struct real_stream *s)
@@ -115,8 +128,11 @@ static void finish_connect(struct real_stream *s)
 
 static void read_stream(struct real_stream *s)
 {
-  uint8_t bytes[READ_BYTES];
-  ssize_t len = recv(s->fd, bytes, sizeof bytes, 0);
+  uint8_t buffer[READ_BYTES];
+  uint32_t size = sizeof buffer;
+  uint8_t *bytes = s->stream.get_buffer ? s->stream.get_buffer(&s->stream, &size) : buffer;
+  ssize_t len = recv(s->fd, bytes, size, 0);
+  s->real->saw_traffic |= len > 0;
   if (len > 0)
     s->stream.callback(&s->stream, NEAP_STREAM_DATA, (struct neap_slice){bytes, (uint32_t)len});
   else if (!len || (errno != EAGAIN && errno != EINTR))
@@ -174,7 +190,11 @@ static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
       err, error, "%s %s", to ? "connect to" : "listen on", neap_addr_text(to ? to : local, text));
   }
   *stream = stream_new(layer, callback, fd, to ? CONNECTING : LISTENING);
-  return *stream ? 0 : neap_real_error(err, ENOMEM, "cannot poll socket");
+  if (!*stream) return neap_real_error(err, ENOMEM, "cannot poll socket");
+  struct sockaddr_storage name = {0};
+  if (!to) getsockname(fd, (struct sockaddr *)&name, &(socklen_t){sizeof name});
+  (*stream)->addr = to ? *to : neap_real_addr(&name);
+  return 0;
 }
 
 int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
@@ -192,18 +212,36 @@ int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *l
   return open_stream(layer, &any_port, to, callback, stream, err);
 }
 
-uint32_t neap_real_stream_write(struct neap_stream *stream, const uint8_t *bytes, uint32_t len)
+uint32_t neap_real_stream_write(
+  struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count)
 {
   struct real_stream *s = (struct real_stream *)stream;
   if (s->state != ESTABLISHED) return 0;
-  ssize_t written = send(s->fd, bytes, len, MSG_NOSIGNAL);
+  struct iovec iovs[NEAP_STREAM_PIECES];
+  size_t len = 0;
+  NEAP_ASSERT(count <= NEAP_STREAM_PIECES);
+  for (uint32_t i = 0; i < count; i++) {
+    iovs[i] = (struct iovec){(void *)(uintptr_t)pieces[i].at, pieces[i].len};
+    len += pieces[i].len;
+  }
+  ssize_t written =
+    sendmsg(s->fd, &(struct msghdr){.msg_iov = iovs, .msg_iovlen = count}, MSG_NOSIGNAL);
   if (written < 0 && (errno == EPIPE || errno == ECONNRESET || errno == ETIMEDOUT)) {
-    s->write_failed = true;
+    if (!s->write_error) s->write_error = errno;
   } else if (written < (ssize_t)len) {
     s->awaiting_writable = true;
     start_polling(s);
   }
   return written < 0 ? 0 : (uint32_t)written;
+}
+
+void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
+{
+  int fd = ((struct real_stream *)stream)->fd, ms = (int)(timeout / NEAP_MS(1));
+  setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &ms, sizeof ms);
+  setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &(int){KEEPALIVE_IDLE}, sizeof(int));
+  setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){KEEPALIVE_INTERVAL}, sizeof(int));
+  setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
 }
 
 static void on_closed(uv_handle_t *handle)

@@ -274,6 +274,7 @@ static const struct neap_world_class sim_class = {
   .stream_listen = neap_sim_stream_listen,
   .stream_connect = neap_sim_stream_connect,
   .stream_write = neap_sim_stream_write,
+  .stream_set_timeout = neap_sim_stream_set_timeout,
   .stream_close = neap_sim_stream_close,
   .step = sim_step,
   .wake = sim_wake,

@@ -13,14 +13,14 @@
  * The segment timer stands for the kernel: it runs while the member is paused and after it is
  * killed. The callback timer belongs to the layer, and so waits for a paused member.
  *
- * Acks, congestion control and link queues are not modelled. Fault rules, the packet log and
- * captures apply only to datagrams. */
+ * Acks, keepalive, congestion control and link queues are not modelled. */
 
 #include "sim/net.h"
 
 #include "base/array.h"
 #include "base/minmax.h"
 
+#include <errno.h>
 #include <stdlib.h>
 
 enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction. */
@@ -30,6 +30,9 @@ enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction. */
 #define MIN_RTO NEAP_MS(200)
 #define MAX_RTO NEAP_S(120)
 enum { SYN_RETRIES = 6, DATA_RETRIES = 15 };
+
+/* A connection whose segment was lost this many times no longer keeps the simulation busy. */
+enum { STALLED_RETRIES = 5 };
 
 /* A position in the output of one end. */
 struct position {
@@ -57,7 +60,11 @@ struct end {
   uint8_t *buffer; /* Owned. Written bytes that the other end has not read. */
   uint32_t capacity;
   struct position written, sent, arrived;
+  uint32_t foreground; /* Offset in the buffer after the last byte of foreground work. */
   unsigned retries;
+  uint64_t timeout;      /* See stream_set_timeout; 0 if there is none. */
+  uint64_t sent_at;      /* When the segment in flight was first sent. */
+  uint64_t last_sent_at; /* The same for the last segment that has arrived. */
   bool awaiting_writable;
   struct neap_timer segment_timer, callback_timer;
 };
@@ -99,10 +106,18 @@ static int end_code(const struct end *e)
   return e->stream.end_code ? e->stream.end_code : e->other->arrived.end_code;
 }
 
+static int errno_of(int code)
+{
+  if (code == NEAP_REFUSED) return ECONNREFUSED;
+  if (code == NEAP_TIMEOUT) return ETIMEDOUT;
+  return code == NEAP_RESET ? ECONNRESET : 0;
+}
+
 static void schedule_callback(struct end *e)
 {
-  if (e->state != UNUSED && e->state != ENDED)
-    neap_timer_reduce(e->stream.layer, &e->callback_timer, 0);
+  if (e->state == UNUSED || e->state == ENDED) return;
+  neap_timer_reduce(e->stream.layer, &e->callback_timer, 0);
+  if (e->other->foreground && e->other->arrived.bytes) neap_timer_promote(&e->callback_timer);
 }
 
 static void notify(struct end *e, enum neap_stream_event event, struct neap_slice data)
@@ -118,10 +133,14 @@ static void read_bytes(struct end *e)
 {
   struct end *writer = e->other;
   struct neap_random *random = &e->connection->sim->kernel_random;
-  uint8_t bytes[BUFFER_BYTES];
-  uint32_t len = writer->arrived.bytes;
+  uint8_t buffer[BUFFER_BYTES];
+  uint32_t size = sizeof buffer;
+  uint8_t *bytes = e->stream.get_buffer ? e->stream.get_buffer(&e->stream, &size) : buffer;
+  uint32_t len = (uint32_t)neap_min(writer->arrived.bytes, size);
   if (neap_random_bool(random, 0.5)) len = 1 + (uint32_t)neap_random_below(random, len);
   memcpy(bytes, writer->buffer, len);
+  e->connection->sim->world.background = !writer->foreground;
+  writer->foreground -= (uint32_t)neap_min(writer->foreground, len);
   writer->written.bytes -= len;
   writer->sent.bytes -= len;
   writer->arrived.bytes -= len;
@@ -145,6 +164,7 @@ static void on_callback_timer(struct neap_layer *layer, struct neap_timer *timer
   } else if (end_code(e)) {
     e->state = ENDED;
     e->stream.end_code = end_code(e);
+    e->stream.error = errno_of(e->stream.end_code);
     notify(e, NEAP_STREAM_ENDED, none);
   } else if (e->awaiting_writable && e->written.bytes < BUFFER_BYTES) {
     e->awaiting_writable = false;
@@ -172,6 +192,12 @@ static const struct net_config *config_of(const struct end *e)
   return link && link->config ? link->config : &sim->defaults;
 }
 
+/* True if the simulation must not settle before the output of `e` has arrived. */
+static bool has_foreground_output(const struct end *e)
+{
+  return e->foreground > e->arrived.bytes && e->retries < STALLED_RETRIES;
+}
+
 /* Sends the output that has not arrived, after `delay`, unless a segment is already in flight. */
 static void send_segment(struct end *e, uint64_t delay)
 {
@@ -183,8 +209,9 @@ static void send_segment(struct end *e, uint64_t delay)
   delay += config->latency + neap_random_below(&sim->kernel_random, config->jitter + 1);
   if (config->capacity) delay += len * NEAP_S(1) / config->capacity;
   e->sent = e->written;
-  /* A stalled connection must not keep the simulation from settling. */
-  e->segment_timer.background_now = sim->world.background || e->retries;
+  if (!e->retries) e->sent_at = sim->world.now;
+  e->segment_timer.background_now =
+    len ? !has_foreground_output(e) : sim->world.background || e->retries;
   neap_timers_start(
     &sim->world.timers, &e->segment_timer, sim->world.now + neap_max(delay, LOOPBACK_DELAY));
 }
@@ -199,6 +226,7 @@ static void discard_output(struct end *e)
 {
   neap_timer_stop(&e->segment_timer);
   e->written = e->sent = e->arrived;
+  e->foreground = (uint32_t)neap_min(e->foreground, e->arrived.bytes);
 }
 
 /* Ends the connection at `e` without telling the other end. */
@@ -217,20 +245,24 @@ static void on_syn(struct connection *c)
     return;
   }
   open_end(&c->server, listener->stream.layer, listener->stream.callback, QUEUED);
+  c->server.stream.addr = c->client.host_addr;
+  c->server.stream.addr.port = 0;
   c->server.written.syn = true;
   send_segment(&c->server, 0);
 }
 
 static void on_segment_lost(struct end *e)
 {
-  if (e->retries == (e->arrived.syn ? DATA_RETRIES : SYN_RETRIES)) {
+  uint64_t now = e->connection->sim->world.now;
+  uint64_t deadline = e->timeout ? e->sent_at + e->timeout : UINT64_MAX;
+  if (e->retries == (e->arrived.syn ? DATA_RETRIES : SYN_RETRIES) || now >= deadline) {
     abort_end(e, NEAP_TIMEOUT);
     /* The client's own retransmissions, which are not modelled, have gone unanswered too. */
     if (e->other->state == CONNECTING) abort_end(e->other, NEAP_TIMEOUT);
     return;
   }
   uint64_t rto = (e->arrived.syn ? MIN_RTO : SYN_RTO) << e->retries++;
-  send_segment(e, neap_min(rto, MAX_RTO));
+  send_segment(e, neap_min(neap_min(rto, MAX_RTO), deadline - now));
 }
 
 static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -245,6 +277,7 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
   }
   bool is_syn = e == &c->client && !e->arrived.syn;
   e->arrived = e->sent;
+  e->last_sent_at = e->sent_at;
   e->retries = 0;
   if (is_syn)
     on_syn(c);
@@ -279,6 +312,7 @@ int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *loc
       err, NEAP_ADDRESS, "listen on %s: address in use", neap_addr_text(local, text));
   struct connection *c = connection_new(sim, local);
   open_end(&c->client, layer, callback, LISTENING);
+  c->client.stream.addr = *local;
   *stream = &c->client.stream;
   return 0;
 }
@@ -294,24 +328,37 @@ int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *lo
   open_end(&c->client, layer, callback, CONNECTING);
   c->server.host = listener ? listener->host : neap_sim_host_at(sim, to);
   c->server.host_addr = listener ? listener->host_addr : *to;
+  c->client.stream.addr = *to;
   c->client.written.syn = true;
   send_segment(&c->client, 0);
   *stream = &c->client.stream;
   return 0;
 }
 
-uint32_t neap_sim_stream_write(struct neap_stream *stream, const uint8_t *bytes, uint32_t len)
+uint32_t neap_sim_stream_write(
+  struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count)
 {
   struct end *e = (struct end *)stream;
+  uint32_t start = e->written.bytes;
   if (e->state != ESTABLISHED || stream->end_code || e->host->killed) return 0;
-  uint32_t count = (uint32_t)neap_min(len, BUFFER_BYTES - e->written.bytes);
-  e->awaiting_writable |= count < len;
-  if (!count) return 0;
-  NEAP_ARRAY_RESERVE(e->buffer, e->capacity, e->written.bytes + count);
-  memcpy(e->buffer + e->written.bytes, bytes, count);
-  e->written.bytes += count;
+  for (uint32_t i = 0; i < count; i++) {
+    uint32_t len = (uint32_t)neap_min(pieces[i].len, BUFFER_BYTES - e->written.bytes);
+    e->awaiting_writable |= len < pieces[i].len;
+    if (!len) continue;
+    NEAP_ARRAY_RESERVE(e->buffer, e->capacity, e->written.bytes + len);
+    memcpy(e->buffer + e->written.bytes, pieces[i].at, len);
+    e->written.bytes += len;
+  }
+  if (e->written.bytes == start) return 0;
+  if (!e->connection->sim->world.background) e->foreground = e->written.bytes;
   send_segment(e, 0);
-  return count;
+  if (has_foreground_output(e)) neap_timer_promote(&e->segment_timer);
+  return e->written.bytes - start;
+}
+
+void neap_sim_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
+{
+  ((struct end *)stream)->timeout = timeout;
 }
 
 /* Closes the connections to `addr` that the listening layer has not seen yet. */

@@ -1,8 +1,7 @@
 /* The listener and the connections of fd_sock.
  *
- *     greeting   "bela", u16 version, u16 size, listening address; sent by the connecting side
- *     frame      i32 length, a bare message (see wire/packet.h) with CONNECT or CONNECT_RSP
- *     close      i32 -5
+ * The framing is that of wire/framing.h. A frame is a bare message (see wire/packet.h) with CONNECT
+ * or CONNECT_RSP.
  *
  * CONNECT_RSP identifies the listener, since a candidate port may belong to another member.
  *
@@ -18,10 +17,8 @@
 
 #include "layers/fd_sock/fd_sock.h"
 
+#include "wire/framing.h"
 #include "wire/packet.h"
-
-#define COOKIE 0x62656c61u /* "bela" in ASCII. */
-#define CLOSE_FRAME ((uint32_t)-5)
 
 enum { FIRST_UNPRIVILEGED_PORT = 1024 };
 
@@ -45,7 +42,7 @@ static void write_bytes(struct fd_sock *f, struct fd_sock_connection *c, const u
   const struct neap_writer *w)
 {
   NEAP_ASSERT(!w->full);
-  world_of(f)->stream_write(c->stream, bytes, (uint32_t)(w->at - bytes));
+  world_of(f)->stream_write(c->stream, &(struct neap_slice){bytes, (uint32_t)(w->at - bytes)}, 1);
 }
 
 static void send_greeting(struct fd_sock *f, struct fd_sock_connection *c)
@@ -55,12 +52,7 @@ static void send_greeting(struct fd_sock *f, struct fd_sock_connection *c)
   struct neap_addr addr = f->advertised;
   /* JGroups needs a unique address even from a member without a listener. */
   if (f->listener) addr.port = (uint16_t)(addr.port + f->local_port - f->local.port);
-  neap_write_u32(&w, COOKIE);
-  neap_write_u16(&w, f->version);
-  struct neap_writer size = w;
-  const uint8_t *start = neap_writer_reserve(&w, 2) + 2;
-  neap_write_ip(&w, &addr);
-  neap_write_u16(&size, (uint16_t)(w.at - start));
+  neap_write_greeting(&w, f->version, &addr);
   write_bytes(f, c, bytes, &w);
 }
 
@@ -87,7 +79,7 @@ static void close_connection(struct fd_sock *f, struct fd_sock_connection *c, bo
 {
   uint8_t bytes[4];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  neap_write_u32(&w, CLOSE_FRAME);
+  neap_write_u32(&w, NEAP_CLOSE_FRAME);
   if (announce) write_bytes(f, c, bytes, &w);
   world_of(f)->stream_close(c->stream);
   neap_timer_stop(&c->idle_timer);
@@ -163,14 +155,10 @@ enum input_result {
 
 static enum input_result read_greeting(struct fd_sock_connection *c, struct neap_reader *r)
 {
-  if (neap_read_u32(r) != COOKIE && !r->fault) return INPUT_MALFORMED;
-  neap_read_u16(r); /* The version. The transport already keeps other versions out of the view. */
-  uint16_t size = neap_read_u16(r);
-  struct neap_slice bytes = neap_read_slice(r, size);
-  if (r->fault) return INPUT_INCOMPLETE;
-  struct neap_reader addr = neap_reader_of(bytes.at, bytes.len);
-  neap_read_ip(&addr, &c->remote);
-  return addr.fault ? INPUT_MALFORMED : INPUT_OK;
+  int size = neap_read_greeting((struct neap_slice){c->input, c->len}, &c->remote);
+  if (size <= 0) return size ? INPUT_MALFORMED : INPUT_INCOMPLETE;
+  r->at += size;
+  return INPUT_OK;
 }
 
 static enum input_result on_frame(struct fd_sock *f, struct fd_sock_connection *c,
@@ -199,7 +187,7 @@ static enum input_result read_frame(
   struct neap_packet packet;
   struct neap_decode_info info;
   uint32_t len = neap_read_u32(r);
-  if (len == CLOSE_FRAME) return INPUT_CLOSE;
+  if (len == NEAP_CLOSE_FRAME) return INPUT_CLOSE;
   if (len > FD_SOCK_MAX_FRAME - sizeof len) return INPUT_MALFORMED;
   struct neap_slice bytes = neap_read_slice(r, len);
   if (r->fault) return INPUT_INCOMPLETE;
@@ -268,6 +256,7 @@ static void on_stream(
     on_ended(f, c, false);
     break;
   case NEAP_STREAM_WRITABLE:
+  case NEAP_STREAM_ACCEPT_FAILED:
     break;
   }
 }
