@@ -71,6 +71,9 @@ enum neap_trait {
   /* The layer is a failure detector. It needs no agreement with other members about the point at
    * which it starts or stops, so it can be changed below the layer that provides "sync". */
   NEAP_DETECTS_FAILURES = 1,
+  /* The layer sets stack->sealer (core/sealer.h). It must be directly above the transport, and
+   * cannot be changed at run time. */
+  NEAP_SEALS = 2,
 };
 
 /* The definition of a layer. All tables and callbacks are optional. */

@@ -25,6 +25,7 @@
 #include "core/gate.h"
 #include "core/reconfig.h"
 #include "core/registry.h"
+#include "core/sealer.h"
 #include "core/world.h"
 
 /* Maximum number of layers in a stack. Each layer has two input queues, and each queue needs one of
@@ -250,6 +251,7 @@ struct neap_stack {
   /* Current size limit of a packet, and the largest body that fits such a packet together with the
    * headers of the built-in layers. The transport sets both and changes them with the path MTU. */
   uint32_t packet_size, packet_body;
+  struct neap_sealer *sealer; /* Borrowed; NULL unless the stack encrypts its packets. */
 
   /* Borrowed; the parameter changes being checked while `validate` callbacks run. */
   const struct neap_set *validating;

@@ -1,0 +1,77 @@
+/* The interface through which packets are encrypted and authenticated.
+ *
+ * A layer with the trait NEAP_SEALS, normally `encrypt`, sets stack->sealer. It opens before all
+ * other layers and closes after them, so the pointer never changes for them. If it is set, every
+ * layer that owns a socket must seal all that it sends, and use only what `open` accepts:
+ *
+ *     struct neap_buffer plain, answer;
+ *     enum neap_open_result result = sealer->open(sealer, false, packet, from, &plain, &answer);
+ *     if (answer.slab) send(from, answer);
+ *     if (result == NEAP_OPEN_ACCEPTED) decode(plain);
+ *     neap_buffer_free(world, &plain);
+ *     neap_buffer_free(world, &answer);
+ *
+ * An answer is a challenge or a reply, with which two members confirm each other's sessions. It is
+ * already sealed, and goes back the way that the packet came: as a unicast to its source address,
+ * or on its connection, even if that is not identified yet. Any socket of a member can receive it.
+ * Packets are dropped until then; the event session_confirmed tells when to repeat a request.
+ *
+ * The source address of a packet is not authenticated, even if the packet is accepted. */
+
+#ifndef NEAP_CORE_SEALER_H
+#define NEAP_CORE_SEALER_H
+
+#include "base/addr.h"
+#include "core/msg.h"
+
+/* Bytes that sealing adds to a packet. */
+enum { NEAP_SEAL_OVERHEAD = 46 };
+
+/* `len` bytes at `at`, inside `slab`. */
+struct neap_buffer {
+  struct neap_slab *slab; /* Owned reference, or NULL if there are no bytes. */
+  const uint8_t *at;
+  uint32_t len;
+};
+
+enum neap_seal_kind {
+  NEAP_SEAL_UNICAST,   /* A packet for one member. */
+  NEAP_SEAL_MULTICAST, /* A packet for several members. It is sealed once for all of them. */
+  NEAP_SEAL_FRAME,     /* Bytes for one member that are not a packet, such as a frame of fd_sock. */
+};
+
+enum neap_open_result {
+  NEAP_OPEN_ACCEPTED, /* Authentic, and not accepted before. */
+  /* A challenge, a reply, or a packet of a session that is not confirmed yet. It may be a replay,
+   * so it proves nothing about the connection on which it came. */
+  NEAP_OPEN_HANDSHAKE,
+  /* Plaintext, forged, replayed or this member's own. The sealer has counted and reported it. */
+  NEAP_OPEN_REJECTED,
+};
+
+struct neap_sealer {
+  /* Returns a sealed copy of `plain`, NEAP_SEAL_OVERHEAD bytes longer. The caller must free it. */
+  struct neap_buffer (*seal)(
+    struct neap_sealer *sealer, enum neap_seal_kind kind, struct neap_slice plain);
+  /* Verifies and decrypts `sealed`, which may be any bytes. `is_frame` selects whether frames or
+   * packets are accepted. `from` is used only in warnings and events, and may be the null address.
+   * Always sets `plain` and `answer`, which the caller must free. `plain` has bytes only if the
+   * result is NEAP_OPEN_ACCEPTED, and `answer` only if it is NEAP_OPEN_HANDSHAKE. */
+  enum neap_open_result (*open)(struct neap_sealer *sealer, bool is_frame, struct neap_slice sealed,
+    const struct neap_addr *from, struct neap_buffer *plain, struct neap_buffer *answer);
+};
+
+/* Returns the bytes that `sealer`, which may be NULL, adds to each packet. */
+static inline uint32_t neap_seal_overhead(const struct neap_sealer *sealer)
+{
+  return sealer ? NEAP_SEAL_OVERHEAD : 0;
+}
+
+/* Releases the bytes of `buffer`, if any. */
+static inline void neap_buffer_free(struct neap_world *world, struct neap_buffer *buffer)
+{
+  if (buffer->slab) neap_slab_free(world, buffer->slab);
+  *buffer = (struct neap_buffer){0};
+}
+
+#endif
