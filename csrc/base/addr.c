@@ -195,6 +195,41 @@ static bool parse_physical(const char *text, struct neap_addr *a)
   return true;
 }
 
+bool neap_addr_parse_host(const char *text, struct neap_addr *a)
+{
+  char with_port[NEAP_ADDR_TEXT];
+  struct neap_text t = neap_text_of(with_port, sizeof with_port);
+  neap_text_add(&t, strchr(text, ':') ? "[%s]:0" : "%s:0", text);
+  return !t.truncated && neap_addr_parse(with_port, a);
+}
+
+bool neap_addr_split(const char *text, size_t len, char *host, size_t size, uint16_t *port)
+{
+  static const char NAME_CHARACTERS[] =
+    "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
+  struct neap_addr addr;
+  uint32_t number = 0;
+  if (len >= size) return false;
+  memcpy(host, text, len);
+  host[len] = '\0';
+  const char *at = host;
+  bool bracketed = skip(&at, '['), is_ipv6 = bracketed || strchr(at, ':') != strrchr(at, ':');
+  const char *start = at;
+  size_t host_len = is_ipv6 ? strcspn(at, "[]") : strspn(at, NAME_CHARACTERS);
+  at += host_len;
+  if (!host_len || (bracketed && !skip(&at, ']'))) return false;
+  if (*at) {
+    bool closes = skip(&at, '[');
+    if (!closes && !skip(&at, ':')) return false;
+    if (!parse_decimal(&at, UINT16_MAX, &number) || !number) return false;
+    if ((closes && !skip(&at, ']')) || *at) return false;
+  }
+  memmove(host, start, host_len);
+  host[host_len] = '\0';
+  *port = (uint16_t)number;
+  return !is_ipv6 || neap_addr_parse_host(host, &addr);
+}
+
 bool neap_addr_parse(const char *text, struct neap_addr *a)
 {
   struct neap_addr parsed = {.kind = NEAP_ADDR_UUID};

@@ -96,6 +96,14 @@ const char *neap_addr_text(const struct neap_addr *a, char *text);
  * Returns false and leaves `*a` unchanged if the text is neither. */
 bool neap_addr_parse(const char *text, struct neap_addr *a);
 
+/* Splits "host", "host:port" or JGroups' "host[port]" into the host, which is copied to a buffer of
+ * `size` bytes, and the port, which is 0 if absent. An IPv6 address needs brackets only before a
+ * colon: "[::1]:7800". `text` has `len` bytes. Returns false if it is malformed or too long. */
+bool neap_addr_split(const char *text, size_t len, char *host, size_t size, uint16_t *port);
+
+/* Parses a numeric IP address without brackets or port. Returns false if `text` is none. */
+bool neap_addr_parse_host(const char *text, struct neap_addr *a);
+
 /* Decodes an address of any kind. If the input is malformed, `*a` is the null address. */
 void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
 

@@ -192,6 +192,40 @@ static int sim_interface(lua_State *L)
   return 1;
 }
 
+/* core.sim_dns(world, name, records, delay) -> ok: defines a name. `delay` is in nanoseconds, or
+ * nil if queries get no answer. */
+static int sim_dns(lua_State *L)
+{
+  struct neap_world *world = neap_bind_check_world(L);
+  struct neap_sim_dns dns = {luaL_checkstring(L, 3), UINT64_MAX};
+  if (!lua_isnil(L, 4)) dns.delay = (uint64_t)luaL_checknumber(L, 4);
+  lua_pushboolean(L, neap_sim_set_dns(world, luaL_checkstring(L, 2), &dns));
+  return 1;
+}
+
+/* core.sim_write_file(world, path, content) -> ok: a nil content removes the file. */
+static int sim_write_file(lua_State *L)
+{
+  struct neap_world *world = neap_bind_check_world(L);
+  size_t len = 0;
+  const char *path = luaL_checkstring(L, 2), *bytes = luaL_optlstring(L, 3, NULL, &len);
+  struct neap_slice content = {(const uint8_t *)bytes, (uint32_t)len};
+  lua_pushboolean(L, !neap_sim_write_file(world, path, content));
+  return 1;
+}
+
+/* core.sim_files(world) -> the content of each file by its path */
+static int sim_files(lua_State *L)
+{
+  const struct neap_file *file = neap_sim_files(neap_bind_check_world(L));
+  lua_newtable(L);
+  for (; file; file = file->next) {
+    lua_pushlstring(L, file->bytes, file->len);
+    lua_setfield(L, -2, file->name);
+  }
+  return 1;
+}
+
 /* core.sim_resume(world, member) -> code: resumes a paused member. */
 static int sim_resume(lua_State *L)
 {
@@ -411,6 +445,9 @@ const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_inject", sim_inject},
   {"sim_pause", sim_pause},
   {"sim_interface", sim_interface},
+  {"sim_dns", sim_dns},
+  {"sim_write_file", sim_write_file},
+  {"sim_files", sim_files},
   {"sim_resume", sim_resume},
   {"sim_kill", sim_kill},
   {"sim_member_state", sim_member_state},

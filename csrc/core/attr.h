@@ -61,6 +61,7 @@ struct neap_attr {
   /* Accept 0, meaning disabled, even though it is below `min`. Used for intervals that need a
    * minimum to avoid a busy loop. */
   bool or_zero;
+  bool required; /* NEAP_TEXT: a stack must set the parameter to a text that is not empty. */
 };
 
 /* The value of an attribute. `type` selects the field that is valid. */

@@ -197,6 +197,18 @@ static void check_requirements(const struct neap_stack_spec *spec,
   free(locations);
 }
 
+static void check_required_parameters(const struct neap_stack_spec *spec, struct report *report)
+{
+  for (uint32_t i = 0; i < spec->count; i++) {
+    struct spec_values values = {spec, &spec->layers[i]};
+    format_location(spec, values.layer->line, values.location);
+    for (const struct neap_attr *attr = values.layer->class->attrs; attr && attr->kind; attr++)
+      if (attr->required && !*spec_value(&values, attr->name))
+        report_problem(report, "%s: %s: the parameter '%s' is required", values.location,
+          neap_layer_spec_name(values.layer), attr->name);
+  }
+}
+
 /* Returns true if `guarantee` holds above any of the top `depth` layers of `spec`. */
 static bool holds_within(const struct neap_stack_spec *spec, uint32_t depth, const char *guarantee)
 {
@@ -230,6 +242,7 @@ unsigned neap_stack_check(const struct neap_stack_spec *spec,
   check_names(spec, &report);
   for (uint32_t i = 0; i < spec->count; i++) check_settings(spec, &spec->layers[i], &report);
   check_headers(spec, &report);
+  if (!spec->partial) check_required_parameters(spec, &report);
   if (!spec->partial) check_requirements(spec, known_classes, &report);
   return report.count;
 }

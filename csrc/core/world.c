@@ -110,3 +110,20 @@ void neap_world_fire(struct neap_world *world)
   uint64_t last_id = world->timers.next_id;
   while ((timer = neap_world_due(world, last_id))) neap_world_fire_timer(world, timer);
 }
+
+struct neap_file *neap_file_new(const char *name, uint32_t len)
+{
+  struct neap_file *file = calloc(1, sizeof *file + len + 1);
+  NEAP_ASSERT(file);
+  snprintf(file->name, sizeof file->name, "%s", name);
+  file->len = len;
+  return file;
+}
+
+void neap_files_free(struct neap_file *files)
+{
+  for (struct neap_file *next; files; files = next) {
+    next = files->next;
+    free(files);
+  }
+}

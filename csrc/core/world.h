@@ -141,6 +141,75 @@ struct neap_stream {
   uint8_t *(*get_buffer)(struct neap_stream *stream, uint32_t *size);
 };
 
+/* ---- Name resolution ---- */
+
+/* Limits on a DNS name, including the NUL, and on the addresses in an answer. */
+enum { NEAP_DNS_NAME_SIZE = 256, NEAP_DNS_MAX_ADDRS = 128 };
+
+/* A request for the IP addresses of a name. The layer owns it, and must cancel it before freeing
+ * it. A query may never end by itself, so the layer needs a timeout. */
+struct neap_dns_query {
+  /* Set by the layer. */
+  char name[NEAP_DNS_NAME_SIZE];
+  bool is_srv;             /* Look up SRV records, and then the addresses of their targets. */
+  uint8_t addr_size;       /* 4 for IPv4 addresses (A records), 16 for IPv6 (AAAA). */
+  struct neap_addr server; /* The name server, or the null address for those of the system. */
+  struct neap_timer done;  /* The world starts this timer when the answer is complete. */
+
+  /* Set by the world. The port of an address is 0 unless it comes from an SRV record. There can be
+   * both addresses and an error, if only some targets were resolved. */
+  struct neap_addr addrs[NEAP_DNS_MAX_ADDRS];
+  uint32_t count;
+  struct neap_error error;
+  void *pending; /* Private to the world. */
+};
+
+/* ---- Files ---- */
+
+/* Limits on the number of files that one request reads, on the bytes of each, and on their sum. */
+enum { NEAP_FILES_MAX = 256, NEAP_FILE_MAX_BYTES = 256 << 10, NEAP_FILES_MAX_BYTES = 4 << 20 };
+
+/* Size of a file name, including the NUL. */
+enum { NEAP_FILE_NAME_SIZE = 256 };
+
+enum neap_file_op {
+  /* Reads the files whose names end in `name`, newest first, up to the limits above. A directory
+   * that does not exist counts as empty. */
+  NEAP_FILE_READ_ALL,
+  NEAP_FILE_WRITE,  /* Replaces the file `name` atomically. Creates the directory if necessary. */
+  NEAP_FILE_REMOVE, /* Removes the file `name` if it exists. */
+};
+
+/* A file that has been read. */
+struct neap_file {
+  struct neap_file *next;
+  char name[NEAP_FILE_NAME_SIZE];
+  int error; /* An errno value if the file could not be read; otherwise 0. */
+  uint32_t len;
+  char bytes[]; /* Followed by a NUL. */
+};
+
+/* An operation on a directory. The layer owns it, and must cancel it before freeing it. The
+ * requests of one world are carried out in the order in which they were started. */
+struct neap_file_request {
+  /* Set by the layer. The world copies the strings and the content when the request starts. */
+  enum neap_file_op op;
+  const char *directory, *name;
+  struct neap_slice content;
+  struct neap_timer done; /* The world starts this timer when the operation has ended. */
+
+  /* Set by the world. */
+  int error;               /* An errno value, or 0. */
+  struct neap_file *files; /* The layer frees this list with neap_files_free(). */
+  void *pending;           /* Private to the world. */
+};
+
+/* Returns a new, zeroed file with space for `len` bytes. Aborts if out of memory. */
+struct neap_file *neap_file_new(const char *name, uint32_t len);
+
+/* Frees a list of files. Accepts NULL. */
+void neap_files_free(struct neap_file *files);
+
 /* ---- Worlds ---- */
 
 /* The methods that a world implements. A world supplies time and network I/O to its stacks, and is
@@ -185,6 +254,14 @@ struct neap_world_class {
   /* Closes and frees a stream. No callback follows. Written bytes are still sent, unless unread
    * input causes a reset. */
   void (*stream_close)(struct neap_stream *stream);
+  /* Starts a query that is not running, and clears its results. */
+  void (*dns_start)(struct neap_dns_query *query);
+  /* Ends a query, if it is running, and stops its timer. The results so far remain. */
+  void (*dns_cancel)(struct neap_dns_query *query);
+  /* Starts a request that is not running. request->files must be NULL. */
+  void (*file_start)(struct neap_file_request *request);
+  /* Discards the results of a request and stops its timer. A write or removal still happens. */
+  void (*file_cancel)(struct neap_file_request *request);
   /* Runs timers, I/O and the stacks' queued work until the application has something to process or
    * the clock reaches `until` (ns). Returns an enum neap_step. */
   int (*step)(struct neap_world *world, uint64_t until);

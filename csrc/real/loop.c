@@ -317,6 +317,7 @@ static void real_free(struct neap_world *world)
     neap_real_unwatch(NEAP_CONTAINER_OF(real->watches.next, struct neap_watch, link));
   neap_real_close_metrics_servers(real);
   NEAP_ASSERT(neap_list_empty(&real->ports)); /* Closing the stacks closed their ports. */
+  while (!neap_list_empty(&real->file_jobs)) uv_run(&real->loop, UV_RUN_ONCE);
   real->closing++;
   uv_close((uv_handle_t *)&real->clock, on_timerfd_closed);
   while (real->closing) poll_all(real);
@@ -339,6 +340,10 @@ static const struct neap_world_class real_class = {
   .stream_write = neap_real_stream_write,
   .stream_set_timeout = neap_real_stream_set_timeout,
   .stream_close = neap_real_stream_close,
+  .dns_start = neap_real_dns_start,
+  .dns_cancel = neap_real_dns_cancel,
+  .file_start = neap_real_file_start,
+  .file_cancel = neap_real_file_cancel,
   .step = real_step,
   .wake = real_wake,
 };
@@ -370,6 +375,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
   neap_world_init(&real->world, &real_class, &neap_debug_observer, seed);
   neap_link_init(&real->ports);
   neap_link_init(&real->watches);
+  neap_link_init(&real->file_jobs);
   neap_link_init(&real->metrics_servers);
   real->clock_fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);
   if (real->clock_fd < 0 || uv_poll_init(&real->loop, &real->clock, real->clock_fd)) {

@@ -58,6 +58,7 @@ struct real {
   bool armed; /* Another event loop may be about to block; see neap_real_arm(). */
   struct neap_real_counts counts;
   struct neap_link metrics_servers;
+  struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
 };
 
 /* A packet in the send queue of a port. */
@@ -179,6 +180,18 @@ void neap_real_trace_packet(
   struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len);
 /* Flushes the send queue, then drops and counts the packets that could not be sent. */
 void neap_real_queue_drop(struct real_port *p);
+
+/* ---- dns.c ---- */
+
+/* The methods of struct neap_world_class for name resolution. */
+void neap_real_dns_start(struct neap_dns_query *query);
+void neap_real_dns_cancel(struct neap_dns_query *query);
+
+/* ---- file.c ---- */
+
+/* The file methods of struct neap_world_class. */
+void neap_real_file_start(struct neap_file_request *request);
+void neap_real_file_cancel(struct neap_file_request *request);
 
 /* ---- metrics_server.c ---- */
 

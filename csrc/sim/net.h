@@ -193,6 +193,9 @@ struct sim {
   struct neap_msg *scratch;      /* Owned. Reused for each decoded message. */
   uint32_t scratch_size;
 
+  struct dns_name *dns_names; /* Owned list; see dns.c. */
+  struct neap_file *files;    /* Owned list, newest first. Each name is a whole path. */
+
   struct log_entry *log;
   uint32_t log_size;
   uint64_t logged;
@@ -240,6 +243,8 @@ enum sim_event {
   SIM_STEPPED,      /* A paused member was single-stepped. */
   SIM_MAILBOX_EDIT, /* The user modified a queued message at a breakpoint. */
   SIM_STREAM,
+  SIM_DNS,
+  SIM_FILE,
 };
 
 /* Mixes an event and the current time into the hash that is used to check that a simulation is
@@ -314,6 +319,20 @@ void neap_sim_datagram_free(struct sim *sim, struct datagram *datagram);
 void neap_sim_queue_clear(struct sim *sim);
 /* Frees the memory of the packet queue and of all datagram structs. All ports must be closed. */
 void neap_sim_queue_free(struct sim *sim);
+
+/* ---- dns.c ---- */
+
+/* The methods of struct neap_world_class for name resolution. */
+void neap_sim_dns_start(struct neap_dns_query *query);
+void neap_sim_dns_cancel(struct neap_dns_query *query);
+/* Frees the names that neap_sim_set_dns() has defined. */
+void neap_sim_dns_free(struct sim *sim);
+
+/* ---- file.c ---- */
+
+/* The file methods of struct neap_world_class. */
+void neap_sim_file_start(struct neap_file_request *request);
+void neap_sim_file_cancel(struct neap_file_request *request);
 
 /* ---- decode.c ---- */
 

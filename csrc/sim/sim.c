@@ -248,6 +248,8 @@ static void sim_free(struct neap_world *world)
   neap_sim_queue_free(sim);
   neap_sim_rules_free(sim);
   neap_sim_net_free(sim);
+  neap_sim_dns_free(sim);
+  neap_files_free(sim->files);
   free(sim);
 }
 
@@ -276,6 +278,10 @@ static const struct neap_world_class sim_class = {
   .stream_write = neap_sim_stream_write,
   .stream_set_timeout = neap_sim_stream_set_timeout,
   .stream_close = neap_sim_stream_close,
+  .dns_start = neap_sim_dns_start,
+  .dns_cancel = neap_sim_dns_cancel,
+  .file_start = neap_sim_file_start,
+  .file_cancel = neap_sim_file_cancel,
   .step = sim_step,
   .wake = sim_wake,
 };

@@ -68,6 +68,28 @@ uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *
 const struct neap_addr *neap_sim_inject(
   struct neap_world *world, const char *from, const char *to, const uint8_t *at, uint32_t len);
 
+/* ---- Names and files ---- */
+
+/* What the simulated name server knows about a name. */
+struct neap_sim_dns {
+  /* Space-separated member names and IP addresses. Those with a port, such as "ann:7800", are SRV
+   * records; the others are A or AAAA records. */
+  const char *records;
+  uint64_t delay; /* Time until a query is answered; UINT64_MAX for never. */
+};
+
+/* Defines or replaces a name. Names that are not defined resolve at once: a member's name to its
+ * host, and "localhost" and the loopback addresses to every host. Returns false if a record is
+ * malformed. */
+bool neap_sim_set_dns(struct neap_world *world, const char *name, const struct neap_sim_dns *dns);
+
+/* Writes a file in the file system that all hosts share, or removes it if content.at is NULL.
+ * Returns 0 or an errno value. */
+int neap_sim_write_file(struct neap_world *world, const char *path, struct neap_slice content);
+
+/* Returns the list of all files (borrowed), newest first. Their names are whole paths. */
+const struct neap_file *neap_sim_files(const struct neap_world *world);
+
 /* ---- Fault rules, which act on individual messages within a packet ---- */
 
 enum neap_rule_action { NEAP_RULE_DROP, NEAP_RULE_DELAY, NEAP_RULE_DUPLICATE };

@@ -11,7 +11,7 @@ local LAYERS_USING_DEBUG = { check = true, fault = true, transport = true }
 -- The directories that may include each system header.
 local SYSTEM_HEADERS = {
   ["lua.h"] = "api bind", ["lauxlib.h"] = "api bind", ["lualib.h"] = "api bind",
-  ["uv.h"] = "real", ["sys/socket.h"] = "real", ["netinet/in.h"] = "real",
+  ["ares.h"] = "real", ["uv.h"] = "real", ["sys/socket.h"] = "real", ["netinet/in.h"] = "real",
   ["histedit.h"] = "bind", ["editline/readline.h"] = "bind",
 }
 

@@ -53,6 +53,7 @@ probe() {
     program luarocks luarocks
     program lua5.1 lua5.1
     program man man-db
+    program dnsmasq dnsmasq-base
     probe format
     probe network
     ;;

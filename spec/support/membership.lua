@@ -60,7 +60,7 @@ function membership.group(options)
   settings.direct = settings.seed % 2 == 0
   return setmetatable({
     sim = neap.sim(settings), stack = options.stack or membership.stack, with = options.with,
-    channels = {}, ids = {}, last = {}, history = {}, left = {}, warnings = 0,
+    channels = {}, ids = {}, last = {}, history = {}, left = {}, warnings = 0, warned = {},
   }, Group)
 end
 
@@ -86,7 +86,10 @@ function Group:join(name, options)
     stack = self.stack, name = name, with = self.with,
     on = {
       view = function(view) on_view(self, name, view) end,
-      warning = function() self.warnings = self.warnings + 1 end,
+      warning = function(warning)
+        self.warnings = self.warnings + 1
+        self.warned[self.warnings] = warning.text
+      end,
       message = options and options.message,
     },
   }))

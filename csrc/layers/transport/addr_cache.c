@@ -130,6 +130,7 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
     if (!query->peer || query->peer->self) query->addr = t->physical_addr;
     if (p && p->known) query->addr = p->physical_addr;
     query->local_addr = t->local_addr;
+    query->bind_port = (uint32_t)t->bind_port;
     query->version = t->version;
     return NEAP_ANSWER;
   }

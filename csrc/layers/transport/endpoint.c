@@ -6,16 +6,6 @@
 
 enum { INTERFACE_NAME = sizeof((struct neap_port_spec *)0)->interface };
 
-/* Parses an IP address without a port, such as "127.0.0.1" or "::1". Returns false if invalid. */
-static bool parse_ip(const char *text, struct neap_addr *addr)
-{
-  char with_port[NEAP_ADDR_TEXT];
-  const char *format = strchr(text, ':') ? "[%s]:0" : "%s:0";
-  int len = snprintf(with_port, sizeof with_port, format, text);
-  return len > 0 && (size_t)len < sizeof with_port && neap_addr_parse(with_port, addr) &&
-         addr->kind == NEAP_ADDR_IP;
-}
-
 /* Converts a JGroups version such as "5.5.6" to its wire form. Returns false if it is invalid. */
 static bool parse_version(const char *text, uint16_t *version)
 {
@@ -30,14 +20,14 @@ static bool parse_version(const char *text, uint16_t *version)
 const char *neap_transport_validate_bind_addr(const char *text)
 {
   struct neap_addr addr;
-  bool valid = !strcmp(text, "auto") || parse_ip(text, &addr);
+  bool valid = !strcmp(text, "auto") || neap_addr_parse_host(text, &addr);
   return valid ? NULL : "an address such as \"127.0.0.1\", or \"auto\"";
 }
 
 const char *neap_transport_validate_external_addr(const char *text)
 {
   struct neap_addr addr;
-  bool valid = !*text || (parse_ip(text, &addr) && (addr.words[0] || addr.words[1]));
+  bool valid = !*text || (neap_addr_parse_host(text, &addr) && (addr.words[0] || addr.words[1]));
   return valid ? NULL : "an IP address without a port, such as \"203.0.113.9\"";
 }
 
@@ -57,9 +47,9 @@ void neap_transport_configure(struct neap_transport *t, struct neap_port_spec *s
   bool valid = parse_version(t->version_text, &t->version);
   spec->bind = (struct neap_addr){.kind = NEAP_ADDR_NONE};
   if (strcmp(t->bind_addr, "auto"))
-    valid &= parse_ip(t->bind_addr, &spec->bind);
+    valid &= neap_addr_parse_host(t->bind_addr, &spec->bind);
   else if (!*t->interface)
-    valid &= parse_ip("127.0.0.1", &spec->bind);
+    valid &= neap_addr_parse_host("127.0.0.1", &spec->bind);
   NEAP_ASSERT(valid); /* The parameters were validated when the stack was loaded. */
   snprintf(spec->interface, sizeof spec->interface, "%s", t->interface);
 }
@@ -68,7 +58,7 @@ void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_a
 {
   t->local_addr = t->physical_addr = *addr;
   t->local_port = addr->port;
-  if (*t->external_addr) parse_ip(t->external_addr, &t->physical_addr);
+  if (*t->external_addr) neap_addr_parse_host(t->external_addr, &t->physical_addr);
   t->physical_addr.port = t->external_port ? (uint16_t)t->external_port : addr->port;
 }
 

@@ -450,6 +450,48 @@ function Sim:cut(options)
   return true, warn_unknown(self, { from, to })
 end
 
+--- Defines or replaces a name at the simulated name server. Without a definition, a member's name
+--- resolves to its host, and "localhost" and the loopback addresses resolve to every host.
+--- Raises an error for a malformed record.
+---@api sim:dns
+---@param options table `name` is required. `records` lists member names and IP addresses; those
+---  with a port, such as "ann:7800", are SRV records. `delay` is the time until a query is
+---  answered (default 0). With `answer = false`, it never is.
+---@return true ok
+function Sim:dns(options)
+  options = Options.check("dns", options,
+    { name = "string", records = "table", delay = "any", answer = "boolean" })
+  if not options.name then errors.raise("dns: option 'name' is required") end
+  local records = table.concat(options.records or {}, " ")
+  local delay = options.answer ~= false and quantity.ns(options.delay or 0) or nil
+  if not core.sim_dns(self.handle, options.name, records, delay) then
+    errors.raise("dns: records must be member names or IP addresses with optional ports, got '%s'",
+      records)
+  end
+  return true
+end
+
+--- Writes or removes a file in the simulated file system, which all members share for `file_ping`.
+--- Raises an error if the path is longer than 255 bytes.
+---@api sim:write_file
+---@param path string
+---@param content? string nil removes the file
+---@return true ok
+function Sim:write_file(path, content)
+  if not core.sim_write_file(self.handle, path, content) then
+    errors.raise("write_file: the path '%s' is too long", path)
+  end
+  return true
+end
+
+--- Returns the files of the simulated file system.
+---@api sim:files
+---@return table<string, string> files the content of each file by its path
+function Sim:files()
+  world_of(self, "files")
+  return core.sim_files(self.handle)
+end
+
 --- Resets the TCP connections that one member has opened to another, as a firewall or NAT might.
 --- Both members notice at once, and may connect again.
 ---@api sim:reset
@@ -679,7 +721,7 @@ require("neap.debug.breakpoint").add(Sim)
 --- shown in HTML reports.
 Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interface",
   "drop", "delay", "duplicate", "clear", "partition", "cut", "heal", "inject", "step_paused",
-  "held_drop", "held_duplicate", "held_delay", "held_edit", "reset" }
+  "held_drop", "held_duplicate", "held_delay", "held_edit", "dns", "write_file", "reset" }
 
 for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = Sim[name]

@@ -27,7 +27,7 @@ local schedule = {}
 --- - op: a member name, a layer, an operation and its argument.
 --- - join: the name of a new member.
 --- - kill, pause, resume, inject_view, cut, heal, partition, drop, delay, duplicate, clear, inject,
----   reset: the arguments of the simulation method.
+---   dns, write_file, reset: the arguments of the simulation method.
 --- - net: the settings for sim:set.
 ---@api scenario.at
 ---@param time string|neap.Duration offset from the start of the schedule
@@ -65,7 +65,7 @@ end
 -- Schedule actions that inject a fault by calling a method of the simulation.
 local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view", "interface" }
 local NETWORK_FAULTS = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
-  "inject", "reset" }
+  "inject", "dns", "write_file", "reset" }
 
 local ACTIONS = { "join" }
 for _, list in ipairs { keys.sorted(channel_actions), MEMBER_FAULTS, NETWORK_FAULTS } do

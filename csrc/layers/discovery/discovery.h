@@ -1,0 +1,281 @@
+/* The mechanism that all discovery layers share. Each layer adds a source: a way to get its
+ * requests to other members. Most sources only produce seeds for the transport.
+ *
+ * A member multicasts a request, and each receiver unicasts a response. Both carry a record
+ * of their sender: its address, name and physical address, whether it has joined, and whether it is
+ * a coordinator. Two members that start together therefore find each other even if all responses
+ * are lost. Names are stored in the peer table and physical addresses are passed to the transport.
+ *
+ * A find_members event starts a discovery round, which spreads num_discovery_runs requests over its
+ * timeout and ends with members_found. It normally ends early, soon after a coordinator responds.
+ * Its timeout does not start before the source has finished its first refresh. A seed is only a
+ * place to ask, so stale seeds never appear in the result.
+ *
+ * A resolve_peer event starts a lookup: a request that lists specific members, and that only they
+ * answer. The response raises peer_resolved. Lookups are not retried here.
+ *
+ * A member whose physical address changes announces it in a lookup that lists no members.
+ *
+ * Without IP multicast, a request reaches only the addresses that its sender knows, so members also
+ * pass on each other's records; see referral.c.
+ *
+ * Source: Discovery in JGroups, which sends one request by default. At 20% packet loss, one
+ * exchange in three then fails and the joiner founds a separate group; eight requests reduce this
+ * to about one in 3500. Responses to Neap members also carry the size of the responder's view.
+ *
+ * Invariants: the round timer is running if and only if a round is in progress. The lookup timer is
+ * running whenever a lookup is queued, and the refresh timer whenever a refresh is running. */
+
+#ifndef NEAP_LAYERS_DISCOVERY_DISCOVERY_H
+#define NEAP_LAYERS_DISCOVERY_DISCOVERY_H
+
+#include "core/layer.h"
+#include "schema/protocols.h"
+
+/* BUFFER_SIZE limits the payload of a discovery message. A request for physical addresses lists up
+ * to MAX_LOOKUP_MEMBERS members. At 17 bytes each, they fit in half of BUFFER_SIZE. */
+enum { BUFFER_SIZE = 32768, MAX_LOOKUP_MEMBERS = 800 };
+
+/* Limits on the problems that are remembered, and on the ports that are tried after the first. */
+enum { MAX_PROBLEMS = 8, MAX_PORT_RANGE = 100 };
+
+/* Flags with which a discovery message describes a member: it has joined a group, and it is that
+ * group's coordinator. */
+enum { PING_JOINED = 1, PING_COORDINATOR = 2 };
+
+/* The headers of the layer `name`, which JGroups knows by the id `protocol`. */
+#define DISCOVERY_HEADERS(name, protocol)                                                          \
+  NEAP_HEADER_DEF(                                                                                 \
+    name, protocol, NEAP_PING_CLASS, neap_ping_hdr, "discovery request or response"),              \
+    NEAP_HEADER_DEF(                                                                               \
+      "ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "size of the responder's view")
+NEAP_HEADER_ACCESSORS(neap_ping_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_ping_ext_hdr, 1);
+
+struct discovery_peer {
+  struct neap_peer *peer; /* Borrowed. */
+  /* The peer's IP address and port. physical_addr.kind is 0 while they are unknown. */
+  struct neap_addr physical_addr;
+  uint64_t round; /* Number of the last discovery round that found the peer. */
+  /* Number of members in the peer's view, according to its last response; 0 if unknown. */
+  uint32_t view_size;
+  /* Whether the peer said that it is a member (PING_JOINED) or coordinator (PING_COORDINATOR). */
+  uint8_t flags;
+  /* The peer's name or physical address is needed. It is requested when lookup_timer fires. */
+  bool lookup_queued;
+  /* This member has asked the peer for its name and physical address. When they arrive, a
+   * peer_resolved event is sent up the stack. */
+  bool lookup_sent;
+  uint64_t next_introduction; /* Earliest time at which the peer is sent this member's view. */
+};
+
+/* Something that a source has failed to do, such as resolving a name. */
+struct discovery_problem {
+  char text[NEAP_ERROR_MAX];
+  uint64_t refresh;      /* Number of the latest refresh in which it occurred. */
+  uint64_t next_warning; /* The entry can be reused from this time on. */
+};
+
+struct discovery;
+
+/* What distinguishes one discovery layer from another. Every callback is optional. */
+struct discovery_source {
+  /* Starts looking for seeds. The source passes them to discovery_add_seeds(), and then calls
+   * discovery_end_refresh(), possibly before it returns. */
+  void (*refresh)(struct discovery *d);
+  /* Abandons a refresh that has reached its timeout. Required if a refresh can take time. */
+  void (*time_out)(struct discovery *d);
+  /* Sends and frees a request, instead of the transport. */
+  void (*send_request)(struct discovery *d, struct neap_msg *m);
+  /* The view, the physical address of one of its members, or `leaving` has changed. */
+  void (*changed)(struct discovery *d);
+  /* Releases the source's resources. */
+  void (*close)(struct discovery *d);
+};
+
+struct discovery {
+  struct neap_layer layer;
+  const struct discovery_source *source;
+
+  /* Parameters and metrics, described in DISCOVERY_ATTRS. */
+  uint64_t num_runs, linger, max_lookup_members;
+  bool break_on_coord;
+  uint64_t requests_sent, requests_received, responses_sent, responses_received;
+  uint64_t discoveries, ended_early, local_pauses, late_responses, dropped_wrong_cluster, malformed;
+
+  struct neap_addr physical_addr; /* This member's IP address and port. */
+  struct neap_addr local_addr;    /* The transport's bound address. */
+  uint16_t bind_port;             /* The first port that the transport has tried; 0 for any. */
+  bool leaving;                   /* This member is leaving and no longer answers requests. */
+  /* Zero-delay timer that combines address lookups into one request. */
+  struct neap_timer lookup_timer;
+  /* Zero-delay timer for an extra request, when a round has learned of new addresses. */
+  struct neap_timer repeat_timer;
+
+  /* Refreshes of the source. */
+  struct {
+    uint64_t interval, timeout; /* Parameters. */
+    uint64_t count, failures;   /* Metrics. */
+    uint64_t started_at;
+    uint32_t seeds; /* Number of seeds that the latest refresh has produced. */
+    bool running;
+    bool has_finished;       /* The first refresh is over. */
+    struct neap_timer timer; /* The timeout while a refresh is running; otherwise its next start. */
+  } refresh;
+  struct discovery_problem problems[MAX_PROBLEMS];
+
+  /* The current or most recent discovery round. Times are in nanoseconds. */
+  struct {
+    uint64_t number;
+    uint64_t timeout, started_at, deadline;
+    uint64_t interval; /* Time between requests. */
+    /* When the timer should fire. If it fires much later, this process was paused, and the
+     * discovery timeout restarts. */
+    uint64_t timer_due;
+    /* An upper layer has asked for discovery. The round has not started yet, because the transport
+     * must first report the local physical address, which goes into each request. */
+    bool requested;
+    bool running;
+    bool found_coordinator;
+    struct neap_timer timer;
+  } round;
+};
+
+#define DISCOVERY_AT(member) offsetof(struct discovery, member)
+
+/* The attributes of every discovery layer. */
+#define DISCOVERY_ATTRS                                                                            \
+  {NEAP_PARAM, "num_discovery_runs", DISCOVERY_AT(num_runs), "requests", 8, 1, 100,                \
+    .live = NEAP_NOW,                                                                              \
+    .doc = "Number of discovery requests sent, at even intervals, during one search for members "  \
+           "(JGroups sends one by default). A change applies to the next search."},                \
+    {NEAP_PARAM, "break_on_coord_rsp", DISCOVERY_AT(break_on_coord), "", 1, .type = NEAP_BOOL,     \
+      .live = NEAP_NOW, .doc = "End a discovery round early once a coordinator has responded."},   \
+    {NEAP_PARAM, "linger", DISCOVERY_AT(linger), "ns", NEAP_MS(20), 0, NEAP_S(10),                 \
+      .live = NEAP_NOW,                                                                            \
+      .doc = "Maximum time to wait for further discovery responses after a coordinator has "       \
+             "responded. The wait is shorter if the coordinator responded quickly. 0 ends "        \
+             "discovery immediately."},                                                            \
+    {NEAP_PARAM, "max_members_in_discovery_request", DISCOVERY_AT(max_lookup_members), "members",  \
+      500, 1, MAX_LOOKUP_MEMBERS, .live = NEAP_NOW,                                                \
+      .doc = "Maximum number of members whose address is looked up in one request. The rest go "   \
+             "into the next request."},                                                            \
+    {NEAP_COUNTER, "discoveries", DISCOVERY_AT(discoveries), "rounds",                             \
+      .doc = "Number of discovery rounds started."},                                               \
+    {NEAP_COUNTER, "ended_early", DISCOVERY_AT(ended_early), "rounds",                             \
+      .doc = "Number of discovery rounds cut short because a coordinator responded."},             \
+    {NEAP_COUNTER, "local_pauses", DISCOVERY_AT(local_pauses), "pauses",                           \
+      .doc =                                                                                       \
+        "Number of times a discovery round was extended because this process had been paused."},   \
+    {NEAP_COUNTER, "requests_sent", DISCOVERY_AT(requests_sent), "messages",                       \
+      .doc = "Number of discovery requests sent."},                                                \
+    {NEAP_COUNTER, "requests_received", DISCOVERY_AT(requests_received), "messages",               \
+      .doc = "Number of discovery requests received."},                                            \
+    {NEAP_COUNTER, "responses_sent", DISCOVERY_AT(responses_sent), "messages",                     \
+      .doc = "Number of discovery responses sent."},                                               \
+    {NEAP_COUNTER, "responses_received", DISCOVERY_AT(responses_received), "messages",             \
+      .doc = "Number of discovery responses received."},                                           \
+    {NEAP_COUNTER, "late_responses", DISCOVERY_AT(late_responses), "messages",                     \
+      .doc =                                                                                       \
+        "Number of responses received outside a discovery round, including answers to address "    \
+        "lookups. Their names and addresses are still cached."},                                   \
+    {NEAP_COUNTER, "dropped_wrong_cluster", DISCOVERY_AT(dropped_wrong_cluster), "messages",       \
+      .doc = "Number of discovery requests dropped because they named another cluster."},          \
+  {                                                                                                \
+    NEAP_COUNTER, "malformed", DISCOVERY_AT(malformed), "messages",                                \
+      .doc = "Number of invalid or oversized discovery messages dropped."                          \
+  }
+
+/* The attributes of a layer whose source looks for seeds. The defaults are guesses. */
+#define DISCOVERY_REFRESH_ATTRS                                                                    \
+  {NEAP_PARAM, "refresh_interval", DISCOVERY_AT(refresh.interval), "ns", NEAP_S(10), NEAP_MS(100), \
+    NEAP_S(3600), .live = NEAP_TICK,                                                               \
+    .doc = "Interval at which the seeds are looked up again, so that merges find new members "     \
+           "and those that have moved."},                                                          \
+    {NEAP_PARAM, "refresh_timeout", DISCOVERY_AT(refresh.timeout), "ns", NEAP_S(5), NEAP_MS(10),   \
+      NEAP_S(3600), .live = NEAP_NOW,                                                              \
+      .doc =                                                                                       \
+        "Maximum time to look up the seeds. A joiner waits for the first result, or for this "     \
+        "long, before the time for discovery starts."},                                            \
+    {NEAP_COUNTER, "refreshes", DISCOVERY_AT(refresh.count), "times",                              \
+      .doc = "Number of times the seeds were looked up."},                                         \
+  {                                                                                                \
+    NEAP_COUNTER, "source_failures", DISCOVERY_AT(refresh.failures), "errors",                     \
+      .doc = "Number of problems with names or files. The operation `status` lists the latest."    \
+  }
+
+/* The members of struct neap_class that all discovery layers have in common. */
+#define DISCOVERY_CLASS                                                                            \
+  .requires = "multicast unicast", .provides = "discovery",                                        \
+  .peer_size = sizeof(struct discovery_peer), .ops = discovery_ops,                                \
+  .readonly = "list_members status", .up = discovery_up,                                           \
+  .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST, .event = discovery_event,                 \
+  .close = discovery_close, .check = discovery_check
+
+/* ---- discovery.c ---- */
+
+/* Initializes the layer. `source` must be static. */
+void discovery_open(struct discovery *d, const struct discovery_source *source);
+
+/* The operations and handlers of DISCOVERY_CLASS. */
+extern const struct neap_op discovery_ops[];
+void discovery_up(struct neap_layer *layer, struct neap_batch *batch);
+enum neap_verdict discovery_event(struct neap_layer *layer, struct neap_event *event, bool up);
+void discovery_close(struct neap_layer *layer);
+void discovery_check(const struct neap_layer *layer);
+
+/* Fills in the record of `peer`, which may be this member. The record borrows the peer's name.
+ * Returns false if the physical address is unknown. */
+bool discovery_describe(
+  const struct discovery *d, const struct neap_peer *peer, struct neap_ping_record *record);
+
+/* Returns true if the running round has heard of the peer. */
+bool discovery_is_found(const struct discovery *d, const struct discovery_peer *entry);
+
+/* Multicasts this member's record, without asking Neap members for a response. */
+void discovery_announce(struct discovery *d);
+
+/* Gives the running round, if any, its full timeout from now on, and repeats its request. */
+void discovery_on_first_seeds(struct discovery *d);
+
+/* ---- referral.c ---- */
+
+/* Returns true if members must pass on each other's records, because requests do not reach all. */
+bool discovery_needs_referrals(const struct discovery *d);
+
+/* Sends `from` the records of other members that it needs, given its request for `wanted`. */
+void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_slice wanted);
+
+/* At the coordinator of a new view, tells the new and the old members about each other. */
+void discovery_distribute(struct discovery *d);
+
+/* Sends the records of this member's view to `peer`, which is at `addr`, unless it is a member or
+ * has just had them. */
+void discovery_introduce(struct discovery *d, struct neap_peer *peer, const struct neap_addr *addr);
+
+/* ---- source.c ---- */
+
+/* Starts a refresh of the source, unless one is running or has only just started. */
+void discovery_refresh(struct discovery *d);
+
+/* The callback of refresh.timer. */
+void discovery_on_refresh_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* Returns true if the source has not finished its first refresh. */
+bool discovery_awaits_source(const struct discovery *d);
+
+/* Gives the transport `addr` and the `port_range` following ports as seeds. Port 0 stands for the
+ * transport's bind_port. An address that the transport cannot use is reported as a problem. */
+void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t port_range);
+
+/* Ends the running refresh and schedules the next. */
+void discovery_end_refresh(struct discovery *d);
+
+/* Records a problem for the operation `status`, and warns about it at a limited rate. */
+void discovery_report(struct discovery *d, const char *format, ...)
+  __attribute__((format(printf, 2, 3)));
+
+/* The operation `status`. */
+int discovery_status(struct neap_layer *layer, const char *argument, struct neap_result *result);
+
+#endif

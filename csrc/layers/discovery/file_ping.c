@@ -1,0 +1,260 @@
+/* file_ping: member discovery through files in a shared directory.
+ *
+ * The coordinator lists its view in <location>/<cluster>/<uuid>.<name>.list, and a joiner lists
+ * itself until it has a view. Each line has a name, a UUID, a physical address, and T for the
+ * coordinator or F. A member removes its file when it leaves or is no longer the coordinator.
+ *
+ * Every address in the directory is a seed. Only members that respond count, so the file of a
+ * crashed coordinator does no harm. Files are replaced atomically, but JGroups rewrites its own in
+ * place, so a record that is cut short at the end of a file is ignored without a warning.
+ *
+ * Source: FILE_PING in JGroups, with the same file format. */
+
+#include "layers/discovery/discovery.h"
+
+#include "base/text.h"
+
+#include <ctype.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+static const char SUFFIX[] = ".list";
+static const char WHITESPACE[] = " \t\r\n";
+
+/* Upper bound on a line of a file that this layer writes. */
+enum { MAX_LINE = NEAP_NAME_MAX + 2 * NEAP_ADDR_TEXT + 8 };
+
+static const struct neap_header file_ping_headers[] = {
+  DISCOVERY_HEADERS("file_ping", NEAP_P_FILE_PING), {0}};
+
+struct file_ping {
+  struct discovery d;
+  char *location;
+  bool remove_old_coords;
+  uint64_t writes;
+
+  char *directory; /* Owned. */
+  char own_name[NEAP_FILE_NAME_SIZE];
+  char coordinator_name[NEAP_FILE_NAME_SIZE]; /* The file of the last coordinator that was seen. */
+  struct neap_file_request read, write;
+  /* What this member's file holds once the running write has ended; NULL for no file. Owned. */
+  char *content;
+  bool is_writing;
+  bool is_reading; /* A read can outlast its refresh, if the file system hangs. */
+};
+
+#define AT(member) offsetof(struct file_ping, member)
+static const struct neap_attr file_ping_attrs[] = {
+  {NEAP_PARAM, "location", AT(location), "", .type = NEAP_TEXT, .text = "", .required = true,
+    .doc = "Directory that all members can read and write. It is created if necessary. Required."},
+  {NEAP_PARAM, "remove_old_coords_on_view_change", AT(remove_old_coords), "", 0, .type = NEAP_BOOL,
+    .live = NEAP_NOW,
+    .doc = "A new coordinator removes the file of its predecessor. Otherwise the file of a "
+           "coordinator that has crashed stays."},
+  {NEAP_COUNTER, "writes", AT(writes), "files", .doc = "Number of files written."},
+  DISCOVERY_REFRESH_ATTRS,
+  DISCOVERY_ATTRS,
+  {NEAP_END},
+};
+
+static const struct neap_world_class *world_of(const struct file_ping *f)
+{
+  return neap_world_of(&f->d.layer)->class;
+}
+
+/* ---- Writing ---- */
+
+static void make_file_name(const struct neap_peer *peer, char name[NEAP_FILE_NAME_SIZE])
+{
+  char uuid[NEAP_ADDR_TEXT];
+  snprintf(
+    name, NEAP_FILE_NAME_SIZE, "%s.%s%s", neap_addr_text(&peer->addr, uuid), peer->name, SUFFIX);
+  while ((name = strpbrk(name, "<>:\"/|?*"))) *name = '-';
+}
+
+static void add_line(struct file_ping *f, struct neap_text *text, const struct neap_peer *peer)
+{
+  char uuid[NEAP_ADDR_TEXT], addr[NEAP_ADDR_TEXT];
+  struct neap_ping_record record;
+  if (!discovery_describe(&f->d, peer, &record)) return;
+  neap_addr_text(&peer->addr, uuid);
+  for (const char *c = *peer->name ? peer->name : uuid; *c; c++)
+    neap_text_add(text, "%c", isspace((unsigned char)*c) ? '_' : *c);
+  neap_text_add(text, " \t%s \t", uuid);
+  for (const char *c = neap_addr_text(&record.physical_addr, addr); *c; c++)
+    if (*c != '[' && *c != ']') neap_text_add(text, "%c", *c);
+  neap_text_add(text, " \t%c\n", record.bits & PING_COORDINATOR ? 'T' : 'F');
+}
+
+/* Returns what this member's file should hold, or NULL if it should have none. The caller frees
+ * the string. */
+static char *make_content(struct file_ping *f)
+{
+  const struct neap_view *view = f->d.layer.view;
+  if (f->d.leaving || (view && !view->members[0]->self)) return NULL;
+  uint32_t count = view ? view->count : 1;
+  char *content = malloc(count * MAX_LINE);
+  NEAP_ASSERT(content);
+  struct neap_text text = neap_text_of(content, count * MAX_LINE);
+  for (uint32_t i = 0; i < count; i++)
+    add_line(f, &text, view ? view->members[i] : neap_self(&f->d.layer));
+  return content;
+}
+
+/* Writes or removes this member's file if it is out of date, or if `force` is set. */
+static void update_file(struct file_ping *f, bool force)
+{
+  /* The channel closes right after it has left, so the last removal cannot wait for a write. */
+  if (f->is_writing && !f->d.leaving) return;
+  char *content = make_content(f);
+  bool is_same = content && f->content ? !strcmp(content, f->content) : content == f->content;
+  free(f->content);
+  f->content = content;
+  if (is_same && !force) return;
+  world_of(f)->file_cancel(&f->write);
+  f->write.op = content ? NEAP_FILE_WRITE : NEAP_FILE_REMOVE;
+  f->write.content =
+    (struct neap_slice){(const uint8_t *)content, content ? (uint32_t)strlen(content) : 0};
+  f->is_writing = true;
+  world_of(f)->file_start(&f->write);
+}
+
+static void on_written(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct file_ping *f = (struct file_ping *)layer;
+  (void)timer;
+  f->is_writing = false;
+  if (f->write.error)
+    discovery_report(&f->d, "cannot write to %s: %s", f->directory, strerror(f->write.error));
+  else
+    f->writes += f->write.op == NEAP_FILE_WRITE;
+  update_file(f, false);
+}
+
+static void on_changed(struct discovery *d)
+{
+  struct file_ping *f = (struct file_ping *)d;
+  const struct neap_peer *coordinator = d->layer.view ? d->layer.view->members[0] : NULL;
+  update_file(f, false);
+  if (!coordinator) return;
+  if (coordinator->self && f->remove_old_coords && *f->coordinator_name) {
+    struct neap_file_request removal = {NEAP_FILE_REMOVE, f->directory, f->coordinator_name};
+    neap_timer_init(&d->layer, &removal.done, NULL);
+    world_of(f)->file_start(&removal);
+    world_of(f)->file_cancel(&removal);
+  }
+  *f->coordinator_name = '\0';
+  if (!coordinator->self) make_file_name(coordinator, f->coordinator_name);
+}
+
+/* ---- Reading ---- */
+
+/* Parses "ip:port", where an IPv6 address has no brackets. Modifies `text`. */
+static bool parse_physical_addr(char *text, struct neap_addr *addr)
+{
+  char *colon = strrchr(text, ':'), *end;
+  if (!colon || !isdigit((unsigned char)colon[1])) return false;
+  unsigned long port = strtoul(colon + 1, &end, 10);
+  *colon = '\0';
+  /* Java appends the name of an interface of the writer's host, which means nothing here. */
+  text[strcspn(text, "%")] = '\0';
+  if (*end || !port || port > UINT16_MAX || !neap_addr_parse_host(text, addr)) return false;
+  addr->port = (uint16_t)port;
+  return true;
+}
+
+/* Adds the addresses in a file as seeds. Returns false if a line is malformed. Modifies `file`. */
+static bool read_records(struct file_ping *f, struct neap_file *file)
+{
+  enum { NAME, UUID, PHYSICAL_ADDR, IS_COORDINATOR, FIELDS };
+  bool is_valid = strlen(file->bytes) == file->len;
+  for (char *rest = file->bytes, *line; (line = strsep(&rest, "\n"));) {
+    char *fields[FIELDS + 1], *state;
+    struct neap_addr addr;
+    int count = 0;
+    while (count <= FIELDS && (fields[count] = strtok_r(count ? NULL : line, WHITESPACE, &state)))
+      count++;
+    if (!count || (count < FIELDS && !rest)) continue;
+    if (count == FIELDS && parse_physical_addr(fields[PHYSICAL_ADDR], &addr))
+      discovery_add_seeds(&f->d, addr, 0);
+    else
+      is_valid = false;
+  }
+  return is_valid;
+}
+
+static void on_read(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct file_ping *f = (struct file_ping *)layer;
+  bool has_own_file = false;
+  (void)timer;
+  f->is_reading = false;
+  if (f->read.error)
+    discovery_report(&f->d, "cannot read %s: %s", f->directory, strerror(f->read.error));
+  for (struct neap_file *file = f->read.files; file; file = file->next) {
+    if (!strcmp(file->name, f->own_name))
+      has_own_file = f->content && !strcmp(file->bytes, f->content);
+    else if (file->error)
+      discovery_report(
+        &f->d, "cannot read %s/%s: %s", f->directory, file->name, strerror(file->error));
+    else if (!read_records(f, file))
+      discovery_report(&f->d, "ignoring corrupt lines in %s/%s", f->directory, file->name);
+  }
+  neap_files_free(f->read.files);
+  f->read.files = NULL;
+  /* The coordinator of another subgroup may have removed the file, or a write may have failed. */
+  update_file(f, f->content && !has_own_file);
+  if (f->d.refresh.running) discovery_end_refresh(&f->d);
+}
+
+static void refresh(struct discovery *d)
+{
+  struct file_ping *f = (struct file_ping *)d;
+  /* Write first, so that of two members that start together at least one sees the other. */
+  update_file(f, false);
+  if (!f->is_reading) world_of(f)->file_start(&f->read);
+  f->is_reading = true;
+}
+
+static void time_out(struct discovery *d)
+{
+  struct file_ping *f = (struct file_ping *)d;
+  discovery_report(d, "cannot read %s: no result within refresh_timeout", f->directory);
+}
+
+/* ---- Handlers ---- */
+
+static void close_files(struct discovery *d)
+{
+  struct file_ping *f = (struct file_ping *)d;
+  world_of(f)->file_cancel(&f->read);
+  world_of(f)->file_cancel(&f->write);
+  free(f->directory);
+  free(f->content);
+}
+
+static int file_ping_open(struct neap_layer *layer, struct neap_error *err)
+{
+  static const struct discovery_source source = {
+    .refresh = refresh, .time_out = time_out, .changed = on_changed, .close = close_files};
+  struct file_ping *f = (struct file_ping *)layer;
+  if (asprintf(&f->directory, "%s/%s", f->location, layer->stack->cluster) < 0)
+    return neap_error(err, NEAP_MEMORY, "out of memory");
+  make_file_name(neap_self(layer), f->own_name);
+  f->read = (struct neap_file_request){NEAP_FILE_READ_ALL, f->directory, SUFFIX};
+  f->write = (struct neap_file_request){NEAP_FILE_WRITE, f->directory, f->own_name};
+  neap_timer_init(layer, &f->read.done, on_read);
+  neap_timer_init(layer, &f->write.done, on_written);
+  discovery_open(&f->d, &source);
+  return 0;
+}
+
+const struct neap_class neap_file_ping = {
+  .name = "file_ping",
+  .doc = "Discovers members through files in a shared directory.",
+  .size = sizeof(struct file_ping),
+  .headers = file_ping_headers,
+  .attrs = file_ping_attrs,
+  .open = file_ping_open,
+  DISCOVERY_CLASS,
+};

@@ -1,0 +1,115 @@
+/* Seeds from a list of host names and addresses; see hosts.h. */
+
+#include "layers/discovery/hosts.h"
+
+#include <stdlib.h>
+
+enum { MAX_HOSTS = 256 };
+
+static const char SEPARATORS[] = ", \t\n";
+
+/* Parses a list into `hosts`, which may be NULL. Returns its length, or -1 if it is invalid. */
+static int parse_list(const char *text, struct discovery_host *hosts)
+{
+  struct discovery_host ignored;
+  int count = 0;
+  while (*(text += strspn(text, SEPARATORS))) {
+    struct discovery_host *host = hosts ? &hosts[count] : &ignored;
+    size_t len = strcspn(text, SEPARATORS);
+    if (++count > MAX_HOSTS) return -1;
+    if (!neap_addr_split(text, len, host->query.name, NEAP_DNS_NAME_SIZE, &host->port)) return -1;
+    text += len;
+  }
+  return count;
+}
+
+const char *discovery_validate_hosts(const char *text)
+{
+  if (parse_list(text, NULL) >= 0) return NULL;
+  return "a list of up to 256 hosts such as \"db1[7800],10.0.0.2:7800,db3\"";
+}
+
+static const struct neap_world_class *world_of(const struct discovery_hosts *h)
+{
+  return neap_world_of(&h->d.layer)->class;
+}
+
+static void add_seeds(struct discovery_hosts *h, struct neap_addr addr, uint16_t listed_port)
+{
+  if (addr.port) {
+    discovery_add_seeds(&h->d, addr, 0);
+    if (!h->probe_transport_ports) return;
+  }
+  addr.port = listed_port;
+  discovery_add_seeds(&h->d, addr, h->port_range);
+}
+
+/* Uses the results of a query that has ended. `error` is empty if it has succeeded. */
+static void finish_query(struct discovery_hosts *h, struct discovery_host *host, const char *error)
+{
+  host->is_resolving = false;
+  h->resolving--;
+  for (uint32_t i = 0; i < host->query.count; i++) add_seeds(h, host->query.addrs[i], host->port);
+  if (*error) discovery_report(&h->d, "cannot resolve %s: %s", host->query.name, error);
+}
+
+static void on_resolved(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct discovery_hosts *h = (struct discovery_hosts *)layer;
+  struct discovery_host *host = NEAP_CONTAINER_OF(timer, struct discovery_host, query.done);
+  finish_query(h, host, host->query.error.text);
+  if (!h->resolving)
+    discovery_end_refresh(&h->d);
+  else if (host->query.count && discovery_awaits_source(&h->d))
+    discovery_on_first_seeds(&h->d); /* A slow name must not delay the others. */
+}
+
+static void refresh(struct discovery *d)
+{
+  struct discovery_hosts *h = (struct discovery_hosts *)d;
+  h->resolving = h->count;
+  for (uint32_t i = 0; i < h->count; i++) {
+    struct discovery_host *host = &h->hosts[i];
+    struct neap_addr own = d->local_addr;
+    own.port = 0;
+    if (h->probe_own_host && (!i || host->port != host[-1].port)) add_seeds(h, own, host->port);
+    host->is_resolving = true;
+    host->query.addr_size = h->is_ipv6 ? 16 : d->local_addr.size;
+    world_of(h)->dns_start(&host->query);
+  }
+  if (!h->count) discovery_end_refresh(d);
+}
+
+static void time_out(struct discovery *d)
+{
+  struct discovery_hosts *h = (struct discovery_hosts *)d;
+  for (uint32_t i = 0; i < h->count; i++) {
+    if (!h->hosts[i].is_resolving) continue;
+    world_of(h)->dns_cancel(&h->hosts[i].query);
+    finish_query(h, &h->hosts[i], "no answer from the name server within refresh_timeout");
+  }
+}
+
+static void close_hosts(struct discovery *d)
+{
+  struct discovery_hosts *h = (struct discovery_hosts *)d;
+  for (uint32_t i = 0; i < h->count; i++) world_of(h)->dns_cancel(&h->hosts[i].query);
+  free(h->hosts);
+}
+
+void discovery_hosts_open(struct discovery_hosts *h)
+{
+  static const struct discovery_source source = {
+    .refresh = refresh, .time_out = time_out, .close = close_hosts};
+  h->count = (uint32_t)parse_list(h->list, NULL);
+  h->hosts = calloc(h->count, sizeof *h->hosts);
+  NEAP_ASSERT(h->hosts || !h->count);
+  parse_list(h->list, h->hosts);
+  for (uint32_t i = 0; i < h->count; i++) {
+    struct neap_dns_query *query = &h->hosts[i].query;
+    query->is_srv = h->is_srv;
+    query->server = h->server;
+    neap_timer_init(&h->d.layer, &query->done, on_resolved);
+  }
+  discovery_open(&h->d, &source);
+}

@@ -1,0 +1,36 @@
+/* A source whose seeds are a list of host names and addresses: the part that tcpping and dns_ping
+ * share. A refresh resolves all names at once, and each gives its seeds as soon as it can. */
+
+#ifndef NEAP_LAYERS_DISCOVERY_HOSTS_H
+#define NEAP_LAYERS_DISCOVERY_HOSTS_H
+
+#include "layers/discovery/discovery.h"
+
+struct discovery_host {
+  struct neap_dns_query query;
+  uint16_t port; /* The port that the list gives, or 0. */
+  bool is_resolving;
+};
+
+struct discovery_hosts {
+  struct discovery d;
+
+  /* Set by the layer before discovery_hosts_open(). */
+  char *list;              /* A parameter, valid according to discovery_validate_hosts(). */
+  uint64_t port_range;     /* Ports to try after the first, unless an SRV record gives the port. */
+  struct neap_addr server; /* The name server, or the null address for those of the system. */
+  bool is_srv, is_ipv6;    /* The record type. By default, it matches the transport's address. */
+  bool probe_transport_ports; /* Try an SRV target at the transport's ports too. */
+  bool probe_own_host;        /* Try the listed ports at this member's own address too. */
+
+  struct discovery_host *hosts; /* Owned. */
+  uint32_t count, resolving;
+};
+
+/* A parameter validator: returns NULL for a valid list of hosts, or describes what is expected. */
+const char *discovery_validate_hosts(const char *text);
+
+/* Initializes the layer. */
+void discovery_hosts_open(struct discovery_hosts *h);
+
+#endif

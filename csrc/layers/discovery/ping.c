@@ -1,0 +1,27 @@
+/* ping: member discovery by multicast through the transport; see discovery.h.
+ *
+ * Source: PING in JGroups. */
+
+#include "layers/discovery/discovery.h"
+
+static const struct neap_header ping_headers[] = {DISCOVERY_HEADERS("ping", NEAP_P_PING), {0}};
+
+static const struct neap_attr ping_attrs[] = {DISCOVERY_ATTRS, {NEAP_END}};
+
+static int ping_open(struct neap_layer *layer, struct neap_error *err)
+{
+  static const struct discovery_source source = {0};
+  (void)err;
+  discovery_open((struct discovery *)layer, &source);
+  return 0;
+}
+
+const struct neap_class neap_ping = {
+  .name = "ping",
+  .doc = "Discovers members, their names and their physical addresses by multicast.",
+  .size = sizeof(struct discovery),
+  .headers = ping_headers,
+  .attrs = ping_attrs,
+  .open = ping_open,
+  DISCOVERY_CLASS,
+};

@@ -1,0 +1,150 @@
+/* Passes the records of other members on, where there is no IP multicast.
+ *
+ * A member may know only one seed, yet it needs the physical address of every member, and they
+ * need its address. Four rules spread the addresses, all with ordinary discovery responses:
+ *
+ *   a joiner's request        is also answered with the coordinator's record or, by another joiner,
+ *                             with that of the joiner that would found the group
+ *   a new view                makes its coordinator tell new and old members about each other
+ *   a lookup                  is also answered by the coordinator, and the coordinator's by anyone
+ *   a non-member's address    announced for a merge, is answered with the records of the view
+ *
+ * A record of another member never replaces a known address.
+ *
+ * Source: send_cache_on_join in JGroups, whose members depend on the second rule. */
+
+#include "layers/discovery/discovery.h"
+
+#include "base/minmax.h"
+#include "wire/payload.h"
+
+/* Minimum time between two introductions to the same non-member. A guess. */
+#define INTRODUCTION_INTERVAL NEAP_S(5)
+
+/* Upper bound on an encoded record that has no list of wanted members. */
+enum { MAX_RECORD_SIZE = NEAP_NAME_MAX + 64 };
+
+/* A response that is being filled with records. */
+struct referral {
+  struct discovery *d;
+  struct neap_peer *to;
+  uint32_t count, len;
+  uint8_t bytes[BUFFER_SIZE];
+};
+
+static void begin(struct referral *r, struct discovery *d, struct neap_peer *to)
+{
+  r->d = d;
+  r->to = to;
+  r->count = 0;
+  r->len = sizeof r->count;
+}
+
+/* Sends the records that have been added, if any. */
+static void flush(struct referral *r)
+{
+  struct neap_layer *layer = &r->d->layer;
+  if (!r->count) return;
+  neap_write_u32(&(struct neap_writer){r->bytes, r->bytes + sizeof r->count, false}, r->count);
+  struct neap_msg *m = neap_msg_new_internal(layer, r->to, NEAP_OOB | NEAP_DONT_BUNDLE);
+  neap_msg_set_body(m, r->bytes, r->len);
+  *neap_ping_hdr_put(m, layer) = (struct neap_ping_hdr){.type = NEAP_PING_RESPONSE};
+  neap_pass_down_msg(layer, m);
+  begin(r, r->d, r->to);
+}
+
+/* Adds the record of `peer`, unless it is unknown or the recipient's own. */
+static void add(struct referral *r, const struct neap_peer *peer)
+{
+  struct neap_ping_record record;
+  if (!peer || peer == r->to || !discovery_describe(r->d, peer, &record)) return;
+  if (r->len + MAX_RECORD_SIZE > neap_min(r->d->layer.stack->packet_body, sizeof r->bytes))
+    flush(r);
+  struct neap_writer w = {r->bytes + r->len, r->bytes + sizeof r->bytes, false};
+  neap_write_record(&w, &record);
+  NEAP_ASSERT(!w.full);
+  r->len = (uint32_t)(w.at - r->bytes);
+  r->count++;
+}
+
+static void send_records(
+  struct discovery *d, struct neap_peer *to, struct neap_peer *const *peers, uint32_t count)
+{
+  struct referral r;
+  begin(&r, d, to);
+  for (uint32_t i = 0; i < count; i++) add(&r, peers[i]);
+  flush(&r);
+}
+
+bool discovery_needs_referrals(const struct discovery *d)
+{
+  return d->layer.stack->fan_out && !d->source->send_request;
+}
+
+/* Returns the member that a joiner should contact, or NULL if none is known. */
+static struct neap_peer *best_contact(const struct discovery *d)
+{
+  const struct discovery_peer *entry;
+  struct neap_peer *lowest = NULL;
+  if (d->layer.view) return d->layer.view->members[0];
+  neap_each_peer (&d->layer, entry) {
+    if (!discovery_is_found(d, entry)) continue;
+    if (entry->flags & PING_COORDINATOR) return entry->peer;
+    if (!lowest || neap_addr_compare(&entry->peer->addr, &lowest->addr) < 0) lowest = entry->peer;
+  }
+  return lowest;
+}
+
+void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_slice wanted)
+{
+  const struct neap_view *view = d->layer.view;
+  if (!wanted.at) {
+    struct neap_peer *contact = best_contact(d);
+    if (contact && !contact->self) send_records(d, from, &contact, 1);
+    return;
+  }
+  if (!view || !(view->members[0]->self || view->members[0] == from)) return;
+  struct neap_addrs it = neap_addrs_of(wanted);
+  struct neap_addr addr;
+  struct referral r;
+  begin(&r, d, from);
+  for (uint32_t i = 0; i < MAX_LOOKUP_MEMBERS && neap_addrs_next(&it, &addr); i++) {
+    const struct neap_peer *peer = neap_peer_find(d->layer.stack, &addr);
+    if (peer && !peer->self) add(&r, peer);
+  }
+  flush(&r);
+}
+
+static bool has_joined(const struct neap_view *view, const struct neap_peer *peer)
+{
+  for (uint32_t i = 0; i < view->joined_count; i++)
+    if (view->joined[i] == peer) return true;
+  return false;
+}
+
+void discovery_distribute(struct discovery *d)
+{
+  const struct neap_view *view = d->layer.view;
+  if (!discovery_needs_referrals(d) || !view->members[0]->self) return;
+  for (uint32_t i = 1; i < view->count; i++) {
+    if (has_joined(view, view->members[i]))
+      send_records(d, view->members[i], view->members, view->count);
+    else
+      send_records(d, view->members[i], view->joined, view->joined_count);
+  }
+}
+
+void discovery_introduce(struct discovery *d, struct neap_peer *peer, const struct neap_addr *addr)
+{
+  const struct neap_view *view = d->layer.view;
+  if (!discovery_needs_referrals(d) || !view || peer->self || neap_in_view(view, peer)) return;
+  struct discovery_peer *entry = neap_peer_state(&d->layer, peer);
+  if (d->leaving || neap_now(&d->layer) < entry->next_introduction) return;
+  entry->peer = peer;
+  entry->physical_addr = *addr;
+  entry->next_introduction = neap_now(&d->layer) + INTRODUCTION_INTERVAL;
+  /* The transport needs the address before the response. */
+  neap_event_down(
+    &d->layer, &NEAP_EVENT(add_physical_addr, .peer = neap_peer_ref(peer), .addr = *addr));
+  send_records(d, peer, view->members, view->count);
+}

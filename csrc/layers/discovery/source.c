@@ -1,0 +1,125 @@
+/* Runs the source of a discovery layer, and keeps track of its problems.
+ *
+ * The source is refreshed when the layer opens, during discovery rounds, and then periodically.
+ * Its seeds expire after a few intervals, so the transport forgets addresses that have gone. */
+
+#include "layers/discovery/discovery.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+
+/* Members that start together appear in DNS or in a directory during each other's rounds, so a
+ * round refreshes the source repeatedly. This guess limits the load on the servers. */
+#define MIN_REFRESH_INTERVAL NEAP_MS(200)
+
+/* Minimum time between warnings about the same problem. */
+#define WARNING_INTERVAL NEAP_S(60)
+
+/* A seed outlives SEED_REFRESHES - 1 failed refreshes. One refresh gives at most MAX_SEEDS. */
+enum { SEED_REFRESHES = 3, MAX_SEEDS = 1024 };
+
+/* ---- Problems ---- */
+
+void discovery_report(struct discovery *d, const char *format, ...)
+{
+  char text[sizeof d->problems->text];
+  struct discovery_problem *problem = NULL;
+  uint64_t now = neap_now(&d->layer);
+  va_list list;
+  va_start(list, format);
+  vsnprintf(text, sizeof text, format, list);
+  va_end(list);
+  d->refresh.failures++;
+  for (struct discovery_problem *p = d->problems; p < d->problems + MAX_PROBLEMS; p++)
+    if (!strcmp(p->text, text) || (!problem && p->next_warning <= now)) problem = p;
+  if (!problem) return;
+  strcpy(problem->text, text);
+  problem->refresh = d->refresh.count;
+  if (now < problem->next_warning) return;
+  problem->next_warning = now + WARNING_INTERVAL;
+  neap_warn(&d->layer, NULL, "%s", text);
+}
+
+int discovery_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct discovery *d = (const struct discovery *)layer;
+  (void)argument;
+  neap_result_record(result, NULL);
+  neap_result_bool(result, "awaiting_seeds", discovery_awaits_source(d));
+  neap_result_list(result, "problems");
+  for (const struct discovery_problem *p = d->problems; p < d->problems + MAX_PROBLEMS; p++)
+    if (*p->text && p->refresh + d->refresh.running >= d->refresh.count)
+      neap_result_string(result, NULL, p->text);
+  return 0;
+}
+
+/* ---- Seeds ---- */
+
+void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t port_range)
+{
+  char text[NEAP_ADDR_TEXT];
+  uint64_t lifetime = SEED_REFRESHES * (d->refresh.interval + d->refresh.timeout);
+  if (!addr.port) addr.port = d->bind_port;
+  if (!addr.port) {
+    discovery_report(d, "a seed has no port; give it one, or set the transport's bind_port");
+    return;
+  }
+  if (addr.size != d->local_addr.size) {
+    discovery_report(d, "cannot use the seed %s: the transport has another IP version",
+      neap_addr_text(&addr, text));
+    return;
+  }
+  for (uint64_t i = 0; i <= port_range && addr.port; i++, addr.port++) {
+    if (d->refresh.seeds == MAX_SEEDS) {
+      discovery_report(d, "there are more than %d seeds; the rest are ignored", MAX_SEEDS);
+      return;
+    }
+    d->refresh.seeds++;
+    neap_event_down(&d->layer, &NEAP_EVENT(add_seed, .addr = addr, .lifetime = lifetime));
+  }
+}
+
+/* ---- Refreshes ---- */
+
+bool discovery_awaits_source(const struct discovery *d)
+{
+  return d->source->refresh && !d->refresh.has_finished;
+}
+
+static void start_refresh(struct discovery *d)
+{
+  d->refresh.count++;
+  d->refresh.running = true;
+  d->refresh.seeds = 0;
+  d->refresh.started_at = neap_now(&d->layer);
+  neap_timer_start(&d->layer, &d->refresh.timer, d->refresh.timeout);
+  d->source->refresh(d);
+}
+
+void discovery_refresh(struct discovery *d)
+{
+  if (!d->source->refresh || d->refresh.running) return;
+  if (!d->refresh.count || neap_now(&d->layer) - d->refresh.started_at >= MIN_REFRESH_INTERVAL)
+    start_refresh(d);
+}
+
+void discovery_end_refresh(struct discovery *d)
+{
+  NEAP_ASSERT(d->refresh.running);
+  d->refresh.running = false;
+  neap_timer_start(&d->layer, &d->refresh.timer, d->refresh.interval);
+  if (!d->refresh.has_finished) discovery_on_first_seeds(d);
+  d->refresh.has_finished = true;
+}
+
+void discovery_on_refresh_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct discovery *d = (struct discovery *)layer;
+  (void)timer;
+  if (!d->refresh.running) {
+    start_refresh(d);
+    return;
+  }
+  d->source->time_out(d);
+  discovery_end_refresh(d);
+}

@@ -1,0 +1,221 @@
+/* File operations, which run on libuv's thread pool because a network file system can block.
+ *
+ * A job owns copies of its arguments, so it can outlive its request. The jobs of a world run one at
+ * a time, in order. The worker thread touches nothing but its job. */
+
+#include "real/private.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+struct job {
+  uv_work_t work;
+  struct neap_link link;
+  struct real *real;
+  struct neap_file_request *request; /* Borrowed; NULL once it is cancelled. */
+  enum neap_file_op op;
+  char *directory;            /* Owned. */
+  struct neap_file *argument; /* Owned; the name and the content. */
+  struct neap_file *files;    /* Owned. */
+  int error;
+};
+
+/* ---- The worker thread. Functions return 0 or an errno value. ---- */
+
+struct entry {
+  struct timespec modified;
+  char name[NEAP_FILE_NAME_SIZE];
+};
+
+static bool is_newer(const struct timespec *a, const struct timespec *b)
+{
+  return a->tv_sec != b->tv_sec ? a->tv_sec > b->tv_sec : a->tv_nsec > b->tv_nsec;
+}
+
+/* Stores the NEAP_FILES_MAX newest regular files that end in `suffix`, newest first, in `entries`,
+ * which has space for one more. Returns their number. */
+static uint32_t list_newest(DIR *dir, const char *suffix, struct entry *entries)
+{
+  uint32_t count = 0;
+  struct stat status;
+  for (const struct dirent *found; (found = readdir(dir));) {
+    size_t len = strlen(found->d_name);
+    if (len < strlen(suffix) || strcmp(found->d_name + len - strlen(suffix), suffix)) continue;
+    if (fstatat(dirfd(dir), found->d_name, &status, 0) || !S_ISREG(status.st_mode)) continue;
+    uint32_t at = count;
+    for (; at && is_newer(&status.st_mtim, &entries[at - 1].modified); at--)
+      entries[at] = entries[at - 1];
+    entries[at].modified = status.st_mtim;
+    snprintf(entries[at].name, sizeof entries->name, "%s", found->d_name);
+    count += count < NEAP_FILES_MAX;
+  }
+  return count;
+}
+
+/* Returns the file, which may have an error. `buffer` has NEAP_FILE_MAX_BYTES + 1 bytes. */
+static struct neap_file *read_file(int dir, const char *name, char *buffer)
+{
+  int fd = openat(dir, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK), error = fd < 0 ? errno : 0;
+  uint32_t len = 0;
+  for (ssize_t count; !error && (count = read(fd, buffer + len, NEAP_FILE_MAX_BYTES + 1 - len));) {
+    if (count < 0)
+      error = errno;
+    else if ((len += (uint32_t)count) > NEAP_FILE_MAX_BYTES)
+      error = EFBIG;
+  }
+  if (fd >= 0) close(fd);
+  struct neap_file *file = neap_file_new(name, error ? 0 : len);
+  memcpy(file->bytes, buffer, file->len);
+  file->error = error;
+  return file;
+}
+
+static int read_all(struct job *job)
+{
+  DIR *dir = opendir(job->directory);
+  if (!dir) return errno == ENOENT ? 0 : errno;
+  struct entry *entries = malloc((NEAP_FILES_MAX + 1) * sizeof *entries);
+  char *buffer = malloc(NEAP_FILE_MAX_BYTES + 1);
+  NEAP_ASSERT(entries && buffer);
+  struct neap_file **tail = &job->files;
+  uint32_t count = list_newest(dir, job->argument->name, entries), bytes = 0;
+  for (uint32_t i = 0; i < count && bytes < NEAP_FILES_MAX_BYTES; i++) {
+    struct neap_file *file = read_file(dirfd(dir), entries[i].name, buffer);
+    if (file->error == ENOENT || file->error == ESTALE) { /* Its owner has just removed it. */
+      free(file);
+      continue;
+    }
+    bytes += file->len;
+    *tail = file;
+    tail = &file->next;
+  }
+  free(buffer);
+  free(entries);
+  closedir(dir);
+  return 0;
+}
+
+/* Creates a directory and its parents. */
+static int make_directories(char *path)
+{
+  for (char *slash = path; (slash = strchr(slash + 1, '/'));) {
+    *slash = '\0';
+    int error = mkdir(path, 0777) ? errno : 0;
+    *slash = '/';
+    if (error && error != EEXIST) return error;
+  }
+  return mkdir(path, 0777) && errno != EEXIST ? errno : 0;
+}
+
+static int write_file(int dir, const struct neap_file *file)
+{
+  char temporary[NEAP_FILE_NAME_SIZE + sizeof ".tmp"];
+  snprintf(temporary, sizeof temporary, "%s.tmp", file->name);
+  int fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0666);
+  if (fd < 0) return errno;
+  int error = 0;
+  for (uint32_t at = 0; !error && at < file->len;) {
+    ssize_t count = write(fd, file->bytes + at, file->len - at);
+    if (count < 0)
+      error = errno;
+    else
+      at += (uint32_t)count;
+  }
+  if (close(fd) && !error) error = errno;
+  if (!error && renameat(dir, temporary, dir, file->name)) error = errno;
+  if (error) unlinkat(dir, temporary, 0);
+  return error;
+}
+
+static int change_file(struct job *job)
+{
+  bool is_write = job->op == NEAP_FILE_WRITE;
+  int error = is_write && access(job->directory, F_OK) ? make_directories(job->directory) : 0;
+  if (error) return error;
+  int dir = open(job->directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+  if (dir < 0)
+    error = errno;
+  else if (is_write)
+    error = write_file(dir, job->argument);
+  else if (unlinkat(dir, job->argument->name, 0))
+    error = errno;
+  if (dir >= 0) close(dir);
+  return !is_write && error == ENOENT ? 0 : error;
+}
+
+static void run_job(uv_work_t *work)
+{
+  struct job *job = work->data;
+  job->error = job->op == NEAP_FILE_READ_ALL ? read_all(job) : change_file(job);
+}
+
+/* ---- The event loop's thread ---- */
+
+static void on_job_done(uv_work_t *work, int status);
+
+static void submit_first(struct real *real)
+{
+  struct job *job = NEAP_CONTAINER_OF(real->file_jobs.next, struct job, link);
+  sigset_t all, previous;
+  job->work.data = job;
+  /* The first job creates libuv's threads, which must not receive the application's signals. */
+  sigfillset(&all);
+  pthread_sigmask(SIG_SETMASK, &all, &previous);
+  int error = uv_queue_work(&real->loop, &job->work, run_job, on_job_done);
+  pthread_sigmask(SIG_SETMASK, &previous, NULL);
+  NEAP_ASSERT(!error);
+}
+
+static void on_job_done(uv_work_t *work, int status)
+{
+  struct job *job = work->data;
+  struct neap_file_request *request = job->request;
+  (void)status;
+  if (request) {
+    request->pending = NULL;
+    request->error = job->error;
+    request->files = job->files;
+    neap_timer_start(request->done.layer, &request->done, 0);
+  } else {
+    neap_files_free(job->files);
+  }
+  neap_link_remove(&job->link);
+  if (!neap_list_empty(&job->real->file_jobs)) submit_first(job->real);
+  free(job->directory);
+  free(job->argument);
+  free(job);
+}
+
+void neap_real_file_start(struct neap_file_request *request)
+{
+  struct real *real = (struct real *)neap_world_of(request->done.layer);
+  struct job *job = malloc(sizeof *job);
+  NEAP_ASSERT(job && !request->pending && !request->files);
+  *job = (struct job){.real = real,
+    .request = request,
+    .op = request->op,
+    .directory = strdup(request->directory),
+    .argument = neap_file_new(request->name, request->content.len)};
+  NEAP_ASSERT(job->directory);
+  if (request->content.len) memcpy(job->argument->bytes, request->content.at, request->content.len);
+  request->pending = job;
+  bool is_idle = neap_list_empty(&real->file_jobs);
+  neap_link_insert_before(&real->file_jobs, &job->link);
+  if (is_idle) submit_first(real);
+}
+
+void neap_real_file_cancel(struct neap_file_request *request)
+{
+  struct job *job = request->pending;
+  if (job) job->request = NULL;
+  request->pending = NULL;
+  neap_timer_stop(&request->done);
+  neap_files_free(request->files);
+  request->files = NULL;
+}

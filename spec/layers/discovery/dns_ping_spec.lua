@@ -1,0 +1,60 @@
+-- dns_ping with the simulated name server. real/discovery_spec.lua uses a real one.
+
+local discovery = require "support.discovery"
+
+local function seeds_of(params, records, options)
+  params.dns_query = "group.test"
+  local group = discovery.group("dns_ping", params, options)
+  group.sim:dns { name = "group.test", records = records }
+  local list = group:form({ "ann" }).channels.ann.stack.udp:list_seeds()
+  group:close()
+  return list
+end
+
+describe("dns_ping", function()
+  local records = { "10.9.9.1", "fd00::91", "10.9.9.2:9000" }
+
+  it("tries the addresses of A and AAAA records at the transport's ports", function()
+    assert.same({ "10.9.9.1:7800", "10.9.9.1:7801" }, seeds_of({ port_range = 1 }, records))
+    assert.same({ "[fd00::91]:7800" },
+      seeds_of({ port_range = 0, dns_record_type = "AAAA" }, records, { bind_addr = "::1" }))
+  end)
+
+  it("tries the target of an SRV record at its port, and on request at the transport's", function()
+    assert.same({ "10.9.9.2:9000" }, seeds_of({ dns_record_type = "SRV" }, records))
+    assert.same({ "10.9.9.2:9000", "10.9.9.2:7800" },
+      seeds_of({ dns_record_type = "SRV", probe_transport_ports = true, port_range = 0 }, records))
+  end)
+
+  it("finds members that enter DNS during its discovery round", function()
+    local group = discovery.group("dns_ping", { dns_query = "group.test" })
+    group.sim:drop { layer = "merge" }
+    group:join("ann"):join("bob"):run "300ms"
+    group.sim:dns { name = "group.test", records = { "ann", "bob" } }
+    group:wait({ "ann", "bob" }, 3e9)
+    group:close()
+  end)
+
+  it("merges with a member whose address has changed during a partition", function()
+    local group = discovery.group("dns_ping", { dns_query = "group.test" })
+    group.sim:dns { name = "group.test", records = { "ann", "bob" } }
+    group:form { "ann", "bob" }
+    group.sim:partition({ "ann" }, { "bob" })
+    group:wait({ "ann" }, 20e9)
+    group.sim:interface("ann", { address = "10.1.0.1" })
+    group.sim:interface("bob", { address = "10.1.0.2" })
+    group.sim:heal()
+    group:wait({ "ann", "bob" }, 60e9)
+    group:close()
+  end)
+
+  it("rejects bad parameters", function()
+    for pattern, params in pairs {
+      ["'dns_query' is required"] = {},
+      ["dns_address.*an IP address"] = { dns_query = "a", dns_address = "ns.test" },
+      ["dns_record_type"] = { dns_query = "a", dns_record_type = "MX" },
+    } do
+      assert.error_matches(function() discovery.group("dns_ping", params):join "ann" end, pattern)
+    end
+  end)
+end)
