@@ -346,9 +346,13 @@ void neap_unicast_send_status(
  * variation and the peer's ack delay, which is assumed to equal ours.
  *
  * It is capped at xmit_interval, because a slow application inflates the RTT. Probes do not wait
- * for the application, so the cap is raised if they confirm that the path itself is slower. */
+ * for the application, so the cap is raised if they confirm that the path itself is slower.
+ *
+ * A JGroups member acks sparse messages only once per xmit_interval, which is assumed to equal
+ * ours. The margin of a quarter is a guess. */
 static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
+  if (!p->peer->generation) return u->xmit_interval + u->xmit_interval / 4;
   uint64_t estimate = u->ack_delay + neap_unicast_reply_timeout(p);
   uint64_t confirmed = neap_min(estimate, 2 * p->pacer.rtt);
   uint64_t timeout = neap_max(neap_max(estimate, u->tail_delay), p->out.backoff);

@@ -105,7 +105,8 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "tail_delay", AT(tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
-           "timeout grows with the round-trip time; see `xmit_interval` for its maximum."},
+           "timeout grows with the round-trip time; see `xmit_interval` for its maximum. For "
+           "a JGroups member, which acks once per interval, it is 1.25 times `xmit_interval`."},
   {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
            "disables the delay. In nak mode, a pause of this length prompts an ack."},

@@ -44,13 +44,14 @@ describe("unicast with a JGroups member", function()
     fay:stop()
   end)
 
-  it("retransmits a lost last message without waiting for stable_interval", function()
+  it("retransmits a lost last message, but not before the member's periodic ack is due", function()
     local g, fay = new_mixed_group()
     fay:lose "last"
     g.ann:send("first", { to = "fay" })
     g.ann:send("last", { to = "fay" })
-    g.sim:run "4ms"
+    g.sim:run "600ms"
     assert.same({ "first" }, fay.received)
+    assert.equal(0, g.ann.unicast.tail_xmits)
     g.sim:run "100ms"
     assert.same({ "first", "last" }, fay.received)
     assert.equal(0, g.ann.unicast.unacked)
