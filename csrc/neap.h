@@ -106,7 +106,8 @@ enum neap_status {
   NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
 };
 
-/** A received message. Copy anything that you need after the `message` callback returns. */
+/** A received message. Copy anything that you need after the `message` callback returns. If a
+ * JGroups member sent a Java byte array or string as an object, the payload is its content. */
 struct neap_message {
   const char *from;         /**< Name of the sender, or its address if the name is unknown. */
   const char *to;           /**< Name of the destination, or NULL for a multicast. */
@@ -445,7 +446,8 @@ NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t
   const struct neap_send_options *options);
 
 /** Starts waiting until the messages sent so far have reached their destinations. The stack must
- * contain the `rsvp` layer.
+ * contain the `rsvp` layer. The request ends with NEAP_E_REFUSED if a destination runs JGroups,
+ * which cannot be asked for a confirmation.
  * @param member     The sender.
  * @param to         Name or address of a member, to wait only for the unicasts to it. NULL waits
  *   for all multicasts and unicasts.

@@ -7,6 +7,7 @@
 
 #include "base/array.h"
 #include "base/text.h"
+#include "wire/object.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -47,9 +48,9 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
     if (neap_channel_is_rpc(m->body, m->len)) {
       pass_rpc_to_lua(member, m);
     } else {
-      bool has_body = !(m->marks & NEAP_NULL_BODY) && m->type != NEAP_TYPE_EMPTY;
-      message.body = !has_body ? NULL : m->body ? (const void *)m->body : "";
-      message.len = m->len;
+      struct neap_slice payload = neap_msg_payload(m);
+      message.body = payload.at;
+      message.len = payload.len;
       message.to = m->to ? channel->name : NULL;
       message.to_address = m->to ? member->address : NULL;
       message.oob = m->flags & NEAP_OOB;

@@ -9,6 +9,7 @@
 #include "base/text.h"
 #include "core/guarantee.h"
 #include "layers/builtin.h"
+#include "wire/object.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -172,6 +173,13 @@ const char *neap_bind_refusal(struct neap_channel *channel, const struct neap_se
 bool neap_bind_is_rpc(const struct neap_msg *m)
 {
   return neap_channel_is_rpc(m->body, m->len);
+}
+
+const uint8_t *neap_bind_payload(const struct neap_msg *m, uint32_t *len)
+{
+  struct neap_slice payload = neap_msg_payload(m);
+  *len = payload.len;
+  return payload.at;
 }
 
 const char *neap_bind_rpc_prefix(void)

@@ -155,6 +155,25 @@ double neap_object_real(const struct neap_object *object)
   return unboxed_type(object->type) == NEAP_VALUE_FLOAT ? (double)f32 : f64;
 }
 
+struct neap_slice neap_msg_payload(const struct neap_msg *m)
+{
+  static const struct neap_slice none = {0};
+  if (m->marks & NEAP_NULL_BODY || m->type == NEAP_TYPE_EMPTY) return none;
+  struct neap_slice body = {m->body ? m->body : (const uint8_t *)"", m->len};
+  bool is_object = m->type == NEAP_TYPE_OBJECT;
+  if (!is_object && (!(m->flags & NEAP_SERIALIZED) || m->type > NEAP_TYPE_NIO)) return body;
+
+  struct neap_reader r = neap_reader_of(body.at, body.len);
+  struct neap_object value;
+  if (is_object && !neap_read_u8(&r)) return none;
+  if (is_object && neap_read_u16(&r) != NEAP_CLASS_PRIMITIVE) return body;
+  neap_object_read(&r, is_object ? NEAP_DIALECT_STREAM : NEAP_DIALECT_BUFFER, &value);
+  if (r.fault || neap_reader_remaining(&r)) return body;
+  if (value.type == NEAP_VALUE_NULL) return none;
+  if (value.type != NEAP_VALUE_BYTES && value.type != NEAP_VALUE_STRING) return body;
+  return (struct neap_slice){r.at - value.bytes.len, value.bytes.len};
+}
+
 /* ---- skipping ---- */
 
 static void skip_field(struct neap_reader *r, enum neap_field_type type)
@@ -259,11 +278,14 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
   case NEAP_CLASS_SEQNOS:
     skip_field(r, NEAP_FIELD_seqnos);
     break;
+  case NEAP_CLASS_SERIALIZABLE:
+    skip_field(r, NEAP_FIELD_bytes);
+    break;
   case NEAP_CLASS_PRIMITIVE:
     read_value(r, NEAP_DIALECT_STREAM, &unused, depth);
     break;
-  /* The remaining classes need a Java runtime: method calls, auth tokens, Java serialization and
-   * classes identified by name. */
+  /* The remaining classes need a Java runtime: method calls, auth tokens and the classes of
+   * applications. */
   default:
     neap_fault(r, NEAP_FAULT_JAVA);
   }

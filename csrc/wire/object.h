@@ -21,6 +21,8 @@
 
 #include "schema/header.h"
 
+struct neap_msg;
+
 /* JGroups class ids (magic numbers) of serialized objects. */
 enum neap_object_class {
   NEAP_CLASS_IP = 1,
@@ -38,6 +40,7 @@ enum neap_object_class {
   NEAP_CLASS_SITE_MASTER = 14,
   NEAP_CLASS_SEQNOS = 15,
   NEAP_CLASS_FLAGS_UUID = 19,
+  NEAP_CLASS_SERIALIZABLE = 20, /* An i32 length and a value in the buffer dialect. */
   NEAP_CLASS_PRIMITIVE = 21,
   NEAP_CLASS_NUMBER = 22,
 };
@@ -89,6 +92,11 @@ double neap_object_real(const struct neap_object *object);
   WHEN(frames, frames, null, NEAP_IN(0), "stack trace")                                            \
   WHEN(flag, more, null, NEAP_IN(0), "true if the cause follows")
 NEAP_HEADER(neap_exception, NEAP_EXCEPTION)
+
+/* Returns the payload of `m` as an application sees it, borrowed from `m`. `at` is NULL if there is
+ * none. A Java byte array or string in an object message or a SERIALIZED message is returned
+ * without its wrapper, and Java's null is no payload. Any other body is returned unchanged. */
+struct neap_slice neap_msg_payload(const struct neap_msg *m);
 
 /* ---- for the packet decoder ---- */
 

@@ -34,6 +34,15 @@ CASE(delivers_multicasts_with_sender_and_seqno)
   EQUAL(ann.calls[ON_MESSAGE], 2);
 }
 
+CASE(delivers_the_content_of_a_java_byte_array)
+{
+  join_pair(&ann, &bob, "spec/api/java_stack.lua");
+  EQUAL(send_text(&ann, "\022abc", 0), 0);
+  const struct neap_message *m = receive(&bob);
+  EQUAL(m->len, 3);
+  SAME_TEXT(m->body, "abc");
+}
+
 CASE(delivers_unicasts_by_name_or_address)
 {
   join_pair(&ann, &bob, "lan");

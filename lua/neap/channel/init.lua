@@ -304,6 +304,7 @@ function methods:send_batch(bodies, options)
 end
 
 --- Yields until all messages sent so far, multicast and unicast, have reached their destinations.
+--- Refused if one of them runs JGroups, which cannot be asked for a confirmation.
 ---@api channel:flush_sent
 ---@param options? table `to`: wait only for the unicasts to this member; `timeout`: time limit
 ---  (default: rsvp.timeout)

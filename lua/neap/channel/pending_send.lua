@@ -118,7 +118,7 @@ function PendingSend:on_done(code, outcomes)
   local text = errors.code_name(code)
   local is_unsupported = text == "refused" and self.entry.flush
   self:finish(nil, text,
-    is_unsupported and "flush_sent is not supported by non-Neap members" or result)
+    is_unsupported and "flush_sent cannot ask a JGroups member for a confirmation" or result)
 end
 
 --- Yields until the send completes. May be called more than once.

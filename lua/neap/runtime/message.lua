@@ -51,7 +51,8 @@ local address, name = message.address, message.name
 
 --- A message. It is read-only and valid only until the callback that received it returns.
 ---@class neap.Message
----@field body string|nil The payload; nil if the message has none.
+---@field body string|nil The payload; nil if the message has none. For a Java byte array or string
+---  that a JGroups member sent as an object, its content.
 ---@field data ffi.cdata*|nil The payload as a `const uint8_t *` to `len` bytes, without a copy; nil
 ---  if the message has none. The pointer must not be used after the callback has returned.
 ---@field len integer Payload size in bytes.
@@ -80,7 +81,6 @@ function fields.rsvp(m) return bit.band(m.flags, C.NEAP_RSVP) ~= 0 end
 function fields.seqno(m) return exact(m.seqno) end
 function fields.replayed(m) return bit.band(m.marks, C.NEAP_REPLAYED) ~= 0 end
 function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
-function fields.len(m) return m.len end
 function fields.type(m) return m.type end
 function fields.request_id(m) return m.request_id end
 aliases.install(aliases.message_fields, fields)
@@ -90,12 +90,32 @@ function fields.background(m) return bit.band(m.marks, C.NEAP_BACKGROUND) ~= 0 e
 function fields.to_address(m) if m.to ~= nil then return address(m.to) end end
 
 local BYTES = ffi.typeof "const uint8_t *"
-local NULL_BODY, TYPE_EMPTY = C.NEAP_NULL_BODY, C.NEAP_TYPE_EMPTY
+local NULL_BODY, TYPE_BYTES, SERIALIZED = C.NEAP_NULL_BODY, C.NEAP_TYPE_BYTES, C.NEAP_SERIALIZED
+local payload_len = ffi.new "uint32_t[1]"
 
-local function has_body(m) return bit.band(m.marks, NULL_BODY) == 0 and m.type ~= TYPE_EMPTY end
+-- Returns the address and size of the payload, or nil and 0. Plain bytes need no call into C.
+local function payload(m)
+  if m.type == TYPE_BYTES and bit.band(m.flags, SERIALIZED) + bit.band(m.marks, NULL_BODY) == 0 then
+    return m.body, m.len
+  end
+  local at = C.neap_bind_payload(m, payload_len)
+  return at ~= nil and at or nil, payload_len[0]
+end
 
-function fields.data(m) return has_body(m) and ffi.cast(BYTES, m.body) or nil end
-function fields.body(m) return has_body(m) and ffi.string(m.body, m.len) or nil end
+function fields.len(m)
+  local _, len = payload(m)
+  return len
+end
+
+function fields.data(m)
+  local at = payload(m)
+  return at and ffi.cast(BYTES, at)
+end
+
+function fields.body(m)
+  local at, len = payload(m)
+  return at and ffi.string(at, len)
+end
 
 local function no_field(key)
   -- Detect the typo self.pass_up(m) for self:pass_up(m). The method then gets the message as

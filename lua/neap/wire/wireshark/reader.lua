@@ -264,6 +264,8 @@ local function skip_content(c, class, depth)
     read_value(c, contents[class])
   elseif class == C.NEAP_CLASS_MESSAGE then
     read_message(c, 0, {}, depth + 1)
+  elseif class == C.NEAP_CLASS_SERIALIZABLE then
+    read_value(c, "bytes")
   elseif class == C.NEAP_CLASS_PRIMITIVE then
     scalar.object(c, "stream", skip_content, depth)
   elseif scalar.addr_classes[class] then

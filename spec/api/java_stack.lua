@@ -1,0 +1,2 @@
+-- luacheck: globals extend before java
+return extend("lan", { before("rsvp", java {}) })
