@@ -500,6 +500,10 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
     fragment->charge = last || charge < frag_len ? charge : frag_len;
     charge -= fragment->charge;
     fragment->charge_count = last ? m->charge_count : 0;
+    if (last) { /* A layer that watches the message learns when all of it has been acked. */
+      fragment->watches = m->watches;
+      m->watches = NULL;
+    }
     put_header(f, fragment, hdr, hdr.index * size, len);
     neap_batch_push(out, fragment);
   }

@@ -222,6 +222,8 @@ enum { NEAP_STABLE_WANTED = 1, NEAP_STABLE_COLLECT = 2 };
   FIELD(digest_opt, digest, "digest of the state provider")
 NEAP_HEADER(neap_state_hdr, NEAP_STATE_HDR)
 
+enum { NEAP_STATE_JGROUPS_REQ = 1, NEAP_STATE_JGROUPS_RSP = 2, NEAP_STATE_JGROUPS_EX = 3 };
+
 /* Neap's chunked state transfer. Both sides identify a transfer by a number that the requester
  * assigns. */
 #define NEAP_STATE_EXT_HDR(FIELD, WHEN)                                                            \

@@ -22,7 +22,8 @@
  * consumes no chunk for stall_timeout is aborted if others are waiting, or if it prolongs a pause.
  *
  * Invariant: the hold lasts from AWAIT_APP until STORED arrives or the transfer is aborted, and the
- * hold timer runs exactly as long. Mode flush has no hold. */
+ * hold timer runs exactly as long. Mode flush has no hold. A JGroups requester sends no STORED, so
+ * its hold moves to lingering_holds when it has acked the state. */
 
 #include "layers/state_transfer/state_transfer.h"
 
@@ -43,6 +44,12 @@ static void set_hold(struct state_transfer *s, struct neap_digest *digest)
     &s->layer, &NEAP_EVENT(hold, .hold_id = s->hold_id, .digest = neap_digest_ref(digest)));
 }
 
+static void renew_hold(struct state_transfer *s)
+{
+  neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
+  neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = s->hold_id));
+}
+
 static void release_hold(struct state_transfer *s)
 {
   if (!s->hold_id) return;
@@ -50,6 +57,26 @@ static void release_hold(struct state_transfer *s)
   s->hold_id = 0;
   neap_timer_stop(&s->hold_timer);
   neap_event_down(&s->layer, &event);
+}
+
+/* Keeps the hold of the current transfer for at least jgroups_hold_time after that transfer. */
+static void prolong_hold(struct state_transfer *s)
+{
+  uint64_t *slot = &s->lingering_holds[s->lingering_holds[0] ? 1 : 0];
+  if (*slot) return; /* That hold is lower, and its time has not begun to run. */
+  *slot = s->hold_id;
+  s->hold_id = 0;
+  neap_timer_stop(&s->hold_timer);
+  if (!s->linger_timer.armed) neap_timer_start(&s->layer, &s->linger_timer, s->jgroups_hold_time);
+}
+
+void state_on_linger_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct state_transfer *s = (struct state_transfer *)layer;
+  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = s->lingering_holds[0]));
+  s->lingering_holds[0] = s->lingering_holds[1];
+  s->lingering_holds[1] = 0;
+  if (s->lingering_holds[0]) neap_timer_start(layer, timer, s->jgroups_hold_time);
 }
 
 /* ---- Completion and abort ---- */
@@ -65,11 +92,15 @@ static void reopen_barrier(struct state_transfer *s)
 static void send_refusal(
   struct state_transfer *s, struct neap_peer *peer, uint32_t number, int code, const char *reason)
 {
+  s->refused++;
+  if (!peer->generation) {
+    state_jgroups_send_exception(s, peer, reason);
+    return;
+  }
   struct neap_msg *m = state_msg_new(s, peer,
     (struct neap_state_ext_hdr){
       .type = NEAP_STATE_REFUSE, .number = number, .code = (uint8_t)-code});
   neap_msg_set_body(m, reason, (uint32_t)strlen(reason));
-  s->refused++;
   neap_pass_down_msg(&s->layer, m);
 }
 
@@ -84,6 +115,7 @@ static void finish_request(struct state_transfer *s)
   s->current = (struct request){0};
   neap_digest_unref(s->provided_digest);
   s->provided_digest = NULL;
+  state_jgroups_free_collected(s);
   s->send_offset = s->send_limit = 0;
   s->state_was_read = false;
   state_serve_next(s);
@@ -128,8 +160,8 @@ void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 
 void state_update_stall_timer(struct state_transfer *s)
 {
-  bool has_unacked =
-    s->provide_step == PROVIDE_READING && s->send_offset + s->send_window > s->send_limit;
+  bool has_unacked = s->provide_step == PROVIDE_READING && s->current.peer->generation &&
+                     s->send_offset + s->send_window > s->send_limit;
   if (!has_unacked || (state_next_request(s) == s->queued && !s->paused))
     neap_timer_stop(&s->stall_timer);
   else if (!s->stall_timer.armed)
@@ -253,11 +285,11 @@ void state_serve_next(struct state_transfer *s)
 /* Returns true if `peer` may request the state. Members of the local view may. A non-member
  * may if `view`, the view number in its request, is higher than the local one: the peer may have
  * joined in a view that has not arrived here yet. A request from before a merge is void, because
- * its sender restarts the transfer in the merge view. */
+ * its sender restarts the transfer in the merge view, unless it runs JGroups. */
 static bool is_valid_requester(
   const struct state_transfer *s, const struct neap_peer *peer, uint64_t view)
 {
-  if (view < s->merge_view) return false;
+  if (view < s->merge_view && peer->generation) return false;
   return neap_in_view(s->layer.view, peer) || view > s->layer.view->number;
 }
 
@@ -296,8 +328,7 @@ void state_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
   (void)timer;
   for (const struct request *r = s->queue; r < s->queue + s->queued; r++) {
     struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
-    if (neap_in_view(layer->view, r->peer))
-      neap_pass_down_msg(layer, state_msg_new(s, r->peer, hdr));
+    if (neap_in_view(layer->view, r->peer)) state_send(s, r->peer, hdr);
   }
   schedule_queue_notice(s);
 }
@@ -335,6 +366,14 @@ void state_provide_on_request(
   add_request(s, (struct request){m->from, hdr->view, hdr->number, mode});
 }
 
+/* The request names no view. That of a non-member waits for the next one, which may add it. */
+void state_provide_on_jgroups_request(struct state_transfer *s, struct neap_peer *peer)
+{
+  const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
+  uint64_t view = s->layer.view->number + !neap_in_view(s->layer.view, peer);
+  add_request(s, (struct request){peer, view, p ? p->last_request_received + 1 : 1, STATE_APPLIED});
+}
+
 /* Queues the requests in mode flush that the new view carries. */
 static void add_annotated_requests(struct state_transfer *s)
 {
@@ -370,6 +409,8 @@ void state_provide_on_removal(struct state_transfer *s)
 {
   while (s->queued) neap_peer_unref(s->queue[--s->queued].peer);
   abort_transfer(s);
+  while (s->lingering_holds[0]) state_on_linger_timer(&s->layer, &s->linger_timer);
+  neap_timer_stop(&s->linger_timer);
 }
 
 void state_provide_on_block(struct state_transfer *s)
@@ -388,6 +429,9 @@ void state_provide_on_view(struct state_transfer *s)
     abort_transfer(s);
   else if (s->provide_step == PROVIDE_AWAIT_VIEW)
     start_request(s);
+  else if (s->layer.view->merged && s->provide_step && s->provide_step < PROVIDE_ENDED &&
+           !s->current.peer->generation)
+    refuse_current(s, NEAP_RESET, "groups merged during the state transfer");
   add_annotated_requests(s);
   state_serve_next(s);
 }
@@ -398,6 +442,7 @@ void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
   if (!p || !p->last_request_received) return;
+  if (!peer->generation && s->current.peer != peer) return; /* It has acked the last response. */
   send_refusal(s, peer, p->last_request_received, NEAP_RESET,
     "the connection to the state provider was reset");
   if (s->current.peer == peer) abort_transfer(s);
@@ -417,6 +462,23 @@ void state_provide_on_barrier(struct state_transfer *s, int code)
 
 /* ---- Sending the state ---- */
 
+static void send_digest(struct state_transfer *s)
+{
+  struct neap_msg *m = state_msg_new(s, s->current.peer,
+    (struct neap_state_ext_hdr){.type = NEAP_STATE_DIGEST,
+      .number = s->current.number,
+      .mode = s->current.mode,
+      .view = s->current.mode == STATE_FLUSH ? s->current.view : s->layer.view->number});
+  if (s->provided_digest) state_write_digest(m, s->provided_digest);
+  neap_pass_down_msg(&s->layer, m);
+}
+
+/* Returns the size of the largest state that can be sent to a JGroups member. */
+static uint64_t max_response(const struct state_transfer *s)
+{
+  return neap_min(s->layer.stack->max_body, (uint64_t)UINT32_MAX / 4);
+}
+
 /* Called when the provider's application starts to read its state. `digest` lists the multicasts
  * that the state includes. Sends the digest to the requester and lets the application write the
  * first window_bytes of state. Refuses the request if no accurate digest exists (`digest` is
@@ -429,21 +491,18 @@ static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
       s, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
     return;
   }
-  struct neap_msg *m = state_msg_new(s, s->current.peer,
-    (struct neap_state_ext_hdr){.type = NEAP_STATE_DIGEST,
-      .number = s->current.number,
-      .mode = s->current.mode,
-      .view = is_flush ? s->current.view : s->layer.view->number});
   if (!is_flush) {
     state_advance_digest(s, digest, true);
     set_hold(s, digest);
-    state_write_digest(m, digest);
     s->provided_digest = neap_digest_ref(digest);
   }
-  neap_pass_down_msg(&s->layer, m);
+  bool is_jgroups = !s->current.peer->generation;
+  if (!is_jgroups) send_digest(s);
   s->provide_step = PROVIDE_READING;
   reopen_barrier(s);
-  s->send_limit = s->send_window = s->window_bytes;
+  /* A JGroups requester acks no chunks. Its window lets the application exceed the largest message,
+   * at which point the request is refused. */
+  s->send_limit = s->send_window = is_jgroups ? 2 * max_response(s) : s->window_bytes;
   state_notify(
     s, NEAP_EVENT(state_credit, .request_id = s->provide_id, .max_bytes = s->send_limit));
 }
@@ -481,15 +540,40 @@ static void send_chunk(struct state_transfer *s, struct neap_state_write_event *
   neap_pass_down_msg(&s->layer, m);
 }
 
+/* Adds a chunk to the response for a JGroups requester. */
+static void collect_chunk(struct state_transfer *s, const struct neap_msg *m)
+{
+  if (s->send_offset + m->len > max_response(s)) {
+    refuse_current(s, NEAP_TOO_BIG,
+      "the state does not fit in one message; raise frag.max_message at the provider");
+    return;
+  }
+  state_jgroups_append(s, m->body, m->len);
+  s->send_offset += m->len;
+  s->bytes_sent += m->len;
+  renew_hold(s);
+}
+
 static void send_end(struct state_transfer *s)
 {
-  struct neap_msg *m = state_msg_new(s, s->current.peer,
-    (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = s->current.number});
-  if (s->provided_digest) state_write_digest(m, s->provided_digest);
-  neap_pass_down_msg(&s->layer, m);
+  if (s->current.peer->generation) {
+    struct neap_msg *m = state_msg_new(s, s->current.peer,
+      (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = s->current.number});
+    if (s->provided_digest) state_write_digest(m, s->provided_digest);
+    neap_pass_down_msg(&s->layer, m);
+  } else {
+    state_jgroups_send_response(s);
+  }
   s->states_sent++;
   s->provide_step = PROVIDE_ENDED;
   if (!s->hold_id) finish_request(s);
+}
+
+void state_provide_on_response_acked(struct state_transfer *s, uint64_t provide_id)
+{
+  if (s->provide_step != PROVIDE_ENDED || provide_id != s->provide_id) return;
+  prolong_hold(s);
+  finish_request(s);
 }
 
 void state_provide_on_event(struct state_transfer *s, struct neap_event *event)
@@ -503,10 +587,13 @@ void state_provide_on_event(struct state_transfer *s, struct neap_event *event)
     return;
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
     s->state_was_read = true;
-    if (s->provided_digest && event->state_read_end.digest)
+    if (s->provided_digest && event->state_read_end.digest && s->current.peer->generation)
       on_read_end(s, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
-    send_chunk(s, &event->state_write);
+    if (s->current.peer->generation)
+      send_chunk(s, &event->state_write);
+    else
+      collect_chunk(s, event->state_write.msg);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE_END) {
     send_end(s);
   }
@@ -527,8 +614,7 @@ void state_provide_on_msg(
   } else if (hdr->type == NEAP_STATE_CANCEL) {
     abort_transfer(s);
   } else if (hdr->type == NEAP_STATE_RENEW && s->hold_id) {
-    neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
-    neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = s->hold_id));
+    renew_hold(s);
   } else if (hdr->type == NEAP_STATE_STORED && s->provide_step >= PROVIDE_READING) {
     release_hold(s);
     if (s->provide_step == PROVIDE_ENDED) finish_request(s);

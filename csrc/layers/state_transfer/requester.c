@@ -40,6 +40,9 @@
  * restart forever. The value is a guess. */
 enum { CONNECTION_RESETS_MAX = 8 };
 
+/* Time for a JGroups provider to catch up before it is asked again. A guess. */
+#define JGROUPS_RETRY_DELAY NEAP_MS(200)
+
 static void send_request(struct state_transfer *s);
 static struct neap_peer *choose_provider(struct state_transfer *s);
 
@@ -65,7 +68,9 @@ static bool in_state(struct state_transfer *s, struct neap_msg *m)
   struct state_peer *p = neap_peer_state_find(&s->layer, m->from);
   m->marks &= (uint16_t)~NEAP_REPLAYED;
   if (!p || !p->filtering) return false;
-  if (!neap_seqno_after(m->seqno, p->start_seqno)) {
+  /* m->seqno is that of the first fragment, and m->fragments begins with the last. */
+  uint64_t seqno = p->from_jgroups && m->fragments ? m->fragments->seqno : m->seqno;
+  if (!neap_seqno_after(seqno, p->start_seqno)) {
     s->skipped++;
     return true;
   }
@@ -182,14 +187,17 @@ static void record_digests(struct state_transfer *s)
   neap_each_peer (&s->layer, p) {
     state_stop_filtering(s, p);
     p->start_seqno = p->end_seqno = 0;
+    p->from_jgroups = false;
   }
   for (uint32_t i = 0; i < s->end_digest->count; i++)
     start_filtering(s, s->end_digest->entries[i].peer)->end_seqno =
       s->end_digest->entries[i].delivered;
   const struct neap_digest *start_digest = s->start_digest;
-  for (uint32_t i = 0; i < start_digest->count; i++)
-    start_filtering(s, start_digest->entries[i].peer)->start_seqno =
-      start_digest->entries[i].delivered;
+  for (uint32_t i = 0; i < start_digest->count; i++) {
+    p = start_filtering(s, start_digest->entries[i].peer);
+    p->start_seqno = start_digest->entries[i].delivered;
+    p->from_jgroups = !s->provider->generation;
+  }
 }
 
 /* Delivers the buffered multicasts that the new state does not include, and tells nakack that the
@@ -219,8 +227,22 @@ static void reopen_barrier(struct state_transfer *s)
     &s->layer, &NEAP_EVENT(open_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number));
 }
 
+/* Ends the hold with which this member protects the replay for the state of a JGroups provider. */
+static void release_own_hold(struct state_transfer *s)
+{
+  if (!s->provider->generation)
+    neap_event_down(&s->layer, &NEAP_EVENT(release, .hold_id = STATE_REQUESTER_HOLD));
+}
+
 static void reset_fetch(struct state_transfer *s)
 {
+  if (!s->caught_up) release_own_hold(s);
+  neap_timer_stop(&s->retry_timer);
+  neap_digest_unref(s->held_digest);
+  s->held_digest = NULL;
+  if (s->response) neap_msg_free(s->response);
+  s->response = NULL;
+  s->provider_is_behind = false;
   if (s->fetch_step == FETCH_FLUSHING) state_annotate(s, NULL, 0);
   s->fetch_step = FETCH_IDLE;
   s->begin_sent = s->app_ready = s->rewound = s->caught_up = s->end_received = false;
@@ -236,8 +258,7 @@ static void reset_fetch(struct state_transfer *s)
 
 static void send_cancel(struct state_transfer *s, struct neap_peer *to, uint32_t number)
 {
-  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_CANCEL, .number = number};
-  neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
+  state_send(s, to, (struct neap_state_ext_hdr){.type = NEAP_STATE_CANCEL, .number = number});
 }
 
 /* Abandons the current attempt to fetch the state, and reopens the barrier. Tells the provider to
@@ -277,7 +298,7 @@ static void restart(struct state_transfer *s, const char *reason, int code)
     fail(s, code, reason);
   } else if (!choose_provider(s)) {
     char text[NEAP_EVENT_TEXT];
-    snprintf(text, sizeof text, "%.100s, and no other Neap member is in the view", reason);
+    snprintf(text, sizeof text, "%.100s, and no other member is in the view", reason);
     fail(s, NEAP_NO_ANSWER, text);
   } else {
     bool fixed_provider = s->fixed_provider;
@@ -291,11 +312,11 @@ static void restart(struct state_transfer *s, const char *reason, int code)
 
 /* ---- Request ---- */
 
-/* True if `peer` is another Neap member and has not refused to provide the state. */
+/* True if `peer` is another member and has not refused to provide the state. */
 static bool is_candidate(const struct state_transfer *s, const struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
-  return !peer->self && peer->generation && !(p && p->declined);
+  return !peer->self && !(p && p->declined);
 }
 
 /* Returns the first member of the view that can be asked for the state, or NULL. */
@@ -325,11 +346,11 @@ static void send_request(struct state_transfer *s)
 {
   if (!s->provider) s->provider = neap_peer_ref(choose_provider(s));
   if (!s->provider) {
-    fail(s, NEAP_NO_ANSWER, "no other Neap member is available to provide the state");
+    fail(s, NEAP_NO_ANSWER, "no other member is available to provide the state");
     return;
   }
   struct state_peer *p = neap_peer_state(&s->layer, s->provider);
-  s->fetch_mode = (uint8_t)s->mode;
+  s->fetch_mode = s->provider->generation ? (uint8_t)s->mode : STATE_APPLIED;
   p->last_request_sent = ++s->number;
   s->progress_at = neap_now(&s->layer);
   neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
@@ -345,11 +366,33 @@ static void send_request(struct state_transfer *s)
     return;
   }
   s->fetch_step = FETCH_REQUESTED;
-  neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider,
-                                  (struct neap_state_ext_hdr){.type = NEAP_STATE_REQUEST,
-                                    .number = s->number,
-                                    .mode = (uint8_t)s->mode,
-                                    .view = s->layer.view->number}));
+  if (!s->provider->generation) { /* state_fetch_on_own_digest() continues. */
+    s->provider_view = s->layer.view->number;
+    neap_event_down(&s->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD));
+    neap_query_down(&s->layer, &NEAP_EVENT(get_digest, .query_id = s->number));
+    return;
+  }
+  state_send(s, s->provider,
+    (struct neap_state_ext_hdr){.type = NEAP_STATE_REQUEST,
+      .number = s->number,
+      .mode = (uint8_t)s->mode,
+      .view = s->layer.view->number});
+}
+
+void state_fetch_on_own_digest(struct state_transfer *s, const struct neap_get_digest_event *answer)
+{
+  if (s->fetch_step != FETCH_REQUESTED || answer->query_id != s->number) return;
+  s->held_digest = neap_digest_ref(answer->digest);
+  state_jgroups_send_request(s);
+}
+
+void state_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct state_transfer *s = (struct state_transfer *)layer;
+  (void)timer;
+  s->requests_sent++;
+  s->restarts++;
+  state_jgroups_send_request(s);
 }
 
 /* Restarts the transfer with another provider. If there is none, get_state fails with `code`,
@@ -371,6 +414,8 @@ static void record_progress(struct state_transfer *s)
   neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
   if (s->backpressure)
     neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = STATE_BACKPRESSURE_HOLD));
+  if (s->held_digest)
+    neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = STATE_REQUESTER_HOLD));
   if (s->fetch_mode == STATE_BARRIER && s->fetch_step > FETCH_CLOSING)
     neap_event_down(
       &s->layer, &NEAP_EVENT(renew_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number));
@@ -386,10 +431,14 @@ static bool awaits_application(const struct state_transfer *s)
 static void on_provider_stalled(struct state_transfer *s)
 {
   char name[NEAP_ADDR_TEXT], reason[NEAP_EVENT_TEXT];
-  snprintf(reason, sizeof reason,
-    s->fetch_step == FETCH_REQUESTED ? "%.36s ignored the state request; is state_transfer missing?"
-                                     : "the state transfer from %.36s has stalled",
-    neap_peer_text(s->provider, name));
+  const char *provider = neap_peer_text(s->provider, name);
+  if (s->fetch_step != FETCH_REQUESTED)
+    snprintf(reason, sizeof reason, "the state transfer from %.36s has stalled", provider);
+  else if (s->provider_is_behind)
+    snprintf(reason, sizeof reason, "%.36s still lacks multicasts that this member has", provider);
+  else
+    snprintf(reason, sizeof reason, "%.36s ignored the state request; is %s missing?", provider,
+      s->provider->generation ? "state_transfer" : "STATE_TRANSFER");
   neap_warn(&s->layer, s->provider, "%s", reason);
   fail_over(s, NEAP_TIMEOUT, reason);
 }
@@ -436,21 +485,21 @@ void state_fetch_on_silent_links(
   }
 }
 
-/* Returns an error message if this member cannot fetch a state now, or NULL if it can. `provider`
- * is the member that the application wants the state from, or NULL for any member. */
-static const char *validate_request(
-  const struct state_transfer *s, const struct neap_peer *provider)
+/* Returns an error message if this member cannot fetch a state now, or NULL if it can. */
+static const char *validate_request(const struct state_transfer *s)
 {
   if (state_is_fetching(s)) return "a state transfer is already in progress";
-  if (s->provide_step) return "cannot fetch the state while providing it to another member";
+  /* A JGroups requester can be finished well before its ack arrives. */
+  bool awaits_ack = s->provide_step == PROVIDE_ENDED && !s->current.peer->generation;
+  if (s->provide_step && !awaits_ack)
+    return "cannot fetch the state while providing it to another member";
   if (!s->layer.view) return "cannot fetch the state before the first view is installed";
-  if (provider && !provider->generation) return "the state provider is not a Neap member";
   return NULL;
 }
 
 void state_fetch_start(struct state_transfer *s, const struct neap_get_state_event *event)
 {
-  const char *reason = validate_request(s, event->peer);
+  const char *reason = validate_request(s);
   if (reason) {
     struct neap_event notification =
       NEAP_EVENT(state_failed, .request_id = event->request_id, .code = NEAP_REFUSED);
@@ -482,8 +531,9 @@ static void rewind_streams(struct state_transfer *s)
 {
   s->fetch_step = FETCH_REWIND;
   s->replaying = true;
-  neap_event_down(&s->layer,
-    &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(s->start_digest), .replay = true));
+  struct neap_digest *from = s->held_digest ? s->held_digest : s->start_digest;
+  neap_event_down(
+    &s->layer, &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(from), .replay = true));
 }
 
 /* Prepares to rewind nakack, that is, to make it redeliver the multicasts after the provider's
@@ -594,11 +644,27 @@ static void find_own_request(struct state_transfer *s)
 /* Passes a chunk of state to the application. Takes ownership of m. */
 static void deliver_chunk(struct state_transfer *s, struct neap_msg *m)
 {
-  const struct neap_state_ext_hdr *hdr = neap_state_ext_hdr_get(m, &s->layer);
+  uint64_t total = s->response ? s->response->len : neap_state_ext_hdr_get(m, &s->layer)->total;
   s->bytes_received += m->len;
   s->bytes_delivered += m->len;
   state_notify(
-    s, NEAP_EVENT(state_chunk, .request_id = s->request_id, .total_bytes = hdr->total, .msg = m));
+    s, NEAP_EVENT(state_chunk, .request_id = s->request_id, .total_bytes = total, .msg = m));
+}
+
+/* Passes the next chunks of a JGroups provider's state to the application, within window_bytes. */
+static void deliver_response(struct state_transfer *s)
+{
+  const struct neap_msg *state = s->response;
+  while (s->bytes_delivered < state->len) {
+    if (s->bytes_delivered - s->bytes_consumed >= s->window_bytes) return;
+    struct neap_msg *m = neap_msg_new(s->layer.stack);
+    uint32_t len = (uint32_t)neap_min(s->chunk_size, state->len - s->bytes_delivered);
+    neap_msg_set_slice(m, state->slab, state->body + s->bytes_delivered, len);
+    deliver_chunk(s, m);
+  }
+  neap_msg_free(s->response);
+  s->response = NULL;
+  s->end_received = true;
 }
 
 /* Tells the application to install the fetched state. Does nothing until three conditions hold: all
@@ -608,6 +674,7 @@ static void install_if_complete(struct state_transfer *s)
 {
   if (s->fetch_step != FETCH_READING || !s->end_received || !s->app_ready) return;
   if (!s->caught_up) return;
+  if (!s->provider->generation) s->end_digest = state_jgroups_end_digest(s);
   s->fetch_step = FETCH_INSTALLING;
   state_notify(s,
     NEAP_EVENT(state_end, .request_id = s->request_id, .digest = neap_digest_ref(s->end_digest)));
@@ -623,6 +690,7 @@ static void begin_reading(struct state_transfer *s)
     s, NEAP_EVENT(state_begin, .request_id = s->request_id, .peer = neap_peer_ref(s->provider),
          .digest = neap_digest_ref(s->start_digest)));
   while ((m = neap_batch_pop(&s->early_chunks))) deliver_chunk(s, m);
+  if (s->response) deliver_response(s);
   install_if_complete(s);
 }
 
@@ -656,8 +724,8 @@ void state_fetch_on_replay_progress(struct state_transfer *s)
   record_progress(s);
   if (now - s->renewed_at < state_keepalive_interval(s->hold_timeout)) return;
   s->renewed_at = now;
-  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_RENEW, .number = s->number};
-  neap_pass_down_msg(&s->layer, state_msg_new(s, s->provider, hdr));
+  state_send(
+    s, s->provider, (struct neap_state_ext_hdr){.type = NEAP_STATE_RENEW, .number = s->number});
 }
 
 void state_fetch_on_caught_up(struct state_transfer *s, int code)
@@ -668,9 +736,9 @@ void state_fetch_on_caught_up(struct state_transfer *s, int code)
     return;
   }
   s->caught_up = true;
-  neap_pass_down_msg(
-    &s->layer, state_msg_new(s, s->provider,
-                 (struct neap_state_ext_hdr){.type = NEAP_STATE_STORED, .number = s->number}));
+  release_own_hold(s);
+  state_send(
+    s, s->provider, (struct neap_state_ext_hdr){.type = NEAP_STATE_STORED, .number = s->number});
   install_if_complete(s);
 }
 
@@ -688,10 +756,12 @@ void state_fetch_on_consumed(
     return;
   s->bytes_consumed = event->bytes;
   record_progress(s);
-  neap_pass_down_msg(
-    &s->layer, state_msg_new(s, s->provider,
-                 (struct neap_state_ext_hdr){
-                   .type = NEAP_STATE_CHUNK_ACK, .number = s->number, .bytes = s->bytes_consumed}));
+  state_send(s, s->provider,
+    (struct neap_state_ext_hdr){
+      .type = NEAP_STATE_CHUNK_ACK, .number = s->number, .bytes = s->bytes_consumed});
+  if (!s->response) return;
+  deliver_response(s);
+  install_if_complete(s);
 }
 
 void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id)
@@ -752,6 +822,41 @@ void state_fetch_on_msg(
     s->stale++; /* The message belongs to an earlier transfer. */
   }
   neap_msg_free(m);
+}
+
+static void on_jgroups_response(struct state_transfer *s, const struct neap_msg *m)
+{
+  struct neap_digest *digest = state_jgroups_read_digest(s, m);
+  if (!digest) {
+    fail_over(s, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
+    return;
+  }
+  /* After a view change, prepare_rewind() restarts the transfer instead. */
+  if (s->layer.view->number == s->provider_view && state_jgroups_is_behind(s, digest)) {
+    neap_digest_unref(digest);
+    s->provider_is_behind = true;
+    neap_timer_start(&s->layer, &s->retry_timer, JGROUPS_RETRY_DELAY);
+    return;
+  }
+  neap_timer_stop(&s->retry_timer);
+  record_progress(s);
+  s->provider_is_behind = false;
+  s->start_digest = digest;
+  s->response = neap_msg_clone(m); /* Freeing the original acks it. */
+  prepare_rewind(s);
+}
+
+void state_fetch_on_jgroups_msg(struct state_transfer *s, const struct neap_msg *m, int type)
+{
+  char reason[NEAP_EVENT_TEXT];
+  if (s->fetch_step != FETCH_REQUESTED || m->from != s->provider || !s->held_digest) {
+    s->stale++;
+  } else if (type == NEAP_STATE_JGROUPS_RSP) {
+    on_jgroups_response(s, m);
+  } else {
+    state_jgroups_read_exception(m, reason, sizeof reason);
+    fail_over(s, NEAP_REFUSED, reason);
+  }
 }
 
 /* Continues or restarts a transfer that has not reached INSTALLING. */

@@ -48,13 +48,16 @@
  *
  * Source: STATE_TRANSFER in JGroups, and JGRP-1742. Unlike that protocol, this one buffers messages
  * instead of dropping them, takes the digest of applied messages, uses a hold instead of suspending
- * STABLE, and sends the state in chunks. The wire formats are not compatible. */
+ * STABLE, and sends the state in chunks. With a JGroups member it uses that member's wire format,
+ * which gives weaker guarantees; see jgroups.c. */
 
 #include "layers/state_transfer/state_transfer.h"
 
 static const struct neap_header state_transfer_headers[] = {
   NEAP_HEADER_DEF("state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr,
     "state request, digest, chunk or acknowledgement"),
+  NEAP_HEADER_DEF("state_transfer", NEAP_P_STATE_TRANSFER, 57, neap_state_hdr,
+    "state request, state or exception, to or from a JGroups member"),
   {0},
 };
 
@@ -67,13 +70,19 @@ static const struct neap_attr state_transfer_attrs[] = {
            "delivering messages and reports which ones the state includes. With `barrier`, both "
            "members pause delivery, which requires the `barrier` layer. With `flush`, both "
            "pause at the start of a new view, so that no multicast is ever in doubt; this requires "
-           "the `flush` layer, and is the only mode allowed with total order. A change applies to "
-           "the next transfer."},
+           "the `flush` layer, and is the only mode allowed with total order. A transfer from "
+           "a JGroups member always uses `applied`. A change applies to the next transfer."},
   {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(30), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "The state provider prevents the purging of multicasts that are newer than the state "
            "it sent, until the requester has them. If the requester receives none of them for "
            "this long, it must restart the transfer."},
+  {NEAP_PARAM, "jgroups_hold_time", AT(jgroups_hold_time), "ns", NEAP_S(5), NEAP_MS(1),
+    NEAP_S(3600), .live = NEAP_TICK,
+    .doc = "A JGroups member does not report when it has the multicasts that are newer than the "
+           "state. The provider prevents their purging for one to two times this long after the "
+           "state has arrived. It should cover the Java application's `setState` and two "
+           "retransmission intervals. Senders whose windows fill up meanwhile are blocked."},
   {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time to wait for the application's running message callbacks to return before the "
@@ -82,7 +91,8 @@ static const struct neap_attr state_transfer_attrs[] = {
     .live = NEAP_TICK,
     .doc = "Time without progress after which a requester turns to the next provider, or fails "
            "if none is left. A provider aborts a stalled transfer after this time if other "
-           "requesters are waiting."},
+           "requesters are waiting. A JGroups provider shows no progress, so its whole state "
+           "must arrive within this time."},
   {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Number of multicast bytes that the requester buffers during a transfer before it "
@@ -171,6 +181,11 @@ struct neap_msg *state_msg_new(
   return m;
 }
 
+void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr)
+{
+  if (to->generation) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
+}
+
 bool state_is_transitional(const struct state_transfer *s, const struct neap_peer *peer)
 {
   const struct neap_view *view = s->layer.view;
@@ -219,14 +234,11 @@ void state_update(struct state_transfer *s)
   state_update_stall_timer(s);
 }
 
-/* Size of the buffer for encoding a digest, enough for NEAP_MEMBERS_MAX entries. A state transfer
- * appends two fields per sender to the standard digest encoding: the number of times the sender has
+/* Appends two fields per sender to the standard digest encoding: the number of times the sender has
  * changed its retransmission mode (u32), and its current mode, ack or nak (u8). */
-enum { DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
-
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
 {
-  uint8_t bytes[DIGEST_BYTES_MAX];
+  uint8_t bytes[STATE_DIGEST_BYTES_MAX];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_digest(&w, digest);
   for (uint32_t i = 0; i < digest->count; i++) {
@@ -262,16 +274,32 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &s->progress_timer, state_on_progress_timeout);
   neap_timer_init_background(layer, &s->queue_timer, state_on_queue_timer);
   neap_timer_init(layer, &s->drain_timer, state_on_drain_timer);
+  neap_timer_init(layer, &s->retry_timer, state_on_retry_timer);
+  neap_timer_init(layer, &s->linger_timer, state_on_linger_timer);
   /* A layer with a header is inserted during a flush, after block has passed its position. */
   s->in_flush = s->app_blocked = layer->inserted;
   return 0;
+}
+
+/* Like on_protocol_msg(), for a message with the JGroups header. */
+static void on_jgroups_msg(struct state_transfer *s, struct neap_msg *m)
+{
+  int type = neap_state_hdr_get(m, &s->layer)->type;
+  bool is_valid = s->layer.view && m->to && !m->from->generation;
+  if (is_valid && type == NEAP_STATE_JGROUPS_REQ)
+    state_provide_on_jgroups_request(s, m->from);
+  else if (is_valid && (type == NEAP_STATE_JGROUPS_RSP || type == NEAP_STATE_JGROUPS_EX))
+    state_fetch_on_jgroups_msg(s, m, type);
+  else
+    s->malformed++;
+  neap_msg_free(m);
 }
 
 /* Dispatches a protocol message to the requester or the provider role. Takes ownership of m. */
 static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr hdr = *neap_state_ext_hdr_get(m, &s->layer);
-  if (!s->layer.view || !m->to) {
+  if (!s->layer.view || !m->to || !m->from->generation) {
     s->malformed++;
     neap_msg_free(m);
     return;
@@ -312,17 +340,21 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
   struct state_transfer *s = (struct state_transfer *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  if (!neap_batch_has(batch, layer, 0)) {
+  if (!neap_batch_has(batch, layer, 0) && !neap_batch_has(batch, layer, 1)) {
     on_app_msgs(s, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
-    if (!neap_state_ext_hdr_get(m, layer)) {
+    bool is_jgroups = neap_state_hdr_get(m, layer);
+    if (!is_jgroups && !neap_state_ext_hdr_get(m, layer)) {
       neap_batch_push(&out, m);
       continue;
     }
     if (out.first) on_app_msgs(s, &out);
-    on_protocol_msg(s, m);
+    if (is_jgroups)
+      on_jgroups_msg(s, m);
+    else
+      on_protocol_msg(s, m);
   }
   if (out.first) on_app_msgs(s, &out);
   state_update(s);
@@ -378,6 +410,13 @@ static enum neap_verdict state_transfer_event(
   case NEAP_EVENT_STATE_WRITE_END:
   case NEAP_EVENT_STATE_REFUSE:
     state_provide_on_event(s, event);
+    break;
+  case NEAP_EVENT_GET_DIGEST:
+    if (!event->answered || event->origin != layer) return NEAP_PASS;
+    state_fetch_on_own_digest(s, &event->get_digest);
+    break;
+  case NEAP_EVENT_MSG_CONSUMED:
+    state_provide_on_response_acked(s, event->msg_consumed.tag);
     break;
   case NEAP_EVENT_VIEW:
     verdict = up ? on_view(s, event) : NEAP_PASS;
@@ -467,7 +506,12 @@ static void state_transfer_close(struct neap_layer *layer)
   neap_timer_stop(&s->progress_timer);
   neap_timer_stop(&s->queue_timer);
   neap_timer_stop(&s->drain_timer);
+  neap_timer_stop(&s->retry_timer);
+  neap_timer_stop(&s->linger_timer);
   state_free_deferred(s);
+  state_jgroups_free_collected(s);
+  if (s->response) neap_msg_free(s->response);
+  neap_digest_unref(s->held_digest);
   neap_batch_free(&s->early_chunks);
   neap_batch_free(&s->new_msgs);
   neap_batch_free(&s->replayed_msgs);
@@ -510,6 +554,9 @@ static void state_transfer_check(const struct neap_layer *layer)
   NEAP_ASSERT(
     !s->start_digest == (s->fetch_step <= FETCH_REQUESTED || s->fetch_mode == STATE_FLUSH));
   NEAP_ASSERT(!s->hold_id == !s->hold_timer.armed && !s->current.peer == !s->provide_step);
+  NEAP_ASSERT(s->linger_timer.armed == !!s->lingering_holds[0]);
+  NEAP_ASSERT(!s->retry_timer.armed || (s->held_digest && s->fetch_step == FETCH_REQUESTED));
+  NEAP_ASSERT(!s->collected || s->provide_step == PROVIDE_READING);
   NEAP_ASSERT(!s->hold_id || s->provide_step >= PROVIDE_AWAIT_APP);
   NEAP_ASSERT(
     s->queued <= STATE_QUEUE_MAX && (s->provide_step || state_next_request(s) == s->queued));
@@ -521,6 +568,8 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   (void)argument;
   neap_result_record(result, NULL);
   if (s->provider) neap_result_peer(result, "provider", s->provider);
+  if (s->provider && !s->provider->generation) neap_result_bool(result, "from_jgroups", true);
+  if (s->provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
   if (s->current.peer) neap_result_peer(result, "requester", s->current.peer);
   if (s->fetch_step == FETCH_BLOCKED || s->fetch_step == FETCH_FLUSHING)
     neap_result_bool(result, "awaits_flush", true);
@@ -532,7 +581,9 @@ static const struct neap_op state_transfer_ops[] = {
   {"status",
     "Returns the provider from which this member is fetching the state, and the requester to "
     "which it is sending its own, if any. `awaits_flush` is set while its request waits for a "
-    "flush, and `awaits_callbacks` while it must process earlier views before it reads its state.",
+    "flush, and `awaits_callbacks` while it must process earlier views before it reads its state. "
+    "`from_jgroups` is set if the provider runs JGroups, and `provider_is_behind` if it has to be "
+    "asked again because it lags behind this member.",
     op_status},
   {0},
 };
@@ -543,7 +594,6 @@ const struct neap_class neap_state_transfer = {
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view sync(mode=flush)",
   .conflicts = "total(mode!=flush)",
   .provides = "state",
-  .breaks = "jgroups5",
   .size = sizeof(struct state_transfer),
   .peer_size = sizeof(struct state_peer),
   .peer_gone = state_transfer_peer_gone,

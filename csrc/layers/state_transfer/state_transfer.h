@@ -4,6 +4,7 @@
  *   requester.c        fetches a state and buffers the multicasts that arrive meanwhile
  *   provider.c         queues requests and serves them one at a time
  *   pause.c            defers multicasts and views, on a stack with virtual synchrony
+ *   jgroups.c          the messages for a requester or provider that runs JGroups
  *
  * Functions borrow their pointer arguments unless stated otherwise. */
 
@@ -15,6 +16,7 @@
 #include "core/layer.h"
 
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
+NEAP_HEADER_ACCESSORS(neap_state_hdr, 1);
 
 /* Values of the `mode` parameter. With STATE_APPLIED, the provider keeps delivering messages during
  * a transfer. With STATE_BARRIER, both sides pause delivery briefly. With STATE_FLUSH, both pause
@@ -23,6 +25,9 @@ enum { STATE_APPLIED, STATE_BARRIER, STATE_FLUSH };
 
 /* Maximum number of state requests that wait at a provider; further ones are refused. A guess. */
 enum { STATE_QUEUE_MAX = 64 };
+
+/* Size of the buffer for encoding a digest, enough for NEAP_MEMBERS_MAX entries. */
+enum { STATE_DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 
 /* Steps that a member goes through to fetch a state. The code compares these values with < and >,
  * so they must stay in chronological order. */
@@ -57,7 +62,7 @@ enum provide_step {
    * requester which multicasts the state includes. */
   PROVIDE_READING,
   /* The provider has sent the whole state. It now waits for the requester to confirm that it has
-   * also received the multicasts that the state lacks. */
+   * also received the multicasts that the state lacks, or for a JGroups requester to ack it. */
   PROVIDE_ENDED,
 };
 
@@ -86,13 +91,15 @@ struct state_peer {
   /* The last fetched state may or may not include this peer's multicasts in (start_seqno,
    * end_seqno]. They are delivered with the NEAP_REPLAYED mark, as possible duplicates. */
   uint64_t end_seqno;
+  /* start_seqno comes from a JGroups provider, so it can lie between two fragments of a message. */
+  bool from_jgroups;
 };
 
 struct state_transfer {
   struct neap_layer layer;
   /* params */
   uint64_t mode, hold_timeout, drain_timeout, stall_timeout, max_buffered_bytes, window_bytes,
-    chunk_size;
+    chunk_size, jgroups_hold_time;
   /* gauges */
   uint64_t queued, buffered_bytes, buffered, deferred_bytes, deferred, deferred_views;
   bool fetching, providing, paused;
@@ -152,6 +159,14 @@ struct state_transfer {
   uint64_t progress_at; /* When progress_timer was last restarted because of progress. */
   uint64_t renewed_at;  /* When the digest arrived or RENEW was last sent. */
 
+  /* Requester, with a JGroups provider */
+  /* This member's digest when it made the request. It holds the later multicasts until they have
+   * been replayed. Owned; NULL until nakack has supplied it. */
+  struct neap_digest *held_digest;
+  struct neap_msg *response;     /* Owned; the state, until all of it has been passed up. */
+  bool provider_is_behind;       /* The provider has sent a state that is older than held_digest. */
+  struct neap_timer retry_timer; /* Repeats the request after such a state. */
+
   /* Requester: multicasts buffered during a transfer */
   /* Multicasts that first arrived during the transfer. They wait here until the transfer ends. */
   struct neap_batch new_msgs;
@@ -205,6 +220,13 @@ struct state_transfer {
   bool must_drain;
   uint64_t drain_deadline;       /* When PROVIDE_DRAINING fails. */
   struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
+
+  /* Provider, with a JGroups requester */
+  struct neap_slab *collected; /* Owned; the state written so far, or NULL. */
+  /* Ids of the holds that outlast their transfers, or 0. linger_timer releases the first and
+   * replaces it by the second. The second also covers later transfers, whose digests are higher. */
+  uint64_t lingering_holds[2];
+  struct neap_timer linger_timer;
 };
 
 /* This layer sends `hold` events to delay purging, and `close_barrier` events to pause delivery. It
@@ -212,6 +234,7 @@ struct state_transfer {
 #define STATE_PROVIDER_HOLD ((uint64_t)1 << 40)
 #define STATE_BACKPRESSURE_HOLD ((uint64_t)1 << 41)
 #define STATE_REQUESTER_BARRIER ((uint64_t)1 << 42)
+#define STATE_REQUESTER_HOLD ((uint64_t)1 << 46)
 /* Set in the id of the provider's own drain events, to tell them from those of the barrier. */
 #define STATE_PROVIDER_DRAIN ((uint64_t)1 << 45)
 
@@ -267,6 +290,10 @@ struct neap_peer *state_read_annotation(
 struct neap_msg *state_msg_new(
   struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
 
+/* Sends a message that consists of the header `hdr`. Does nothing if `to` runs JGroups, whose
+ * protocol has no such messages. */
+void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
+
 /* Encodes `digest` as the payload of `m`. The encoding includes each sender's retransmission mode
  * (ack or nak) and the number of times that mode has changed. */
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
@@ -274,6 +301,39 @@ void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
 /* Decodes the payload of m into a digest owned by the caller. Returns NULL and counts the message
  * as malformed if the payload is invalid. */
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m);
+
+/* ---- jgroups.c ---- */
+
+/* Asks s->provider for its state. */
+void state_jgroups_send_request(struct state_transfer *s);
+
+/* Makes the pending getState call of `to` throw an exception with the message `reason`. */
+void state_jgroups_send_exception(
+  struct state_transfer *s, struct neap_peer *to, const char *reason);
+
+/* Writes a description of the exception in `m`, which may be malformed, to `reason`. */
+void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t size);
+
+/* Appends bytes to s->collected. */
+void state_jgroups_append(struct state_transfer *s, const void *bytes, uint32_t len);
+
+/* Frees s->collected, if any. */
+void state_jgroups_free_collected(struct state_transfer *s);
+
+/* Sends the collected state and s->provided_digest to the current requester. The layer gets a
+ * msg_consumed event with the tag s->provide_id when the message has been acked or discarded. */
+void state_jgroups_send_response(struct state_transfer *s);
+
+/* Returns the digest of the response `m`, owned by the caller. Returns NULL and counts the message
+ * as malformed if the digest is missing or invalid. */
+struct neap_digest *state_jgroups_read_digest(struct state_transfer *s, const struct neap_msg *m);
+
+/* Returns true if `digest` lacks a multicast that s->held_digest covers. */
+bool state_jgroups_is_behind(const struct state_transfer *s, const struct neap_digest *digest);
+
+/* Returns an estimate of the end digest, owned by the caller. It covers the multicasts that the
+ * provider had received at the start, and those that are buffered here. */
+struct neap_digest *state_jgroups_end_digest(const struct state_transfer *s);
 
 /* ---- pause.c ---- */
 
@@ -335,6 +395,16 @@ void state_fetch_on_installed(struct state_transfer *s, uint32_t request_id);
  * dropped. */
 void state_fetch_on_msg(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Processes the response or the exception of a JGroups provider. */
+void state_fetch_on_jgroups_msg(struct state_transfer *s, const struct neap_msg *m, int type);
+
+/* Sends the request to a JGroups provider, if `answer` has the digest that it was waiting for. */
+void state_fetch_on_own_digest(
+  struct state_transfer *s, const struct neap_get_digest_event *answer);
+
+/* Repeats the request to a JGroups provider that was behind. */
+neap_timer_fn state_on_retry_timer;
 
 /* Called at the state requester on a view change. Continues the transfer if it was waiting for this
  * view. Restarts the transfer if it cannot complete, for example after a merge or because the
@@ -420,6 +490,15 @@ void state_serve_next(struct state_transfer *s);
  * Ignores duplicate requests. */
 void state_provide_on_request(
   struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Like state_provide_on_request(), for a requester that runs JGroups. */
+void state_provide_on_jgroups_request(struct state_transfer *s, struct neap_peer *peer);
+
+/* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
+void state_provide_on_response_acked(struct state_transfer *s, uint64_t provide_id);
+
+/* Releases the older of s->lingering_holds. */
+neap_timer_fn state_on_linger_timer;
 
 /* Processes a message from a state requester. STORED confirms that the requester has the multicasts
  * that the state lacks, so purging may resume. CHUNK_ACK lets the application write more state.

@@ -46,6 +46,14 @@ function state.pending(snapshot, channel)
     channel.name, provider or "another member", quantity.size(fetch.bytes or 0))
   if status.awaits_flush then
     check_flush(answer, snapshot, channel)
+  elseif status.provider_is_behind then
+    answer:blame(provider):add("%s runs JGroups and lacks multicasts that %s has processed, so the "
+      .. "request is repeated", provider, channel.name)
+  elseif status.from_jgroups and not fetch.from then
+    answer:blame(provider):add("%s runs JGroups, which sends its whole state in one message",
+      provider)
+    answer:suggest("check that the stack of %s has STATE_TRANSFER, and that getState returns there",
+      provider)
   elseif provider then
     check_provider(answer, snapshot, channel, provider)
   end

@@ -123,7 +123,7 @@ describe("a state transfer whose link to the provider fails", function()
     g.sim:run "2min"
     assert.same({ "cho" }, g.cho:view().members)
     assert.equal("a failed link or a crash separated this member from the state provider, "
-      .. "and no other Neap member is in the view", result.detail)
+      .. "and no other member is in the view", result.detail)
   end)
 
   it("keeps a provider that the application chose", function()
