@@ -260,7 +260,7 @@ $(BUILD)/fuzz/packet: spec/fuzz/packet.c \
   $(wildcard $(patsubst %,csrc/%/*.[ch],base schema core wire channel debug))
 	@mkdir -p $(@D)/seeds $(@D)/found
 	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
-	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^)
+	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^) $(call pkg,--libs libsodium)
 
 ## fuzz: fuzz the packet decoder with libFuzzer (SECONDS=120); results are in build/fuzz
 fuzz: built-for-tests

@@ -39,6 +39,7 @@ enum neap_fault {
   NEAP_FAULT_TRAILING, /* Extra bytes follow the last field. */
   NEAP_FAULT_TARGET,   /* The packet is addressed to another member. */
   NEAP_FAULT_JAVA,     /* The payload can only be decoded by a Java runtime. */
+  NEAP_FAULT_SEALED,   /* The packet is encrypted, and the stack has no encrypt layer. */
   NEAP_FAULTS
 };
 

@@ -5,6 +5,8 @@
 
 #include "bind/bind.h"
 
+#include "layers/encrypt/keys.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <string.h>
@@ -48,8 +50,25 @@ static int make_directory(lua_State *L)
   return 1;
 }
 
+/* core.keygen(path) -> key id | nil, message: see neap_encrypt_keygen(). */
+static int keygen(lua_State *L)
+{
+  struct neap_error err = {""};
+  char text[ENCRYPT_ID_DIGITS + 1];
+  uint32_t id;
+  if (neap_encrypt_keygen(luaL_checkstring(L, 1), &id, &err)) {
+    lua_pushnil(L);
+    lua_pushstring(L, err.text);
+    return 2;
+  }
+  snprintf(text, sizeof text, "%08x", id);
+  lua_pushstring(L, text);
+  return 1;
+}
+
 const luaL_Reg neap_bind_fs_functions[] = {
   {"file_type", file_type},
+  {"keygen", keygen},
   {"list_directory", list_directory},
   {"make_directory", make_directory},
   {NULL, NULL},

@@ -34,7 +34,7 @@ const struct neap_guarantee neap_guarantees[] = {
   {"state", "a joining member can fetch the application state"},
   {"settings", "parameters can be changed atomically on all members"},
   {"merge", "subgroups merge after a network partition heals"},
-  {"sealed", "non-members cannot read or forge messages"},
+  {"sealed", "without a key, packets cannot be read, forged or replayed"},
   {"jgroups5", "all traffic is compatible with the JGroups 5 wire format"},
   {NULL, NULL},
 };
@@ -403,6 +403,19 @@ static void check_conflicts(struct validator *validator, unsigned at)
   }
 }
 
+/* Reports a layer that seals whole packets but is not directly above the transport. */
+static void check_sealer(struct validator *validator, unsigned at)
+{
+  const struct neap_layer_config *layer = &validator->layers[at];
+  if (!(layer->class->traits & NEAP_SEALS) || at + 2 == validator->count) return;
+  char buffer[PROBLEM_TEXT];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  if (layer->where && *layer->where) neap_text_add(&text, "%s: ", layer->where);
+  neap_text_add(&text, "%s must be directly above the transport", layer->name);
+  if (at + 1 < validator->count) neap_text_add(&text, ", but %s is below it", layer[1].name);
+  report_problem(validator, &text);
+}
+
 /* Reports unknown names and syntax errors in `list`, a list of guarantees declared by the layer at
  * index `at`. `verb`, such as "requires", names the list in the error message. */
 static void check_names(
@@ -447,6 +460,7 @@ unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned 
     check_breaks(&validator, i);
     check_requires_above(&validator, i);
     check_conflicts(&validator, i);
+    check_sealer(&validator, i);
   }
   return validator.problems;
 }

@@ -1,7 +1,7 @@
 /* The interface through which packets are encrypted and authenticated.
  *
  * A layer with the trait NEAP_SEALS, normally `encrypt`, sets stack->sealer. It opens before all
- * other layers and closes after them, so the pointer never changes for them. If it is set, every
+ * other layers and closes after them. Do not copy the pointer: a checker wraps it. If it is set, a
  * layer that owns a socket must seal all that it sends, and use only what `open` accepts:
  *
  *     struct neap_buffer plain, answer;

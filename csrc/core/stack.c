@@ -342,6 +342,16 @@ static void create_layers(struct neap_stack *stack, const struct neap_stack_spec
   neap_stack_arrange(stack, layers, spec->count);
 }
 
+/* Returns layer `i` from the top, except that a layer that seals changes places with the transport,
+ * which needs the sealer for as long as it is open. */
+static struct neap_layer *layer_in_close_order(const struct neap_stack *stack, uint32_t i)
+{
+  uint32_t last = stack->count - 1;
+  if (!last || i + 1 < last || !(stack->layers[last - 1]->class->traits & NEAP_SEALS))
+    return stack->layers[i];
+  return stack->layers[i == last ? last - 1 : last];
+}
+
 struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_stack_spec *spec,
   struct neap_stack_owner *owner, const char *cluster, const char *name, struct neap_error *err)
 {
@@ -364,7 +374,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   neap_peer_set_name(stack->self, name, (uint32_t)strlen(name));
   create_layers(stack, spec);
   for (uint32_t i = spec->count; i--;) { /* Bottom up, because a layer may send from `open`. */
-    if (neap_layer_open(stack->layers[i], err) == 0) continue;
+    if (neap_layer_open(layer_in_close_order(stack, i), err) == 0) continue;
     neap_stack_close(stack);
     return NULL;
   }
@@ -419,7 +429,7 @@ void neap_stack_close(struct neap_stack *stack)
   if (stack->in_turn) return;
   if (stack->world->observer) stack->world->observer->stack_closing(stack);
   for (uint32_t i = 0; i < stack->count; i++) {
-    struct neap_layer *layer = stack->layers[i];
+    struct neap_layer *layer = layer_in_close_order(stack, i);
     if (layer->open && layer->class->close) layer->class->close(layer);
     layer->open = false;
     neap_batch_free(&layer->corked_output);

@@ -212,6 +212,9 @@ static void check_scope(struct plan *plan, uint32_t at)
     refuse(plan, "a group-wide change of %s's parameters is in progress; try again", layer->name);
     return;
   }
+  if (layer->class->traits & NEAP_SEALS)
+    refuse(plan, "%s seals packets, so it cannot be inserted, removed or replaced while running",
+      layer->name);
   if (!has_headers(layer->class)) return;
 
   int sync = find_provider(plan, "sync"), state = find_provider(plan, "state");

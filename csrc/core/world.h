@@ -216,6 +216,10 @@ void neap_files_free(struct neap_file *files);
  * either a real event loop or a simulation. */
 struct neap_world_class {
   const char *name; /* "real" or "sim" */
+  bool is_simulated;
+  /* Fills `bytes` with values for nonces and challenges. In a real world they are unpredictable and
+   * independent of the seed. A simulation repeats them, so they must not meet a real key there. */
+  void (*entropy)(struct neap_world *world, uint8_t *bytes, size_t len);
   /* Calls neap_world_deinit() and frees the world. */
   void (*free)(struct neap_world *world);
   /* Opens a port and stores it in *port. Returns 0, or a negative error code and sets `err`. */

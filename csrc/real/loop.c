@@ -8,6 +8,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <sched.h>
+#include <sodium.h>
 #include <stdlib.h>
 #include <sys/timerfd.h>
 #include <time.h>
@@ -328,8 +329,16 @@ static void real_free(struct neap_world *world)
   free(real);
 }
 
+static void real_entropy(struct neap_world *world, uint8_t *bytes, size_t len)
+{
+  (void)world;
+  NEAP_ASSERT(sodium_init() >= 0);
+  randombytes_buf(bytes, len);
+}
+
 static const struct neap_world_class real_class = {
   .name = "real",
+  .entropy = real_entropy,
   .free = real_free,
   .port_open = neap_real_port_open,
   .port_send = neap_real_port_send,

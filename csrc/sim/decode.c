@@ -1,13 +1,15 @@
 /* Decodes packets in transit, for fault rules and human-readable summaries.
  *
  * One registry holds the headers of all stacks in the world. Messages are decoded one at a time
- * into a scratch message that belongs to no stack. */
+ * into a scratch message that belongs to no stack. Sealed packets are decrypted first, which is
+ * possible because the keys of a simulation follow from their ids. */
 
 #include "sim/net.h"
 
 #include "base/text.h"
 #include "core/result.h"
 #include "schema/protocols.h"
+#include "wire/sealed.h"
 #include "wire/seqno_list.h"
 
 #include <inttypes.h>
@@ -31,9 +33,41 @@ const struct neap_registry *neap_sim_registry(const struct neap_world *world)
   return &neap_sim_of(world)->registry;
 }
 
+/* Returns the plaintext of a sealed packet that has the given marker, valid until the next call.
+ * Returns a null slice for any other packet. */
+static struct neap_slice unseal(
+  struct sim *sim, struct neap_slice packet, uint16_t marker, struct neap_sealed_header *header)
+{
+  if (!neap_sealed_read(packet, header) || header->marker != marker) return (struct neap_slice){0};
+  sim->plain = realloc(sim->plain, packet.len);
+  NEAP_ASSERT(sim->plain);
+  neap_sealed_peek(packet, header->key_id, sim->plain);
+  return (struct neap_slice){sim->plain, packet.len - NEAP_SEAL_OVERHEAD};
+}
+
+/* Returns a description of a challenge or reply of the encrypt layer, or NULL for other packets. */
+static const char *describe_handshake(struct sim *sim, struct neap_slice packet)
+{
+  struct neap_sealed_header header;
+  struct neap_slice plain = unseal(sim, packet, NEAP_SEALED_HANDSHAKE, &header);
+  if (!plain.len) return NULL;
+  if (!(plain.at[0] & NEAP_HANDSHAKE_REPLY)) return "encrypt challenge";
+  return plain.at[0] & NEAP_HANDSHAKE_CHALLENGE ? "encrypt reply and challenge" : "encrypt reply";
+}
+
 bool neap_sim_decode_begin(
   struct sim *sim, struct decoder *decoder, const uint8_t *bytes, uint32_t len)
 {
+  struct neap_sealed_header header;
+  struct neap_slice plain =
+    unseal(sim, (struct neap_slice){bytes, len}, NEAP_SEALED_PACKET, &header);
+  decoder->is_sealed = plain.at != NULL;
+  if (decoder->is_sealed) {
+    decoder->seal_kind =
+      header.counter & NEAP_SEALED_MULTICAST ? NEAP_SEAL_MULTICAST : NEAP_SEAL_UNICAST;
+    bytes = plain.at;
+    len = plain.len;
+  }
   if (len < 3) return false;
   /* Accept any wire version, because the stacks of one world may use different ones. */
   uint16_t version = (uint16_t)(bytes[0] << 8 | bytes[1]);
@@ -169,8 +203,11 @@ const char *neap_sim_describe(
   struct sim *sim = neap_sim_of(world);
   struct neap_text text = neap_text_of(out, size);
   struct decoder decoder;
-  bool any = false;
-  if (neap_sim_decode_begin(sim, &decoder, at, len)) {
+  const char *handshake = describe_handshake(sim, (struct neap_slice){at, len});
+  bool any = handshake != NULL;
+  if (handshake) {
+    neap_text_add(&text, "%s", handshake);
+  } else if (neap_sim_decode_begin(sim, &decoder, at, len)) {
     for (; neap_sim_decode_next(sim, &decoder); any = true) {
       if (any) neap_text_add(&text, " | ");
       add_message(sim, &text, &decoder, &(struct summary){0});
@@ -185,8 +222,18 @@ void neap_sim_summarize(
 {
   struct sim *sim = neap_sim_of(world);
   struct decoder decoder;
+  const char *handshake = describe_handshake(sim, (struct neap_slice){at, len});
   neap_result_list(result, NULL);
-  if (!neap_sim_decode_begin(sim, &decoder, at, len)) return;
+  if (handshake) {
+    neap_result_record(result, NULL);
+    neap_result_record(result, "types");
+    neap_result_string(result, "encrypt", "handshake");
+    neap_result_end(result);
+    neap_result_string(result, "text", handshake);
+    neap_result_uint(result, "body_len", 0);
+    neap_result_uint(result, "headers_len", strlen(handshake));
+  }
+  if (handshake || !neap_sim_decode_begin(sim, &decoder, at, len)) return;
   while (neap_sim_decode_next(sim, &decoder)) {
     char buffer[1024];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);

@@ -126,7 +126,10 @@ void neap_sim_rules_free(struct sim *sim)
  *     [header, count 1][B]          arrives later
  *
  * At most one rule fires per message, the oldest first. An undecodable packet is treated as one
- * message without headers. An undecodable tail stays with the messages that arrive on time. */
+ * message without headers. An undecodable tail stays with the messages that arrive on time.
+ *
+ * The parts of a sealed packet are sealed again by its sender. An injected packet has no sender
+ * that could vouch for it, so if it is sealed, it counts as undecodable. */
 
 struct rewrite {
   struct sim *sim;
@@ -158,15 +161,22 @@ static struct neap_writer slab_writer(struct neap_slab *slab, const struct decod
 
 /* Completes a packet that a fault rule has rebuilt. Its bytes run from the start of `slab` to `end`
  * and hold `count` messages. Writes that count into the packet header and points `packet` at the
- * bytes. */
-static void finish_packet(struct packet *packet, const struct decoder *decoder,
+ * bytes. Takes ownership of `slab`; the caller must free packet->slab. */
+static void finish_packet(struct sim *sim, struct packet *packet, const struct decoder *decoder,
   struct neap_slab *slab, const uint8_t *end, uint32_t count)
 {
   if (decoder->list)
     neap_packet_end_list(slab->at + bytes_between(decoder->head, decoder->first) - 4, count);
-  packet->slab = slab;
-  packet->bytes = slab->at;
-  packet->len = slab->used = (uint32_t)bytes_between(slab->at, end);
+  slab->used = (uint32_t)bytes_between(slab->at, end);
+  struct neap_buffer result = {slab, slab->at, slab->used};
+  if (decoder->is_sealed) {
+    result = packet->sealer->seal(
+      packet->sealer, decoder->seal_kind, (struct neap_slice){slab->at, slab->used});
+    neap_slab_free(&sim->world, slab);
+  }
+  packet->slab = result.slab;
+  packet->bytes = result.at;
+  packet->len = result.len;
   packet->checksum = neap_sim_checksum(packet->bytes, packet->len);
   packet->modified = true;
 }
@@ -177,9 +187,9 @@ static void schedule_separately(struct rewrite *s, uint64_t by)
   struct neap_slab *slab = neap_slab_new(&s->sim->world, s->packet->len);
   struct neap_writer w = slab_writer(slab, &s->decoder);
   neap_write_bytes(&w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
-  finish_packet(&alone, &s->decoder, slab, w.at, 1);
+  finish_packet(s->sim, &alone, &s->decoder, slab, w.at, 1);
   neap_sim_schedule(s->sim, &alone, s->to, s->at + by);
-  neap_slab_free(&s->sim->world, slab);
+  neap_slab_free(&s->sim->world, alone.slab);
   s->split_off = true;
 }
 
@@ -215,7 +225,9 @@ enum rule_verdict neap_sim_apply_rules(
   if (!link_has_rules(sim, packet->from, to->host)) return VERDICT_FORWARD;
   struct rewrite s = {.sim = sim, .packet = packet, .to = to, .at = at};
   const uint8_t *end = packet->bytes + packet->len;
-  if (neap_sim_decode_begin(sim, &s.decoder, packet->bytes, packet->len)) {
+  if (neap_sim_decode_begin(sim, &s.decoder, packet->bytes, packet->len) &&
+      (!s.decoder.is_sealed || packet->sealer)) {
+    end = s.decoder.packet.r.end;
     uint32_t count = s.decoder.list ? (uint32_t)s.decoder.packet.left : 1;
     for (const struct neap_msg *m; (m = neap_sim_decode_next(sim, &s.decoder));)
       apply_to_message(&s, m);
@@ -230,7 +242,7 @@ enum rule_verdict neap_sim_apply_rules(
   }
   if (!s.slab) return VERDICT_FORWARD;
   if (s.kept) {
-    finish_packet(packet, &s.decoder, s.slab, s.w.at, s.kept);
+    finish_packet(sim, packet, &s.decoder, s.slab, s.w.at, s.kept);
     return VERDICT_FORWARD;
   }
   neap_slab_free(&sim->world, s.slab);

@@ -391,7 +391,8 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
     .len = len,
     .checksum = neap_sim_checksum(at, len),
     .background = background,
-    .multicast = !to};
+    .multicast = !to,
+    .sealer = port->layer->stack->sealer};
   sim->counts.sent++;
   neap_sim_hash_event(sim, SIM_SENT, p->host, packet.checksum);
   if (neap_sim_tracing_packets(sim)) {
@@ -540,4 +541,5 @@ void neap_sim_net_free(struct sim *sim)
   free(sim->hosts);
   free(sim->groups);
   free(sim->scratch);
+  free(sim->plain);
 }

@@ -158,6 +158,7 @@ struct sim {
   struct neap_link connections; /* Streams and listeners, oldest first (see stream.c). */
   /* Decides the fate of TCP segments and ICMP errors, so that they do not affect datagrams. */
   struct neap_random kernel_random;
+  struct neap_random entropy; /* Serves the world's `entropy` method. */
 
   /* Scheduler state, kept here so that a simulation can stop and resume anywhere (see sim.c). */
   uint8_t phase;
@@ -192,6 +193,7 @@ struct sim {
   struct neap_registry registry; /* Headers of all stacks in this world. */
   struct neap_msg *scratch;      /* Owned. Reused for each decoded message. */
   uint32_t scratch_size;
+  uint8_t *plain; /* Owned. The plaintext of the sealed packet that was decoded last. */
 
   struct dns_name *dns_names; /* Owned list; see dns.c. */
   struct neap_file *files;    /* Owned list, newest first. Each name is a whole path. */
@@ -220,6 +222,7 @@ struct packet {
   uint32_t len;
   uint64_t checksum;
   bool background, multicast, duplicate, modified;
+  struct neap_sealer *sealer; /* The sender's. NULL if it has none, or the packet is injected. */
 };
 
 /* ---- sim.c ---- */
@@ -341,7 +344,9 @@ struct decoder {
   struct neap_decode_info arrival;
   const uint8_t *head, *first; /* Start of the packet and of its first message. */
   const uint8_t *begin, *end;  /* Byte range of the last decoded message. */
-  bool list; /* The packet is a message bundle, with a 4-byte message count before `first`. */
+  bool list;      /* The packet is a message bundle, with a 4-byte message count before `first`. */
+  bool is_sealed; /* The pointers refer to the plaintext, in sim->plain. */
+  enum neap_seal_kind seal_kind;
 };
 
 /* Starts decoding a packet, borrowing `bytes`. Returns false if the packet header is malformed. */

@@ -265,8 +265,16 @@ static void sim_wake(struct neap_world *world)
   (void)world;
 }
 
+static void sim_entropy(struct neap_world *world, uint8_t *bytes, size_t len)
+{
+  for (size_t i = 0; i < len; i++)
+    bytes[i] = (uint8_t)neap_random_next(&neap_sim_of(world)->entropy);
+}
+
 static const struct neap_world_class sim_class = {
   .name = "sim",
+  .is_simulated = true,
+  .entropy = sim_entropy,
   .free = sim_free,
   .add_headers = neap_sim_register_headers,
   .port_open = neap_sim_port_open,
@@ -292,6 +300,7 @@ struct neap_world *neap_sim_new(const struct neap_sim_options *options)
   NEAP_ASSERT(sim);
   neap_world_init(&sim->world, &sim_class, &neap_debug_observer, options->seed);
   sim->hash = fold(options->seed ^ SALT_A, SALT_B);
+  neap_random_seed(&sim->entropy, options->seed ^ SALT_B);
   neap_sim_net_init(sim);
   neap_trace_start(&sim->world, TRACE_CAPACITY, false);
   neap_sim_log_start(&sim->world, options->log);

@@ -25,7 +25,7 @@ local function compile()
   local is_current = ("test -x %s && ! find spec/unit %s -newer %s | grep -q ."):format(
     program, objects, program)
   local link = ("${CC:-cc} -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc -Ispec/unit "
-    .. "%s -o %s.new spec/unit/*.c %s -lm && mv %s.new %s"):format(
+    .. "%s -o %s.new spec/unit/*.c %s -lsodium -lm && mv %s.new %s"):format(
     sanitizers, program, objects, program, program)
   run(("flock %s.lock sh -c '%s || { %s; }'"):format(program, is_current, link))
 end

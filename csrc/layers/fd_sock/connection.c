@@ -13,7 +13,11 @@
  * Anyone can connect, so the number of connections and the size of a frame are limited. A
  * connection is closed after connect_timeout unless its frames carry the address of a member. That
  * address is not authenticated: a host that knows one can keep connections open and evict
- * those of members. */
+ * those of members.
+ *
+ * That does not apply if the stack has a sealer. Frames are then sealed and cannot be replayed, and
+ * the greeting, which only JGroups needs, is left out. The sealer's challenges and replies travel
+ * as frames, and CONNECT is repeated after them. */
 
 #include "layers/fd_sock/fd_sock.h"
 
@@ -56,12 +60,21 @@ static void send_greeting(struct fd_sock *f, struct fd_sock_connection *c)
   write_bytes(f, c, bytes, &w);
 }
 
+static void write_frame(
+  struct fd_sock *f, struct fd_sock_connection *c, const uint8_t *body, uint32_t len)
+{
+  uint8_t bytes[FD_SOCK_MAX_FRAME];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_u32(&w, len);
+  neap_write_bytes(&w, body, len);
+  write_bytes(f, c, bytes, &w);
+}
+
 static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t type)
 {
   struct neap_stack *stack = f->layer.stack;
   uint8_t bytes[FD_SOCK_MAX_FRAME];
-  struct neap_writer length = {bytes, bytes + 4, false};
-  struct neap_writer w = {length.end, bytes + sizeof bytes, false};
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
   struct neap_fd_sock_hdr *hdr = fd_sock_put_header(f, m, type);
   hdr->server = type == FD_SOCK_CONNECT ? f->neighbor->addr : stack->self->addr;
@@ -69,8 +82,13 @@ static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t t
     hdr->cluster = (struct neap_slice){(uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
   neap_packet_write_bare(&w, &stack->registry, m, NULL, &stack->self->addr);
   neap_msg_free(m);
-  neap_write_u32(&length, (uint32_t)(w.at - length.end));
-  write_bytes(f, c, bytes, &w);
+  NEAP_ASSERT(!w.full);
+  struct neap_buffer body = {NULL, bytes, (uint32_t)(w.at - bytes)};
+  if (stack->sealer)
+    body =
+      stack->sealer->seal(stack->sealer, NEAP_SEAL_FRAME, (struct neap_slice){bytes, body.len});
+  write_frame(f, c, body.at, body.len);
+  neap_buffer_free(stack->world, &body);
 }
 
 /* ---- The connection table ---- */
@@ -181,16 +199,11 @@ static enum input_result on_frame(struct fd_sock *f, struct fd_sock_connection *
   return INPUT_OK;
 }
 
-static enum input_result read_frame(
-  struct fd_sock *f, struct fd_sock_connection *c, struct neap_reader *r)
+static enum input_result decode_frame(
+  struct fd_sock *f, struct fd_sock_connection *c, struct neap_slice bytes)
 {
   struct neap_packet packet;
   struct neap_decode_info info;
-  uint32_t len = neap_read_u32(r);
-  if (len == NEAP_CLOSE_FRAME) return INPUT_CLOSE;
-  if (len > FD_SOCK_MAX_FRAME - sizeof len) return INPUT_MALFORMED;
-  struct neap_slice bytes = neap_read_slice(r, len);
-  if (r->fault) return INPUT_INCOMPLETE;
   struct neap_msg *m = neap_msg_new(f->layer.stack);
   enum input_result result = INPUT_MALFORMED;
   neap_packet_open_bare(&packet, &f->layer.stack->registry, bytes.at, bytes.len, NEAP_TYPE_EMPTY);
@@ -198,6 +211,34 @@ static enum input_result read_frame(
     result = on_frame(f, c, neap_fd_sock_hdr_get(m, &f->layer), &info.src);
   neap_msg_free(m);
   return result;
+}
+
+static enum input_result open_frame(
+  struct fd_sock *f, struct fd_sock_connection *c, struct neap_slice sealed)
+{
+  struct neap_stack *stack = f->layer.stack;
+  struct neap_buffer plain, answer;
+  enum neap_open_result opened =
+    stack->sealer->open(stack->sealer, true, sealed, &c->remote, &plain, &answer);
+  enum input_result result = opened == NEAP_OPEN_REJECTED ? INPUT_MALFORMED : INPUT_OK;
+  if (plain.slab) result = decode_frame(f, c, (struct neap_slice){plain.at, plain.len});
+  if (answer.slab) write_frame(f, c, answer.at, answer.len);
+  /* The sealer limits the rate of its answers, and with that these repetitions. */
+  if (answer.slab && c == f->neighbor_conn && !f->connected) send_frame(f, c, FD_SOCK_CONNECT);
+  neap_buffer_free(stack->world, &plain);
+  neap_buffer_free(stack->world, &answer);
+  return result;
+}
+
+static enum input_result read_frame(
+  struct fd_sock *f, struct fd_sock_connection *c, struct neap_reader *r)
+{
+  uint32_t len = neap_read_u32(r);
+  if (len == NEAP_CLOSE_FRAME) return INPUT_CLOSE;
+  if (len > FD_SOCK_MAX_FRAME - sizeof len) return INPUT_MALFORMED;
+  struct neap_slice bytes = neap_read_slice(r, len);
+  if (r->fault) return INPUT_INCOMPLETE;
+  return f->layer.stack->sealer ? open_frame(f, c, bytes) : decode_frame(f, c, bytes);
 }
 
 static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, bool announced)
@@ -219,7 +260,8 @@ static void on_data(struct fd_sock *f, struct fd_sock_connection *c, struct neap
     c->len += count;
     data = (struct neap_slice){data.at + count, data.len - count};
     struct neap_reader r = neap_reader_of(c->input, c->len);
-    result = neap_addr_none(&c->remote) ? read_greeting(c, &r) : read_frame(f, c, &r);
+    bool needs_greeting = neap_addr_none(&c->remote) && !f->layer.stack->sealer;
+    result = needs_greeting ? read_greeting(c, &r) : read_frame(f, c, &r);
     if (result == INPUT_INCOMPLETE) break;
     is_wrong_member |= result == INPUT_WRONG_MEMBER;
     c->len = (uint32_t)neap_reader_remaining(&r);
@@ -246,7 +288,7 @@ static void on_stream(
     neap_timer_start(&f->layer, &c->idle_timer, f->connect_timeout);
     break;
   case NEAP_STREAM_CONNECTED:
-    send_greeting(f, c);
+    if (!f->layer.stack->sealer) send_greeting(f, c);
     send_frame(f, c, FD_SOCK_CONNECT);
     break;
   case NEAP_STREAM_DATA:

@@ -42,7 +42,7 @@ enum { FD_SOCK_SUSPECT = 1, FD_SOCK_UNSUSPECT, FD_SOCK_CONNECT, FD_SOCK_CONNECT_
 
 enum {
   FD_SOCK_MAX_CONNECTIONS = 16, /* A member needs two, and a few more while the ring changes. */
-  FD_SOCK_MAX_FRAME = 256,      /* Bytes for the length, two addresses and a cluster name. */
+  FD_SOCK_MAX_FRAME = 256,      /* Bytes for a sealed frame with the longest cluster name. */
 };
 
 NEAP_HEADER_ACCESSORS(neap_fd_sock_hdr, 0);

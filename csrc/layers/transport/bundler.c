@@ -15,6 +15,8 @@
 
 #include "layers/transport/transport.h"
 
+#include "base/minmax.h"
+
 /* A packet buffer (slab) is used for another packet only if this many bytes are free. Small packets
  * such as acks can then share most of a slab, while bulk traffic is not split into tiny packets. */
 enum { SPARE_MIN = 8192 };
@@ -81,7 +83,7 @@ static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fr
 {
   b->slab = take_slab(t, fresh);
   uint32_t capacity = b->slab->size - b->slab->used;
-  if (capacity > t->effective_max_packet) capacity = (uint32_t)t->effective_max_packet;
+  capacity = (uint32_t)neap_min(capacity, t->effective_max_packet - neap_transport_overhead(t));
   b->begin = b->slab->at + b->slab->used;
   b->w = (struct neap_writer){b->begin, b->begin + capacity, false};
   open_list(t, b);
@@ -136,7 +138,7 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
 
   /* Replace the empty body, now that the size of the headers is known. */
   uint32_t headers = (uint32_t)(w.at - begin);
-  if (!body.at) body.len = body.len > headers ? body.len - headers : 0;
+  if (!body.at) body.len -= (uint32_t)neap_min(body.len, headers + neap_transport_overhead(t));
   w.at -= sizeof(uint32_t);
   neap_write_u32(&w, body.len);
   uint8_t *at = neap_writer_reserve(&w, body.len);
@@ -166,9 +168,9 @@ static void transmit(struct neap_transport *t, struct neap_bundle *b)
     begin = make_single(t, b);
   else
     neap_packet_end_list(b->count_at, b->count);
-  uint32_t len = (uint32_t)(b->w.at - begin);
-  if (len > NEAP_PACKET_MIN) neap_transport_path_sent(t, to, len, b->marks & NEAP_RETRANSMITTED);
-  if (should_segment(t, b->to, len))
+  uint32_t len = (uint32_t)(b->w.at - begin), size = len + neap_transport_overhead(t);
+  if (size > NEAP_PACKET_MIN) neap_transport_path_sent(t, to, size, b->marks & NEAP_RETRANSMITTED);
+  if (should_segment(t, b->to, size))
     neap_transport_send_segments(t, to, (struct neap_slice){begin, len}, b->background);
   else
     neap_transport_send(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len,
@@ -265,7 +267,7 @@ static bool encode(struct neap_transport *t, struct neap_bundle *b, struct neap_
 static void send_oversize(struct neap_transport *t, struct neap_bundle *b, struct neap_msg *m)
 {
   uint32_t capacity = b->slab->size - b->slab->used;
-  b->w.end = b->begin + (capacity < t->max_datagram ? capacity : t->max_datagram);
+  b->w.end = b->begin + neap_min(capacity, t->max_datagram - neap_transport_overhead(t));
   if (encode(t, b, m))
     t->oversize++;
   else

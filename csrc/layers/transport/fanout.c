@@ -118,7 +118,7 @@ static uint32_t collect_all(struct neap_transport *t)
   return unique;
 }
 
-void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
+static void send_to_all(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
 {
   bool background = marks & NEAP_BACKGROUND;
@@ -129,6 +129,20 @@ void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   uint32_t count = marks & NEAP_TO_SEEDS || !t->fan_out_view ? collect_all(t) : collect_members(t);
   for (uint32_t i = 0; i < count; i++)
     t->send_packet(t, &t->destinations[i], slab, at, len, background);
+}
+
+void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
+{
+  struct neap_sealer *sealer = t->layer.stack->sealer;
+  if (!sealer) {
+    send_to_all(t, to, slab, at, len, marks);
+    return;
+  }
+  struct neap_buffer sealed = sealer->seal(
+    sealer, to ? NEAP_SEAL_UNICAST : NEAP_SEAL_MULTICAST, (struct neap_slice){at, len});
+  send_to_all(t, to, sealed.slab, sealed.at, sealed.len, marks);
+  neap_buffer_free(neap_world_of(&t->layer), &sealed);
 }
 
 /* ---- Lifecycle ---- */

@@ -6,6 +6,8 @@
 
 #include "layers/transport/transport.h"
 
+#include "wire/sealed.h"
+
 #include <stdio.h>
 
 /* Messages passed up per batch. A packet may hold hundreds; smaller batches stay in the CPU cache
@@ -91,7 +93,8 @@ static inline void accept_msg(
 void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault)
 {
   /* Groups may share a port, and a restarted member receives its predecessor's packets. */
-  bool is_normal = fault == NEAP_FAULT_CLUSTER || fault == NEAP_FAULT_TARGET;
+  bool is_normal =
+    fault == NEAP_FAULT_CLUSTER || fault == NEAP_FAULT_TARGET || fault == NEAP_FAULT_SEALED;
   char from[NEAP_ADDR_TEXT], total[24];
   t->bad[fault]++;
   if (neap_now(&t->layer) < t->bad_log_due[fault]) return;
@@ -213,29 +216,48 @@ static bool open_packet(
   return !fault;
 }
 
-/* Warns about a packet with another wire version, once per sender. The layout of that version is
- * unknown, so a packet counts as meant for this cluster if it contains the name anywhere. */
-static void warn_version(struct neap_transport *t, uint16_t version, struct neap_slice packet,
-  const struct neap_addr *from)
+/* Returns true if a warning about the format of the packets from t->source is due, which is once
+ * per sender. A new sender is remembered only if `is_relevant`. */
+static bool is_new_mismatch(struct neap_transport *t, bool is_relevant)
 {
-  char text[NEAP_ADDR_TEXT];
   uint64_t now = neap_now(&t->layer);
   struct neap_mismatch *unused = NULL;
   for (struct neap_mismatch *m = t->mismatches; m < t->mismatches + NEAP_MISMATCHES; m++) {
-    if (neap_addr_equal(&m->from, from)) {
+    if (neap_addr_equal(&m->from, t->source)) {
       m->expires_at = now + MISMATCH_TIMEOUT;
-      return;
+      return false;
     }
     if (now >= m->expires_at) unused = m;
   }
-  if (!unused || !memmem(packet.at, packet.len, t->cluster.at, t->cluster.len)) return;
-  *unused = (struct neap_mismatch){*from, now + MISMATCH_TIMEOUT};
+  if (!unused || !is_relevant) return false;
+  *unused = (struct neap_mismatch){*t->source, now + MISMATCH_TIMEOUT};
+  neap_stack_ready(t->layer.stack);
+  return true;
+}
+
+/* Warns about a packet with another wire version. The layout of that version is unknown, so a
+ * packet counts as meant for this cluster if it contains the name anywhere. */
+static void warn_version(struct neap_transport *t, uint16_t version, struct neap_slice packet)
+{
+  char text[NEAP_ADDR_TEXT];
+  if (!is_new_mismatch(t, memmem(packet.at, packet.len, t->cluster.at, t->cluster.len))) return;
   neap_warn(&t->layer, NULL,
     "dropping packets from %s: its wire version is %d.%d, this member's is %d.%d; set the same "
     "%s.version at all members",
-    neap_addr_text(from, text), version >> 11, version >> 6 & 31, t->version >> 11,
+    neap_addr_text(t->source, text), version >> 11, version >> 6 & 31, t->version >> 11,
     t->version >> 6 & 31, t->layer.name);
-  neap_stack_ready(t->layer.stack);
+}
+
+/* Reports a sealed packet on a stack without a sealer. Its cluster name cannot be read. */
+static void warn_sealed(struct neap_transport *t)
+{
+  char text[NEAP_ADDR_TEXT];
+  neap_transport_count_bad(t, NEAP_FAULT_SEALED);
+  if (!is_new_mismatch(t, true)) return;
+  neap_warn(&t->layer, NULL,
+    "dropping encrypted packets from %s; if it belongs to this group, this stack needs the "
+    "encrypt layer",
+    neap_addr_text(t->source, text));
 }
 
 /* Records what the decoded packet `p` shows about the path from its sender. */
@@ -254,24 +276,18 @@ static void observe_packet(
   if (t->fan_out) neap_transport_check_address(t, entry, from);
 }
 
-bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
-  uint32_t len, const struct neap_addr *from)
+/* Decodes a plaintext packet from t->source. Returns like neap_transport_receive(). */
+static bool decode_packet(
+  struct neap_transport *t, struct neap_slab *slab, const uint8_t *at, uint32_t len)
 {
   struct neap_stack *stack = t->layer.stack;
   struct neap_packet p;
-
-  if (neap_addr_equal(from, &t->physical_addr) || neap_addr_equal(from, &t->local_addr)) {
-    t->dropped_own++;
-    return false;
-  }
-  t->source = from;
   if (!open_packet(t, &p, at, len)) {
-    if (p.r.fault == NEAP_FAULT_VERSION)
-      warn_version(t, p.version, (struct neap_slice){at, len}, from);
+    if (p.r.fault == NEAP_FAULT_VERSION) warn_version(t, p.version, (struct neap_slice){at, len});
     return false;
   }
   bool is_valid = read_all(t, &p, slab);
-  observe_packet(t, &p, len, from);
+  observe_packet(t, &p, len + neap_transport_overhead(t), t->source);
   struct neap_slab *whole = t->reassembled;
   if (whole) {
     whole->background = slab->background;
@@ -282,6 +298,40 @@ bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
   if (!slab->background) stack->foreground = true;
   neap_stack_ready(stack);
   return is_valid;
+}
+
+/* Decodes `packet` if the sealer accepts it, and sends the sealer's answer, if any. */
+static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, bool background)
+{
+  struct neap_stack *stack = t->layer.stack;
+  struct neap_buffer plain, answer;
+  stack->sealer->open(stack->sealer, false, packet, t->source, &plain, &answer);
+  if (answer.slab) {
+    t->send_packet(t, t->source, answer.slab, answer.at, answer.len, background);
+    t->flush(t);
+    neap_buffer_free(stack->world, &answer);
+  }
+  if (!plain.slab) return false;
+  plain.slab->background = background;
+  bool is_valid = decode_packet(t, plain.slab, plain.at, plain.len);
+  neap_buffer_free(stack->world, &plain);
+  return is_valid;
+}
+
+bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
+  uint32_t len, const struct neap_addr *from)
+{
+  struct neap_slice packet = {at, len};
+  struct neap_sealed_header header;
+  if (neap_addr_equal(from, &t->physical_addr) || neap_addr_equal(from, &t->local_addr)) {
+    t->dropped_own++;
+    return false;
+  }
+  t->source = from;
+  if (t->layer.stack->sealer) return receive_sealed(t, packet, slab->background);
+  if (!neap_sealed_read(packet, &header)) return decode_packet(t, slab, at, len);
+  warn_sealed(t);
+  return false;
 }
 
 /* ---- Lifecycle ---- */
@@ -309,7 +359,8 @@ void neap_transport_update_max_packet(struct neap_transport *t)
     neap_event_up(&t->layer, &NEAP_EVENT(packet_size_changed, .bytes = (uint32_t)limit));
   t->effective_max_packet = limit;
   t->layer.stack->packet_size = (uint32_t)limit;
-  t->layer.stack->packet_body = (uint32_t)limit - HEADER_RESERVE - 2 * t->cluster.len;
+  t->layer.stack->packet_body =
+    (uint32_t)limit - HEADER_RESERVE - 2 * t->cluster.len - neap_transport_overhead(t);
 }
 
 void neap_transport_open(struct neap_transport *t)
@@ -321,7 +372,7 @@ void neap_transport_open(struct neap_transport *t)
   t->loopback = !looped_above(stack);
   /* Limit payloads to what fits in one datagram. A frag layer, if present, raises the limit
    * later. */
-  stack->max_body = t->max_datagram - NEAP_PACKET_OVERHEAD;
+  stack->max_body = t->max_datagram - NEAP_PACKET_OVERHEAD - neap_transport_overhead(t);
   neap_transport_bundler_open(t);
   neap_transport_update_max_packet(t);
   neap_transport_cache_open(t);

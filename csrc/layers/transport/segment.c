@@ -30,7 +30,8 @@ static uint32_t packet_id(const uint8_t *at, uint32_t len)
 void neap_transport_send_segments(
   struct neap_transport *t, struct neap_addr_entry *to, struct neap_slice packet, bool background)
 {
-  uint32_t max_len = (uint32_t)t->effective_max_packet - NEAP_CONTROL_OVERHEAD - t->cluster.len;
+  uint32_t max_len = (uint32_t)t->effective_max_packet - NEAP_CONTROL_OVERHEAD - t->cluster.len -
+                     neap_transport_overhead(t);
   uint32_t count = divide_up(packet.len, max_len), step = divide_up(packet.len, count);
   NEAP_ASSERT(count <= UINT8_MAX);
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_SEGMENT,

@@ -204,6 +204,13 @@ struct neap_transport {
   struct neap_timer relay_timer; /* Relays refusals to the other members on this host. */
 };
 
+/* Returns the bytes that encryption adds to each packet. The size limits of a transport and of its
+ * paths include them. */
+static inline uint32_t neap_transport_overhead(const struct neap_transport *t)
+{
+  return neap_seal_overhead(t->layer.stack->sealer);
+}
+
 NEAP_HEADER_ACCESSORS(neap_tp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
 
@@ -310,7 +317,8 @@ extern const struct neap_header neap_transport_headers[];
     NEAP_TRANSPORT_BAD("address", NEAP_FAULT_ADDRESS, "an address type was unknown"),              \
     NEAP_TRANSPORT_BAD("trailing", NEAP_FAULT_TRAILING, "they had trailing bytes"),                \
     NEAP_TRANSPORT_BAD("target", NEAP_FAULT_TARGET, "they were addressed to another member"),      \
-    NEAP_TRANSPORT_BAD("java", NEAP_FAULT_JAVA, "decoding the payload requires Java")
+    NEAP_TRANSPORT_BAD("java", NEAP_FAULT_JAVA, "decoding the payload requires Java"),             \
+    NEAP_TRANSPORT_BAD("sealed", NEAP_FAULT_SEALED, "they were encrypted and this stack is not")
 
 /* ---- endpoint.c ---- */
 

@@ -102,6 +102,11 @@ local new = add_command("new", "Create a Lua layer from a template.",
 new:argument("kind", "The kind of template."):choices { "layer" }
 new:argument("name", "Lower-case letters, digits and underscores.")
 
+add_command("keygen", "Add a new key to a key file for the encrypt layer.", [[
+Creates the file with mode 0600 or appends to it, and prints the id of the new key. Existing keys
+are never changed. Give every member a copy, and name it in NEAP_KEY_FILE for the stack secure.]])
+  :argument("file", "The key file.")
+
 local decode = add_command("decode", "Print the packets in a capture file.",
   "The exit status is 1 if any packet cannot be decoded.")
 decode:argument("file", "A pcap or pcapng file.")

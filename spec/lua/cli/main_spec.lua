@@ -54,7 +54,7 @@ describe("neap help", function()
     has(text, "stack state - The lan stack")
     has(neap "help sync", "Provided by: flush\n", "Not allowed below: barrier flush\n"
       .. "Broken by: delay discard drop dupl fifo shuffle\n\nunicast.sync - ")
-    has(neap "help sealed", "Provided by: no layer")
+    has(neap "help causal", "Provided by: no layer")
   end)
 
   it("shows the conditions under which a guarantee is required or broken", function()

@@ -1,0 +1,408 @@
+/* Sealing and opening, the choice of the key, and the handlers of encrypt. See encrypt.h. */
+
+#include "layers/encrypt/encrypt.h"
+
+#include "base/minmax.h"
+
+#include <stdio.h>
+
+/* A joiner that may use any of its keys tries each for this long. That is longer than the default
+ * interval of discovery requests, and short enough to try two keys twice in one discovery round. */
+#define KEY_TRIAL_TIME NEAP_MS(200)
+
+/* The time between warnings with the same reason doubles from the first value to the second. */
+#define MIN_WARNING_DELAY NEAP_S(10)
+#define MAX_WARNING_DELAY NEAP_S(3600)
+
+static const char *const fault_names[ENCRYPT_FAULTS] = {"plaintext", "unknown_key", "bad_tag"};
+
+static bool is_auto(const char *key_id)
+{
+  return !strcmp(key_id, "auto");
+}
+
+static const char *validate_key_id(const char *text)
+{
+  uint32_t id;
+  bool valid = is_auto(text) || encrypt_parse_id(text, strlen(text), &id);
+  return valid ? NULL : "a key id in quotes such as \"3f2a9c1e\", or \"auto\"";
+}
+
+#define AT(member) offsetof(struct encrypt, member)
+#define DROPPED(fault) (AT(dropped) + sizeof(uint64_t) * (fault))
+static const struct neap_attr encrypt_attrs[] = {
+  {NEAP_PARAM, "key_file", AT(key_file), "", .type = NEAP_TEXT, .text = "",
+    .doc = "Path of the file with the group's keys, as written by `neap keygen`. It is read at "
+           "each join and by the `reload` operation. Only a simulation can run without one."},
+  {NEAP_PARAM, "key_id", AT(key_id), "", .type = NEAP_TEXT, .text = "auto", .live = NEAP_NOW,
+    .validate_text = validate_key_id,
+    .doc = "Id of the key that seals outgoing packets; all keys of the file are accepted. With "
+           "`auto`, a joiner tries each key and keeps the one that the group uses. A founder, or "
+           "a change to `auto`, selects the first key. A member that lacks a key refuses it."},
+  {NEAP_GAUGE, "keys", AT(key_count), "keys", .doc = "Number of keys that are accepted."},
+  {NEAP_GAUGE, "sessions", AT(confirmed), "sessions",
+    .doc = "Number of confirmed sessions of current and former members, at most 2048."},
+  {NEAP_GAUGE, "unconfirmed_sessions", AT(unconfirmed), "sessions",
+    .doc = "Number of sessions that have not answered a challenge, at most 1024."},
+  {NEAP_COUNTER, "sealed", AT(sealed), "packets", .doc = "Number of packets sealed."},
+  {NEAP_COUNTER, "accepted", AT(accepted), "packets",
+    .doc = "Number of packets that were authentic and not replayed."},
+  {NEAP_COUNTER, "challenges_sent", AT(challenges_sent), "packets",
+    .doc = "Number of challenges sent to unconfirmed sessions."},
+  {NEAP_COUNTER, "replies_sent", AT(replies_sent), "packets",
+    .doc = "Number of challenges answered."},
+  {NEAP_COUNTER, "confirmations", AT(confirmations), "sessions",
+    .doc = "Number of sessions confirmed."},
+  {NEAP_COUNTER, "evictions", AT(evictions), "sessions",
+    .doc = "Number of sessions forgotten to make room for others."},
+  {NEAP_COUNTER, "dropped_plaintext", DROPPED(ENCRYPT_PLAINTEXT), "packets",
+    .doc = "Number of packets dropped because they were not sealed."},
+  {NEAP_COUNTER, "dropped_unknown_key", DROPPED(ENCRYPT_UNKNOWN_KEY), "packets",
+    .doc = "Number of packets dropped because this member lacks their key."},
+  {NEAP_COUNTER, "dropped_bad_tag", DROPPED(ENCRYPT_BAD_TAG), "packets",
+    .doc = "Number of packets dropped because they were forged, damaged or for another group."},
+  {NEAP_COUNTER, "dropped_replay", AT(dropped_replay), "packets",
+    .doc = "Number of packets dropped as duplicates, as too old, or as meant for another session."},
+  {NEAP_COUNTER, "dropped_unconfirmed", AT(dropped_unconfirmed), "packets",
+    .doc = "Number of packets dropped because their session was not confirmed. A few are normal "
+           "when two members first meet."},
+  {NEAP_COUNTER, "dropped_own", AT(dropped_own), "packets",
+    .doc = "Number of packets dropped because they name this member's own session."},
+  {NEAP_COUNTER, "malformed", AT(malformed), "packets",
+    .doc = "Number of authentic packets dropped as invalid, or as sent to the wrong socket."},
+  {NEAP_END},
+};
+
+/* ---- The key in use ---- */
+
+/* Returns the key that a valid value of key_id selects, or NULL if the keyring lacks it. */
+static const struct encrypt_key *select_key(const struct encrypt_keyring *keyring, const char *text)
+{
+  uint32_t id;
+  if (!encrypt_parse_id(text, strlen(text), &id)) return &keyring->keys[0];
+  return encrypt_keyring_find(keyring, id);
+}
+
+/* True while this member does not know which of its keys the group uses. During a rotation, the
+ * group may not have the newest key yet, or may already have removed the oldest. */
+static bool is_trying_keys(const struct encrypt *e)
+{
+  return !e->layer.view && e->keyring->count > 1 && is_auto(e->key_id);
+}
+
+/* ---- Sealing ---- */
+
+/* Returns the address of `len` free bytes in *slab, which is replaced if it has too few. */
+static uint8_t *free_space(struct encrypt *e, struct neap_slab **slab, uint32_t len)
+{
+  if (!*slab || (*slab)->size - (*slab)->used < len) {
+    if (*slab) neap_slab_free(neap_world_of(&e->layer), *slab);
+    *slab = neap_slab_new(neap_world_of(&e->layer), len);
+  }
+  return (*slab)->at + (*slab)->used;
+}
+
+/* Allocates the first `len` free bytes of `slab`. */
+static struct neap_buffer take_bytes(struct neap_slab *slab, uint32_t len)
+{
+  struct neap_buffer buffer = {neap_slab_ref(slab), slab->at + slab->used, len};
+  slab->used += len;
+  return buffer;
+}
+
+struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key,
+  enum neap_sealed_marker marker, bool is_multicast, struct neap_slice plain)
+{
+  uint32_t len = plain.len + NEAP_SEAL_OVERHEAD;
+  struct neap_sealed_header header = {
+    .marker = marker, .key_id = key->id, .counter = ++e->counters[is_multicast]};
+  NEAP_ASSERT(header.counter < NEAP_SEALED_MULTICAST); /* Centuries away at any packet rate. */
+  if (is_multicast) header.counter |= NEAP_SEALED_MULTICAST;
+  memcpy(header.session, e->session, sizeof e->session);
+  neap_sealed_write(
+    &header, key->secret, e->layer.stack->cluster, plain, free_space(e, &e->send_slab, len));
+  e->sealed++;
+  return take_bytes(e->send_slab, len);
+}
+
+static struct neap_buffer seal(
+  struct neap_sealer *sealer, enum neap_seal_kind kind, struct neap_slice plain)
+{
+  struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
+  const struct encrypt_key *key = encrypt_keyring_find(e->keyring, e->key_in_use);
+  bool is_multicast = kind == NEAP_SEAL_MULTICAST;
+  if (is_multicast && is_trying_keys(e)) {
+    uint64_t trial = (neap_now(&e->layer) - e->opened_at) / KEY_TRIAL_TIME;
+    key = &e->keyring->keys[trial % e->keyring->count];
+  }
+  return encrypt_seal(
+    e, key, kind == NEAP_SEAL_FRAME ? NEAP_SEALED_FRAME : NEAP_SEALED_PACKET, is_multicast, plain);
+}
+
+/* ---- Opening ---- */
+
+static void warn_rejected(struct encrypt *e, enum encrypt_fault fault)
+{
+  const struct encrypt_rejection *r = &e->rejections[fault];
+  char text[NEAP_ADDR_TEXT];
+  const char *from = neap_addr_none(&r->from) ? "a connection" : neap_addr_text(&r->from, text);
+  if (fault == ENCRYPT_PLAINTEXT)
+    neap_warn(&e->layer, NULL,
+      "dropping unencrypted packets from %s; all members of a group need the encrypt layer", from);
+  else if (fault == ENCRYPT_UNKNOWN_KEY)
+    neap_warn(&e->layer, NULL,
+      "dropping packets from %s: they need key %08x, which is not loaded; compare the key files",
+      from, r->key_id);
+  else
+    neap_warn(&e->layer, NULL,
+      "dropping packets from %s: they are forged, damaged or for another group with key %08x", from,
+      r->key_id);
+  neap_stack_ready(e->layer.stack);
+}
+
+/* Counts a rejected packet, and warns at a limited rate. */
+static enum neap_open_result reject(
+  struct encrypt *e, enum encrypt_fault fault, const struct neap_addr *from, uint32_t key_id)
+{
+  struct encrypt_rejection *r = &e->rejections[fault];
+  e->dropped[fault]++;
+  r->from = *from;
+  r->key_id = key_id;
+  r->at = neap_now(&e->layer);
+  if (r->at < r->warn_at) return NEAP_OPEN_REJECTED;
+  r->warning_delay = neap_min(neap_max(2 * r->warning_delay, MIN_WARNING_DELAY), MAX_WARNING_DELAY);
+  r->warn_at = r->at + r->warning_delay;
+  warn_rejected(e, fault);
+  return NEAP_OPEN_REJECTED;
+}
+
+/* Groups may share a port, so plaintext is reported only if it has this group's name near its
+ * start, where the first message's headers are. */
+static enum neap_open_result reject_plaintext(
+  struct encrypt *e, struct neap_slice packet, const struct neap_addr *from)
+{
+  enum { SEARCH_BYTES = 512 };
+  const char *cluster = e->layer.stack->cluster;
+  if (packet.len && memmem(packet.at, neap_min(packet.len, SEARCH_BYTES), cluster, strlen(cluster)))
+    return reject(e, ENCRYPT_PLAINTEXT, from, 0);
+  e->dropped[ENCRYPT_PLAINTEXT]++;
+  return NEAP_OPEN_REJECTED;
+}
+
+static enum neap_open_result open_sealed(struct neap_sealer *sealer, bool is_frame,
+  struct neap_slice sealed, const struct neap_addr *from, struct neap_buffer *plain,
+  struct neap_buffer *answer)
+{
+  struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
+  struct encrypt_packet packet = {.from = from};
+  const struct neap_sealed_header *header = &packet.header;
+  *plain = *answer = (struct neap_buffer){0};
+  if (!neap_sealed_read(sealed, &packet.header)) return reject_plaintext(e, sealed, from);
+  if (!memcmp(header->session, e->session, sizeof e->session)) {
+    e->dropped_own++;
+    return NEAP_OPEN_REJECTED;
+  }
+  packet.key = encrypt_keyring_find(e->keyring, header->key_id);
+  if (!packet.key) return reject(e, ENCRYPT_UNKNOWN_KEY, from, header->key_id);
+
+  /* The sealed bytes may be shared, so they are decrypted into another buffer. */
+  uint32_t len = sealed.len - NEAP_SEAL_OVERHEAD;
+  uint8_t *out = free_space(e, &e->receive_slab, len);
+  if (!neap_sealed_open(sealed, packet.key->secret, e->layer.stack->cluster, out))
+    return reject(e, ENCRYPT_BAD_TAG, from, header->key_id);
+  if (header->marker == (is_frame ? NEAP_SEALED_PACKET : NEAP_SEALED_FRAME)) {
+    e->malformed++;
+    return NEAP_OPEN_REJECTED;
+  }
+  packet.plain = (struct neap_slice){out, len};
+  enum neap_open_result result = encrypt_on_packet(e, &packet, answer);
+  if (result != NEAP_OPEN_ACCEPTED) return result;
+  /* Unicasts to a joiner come from the group. Multicasts may be the trials of another joiner. */
+  if (is_trying_keys(e) && !(header->counter & NEAP_SEALED_MULTICAST))
+    e->key_in_use = header->key_id;
+  e->accepted++;
+  *plain = take_bytes(e->receive_slab, len);
+  return NEAP_OPEN_ACCEPTED;
+}
+
+/* ---- Operations ---- */
+
+static int load_keyring(struct encrypt *e, struct encrypt_keyring **keyring, struct neap_error *err)
+{
+  bool is_simulated = neap_world_of(&e->layer)->class->is_simulated;
+  return encrypt_keyring_load(e->key_file, is_simulated, keyring, err);
+}
+
+/* Replaces the keyring. Takes ownership of `keyring`. */
+static void install_keyring(struct encrypt *e, struct encrypt_keyring *keyring)
+{
+  encrypt_keyring_free(e->keyring);
+  e->keyring = keyring;
+  e->key_count = keyring->count;
+  if (!keyring->is_exposed) return;
+  neap_warn(&e->layer, NULL, "every user of this host can access the key file; run chmod 600 %s",
+    e->key_file);
+  neap_stack_ready(e->layer.stack);
+}
+
+static void add_key_id(struct neap_result *result, const char *name, uint32_t id)
+{
+  char text[ENCRYPT_ID_DIGITS + 1];
+  snprintf(text, sizeof text, "%08x", id);
+  neap_result_string(result, name, text);
+}
+
+static void add_key_ids(struct neap_result *result, const char *name, const struct encrypt *e)
+{
+  neap_result_list(result, name);
+  for (uint32_t i = 0; i < e->keyring->count; i++) add_key_id(result, NULL, e->keyring->keys[i].id);
+  neap_result_end(result);
+}
+
+/* Returns 0 if `keyring` has the key in use, and the key of a group-wide change that this member
+ * has voted for. Otherwise returns NEAP_REFUSED with a message in `err`. */
+static int check_needed_keys(
+  const struct encrypt *e, const struct encrypt_keyring *keyring, struct neap_error *err)
+{
+  const struct neap_set *prepared = e->layer.stack->prepared;
+  if (!encrypt_keyring_find(keyring, e->key_in_use))
+    return neap_error(err, NEAP_REFUSED, "%s lacks key %08x, which is in use; change key_id first",
+      e->key_file, e->key_in_use);
+  for (unsigned i = 0; prepared && i < prepared->count; i++) {
+    const struct neap_change *change = &prepared->changes[i];
+    if (change->layer == &e->layer && !select_key(keyring, change->value.text))
+      return neap_error(err, NEAP_REFUSED, "%s lacks key %s, to which the group is changing",
+        e->key_file, change->value.text);
+  }
+  return 0;
+}
+
+static int op_reload(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  struct encrypt *e = (struct encrypt *)layer;
+  struct encrypt_keyring *keyring = NULL;
+  struct neap_error err = {""};
+  (void)argument;
+  int code = load_keyring(e, &keyring, &err);
+  if (!code) code = check_needed_keys(e, keyring, &err);
+  if (code) {
+    encrypt_keyring_free(keyring);
+    snprintf(result->error, sizeof result->error, "%s; the keys are unchanged", err.text);
+    return code;
+  }
+  install_keyring(e, keyring);
+  add_key_ids(result, NULL, e);
+  return 0;
+}
+
+static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct encrypt *e = (const struct encrypt *)layer;
+  char text[NEAP_ADDR_TEXT];
+  (void)argument;
+  neap_result_record(result, NULL);
+  add_key_id(result, "key_in_use", e->key_in_use);
+  add_key_ids(result, "keys", e);
+  neap_result_list(result, "rejected");
+  for (int fault = 0; fault < ENCRYPT_FAULTS; fault++) {
+    const struct encrypt_rejection *r = &e->rejections[fault];
+    if (!r->warn_at) continue;
+    neap_result_record(result, NULL);
+    neap_result_string(result, "reason", fault_names[fault]);
+    neap_result_string(result, "from", neap_addr_text(&r->from, text));
+    if (fault != ENCRYPT_PLAINTEXT) add_key_id(result, "key_id", r->key_id);
+    neap_result_duration(result, "age", neap_now(layer) - r->at);
+    neap_result_end(result);
+  }
+  return 0;
+}
+
+static const struct neap_op encrypt_ops[] = {
+  {"reload",
+    "Reads the key file again and lists the ids of its keys. Fails and changes nothing if the file "
+    "is invalid or lacks the key in use.",
+    op_reload},
+  {"status",
+    "Returns key_in_use, the ids of all keys, and as `rejected` the last packet dropped for each "
+    "reason (plaintext, unknown_key or bad_tag), with from, key_id and age.",
+    op_status},
+  {0},
+};
+
+/* ---- Handlers ---- */
+
+static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
+{
+  struct encrypt *e = (struct encrypt *)layer;
+  struct neap_world *world = neap_world_of(layer);
+  struct encrypt_keyring *keyring;
+  int code = load_keyring(e, &keyring, err);
+  if (code) return code;
+  const struct encrypt_key *key = select_key(keyring, e->key_id);
+  if (!key) {
+    encrypt_keyring_free(keyring);
+    return neap_error(err, NEAP_CONFIG, "key file %s has no key %s", e->key_file, e->key_id);
+  }
+  e->key_in_use = key->id;
+  install_keyring(e, keyring);
+  e->opened_at = world->now;
+  world->class->entropy(world, e->session, sizeof e->session);
+  neap_link_init(&e->unconfirmed_list);
+  e->sealer = (struct neap_sealer){.seal = seal, .open = open_sealed};
+  layer->stack->sealer = &e->sealer;
+  return 0;
+}
+
+static int encrypt_validate(const struct neap_layer *layer, const struct neap_attr *attr,
+  const struct neap_value *value, char *reason, size_t size)
+{
+  (void)attr; /* Only key_id can change. */
+  if (select_key(((const struct encrypt *)layer)->keyring, value->text)) return 0;
+  snprintf(reason, size, "key %s is not loaded; add it to the key file and call %s:reload()",
+    value->text, layer->name);
+  return NEAP_REFUSED;
+}
+
+static void encrypt_changed(struct neap_layer *layer, const struct neap_attr *attr)
+{
+  struct encrypt *e = (struct encrypt *)layer;
+  (void)attr;
+  e->key_in_use = select_key(e->keyring, e->key_id)->id;
+}
+
+static void encrypt_close(struct neap_layer *layer)
+{
+  struct encrypt *e = (struct encrypt *)layer;
+  layer->stack->sealer = NULL;
+  encrypt_keyring_free(e->keyring);
+  e->keyring = NULL;
+  encrypt_free_sessions(e);
+  if (e->send_slab) neap_slab_free(neap_world_of(layer), e->send_slab);
+  if (e->receive_slab) neap_slab_free(neap_world_of(layer), e->receive_slab);
+}
+
+static void encrypt_check(const struct neap_layer *layer)
+{
+  const struct encrypt *e = (const struct encrypt *)layer;
+  NEAP_ASSERT(layer->stack->sealer && encrypt_keyring_find(e->keyring, e->key_in_use));
+  encrypt_check_sessions(e);
+}
+
+const struct neap_class neap_encrypt = {
+  .name = "encrypt",
+  .doc = "Encrypts and authenticates all packets with a shared key, and rejects replays.",
+  .requires = "unicast",
+  .provides = "sealed",
+  .breaks = "jgroups5",
+  .size = sizeof(struct encrypt),
+  .traits = NEAP_SEALS,
+  .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
+  .attrs = encrypt_attrs,
+  .ops = encrypt_ops,
+  .readonly = "status",
+  .open = encrypt_open,
+  .validate = encrypt_validate,
+  .changed = encrypt_changed,
+  .close = encrypt_close,
+  .check = encrypt_check,
+};

@@ -1,0 +1,118 @@
+/* Encrypts and authenticates whole packets with a shared key, and rejects replayed ones.
+ *
+ *   encrypt.c   sealing and opening, the choice of the key, and the layer's handlers
+ *   session.c   replay windows, challenges and replies
+ *   keys.c      key files
+ *
+ * Messages pass the layer untouched. It works through stack->sealer (core/sealer.h), which the
+ * transport and other layers with sockets call for each packet. wire/sealed.h has the format.
+ *
+ * Each time the layer opens, it draws a random session id. The nonce of a packet is that id and a
+ * counter, so no nonce is used twice. Multicasts and unicasts count separately, because a receiver
+ * sees only some of the unicasts. A receiver keeps a replay window for each session and counter.
+ *
+ * A packet of an unknown session may be a recording. The receiver drops it and sends a challenge
+ * with a random value. The reply echoes the value and gives the sender's counters, and only later
+ * packets are accepted. A reply carries the opposite challenge if that is needed, so both sessions
+ * are confirmed at the cost of one round trip:
+ *
+ *     ann                                    bob
+ *      | -- request -------------------------> |   dropped
+ *      | <------------------- challenge b ---- |
+ *      | -- reply b, challenge a ------------> |   ann's session is confirmed
+ *      | -- request, repeated ---------------> |
+ *      | <----------------------- reply a ---- |   bob's session is confirmed
+ *      | <---------------------- response ---- |
+ *
+ * Restarts and evictions are thus safe without clocks or disks. Source addresses can be forged, so
+ * only a packet with a higher counter than any before it is answered, and at a limited rate.
+ *
+ * A member accepts every key of its key file and seals with one. Sessions do not depend on the
+ * key, so a change of keys loses nothing. Any key holder can impersonate any member, and there is
+ * no forward secrecy.
+ *
+ * Source: the replay protection of Babel (RFC 8967 and RFC 9467), with the window of RFC 6479.
+ *
+ * Invariants:
+ *   - No session changes because of a packet whose tag is wrong.
+ *   - Only the confirmation of a session can evict a confirmed one.
+ *   - The key in use is in the keyring. */
+
+#ifndef NEAP_LAYERS_ENCRYPT_H
+#define NEAP_LAYERS_ENCRYPT_H
+
+#include "core/layer.h"
+#include "layers/encrypt/keys.h"
+
+enum {
+  /* Twice the largest view, so that only sessions of former members are evicted. */
+  ENCRYPT_MAX_CONFIRMED = 2 * NEAP_MEMBERS_MAX,
+  ENCRYPT_MAX_UNCONFIRMED = NEAP_MEMBERS_MAX,
+  ENCRYPT_BUCKETS = 512,
+};
+
+/* The reasons for rejecting a packet that point to a wrong configuration or an attack. */
+enum encrypt_fault { ENCRYPT_PLAINTEXT, ENCRYPT_UNKNOWN_KEY, ENCRYPT_BAD_TAG, ENCRYPT_FAULTS };
+
+/* The latest packet that was rejected for one reason. */
+struct encrypt_rejection {
+  struct neap_addr from;
+  uint32_t key_id;
+  uint64_t at;
+  uint64_t warn_at, warning_delay; /* Earliest time of the next warning; 0 before the first. */
+};
+
+struct encrypt_session;
+
+struct encrypt {
+  struct neap_layer layer;
+  struct neap_sealer sealer;
+
+  /* Parameters and metrics, described in encrypt_attrs. */
+  char *key_file, *key_id;
+  uint64_t key_count, confirmed, unconfirmed;
+  uint64_t sealed, accepted, challenges_sent, replies_sent, confirmations, evictions;
+  uint64_t dropped[ENCRYPT_FAULTS], dropped_replay, dropped_unconfirmed, dropped_own, malformed;
+
+  struct encrypt_keyring *keyring; /* Owned. */
+  uint32_t key_in_use;             /* The id of the key that seals packets. */
+  uint64_t opened_at;
+
+  uint8_t session[NEAP_SESSION_BYTES];
+  uint64_t counters[2]; /* The last unicast and multicast counter, without the top bit. */
+  /* Owned, or NULL. The free space of these receives sealed and opened packets. */
+  struct neap_slab *send_slab, *receive_slab;
+
+  struct encrypt_session *buckets[ENCRYPT_BUCKETS]; /* Owned. The other members' sessions. */
+  struct neap_link unconfirmed_list;                /* Oldest first. */
+  struct encrypt_rejection rejections[ENCRYPT_FAULTS];
+};
+
+/* An authentic packet from another session. */
+struct encrypt_packet {
+  struct neap_sealed_header header;
+  const struct encrypt_key *key;
+  struct neap_slice plain;
+  const struct neap_addr *from;
+};
+
+/* ---- encrypt.c ---- */
+
+/* Seals `plain` with the next unicast or multicast counter. The caller must free the result. */
+struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key,
+  enum neap_sealed_marker marker, bool is_multicast, struct neap_slice plain);
+
+/* ---- session.c ---- */
+
+/* Decides whether `packet` is fresh, or handles it if it is a challenge or a reply. Sets `answer`
+ * if there is one to send. */
+enum neap_open_result encrypt_on_packet(
+  struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer);
+
+/* Frees all sessions. */
+void encrypt_free_sessions(struct encrypt *e);
+
+/* Asserts the invariants of the session table. */
+void encrypt_check_sessions(const struct encrypt *e);
+
+#endif

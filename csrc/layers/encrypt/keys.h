@@ -1,0 +1,47 @@
+/* Key files. Each line has a key's id and the key, as 8 and 64 hexadecimal digits with a space
+ * between them. Empty lines and lines that start with # are ignored.
+ *
+ * The id is a hash of the key. Members therefore cannot disagree about which key an id means, and a
+ * damaged line is detected. Keys exist only in memory from sodium_malloc, which has guard pages, is
+ * kept out of swap and core dumps, and is wiped when freed. No message quotes the file. */
+
+#ifndef NEAP_LAYERS_ENCRYPT_KEYS_H
+#define NEAP_LAYERS_ENCRYPT_KEYS_H
+
+#include "base/error.h"
+#include "wire/sealed.h"
+
+enum { ENCRYPT_MAX_KEYS = 8, ENCRYPT_ID_DIGITS = 8 };
+
+struct encrypt_key {
+  uint32_t id;
+  uint8_t secret[NEAP_KEY_BYTES];
+};
+
+struct encrypt_keyring {
+  uint32_t count;  /* At least 1. */
+  bool is_exposed; /* Every user of the host can read or write the file. */
+  struct encrypt_key keys[ENCRYPT_MAX_KEYS]; /* In the order of the file. */
+};
+
+/* Reads the key file `path` into a new, read-only keyring. Returns 0, or a negative error code with
+ * a message in `err`. For a simulation, each key is replaced by its simulation key, and an empty
+ * `path` gives one built-in key. */
+int encrypt_keyring_load(
+  const char *path, bool is_simulated, struct encrypt_keyring **keyring, struct neap_error *err);
+
+/* Wipes and frees a keyring. Accepts NULL. */
+void encrypt_keyring_free(struct encrypt_keyring *keyring);
+
+/* Returns the key with the given id (borrowed), or NULL. */
+const struct encrypt_key *encrypt_keyring_find(const struct encrypt_keyring *keyring, uint32_t id);
+
+/* Parses a key id from the `len` characters at `text`. Returns false if they are not one. */
+bool encrypt_parse_id(const char *text, size_t len, uint32_t *id);
+
+/* Appends a new random key to the key file `path`, and stores its id in *id. Creates the file with
+ * mode 0600 if it does not exist. Refuses a file that is malformed, full or open to every user.
+ * Returns 0, or a negative error code with a message in `err`. */
+int neap_encrypt_keygen(const char *path, uint32_t *id, struct neap_error *err);
+
+#endif

@@ -1,0 +1,263 @@
+/* The sessions of other members: replay windows, challenges and replies. See encrypt.h.
+ *
+ * The plaintext of a handshake packet has a fixed size, so that no reply is larger than the
+ * challenge that causes it. Unused fields are zero.
+ *
+ *     | flags 1 | receiver's session 16 | challenge 16 | echo 16 | unicast 8 | multicast 8 |
+ *                                                      |<------------- reply ------------>| */
+
+#include "layers/encrypt/encrypt.h"
+
+#include "base/minmax.h"
+
+#include <sodium.h>
+#include <stdlib.h>
+
+enum {
+  WINDOW_PACKETS = 8192,
+  WINDOW_WORDS = WINDOW_PACKETS / 64 + 1, /* The newest word is only partly in use. */
+  CHALLENGE_BYTES = 16,
+  HANDSHAKE_BYTES = 1 + NEAP_SESSION_BYTES + 2 * CHALLENGE_BYTES + 2 * sizeof(uint64_t),
+  /* Challenges of one session that are sent at the short interval. They outlast a discovery round
+   * under heavy loss. A session that answers none of them is probably a recording. */
+  QUICK_CHALLENGES = 16,
+};
+
+/* Minimum times between the answers to one session. Replies have the shortest, so that jitter does
+ * not make a member ignore a challenge. */
+#define REPLY_INTERVAL NEAP_MS(10)
+#define QUICK_INTERVAL NEAP_MS(20)
+#define SLOW_INTERVAL NEAP_MS(500)
+/* A challenge is repeated with the same value for this long, which exceeds any round-trip time. */
+#define CHALLENGE_LIFETIME NEAP_S(10)
+/* An unconfirmed session is not evicted for this long. It then has time to answer, and a recording
+ * with more sessions than the table holds cannot cause challenges at will. */
+#define MIN_UNCONFIRMED_LIFETIME NEAP_S(1)
+
+/* The counters that have been accepted. Bit n % 64 of word n / 64 % WINDOW_WORDS stands for n. */
+struct window {
+  uint64_t floor; /* Counters up to this one were used before the session was confirmed. */
+  uint64_t highest;
+  uint64_t words[WINDOW_WORDS];
+};
+
+struct encrypt_session {
+  struct encrypt_session *next; /* Next in the bucket. */
+  uint8_t id[NEAP_SESSION_BYTES];
+  struct window *windows; /* Owned; for unicasts and multicasts. NULL until confirmed. */
+  uint64_t used_at;       /* Time of its creation, confirmation or last accepted packet. */
+  uint64_t last_answered; /* Highest counter of a challenge that it has sent. */
+  uint64_t reply_due;
+
+  /* Used until the session is confirmed. */
+  struct neap_link link;    /* In unconfirmed_list. */
+  uint64_t last_dropped[2]; /* Highest unicast and multicast counter of a dropped packet. */
+  bool needs_event;         /* A packet was dropped since the last session_confirmed. */
+  uint8_t challenge[CHALLENGE_BYTES];
+  uint64_t challenges, challenge_due, challenge_expires_at;
+};
+
+/* Records `counter` and returns true, unless it has been recorded before or is too old to tell. */
+static bool window_add(struct window *w, uint64_t counter)
+{
+  if (counter <= w->floor || counter + WINDOW_PACKETS <= w->highest) return false;
+  if (counter > w->highest) {
+    uint64_t newest = w->highest / 64, count = neap_min(counter / 64 - newest, WINDOW_WORDS);
+    for (uint64_t i = 1; i <= count; i++) w->words[(newest + i) % WINDOW_WORDS] = 0;
+    w->highest = counter;
+  }
+  uint64_t *word = &w->words[counter / 64 % WINDOW_WORDS], bit = (uint64_t)1 << counter % 64;
+  if (*word & bit) return false;
+  *word |= bit;
+  return true;
+}
+
+/* ---- The table ---- */
+
+/* Returns the link that points to the session `id`, or the NULL link at the end of its bucket. Only
+ * key holders choose ids, so their first bytes serve as the hash. */
+static struct encrypt_session **find_link(struct encrypt *e, const uint8_t *id)
+{
+  struct encrypt_session **link = &e->buckets[(id[0] << 8 | id[1]) % ENCRYPT_BUCKETS];
+  while (*link && memcmp((*link)->id, id, NEAP_SESSION_BYTES)) link = &(*link)->next;
+  return link;
+}
+
+static void remove_session(struct encrypt *e, struct encrypt_session *s)
+{
+  *find_link(e, s->id) = s->next;
+  if (s->windows) {
+    e->confirmed--;
+  } else {
+    e->unconfirmed--;
+    neap_link_remove(&s->link);
+  }
+  free(s->windows);
+  free(s);
+}
+
+/* Returns the session `id`, which is added as unconfirmed if it is unknown. Returns NULL if there
+ * is no space for it. */
+static struct encrypt_session *get_session(struct encrypt *e, const uint8_t *id)
+{
+  struct encrypt_session *s = *find_link(e, id);
+  if (s) return s;
+  if (e->unconfirmed == ENCRYPT_MAX_UNCONFIRMED) {
+    s = NEAP_CONTAINER_OF(e->unconfirmed_list.next, struct encrypt_session, link);
+    if (neap_now(&e->layer) - s->used_at < MIN_UNCONFIRMED_LIFETIME) return NULL;
+    remove_session(e, s);
+    e->evictions++;
+  }
+  s = *find_link(e, id) = calloc(1, sizeof *s);
+  NEAP_ASSERT(s);
+  memcpy(s->id, id, sizeof s->id);
+  s->used_at = neap_now(&e->layer);
+  neap_link_insert_before(&e->unconfirmed_list, &s->link);
+  e->unconfirmed++;
+  return s;
+}
+
+/* Removes the confirmed session that has been silent for the longest time. */
+static void evict_confirmed(struct encrypt *e)
+{
+  struct encrypt_session *oldest = NULL;
+  for (unsigned i = 0; i < ENCRYPT_BUCKETS; i++)
+    for (struct encrypt_session *s = e->buckets[i]; s; s = s->next)
+      if (s->windows && (!oldest || s->used_at < oldest->used_at)) oldest = s;
+  remove_session(e, oldest);
+  e->evictions++;
+}
+
+static void confirm(struct encrypt *e, struct encrypt_session *s, const uint64_t counters[2])
+{
+  if (e->confirmed == ENCRYPT_MAX_CONFIRMED) evict_confirmed(e);
+  s->windows = calloc(2, sizeof *s->windows);
+  NEAP_ASSERT(s->windows);
+  for (int i = 0; i < 2; i++) s->windows[i].floor = s->windows[i].highest = counters[i];
+  s->used_at = neap_now(&e->layer);
+  neap_link_remove(&s->link);
+  e->unconfirmed--;
+  e->confirmed++;
+  e->confirmations++;
+}
+
+void encrypt_free_sessions(struct encrypt *e)
+{
+  for (unsigned i = 0; i < ENCRYPT_BUCKETS; i++)
+    while (e->buckets[i]) remove_session(e, e->buckets[i]);
+}
+
+void encrypt_check_sessions(const struct encrypt *e)
+{
+  NEAP_ASSERT(e->confirmed <= ENCRYPT_MAX_CONFIRMED && e->unconfirmed <= ENCRYPT_MAX_UNCONFIRMED);
+  NEAP_ASSERT(neap_list_empty(&e->unconfirmed_list) == !e->unconfirmed);
+}
+
+/* ---- Handshakes ---- */
+
+/* Returns the value with which to challenge `s` now. */
+static const uint8_t *next_challenge(struct encrypt *e, struct encrypt_session *s)
+{
+  struct neap_world *world = neap_world_of(&e->layer);
+  if (world->now >= s->challenge_expires_at) {
+    world->class->entropy(world, s->challenge, sizeof s->challenge);
+    s->challenge_expires_at = world->now + CHALLENGE_LIFETIME;
+  }
+  s->challenge_due =
+    world->now + (++s->challenges < QUICK_CHALLENGES ? QUICK_INTERVAL : SLOW_INTERVAL);
+  e->challenges_sent++;
+  return s->challenge;
+}
+
+/* Returns a handshake packet for `s`: a challenge unless `s` is confirmed, and a reply to `echo`
+ * unless that is NULL. It is sealed with the key of `cause`, which the other side has. */
+static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_session *s,
+  const struct encrypt_packet *cause, const uint8_t *echo)
+{
+  static const uint8_t unused[CHALLENGE_BYTES];
+  uint8_t bytes[HANDSHAKE_BYTES];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_u8(
+    &w, (s->windows ? 0 : NEAP_HANDSHAKE_CHALLENGE) | (echo ? NEAP_HANDSHAKE_REPLY : 0));
+  neap_write_bytes(&w, s->id, sizeof s->id);
+  neap_write_bytes(&w, s->windows ? unused : next_challenge(e, s), CHALLENGE_BYTES);
+  neap_write_bytes(&w, echo ? echo : unused, CHALLENGE_BYTES);
+  for (int i = 0; i < 2; i++) neap_write_u64(&w, echo ? e->counters[i] : 0);
+  return encrypt_seal(
+    e, cause->key, NEAP_SEALED_HANDSHAKE, false, (struct neap_slice){bytes, sizeof bytes});
+}
+
+static void raise_confirmed(
+  struct encrypt *e, struct encrypt_session *s, const struct neap_addr *from)
+{
+  s->needs_event = false;
+  neap_event_up(&e->layer, &NEAP_EVENT(session_confirmed, .addr = *from));
+  neap_stack_ready(e->layer.stack);
+}
+
+static bool is_valid_echo(
+  const struct encrypt *e, const struct encrypt_session *s, const uint8_t *echo)
+{
+  return !s->windows && neap_now(&e->layer) < s->challenge_expires_at &&
+         !sodium_memcmp(echo, s->challenge, CHALLENGE_BYTES);
+}
+
+static enum neap_open_result on_handshake(
+  struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer)
+{
+  uint64_t now = neap_now(&e->layer), counters[2];
+  struct neap_reader r = neap_reader_of(packet->plain.at, packet->plain.len);
+  uint8_t flags = neap_read_u8(&r);
+  const uint8_t *target = neap_read_slice(&r, NEAP_SESSION_BYTES).at;
+  const uint8_t *challenge = neap_read_slice(&r, CHALLENGE_BYTES).at;
+  const uint8_t *echo = neap_read_slice(&r, CHALLENGE_BYTES).at;
+  for (int i = 0; i < 2; i++) counters[i] = neap_read_u64(&r);
+  if (r.fault || neap_reader_remaining(&r) || (counters[0] | counters[1]) & NEAP_SEALED_MULTICAST) {
+    e->malformed++;
+    return NEAP_OPEN_REJECTED;
+  }
+  if (memcmp(target, e->session, sizeof e->session)) {
+    e->dropped_replay++;
+    return NEAP_OPEN_REJECTED;
+  }
+
+  struct encrypt_session *s = get_session(e, packet->header.session);
+  if (!s) return NEAP_OPEN_HANDSHAKE;
+  if (flags & NEAP_HANDSHAKE_REPLY && is_valid_echo(e, s, echo)) confirm(e, s, counters);
+  if (flags & NEAP_HANDSHAKE_CHALLENGE && packet->header.counter > s->last_answered) {
+    s->last_answered = packet->header.counter;
+    if (now >= s->reply_due) {
+      s->reply_due = now + REPLY_INTERVAL;
+      e->replies_sent++;
+      *answer = new_handshake(e, s, packet, challenge);
+    }
+  }
+  /* The other side accepts what follows a reply, so a request can be repeated right behind it. */
+  if (answer->slab || (s->windows && s->needs_event)) raise_confirmed(e, s, packet->from);
+  return NEAP_OPEN_HANDSHAKE;
+}
+
+enum neap_open_result encrypt_on_packet(
+  struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer)
+{
+  if (packet->header.marker == NEAP_SEALED_HANDSHAKE) return on_handshake(e, packet, answer);
+  bool is_multicast = packet->header.counter & NEAP_SEALED_MULTICAST;
+  uint64_t counter = packet->header.counter & ~NEAP_SEALED_MULTICAST;
+  struct encrypt_session *s = get_session(e, packet->header.session);
+  if (s && s->windows) {
+    if (!window_add(&s->windows[is_multicast], counter)) {
+      e->dropped_replay++;
+      return NEAP_OPEN_REJECTED;
+    }
+    s->used_at = neap_now(&e->layer);
+    return NEAP_OPEN_ACCEPTED;
+  }
+  e->dropped_unconfirmed++;
+  /* An older packet may be a replay from a forged address. A challenge sent there would be wasted,
+   * and would delay the one that the real sender needs. */
+  if (!s || counter <= s->last_dropped[is_multicast]) return NEAP_OPEN_HANDSHAKE;
+  s->last_dropped[is_multicast] = counter;
+  s->needs_event = true;
+  if (neap_now(&e->layer) >= s->challenge_due) *answer = new_handshake(e, s, packet, NULL);
+  return NEAP_OPEN_HANDSHAKE;
+}

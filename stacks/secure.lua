@@ -1,0 +1,12 @@
+-- Encrypts and authenticates all traffic with the keys in the file that NEAP_KEY_FILE names:
+--
+--     neap keygen group.key
+--
+-- Every member needs a copy of the file. A simulation runs without one. SECURITY.md describes key
+-- rotation and the threat model.
+
+return extend("state", {
+  "The state stack with encryption; only key holders can join, read or send.",
+
+  before("udp", encrypt { key_file = env("NEAP_KEY_FILE", "") }),
+})
