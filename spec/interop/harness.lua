@@ -40,6 +40,7 @@ local HOSTS = { "j1", "j2", "j3", "n1", "n2" }
 
 local JAVA = "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto -XX:-UsePerfData -Xmx256m"
 local PATIENCE = 60 -- For things that take a moment, unless the machine is overloaded.
+local JOIN_ATTEMPTS = 3
 local POLL_SECONDS = 0.05
 local REPORTED_LINES = 12 -- Per member, in the message of a failed wait.
 
@@ -90,7 +91,7 @@ function interop.each(title, options, body)
     for _, config in ipairs(selected(options.configs or CONFIGS, "NEAP_CONFIGS", CONFIGS)) do
       for _, role in ipairs(selected(options.roles or ROLES, "NEAP_ROLES", ROLES)) do
         local setting = { config = config, role = role, version = version, xml = config .. ".xml",
-          stack = STACKS[config], title = title }
+          stack = STACKS[config], title = title:gsub(" #%a+", "") }
         busted.describe(("%s [%s %s %s]"):format(title, version, config, role),
           function() body(setting) end)
       end
@@ -142,7 +143,8 @@ end
 
 --- Returns the events of one kind, each with its `time`, optionally only those after `since`:
 --- "view" (`number`, `members`, `merged`, `parts`), "suspect" (`peer`; before verification),
---- "warning" (`text`; for JGroups, what it logs as a warning or error) and "log" (`text`).
+--- "failed" (`peer`; after verification), "warning" (`text`; for JGroups, what it logs as a warning
+--- or error) and "log" (`text`).
 function Member:events(kind, since)
   read_output(self)
   local events = {}
@@ -267,8 +269,8 @@ function Member:get_state(options)
     timeout_ms / 1000 + PATIENCE)
 end
 
---- Returns an attribute of a layer, as in `n1:get("nakack", "sent")`. For JGroups, `name` is a
---- field or a method without parameters, as in `j1:get("STABLE", "getStabilityReceived")`.
+--- Returns an attribute of a layer, as in `n1:get("nakack", "sent")`, or the result of an operation
+--- without parameters. For JGroups, `name` is a field or a method, as in `j1:get("STABLE", "gc")`.
 function Member:get(layer, name) return self:call("get", { layer = layer, name = name }) end
 
 -- ---- Clusters -----------------------------------------------------------------------------------
@@ -315,22 +317,13 @@ end
 
 local function neap_command(cluster, name, options, prefix)
   local config = options.stack or cluster.setting.stack
-  if not options.stack and not io.open("stacks/" .. config .. ".lua") then
-    config = write_file(prefix .. "-base.lua",
-      'return extend("state", { "For udp.xml.", udp { group = "239.8.8.8:45588" } })')
-  end
-  local edits, setting = { options.edits }, cluster.setting
-  if setting.version ~= jgroups.VERSIONS[1] then -- JGroups discards packets of other versions.
-    table.insert(edits, 1, ("%s { version = %q }"):format(setting.config:match "%a+",
-      setting.version))
-  end
-  if #edits > 0 then
+  if options.edits then
     config = write_file(prefix .. ".lua",
-      ('return extend(%q, { "A derived stack.", %s })'):format(config, table.concat(edits, ", ")))
+      ('return extend(%q, { "A derived stack.", %s })'):format(config, options.edits))
   end
-  return ("env NEAP_LOG=%s NEAP_INTERFACE=eth0 NEAP_HOSTS=%s %s run %s %s"):format(
-    options.log or "info", cluster.initial_hosts, build.neap, "spec/interop/members/member.lua",
-    name), config
+  return ("env NEAP_LOG=%s NEAP_INTERFACE=eth0 NEAP_HOSTS=%s NEAP_JGROUPS_VERSION=%s "
+    .. "%s run spec/interop/members/member.lua %s"):format(options.log or "info",
+    cluster.initial_hosts, cluster.setting.version, build.neap, name), config
 end
 
 --- Starts the process of a member, without connecting it.
@@ -352,11 +345,25 @@ function Cluster:start(name, options)
   return self[name]
 end
 
---- Starts and connects a member, and waits until all active members have the same view.
+--- Connects a member, and waits until all active members have the same view, which it returns.
+--- Discovery waits for one second. On a busy machine, a JVM that has just started needs longer to
+--- ask or to answer, and the member founds a second group. It then gets further attempts.
+function Cluster:admit(member)
+  local is_first = #self:members() == 0
+  member:connect()
+  for _ = 2, JOIN_ATTEMPTS do
+    if is_first or #member:view().members > 1 then break end
+    interop.note("%s repeated its discovery", member.name)
+    member:leave()
+    member:connect()
+  end
+  return (self:await_view())
+end
+
+--- Starts and admits a member, and returns it.
 function Cluster:join(name, options)
-  local member = self:start(name, options):connect()
-  self:await_view()
-  return member
+  self:admit(self:start(name, options))
+  return self[name]
 end
 
 --- Joins members in order. The default is j1, j2 and n1, with n1 first if Neap is the coordinator.
@@ -367,10 +374,7 @@ function Cluster:form(names, options)
   names = names or self.setting.role == "joiner" and { "j1", "j2", "n1" } or { "n1", "j1", "j2" }
   local ok, problem = pcall(function()
     for _, name in ipairs(names) do self:start(name, options and options[name]) end
-    for _, name in ipairs(names) do
-      self[name]:connect()
-      self:await_view()
-    end
+    for _, name in ipairs(names) do self:admit(self[name]) end
     assert(table.concat(self[names[1]]:view().members, " ") == table.concat(names, " "),
       "the members have not joined in order")
   end)
@@ -484,6 +488,14 @@ function Cluster:assert_no_strays()
       error(("%s has delivered %d stray messages:\n%s"):format(member.name, strays.count,
         table.concat(strays.first, "\n")), 2)
     end
+  end
+end
+
+--- Raises an error if a member has had an event of this kind after the time `since`.
+function Cluster:assert_no(kind, since)
+  for _, member in ipairs(self.started) do
+    local event = member:events(kind, since)[1]
+    if event then error(("%s: %s\n%s"):format(member.name, event.line, self:report()), 2) end
   end
 end
 

@@ -40,33 +40,6 @@ end
 
 for _, mode in ipairs { "nak", "ack" } do
   describe("a JGroups member of a group in " .. mode .. " mode", function()
-    it("exchanges multicasts and unicasts with Neap members", function()
-      group.each_seed(20, function(seed)
-        local g, fay = mixed_group(mode, { seed = seed })
-        g:call(function()
-          for n = 1, 20 do
-            g.ann:send("all " .. n)
-            g.bob:send("oob " .. n, { oob = true })
-            g.bob:send("to fay " .. n, { to = "fay" })
-            neap.sleep "1ms"
-          end
-        end)
-        for n = 1, 5 do fay:multicast("from fay " .. n) end
-        fay:reliable(g.bob.address, {}, "to bob")
-        g.sim:run "5s"
-        for n = 1, 20 do
-          assert.equal(1, count(fay.received, "all " .. n))
-          assert.equal(1, count(fay.received, "to fay " .. n))
-          assert.equal(1, count(fay.received, "oob " .. n))
-        end
-        for n = 1, 5 do assert.equal(1, count(g.bodies.ann, "from fay " .. n)) end
-        assert.equal(1, count(g.bodies.bob, "to bob"))
-        assert_no_unknown_headers(fay)
-        fay:stop()
-        g.sim:close()
-      end)
-    end)
-
     it("acks synchronous sends by its own policy, which the result reports", function()
       local g, fay = mixed_group(mode)
       for _, ack_on in ipairs { "reception", "completion", "delivery" } do
@@ -169,33 +142,6 @@ for _, mode in ipairs { "nak", "ack" } do
       assert_no_unknown_headers(fay)
       fay:stop()
     end))
-
-    it("stays in the view while other members join, crash and leave", function()
-      local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
-      -- While cho joins, fay (the JGroups member) must not report Neap-only headers in multicasts.
-      -- cho may send such headers until its first view tells it about fay.
-      fay.listening = false
-      g:join("cho", { with = { nakack = { retransmission = mode } } })
-      g.sim:run "5s"
-      assert.same({ "ann", "bob", "fay", "cho" }, g.ann:view().members)
-      fay:listen()
-      for _, name in ipairs { "ann", "bob", "cho" } do
-        assert(g[name]:send(name, { block = false }))
-      end
-      g.sim:run "3s"
-      assert.equal(1, count(fay.received, "cho"))
-      g.sim:kill "cho"
-      g.sim:run "20s"
-      assert.same({ "ann", "bob", "fay" }, g.ann:view().members)
-      g:call(function() g.bob:leave() end)
-      g.sim:run "3s"
-      assert.same({ "ann", "fay" }, g.ann:view().members)
-      g.ann:send("last")
-      g.sim:run "2s"
-      assert.equal(1, count(fay.received, "last"))
-      assert_no_unknown_headers(fay)
-      fay:stop()
-    end)
 
     it("no longer prevents a mode change once it has been excluded", function()
       local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })

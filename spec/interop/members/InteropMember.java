@@ -11,6 +11,7 @@ import java.util.stream.Collectors;
 import org.jgroups.*;
 import org.jgroups.stack.Protocol;
 import org.jgroups.stack.ProtocolStack;
+import org.jgroups.stack.ProtocolStack.Position;
 import org.jgroups.util.MessageBatch;
 import org.jgroups.util.Util;
 
@@ -25,12 +26,15 @@ public class InteropMember implements Receiver {
     int count, first, highest, duplicates, reordered, corrupt, oob, smallest, largest;
   }
 
-  /** Reports suspicions before they are verified, and changes nothing. */
+  /** Reports the suspicions that pass, and changes nothing. */
   static class SuspicionTap extends Protocol {
+    final String kind;
+
+    SuspicionTap(String kind) { this.kind = kind; }
+
     @Override public Object up(Event event) {
       if (event.getType() == Event.SUSPECT) {
-        for (Address peer : event.<Collection<Address>>getArg())
-          emit("event", "suspect", "peer", peer);
+        for (Address peer : event.<Collection<Address>>getArg()) emit("event", kind, "peer", peer);
       }
       return up_prot.up(event);
     }
@@ -199,8 +203,10 @@ public class InteropMember implements Receiver {
       channel.addAddressGenerator(() -> org.jgroups.util.UUID.fromString(args.get("uuid")));
     ProtocolStack stack = channel.getProtocolStack();
     Protocol verifier = stack.findProtocol("VERIFY_SUSPECT2");
-    if (verifier != null)
-      stack.insertProtocolInStack(new SuspicionTap(), verifier, ProtocolStack.Position.BELOW);
+    if (verifier != null) {
+      stack.insertProtocolInStack(new SuspicionTap("suspect"), verifier, Position.BELOW);
+      stack.insertProtocolInStack(new SuspicionTap("failed"), verifier, Position.ABOVE);
+    }
     channel.connect(args.get("cluster"));
     return table("address", ((org.jgroups.util.UUID) channel.getAddress()).toStringLong());
   }

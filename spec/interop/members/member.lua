@@ -96,8 +96,10 @@ function handlers.view(view)
     parts = parts }
 end
 
+local EVENTS = { suspected = "suspect", excluded = "failed" } -- By the action of a decision.
+
 function handlers.decision(decision)
-  emit { event = decision.text:find "^suspected" and "suspect" or "log", peer = decision.peer,
+  emit { event = EVENTS[decision.text:match "^[%w_]*"] or "log", peer = decision.peer,
     text = decision.text }
 end
 
@@ -170,8 +172,10 @@ end
 
 function commands.get(args)
   if not args.layer then return channel[args.name] end
-  local value = channel.stack[args.layer][args.name]
-  return type(value) == "cdata" and tostring(value) or value
+  local layer = channel.stack[args.layer]
+  local value = layer[args.name]
+  if type(value) == "function" then value = value(layer) end
+  return type(value) == "cdata" and tonumber(value.number) or value -- Bytes or nanoseconds.
 end
 
 function commands.leave()
