@@ -483,7 +483,7 @@ void neap_pacer_init(
 
 void neap_pacer_configure(struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t max_window)
 {
-  p->mode = mode;
+  p->mode = p->layer->stack->over_streams ? NEAP_CONGESTION_OFF : mode;
   p->max_window = max_window;
   follow_paths(p);
   neap_pacer_run(p);

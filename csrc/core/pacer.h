@@ -134,7 +134,8 @@ void neap_pacer_clear(struct neap_pacer *p);
  * that is the case already. Call neap_pacer_configure() after the last change. */
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer);
 
-/* Sets the mode and the largest window, sends what they allow, and updates the gate. */
+/* Sets the mode and the largest window, sends what they allow, and updates the gate. Over TCP, the
+ * mode is always `off`. */
 void neap_pacer_configure(
   struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t max_window);
 

@@ -243,6 +243,7 @@ struct neap_stack {
   uint64_t malformed_due; /* The time of the next neap_log_malformed(). */
   uint64_t turns;
   uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */
+  bool over_streams;  /* The transport uses TCP, which has its own congestion control. */
   bool fan_out;       /* The transport has no IP multicast, and sends to each member in turn. */
   uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the channel. */
   /* Largest body that the application may send. The transport sets it in `open`, and layers above

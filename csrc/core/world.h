@@ -53,6 +53,10 @@ struct neap_port_spec {
   uint32_t receive_buffer, send_buffer; /* Socket buffer sizes in bytes; 0 for the default. */
   bool offload;                         /* Use UDP segmentation offload if available. */
   uint16_t segment;                     /* Maximum segment size for offload, in bytes. */
+  /* The port opens no sockets. It only selects and follows the local address for a transport that
+   * uses streams. On a real network, a port number of 0 stays 0 until that transport stores its
+   * listener's in `local` and `spec.bind`. */
+  bool for_streams;
 };
 
 /* Called once for each received datagram, which is `len` bytes at `at` in `slab`. The slab is
@@ -235,6 +239,10 @@ struct neap_world_class {
   /* Transmits the datagrams that port_send has queued. Called each time the stack finishes a round
    * of processing (a turn). */
   void (*port_flush)(struct neap_port *port);
+  /* Passes a packet that a transport has read from `stream` to the callback of its `port`. The
+   * world traces and logs it like a datagram, and applies its fault rules. */
+  void (*port_deliver)(struct neap_port *port, struct neap_stream *stream, struct neap_slab *slab,
+    const uint8_t *at, uint32_t len, const struct neap_addr *from);
   /* Closes the port, which must not be used afterwards. */
   void (*port_close)(struct neap_port *port);
   /* Listens at `local`: the IP address of an open port, and a port number, which may be 0 if the
@@ -242,8 +250,8 @@ struct neap_world_class {
    * sets `err`. */
   int (*stream_listen)(struct neap_layer *layer, const struct neap_addr *local,
     neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
-  /* Starts connecting from the IP address of `local` to `to`. Returns like stream_listen. The
-   * outcome is reported as NEAP_STREAM_CONNECTED or NEAP_STREAM_ENDED. */
+  /* Starts connecting from the IP address of `local` to `to`. Returns like stream_listen, and
+   * sets errno on failure. NEAP_STREAM_CONNECTED or NEAP_STREAM_ENDED reports the outcome. */
   int (*stream_connect)(struct neap_layer *layer, const struct neap_addr *local,
     const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
     struct neap_error *err);

@@ -16,6 +16,9 @@
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
  * members that crash together tend to be removed in one view change (JGRP-2556).
  *
+ * Over TCP, a request or its response can wait behind megabytes of data. Verification is therefore
+ * extended, a limited number of times, while other packets of the suspect keep arriving.
+ *
  * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the use of refusals, spreads the requests over the
  * timeout, and restarts the timeout after this process was paused.
  *
@@ -36,6 +39,9 @@ enum { ARE_YOU_DEAD = 1, I_AM_NOT_DEAD = 2 };
 /* Requests are sent this many times faster after a refusal of other traffic. By default, that
  * leaves the suspect 100 ms to respond. */
 enum { REFUSAL_SPEEDUP = 10 };
+
+/* By default, this allows for full send queues on a link of about 1 Mbit/s. */
+enum { MAX_EXTENSIONS = 30 };
 
 static const struct neap_header verify_suspect_headers[] = {
   NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY, VERIFY_HEADER_CLASS, neap_verify_hdr,
@@ -198,6 +204,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
     if (now - entry->started_at < v->timeout) continue;
+    bool may_be_backed_up = layer->stack->over_streams && now - entry->peer->heard_at < v->timeout;
+    if (may_be_backed_up && now - entry->started_at < MAX_EXTENSIONS * v->timeout) continue;
     confirm_suspicion(v, entry, "");
   }
   if (v->pending_verifications) start_timer(v);

@@ -343,6 +343,7 @@ static const struct neap_world_class real_class = {
   .port_open = neap_real_port_open,
   .port_send = neap_real_port_send,
   .port_flush = neap_real_port_flush,
+  .port_deliver = neap_real_port_deliver,
   .port_close = neap_real_port_close,
   .stream_listen = neap_real_stream_listen,
   .stream_connect = neap_real_stream_connect,

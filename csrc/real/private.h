@@ -200,7 +200,9 @@ void neap_real_close_metrics_servers(struct real *real);
 
 /* ---- stream.c ---- */
 
-/* The stream methods of struct neap_world_class. */
+/* The stream methods of struct neap_world_class, and port_deliver. */
+void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from);
 int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
   neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
 int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,

@@ -227,6 +227,11 @@ static int attach(struct real_port *p, const struct interface *interface, struct
   struct neap_port *port = &p->port;
   port->mtu = interface->mtu - (interface->addr.size == 16 ? NEAP_UDP6_HEADERS : NEAP_UDP4_HEADERS);
   if (port->mtu > MAX_DATAGRAM) port->mtu = MAX_DATAGRAM;
+  if (port->spec.for_streams) {
+    port->local = interface->addr;
+    p->interface_index = interface->index;
+    return 0;
+  }
   bool is_bound =
     neap_addr_equal(&port->local, &interface->addr) && port->local.scope == interface->addr.scope;
   if (is_bound && p->interface_index == interface->index) return 0;
@@ -371,7 +376,7 @@ int neap_real_port_open(struct neap_world *world, struct neap_layer *layer,
   if (!code) code = attach(p, &interface, err);
   if (!code && !interface.is_loopback) code = open_netlink(p, err);
   if (!code && !interface.is_loopback) code = start_polling(p, &p->netlink, err);
-  if (!code) code = start_polling(p, &p->unicast, err);
+  if (!code && p->unicast.fd >= 0) code = start_polling(p, &p->unicast, err);
   if (!code && p->group.fd >= 0) code = start_polling(p, &p->group, err);
   if (code) {
     destroy_port(p);

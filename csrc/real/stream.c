@@ -182,15 +182,16 @@ static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
   char text[NEAP_ADDR_TEXT];
   int family = local->size == 16 ? AF_INET6 : AF_INET;
   int fd = socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-  if (fd < 0) return neap_real_error(err, errno, "socket");
-  if (!start_socket(fd, local, to)) {
-    int error = errno;
-    close(fd);
-    return neap_real_error(
+  bool is_started = fd >= 0 && start_socket(fd, local, to);
+  int error = is_started ? ENOMEM : errno;
+  if (!is_started && fd >= 0) close(fd);
+  *stream = is_started ? stream_new(layer, callback, fd, to ? CONNECTING : LISTENING) : NULL;
+  if (!*stream) {
+    int code = neap_real_error(
       err, error, "%s %s", to ? "connect to" : "listen on", neap_addr_text(to ? to : local, text));
+    errno = error;
+    return code;
   }
-  *stream = stream_new(layer, callback, fd, to ? CONNECTING : LISTENING);
-  if (!*stream) return neap_real_error(err, ENOMEM, "cannot poll socket");
   struct sockaddr_storage name = {0};
   if (!to) getsockname(fd, (struct sockaddr *)&name, &(socklen_t){sizeof name});
   (*stream)->addr = to ? *to : neap_real_addr(&name);
@@ -242,6 +243,14 @@ void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
   setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &(int){KEEPALIVE_IDLE}, sizeof(int));
   setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){KEEPALIVE_INTERVAL}, sizeof(int));
   setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
+}
+
+void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from)
+{
+  (void)stream;
+  if (port->world->taps) neap_real_trace_packet(port, NEAP_TRACE_ARRIVED, from, len);
+  port->packet(port->layer, slab, at, len, from);
 }
 
 static void on_closed(uv_handle_t *handle)

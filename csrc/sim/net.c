@@ -411,7 +411,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   port->counts.bytes_sent += len;
   if (to) {
     struct endpoint *endpoint = endpoint_find(sim, to);
-    if (endpoint)
+    if (endpoint && !(endpoint->port && endpoint->port->port.spec.for_streams))
       transmit(sim, packet, endpoint);
     else
       drop_packet(sim, &packet, NULL, NEAP_LOST_NO_PORT);
@@ -421,6 +421,28 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
     struct port *other = p->group->ports[i];
     if (other->host != p->host || port->spec.loop) transmit(sim, packet, other->endpoint);
   }
+}
+
+void neap_sim_receive_frame(struct sim *sim, struct packet packet, struct port *port, uint64_t sent)
+{
+  enum rule_verdict verdict = VERDICT_FORWARD;
+  sim->counts.sent++;
+  if (sim->active_rules)
+    verdict = neap_sim_apply_rules(sim, &packet, port->endpoint, sim->world.now);
+  if (verdict == VERDICT_DROPPED) drop_packet(sim, &packet, port->host, NEAP_LOST_RULE);
+  if (verdict != VERDICT_FORWARD) return;
+  sim->counts.arrived++;
+  if (sim->log) {
+    uint64_t id = neap_sim_log_add(sim, &packet, port->host, NEAP_ARRIVES, sim->world.now);
+    sim->log[(id - 1) % sim->log_size].sent = sent;
+  }
+  if (neap_sim_tracing_packets(sim))
+    neap_trace_packet(&sim->world,
+      &(struct neap_trace_packet){NEAP_TRACE_ARRIVED, port->host->name, packet.from->name,
+        port->host->name, NULL, packet.len, packet.bytes, neap_sim_packet_matches});
+  packet.slab->background = packet.background;
+  port->port.packet(port->port.layer, packet.slab, packet.bytes, packet.len, packet.src);
+  if (packet.modified) neap_slab_free(&sim->world, packet.slab);
 }
 
 /* Returns the source address for packets injected from `host`: that of its first open socket, or

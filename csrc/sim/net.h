@@ -291,6 +291,10 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
  * packet, such as a heartbeat, does not keep the simulation from being idle. */
 void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
+/* Applies the fault rules to a packet that was written to a stream at time `sent` and has now been
+ * read, logs it, and passes what remains of it to the callback of `port`. */
+void neap_sim_receive_frame(
+  struct sim *sim, struct packet packet, struct port *port, uint64_t sent);
 /* Closes and frees a simulated socket, and discards the packets in its receive buffer. */
 void neap_sim_port_close(struct neap_port *port);
 /* Applies the default network settings and registers the built-in headers. */
@@ -391,7 +395,9 @@ void neap_sim_log_lost(struct sim *sim, uint64_t log_id, enum neap_lost lost);
 
 /* ---- stream.c ---- */
 
-/* The stream methods of struct neap_world_class. */
+/* The stream methods of struct neap_world_class, and port_deliver. */
+void neap_sim_port_deliver(struct neap_port *port, struct neap_stream *stream,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from);
 int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
   neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
 int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *local,

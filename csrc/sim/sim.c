@@ -280,6 +280,7 @@ static const struct neap_world_class sim_class = {
   .port_open = neap_sim_port_open,
   .port_send = neap_sim_port_send,
   .port_flush = sim_flush,
+  .port_deliver = neap_sim_port_deliver,
   .port_close = neap_sim_port_close,
   .stream_listen = neap_sim_stream_listen,
   .stream_connect = neap_sim_stream_connect,

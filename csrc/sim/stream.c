@@ -13,7 +13,9 @@
  * The segment timer stands for the kernel: it runs while the member is paused and after it is
  * killed. The callback timer belongs to the layer, and so waits for a paused member.
  *
- * Acks, keepalive, congestion control and link queues are not modelled. */
+ * Acks, keepalive, congestion control and link queues are not modelled. A packet of a transport
+ * meets the fault rules, the packet log and the trace when it has been read; see
+ * neap_sim_port_deliver(). A delayed or duplicated message then bypasses the connection. */
 
 #include "sim/net.h"
 
@@ -359,6 +361,23 @@ uint32_t neap_sim_stream_write(
 void neap_sim_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
 {
   ((struct end *)stream)->timeout = timeout;
+}
+
+void neap_sim_port_deliver(struct neap_port *port, struct neap_stream *stream,
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from)
+{
+  struct sim *sim = neap_sim_of(port->world);
+  const struct end *writer = ((struct end *)stream)->other;
+  struct packet packet = {.from = writer->host,
+    .id = ++sim->last_packet_id,
+    .src = from,
+    .slab = slab,
+    .bytes = at,
+    .len = len,
+    .checksum = neap_sim_checksum(at, len),
+    .background = slab->background};
+  neap_sim_receive_frame(
+    sim, packet, NEAP_CONTAINER_OF(port, struct port, port), writer->last_sent_at);
 }
 
 /* Closes the connections to `addr` that the listening layer has not seen yet. */

@@ -29,6 +29,8 @@ local MAY_ALLOCATE = {
   ["settings/coordinator.c"] = "each queued group-wide change",
   ["stable.c"] = "each hold, and a buffer for each view",
   ["state_transfer/pause.c"] = "each batch or event that waits for a state transfer",
+  ["transport/tcp_connection.c"] = "each connection",
+  ["transport/tcp_route.c"] = "each address in use",
 }
 
 local VAGUE_FILE_NAMES = { util = true, utils = true, common = true, misc = true, helper = true,

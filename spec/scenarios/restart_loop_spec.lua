@@ -1,4 +1,4 @@
--- A member restarts repeatedly on a fixed, real UDP port (JGRP-2647, JGRP-3014, JGRP-3017).
+-- A member restarts repeatedly on a fixed, real UDP or TCP port (JGRP-2647, JGRP-3014, JGRP-3017).
 --
 -- ann joins, sends while leaving, closes and immediately joins again. In every tenth round another
 -- channel holds the port at first, and the join must fail with an error that names the port. No
@@ -12,14 +12,20 @@ local ROUNDS = 200
 local SCRIPT = [[
 local neap = require "neap"
 local ROUNDS, PORT = tonumber(arg[1]), tonumber(arg[2])
-local group = "h48-" .. PORT
+local TRANSPORT, group = arg[3], "h48-" .. PORT
+local STACK = TRANSPORT == "tcp" and "tcp" or "lan"
+local HOLDER = neap.stack(function(s) return s.stack "holder" { "A port.", s[TRANSPORT] {} } end)
+local FIXED_PORT = { [TRANSPORT] = { bind_port = PORT, port_range = 0 } }
 
 local ffi, F_GETFD = require "ffi", 1
 ffi.cdef "int fcntl(int fd, int command, ...);"
 
 local function descriptors(bob)
   local count, deadline = 0, neap.now() + 5e9 -- bob closes its connections to ann asynchronously.
-  while bob.fd_sock.open_connections > 0 and neap.now() < deadline do neap.sleep "1ms" end
+  while neap.now() < deadline and
+    bob.fd_sock.open_connections + (TRANSPORT == "tcp" and bob.tcp.open_connections or 0) > 0 do
+    neap.sleep "1ms"
+  end
   for fd = 0, 1023 do
     if ffi.C.fcntl(fd, F_GETFD) >= 0 then count = count + 1 end
   end
@@ -28,7 +34,8 @@ end
 
 neap.run(function()
   local doubled, failures, held = 0, {}, 0
-  local bob = assert(neap.join(group, { stack = "lan", name = "bob",
+  local bob = assert(neap.join(group, { stack = STACK, name = "bob",
+    with = TRANSPORT == "tcp" and { tcp = { bind_port = PORT + 5 } } or nil,
     on = { view = function(view)
       local ann = 0
       for _, name in ipairs(view.members) do
@@ -36,22 +43,21 @@ neap.run(function()
       end
       if ann > 1 then doubled = doubled + 1 end
     end } }))
-  local function join(name, port)
-    return neap.join(group, { stack = "lan", name = name, with = { udp = { bind_port = port,
-      port_range = 0 } } })
+  local function join(name)
+    return neap.join(group, { stack = STACK, name = name, with = FIXED_PORT })
   end
   local before
   for round = 1, ROUNDS do
     if round % 10 == 0 then
-      local holder = assert(neap.join("other" .. PORT, { stack = "bare", name = "holder",
-        with = { udp = { bind_port = PORT, port_range = 0 } } }))
-      local ann, _, err = join("ann", PORT)
+      local holder = assert(neap.join("other" .. PORT, { stack = HOLDER, name = "holder",
+        with = FIXED_PORT }))
+      local ann, _, err = join "ann"
       if ann then failures[#failures + 1] = "joined on a port in use" end
       if not tostring(err):find(tostring(PORT)) then failures[#failures + 1] = tostring(err) end
       held = held + 1
       holder:close()
     end
-    local ann, code, detail = join("ann", PORT)
+    local ann, code, detail = join "ann"
     if not ann then error(("round %d: %s %s"):format(round, code, tostring(detail))) end
     for n = 1, 10 do
       ann:send("m" .. n)
@@ -72,9 +78,12 @@ describe("restarting on a fixed port (H48)", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 
-  it("succeeds 200 times, reports a port in use and leaks no descriptor #real", function()
-    local text = build.run(("timeout 120 %s run %s %d %d"):format(build.neap,
-      build.write("h48.lua", SCRIPT), ROUNDS, 20000 + os.time() % 10000))
-    assert(text:find("doubled=0 failures=0 held=20 descriptors=0", 1, true), text)
-  end)
+  for _, transport in ipairs { "udp", "tcp" } do
+    it("succeeds 200 times, reports a port in use and leaks no descriptor #real: " .. transport,
+      function()
+        local text = build.run(("timeout 120 %s run %s %d %d %s"):format(build.neap,
+          build.write("h48.lua", SCRIPT), ROUNDS, 20000 + os.time() % 10000, transport))
+        assert(text:find("doubled=0 failures=0 held=20 descriptors=0", 1, true), text)
+      end)
+  end
 end)

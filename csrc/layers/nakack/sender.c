@@ -95,7 +95,9 @@ void nakack_update_limits(struct nakack *n)
     min_capacity = neap_min(min_capacity,
       s->remote.capacity ? neap_max(s->remote.capacity, MIN_RECEIVE_WINDOW) : n->receiver.capacity);
   }
-  if (min_capacity == UINT64_MAX) min_capacity = n->receiver.capacity;
+  /* Over TCP, the bytes in flight also have to fit this member's send queues. */
+  if (min_capacity == UINT64_MAX || n->layer.stack->over_streams)
+    min_capacity = neap_min(min_capacity, n->receiver.capacity);
   uint64_t auto_window = n->all_neap ? AUTO_WINDOW_BYTES : min_capacity;
   n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : auto_window;
   min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);

@@ -2,6 +2,8 @@
 
 #include "layers/transport/transport.h"
 
+#include "base/minmax.h"
+
 #include <stdio.h>
 
 enum { INTERFACE_NAME = sizeof((struct neap_port_spec *)0)->interface };
@@ -42,7 +44,8 @@ const char *neap_transport_validate_version(const char *text)
   return parse_version(text, &version) ? NULL : "a version such as \"5.5.6\"";
 }
 
-void neap_transport_configure(struct neap_transport *t, struct neap_port_spec *spec)
+/* Sets t->version, spec->interface and spec->bind from the parameters. */
+static void configure(struct neap_transport *t, struct neap_port_spec *spec)
 {
   bool valid = parse_version(t->version_text, &t->version);
   spec->bind = (struct neap_addr){.kind = NEAP_ADDR_NONE};
@@ -54,12 +57,40 @@ void neap_transport_configure(struct neap_transport *t, struct neap_port_spec *s
   snprintf(spec->interface, sizeof spec->interface, "%s", t->interface);
 }
 
+int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
+  neap_transport_open_fn *open_port, struct neap_error *err)
+{
+  uint64_t last = t->bind_port ? neap_min(t->bind_port + t->port_range, UINT16_MAX) : 0;
+  configure(t, spec);
+  for (uint64_t port = t->bind_port;; port++) {
+    err->text[0] = '\0';
+    spec->bind.port = (uint16_t)port;
+    int code = open_port(t, spec, err);
+    if (code != NEAP_ADDRESS || port == last) return code;
+  }
+}
+
 void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr)
 {
   t->local_addr = t->physical_addr = *addr;
   t->local_port = addr->port;
   if (*t->external_addr) neap_addr_parse_host(t->external_addr, &t->physical_addr);
   t->physical_addr.port = t->external_port ? (uint16_t)t->external_port : addr->port;
+}
+
+bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port *port)
+{
+  char before[NEAP_ADDR_TEXT], after[NEAP_ADDR_TEXT];
+  if (*port->outage.text && strcmp(port->outage.text, t->outage.text))
+    neap_warn(&t->layer, NULL, "%s; waiting for the network to return", port->outage.text);
+  t->outage = port->outage;
+  if (neap_addr_equal(&port->local, &t->local_addr)) return false;
+  neap_warn(&t->layer, NULL, "the local address has changed from %s to %s",
+    neap_addr_text(&t->local_addr, before), neap_addr_text(&port->local, after));
+  neap_transport_set_local_addr(t, &port->local);
+  neap_event_up(&t->layer,
+    &NEAP_EVENT(physical_addr_changed, .addr = t->physical_addr, .local_addr = t->local_addr));
+  return true;
 }
 
 void neap_transport_address_status(const struct neap_transport *t, struct neap_result *result)

@@ -21,6 +21,8 @@
  * Without IP multicast, a check also starts if a peer's packets do not come from the address that
  * it advertises, as happens behind NAT. If no query to that address is answered, both members warn.
  *
+ * Nothing is checked over TCP, which finds the size of its segments itself.
+ *
  * Paths to JGroups members are not checked. They would log an error for each multicast PADDING, so
  * in a view that has one, the size of multicasts is tested with unicasts.
  *
@@ -161,7 +163,7 @@ static void start_check(
 void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source)
 {
-  if (!p->peer->generation || p->path.check.running) return;
+  if (!p->peer->generation || p->path.check.running || t->layer.stack->over_streams) return;
   if (neap_now(&t->layer) < p->path.source_check_due) return;
   p->path.source_check_due = neap_now(&t->layer) + ADDRESS_CHECK_INTERVAL;
   p->path.source = *source;
@@ -300,6 +302,7 @@ void neap_transport_on_query(
 void neap_transport_path_sent(
   struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission)
 {
+  if (t->layer.stack->over_streams) return;
   uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
   if (len > *largest) *largest = len;
   if (!retransmission && t->check_timer.armed) return;
@@ -311,6 +314,7 @@ void neap_transport_path_sent(
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast)
 {
+  if (t->layer.stack->over_streams) return;
   struct neap_transport_path *path = &p->path;
   uint64_t now = neap_now(&t->layer);
   uint32_t *largest = &path->largest_received[multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST];

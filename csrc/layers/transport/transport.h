@@ -162,6 +162,7 @@ struct neap_transport {
    * sees. unreachable_log_due limits the rate of the warning. */
   struct neap_addr observed_addr;
   uint64_t unreachable_log_due;
+  struct neap_error outage; /* The outage of the interface that was last reported. */
   uint16_t version;
   /* True if the transport delivers this member's own multicasts locally. It does so only if the
    * stack has no reliable multicast layer to do that. */
@@ -328,8 +329,17 @@ const char *neap_transport_validate_external_addr(const char *text);
 const char *neap_transport_validate_interface(const char *text);
 const char *neap_transport_validate_version(const char *text);
 
-/* Sets t->version, spec->interface and spec->bind (with port 0) from the parameters. */
-void neap_transport_configure(struct neap_transport *t, struct neap_port_spec *spec);
+/* Opens a transport's sockets. Returns 0, or a negative error code and sets `err`. */
+typedef int neap_transport_open_fn(
+  struct neap_transport *t, const struct neap_port_spec *spec, struct neap_error *err);
+
+/* Sets t->version, spec->interface and spec->bind from the parameters. Calls `open_port` for each
+ * port of the range until the result is not NEAP_ADDRESS, and returns the last result. */
+int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
+  neap_transport_open_fn *open_port, struct neap_error *err);
+
+/* Warns about a new outage of `port`. If it has moved, announces its address and returns true. */
+bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port *port);
 
 /* Records the address to which the transport is bound, and derives the advertised one. */
 void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr);
@@ -362,7 +372,7 @@ void neap_transport_fan_out_close(struct neap_transport *t);
 /* ---- receive.c ---- */
 
 /* Initializes the bundler and the address cache of `t`. The caller must first open its socket with
- * neap_transport_configure() and neap_transport_set_local_addr(), and set the fields send_packet,
+ * neap_transport_bind() and neap_transport_set_local_addr(), and set the fields send_packet,
  * flush, fan_out, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t);
 

@@ -48,7 +48,6 @@ struct udp {
   /* The unicast and multicast sockets, real or simulated. Owned. */
   struct neap_port *port;
   struct neap_timer warning_timer, port_timer, loopback_timer;
-  struct neap_error outage; /* The value of port->outage that was last reported. */
   bool multicast_received, multicast_blocked;
   uint64_t multicasts_sent; /* Counted until multicast_received is set. */
   uint64_t loopback_due;    /* Time at which loopback_timer should fire. */
@@ -134,7 +133,7 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
   u->warned = u->counts = u->port->counts;
   unsigned long long overflow = u->warned.receive_overflow - before.receive_overflow;
   unsigned long long unsent = local_losses(&u->warned) - local_losses(&before) - overflow;
-  if (*u->outage.text) unsent = 0; /* The outage explains these losses. */
+  if (*u->t.outage.text) unsent = 0; /* The outage explains these losses. */
   if (!unsent && !overflow) return;
   u->warned_at = neap_now(layer);
   u->warning_delay = neap_min(2 * u->warning_delay, MAX_WARNING_DELAY);
@@ -170,20 +169,11 @@ static void on_port_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct udp *u = (struct udp *)layer;
   const struct neap_port *port = u->port;
-  char before[NEAP_ADDR_TEXT], after[NEAP_ADDR_TEXT];
   (void)timer;
-  if (*u->outage.text) u->warned = port->counts; /* The outage explains these losses. */
-  if (*port->outage.text && strcmp(port->outage.text, u->outage.text))
-    neap_warn(layer, NULL, "%s; waiting for the network to return", port->outage.text);
-  u->outage = port->outage;
+  if (*u->t.outage.text) u->warned = port->counts; /* The outage explains these losses. */
   u->t.auto_packet = port->mtu;
   neap_transport_update_max_packet(&u->t);
-  if (neap_addr_equal(&port->local, &u->t.local_addr)) return;
-  neap_warn(layer, NULL, "the local address has changed from %s to %s",
-    neap_addr_text(&u->t.local_addr, before), neap_addr_text(&port->local, after));
-  neap_transport_set_local_addr(&u->t, &port->local);
-  neap_event_up(layer,
-    &NEAP_EVENT(physical_addr_changed, .addr = u->t.physical_addr, .local_addr = u->t.local_addr));
+  neap_transport_follow_port(&u->t, port);
 }
 
 static void on_port_changed(struct neap_layer *layer)
@@ -253,7 +243,13 @@ static void make_port_spec(struct udp *u, struct neap_port_spec *spec)
     .offload = u->offload,
   };
   if (u->multicast) neap_addr_parse(u->group, &spec->group);
-  neap_transport_configure(&u->t, spec);
+}
+
+static int open_port(
+  struct neap_transport *t, const struct neap_port_spec *spec, struct neap_error *err)
+{
+  struct neap_world *world = neap_world_of(&t->layer);
+  return world->class->port_open(world, &t->layer, spec, on_packet, &((struct udp *)t)->port, err);
 }
 
 /* ---- Handlers ---- */
@@ -261,21 +257,9 @@ static void make_port_spec(struct udp *u, struct neap_port_spec *spec)
 static int udp_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct udp *u = (struct udp *)layer;
-  struct neap_world *world = neap_world_of(layer);
   struct neap_port_spec spec;
-  int code = 0;
   make_port_spec(u, &spec);
-  uint64_t last = u->t.bind_port ? u->t.bind_port + u->t.port_range : 0;
-  if (last > 65535) last = 65535;
-  for (uint64_t port = u->t.bind_port; port <= last; port++) {
-    struct neap_error port_err = {0};
-    spec.bind.port = (uint16_t)port;
-    code = world->class->port_open(world, layer, &spec, on_packet, &u->port, &port_err);
-    if (!code || code != NEAP_ADDRESS || port == last) {
-      *err = port_err;
-      break;
-    }
-  }
+  int code = neap_transport_bind(&u->t, &spec, open_port, err);
   if (code) return code;
 
   neap_transport_set_local_addr(&u->t, &u->port->local);

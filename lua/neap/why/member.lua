@@ -23,6 +23,7 @@ local member = {}
 
 -- Thresholds for diagnosing a member. The values are guesses, not measurements.
 local SLOW_CALLBACK_NS = 100e6 -- A message callback is reported as slow after this long.
+local STALLED_CONNECTION_NS = 1e9 -- A connection that takes no bytes for this long is a fault.
 local HIGH_LOSS = 0.3 -- From this loss probability on, retransmission causes noticeable delay.
 local EXCLUSION_MARGIN = 1.2 -- Adds 20 % to the failure detection time for the view change.
 local RECENT_JOIN_NS = 60e9 -- For this long after its join, a member may be fetching the state.
@@ -49,9 +50,30 @@ local function check_interface(findings, snapshot, channel)
   end
 end
 
+-- Reports the connections of the channel's tcp layer that fail or are backed up: the one to the
+-- named member, or all if that is the channel itself.
+local function check_connections(findings, snapshot, channel, name)
+  for _, entry in ipairs(snapshot:inspect(channel, "tcp", "list_connections")) do
+    local peer = entry.member or entry.advertised_by
+    local is_relevant = peer and (name == channel.name or name == peer)
+    if is_relevant and entry.error then
+      add(findings, "check that it is running, that firewalls allow TCP to that port, and its "
+        .. "tcp.external_addr", "%s cannot connect to %s at %s: %s (for %s)", channel.name, peer,
+        entry.address, entry.error, text.elapsed(entry.failing_for))
+    elseif is_relevant and entry.blocked_for then
+      local is_stalled = entry.blocked_for.ns >= STALLED_CONNECTION_NS
+      add(findings, is_stalled and ("check whether %s is paused or cut off"):format(peer) or nil,
+        "the connection from %s to %s is backed up: %s wait, stalled for %s, %d packets dropped",
+        channel.name, peer, tostring(quantity.size(entry.queued_bytes)),
+        text.elapsed(entry.blocked_for), entry.dropped)
+    end
+  end
+end
+
 -- Reports the faults that the channel's transport has found on the path to the named member, or on
 -- all paths if that is the channel itself.
 local function check_paths(findings, snapshot, channel, name)
+  check_connections(findings, snapshot, channel, name)
   for _, path in ipairs(snapshot:inspect(channel, snapshot:transport(channel), "list_addresses")) do
     local is_relevant = name == channel.name or name == path.member
     if is_relevant and path.max_packet then

@@ -1,0 +1,193 @@
+/* tcp: transport over TCP connections, for networks without IP multicast.
+ *
+ *   tcp.c              the listener, the parameters and the layer's handlers
+ *   tcp_route.c        the send queue for each address, and the choice of its connection
+ *   tcp_connection.c   accepting, connecting, reading frames and closing
+ *
+ * Each packet travels as one frame (wire/framing.h), and a connection serves both directions. The
+ * "route" to a listening address has a queue of frames and opens a connection when it needs one. A
+ * full queue drops whole frames. A connection that ends takes its buffered bytes with it, so the
+ * layers above must still retransmit. The end of a connection raises no suspicion.
+ *
+ * Anyone can greet with any address. An accepted connection is therefore "unidentified" until
+ * neap_transport_receive() has accepted a packet from it, and is closed if that takes longer than
+ * connect_timeout. It carries output only while its route has no other connection and, for a
+ * member, only after a connect has failed.
+ *
+ * A connection that becomes identified takes over the output, because its member may have restarted
+ * or given up the previous one. The exception is a simultaneous connect, in which both sides choose
+ * the connection that the higher address opened. The other connection becomes the route's "spare".
+ * It is still read, replaces the output if that ends, and is closed once it falls silent.
+ *
+ * Source: TCP in JGroups, with the same wire format. JGroups closes the second connection at once.
+ *
+ * Invariants:
+ *   - Only the output has received part of a frame. Any other connection starts that frame again.
+ *   - Between turns, a route with frames waits for its connection or for its retry timer. */
+
+#ifndef NEAP_LAYERS_TCP_H
+#define NEAP_LAYERS_TCP_H
+
+#include "layers/transport/transport.h"
+#include "wire/framing.h"
+
+enum {
+  TCP_BUCKETS = 256, /* Size of the hash table of routes. */
+  /* Beyond this number, each new connection evicts an unidentified one. */
+  TCP_MAX_UNIDENTIFIED = 64,
+  /* Frame size limit for connections that anyone can open. It covers a bundle of JGroups. */
+  TCP_UNTRUSTED_FRAME = 128000,
+};
+
+/* Reasons to turn a connection away. */
+enum tcp_fault {
+  TCP_BAD_GREETING,
+  TCP_BAD_LENGTH,
+  TCP_NOT_IDENTIFIED,
+  TCP_TOO_MANY,
+  TCP_FAULTS,
+};
+
+struct tcp_connection {
+  struct neap_link link;      /* Node in tcp.unidentified, or unlinked. */
+  struct neap_stream *stream; /* Owned. */
+  struct tcp_route *route;    /* The route whose output or spare this is, or NULL. */
+  struct neap_addr addr;      /* The other side's listening address; null until it has greeted. */
+  bool outgoing, established, identified;
+  bool blocked; /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
+  uint64_t opened_at, heard_at;
+  struct neap_timer timer; /* Ends a connect, an unidentified connection or a silent spare. */
+  /* Owned, or NULL between frames. The last `pending` used bytes are an incomplete frame. */
+  struct neap_slab *slab;
+  uint32_t pending; /* Before the greeting is complete, the bytes in `greeting`. */
+  uint8_t greeting[NEAP_GREETING_MAX];
+};
+
+struct tcp_frame {
+  struct neap_slab *slab; /* Owned reference that keeps `packet` valid. */
+  struct neap_slice packet;
+  uint8_t prefix[NEAP_FRAME_PREFIX];
+  bool background;
+};
+
+struct tcp_route {
+  struct tcp_route *next; /* Next route in the hash bucket. */
+  struct neap_link link;  /* Node in tcp.routes. */
+  struct neap_link dirty; /* Node in tcp.dirty, or unlinked. */
+  struct neap_addr addr;
+  struct tcp_connection *output, *spare; /* Owned, or NULL. A spare requires an output. */
+  struct tcp_frame *frames;              /* Owned. The queue is frames[first] to frames[end - 1]. */
+  uint32_t first, end, capacity;
+  uint32_t written; /* Bytes of the first frame, with its prefix, that the output has taken. */
+  uint64_t queued_bytes, dropped;
+  uint64_t used_at;       /* Time of the last packet in either direction. */
+  uint64_t blocked_since; /* When the output last took bytes; valid while it is blocked. */
+  uint32_t failures;      /* Consecutive connections that ended without being identified. */
+  uint64_t retry_at;      /* Earliest time for the next connect. */
+  struct neap_timer retry_timer;
+  int error; /* The errno value of the last connect, or 0 once there is a connection. */
+  uint64_t failing_since; /* Valid while there is an error. */
+  bool warned;            /* The application knows of the error. */
+};
+
+struct tcp {
+  struct neap_transport t;
+
+  /* Parameters and metrics, described in tcp_attrs. */
+  uint64_t connect_timeout, stall_timeout, idle_timeout, send_queue, max_frame;
+  uint64_t open_connections, unidentified_connections, queued_bytes;
+  uint64_t connects, accepts, connect_failures, accept_failures, disconnects, reaped;
+  uint64_t packets_sent, packets_received, bytes_sent, bytes_received;
+  uint64_t send_blocked, send_dropped, dropped_unreachable;
+  uint64_t rejected[TCP_FAULTS];
+
+  struct neap_port *port;       /* Owned. It has no sockets, and only follows the interface. */
+  struct neap_stream *listener; /* Owned. NULL if listening failed after a change of address. */
+  struct tcp_route *buckets[TCP_BUCKETS];
+  uint32_t route_count;
+  struct neap_link routes;       /* Owned, oldest first. */
+  struct neap_link dirty;        /* The routes that tcp_flush() must visit. */
+  struct neap_link unidentified; /* Owned; the one that sent a frame most recently is last. */
+  struct neap_slab *read_slab;   /* Owned, or NULL. A buffer with space for more input. */
+  /* The connection whose frames are being decoded, or NULL. No connection closes meanwhile. */
+  struct tcp_connection *reading;
+  /* Earliest times for the next log record or warning of each kind. */
+  uint64_t reject_log_due[TCP_FAULTS], unreachable_warning_due, accept_warning_due;
+  struct neap_timer port_timer, idle_timer;
+};
+
+/* Minimum time between log records or warnings of one kind. A guess. */
+#define TCP_WARNING_INTERVAL NEAP_S(10)
+
+static inline const struct neap_world_class *tcp_world(const struct tcp *tcp)
+{
+  return neap_world_of(&tcp->t.layer)->class;
+}
+
+/* ---- tcp_route.c ---- */
+
+/* Returns the member of the view that has the physical address `addr`, or NULL. */
+struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr);
+
+/* The transport's send_packet: queues a frame, or drops it if the queue is full. */
+void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
+  const uint8_t *at, uint32_t len, bool background);
+
+/* The transport's flush: writes the queued frames, and starts the connections that they need. */
+void tcp_flush(struct neap_transport *t);
+
+/* Called when the accepted connection `c` has greeted. Probes the route's present connection. */
+void tcp_route_on_greeting(struct tcp *tcp, struct tcp_connection *c);
+
+/* Called when a packet from the unidentified connection `c` was not accepted. */
+void tcp_route_on_rejected_packet(struct tcp *tcp, struct tcp_connection *c);
+
+/* Attaches the newly identified connection `c` to its route. Returns false, after closing `c`, if
+ * there is no space for a route. */
+bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
+
+/* Called when the output of `r` has been established, or has buffer space again. */
+void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
+
+/* Removes `c`, which is being closed, from its route. */
+void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c);
+
+/* Records that a connect has failed with the errno value `error`, and drops the queued frames. */
+void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error);
+
+/* Frees the routes to non-members that have been unused for idle_timeout. */
+void tcp_reap_routes(struct tcp *tcp);
+
+/* Frees all routes and their connections, after writing the frames that need not wait. */
+void tcp_free_routes(struct tcp *tcp);
+
+/* Implements the `list_connections` operation. Ignores `argument` and always returns 0. */
+int tcp_list_connections(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
+
+/* Asserts the invariants of the routes. */
+void tcp_check_routes(const struct tcp *tcp);
+
+/* ---- tcp_connection.c ---- */
+
+/* The callback of the listener and of all connections. */
+void tcp_on_stream(
+  struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data);
+
+/* The port's callback, which gets each packet that has arrived. */
+void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
+  uint32_t len, const struct neap_addr *from);
+
+/* Starts a connection as the output of `r`, or calls tcp_route_on_connect_failed(). */
+void tcp_connect(struct tcp *tcp, struct tcp_route *r);
+
+/* Closes and frees `c`. Sends a close frame first, unless a frame is incomplete. */
+void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c);
+
+/* Counts and logs `fault`, and closes `c`. */
+void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault);
+
+/* Closes all unidentified connections. */
+void tcp_close_unidentified(struct tcp *tcp);
+
+#endif

@@ -1,0 +1,363 @@
+/* The connections of tcp; see tcp.h.
+ *
+ * Input is read straight into a slab, and messages point into it. Only the start of a frame that
+ * does not fit the rest of its slab is copied. Between frames a connection holds no buffer. */
+
+#include "layers/transport/tcp.h"
+
+#include "base/minmax.h"
+#include "debug/capture.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+/* A slab is used for further frames only if this many bytes are free, so that reads stay large. */
+enum { MIN_READ = 8192 };
+
+static const char *const fault_texts[TCP_FAULTS] = {
+  [TCP_BAD_GREETING] = "invalid greeting",
+  [TCP_BAD_LENGTH] = "invalid frame length",
+  [TCP_NOT_IDENTIFIED] = "no valid packet within connect_timeout",
+  [TCP_TOO_MANY] = "too many connections",
+};
+
+#define CONNECTION_OF(node) NEAP_CONTAINER_OF(node, struct tcp_connection, link)
+
+/* ---- Closing ---- */
+
+static void unlist(struct tcp *tcp, struct tcp_connection *c)
+{
+  tcp->unidentified_connections -= !neap_list_empty(&c->link);
+  neap_link_remove(&c->link);
+}
+
+void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c)
+{
+  uint8_t bytes[NEAP_FRAME_PREFIX];
+  neap_write_u32(&(struct neap_writer){bytes, bytes + sizeof bytes, false}, NEAP_CLOSE_FRAME);
+  bool is_mid_frame = c->route && c == c->route->output && c->route->written;
+  NEAP_ASSERT(!tcp->reading);
+  if (!is_mid_frame && !neap_addr_none(&c->addr))
+    tcp_world(tcp)->stream_write(c->stream, &(struct neap_slice){bytes, sizeof bytes}, 1);
+  tcp_world(tcp)->stream_close(c->stream);
+  if (c->route) tcp_route_detach(tcp, c);
+  if (c->slab) neap_slab_free(neap_world_of(&tcp->t.layer), c->slab);
+  neap_timer_stop(&c->timer);
+  unlist(tcp, c);
+  tcp->open_connections--;
+  free(c);
+}
+
+void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault)
+{
+  struct neap_layer *layer = &tcp->t.layer;
+  char from[NEAP_ADDR_TEXT], total[24];
+  tcp->rejected[fault]++;
+  if (neap_now(layer) >= tcp->reject_log_due[fault]) {
+    tcp->reject_log_due[fault] = neap_now(layer) + TCP_WARNING_INTERVAL;
+    snprintf(total, sizeof total, "%llu", (unsigned long long)tcp->rejected[fault]);
+    /* Members of other groups, and of this one before a restart, greet properly. */
+    bool is_normal = fault == TCP_NOT_IDENTIFIED && !neap_addr_none(&c->addr);
+    struct neap_record record = {is_normal ? NEAP_LEVEL_DEBUG : NEAP_LEVEL_WARNING,
+      "bad_connection", "closed a connection",
+      .fields = {{"reason", fault_texts[fault]}, {"from", neap_addr_text(&c->stream->addr, from)},
+        {"total", total, true}}};
+    neap_layer_log(layer, &record);
+  }
+  tcp_close_connection(tcp, c);
+}
+
+void tcp_close_unidentified(struct tcp *tcp)
+{
+  while (!neap_list_empty(&tcp->unidentified))
+    tcp_close_connection(tcp, CONNECTION_OF(tcp->unidentified.next));
+}
+
+/* Closes the unidentified connection that has waited longest, preferably one without a greeting.
+ * Returns false if there is none. */
+static bool evict_unidentified(struct tcp *tcp)
+{
+  struct neap_link *list = &tcp->unidentified, *l = list->next;
+  if (neap_list_empty(list)) return false;
+  /* The newest few may not have had time to greet. */
+  uint64_t older = tcp->unidentified_connections / 2;
+  for (; older && !neap_addr_none(&CONNECTION_OF(l)->addr); older--) l = l->next;
+  tcp_reject(tcp, CONNECTION_OF(older ? l : list->next), TCP_TOO_MANY);
+  return true;
+}
+
+static void fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
+{
+  struct tcp_route *r = c->route;
+  tcp_close_connection(tcp, c);
+  tcp_route_on_connect_failed(tcp, r, error);
+}
+
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct tcp *tcp = (struct tcp *)layer;
+  struct tcp_connection *c = NEAP_CONTAINER_OF(timer, struct tcp_connection, timer);
+  uint64_t silent_for = neap_now(layer) - c->heard_at;
+  if (!c->established)
+    fail_connect(tcp, c, ETIMEDOUT);
+  else if (!c->outgoing && !c->identified)
+    tcp_reject(tcp, c, TCP_NOT_IDENTIFIED);
+  else if (silent_for < tcp->connect_timeout)
+    neap_timer_start(layer, timer, tcp->connect_timeout - silent_for);
+  else
+    tcp_close_connection(tcp, c);
+}
+
+/* ---- Input ---- */
+
+void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
+  uint32_t len, const struct neap_addr *from)
+{
+  struct tcp *tcp = (struct tcp *)layer;
+  tcp->packets_received++;
+  tcp->bytes_received += len;
+  if (neap_world_of(layer)->capture) neap_capture_received(tcp->port, from, at, len);
+  bool is_valid = neap_transport_receive(&tcp->t, slab, at, len, from);
+  if (tcp->reading) tcp->reading->identified |= is_valid;
+}
+
+static uint8_t *get_buffer(struct neap_stream *stream, uint32_t *size)
+{
+  struct tcp *tcp = (struct tcp *)stream->layer;
+  struct tcp_connection *c = stream->context;
+  if (neap_addr_none(&c->addr)) {
+    *size = sizeof c->greeting - c->pending;
+    return c->greeting + c->pending;
+  }
+  if (!c->slab && !tcp->read_slab)
+    tcp->read_slab = neap_slab_new(neap_world_of(stream->layer), NEAP_SLAB_BYTES);
+  struct neap_slab *slab = c->slab ? c->slab : tcp->read_slab;
+  *size = slab->size - slab->used;
+  return slab->at + slab->used;
+}
+
+/* Makes `bytes` the pending input of `c`, in a new slab of at least `size` bytes. */
+static void move_pending(
+  struct tcp *tcp, struct tcp_connection *c, struct neap_slice bytes, uint32_t size)
+{
+  struct neap_world *world = neap_world_of(&tcp->t.layer);
+  struct neap_slab *slab = neap_slab_new(world, size);
+  memcpy(slab->at, bytes.at, bytes.len);
+  slab->used = c->pending = bytes.len;
+  if (c->slab) neap_slab_free(world, c->slab);
+  c->slab = slab;
+}
+
+/* Ensures that the slab of `c` has space for `size` bytes from the start of the pending input. If
+ * nothing is pending, gives the slab up. */
+static void prepare_slab(struct tcp *tcp, struct tcp_connection *c, uint32_t size)
+{
+  struct neap_slab *slab = c->slab;
+  uint32_t start = slab->used - c->pending;
+  if (c->pending) {
+    if (size > slab->size - start)
+      move_pending(tcp, c, (struct neap_slice){slab->at + start, c->pending}, size);
+    return;
+  }
+  c->slab = NULL;
+  if (!tcp->read_slab && slab->size - slab->used >= MIN_READ)
+    tcp->read_slab = slab;
+  else
+    neap_slab_free(neap_world_of(&tcp->t.layer), slab);
+}
+
+static bool is_valid_length(const struct tcp *tcp, const struct tcp_connection *c, uint32_t len)
+{
+  if (len <= TCP_UNTRUSTED_FRAME) return len > 0;
+  if (len > tcp->max_frame) return false;
+  return c->outgoing || (c->identified && (!tcp->t.layer.view || tcp_member_at(tcp, &c->addr)));
+}
+
+/* Passes on the complete frame at `at`. Returns false if `c` has been closed. */
+static bool on_frame(struct tcp *tcp, struct tcp_connection *c, const uint8_t *at, uint32_t len)
+{
+  bool was_identified = c->identified;
+  c->slab->background = neap_world_of(&tcp->t.layer)->background;
+  tcp->reading = c;
+  tcp_world(tcp)->port_deliver(tcp->port, c->stream, c->slab, at, len, &c->addr);
+  tcp->reading = NULL;
+  if (c->route && c->identified) c->route->used_at = c->heard_at;
+  if (was_identified || c->outgoing) return true;
+  if (c->identified) {
+    unlist(tcp, c);
+    return tcp_route_on_identified(tcp, c);
+  }
+  neap_link_remove(&c->link);
+  neap_link_insert_before(&tcp->unidentified, &c->link);
+  tcp_route_on_rejected_packet(tcp, c);
+  return true;
+}
+
+/* Handles the complete frames in the pending input. May close `c`. */
+static void read_frames(struct tcp *tcp, struct tcp_connection *c)
+{
+  while (c->pending >= NEAP_FRAME_PREFIX) {
+    struct neap_reader r = neap_reader_of(c->slab->at + c->slab->used - c->pending, c->pending);
+    uint32_t len = neap_read_u32(&r);
+    if (len == NEAP_CLOSE_FRAME) {
+      tcp_close_connection(tcp, c);
+      return;
+    }
+    if (!is_valid_length(tcp, c, len)) {
+      tcp_reject(tcp, c, TCP_BAD_LENGTH);
+      return;
+    }
+    if (len > neap_reader_remaining(&r)) {
+      prepare_slab(tcp, c, NEAP_FRAME_PREFIX + len);
+      return;
+    }
+    c->pending -= NEAP_FRAME_PREFIX + len;
+    if (!on_frame(tcp, c, r.at, len)) return;
+  }
+  prepare_slab(tcp, c, MIN_READ);
+}
+
+static void read_greeting(struct tcp *tcp, struct tcp_connection *c)
+{
+  int size = neap_read_greeting((struct neap_slice){c->greeting, c->pending}, &c->addr);
+  if (!size) return;
+  if (size < 0 || !c->addr.size) {
+    c->addr = (struct neap_addr){0};
+    tcp_reject(tcp, c, TCP_BAD_GREETING);
+    return;
+  }
+  tcp_route_on_greeting(tcp, c);
+  move_pending(tcp, c, (struct neap_slice){c->greeting + size, c->pending - (uint32_t)size}, 0);
+  read_frames(tcp, c);
+}
+
+/* Handles `len` bytes that have been read into the buffer from get_buffer(). */
+static void on_data(struct tcp *tcp, struct tcp_connection *c, uint32_t len)
+{
+  c->heard_at = neap_now(&tcp->t.layer);
+  c->pending += len;
+  if (neap_addr_none(&c->addr)) {
+    read_greeting(tcp, c);
+    return;
+  }
+  if (!c->slab) {
+    c->slab = tcp->read_slab;
+    tcp->read_slab = NULL;
+  }
+  c->slab->used += len;
+  read_frames(tcp, c);
+}
+
+/* ---- Opening ---- */
+
+static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_stream *stream)
+{
+  struct neap_layer *layer = &tcp->t.layer;
+  struct tcp_connection *c = stream->context = calloc(1, sizeof *c);
+  NEAP_ASSERT(c);
+  c->stream = stream;
+  c->opened_at = c->heard_at = neap_now(layer);
+  stream->get_buffer = get_buffer;
+  neap_link_init(&c->link);
+  neap_timer_init_background(layer, &c->timer, on_timer);
+  neap_timer_start(layer, &c->timer, tcp->connect_timeout);
+  tcp->open_connections++;
+  return c;
+}
+
+void tcp_connect(struct tcp *tcp, struct tcp_route *r)
+{
+  struct neap_stream *stream;
+  struct neap_error err = {""};
+  while (tcp_world(tcp)->stream_connect(
+    &tcp->t.layer, &tcp->t.local_addr, &r->addr, tcp_on_stream, &stream, &err)) {
+    int error = errno;
+    if (error == EMFILE && evict_unidentified(tcp)) continue;
+    tcp_route_on_connect_failed(tcp, r, error);
+    return;
+  }
+  struct tcp_connection *c = r->output = connection_new(tcp, stream);
+  c->route = r;
+  c->addr = r->addr;
+  c->outgoing = true;
+}
+
+static void on_connected(struct tcp *tcp, struct tcp_connection *c)
+{
+  struct neap_writer w = {c->greeting, c->greeting + sizeof c->greeting, false};
+  neap_write_greeting(&w, tcp->t.version, &tcp->t.physical_addr);
+  /* The send buffer of a new connection is empty, so the greeting fits. */
+  struct neap_slice greeting = {c->greeting, (uint32_t)(w.at - c->greeting)};
+  tcp_world(tcp)->stream_write(c->stream, &greeting, 1);
+  tcp_world(tcp)->stream_set_timeout(c->stream, tcp->stall_timeout);
+  neap_timer_stop(&c->timer);
+  c->established = true;
+  c->opened_at = neap_now(&tcp->t.layer);
+  tcp->connects++;
+  tcp_route_on_writable(tcp, c->route);
+}
+
+static void on_accepted(struct tcp *tcp, struct neap_stream *stream)
+{
+  if (tcp->unidentified_connections == TCP_MAX_UNIDENTIFIED) evict_unidentified(tcp);
+  struct tcp_connection *c = connection_new(tcp, stream);
+  tcp_world(tcp)->stream_set_timeout(stream, tcp->stall_timeout);
+  c->established = true;
+  neap_link_insert_before(&tcp->unidentified, &c->link);
+  tcp->unidentified_connections++;
+  tcp->accepts++;
+}
+
+/* The usual reason is a lack of descriptors, so half of the unidentified connections give way. */
+static void on_accept_failed(struct tcp *tcp, const struct neap_stream *listener)
+{
+  struct neap_layer *layer = &tcp->t.layer;
+  char text[NEAP_ADDR_TEXT];
+  tcp->accept_failures++;
+  for (uint64_t n = (tcp->unidentified_connections + 1) / 2; n; n--) evict_unidentified(tcp);
+  bool is_new = neap_now(layer) >= tcp->accept_warning_due;
+  tcp->accept_warning_due = neap_now(layer) + TCP_WARNING_INTERVAL;
+  if (is_new)
+    neap_warn(layer, NULL, "cannot accept connections at %s: %s",
+      neap_addr_text(&listener->addr, text), strerror(listener->error));
+}
+
+static void on_ended(struct tcp *tcp, struct tcp_connection *c)
+{
+  if (!c->established) {
+    fail_connect(tcp, c, c->stream->error);
+    return;
+  }
+  tcp->disconnects += c->outgoing || c->identified;
+  tcp_close_connection(tcp, c);
+}
+
+void tcp_on_stream(struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data)
+{
+  struct tcp *tcp = (struct tcp *)stream->layer;
+  struct tcp_connection *c = stream->context;
+  switch (event) {
+  case NEAP_STREAM_ACCEPTED:
+    on_accepted(tcp, stream);
+    break;
+  case NEAP_STREAM_ACCEPT_FAILED:
+    on_accept_failed(tcp, stream);
+    break;
+  case NEAP_STREAM_CONNECTED:
+    on_connected(tcp, c);
+    break;
+  case NEAP_STREAM_DATA:
+    on_data(tcp, c, data.len);
+    break;
+  case NEAP_STREAM_WRITABLE:
+    c->blocked = false;
+    if (c->route && c == c->route->output) tcp_route_on_writable(tcp, c->route);
+    break;
+  case NEAP_STREAM_ENDED:
+    on_ended(tcp, c);
+    break;
+  }
+  /* The end of the turn writes what is due. */
+  neap_stack_ready(tcp->t.layer.stack);
+}

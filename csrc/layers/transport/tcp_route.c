@@ -1,0 +1,492 @@
+/* The routes of tcp: a queue of frames and up to two connections per address; see tcp.h. */
+
+#include "layers/transport/tcp.h"
+
+#include "base/array.h"
+#include "base/minmax.h"
+#include "debug/capture.h"
+
+#include <errno.h>
+#include <stdlib.h>
+
+enum {
+  /* Enough for every seed and cached address. Only members get a route beyond this number. */
+  MAX_ROUTES = NEAP_SEEDS_MAX + NEAP_NONMEMBERS_MAX + NEAP_MEMBERS_MAX,
+  /* Routes whose connection a non-member has opened. Beyond this, the longest unused is closed. */
+  MAX_GUESTS = 256,
+  FRAME_COST = 96,       /* Bytes charged to the queue for each frame, apart from its packet. */
+  QUEUE_RESERVE = 64000, /* Bytes beyond send_queue for heartbeats and other periodic traffic. */
+  /* A packet below this size is copied if it has to wait, so that it does not pin a whole slab. */
+  COPY_THRESHOLD = NEAP_SLAB_BYTES / 2,
+  FLUSH_BYTES = 256000, /* A queue of this size is written before the turn ends. */
+};
+
+/* The delay before another connect doubles with each failure. The maximum is below the timeouts
+ * of discovery and of verify_suspect. */
+#define MIN_BACKOFF NEAP_MS(10)
+#define MAX_BACKOFF NEAP_MS(640)
+/* Connects must fail for this long before a warning. A crashed member is excluded sooner. */
+#define WARNING_DELAY NEAP_S(3)
+
+#define ROUTE_OF(node) NEAP_CONTAINER_OF(node, struct tcp_route, link)
+
+struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr)
+{
+  const struct neap_view *view = tcp->t.layer.view;
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    const struct neap_addr_entry *p = neap_peer_state_find(&tcp->t.layer, view->members[i]);
+    if (p && p->known && neap_addr_equal(&p->physical_addr, addr)) return p->peer;
+  }
+  return NULL;
+}
+
+/* ---- The table of routes ---- */
+
+static struct tcp_route **find_link(struct tcp *tcp, const struct neap_addr *addr)
+{
+  uint64_t hash = (addr->words[0] ^ addr->words[1] ^ addr->port) * 0x9e3779b97f4a7c15u;
+  struct tcp_route **link = &tcp->buckets[(hash >> 56) % TCP_BUCKETS];
+  while (*link && !neap_addr_equal(&(*link)->addr, addr)) link = &(*link)->next;
+  return link;
+}
+
+static void mark_dirty(struct tcp *tcp, struct tcp_route *r)
+{
+  if (neap_list_empty(&r->dirty)) neap_link_insert_before(&tcp->dirty, &r->dirty);
+}
+
+static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  mark_dirty((struct tcp *)layer, NEAP_CONTAINER_OF(timer, struct tcp_route, retry_timer));
+}
+
+/* Returns the route to `addr`, creating it if necessary. Returns NULL if the table is full. */
+static struct tcp_route *route_to(struct tcp *tcp, const struct neap_addr *addr)
+{
+  struct tcp_route **link = find_link(tcp, addr);
+  if (*link || (tcp->route_count >= MAX_ROUTES && !tcp_member_at(tcp, addr))) return *link;
+  struct tcp_route *r = *link = calloc(1, sizeof *r);
+  NEAP_ASSERT(r);
+  r->addr = *addr;
+  neap_link_init(&r->dirty);
+  neap_link_insert_before(&tcp->routes, &r->link);
+  neap_timer_init_background(&tcp->t.layer, &r->retry_timer, on_retry_timer);
+  tcp->route_count++;
+  return r;
+}
+
+static void pop_frame(struct tcp *tcp, struct tcp_route *r)
+{
+  const struct tcp_frame *frame = &r->frames[r->first++];
+  r->queued_bytes -= frame->packet.len + FRAME_COST;
+  tcp->queued_bytes -= frame->packet.len + FRAME_COST;
+  neap_slab_free(neap_world_of(&tcp->t.layer), frame->slab);
+  if (r->first == r->end) r->first = r->end = 0;
+}
+
+static void route_free(struct tcp *tcp, struct tcp_route *r)
+{
+  while (r->output) tcp_close_connection(tcp, r->output);
+  while (r->end) pop_frame(tcp, r);
+  neap_timer_stop(&r->retry_timer);
+  neap_link_remove(&r->dirty);
+  neap_link_remove(&r->link);
+  *find_link(tcp, &r->addr) = r->next;
+  tcp->route_count--;
+  free(r->frames);
+  free(r);
+}
+
+void tcp_reap_routes(struct tcp *tcp)
+{
+  for (struct neap_link *l = tcp->routes.next, *next; l != &tcp->routes; l = next) {
+    struct tcp_route *r = ROUTE_OF(l);
+    next = l->next;
+    if (neap_now(&tcp->t.layer) - r->used_at < tcp->idle_timeout) continue;
+    if (tcp_member_at(tcp, &r->addr)) continue;
+    tcp->reaped += r->output != NULL;
+    route_free(tcp, r);
+  }
+}
+
+/* Frees the longest unused route that a non-member has opened, other than `keep`, if there are too
+ * many of them. */
+static void limit_guests(struct tcp *tcp, const struct tcp_route *keep)
+{
+  struct tcp_route *oldest = NULL;
+  uint32_t guests = 0;
+  if (tcp->route_count <= MAX_GUESTS) return;
+  for (struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
+    struct tcp_route *r = ROUTE_OF(l);
+    if (r == keep || !r->output || r->output->outgoing || tcp_member_at(tcp, &r->addr)) continue;
+    if (!oldest || r->used_at < oldest->used_at) oldest = r;
+    guests++;
+  }
+  if (guests < MAX_GUESTS) return;
+  tcp_reject(tcp, oldest->output, TCP_TOO_MANY);
+  route_free(tcp, oldest);
+}
+
+/* ---- Output ---- */
+
+static bool is_writable(const struct tcp_route *r)
+{
+  return r->output && r->output->established && !r->output->blocked;
+}
+
+static struct tcp_frame *push_frame(struct tcp_route *r)
+{
+  if (r->end == r->capacity && r->first > r->capacity / 2) {
+    r->end -= r->first;
+    memmove(r->frames, r->frames + r->first, r->end * sizeof *r->frames);
+    r->first = 0;
+  }
+  NEAP_ARRAY_RESERVE(r->frames, r->capacity, r->end + 1);
+  return &r->frames[r->end++];
+}
+
+void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
+  const uint8_t *at, uint32_t len, bool background)
+{
+  struct tcp *tcp = (struct tcp *)t;
+  struct tcp_route *r = route_to(tcp, to);
+  uint64_t limit = tcp->send_queue + (background ? QUEUE_RESERVE : 0);
+  if (!r || r->queued_bytes + len + FRAME_COST > limit) {
+    tcp->send_dropped++;
+    if (r) r->dropped++;
+    return;
+  }
+  struct tcp_frame *frame = push_frame(r);
+  *frame = (struct tcp_frame){.packet = {at, len}, .background = background};
+  neap_write_u32(
+    &(struct neap_writer){frame->prefix, frame->prefix + NEAP_FRAME_PREFIX, false}, len);
+  if (is_writable(r) || len >= COPY_THRESHOLD) {
+    frame->slab = neap_slab_ref(slab);
+  } else {
+    frame->slab = neap_slab_new_exact(neap_world_of(&t->layer), len);
+    frame->packet.at = memcpy(frame->slab->at, at, len);
+  }
+  r->queued_bytes += len + FRAME_COST;
+  tcp->queued_bytes += len + FRAME_COST;
+  r->used_at = neap_now(&t->layer);
+  mark_dirty(tcp, r);
+  if (is_writable(r) && r->queued_bytes >= neap_min(FLUSH_BYTES, tcp->send_queue / 4))
+    t->urgent = true;
+}
+
+static bool has_foreground_frame(const struct tcp_route *r)
+{
+  for (uint32_t i = r->first; i < r->end; i++)
+    if (!r->frames[i].background) return true;
+  return false;
+}
+
+/* Removes the frames that a write of `len` bytes has completed. */
+static void advance(struct tcp *tcp, struct tcp_route *r, uint32_t len)
+{
+  struct neap_world *world = neap_world_of(&tcp->t.layer);
+  r->written += len;
+  while (r->end && r->written >= NEAP_FRAME_PREFIX + r->frames[r->first].packet.len) {
+    struct neap_slice packet = r->frames[r->first].packet;
+    r->written -= NEAP_FRAME_PREFIX + packet.len;
+    tcp->packets_sent++;
+    tcp->bytes_sent += packet.len;
+    if (world->capture)
+      neap_capture_sent(world, &tcp->t.local_addr, &r->addr, packet.at, packet.len);
+    pop_frame(tcp, r);
+  }
+}
+
+/* Writes as many frames as one call allows, straight from their slabs. */
+static void write_frames(struct tcp *tcp, struct tcp_route *r)
+{
+  struct neap_world *world = neap_world_of(&tcp->t.layer);
+  struct neap_slice pieces[NEAP_STREAM_PIECES];
+  uint32_t count = 0, len = 0, skip = r->written;
+  for (uint32_t i = 2 * r->first; i < 2 * r->end && count < NEAP_STREAM_PIECES; i++) {
+    const struct tcp_frame *frame = &r->frames[i / 2];
+    struct neap_slice piece =
+      i % 2 ? frame->packet : (struct neap_slice){frame->prefix, NEAP_FRAME_PREFIX};
+    uint32_t done = (uint32_t)neap_min(skip, piece.len);
+    skip -= done;
+    len += piece.len - done;
+    if (done < piece.len) pieces[count++] = (struct neap_slice){piece.at + done, piece.len - done};
+  }
+  /* The simulator classifies bytes by the work that writes them. */
+  bool background = world->background;
+  world->background = !has_foreground_frame(r);
+  uint32_t written = world->class->stream_write(r->output->stream, pieces, count);
+  world->background = background;
+  if (written < len) {
+    r->output->blocked = true;
+    r->blocked_since = world->now;
+    tcp->send_blocked++;
+  }
+  advance(tcp, r, written);
+}
+
+void tcp_free_routes(struct tcp *tcp)
+{
+  while (!neap_list_empty(&tcp->routes)) {
+    struct tcp_route *r = ROUTE_OF(tcp->routes.next);
+    while (r->end && is_writable(r)) write_frames(tcp, r);
+    route_free(tcp, r);
+  }
+}
+
+/* ---- Choosing the connection ---- */
+
+static bool is_provisional(const struct tcp_connection *c)
+{
+  return !c->outgoing && !c->identified;
+}
+
+/* Makes the unidentified connection that last spoke for the address of `r` its output, if any. */
+static void borrow_unidentified(struct tcp *tcp, struct tcp_route *r)
+{
+  for (struct neap_link *l = tcp->unidentified.prev; l != &tcp->unidentified; l = l->prev) {
+    struct tcp_connection *c = NEAP_CONTAINER_OF(l, struct tcp_connection, link);
+    if (!neap_addr_equal(&c->addr, &r->addr)) continue;
+    r->output = c;
+    c->route = r;
+    return;
+  }
+}
+
+static void flush_route(struct tcp *tcp, struct tcp_route *r)
+{
+  uint64_t now = neap_now(&tcp->t.layer);
+  if (!r->end) return;
+  /* A member gets a connect first, or an impostor could take its output. */
+  if (!r->output && (r->error || !tcp_member_at(tcp, &r->addr))) borrow_unidentified(tcp, r);
+  if (!r->output && now >= r->retry_at) tcp_connect(tcp, r);
+  while (r->end && is_writable(r)) write_frames(tcp, r);
+  if (!r->end || (r->output && r->output->established)) return;
+  if (!r->output) neap_timer_reduce(&tcp->t.layer, &r->retry_timer, r->retry_at - now);
+  if (has_foreground_frame(r)) neap_timer_promote(r->output ? &r->output->timer : &r->retry_timer);
+}
+
+void tcp_flush(struct neap_transport *t)
+{
+  struct tcp *tcp = (struct tcp *)t;
+  if (tcp->reading) return; /* A turn follows. */
+  t->urgent = false;
+  while (!neap_list_empty(&tcp->dirty)) {
+    struct tcp_route *r = NEAP_CONTAINER_OF(tcp->dirty.next, struct tcp_route, dirty);
+    neap_link_remove(&r->dirty);
+    flush_route(tcp, r);
+  }
+}
+
+void tcp_route_on_greeting(struct tcp *tcp, struct tcp_connection *c)
+{
+  struct neap_transport *t = &tcp->t;
+  struct tcp_route *r = *find_link(tcp, &c->addr);
+  if (!r || r->end) {
+    if (r) mark_dirty(tcp, r);
+    return;
+  }
+  if (!r->output || is_provisional(r->output)) return;
+  /* If the member has restarted, its host answers this list of no messages with a reset. */
+  struct neap_slab *slab = neap_slab_new_exact(neap_world_of(&t->layer), t->mcast_hdr_len);
+  memcpy(slab->at, t->mcast_hdr, t->mcast_hdr_len);
+  neap_packet_end_list(slab->at + t->mcast_hdr_len - sizeof(uint32_t), 0);
+  slab->used = t->mcast_hdr_len;
+  neap_transport_send(t, &r->addr, slab, slab->at, slab->used, NEAP_BACKGROUND);
+  neap_slab_free(neap_world_of(&t->layer), slab);
+}
+
+/* Takes the output from `r`, which closes it if it is of no further use. Otherwise returns it. */
+static struct tcp_connection *release_output(struct tcp *tcp, struct tcp_route *r)
+{
+  struct tcp_connection *c = r->output;
+  if (r->written || !c->established) {
+    tcp_close_connection(tcp, c);
+    return NULL;
+  }
+  c->route = NULL;
+  r->output = NULL;
+  return c;
+}
+
+void tcp_route_on_rejected_packet(struct tcp *tcp, struct tcp_connection *c)
+{
+  /* An answer, such as the challenge of encrypt, must reach the connection that has asked. */
+  struct tcp_route *r = *find_link(tcp, &c->addr);
+  if (!r || !r->output || r->output == c || !is_provisional(r->output)) return;
+  if (tcp_member_at(tcp, &r->addr)) return; /* The output must expire, so that a connect follows. */
+  release_output(tcp, r);
+  mark_dirty(tcp, r);
+}
+
+/* True if the output of `r` wins against a connection that the other side has just opened. */
+static bool wins_simultaneous_connect(const struct tcp *tcp, const struct tcp_route *r)
+{
+  const struct tcp_connection *c = r->output;
+  return c->outgoing && c->established &&
+         neap_now(&tcp->t.layer) - c->opened_at < tcp->connect_timeout &&
+         neap_addr_compare(&tcp->t.physical_addr, &r->addr) > 0;
+}
+
+static void set_spare(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c)
+{
+  r->spare = c;
+  c->route = r;
+  c->heard_at = neap_now(&tcp->t.layer);
+  neap_timer_start(&tcp->t.layer, &c->timer, tcp->connect_timeout);
+}
+
+static void clear_error(struct tcp_route *r)
+{
+  r->error = 0;
+  r->warned = false;
+}
+
+bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
+{
+  struct tcp_route *r = route_to(tcp, &c->addr);
+  if (!r) {
+    tcp_reject(tcp, c, TCP_TOO_MANY);
+    return false;
+  }
+  neap_timer_stop(&c->timer);
+  if (r->spare) tcp_close_connection(tcp, r->spare);
+  if (r->output && wins_simultaneous_connect(tcp, r)) {
+    set_spare(tcp, r, c);
+  } else if (r->output != c) {
+    struct tcp_connection *previous = r->output ? release_output(tcp, r) : NULL;
+    if (previous && !is_provisional(previous)) set_spare(tcp, r, previous);
+    r->output = c;
+    c->route = r;
+  }
+  r->used_at = neap_now(&tcp->t.layer);
+  clear_error(r);
+  mark_dirty(tcp, r);
+  limit_guests(tcp, r);
+  return true;
+}
+
+void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
+{
+  if (!is_provisional(r->output)) clear_error(r);
+  flush_route(tcp, r);
+}
+
+static void back_off(struct tcp *tcp, struct tcp_route *r)
+{
+  uint64_t delay = MIN_BACKOFF << neap_min(r->failures++, 16);
+  r->retry_at = neap_now(&tcp->t.layer) + neap_min(delay, MAX_BACKOFF);
+}
+
+void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c)
+{
+  struct tcp_route *r = c->route;
+  if (c == r->output) {
+    r->output = r->spare;
+    r->written = 0;
+    if (r->output) neap_timer_stop(&r->output->timer);
+    if (c->identified) r->retry_at = r->failures = 0;
+    if (!c->identified && c->established) {
+      clear_error(r);
+      back_off(tcp, r);
+    }
+    mark_dirty(tcp, r);
+  }
+  r->spare = NULL;
+}
+
+/* ---- Failures ---- */
+
+/* Returns the member, or else a peer to which unicasts are failing, that advertises the address of
+ * `r`. Returns NULL for a mere seed, at which no member needs to be listening. */
+static struct neap_peer *expected_peer(const struct tcp *tcp, const struct tcp_route *r)
+{
+  struct neap_peer *peer = tcp_member_at(tcp, &r->addr);
+  const struct neap_addr_entry *p;
+  if (peer) return peer;
+  neap_each_peer (&tcp->t.layer, p)
+    if (p->known && neap_addr_equal(&p->physical_addr, &r->addr) &&
+        p->last_used >= r->failing_since + WARNING_DELAY)
+      peer = p->peer;
+  return peer;
+}
+
+static void warn_unreachable(struct tcp *tcp, struct tcp_route *r)
+{
+  uint64_t now = neap_now(&tcp->t.layer);
+  char name[NEAP_ADDR_TEXT], addr[NEAP_ADDR_TEXT];
+  if (r->warned || now - r->failing_since < WARNING_DELAY) return;
+  struct neap_peer *peer = now >= tcp->unreachable_warning_due ? expected_peer(tcp, r) : NULL;
+  if (!peer) return;
+  r->warned = true;
+  tcp->unreachable_warning_due = now + TCP_WARNING_INTERVAL;
+  neap_warn(&tcp->t.layer, peer, "cannot connect to %.36s at %s: %s", neap_peer_text(peer, name),
+    neap_addr_text(&r->addr, addr), strerror(r->error));
+}
+
+void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error)
+{
+  if (!r->error) r->failing_since = neap_now(&tcp->t.layer);
+  r->error = error;
+  tcp->connect_failures++;
+  back_off(tcp, r);
+  for (; r->end; tcp->dropped_unreachable++) pop_frame(tcp, r);
+  if (error == ECONNREFUSED) neap_transport_on_refused(&tcp->t.layer, &r->addr);
+  warn_unreachable(tcp, r);
+}
+
+/* ---- Inspection ---- */
+
+static const char *state_of(const struct tcp_route *r)
+{
+  if (r->error) return "unreachable";
+  if (!r->output) return "closed";
+  if (!r->output->established) return "connecting";
+  return is_provisional(r->output) ? "unidentified" : "connected";
+}
+
+int tcp_list_connections(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct tcp *tcp = (const struct tcp *)layer;
+  char text[NEAP_ADDR_TEXT];
+  (void)argument;
+  neap_result_list(result, NULL);
+  for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
+    const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
+    struct neap_peer *member = tcp_member_at(tcp, &r->addr);
+    neap_result_record(result, NULL);
+    neap_result_string(result, "address", neap_addr_text(&r->addr, text));
+    struct neap_peer *expected = r->error && !member ? expected_peer(tcp, r) : NULL;
+    if (member) neap_result_peer(result, "member", member);
+    if (expected) neap_result_peer(result, "advertised_by", expected);
+    neap_result_string(result, "state", state_of(r));
+    if (r->output) neap_result_bool(result, "outgoing", r->output->outgoing);
+    neap_result_uint(result, "queued_bytes", r->queued_bytes);
+    neap_result_uint(result, "dropped", r->dropped);
+    if (r->output && r->output->blocked)
+      neap_result_duration(result, "blocked_for", neap_now(layer) - r->blocked_since);
+    if (r->error) {
+      neap_result_string(result, "error", strerror(r->error));
+      neap_result_duration(result, "failing_for", neap_now(layer) - r->failing_since);
+    }
+    neap_result_end(result);
+  }
+  return 0;
+}
+
+void tcp_check_routes(const struct tcp *tcp)
+{
+  uint64_t bytes = 0, connections = tcp->unidentified_connections;
+  for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
+    const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
+    bytes += r->queued_bytes;
+    connections += (uint64_t)(r->output && !is_provisional(r->output)) + (r->spare != NULL);
+    NEAP_ASSERT(!r->written || (r->output && r->end));
+    NEAP_ASSERT(!r->output || r->output->route == r);
+    NEAP_ASSERT(!r->spare || (r->output && r->spare->route == r && r->spare->timer.armed));
+    bool is_waiting = r->output ? !is_writable(r) : r->retry_timer.armed;
+    NEAP_ASSERT(!r->end || is_waiting || !neap_list_empty(&r->dirty));
+  }
+  NEAP_ASSERT(bytes == tcp->queued_bytes && connections == tcp->open_connections);
+  NEAP_ASSERT(tcp->unidentified_connections <= TCP_MAX_UNIDENTIFIED);
+}

@@ -1,0 +1,409 @@
+-- The tcp transport in the simulator. real/tcp_spec.lua covers real sockets.
+
+local build = require "support.build"
+local expect = require "support.expect"
+local ladder = require "neap.debug.ladder"
+local membership = require "support.membership"
+local neap = require "neap"
+local tcp_peer = require "support.tcp_peer"
+local why = require "neap.why"
+
+local TWO, THREE = { "ann", "bob" }, { "ann", "bob", "cho" }
+local ANN, BOB, NOBODY = "10.0.0.1:7800", "10.0.0.2:7800", "10.9.9.9:7800"
+local FAST = 200e6 -- The time in which a crash must lead to a new view, in ns.
+local greeting, multicast = tcp_peer.greeting, tcp_peer.multicast
+
+local TRANSPORT_ONLY = neap.stack(function(s) return s.stack "only" { "Only tcp.", s.tcp {} } end)
+local NO_FD_SOCK = neap.stack(function(s) return s.extend("tcp", { s.remove "fd_sock" }) end)
+
+-- Returns a test body that calls f(group) for several seeds, after `names` have joined. Each
+-- member's messages are in group.bodies[name], and all warnings in group.texts.
+local function with_group(names, options, f)
+  return function()
+    membership.each_seed(options.seeds or 5, function(seed)
+      local group = membership.group { seed = seed, stack = options.stack or "tcp", latency = "1ms",
+        jitter = "500us", with = options.with, log = options.log }
+      group.bodies, group.texts = {}, {}
+      for _, name in ipairs(names) do
+        local bodies = {}
+        group.bodies[name] = bodies
+        group:form { name }
+        group.channels[name]:on("message", function(m) bodies[#bodies + 1] = m.body end)
+        group.channels[name]:on("warning", function(w) table.insert(group.texts, w.text) end)
+      end
+      f(group:agree(names))
+      assert.same({}, group.sim:violations())
+      group:close()
+    end)
+  end
+end
+
+local function tcp(group, name) return group.channels[name].stack.tcp end
+
+local function number(value) return type(value) == "number" and value or value.bytes end
+
+local function total(group, counter)
+  local sum = 0
+  for _, channel in pairs(group.channels) do
+    if channel:is_open() then sum = sum + channel.stack.tcp[counter] end
+  end
+  return sum
+end
+
+local function route(group, name, address)
+  for _, entry in ipairs(tcp(group, name):list_connections()) do
+    if entry.address == address then return entry end
+  end
+end
+
+local function reset_all(group, names)
+  for _, from in ipairs(names) do
+    for _, to in ipairs(names) do group.sim:reset { from = from, to = to } end
+  end
+end
+
+local function body(n, size) return ("%08d"):format(n):rep(size / 8) end
+
+local function flood(group, name, count, size, to)
+  group.sim:spawn(function()
+    for n = 1, count do assert(group.channels[name]:send(body(n, size), { to = to })) end
+  end)
+end
+
+local function assert_received(group, name, count, size)
+  assert.equal(count, #group.bodies[name])
+  for n, received in ipairs(group.bodies[name]) do assert(received == body(n, size), n) end
+end
+
+describe("tcp", function()
+  it("uses one connection per pair, and settles", with_group(THREE, {}, function(group)
+    group:run "5s"
+    flood(group, "ann", 100, 1000)
+    group.sim:settle()
+    for _, name in ipairs(THREE) do
+      assert_received(group, name, 100, 1000)
+      assert.equal(2, tcp(group, name).open_connections)
+    end
+    group:run("2min"):agree(THREE)
+    assert.equal(0, total(group, "disconnects") + total(group, "path_checks") + group.warnings)
+  end))
+
+  it("works over IPv6", with_group(THREE, { with = { tcp = { bind_addr = "::1" } } },
+    function(group)
+      assert.equal("[fd00::2]:7800", tcp(group, "bob"):status().physical_address)
+      flood(group, "bob", 3, 200000)
+      assert_received(group:run "1s", "cho", 3, 200000)
+    end))
+
+  for _, send_queue in ipairs { "8MB", "256kB" } do
+    it("drops nothing in a flood with a send_queue of " .. send_queue,
+      with_group(THREE, { seeds = 2, with = { tcp = { send_queue = send_queue } } }, function(group)
+        flood(group, "ann", 6000, 1000)
+        flood(group, "ann", 6000, 1000, "bob")
+        group:run "20s"
+        assert.equal(12000, #group.bodies.bob)
+        assert.is_true(tcp(group, "ann").send_blocked > 0)
+        assert.equal(0, total(group, "send_dropped"))
+      end))
+  end
+
+  it("loses and repeats nothing when connections reset at any byte (N1)",
+    with_group(THREE, { seeds = 20 }, function(group)
+      group.sim:set { capacity = "5MB" }
+      flood(group, "ann", 150, 20000)
+      flood(group, "bob", 300, 8000, "ann")
+      for round = 1, 100 do
+        group:run(("%dus"):format(3000 + round * 7919 % 20000))
+        reset_all(group, THREE)
+      end
+      group:run("30s"):agree(THREE)
+      assert.equal("ann|2 {ann bob cho}", group:view "cho")
+      assert_received(group, "cho", 150, 20000)
+      assert.equal(450, #group.bodies.ann)
+      assert.is_true(total(group, "disconnects") > 100)
+      for _, counter in ipairs { "rejected_length", "rejected_greeting", "bad_version" } do
+        assert.equal(0, total(group, counter))
+      end
+    end))
+
+  it("keeps a suspect whose answer waits behind a backlog (N3)", with_group(TWO, {}, function(group)
+    group.sim:set { capacity = "300kB" }
+    flood(group, "bob", 100, 20000)
+    reset_all(group:run "100ms", TWO)
+    assert.equal("ann|1 {ann bob}", group:run("30s"):view "bob")
+    assert.is_true(group.channels.ann.stack.verify_suspect.unsuspected > 0)
+  end))
+
+  it("bounds the queue of a member that stops reading, and delays no other (N2)",
+    with_group(THREE, { seeds = 2, with = { tcp = { send_queue = "1MB" },
+      mfc = { max_credits = "8MB" } } }, function(group)
+      local ann = group.channels.ann
+      group.sim:pause "bob"
+      for n = 1, 1000 do
+        assert(ann:send(body(n, 4000), { reliable = false }))
+        group:run "5ms"
+        assert.equal(n, #group.bodies.cho)
+      end
+      local stuck = route(group, "ann", BOB)
+      assert.is_true(stuck.dropped > 700 and stuck.queued_bytes <= 1e6)
+      expect.has(tostring(why.suspected("bob", ann)), "the connection from ann to bob is backed up")
+
+      -- Fill the last bytes with small packets. Heartbeats must still get in.
+      for _ = 1, 100 do
+        ann:send("x", { reliable = false })
+        group:run "1ms"
+      end
+      stuck = route(group, "ann", BOB)
+      group:run "20s"
+      assert.is_true(route(group, "ann", BOB).queued_bytes > math.max(stuck.queued_bytes, 1e6))
+      group.sim:resume "bob"
+      group:run("5s"):agree(THREE)
+      assert.equal(0, number(tcp(group, "ann").queued_bytes))
+      for n = 1, 200 do assert(group.bodies.bob[n] == body(n, 4000)) end
+    end))
+
+  it("closes one of two simultaneous connections without loss", with_group(TWO, {}, function(group)
+    reset_all(group:run "3s", TWO)
+    group:run "1ms"
+    local before = total(group, "connects")
+    for n = 1, 400 do
+      for _, name in ipairs(TWO) do
+        group.channels[name]:send(body(n, 8), { reliable = false, loopback = false })
+      end
+      group:run "10ms"
+    end
+    assert.equal(before + 2, total(group, "connects"))
+    group:run "2s"
+    for _, name in ipairs(TWO) do
+      assert_received(group, name, 400, 8)
+      assert.equal(1, tcp(group, name).open_connections)
+    end
+    assert.is_true(route(group, "bob", ANN).outgoing) -- bob has the higher address.
+  end))
+
+  it("tells 50 leaves from 50 crashes while connections are closed (H16, N3)",
+    with_group(TWO, { seeds = 2, with = { tcp = { idle_timeout = "1s" } } }, function(group)
+      for round = 1, 100 do
+        reset_all(group, TWO) -- ann and bob then connect to each other at the same moment.
+        for _, name in ipairs(TWO) do group.channels[name]:send "hello" end
+        group:run("1500ms"):form { "cho" }
+        reset_all(group, THREE)
+        group:run("1500ms"):agree(THREE)
+        if round % 2 == 1 then group:leave "cho" else group.sim:kill "cho" end
+        group:wait(TWO, FAST)
+        group:run "1s"
+        assert.equal(("ann|%d {ann bob}"):format(1 + 2 * round), group:view "ann")
+        assert.equal(math.ceil(round / 2), group:gms("ann").leaves)
+        assert.equal(math.floor(round / 2), group:gms("ann").exclusions)
+      end
+      assert.same({}, group.texts)
+    end))
+
+  it("reaps idle connections of non-members only",
+    with_group(TWO, { with = { tcp = { idle_timeout = "1s" } } }, function(group)
+      local guest = tcp_peer.new(group.sim, "eve"):connect(ANN, greeting(NOBODY) .. multicast "hi")
+      group:run "900ms"
+      assert.is_true(guest:is_open())
+      group:run "1min"
+      assert.is_false(guest:is_open())
+      assert.equal(tcp_peer.CLOSE, guest:input():sub(-4))
+      assert.equal(1, total(group, "reaped"))
+    end))
+
+  it("admits a member that restarts after a power loss", with_group(THREE, {}, function(group)
+    group:run("3s"):kill("cho"):form { "cho" }
+    assert.equal("ann", group.channels.cho:view().members[1])
+    group:wait(THREE, 60e9)
+  end))
+
+  it("resumes soon after a long cut", with_group(TWO, {}, function(group)
+    group.sim:partition({ "ann" }, { "bob" })
+    flood(group, "ann", 10, 1000)
+    group:run "27s" -- TCP alone would next retransmit after 51 s.
+    expect.has(table.concat(group.texts), "cannot connect to bob at " .. BOB .. ": ")
+    assert.is_true(#group.texts <= 2)
+    expect.has(tostring(why.suspected("bob", group.channels.ann)), "ann cannot connect to bob at")
+    group.sim:heal()
+    assert.equal("connected", route(group:run "3s", "ann", BOB).state)
+    assert_received(group:run "30s", "bob", 10, 1000)
+    assert.equal("ann|1 {ann bob}", group:view "bob")
+  end))
+
+  it("merges after a partition", with_group(THREE, {}, function(group)
+    group.sim:partition({ "ann" }, { "bob", "cho" })
+    group:run("3min"):agree({ "bob", "cho" }).sim:heal()
+    group:wait(THREE, 30e9)
+  end))
+
+  it("backs off from a port that refuses connections", with_group(TWO, {}, function(group)
+    group.sim:set { firewall = "reject_tcp" }
+    reset_all(group, TWO)
+    local before = tcp(group, "ann").connect_failures
+    for _ = 1, 100 do
+      group.channels.ann:send("x", { reliable = false })
+      group:run "1ms"
+    end
+    assert.is_true(tcp(group, "ann").connect_failures - before <= 4)
+  end))
+
+  it("follows a member to its new address", with_group(THREE, {}, function(group)
+    group.sim:interface("bob", { address = "10.0.7.7" })
+    flood(group, "ann", 10, 1000)
+    assert_received(group:run "15s", "bob", 10, 1000)
+    assert.equal("connected", route(group, "ann", "10.0.7.7:7800").state)
+    assert.equal("ann|2 {ann bob cho}", group:run("2min"):view "bob")
+  end))
+
+  it("takes the next port, and names the port if none is free", function()
+    local sim = neap.sim {}
+    local function join(group, port_range)
+      return sim:join(group, { stack = TRANSPORT_ONLY, name = "ann",
+        with = { tcp = { port_range = port_range } } })
+    end
+    assert.equal(7800, join("a", 0).tcp.local_port)
+    assert.equal(7801, join("b", 1).tcp.local_port)
+    local ok, problem, _, detail = pcall(join, "c", 1)
+    expect.has(ok and detail or problem, "10.0.0.1:7801: address in use")
+    sim:close()
+  end)
+end)
+
+describe("an unidentified tcp connection", function()
+  local ONLY_GREETS = greeting(BOB) .. tcp_peer.frame "garbage"
+
+  it("gets no output while there is a working one", with_group(TWO, {}, function(group)
+    local impostor = tcp_peer.new(group:run("3s").sim, "eve"):connect(ANN, ONLY_GREETS)
+    flood(group, "ann", 10, 1000)
+    assert_received(group:run "20ms", "bob", 10, 1000)
+    group:run "3s"
+    assert.equal(tcp_peer.CLOSE, impostor:input())
+    assert.equal(1, tcp(group, "ann").rejected_timeout)
+    assert.equal(1, total(group, "connects"))
+  end))
+
+  it("carries a member's output only while it cannot be reached",
+    with_group(TWO, { stack = NO_FD_SOCK }, function(group)
+      local eve = tcp_peer.new(group:run("3s").sim, "eve")
+      -- Returns what an impostor that keeps connecting receives.
+      local function intercept(text)
+        local connections, input = {}, ""
+        for n = 1, 8 do
+          connections[n] = eve:connect(ANN, ONLY_GREETS)
+          group.channels.ann:send(text)
+          group:run "500ms"
+        end
+        for _, connection in ipairs(connections) do input = input .. connection:input() end
+        return input
+      end
+      group.sim:pause "bob" -- Keeps bob from connecting to ann.
+      reset_all(group, TWO)
+      assert.not_matches("first", intercept "first")
+      group.sim:set { from = "ann", to = "bob", firewall = "reject_tcp" }
+      reset_all(group, TWO)
+      assert.matches("second", intercept "second")
+      group.sim:set { from = "ann", to = "bob", firewall = "none" }
+      intercept "third"
+      assert.equal("connected", route(group, "ann", BOB).state)
+    end))
+
+  it("makes the member probe its old connection", with_group(TWO, {}, function(group)
+    local eve = tcp_peer.new(group:run("3s").sim, "eve")
+    group:kill "bob".sim:join("other", { name = "bob", stack = "bare" }) -- The host is up again.
+    eve:connect(ANN, greeting(BOB))
+    assert.equal(1, tcp(group, "ann").disconnects)
+  end))
+
+  it("is closed if it sends garbage, with one log record per cause (H34)",
+    with_group(TWO, {}, function(group)
+      local eve, ann, reasons = tcp_peer.new(group.sim, "eve"), tcp(group, "ann"), {}
+      neap.log.configure { level = "warning", sink = function(line)
+        reasons[#reasons + 1] = line:find "closed a connection" and line or nil
+      end }
+      finally(function() neap.log.configure { level = false, sink = false } end)
+      local slow = eve:connect(ANN, "b")
+      for _ = 1, 5 do
+        for _, bytes in ipairs { "GET / HTTP/1.1\r\n\r\n", "\22\3\1\2\0\1\0\1\252\3\3",
+          "\127\255\255\255", "bela\41\70\255\255", greeting(NOBODY) .. tcp_peer.u32(40e6),
+          greeting(NOBODY) .. tcp_peer.u32(200e3), greeting(NOBODY) .. tcp_peer.u32(0) } do
+          assert.is_false(eve:connect(ANN, bytes):is_open())
+        end
+        eve:connect(ANN):close()
+      end
+      for byte in ("ela\41"):gmatch "." do slow:write(byte).sim:run "1s" end
+      assert.is_false(slow:is_open())
+      assert.same({ 20, 15, 1, 1 },
+        { ann.rejected_greeting, ann.rejected_length, ann.rejected_timeout, ann.open_connections })
+      assert.equal(3, #reasons)
+      expect.has(reasons[1], "10.0.0.3")
+      assert.equal("ann|1 {ann bob}", group:run("1min"):view "bob")
+    end))
+
+  it("gives way to newer ones, so that a flood keeps no member out",
+    with_group(TWO, { with = { tcp = { connect_timeout = "1min" } } }, function(group)
+      local eve = tcp_peer.new(group.sim, "eve")
+      for n = 1, 200 do eve:connect(ANN, n % 2 == 0 and ONLY_GREETS or nil) end
+      assert.equal(64, tcp(group, "ann").unidentified_connections)
+      group:form({ "cho" }):agree(THREE)
+      assert.equal(0, total(group, "disconnects"))
+    end))
+end)
+
+describe("tcp input", function()
+  local function receiver()
+    local sim, bodies = neap.sim {}, {}
+    sim:join("chat", { stack = TRANSPORT_ONLY, name = "ann", with = { tcp = { max_frame = "1MB" } },
+      on = { message = function(m) bodies[#bodies + 1] = m.body end } })
+    finally(function() sim:close() end)
+    return sim, bodies
+  end
+
+  it("may have frames larger than any that Neap sends, up to max_frame", function()
+    local sim, bodies = receiver()
+    local connection = tcp_peer.new(sim, "eve"):connect(ANN, greeting(NOBODY))
+    local sizes = { 70000, 8, 65480, 65536, 900000, 8 }
+    for n, size in ipairs(sizes) do connection:write(multicast(body(n, size))) end
+    for n, size in ipairs(sizes) do assert(bodies[n] == body(n, size), n) end
+    assert.is_true(connection:is_open())
+    assert.is_false(connection:write(tcp_peer.u32(1e6 + 1)):is_open())
+  end)
+
+  it("ends at a close frame", function()
+    local sim, bodies = receiver()
+    local bytes = greeting(NOBODY) .. multicast "a" .. tcp_peer.CLOSE .. multicast "b"
+    assert.is_false(tcp_peer.new(sim, "eve"):connect(ANN, bytes):is_open())
+    assert.same({ "a" }, bodies)
+  end)
+
+  it("comes from a limited number of non-members", function()
+    local sim = receiver()
+    local hosts, connections = { tcp_peer.new(sim, "eve"), tcp_peer.new(sim, "fay") }, {}
+    for n = 1, 300 do
+      connections[n] = hosts[n % 2 + 1]:connect(ANN, greeting("10.9.9.9:" .. n) .. multicast "a")
+    end
+    for n = 1, 300 do assert.equal(n > 300 - 256, connections[n]:is_open()) end
+  end)
+end)
+
+describe("the simulator's tools over tcp", function()
+  it("drop, delay and duplicate messages by rule", with_group(TWO, {}, function(group)
+    group.sim:drop { from = "ann", to = "bob", body = "b" }
+    group.sim:delay { from = "ann", to = "bob", body = "a", by = "10ms" }
+    group.sim:duplicate { from = "ann", to = "bob", body = "c" }
+    for text in ("abc"):gmatch "." do group.channels.ann:send(text, { reliable = false }) end
+    assert.same({ "c", "c", "a" }, group:run("1s").bodies.bob)
+  end))
+
+  it("show frames in a ladder and in a capture", function()
+    local path = build.write("tcp.pcapng", "")
+    local sim = neap.sim { log = 1000 }
+    sim:capture(path)
+    for _, name in ipairs(TWO) do
+      sim:join("chat", { stack = "tcp", name = name })
+      sim:run "2s"
+    end
+    sim:capture(false)
+    assert.matches("JOIN_REQ", ladder.text(sim:log(), TWO):upper())
+    assert.matches("JOIN_REQ", (build.run(build.neap .. " decode " .. path)):upper())
+    sim:close()
+  end)
+end)
