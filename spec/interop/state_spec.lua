@@ -94,6 +94,18 @@ interop.each("state", function(setting)
     cluster:assert_no_strays()
   end)
 
+  it("is followed by the last multicasts of a Neap provider that falls silent", function()
+    local n1, j1 = cluster.n1, cluster.j1
+    n1:provide_state { size = LARGE } -- The multicasts overtake it, so j1 has to refetch them.
+    local before = n1:get("state_transfer", "states_sent")
+    local fetched = j1:request("get_state", { from = n1, timeout_ms = 60000 })
+    cluster:await(60, function() return n1:get("state_transfer", "states_sent") > before end,
+      "no response")
+    local stream = n1:send { count = 5 }
+    assert(fetched(120))
+    cluster:await_delivery(stream)
+  end)
+
   it("reaches a JGroups member that has joined through Neap #short", function()
     cluster.j2:leave()
     if setting.role == "joiner" then cluster.j1:leave() end

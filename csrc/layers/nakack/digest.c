@@ -474,6 +474,7 @@ static void update_hold_limits(struct nakack *n)
     s->hold_limit = nakack_hold_limit(n, s->peer);
     nakack_on_progress(n, s);
   }
+  nakack_update_announce_timer(n);
 }
 
 void nakack_hold(

@@ -491,7 +491,8 @@ bool nakack_solicits_acks(const struct nakack *n);
 bool nakack_may_request_acks(const struct nakack *n);
 
 /* Returns true if there is reason to announce the highest sent seqno, because another member has
- * not acked it yet. Returns false if xmit_interval is 0, which disables timed announcements. */
+ * not acked it yet, or a JGroups member may need it again. Returns false if xmit_interval is 0,
+ * which disables timed announcements. */
 bool nakack_announcement_needed(const struct nakack *n);
 
 /* Multicasts the highest sent seqno, so that receivers can detect lost messages. If the send window

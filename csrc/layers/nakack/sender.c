@@ -192,6 +192,8 @@ bool nakack_may_request_acks(const struct nakack *n)
 bool nakack_announcement_needed(const struct nakack *n)
 {
   if (!n->layer.view || n->sender.min_acked == UINT64_MAX || !n->config.xmit_interval) return false;
+  /* A JGroups member that installs a state forgets later messages, even those that it has acked. */
+  if (!n->all_neap && n->own->hold_limit < n->own->win.high) return true;
   return neap_seqno_after(n->own->win.high, n->sender.min_acked);
 }
 

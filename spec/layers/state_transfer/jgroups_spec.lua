@@ -256,6 +256,26 @@ describe("a Neap provider with a JGroups requester", function()
     assert.equal(0, holds(g))
   end)
 
+  it("announces acked multicasts that the state lacks, as the requester forgets them", function()
+    local g = mixed_group { nakack = { retransmission = "ack" } }
+    g.ann:on("state_request", function()
+      g.ann:send "m1"
+      neap.sleep "500ms"
+      return "abc"
+    end)
+    request(g)
+    g.sim:run "450ms"
+    assert.same({ "m1" }, fay.received)
+    assert.equal(1, #fay.state_inbox)
+    local before = g.ann.nakack.announcements_sent
+    g.sim:run "3s"
+    assert.is_true(g.ann.nakack.announcements_sent > before)
+    g.sim:run "3s"
+    before = g.ann.nakack.announcements_sent
+    g.sim:run "20s"
+    assert.equal(before, g.ann.nakack.announcements_sent)
+  end)
+
   it("serves further requests meanwhile, with at most two such holds", function()
     local g = mixed_group()
     g.ann:on("state_request", function() return "abc" end)
