@@ -73,6 +73,13 @@ static inline bool neap_addr_same_host(const struct neap_addr *a, const struct n
   return neap_addr_equal(a, &other);
 }
 
+/* Returns true for an IP multicast address with a port. */
+static inline bool neap_addr_is_group(const struct neap_addr *a)
+{
+  return a->kind == NEAP_ADDR_IP && a->port &&
+         (a->size == 4 ? (a->bytes[0] & 0xf0) == 0xe0 : a->bytes[0] == 0xff);
+}
+
 /* Returns -1, 0 or 1 if `a` sorts before, with or after `b`. UUIDs compare as two signed 64-bit
  * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
 int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);

@@ -345,13 +345,18 @@ static bool can_skip_response(const struct discovery *d)
   return d->round.running && !d->layer.view && (will_request_again || d->round.found_coordinator);
 }
 
+bool discovery_is_other_cluster(const struct discovery *d, const struct neap_ping_hdr *hdr)
+{
+  const char *cluster = d->layer.stack->cluster;
+  return hdr->cluster.at && (hdr->cluster.len != strlen(cluster) ||
+                              memcmp(hdr->cluster.at, cluster, hdr->cluster.len));
+}
+
 static void on_request(struct discovery *d, struct neap_msg *m, const struct neap_ping_hdr *hdr,
   const struct neap_ping_record *record)
 {
-  const char *cluster = d->layer.stack->cluster;
   d->requests_received++;
-  if (hdr->cluster.at &&
-      (hdr->cluster.len != strlen(cluster) || memcmp(hdr->cluster.at, cluster, hdr->cluster.len))) {
+  if (discovery_is_other_cluster(d, hdr)) {
     d->dropped_wrong_cluster++;
     return;
   }
@@ -384,7 +389,8 @@ static void on_response(
   if (record->bits & PING_COORDINATOR) on_coordinator_found(d);
 }
 
-static void read_message(struct discovery *d, struct neap_msg *m, const struct neap_ping_hdr *hdr)
+void discovery_read_message(
+  struct discovery *d, struct neap_msg *m, const struct neap_ping_hdr *hdr)
 {
   struct neap_records it = neap_records_of((struct neap_slice){m->body, m->len});
   struct neap_ping_record record;
@@ -465,7 +471,7 @@ void discovery_up(struct neap_layer *layer, struct neap_batch *batch)
       continue;
     }
     if (hdr->type == NEAP_PING_REQUEST || hdr->type == NEAP_PING_RESPONSE)
-      read_message(d, m, hdr);
+      discovery_read_message(d, m, hdr);
     else
       d->malformed++;
     neap_msg_free(m);

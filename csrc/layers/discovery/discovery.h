@@ -232,10 +232,18 @@ bool discovery_describe(
 /* Returns true if the running round has heard of the peer. */
 bool discovery_is_found(const struct discovery *d, const struct discovery_peer *entry);
 
+/* Returns true if a request names a cluster other than this member's. */
+bool discovery_is_other_cluster(const struct discovery *d, const struct neap_ping_hdr *hdr);
+
+/* Handles the request or response `m`, which is borrowed and has the header `hdr`. */
+void discovery_read_message(
+  struct discovery *d, struct neap_msg *m, const struct neap_ping_hdr *hdr);
+
 /* Multicasts this member's record, without asking Neap members for a response. */
 void discovery_announce(struct discovery *d);
 
-/* Gives the running round, if any, its full timeout from now on, and repeats its request. */
+/* Gives the running round, if any, its full timeout from now on, and repeats its request. Called
+ * when the first refresh has results. */
 void discovery_on_first_seeds(struct discovery *d);
 
 /* ---- referral.c ---- */

@@ -53,16 +53,10 @@ struct udp {
   uint64_t loopback_due;    /* Time at which loopback_timer should fire. */
 };
 
-static bool is_multicast(const struct neap_addr *a)
-{
-  return a->kind == NEAP_ADDR_IP && a->port &&
-         (a->size == 4 ? (a->bytes[0] & 0xf0) == 0xe0 : a->bytes[0] == 0xff);
-}
-
 static const char *validate_group(const char *text)
 {
   struct neap_addr addr;
-  bool valid = neap_addr_parse(text, &addr) && is_multicast(&addr);
+  bool valid = neap_addr_parse(text, &addr) && neap_addr_is_group(&addr);
   return valid ? NULL : "a multicast address and port such as \"239.7.7.7:7600\"";
 }
 

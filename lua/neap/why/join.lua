@@ -5,6 +5,7 @@
 
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
+local discovery = require "neap.why.discovery"
 local flush = require "neap.why.flush"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
@@ -99,7 +100,7 @@ local function add_network_hints(answer, snapshot, channel)
   local is_loopback = add_loopback(answer, snapshot, channel)
   if not group_address(snapshot, channel) then
     local transport = snapshot:transport(channel)
-    answer:suggest("check that %s:list_seeds() has the address of a running member", transport)
+    discovery.suggest(answer, snapshot, channel)
     if not is_loopback then
       answer:suggest("check that firewalls allow %s to %s.bind_port", transport:upper(), transport)
     end
@@ -172,6 +173,7 @@ function join.explain(snapshot, channel)
   -- On a real network, a lone member cannot tell whether it is the first or is cut off.
   if not answer.stuck and (snapshot.sim or #channel:view().members > 1) then
     add_loopback(answer, snapshot, channel)
+    discovery.add_problems(answer, snapshot, channel)
     -- Without a merge layer, a member cannot see subgroups in other processes.
     if not snapshot:layer_name(channel, "merge") and not snapshot.sim then
       merge.explain(answer, snapshot, channel)
@@ -189,11 +191,7 @@ function join.explain(snapshot, channel)
   answer:add_findings(member.findings(snapshot, channel, channel.name))
   add_other_clusters(answer, snapshot, channel)
   add_same_cluster(answer, snapshot, channel)
-  if snapshot:layer_name(channel, "ping") then
-    answer:add("discovery requests sent: %d, responses received: %d",
-      snapshot:number(channel, "ping", "requests_sent"),
-      snapshot:number(channel, "ping", "responses_received"))
-  end
+  discovery.explain(answer, snapshot, channel)
   add_dropped_packets(answer, snapshot, channel)
   local has_cause = #answer.try > merge_hints or merge.is_pending(snapshot, channel)
   if not snapshot.sim and not has_cause then add_network_hints(answer, snapshot, channel) end

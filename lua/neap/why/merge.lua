@@ -48,7 +48,7 @@ end
 function merge.explain(answer, snapshot, channel)
   if not snapshot:layer_name(channel, "merge") then
     answer:add "its stack has no merge layer, so subgroups and excluded members stay apart"
-    answer:suggest "add merge {} to the stack above ping, or leave and join again"
+    answer:suggest "add merge {} to the stack above discovery, or leave and join again"
   end
   for _, subgroup in ipairs(snapshot:inspect(channel, "merge", "subgroups")) do
     add_subgroup(answer, snapshot, channel, subgroup)

@@ -1,0 +1,84 @@
+-- What holds for every source of seeds, including one in Lua.
+
+local discovery = require "support.discovery"
+local neap = require "neap"
+local seeds = require "support.seeds"
+local why = require "neap.why"
+
+local NAMES = { "ann", "bob", "cho", "dee" }
+local LAYERS = {
+  { "tcpping", { initial_hosts = "group.test" } },
+  { "dns_ping", { dns_query = "group.test" } },
+  { "file_ping", { location = "/shared" } },
+  { "mping", {} },
+}
+
+-- Starts four members at once under loss, splits and heals them, and replaces the coordinator.
+local function run_scenario(layer, options)
+  options.latency, options.loss = "1ms", 0.05
+  local group = discovery.group(layer[1], layer[2], options)
+  group.sim:dns { name = "group.test", records = { "ann", "bob" }, delay = "30ms" }
+  for _, name in ipairs(NAMES) do group:join(name) end
+  group:wait(NAMES, 60e9)
+  group.sim:partition({ "ann", "bob" }, { "cho", "dee" })
+  group:wait({ "cho", "dee" }, 60e9)
+  group.sim:heal()
+  group:wait(NAMES, 60e9)
+  group:kill("ann"):join("eve"):wait({ "bob", "cho", "dee", "eve" }, 60e9)
+  local hash = group.sim:hash()
+  group:close()
+  return hash
+end
+
+describe("a discovery layer", function()
+  for _, layer in ipairs(LAYERS) do
+    for _, transport in ipairs { "udp" } do
+      it(("%s over %s forms and heals a group, reproducibly"):format(layer[1], transport),
+        function()
+          seeds.each(10, function(seed)
+            assert.equal(run_scenario(layer, { seed = seed, transport = transport }),
+              run_scenario(layer, { seed = seed, transport = transport }))
+          end)
+        end)
+    end
+  end
+
+  it("asks a seed from a Lua layer at once", function()
+    local function add_seed(self) self:event_down("add_seed", { addr = "10.0.0.1:7800" }) end
+    local source = neap.layer "late_seed" {
+      doc = "Supplies a seed in the middle of the first discovery round.",
+      open = function(self) self:after("10ms", add_seed) end,
+    }
+    local group = discovery.group("tcpping", {}, { above = source {}, latency = "1ms" })
+    group:form({ "ann" }):join("bob"):wait({ "ann", "bob" }, 40e6)
+    group:close()
+  end)
+end)
+
+describe("why, for a member that is alone,", function()
+  local function explain(group, name) return tostring(why.not_joined(group.channels[name])) end
+
+  it("lists the seeds that it has tried and the names that have failed", function()
+    local group = discovery.group("tcpping", { initial_hosts = "10.9.9.9,typo", port_range = 0 })
+    local text = explain(group:form { "ann", "bob" }, "bob")
+    assert.matches("seeds tried: 10.9.9.9:7800\n", text, 1, true)
+    assert.matches("tcpping: cannot resolve typo: Domain name not found", text, 1, true)
+    group:close()
+  end)
+
+  it("says that it is waiting for the name server", function()
+    local group = discovery.group("dns_ping", { dns_query = "group.test" })
+    group.sim:dns { name = "group.test", answer = false }
+    local text = explain(group:join("ann"):run "2s", "ann")
+    assert.matches("dns_ping is still looking up its seeds", text)
+    assert.matches("dns_ping has no seeds", text)
+    group:close()
+  end)
+
+  it("notices that another member has a different discovery layer", function()
+    local group = discovery.group("mping", {}):form { "ann" }
+    group.stack = discovery.stack("tcpping", {})
+    assert.matches("ann uses mping, but bob uses tcpping", explain(group:form { "bob" }, "bob"))
+    group:close()
+  end)
+end)
