@@ -141,6 +141,33 @@ for _, members in ipairs { 2, 4, 8, 16 } do
   end)
 end
 
+-- ---- TCP and encryption -------------------------------------------------------------------------
+
+-- The JVMs keep the default ports, which tcp.xml does not let a system property change.
+local tcp = { program = "c", base = "tcp", seconds = 1,
+  edit = 'tcp { bind_port = 8800 }, tcpping { initial_hosts = "127.0.0.1[8800]" }' }
+local jgroups_tcp = { program = "jgroups", config = "tcp.xml", seconds = 1 }
+add_row("api stacks", "tcp 1kB C", { tcp }, function(series)
+  local figures = rate_figures(series)
+  table.insert(figures, { "peak_MB", series:max "peak_rss" / MILLION, 64 })
+  return figures
+end)
+add_row("api stacks", "tcp 1kB JGroups", { jgroups_tcp }, rate_figures)
+add_row("api stacks", "tcp 1kB C vs JGroups", { tcp, jgroups_tcp }, jgroups_ratio(2))
+
+local secure = { program = "c", base = "secure", seconds = 1 }
+local cipher = { measure = group.measure_cipher, seconds = 0.25 }
+function cipher.prepare(series_of) cipher.size = math.floor(series_of(secure):median "packet") end
+
+add_row("api stacks", "secure 1kB C", { flood.c, secure, cipher }, function(lan, series, bare)
+  -- A multicast is sealed once, and opened by every member but its sender.
+  local cipher_cpu = bare:median "seal" + (secure.members - 1) * bare:median "open"
+  local cpu, lan_cpu = cpu_per_byte(series, secure.size), cpu_per_byte(lan, flood.c.size)
+  return { { "M/s", series:median "rate" / MILLION }, { "packet_B", cipher.size },
+    { "ns/B", cpu * 1e9 }, { "lan_ns/B", lan_cpu * 1e9 }, { "cipher_ns/B", cipher_cpu * 1e9 },
+    { "cpu_vs_sum", cpu / (lan_cpu + cipher_cpu), 1.2 } }
+end)
+
 -- ---- Latency ------------------------------------------------------------------------------------
 
 local function latency_figures(series, max_p50_us)

@@ -69,6 +69,16 @@ describe("a benchmark group #once", function()
     assert_positive(result, "rate", "retained", "peak_rss")
   end)
 
+  it("measures the tcp stack", function()
+    assert_positive(measure { program = "c", base = "tcp", members = 3 }, "rate", "peak_rss")
+  end)
+
+  it("measures the secure stack, and the bare cipher at its packet size", function()
+    local result = measure { program = "c", base = "secure" }
+    assert_positive(result, "rate", "cores", "packet")
+    assert_positive(group.measure_cipher { size = result.packet, seconds = 0.01 }, "seal", "open")
+  end)
+
   it("measures raw UDP", function()
     assert_positive(measure { program = "raw", seconds = 0.5 }, "rate", "cores")
     assert_positive(measure { program = "raw", workload = "echo", seconds = 0.5 }, "p50")

@@ -95,6 +95,7 @@ function Group:spawn(case, rank, program)
   process.is_wrapped = os.getenv "WRAP" and PROGRAMS[case.program] and case.program ~= "raw"
     and rank == tonumber(os.getenv "RANK" or 1)
   local command = table.concat({
+    self.key_file and "env NEAP_KEY_FILE=" .. self.key_file or "",
     self.net and "nsenter --net=" .. self.net:path(host) or "",
     case.cpus and "taskset -c " .. (rank - 1) % case.cpus or "",
     process.is_wrapped and os.getenv "WRAP" or "",
@@ -149,6 +150,11 @@ function Group:start(case, program)
   if case.hosts then
     networks[case.members] = networks[case.members] or create_hosts(case.members)
     self.net = networks[case.members]
+  end
+  if case.base == "secure" then
+    self.key_file = self.dir .. "/key"
+    local text, code = build.run(("'%s' keygen %s"):format(build.neap, self.key_file))
+    if code ~= 0 then error(text, 0) end
   end
   self:spawn(case, 1, program)
   self:await(1, "joined", 1)
@@ -221,7 +227,8 @@ end
 
 --- Runs a case once. Raises an error if a member fails or misses a message.
 ---@return table result `rate` in messages/s, `cores`, `drops`, `p50` and `p99` in seconds,
----  `retained` in messages, and `rss` and `peak_rss` in bytes, as far as the workload reports them
+---  `retained` in messages, and `packet`, `rss` and `peak_rss` in bytes, as far as the workload
+---  reports them
 function group.measure(case)
   with_defaults(case)
   if case.program == "jgroups" then return measure_jgroups(case) end
@@ -232,6 +239,14 @@ function group.measure(case)
   end)
   members:stop()
   return ok and result or error(result, 0)
+end
+
+--- Measures the bare cipher on packets of `case.size` bytes. Raises an error on failure.
+---@return table result `seal` and `open`, in CPU seconds per byte
+function group.measure_cipher(case)
+  local text, code = build.run(("'%s/bench/cipher' %s")
+    :format(build.dir, format_options(with_defaults(case))))
+  return code == 0 and group.parse(text) or error(text, 0)
 end
 
 --- Stops the JVMs and removes the networks that group.measure has kept for later runs.

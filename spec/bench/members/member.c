@@ -89,17 +89,32 @@ static void on_start(const struct neap_message *message)
   start_cpu = harness_cpu();
 }
 
+static double attribute(const char *path)
+{
+  double value;
+  check(neap_get_number(self, path, &value), "get");
+  return value;
+}
+
+/* Prints the socket's drops and the mean size of the packets sent, unless the transport is TCP. */
+static void print_udp_metrics(void)
+{
+  double packets;
+  if (neap_get_number(self, "udp.packets_sent", &packets) < 0) return;
+  printf(" drops=%g packet=%g", attribute("udp.receive_overflow"),
+    attribute("udp.bytes_sent") / packets);
+}
+
 static void on_end(void)
 {
-  char drops[32];
   if (!ends++) {
     double seconds = harness_now() - start_time;
     rate = (double)delivered / seconds;
     cores = (harness_cpu() - start_cpu) / seconds;
   }
   if (ends < senders) return;
-  check(neap_get(self, "udp.receive_overflow", drops, sizeof drops), "get");
-  printf("result rate=%g cores=%g drops=%g", rate, cores, atof(drops));
+  printf("result rate=%g cores=%g", rate, cores);
+  print_udp_metrics();
   if (samples_retained) printf(" retained=%g", retained);
   harness_print_latencies();
 }
