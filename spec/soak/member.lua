@@ -1,6 +1,6 @@
 -- A member process of the network soak test. It writes the log that logs.lua describes to stdout.
 --
---     neap run spec/soak/member.lua NAME SEED STOP_FILE
+--     neap run spec/soak/member.lua STACK NAME SEED STOP_FILE
 --
 -- It sends and switches modes until STOP_FILE exists, and then stays in the group until killed.
 
@@ -10,13 +10,12 @@ local json = require "dkjson"
 local neap = require "neap"
 local now = require("support.netns").now
 
-local name, seed, stop_file = ...
+local stack, name, seed, stop_file = ...
 local rng = require("swarm.rng").new(tonumber(seed))
 
 -- Short timeouts fit many exclusions and merges into a run.
 local SETTINGS = {
-  udp = { interface = "eth0" }, fd_all = { timeout = "4s" },
-  merge = { max_interval = "3s", max_backoff = "6s" },
+  fd_all = { timeout = "4s" }, merge = { max_interval = "3s", max_backoff = "6s" },
 }
 local BURST_MESSAGES = 300 -- About 1 MB, which fills the queue of a rate limit many times over.
 
@@ -69,7 +68,7 @@ local function switch_modes(channel)
 end
 
 neap.run(function()
-  local channel = neap.assert(neap.join("soak", { stack = "lan", name = name, with = SETTINGS,
+  local channel = neap.assert(neap.join("soak", { stack = stack, name = name, with = SETTINGS,
     on = {
       message = on_message,
       view = function(view) log("view", json.encode(view)) end,

@@ -1,6 +1,8 @@
 -- Soak test: five processes on separate hosts (network namespaces, MTU 1500) under random faults.
 --
---     neap run spec/soak/network.lua [SECONDS [SEED]]
+--     neap run spec/soak/network.lua [STACK [SECONDS [SEED]]]
+--
+-- STACK is lan, tcp or secure. For tcp, the network drops all IP multicasts.
 --
 -- Each round applies a few faults together for a random time, and then lets the group recover for a
 -- random time, which is often too short. In the end the members must share one view, their logs
@@ -20,13 +22,28 @@ local HOSTS = { "ann", "bob", "cho", "dee", "eve", mtu = 1500 }
 local MAX_RSS = 64e6
 local RECOVERY_SECONDS = 90
 
-local seconds, seed = tonumber(arg[1]) or 600, tonumber(arg[2]) or os.time() % 1e6
+local stack = arg[1] or "lan"
+local seconds, seed = tonumber(arg[2]) or 600, tonumber(arg[3]) or os.time() % 1e6
 local rng = require("swarm.rng").new(seed)
 local members, violations, journal, fault_counts, peak_rss = {}, {}, {}, {}, 0
 
 local function start(net, host)
-  members[host] = net:spawn(host, ("%s run spec/soak/member.lua %s %d %s/stop")
-    :format(build.neap, host, seed + #net.processes, net.dir))
+  local addresses = {}
+  for index, other in ipairs(HOSTS) do addresses[index] = net:address(other) .. ":7800" end
+  -- Any line from the logger is a violation, and suspicions are logged as warnings.
+  local variables = ("NEAP_LOG=error NEAP_INTERFACE=eth0 NEAP_HOSTS=%s NEAP_KEY_FILE=%s/key")
+    :format(table.concat(addresses, ","), net.dir)
+  members[host] = net:spawn(host, ("env %s %s run spec/soak/member.lua %s %s %d %s/stop")
+    :format(variables, build.neap, stack, host, seed + #net.processes, net.dir))
+end
+
+-- What each stack needs before the members start.
+local PREPARATIONS = { lan = function() end }
+
+function PREPARATIONS.tcp(net) net:drop_multicast() end
+
+function PREPARATIONS.secure(net)
+  net:run(HOSTS[1], ("%s keygen %s/key"):format(build.neap, net.dir))
 end
 
 -- Records the peak memory of a member, which must still be running.
@@ -120,6 +137,7 @@ local function await_stable_view(net)
 end
 
 local function run(net)
+  PREPARATIONS[stack](net)
   for _, host in ipairs(HOSTS) do start(net, host) end
   net:await(RECOVERY_SECONDS, have_one_view, "the group did not form")
   local deadline = netns.now() + seconds
@@ -140,10 +158,15 @@ local function describe_counts(counts)
 end
 
 io.stdout:setvbuf "line"
+if not PREPARATIONS[stack] then
+  io.stderr:write(("soak: STACK must be one of %s; got '%s'\n")
+    :format(table.concat(keys.sorted(PREPARATIONS), ", "), stack))
+  os.exit(2)
+end
 if netns.unavailable() then return print("network soak skipped: " .. netns.unavailable()) end
-print(("network soak: %d s, seed %d"):format(seconds, seed))
+print(("network soak: stack %s, %d s, seed %d"):format(stack, seconds, seed))
 
-local list, directory = {}, ("soak-%d/"):format(seed)
+local list, directory = {}, ("soak-%s-%d/"):format(stack, seed)
 netns.with(HOSTS, function(net)
   local ok, problem = pcall(run, net)
   if not ok then table.insert(violations, problem:match "[^\n]*") end

@@ -201,6 +201,14 @@ function Net:lose(probability, link)
   add_rules(self, drop_rule(self, link or {}, expression))
 end
 
+--- Makes the bridge stop forwarding multicasts for good, as in most cloud networks. Broadcasts such
+--- as ARP still pass.
+function Net:drop_multicast()
+  for _, index in pairs(self.index) do
+    self:run(BRIDGE, ("bridge link set dev p%d mcast_flood off"):format(index))
+  end
+end
+
 --- Removes all cuts, partitions and loss. Rate limits remain.
 function Net:heal() self:run(BRIDGE, "nft flush ruleset") end
 
