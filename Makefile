@@ -217,19 +217,21 @@ format:
 doc: built
 	@$(BUILD)/neap doc
 
-## sim: run randomized simulations (SEEDS=1..1000, STACKS=lan or flush)
+## sim: run randomized simulations (SEEDS=1..1000, STACKS=lan, flush, tcp or secure)
 sim: built
 	@$(DEPS) json
 	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000) $(JOBS) \
 	  --stacks=$(or $(STACKS),lan)
 
-## soak: run real processes under load and network faults (SECONDS=600, SEED)
+## soak: run real processes under load and network faults (SECONDS=600, SEED, STACK=lan)
 soak: built-for-tests
 	@$(DEPS) network
-	@$(BUILD)/neap run spec/soak/network.lua $(or $(SECONDS),600) $(SEED)
+	@$(BUILD)/neap run spec/soak/network.lua $(or $(STACK),lan) $(or $(SECONDS),600) $(SEED)
+ifeq ($(or $(STACK),lan),lan)
 	@$(BUILD)/neap run spec/soak/loopback.lua
 	@$(WITH_BUILD) NEAP_OUTAGE=30 luajit $$(command -v busted) --ignore-lua \
 	  --filter "interface outage" spec/real/multiprocess_spec.lua
+endif
 
 ## interop: run the specs against JGroups (SHORT=1; SPECS, CONFIGS, ROLES, VERSIONS select some)
 interop: built-for-tests
@@ -289,12 +291,13 @@ $(BUILD)/neap-bench: $(BENCH_OBJ)
 	$(call brief,LD $@)$(LINK) -o $@ $^ $(LIBS)
 
 # These see only what an application sees: neap.h and libneap.
-BENCH_MEMBERS = $(addprefix $(BUILD)/bench/,member one_process raw_udp)
+BENCH_MEMBERS = $(addprefix $(BUILD)/bench/,member one_process raw_udp cipher)
+$(BUILD)/bench/cipher: BENCH_LIBS = $(call pkg,--libs libsodium)
 $(BENCH_MEMBERS): $(BUILD)/bench/%: spec/bench/members/%.c $(wildcard spec/bench/members/harness.*) \
   $(BUILD)/lib/libneap.so
 	@mkdir -p $(@D)
 	$(call brief,CC $<)$(COMPILE) $(LDFLAGS) -o $@ $(filter %.c,$^) -L$(BUILD)/lib -lneap \
-	  -Wl,-rpath,'$$ORIGIN/../lib'
+	  $(BENCH_LIBS) -Wl,-rpath,'$$ORIGIN/../lib'
 
 bench-programs: $(BUILD)/neap-bench $(BENCH_MEMBERS)
 

@@ -206,6 +206,7 @@ end
 --- Makes the member leave gracefully. Once per run.
 function faults.leaves(scenario, name)
   if #scenario:alive() <= 2 or scenario.left or scenario.paused[name] then return end
+  if name == scenario.plan.survivor then return end
   scenario.left = true
   scenario:on_fault("leaves", name)
   scenario.gone[name] = true
@@ -215,16 +216,6 @@ end
 
 local function other_mode(layer) return layer.retransmission == "nak" and "ack" or "nak" end
 
--- Calls stack:set and records a violation if it fails with an unexpected error code.
-local function set(scenario, name, settings, options)
-  local ok, code, detail = scenario.channels[name].stack:set(settings, options)
-  if not ok and code ~= "timeout" and not scenario.EXPECTED_ERRORS[code] then
-    scenario.oracle:fail("set: unexpected error at %s: %s (%s)", name, tostring(code),
-      tostring(detail))
-  end
-  return ok
-end
-
 --- Switches nakack, unicast or both between nak and ack mode. Switches sometimes overlap.
 function faults.toggles(scenario, name)
   local stack = scenario.channels[name].stack
@@ -233,7 +224,7 @@ function faults.toggles(scenario, name)
   if which ~= 2 then settings.nakack = { retransmission = other_mode(stack.nakack) } end
   if which ~= 1 then settings.unicast = { retransmission = other_mode(stack.unicast) } end
   local function toggle()
-    if set(scenario, name, settings) then scenario:count "mode switches" end
+    if scenario:set(name, settings) then scenario:count "mode switches" end
   end
   if scenario.rng:chance(0.3) then scenario.sim:spawn(toggle) else toggle() end
 end
@@ -256,7 +247,7 @@ function faults.group_changes(scenario, name)
     settings[layer] = settings[layer] or {}
     settings[layer][attribute] = scenario.rng:pick(values)
   end
-  if set(scenario, name, settings, { all = true }) then
+  if scenario:set(name, settings, { all = true }) then
     scenario:count "group-wide changes"
   end
 end

@@ -52,13 +52,14 @@ end
 -- Layers without a header, and the layers above which they can go; nil stands for any.
 local LOCAL_LAYERS = {
   { "passing" }, { "counting" }, { "check_sync", "state_transfer" },
-  { "check_total", "state_transfer" }, { "delay", "udp", { up = "3ms", down = "1ms" } },
+  { "check_total", "state_transfer" }, { "delay", "transport", { up = "3ms", down = "1ms" } },
 }
 
 --- Inserts, replaces or removes a layer without a header at the member alone.
 function flush_faults.local_layer_changes(scenario, name)
   local rng, stack = scenario.rng, scenario.channels[name].stack
   local layer, above, settings = unpack(rng:pick(LOCAL_LAYERS))
+  if above == "transport" then above = scenario.plan.lowest_layer end
   local definition, method = { layer }, "insert"
   for key, value in pairs(settings or {}) do definition[key] = value end
   local arguments = { definition, { above = above or rng:pick(stack:layers()) } }
@@ -157,8 +158,8 @@ function flush_faults.flush_points(scenario, name)
   if cause == "sequencer_changes" and not scenario.plan.has[cause] then return end
   local moment, remaining = rng:pick(MOMENTS), rng:between(1, cause and 1 or 4)
   local is_sent = moment:find "sending"
-  local id = sim:stop_when { header = layer, type = kind, layer = is_sent and "udp" or layer,
-    direction = is_sent and "down" or "up" }
+  local id = sim:stop_when { header = layer, type = kind,
+    layer = is_sent and scenario.plan.transport or layer, direction = is_sent and "down" or "up" }
   scenario.breakpoints[id] = function(member)
     remaining = remaining - 1
     if remaining > 0 then return end

@@ -1,9 +1,10 @@
 -- Runs swarm seeds.
 --
---     neap run spec/swarm/main.lua FIRST..LAST [JOBS] [--stacks=flush]
---     neap run spec/swarm/main.lua SEED [--verbose] [--stacks=flush]
+--     neap run spec/swarm/main.lua FIRST..LAST [JOBS] [--stacks=NAME]
+--     neap run spec/swarm/main.lua SEED [--verbose] [--stacks=NAME]
 --
 -- The default scenarios (swarm.lua) use lan and state; those of flush.lua use vsync and total.
+-- transports.lua runs both kinds without IP multicast (tcp) or with encryption (secure).
 --
 -- For a range, it prints one line per failing seed, and then how often each fault and each kind of
 -- merge occurred. The seeds run in child processes, so that a failed assertion or an endless loop
@@ -21,6 +22,7 @@ io.stdout:setvbuf "line" -- Show progress even when the output is redirected.
 local json = require "dkjson"
 local keys = require "neap.base.keys"
 local swarm = require "swarm.swarm"
+local transports = require "swarm.transports"
 
 local MAX_CPU_SECONDS = 120 -- Per process; a typical seed takes less than a second.
 
@@ -29,6 +31,8 @@ local MAX_CPU_SECONDS = 120 -- Per process; a typical seed takes less than a sec
 local SWARMS = {
   lan = { plan = swarm.plan, seeds_per_process = 1 },
   flush = { plan = require("swarm.flush").plan, seeds_per_process = 50 },
+  tcp = { plan = transports.tcp_plan, seeds_per_process = 1 },
+  secure = { plan = transports.secure_plan, seeds_per_process = 1 },
 }
 
 local options, words = { stacks = "lan" }, {}
@@ -151,7 +155,8 @@ local function run_range(first, last, jobs)
 end
 
 if not chosen then
-  io.stderr:write(("swarm: STACKS must be lan or flush, got '%s'\n"):format(options.stacks))
+  io.stderr:write(("swarm: STACKS must be one of %s; got '%s'\n")
+    :format(table.concat(keys.sorted(SWARMS), ", "), options.stacks))
   os.exit(2)
 end
 local seed, first, last = tonumber(words[1]), (words[1] or "1..20"):match "^(%d+)%.%.(%d+)$"

@@ -16,7 +16,9 @@ local function open(scenario, name)
   local with = scenario.plan.with_of[name]
   local map, code, detail = neap.map("map", { stack = scenario.plan.map_stack, name = name,
     with = {
-      udp = { group = "239.7.7.8:7601" }, fd_all = with.fd_all, merge = with.merge,
+      udp = not with.tcpping and { group = "239.7.7.8:7601" } or nil,
+      tcpping = with.tcpping and scenario.plan.map_with_of[name].tcpping,
+      fd_all = with.fd_all, merge = with.merge,
       nakack = { retransmission = with.nakack.retransmission },
     },
     on = {

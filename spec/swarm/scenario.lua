@@ -235,9 +235,20 @@ function Scenario:echo(name)
   entry.refused = not self:transmit(channel, entry, options, true)
 end
 
+--- Calls stack:set and records a violation if it fails with an unexpected error code.
+function Scenario:set(name, settings, options)
+  local ok, code, detail = self.channels[name].stack:set(settings, options)
+  if not ok and code ~= "timeout" and not self.EXPECTED_ERRORS[code] then
+    self.oracle:fail("set: unexpected error at %s: %s (%s)", name, tostring(code),
+      tostring(detail))
+  end
+  return ok
+end
+
 --- Returns true if crashing the member leaves two survivors and stays within the crash limit.
 function Scenario:can_crash(name)
   return #self:alive() > 2 and self:is_alive(name) and self.crashed < 2 * self.plan.count
+    and name ~= self.plan.survivor
 end
 
 --- Crashes a member and informs the oracle.
@@ -309,7 +320,7 @@ end
 function Scenario:set_breakpoint(layer, kind, f)
   local on_send = self.rng:chance(0.5) or not is_in_use(self.sim, layer)
   local id = self.sim:stop_when { header = layer, type = kind,
-    layer = on_send and "udp" or layer, direction = on_send and "down" or "up" }
+    layer = on_send and self.plan.transport or layer, direction = on_send and "down" or "up" }
   self.breakpoints[id] = f
   return id
 end

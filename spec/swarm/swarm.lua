@@ -45,6 +45,11 @@ neap.layer "counting" {
 }
 
 local NAMES = { "ann", "bob", "cho", "dee", "eve", "fay", "gil", "hal" }
+--- The names of the members. A plan uses the first plan.count.
+swarm.NAMES = NAMES
+
+--- Returns the IP address of the member NAMES[index] in a plan that has `hosts`.
+function swarm.address_of(index) return "10.0.0." .. index end
 
 -- Timeouts of all members, in seconds.
 local FAILURE_TIMEOUT, HEARTBEAT_INTERVAL = 12, 2
@@ -249,6 +254,7 @@ local FAULTS = {
 function swarm.plan(seed)
   local rng = Rng.new(seed)
   local plan = { seed = seed, has = {}, kinds = {}, class = Scenario, faults = {},
+    transport = "udp", lowest_layer = "udp", variants = {}, -- See transports.lua.
     map_stack = "state", state_modes = { "applied", "barrier" },
     idle_time = "10min" } -- Lets the connections to departed members expire.
   for _, kind in ipairs(FAULTS) do
@@ -289,8 +295,8 @@ end
 
 --- Returns a one-line summary of a plan.
 function swarm.describe(plan)
-  return ("%d members, %d sends each, loss %g: %s"):format(
-    plan.count, plan.sends, plan.net.loss, table.concat(plan.kinds, " "))
+  return ("%s: %s"):format(table.concat({ plan.count .. " members", plan.sends .. " sends each",
+    "loss " .. plan.net.loss, unpack(plan.variants) }, ", "), table.concat(plan.kinds, " "))
 end
 
 local RECOVERY_SECONDS = 120 -- Covers the slowest repairs and two stability rounds.
@@ -303,7 +309,8 @@ local MERGE_SECONDS = 2 * MERGE_INTERVAL + MERGE_TIMEOUT
 local SETTLE_SECONDS = 2 * DETECTION_SECONDS + MERGE_BACKOFF + MERGE_SECONDS
 
 -- Maximum time between two faults of one kind, as a fraction of the fault phase (default 0.3).
-local MAX_INTERVAL = { toggles = 0.03, crash_points = 0.1, partitions = 0.2 }
+local MAX_INTERVAL = { toggles = 0.03, crash_points = 0.1, partitions = 0.2, rotations = 0.02,
+  replays = 0.03 }
 
 local function start_faults(scenario)
   -- A member that is not told of its exclusion keeps its old view, which overlaps with the new one.
@@ -331,6 +338,9 @@ local function end_faults(scenario)
   sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
   for _, link in ipairs(scenario.plan.links) do
     sim:set { from = link.from, to = link.to, black_hole = 0, multicast_black_hole = 0 }
+    if scenario.plan.transport == "tcp" then
+      sim:set { from = link.from, to = link.to, firewall = "none" }
+    end
   end
   for _ = 1, 2 * RECOVERY_SECONDS do
     if scenario.active_faults == 0 then return end
@@ -361,6 +371,7 @@ local function count_coverage(scenario)
   scenario:count("packets with IP fragmentation", counts.fragmented)
   for cause, count in pairs(counts.lost) do scenario:count("packets lost, " .. cause, count) end
   scenario:count("congestion = " .. (scenario.plan.with_of.ann.nakack.congestion or "auto"))
+  for _, variant in ipairs(scenario.plan.variants) do scenario:count(variant) end
   if scenario.plan.has.firewalls then scenario:count "firewalls" end
   if scenario.plan.has.bottlenecks then
     scenario:count("packets lost at a shared bottleneck", counts.lost["link queue full"])
@@ -370,8 +381,11 @@ end
 --- Runs a plan and returns the scenario, with any failures in scenario.oracle.violations.
 --- The caller closes scenario.sim.
 function swarm.run(plan)
-  local sim = neap.sim { seed = plan.seed, direct = plan.seed % 2 == 0 }
+  local sim = neap.sim { seed = plan.seed, direct = plan.seed % 2 == 0, log = plan.log }
   local scenario = plan.class.new(plan, sim)
+  -- The simulator numbers the hosts in the order in which it hears of them.
+  for index = 1, plan.hosts and plan.count or 0 do sim:interface(NAMES[index]) end
+  if plan.prepare then plan.prepare(scenario) end
   sim:set(plan.net)
   for _, link in ipairs(plan.links) do sim:set(link) end
   scenario.names = { unpack(NAMES, 1, plan.count) }
@@ -400,6 +414,7 @@ function swarm.run(plan)
   sim:settle()
   if plan.map_stack then scenario:check_maps() end
   if plan.has.states then scenario:check_final_transfers() end
+  if plan.check then plan.check(scenario) end
   sim:run(plan.idle_time)
   local elapsed = (scenario.last_view_time - healed) / 1e9
   if elapsed > limit then
@@ -422,6 +437,7 @@ function swarm.try(seed, verbose, planner)
   local plan = (planner or swarm.plan)(seed)
   plan.verbose = verbose
   local ok, scenario = xpcall(function() return swarm.run(plan) end, debug.traceback)
+  if plan.key_file then os.remove(plan.key_file) end
   if not ok then return tostring(scenario), plan end
   local violations = scenario.oracle.violations
   scenario.sim:close()

@@ -1,0 +1,18 @@
+-- Runs the first swarm seeds without IP multicast and with encryption. `make sim STACKS=tcp` and
+-- `make sim STACKS=secure` run more.
+
+local seeds = require "support.seeds"
+local swarm = require "swarm.swarm"
+local transports = require "swarm.transports"
+
+for _, stacks in ipairs { "tcp", "secure" } do
+  describe("the swarm on " .. stacks, function()
+    it("upholds all guarantees", function()
+      seeds.each(20, function(seed)
+        local failure, plan = swarm.try(seed, false, transports[stacks .. "_plan"])
+        assert(not failure, ("%s\n%s\nreproduce with: make sim SEEDS=%d STACKS=%s"):format(
+          swarm.describe(plan), tostring(failure), seed, stacks))
+      end)
+    end)
+  end)
+end
