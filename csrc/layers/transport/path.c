@@ -80,17 +80,23 @@ static void update_limit(struct neap_transport *t)
 
 /* ---- Unreachable addresses ---- */
 
-void neap_transport_report_unreachable(struct neap_transport *t, struct neap_peer *peer,
-  const struct neap_addr *advertised, const struct neap_addr *source,
-  const struct neap_addr *reply_to)
+bool neap_transport_is_address_check_due(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  if (neap_now(&t->layer) < p->path.source_check_due) return false;
+  p->path.source_check_due = neap_now(&t->layer) + ADDRESS_CHECK_INTERVAL;
+  return true;
+}
+
+void neap_transport_report_unreachable(struct neap_transport *t, const struct neap_addr_entry *p,
+  const struct neap_addr *source, const struct neap_addr *reply_to)
 {
   char name[NEAP_ADDR_TEXT], advertised_text[NEAP_ADDR_TEXT], source_text[NEAP_ADDR_TEXT];
-  neap_warn(&t->layer, peer,
+  neap_warn(&t->layer, p->peer,
     "cannot reach %s at its advertised address %s; its packets come from %s; check its "
     "external_addr and external_port",
-    neap_peer_text(peer, name), neap_addr_text(advertised, advertised_text),
+    neap_peer_text(p->peer, name), neap_addr_text(&p->physical_addr, advertised_text),
     neap_addr_text(source, source_text));
-  struct neap_addr_entry to = {.peer = peer, .physical_addr = *reply_to};
+  struct neap_addr_entry to = {.peer = p->peer, .physical_addr = *reply_to};
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_UNREACHABLE, .source = *source};
   neap_transport_send_control(t, &to, &hdr, (struct neap_slice){0}, true);
 }
@@ -164,8 +170,7 @@ void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source)
 {
   if (!p->peer->generation || p->path.check.running || t->layer.stack->over_streams) return;
-  if (neap_now(&t->layer) < p->path.source_check_due) return;
-  p->path.source_check_due = neap_now(&t->layer) + ADDRESS_CHECK_INTERVAL;
+  if (!neap_transport_is_address_check_due(t, p)) return;
   p->path.source = *source;
   start_check(t, p, (struct neap_path_check){.of_address = true});
 }
@@ -180,8 +185,7 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
     /* A peer that has moved now advertises the source, and a member has been reached before. */
     if (c->running && c->of_address && c->ticks == TIMEOUT_TICKS &&
         !neap_in_view(layer->view, p->peer) && !neap_addr_equal(&p->path.source, &p->physical_addr))
-      neap_transport_report_unreachable(
-        t, p->peer, &p->physical_addr, &p->path.source, &p->path.source);
+      neap_transport_report_unreachable(t, p, &p->path.source, &p->path.source);
     if (!p->known || c->ticks == TIMEOUT_TICKS) c->running = false;
     if (!c->running) continue;
     /* A JGroups member may have joined since the check began. */

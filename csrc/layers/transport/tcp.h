@@ -19,6 +19,10 @@
  * the connection that the higher address opened. The other connection becomes the route's "spare".
  * It is still read, replaces the output if that ends, and is closed once it falls silent.
  *
+ * A joiner behind NAT would seem reachable over its own connection, although nobody could open
+ * another. If an identified connection does not come from the host that it has named, it is
+ * therefore only the spare of a connect to that address. If that fails, both sides warn.
+ *
  * Source: TCP in JGroups, with the same wire format. JGroups closes the second connection at once.
  *
  * Invariants:
@@ -54,7 +58,8 @@ struct tcp_connection {
   struct tcp_route *route;    /* The route whose output or spare this is, or NULL. */
   struct neap_addr addr;      /* The other side's listening address; null until it has greeted. */
   bool outgoing, established, identified;
-  bool blocked; /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
+  bool translated; /* The connection awaits a connect to `addr`, because it came from elsewhere. */
+  bool blocked;    /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
   uint64_t opened_at, heard_at;
   struct neap_timer timer; /* Ends a connect, an unidentified connection or a silent spare. */
   /* Owned, or NULL between frames. The last `pending` used bytes are an incomplete frame. */
@@ -88,6 +93,7 @@ struct tcp_route {
   int error; /* The errno value of the last connect, or 0 once there is a connection. */
   uint64_t failing_since; /* Valid while there is an error. */
   bool warned;            /* The application knows of the error. */
+  bool reached;           /* A connect has succeeded. */
 };
 
 struct tcp {
@@ -143,7 +149,7 @@ void tcp_route_on_greeting(struct tcp *tcp, struct tcp_connection *c);
 void tcp_route_on_rejected_packet(struct tcp *tcp, struct tcp_connection *c);
 
 /* Attaches the newly identified connection `c` to its route. Returns false, after closing `c`, if
- * there is no space for a route. */
+ * there is no space for a route or its address is unreachable. */
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
 
 /* Called when the output of `r` has been established, or has buffer space again. */

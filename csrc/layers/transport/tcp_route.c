@@ -336,10 +336,51 @@ static void set_spare(struct tcp *tcp, struct tcp_route *r, struct tcp_connectio
   neap_timer_start(&tcp->t.layer, &c->timer, tcp->connect_timeout);
 }
 
+/* Closes the output of `r`, whose advertised address is unreachable, and tells its member why. */
+static void refuse_translated(struct tcp *tcp, struct tcp_route *r)
+{
+  struct neap_addr_entry *p;
+  neap_each_peer (&tcp->t.layer, p)
+    if (p->known && neap_addr_equal(&p->physical_addr, &r->addr) &&
+        neap_transport_is_address_check_due(&tcp->t, p))
+      neap_transport_report_unreachable(&tcp->t, p, &r->output->stream->addr, &r->addr);
+  while (r->end && is_writable(r)) write_frames(tcp, r);
+  tcp_close_connection(tcp, r->output);
+}
+
 static void clear_error(struct tcp_route *r)
 {
   r->error = 0;
   r->warned = false;
+}
+
+/* True if `c`, on which a packet has just arrived, may come from behind NAT. JGroups members are
+ * exempt, because they would close one of two connections. */
+static bool needs_address_check(
+  const struct tcp *tcp, const struct tcp_route *r, const struct tcp_connection *c)
+{
+  if (r->reached || neap_addr_same_host(&c->stream->addr, &c->addr)) return false;
+  return tcp->t.sender && tcp->t.sender->generation && !tcp_member_at(tcp, &c->addr);
+}
+
+/* Makes `c` the spare of a connect. Returns false if that has failed at once, and closed `c`. */
+static bool start_address_check(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c)
+{
+  while (r->output && !r->output->outgoing) {
+    if (r->output == c && r->written) return true; /* It must finish its frame. */
+    struct tcp_connection *previous = release_output(tcp, r);
+    if (previous && previous != c && previous->identified) tcp_close_connection(tcp, previous);
+  }
+  if (!r->output) tcp_connect(tcp, r);
+  c->translated = true;
+  if (r->output) {
+    set_spare(tcp, r, c);
+    return true;
+  }
+  r->output = c;
+  c->route = r;
+  refuse_translated(tcp, r);
+  return false;
 }
 
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
@@ -351,7 +392,10 @@ bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
   }
   neap_timer_stop(&c->timer);
   if (r->spare) tcp_close_connection(tcp, r->spare);
-  if (r->output && wins_simultaneous_connect(tcp, r)) {
+  if (needs_address_check(tcp, r, c)) {
+    r->used_at = neap_now(&tcp->t.layer);
+    if (!start_address_check(tcp, r, c)) return false;
+  } else if (r->output && wins_simultaneous_connect(tcp, r)) {
     set_spare(tcp, r, c);
   } else if (r->output != c) {
     struct tcp_connection *previous = r->output ? release_output(tcp, r) : NULL;
@@ -368,6 +412,7 @@ bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
 
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
 {
+  r->reached |= r->output->outgoing;
   if (!is_provisional(r->output)) clear_error(r);
   flush_route(tcp, r);
 }
@@ -431,6 +476,7 @@ void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error
   tcp->connect_failures++;
   back_off(tcp, r);
   for (; r->end; tcp->dropped_unreachable++) pop_frame(tcp, r);
+  if (r->output && r->output->translated) refuse_translated(tcp, r);
   if (error == ECONNREFUSED) neap_transport_on_refused(&tcp->t.layer, &r->addr);
   warn_unreachable(tcp, r);
 }

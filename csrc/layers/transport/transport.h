@@ -444,11 +444,13 @@ void neap_transport_path_received(
 void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source);
 
-/* Warns that `peer`, whose packets come from `source`, cannot be reached at `advertised`. Tells it
- * so with a packet to `reply_to`. */
-void neap_transport_report_unreachable(struct neap_transport *t, struct neap_peer *peer,
-  const struct neap_addr *advertised, const struct neap_addr *source,
-  const struct neap_addr *reply_to);
+/* Returns true, at most once a minute, if the address of `p` may be checked or reported. */
+bool neap_transport_is_address_check_due(struct neap_transport *t, struct neap_addr_entry *p);
+
+/* Warns that `p`, whose packets come from `source`, cannot be reached at its advertised address.
+ * Tells it so with a packet to `reply_to`. */
+void neap_transport_report_unreachable(struct neap_transport *t, const struct neap_addr_entry *p,
+  const struct neap_addr *source, const struct neap_addr *reply_to);
 
 /* Handles such a packet. */
 void neap_transport_on_unreachable(

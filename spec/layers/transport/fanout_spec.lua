@@ -83,25 +83,28 @@ describe("udp without IP multicast", function()
 end)
 
 describe("a member with a wrong external address", function()
-  it("stays alone, and both sides name the address", group.seeds(function()
-    local g, warnings = group.new { stack = unicast_stack(ALL), names = { "ann", "bob" } }, {}
-    local view = g.ann:view().id
-    g:join("cho", { stack = unicast_stack(ALL), with = { udp = { external_addr = "192.0.2.7" } } })
-    for _, name in ipairs { "ann", "cho" } do
-      warnings[name] = {}
-      g[name]:on("warning", function(warning)
-        if warning.text:find "^udp" then table.insert(warnings[name], warning.text) end
-      end)
-    end
-    g.sim:run "50s"
-    assert.equal(1, size(g.cho))
-    assert.equal(view, g.ann:view().id)
-    assert.equal(1, #warnings.ann)
-    assert.matches("cannot reach cho at its advertised address 192.0.2.7:7800", warnings.ann[1])
-    assert.equal(1, #warnings.cho)
-    assert.matches("at 192.0.2.7:7800, and gets its packets from 10.0.0.3:7800", warnings.cho[1])
-    assert.matches("cho cannot be reached at", tostring(why.not_joined(g.cho)))
-  end))
+  for _, transport in ipairs { "udp", "tcp" } do
+    it("stays alone over " .. transport .. ", and both sides name it", group.seeds(function()
+      local stack = transport == "tcp" and "tcp" or unicast_stack(ALL)
+      local g, warnings = group.new { stack = stack, names = { "ann", "bob" } }, {}
+      local view = g.ann:view().id
+      g:join("cho", { stack = stack, with = { [transport] = { external_addr = "192.0.2.7" } } })
+      for _, name in ipairs { "ann", "cho" } do
+        warnings[name] = {}
+        g[name]:on("warning", function(warning)
+          if warning.text:find "cannot reach" then table.insert(warnings[name], warning.text) end
+        end)
+      end
+      g.sim:run "50s"
+      assert.equal(1, size(g.cho))
+      assert.equal(view, g.ann:view().id)
+      assert.equal(1, #warnings.ann)
+      assert.matches("cannot reach cho at its advertised address 192.0.2.7:7800", warnings.ann[1])
+      assert.equal(1, #warnings.cho)
+      assert.matches("at 192.0.2.7:7800, and gets its packets from 10.0.0.3:", warnings.cho[1])
+      assert.matches("cho cannot be reached at", tostring(why.not_joined(g.cho)))
+    end))
+  end
 
   it("is refused if that address is not an IP address", function()
     for _, addr in ipairs { "example.com", "192.0.2.7:7800", "0.0.0.0" } do
