@@ -6,15 +6,36 @@ local interop = require "interop.harness"
 local SPLIT_SECONDS = 150 -- A subgroup may need two heartbeat timeouts to find its coordinator.
 local MERGE_SECONDS = 300 -- Several merge checks.
 
--- Multicasts in a subgroup, so that its seqnos differ from what the other side remembers.
-local function multicast_among(cluster, members)
-  for _, member in ipairs(members) do
-    cluster:await_delivery(member:send { count = 50 }, { at = members })
+-- Starts multicasts in a subgroup, which continue through the merge, and adds them to `traffic`.
+local function start_traffic(cluster, subgroup, traffic)
+  for _, sender in ipairs(subgroup) do
+    local stream = sender:send { count = math.huge, interval_ms = 100 }
+    table.insert(traffic, { stream = stream, subgroup = subgroup })
+    cluster:await(60, function() return sender:received(stream).count > 0 end, "no traffic")
+  end
+  return traffic
+end
+
+-- The sender's subgroup must get every multicast, and the others those after the merge.
+local function check_traffic(cluster, traffic)
+  for _, entry in ipairs(traffic) do
+    local stream = entry.stream
+    local at_merge = stream.sender:received(stream).highest
+    cluster:await(60, function() return stream.sender:received(stream).highest > at_merge + 5 end,
+      stream.sender.name .. " did not continue to send")
+    local sent = cluster:await_delivery(stream:stop(), { at = entry.subgroup }).sent
+    for _, member in ipairs(cluster:members()) do
+      cluster:await(60, function() return member:received(stream).highest == sent end,
+        ("%s did not get the multicasts of %s"):format(member.name, stream.sender.name))
+      local got = member:received(stream)
+      assert.equal(0, got.duplicates)
+      assert.is_true(got.count >= sent - at_merge and got.reordered <= 1, "more than one gap")
+    end
   end
 end
 
 -- Waits for a merge view of all members, which must have kept their addresses.
-local function await_merge(cluster)
+local function await_merge(cluster, traffic)
   local since = interop.now()
   -- A member that was paused still has the old view of all members.
   cluster:await(MERGE_SECONDS, function()
@@ -26,20 +47,26 @@ local function await_merge(cluster)
   end, "the members did not merge")
   local view, merged_at = cluster:await_view()
   interop.note("merged after %.0f s", merged_at - since)
+  check_traffic(cluster, traffic)
   cluster:exchange()
   cluster:assert_no_strays()
+  cluster:assert_no("view", merged_at)
   for _, member in ipairs(cluster:members()) do
     if not member.is_java then assert.equal(member.address, member:get(nil, "address")) end
   end
   return view
 end
 
-for _, case in ipairs { { "Neap", "n1" }, { "JGroups", "j1" } } do
-  interop.each(case[1] .. " paused", function(setting)
-    it("is excluded, resumes and merges", function()
+for _, case in ipairs {
+  { "Neap", name = "n1" },
+  { "a JGroups participant", name = "j2" },
+  { "the JGroups coordinator", name = "j1", roles = { "joiner" } },
+} do
+  interop.each(case[1] .. " is paused", { roles = case.roles }, function(setting)
+    it("it is excluded, resumes and merges", function()
       interop.with(setting, function(cluster)
         cluster:form():exchange()
-        local paused, others = cluster[case[2]], {}
+        local paused, others = cluster[case.name], {}
         for _, member in ipairs(cluster:members()) do
           if member ~= paused then others[#others + 1] = member end
         end
@@ -47,9 +74,9 @@ for _, case in ipairs { { "Neap", "n1" }, { "JGroups", "j1" } } do
         paused:pause()
         local _, excluded_at = cluster:await_view(others, SPLIT_SECONDS)
         interop.note("excluded after %.0f s", excluded_at - since)
-        multicast_among(cluster, others)
+        local traffic = start_traffic(cluster, others, {})
         paused:resume()
-        await_merge(cluster)
+        await_merge(cluster, traffic)
       end)
     end)
   end)
@@ -63,16 +90,16 @@ for _, case in ipairs { { "Neap", interop.high_uuid }, { "JGroups", interop.low_
         local order = setting.role == "joiner" and { "j1", "n1", "j2", "n2" }
           or { "n1", "j1", "j2", "n2" }
         cluster:form(order, { j1 = { uuid = case[2](1) }, j2 = { uuid = case[2](2) } }):exchange()
-        local j1, n1 = cluster.j1, cluster.n1
+        local j1, n1, traffic = cluster.j1, cluster.n1, {}
         cluster.net:partition({ "j1", "n2" }, { "n1", "j2" })
         for _, side in ipairs { { j1, cluster.n2 }, { n1, cluster.j2 } } do
           assert.equal(side[1].name, cluster:await_view(side, SPLIT_SECONDS).members[1])
-          multicast_among(cluster, side)
+          start_traffic(cluster, side, traffic)
         end
         cluster.net:heal()
 
         local parts = {}
-        for index, part in ipairs(await_merge(cluster).parts) do
+        for index, part in ipairs(await_merge(cluster, traffic).parts) do
           parts[index] = table.concat(part, " ")
         end
         table.sort(parts)
