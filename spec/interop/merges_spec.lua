@@ -6,12 +6,24 @@ local interop = require "interop.harness"
 local SPLIT_SECONDS = 150 -- A subgroup may need two heartbeat timeouts to find its coordinator.
 local MERGE_SECONDS = 300 -- Several merge checks.
 
+-- NAKACK4 purges multicasts during a merge, and a JGroups member of another subgroup then waits for
+-- them forever, even in a cluster without Neap. Only Neap members skip them.
+local function may_send_during_merge(cluster, sender, subgroup)
+  if not sender.is_java or cluster.setting.config ~= "udp-new" then return true end
+  local outside = 0
+  for _, member in ipairs(cluster:members()) do outside = outside + (member.is_java and 1 or 0) end
+  for _, member in ipairs(subgroup) do outside = outside - (member.is_java and 1 or 0) end
+  return outside == 0
+end
+
 -- Starts multicasts in a subgroup, which continue through the merge, and adds them to `traffic`.
 local function start_traffic(cluster, subgroup, traffic)
   for _, sender in ipairs(subgroup) do
-    local stream = sender:send { count = math.huge, interval_ms = 100 }
-    table.insert(traffic, { stream = stream, subgroup = subgroup })
-    cluster:await(60, function() return sender:received(stream).count > 0 end, "no traffic")
+    cluster:await_delivery(sender:send { count = 50 }, { at = subgroup })
+    if may_send_during_merge(cluster, sender, subgroup) then
+      local stream = sender:send { count = math.huge, interval_ms = 20 }
+      table.insert(traffic, { stream = stream, subgroup = subgroup })
+    end
   end
   return traffic
 end
@@ -21,7 +33,7 @@ local function check_traffic(cluster, traffic)
   for _, entry in ipairs(traffic) do
     local stream = entry.stream
     local at_merge = stream.sender:received(stream).highest
-    cluster:await(60, function() return stream.sender:received(stream).highest > at_merge + 5 end,
+    cluster:await(60, function() return stream.sender:received(stream).highest > at_merge + 20 end,
       stream.sender.name .. " did not continue to send")
     local sent = cluster:await_delivery(stream:stop(), { at = entry.subgroup }).sent
     for _, member in ipairs(cluster:members()) do
@@ -29,7 +41,7 @@ local function check_traffic(cluster, traffic)
         ("%s did not get the multicasts of %s"):format(member.name, stream.sender.name))
       local got = member:received(stream)
       assert.equal(0, got.duplicates)
-      assert.is_true(got.count >= sent - at_merge and got.reordered <= 1, "more than one gap")
+      assert.is_true(got.count >= sent - at_merge, "multicasts after the merge are missing")
     end
   end
 end

@@ -296,6 +296,10 @@ void nakack_set_digest(
  * sender may nevertheless have purged messages, if it had excluded this member and then installed
  * a merge view that this member missed. Only the purged messages are skipped then, with a warning.
  *
+ * A JGroups sender holds nothing. With NAKACK4, it purges what its subgroup acks until it installs
+ * the merge view, so reunited members cannot get some of the messages that follow the digest. These
+ * are skipped too, with a warning, until the stream has shown that the sender retains its messages.
+ *
  * Invariant: a stream never moves backwards, even if it was closed in between. While views overlap,
  * a member can deliver messages beyond the digest and then remove their sender before the merge. */
 
@@ -361,21 +365,35 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   nakack_on_progress(n, s);
 }
 
-void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
+static void skip_with_warning(struct nakack *n, struct stream *s, uint64_t low)
 {
   char name[NEAP_ADDR_TEXT];
-  if (low <= s->win.hd || low > s->merge_seqno) return;
   neap_warn(&n->layer, s->peer,
     "skipped multicasts %llu..%llu, which %.32s purged before the groups merged",
     (unsigned long long)(s->win.hd + 1), (unsigned long long)low, neap_peer_text(s->peer, name));
   skip_to(n, s, low);
 }
 
-/* Starts the timeout for the messages from before a merge, if a JGroups sender still owes any. */
+void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
+{
+  if (low > s->win.hd && low <= s->merge_seqno) skip_with_warning(n, s, low);
+}
+
+/* Returns the last seqno of the first gap known when merge_timer started, or else win.hd. */
+static uint64_t end_of_first_gap(const struct stream *s)
+{
+  uint64_t last = s->win.hd;
+  for (; last < s->merge_known && !neap_window_get(&s->win, last + 1); last++)
+    if (last >= s->win.high) return s->merge_known;
+  return last;
+}
+
+/* Starts the timeout for the messages from before a merge, if a JGroups sender may owe any. */
 static void await_jgroups_repair(struct nakack *n, struct stream *s)
 {
-  if (s->peer->generation || s->win.hd >= s->merge_seqno) return;
+  if (s->peer->generation || (s->win.hd >= s->merge_seqno && s->merge_purge == PURGE_NONE)) return;
   s->merge_progress = s->win.hd;
+  s->merge_known = s->nak.highest_known;
   neap_timer_start(&n->layer, &s->merge_timer, JGROUPS_REPAIR_TIMEOUT);
 }
 
@@ -383,10 +401,17 @@ void nakack_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, merge_timer);
-  if (s->win.hd == s->merge_progress && !s->backpressured)
-    nakack_skip_purged(n, s, s->merge_seqno);
-  else
-    await_jgroups_repair(n, s);
+  bool has_advanced = s->win.hd != s->merge_progress;
+  /* Progress in the first period proves nothing: the sender may not have installed the view. */
+  if (s->merge_purge == PURGE_IN_PROGRESS)
+    s->merge_purge = PURGE_POSSIBLE;
+  else if (has_advanced && !nakack_has_gap(s))
+    s->merge_purge = PURGE_NONE;
+  if (!has_advanced && !s->backpressured) {
+    uint64_t last = s->win.hd < s->merge_seqno ? s->merge_seqno : end_of_first_gap(s);
+    if (last > s->win.hd) skip_with_warning(n, s, last);
+  }
+  await_jgroups_repair(n, s);
 }
 
 void nakack_merge_digest(
@@ -403,6 +428,10 @@ void nakack_merge_digest(
       skip_to(n, s, entry->delivered);
     }
     s->merge_seqno = entry->delivered;
+    /* With NAKACK2 nothing is purged, because JGroups suspends stability rounds during a merge. */
+    if (!entry->peer->generation && nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4 &&
+        neap_is_reunited(view, entry->peer))
+      s->merge_purge = PURGE_IN_PROGRESS;
     install_entry(n, entry, NEAP_EVENT_SET_DIGEST, false);
     await_jgroups_repair(n, s);
   }

@@ -289,7 +289,7 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   neap_timer_init(&n->layer, &s->nak.gap_timer, nakack_on_gap_timer);
   neap_timer_init(&n->layer, &s->nak.retry_timer, nakack_on_retry_timer);
   neap_timer_init(&n->layer, &s->ack.timer, nakack_on_ack_timer);
-  neap_timer_init(&n->layer, &s->merge_timer, nakack_on_merge_timer);
+  neap_timer_init_background(&n->layer, &s->merge_timer, nakack_on_merge_timer);
 }
 
 void nakack_stream_close(struct nakack *n, struct stream *s)

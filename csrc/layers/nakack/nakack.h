@@ -235,6 +235,9 @@ struct stream {
   uint64_t merge_seqno;
   struct neap_timer merge_timer; /* Skips those messages if the sender runs JGroups. */
   uint64_t merge_progress;       /* win.hd when merge_timer was started. */
+  uint64_t merge_known;          /* nak.highest_known at that time. */
+  /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
+  enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } merge_purge;
 
   struct ack_state ack;
   struct remote_receiver remote;

@@ -31,8 +31,8 @@ local function assert_as_recorded(message)
 end
 
 -- Returns a group of ann and bob, the JGroups member, and a function that sends its gms messages.
-local function start()
-  local g = group.new { names = { "ann", "bob" } }
+local function start(with)
+  local g = group.new { names = { "ann", "bob" }, with = with }
   local fay = foreign.new(g.sim, "fay", "chat")
   fay.address = "7f" .. fay.address:sub(3) -- Above all Neap addresses, so that ann may lead.
   for n = 1, 3 do g.bob:send(tostring(n)) end
@@ -82,6 +82,64 @@ describe("gms merge with JGroups", function()
       assert.equal("1 2 3 41", g:received(name))
     end
     assert.same({}, fay.unknown)
+  end)
+
+  describe("after a merge, a gap that the JGroups member does not repair", function()
+    -- Merges with fay at seqno 40. Returns the group, and a function by which fay multicasts.
+    local function merge(mode)
+      local g, fay, send = start { nakack = { retransmission = mode } }
+      fay:start()
+      send(g.ann, { type = MERGE_REQ, merge = 1 }, "addrs", { g.ann.address, g.bob.address })
+      local response = fay.inbox[MERGE_RSP].payload
+      send(g.ann, { type = INSTALL_MERGE, merge = 1 }, "view_digest", {
+        bits = 7, pairs = { response.pairs[1], response.pairs[2], entry(40) },
+        merge_view = { creator = fay.address, number = 9,
+          members = { g.ann.address, g.bob.address, fay.address },
+          parts = { response.view,
+            { creator = fay.address, number = 8, members = { fay.address } } } },
+      })
+      return g, function(seqno)
+        fay.seqno = seqno - 1
+        fay:multicast(tostring(seqno))
+      end
+    end
+
+    it("is skipped, because the member may have purged it during the merge", function()
+      local g, multicast = merge "ack"
+      for _, seqno in ipairs { 41, 44, 46 } do multicast(seqno) end
+      g.sim:run "9s"
+      assert.equal("1 2 3 41", g:received "bob")
+      g.sim:run "7s"
+      assert.equal("1 2 3 41 44 46", g:received "bob")
+    end)
+
+    it("is skipped even if it shows only much later", function()
+      local g, multicast = merge "ack"
+      multicast(41)
+      g.sim:run "2min"
+      multicast(43)
+      g.sim:run "4s"
+      assert.equal("1 2 3 41", g:received "bob")
+      g.sim:run "7s"
+      assert.equal("1 2 3 41 43", g:received "bob")
+    end)
+
+    it("is not skipped in nak mode, in which JGroups does not purge during a merge", function()
+      local g, multicast = merge "nak"
+      multicast(42)
+      g.sim:run "1min"
+      assert.equal("1 2 3", g:received "bob")
+    end)
+
+    it("is not skipped if a message has arrived in order well after the merge", function()
+      local g, multicast = merge "ack"
+      g.sim:run "6s"
+      multicast(41)
+      g.sim:run "6s"
+      multicast(43)
+      g.sim:run "1min"
+      assert.equal("1 2 3 41", g:received "bob")
+    end)
   end)
 
   it("refuses a late request for a merge that it has left, even after another leader's", function()
