@@ -79,12 +79,24 @@ static int library_path(lua_State *L)
   return 1;
 }
 
+/* core.member_traits(address) -> generation, has_flush
+ * Reads them from a member's address, given as text. The generation of a JGroups member is 0. */
+static int member_traits(lua_State *L)
+{
+  struct neap_addr addr = {0};
+  neap_addr_parse(luaL_checkstring(L, 1), &addr);
+  lua_pushinteger(L, neap_addr_generation(&addr));
+  lua_pushboolean(L, neap_addr_has_flush(&addr));
+  return 2;
+}
+
 static const luaL_Reg functions[] = {
   {"library_path", library_path},
   {"in_layer", in_layer},
   {"cdef", neap_bind_cdef},
   {"struct_layouts", neap_bind_struct_layouts},
   {"pointer", pointer_of},
+  {"member_traits", member_traits},
   {NULL, NULL},
 };
 
@@ -104,6 +116,7 @@ int luaopen_neap_core(lua_State *L)
   luaL_setfuncs(L, neap_bind_guard_functions, 0);
   luaL_setfuncs(L, neap_bind_unix_functions, 0);
   luaL_setfuncs(L, neap_bind_fs_functions, 0);
+  luaL_setfuncs(L, neap_bind_netif_functions, 0);
   luaL_setfuncs(L, neap_bind_metrics_functions, 0);
   luaL_setfuncs(L, neap_bind_inspect_functions, 0);
   luaL_setfuncs(L, neap_bind_loop_functions, 0);

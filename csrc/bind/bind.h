@@ -394,6 +394,7 @@ extern const luaL_Reg neap_bind_line_functions[];
 extern const luaL_Reg neap_bind_guard_functions[];
 extern const luaL_Reg neap_bind_unix_functions[];
 extern const luaL_Reg neap_bind_fs_functions[];
+extern const luaL_Reg neap_bind_netif_functions[];
 extern const luaL_Reg neap_bind_metrics_functions[];
 extern const luaL_Reg neap_bind_inspect_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];

@@ -7,6 +7,7 @@
 #include "bind/bind.h"
 
 #include "debug/breakpoint.h"
+#include "real/real.h"
 #include "schema/protocols.h"
 #include "sim/sim.h"
 #include "wire/object.h"

@@ -106,7 +106,7 @@ static bool matches(const struct ifaddrs *entry, const struct neap_port_spec *sp
   return addr.words[0] == bind->words[0] && addr.words[1] == bind->words[1];
 }
 
-static uint32_t mtu_of(const char *name)
+uint32_t neap_real_mtu(const char *name)
 {
   struct ifreq request = {0};
   int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
@@ -204,7 +204,7 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
   if (found) {
     snprintf(interface->name, sizeof interface->name, "%s", entry->ifa_name);
     interface->index = if_nametoindex(entry->ifa_name);
-    interface->mtu = mtu_of(entry->ifa_name);
+    interface->mtu = neap_real_mtu(entry->ifa_name);
     interface->is_loopback = entry->ifa_flags & IFF_LOOPBACK;
     interface->addr = neap_real_addr((const struct sockaddr_storage *)entry->ifa_addr);
     interface->addr.port = spec.bind.port;

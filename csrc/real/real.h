@@ -73,6 +73,17 @@ struct neap_real_counts {
 /* Returns the event loop statistics. The pointer is valid until the world is freed. */
 const struct neap_real_counts *neap_real_counts(const struct neap_world *world);
 
+/* Returns the MTU of the network interface `name` in bytes, or 1500 if it cannot be read. */
+uint32_t neap_real_mtu(const char *name);
+
+enum { NEAP_REACH_MAX = 256 };
+
+/* Connects by TCP from the IP address of `local` to each of `count` addresses, at most
+ * NEAP_REACH_MAX, and closes the connections. Blocks for up to `timeout` ns. Stores 0 or an errno
+ * value for each address in `errors`. */
+void neap_real_reach(const struct neap_addr *local, const struct neap_addr *addrs, int *errors,
+  uint32_t count, uint64_t timeout);
+
 /* Returns the Unix time in seconds. It can jump, so timers and layers must not use it. */
 double neap_real_wall_clock(void);
 

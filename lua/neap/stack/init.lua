@@ -17,6 +17,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
+local netif = require "neap.base.netif"
 local suggest = require "neap.base.suggest"
 
 local stack = {}
@@ -326,6 +327,25 @@ local function env(name, default, at, problems)
   return default
 end
 
+--- Selects an IP address of this host for `bind_addr`, when the stack file is loaded. It is an
+--- error if no rule applies.
+---
+---     udp { bind_addr = find_address "eth2,match-address:10\\.1\\..*,site_local,loopback" }
+---@api stackfile.find_address
+---@param rules string Separated by commas, and tried in order. A rule is an interface name, an IP
+---  address, `match-interface:REGEX`, `match-address:REGEX`, or one of the scopes `global`,
+---  `site_local`, `link_local`, `loopback` and `non_loopback`.
+---@param ip_version? integer 4 (the default) or 6.
+---@return string address
+local function find_address(rules, ip_version, at, problems)
+  local address, problem = nil, "expected a string of rules and optionally the IP version, 4 or 6"
+  if type(rules) == "string" and (ip_version == 4 or ip_version == 6) then
+    address, problem = netif.find(rules, ip_version)
+  end
+  if not address then report(problems, at, "find_address: %s", problem) end
+  return address or "auto"
+end
+
 -- Returns the layer class from load(...). If that raises an error, adds it to `problems` with the
 -- source location `at`, and returns nil, true. The second result means "already reported".
 local function try_load(at, problems, load, ...)
@@ -370,6 +390,9 @@ local function environment(file, problems, locate, stack_dir)
     return function(more) return extend(base, more, where, file, problems) end
   end
   function globals.env(name, default) return env(name, default, locate(), problems) end
+  function globals.find_address(rules, ip_version)
+    return find_address(rules, ip_version or 4, locate(), problems)
+  end
   for _, kind in ipairs { "before", "after", "replace", "remove" } do
     globals[kind] = function(name, layer) return new_edit(kind, locate(), problems, name, layer) end
   end

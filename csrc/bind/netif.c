@@ -1,0 +1,122 @@
+/* The host's network interfaces and what they reach, for find_address and `neap doctor`. */
+
+#include "bind/bind.h"
+#include "real/real.h"
+
+#include <arpa/inet.h>
+#include <errno.h>
+#include <ifaddrs.h>
+#include <net/if.h>
+#include <regex.h>
+#include <string.h>
+
+static void set_flag(lua_State *L, const char *name, bool value)
+{
+  lua_pushboolean(L, value);
+  lua_setfield(L, -2, name);
+}
+
+/* Formats the IP address of `entry`. Returns false if it has none. */
+static bool address_text(const struct ifaddrs *entry, char text[INET6_ADDRSTRLEN])
+{
+  const void *name = entry->ifa_addr;
+  int family = name ? entry->ifa_addr->sa_family : AF_UNSPEC;
+  if (family == AF_INET)
+    return inet_ntop(family, &((const struct sockaddr_in *)name)->sin_addr, text, INET6_ADDRSTRLEN);
+  return family == AF_INET6 &&
+         inet_ntop(family, &((const struct sockaddr_in6 *)name)->sin6_addr, text, INET6_ADDRSTRLEN);
+}
+
+static void set_mtu(lua_State *L, const char *interface)
+{
+  lua_pushinteger(L, neap_real_mtu(interface));
+  lua_setfield(L, -2, "mtu");
+}
+
+/* core.interface_addresses() -> list | nil, error
+ * Returns { interface, ip, mtu, has_carrier, has_multicast } for each IP address of the interfaces
+ * that are up, in the kernel's order. */
+static int interface_addresses(lua_State *L)
+{
+  struct ifaddrs *list;
+  char text[INET6_ADDRSTRLEN];
+  int count = 0;
+  if (getifaddrs(&list)) return neap_bind_fail(L, strerror(errno));
+  lua_newtable(L);
+  for (const struct ifaddrs *entry = list; entry; entry = entry->ifa_next) {
+    if (!(entry->ifa_flags & IFF_UP) || !address_text(entry, text)) continue;
+    lua_newtable(L);
+    lua_pushstring(L, entry->ifa_name);
+    lua_setfield(L, -2, "interface");
+    lua_pushstring(L, text);
+    lua_setfield(L, -2, "ip");
+    set_mtu(L, entry->ifa_name);
+    set_flag(L, "has_carrier", entry->ifa_flags & IFF_RUNNING);
+    set_flag(L, "has_multicast", entry->ifa_flags & (IFF_MULTICAST | IFF_LOOPBACK));
+    lua_rawseti(L, -2, ++count);
+  }
+  freeifaddrs(list);
+  return 1;
+}
+
+/* core.regex_matches(pattern, text) -> boolean | nil, error
+ * Tests whether a POSIX extended regular expression matches all of `text`. */
+static int regex_matches(lua_State *L)
+{
+  const char *pattern = luaL_checkstring(L, 1), *text = luaL_checkstring(L, 2);
+  char problem[128];
+  regex_t regex;
+  regmatch_t match;
+  int code = regcomp(&regex, pattern, REG_EXTENDED);
+  if (code) {
+    regerror(code, &regex, problem, sizeof problem);
+    return neap_bind_fail(L, problem);
+  }
+  bool matches = !regexec(&regex, text, 1, &match, 0) && !match.rm_so && !text[match.rm_eo];
+  regfree(&regex);
+  lua_pushboolean(L, matches);
+  return 1;
+}
+
+static struct neap_addr check_addr(lua_State *L, int index)
+{
+  struct neap_addr addr;
+  const char *text = luaL_checkstring(L, index);
+  if (!neap_addr_parse(text, &addr)) luaL_error(L, "invalid address '%s'", text);
+  return addr;
+}
+
+/* core.reach(local, addresses, timeout) -> list of { error, is_refused }
+ * `error` is nil if the address accepts a connection; see neap_real_reach(). */
+static int reach(lua_State *L)
+{
+  struct neap_addr local = check_addr(L, 1), addrs[NEAP_REACH_MAX];
+  int errors[NEAP_REACH_MAX];
+  luaL_checktype(L, 2, LUA_TTABLE);
+  int count = (int)lua_objlen(L, 2);
+  luaL_argcheck(L, count <= NEAP_REACH_MAX, 2, "too many addresses");
+  for (int i = 0; i < count; i++) {
+    lua_rawgeti(L, 2, i + 1);
+    addrs[i] = check_addr(L, -1);
+    lua_pop(L, 1);
+  }
+  neap_real_reach(&local, addrs, errors, (uint32_t)count, (uint64_t)luaL_checknumber(L, 3));
+  lua_newtable(L);
+  for (int i = 0; i < count; i++) {
+    lua_newtable(L);
+    set_flag(L, "is_refused", errors[i] == ECONNREFUSED);
+    if (errors[i]) {
+      lua_pushstring(L, strerror(errors[i]));
+      lua_setfield(L, -2, "error");
+    }
+    lua_rawseti(L, -2, i + 1);
+  }
+  return 1;
+}
+
+const luaL_Reg neap_bind_netif_functions[] = {
+  {"interface_addresses", interface_addresses},
+  {"reach", reach},
+  {"regex_matches", regex_matches},
+  {NULL, NULL},
+};
