@@ -3,6 +3,7 @@
 --
 -- LuaJIT, libuv, libedit, libsodium, c-ares and argparse come from the system; `make deps` installs
 -- or lists them. The build always uses LuaJIT's headers, whichever Lua 5.1 runs LuaRocks.
+-- Only `neap import` needs LuaExpat, from the system (lua-expat) or as the rock luaexpat.
 
 rockspec_format = "3.0"
 package = "neap"

@@ -322,15 +322,16 @@ local function neap_command(cluster, name, options, prefix)
       ('return extend(%q, { "A derived stack.", %s })'):format(config, options.edits))
   end
   return ("env NEAP_LOG=%s NEAP_INTERFACE=eth0 NEAP_HOSTS=%s NEAP_JGROUPS_VERSION=%s "
-    .. "%s run spec/interop/members/member.lua %s"):format(options.log or "info",
-    cluster.initial_hosts, cluster.setting.version, build.neap, name), config
+    .. "%s %s run spec/interop/members/member.lua %s"):format(options.log or "info",
+    cluster.initial_hosts, cluster.setting.version, options.env or "", build.neap, name), config
 end
 
 --- Starts the process of a member, without connecting it.
 ---@param options? table For both kinds, `cluster` is the name of the group. For JGroups, `uuid` is
 ---  the address, `xml` a function that derives a configuration from the text of the setting's file,
 ---  and `java_options` more arguments for the JVM. For Neap, `stack` is another name or path,
----  `edits` is Lua source for `extend`, such as 'before("frag", rsvp {})', and `log` is NEAP_LOG.
+---  `edits` is Lua source for `extend`, such as 'before("frag", rsvp {})', `log` is NEAP_LOG, and
+---  `env` sets more variables, as in "A=1 B=2".
 function Cluster:start(name, options)
   options = setmetatable(options or {}, { __index = self.options })
   local is_java = name:find "^j" ~= nil

@@ -39,6 +39,7 @@ probe() {
     library libsodium libsodium-dev
     library libcares libc-ares-dev
     lua_module argparse lua-argparse
+    lua_module lxp lua-expat
     ;;
   test)
     program gcc gcc

@@ -3,6 +3,7 @@
 local aliases = require "neap.base.aliases"
 local argparse = require "argparse"
 local core = require "neap.core"
+local quantity = require "neap.base.quantity"
 
 local syntax = {}
 
@@ -96,6 +97,28 @@ add_command("check", "Validate stacks and report all errors.")
 
 add_command("show", "Print every parameter of a stack and where it is set.")
   :argument("stack", "A stack name or file.")
+
+local doctor = add_command("doctor", "Check that this host can run a stack, and list groups.", [[
+It checks the interface, multicast, ports, MTU, socket buffers, keys and seeds, and says what to
+change. It joins no group and only listens for members, so it can miss one that is idle.
+The exit status is 1 if it finds a problem. Warnings do not count.]])
+doctor:argument("stack", "A stack name or file (default: lan)."):args "?"
+doctor:option("--listen", "How long to listen for groups.", "4s"):argname "<time>"
+  :convert(function(text)
+    local ns = quantity.read(text, "ns")
+    if ns and ns >= 1e8 and ns <= 3600e9 then return tonumber(ns) end
+    return nil, ("option '--listen' must be a time from 100ms to 1h, got '%s'"):format(text)
+  end)
+
+local import = add_command("import", "Print a JGroups XML configuration as a Lua stack.", [[
+A member with that stack can join the JGroups cluster. Included files must be next to the file.
+An unsupported protocol is an error. This command needs the Lua module lxp (lua-expat).]])
+import:argument("file", "The XML file.")
+import:option("--jgroups", "The JGroups version of the cluster, for example 5.4.12. The default "
+  .. "is that of udp.version."):argname "<version>":convert(function(text)
+  return text:match "^(5%.%d+%.%d+)$" or text:match "^(5%.%d+%.%d+)%.%a%w*$",
+    ("option '--jgroups' must be a JGroups 5 version such as 5.4.12, got '%s'"):format(text)
+end)
 
 local new = add_command("new", "Create a Lua layer from a template.",
   "Writes NAME.lua, NAME_spec.lua and NAME_stack.lua to the current directory.")

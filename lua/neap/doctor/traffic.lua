@@ -1,0 +1,105 @@
+-- Listens to the packets that reach the open probes, and sorts their senders into groups.
+--
+-- The packets are read from a capture, which sees them before the transport drops them. It is kept
+-- in memory, and each slice of time has a size limit, so a busy network is only sampled.
+
+local World = require "neap.runtime.world"
+local capture_reader = require "neap.wire.capture_reader"
+local core = require "neap.core"
+local ffi = require "ffi"
+local fs = require "neap.base.fs"
+local neap = require "neap"
+local wire_format = require "neap.wire.format"
+
+ffi.cdef [[
+int neap_doctor_memfd_create(const char *name, unsigned flags) asm("memfd_create");
+int neap_doctor_close(int fd) asm("close");
+]]
+
+---@class doctor.Group
+---@field at string the multicast address and port
+---@field name? string nil if the packets cannot be decoded
+---@field version? string the wire version
+---@field key_id? string the key with which the packets are sealed
+---@field senders table[] each has `from`, and perhaps `name`, `is_neap` and `has_flush`
+---@field headers? table<integer, string> the names of the headers that were seen, by protocol id
+
+local traffic = {}
+
+local SLICE, SLICE_BYTES = 100e6, "128KiB" -- The largest datagram fits.
+local MAX_GROUPS, MAX_SENDERS, MAX_NAME = 32, 1024, 64
+
+-- Names come from the network, and must not control the terminal.
+local function printable(name) return (name:sub(1, MAX_NAME):gsub("[^ -~]", "?")) end
+
+-- Returns the element of `list` for `key`, or adds `new` unless the list has `limit` elements.
+local function intern(list, key, new, limit)
+  if not list[key] and #list < limit then
+    list[key] = new
+    table.insert(list, new)
+  end
+  return list[key]
+end
+
+local function fields_of(message, name)
+  for _, header in ipairs(message and message.headers or {}) do
+    if header.name == name then return header.fields end
+  end
+  return {}
+end
+
+local function note_message(group, sender, address, message)
+  for _, header in ipairs(message.headers) do group.headers[header.protocol] = header.name end
+  local name = fields_of(message, "merge").name
+  for _, record in ipairs(message.payload_kind == "records" and message.payload or {}) do
+    if record.member == address then name = record.name end
+  end
+  if name then sender.name = printable(name) end
+end
+
+local function note_sealed(groups, at, item)
+  local key_id = item.sealed.key_id
+  local group = intern(groups, at .. " " .. key_id, { at = at, key_id = key_id, senders = {} },
+    MAX_GROUPS)
+  if group then intern(group.senders, item.from, { from = item.from }, MAX_SENDERS) end
+end
+
+local function note_packet(groups, at, item)
+  local packet, first = item.packet, item.packet.messages[1]
+  local name = packet.cluster or fields_of(first, "tp").cluster
+  local address = packet.src or first and first.src
+  local new = { at = at, senders = {}, headers = {} }
+  if name then new.name, new.version = printable(name), wire_format.version(packet.version) end
+  local group = intern(groups, ("%s %s %s"):format(at, new.version, new.name), new, MAX_GROUPS)
+  local sender = group and intern(group.senders, item.from, { from = item.from }, MAX_SENDERS)
+  if not (sender and name) then return end
+  if address then
+    local generation, has_flush = core.member_traits(address)
+    sender.is_neap, sender.has_flush = generation > 0, has_flush
+  end
+  for _, message in ipairs(packet.messages) do note_message(group, sender, address, message) end
+end
+
+--- Listens for `duration` nanoseconds. Yields.
+---@param listeners table<string, string> maps the local address of each probe to its multicast
+---  address, and that address to itself
+---@param duration number
+---@return doctor.Group[] groups in the order in which they were first heard
+function traffic.listen(listeners, duration)
+  local groups, deadline = {}, World.current():now() + duration
+  local fd = ffi.C.neap_doctor_memfd_create("neap-doctor", 0)
+  local path = "/proc/self/fd/" .. fd
+  repeat
+    assert(neap.capture(path, { bytes = SLICE_BYTES }))
+    neap.sleep(SLICE .. "ns")
+    assert(neap.capture(false))
+    capture_reader.read(assert(fs.read_file(path)), function(item)
+      local note = item.sealed and note_sealed or item.packet and note_packet
+      if note and listeners[item.to] then note(groups, listeners[item.to], item) end
+    end)
+  until World.current():now() >= deadline
+  ffi.C.neap_doctor_close(fd)
+  return groups
+end
+
+return traffic

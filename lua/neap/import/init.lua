@@ -1,0 +1,242 @@
+-- Converts a JGroups XML configuration to the source of a stack file.
+--
+-- Every protocol and attribute becomes a layer or parameter, is named in a comment, or is an error.
+-- The result is validated like any stack, but problems are reported at the lines of the XML file.
+
+local classes = require "neap.stack.classes"
+local format = require "neap.base.format"
+local keys = require "neap.base.keys"
+local protocols = require "neap.import.protocols"
+local reference = require "neap.doc.reference"
+local stack = require "neap.stack"
+local suggest = require "neap.base.suggest"
+local value = require "neap.import.value"
+local xml = require "neap.import.xml"
+
+local import = {}
+
+local WIDTH = 100
+
+local function default_of(layer_name, parameter)
+  for _, attr in ipairs(reference.layer(layer_name).attrs) do
+    if attr.name == parameter then return attr.default end
+  end
+end
+
+-- ---- One protocol ----
+
+--- The conversion of one XML element to a layer.
+---@class import.Converter
+---@field version string the JGroups version
+---@field minor integer its second number
+---@field transport import.Converter that of the first element
+local Converter = {}
+Converter.__index = Converter
+
+function Converter:fail(at, text, ...)
+  table.insert(self.errors, ("%s: %s" .. text):format(at, self.name, ...))
+end
+
+--- Converts an attribute and marks it as handled.
+---@param name string
+---@param kind string|table as for value.read
+---@param default? string|import.Value text in JGroups' syntax, or an expression
+---@return import.Value? value the default if the attribute is absent or invalid
+function Converter:read(name, kind, default)
+  local attribute = xml.attribute(self.element, name)
+  if type(default) == "string" then default = assert(value.read(default, kind)) end
+  self.handled[name] = true
+  if not attribute then return default end
+  self.read_at = self.read_at or attribute.at
+  local result, problem = value.read(attribute.text, kind, default)
+  if not problem then return result end
+  self:fail(attribute.at, ".%s: %s", name, problem)
+  return default
+end
+
+--- Sets a parameter of the layer. Its errors are reported at the first attribute that has been
+--- read since the previous call.
+---@param name string
+---@param expression import.Value
+function Converter:set(name, expression)
+  table.insert(self.settings,
+    { name = name, value = expression, at = self.read_at or self.element.at })
+  self.read_at = nil
+end
+
+local function convert_param(self, param)
+  local name, kind, default = unpack(param, 1, 3)
+  if not (default or xml.attribute(self.element, name)) then return end
+  if not default and not param.sample then
+    local own = default_of(self.layer, param.as or name)
+    default = value.constant(tonumber(own) or own)
+  end
+  local expression = self:read(name, kind, default)
+  if expression and expression.default == nil then expression.default = param.sample end
+  if expression then self:set(param.as or name, expression) end
+end
+
+local function check_required(self, name, expected)
+  local attribute = xml.attribute(self.element, name)
+  local text = attribute and (value.default_text(attribute.text) or ""):lower()
+  if text and text ~= "" and text ~= expected then
+    self:fail(attribute.at, ": %s=\"%s\" is not supported", name, attribute.text)
+  end
+end
+
+-- Divides the attributes that have not become parameters into `ignored` and `unknown`.
+local function list_remaining(self, protocol)
+  local known = { protocols.COMMON, protocol.ignored }
+  for _, name in ipairs(keys.sorted(protocol.required or {})) do table.insert(known, name) end
+  known = " " .. table.concat(known, " "):gsub("%s+", " ") .. " "
+  for _, attribute in ipairs(self.element.attributes) do
+    local name = attribute.name
+    if known:find(" " .. name:gsub("%..*", ".*") .. " ", 1, true) or name:find "^xmlns" then
+      table.insert(self.ignored, name)
+    elseif name == "id" then
+      self:fail(attribute.at, ": a custom protocol id is not supported")
+    elseif not self.handled[name] then
+      local candidates = keys.sorted(self.handled)
+      for _, param in ipairs(protocol.params or {}) do table.insert(candidates, param[1]) end
+      table.insert(self.unknown, name)
+      table.insert(self.warnings, ("%s: warning: %s: unknown attribute '%s' is not imported%s")
+        :format(attribute.at, self.name, name, suggest.nearest(name, candidates)))
+    end
+  end
+end
+
+local function convert_element(self)
+  local protocol = protocols.SUPPORTED[self.name]
+  if not protocol then
+    local alternative = protocols.ALTERNATIVES[self.name]
+    return self:fail(self.element.at, " is not supported%s", alternative
+      and (" (Neap can join if all members use %s instead)"):format(alternative) or "")
+  end
+  self.layer = protocol.layer
+  if not self.layer then return end
+  if protocol.protocol then self:set("protocol", value.constant(protocol.protocol)) end
+  if protocol.convert then protocol.convert(self) end
+  for _, param in ipairs(protocol.params or {}) do convert_param(self, param) end
+  for _, name in ipairs(keys.sorted(protocol.required or {})) do
+    check_required(self, name, protocol.required[name])
+  end
+  for _, child in ipairs(self.element.children) do
+    self:fail(child.at, ": the nested element <%s> is not supported", child.name)
+  end
+  list_remaining(self, protocol)
+end
+
+-- ---- The stack ----
+
+-- Returns the converters that have a layer, from top to bottom. BARRIER sends nothing, so it can
+-- move to where Neap needs it. `settings` is added because the other Neap members may have it.
+local function layers_of(converters)
+  local layers, barrier = {}, nil
+  for _, converter in ipairs(converters) do
+    if converter.layer == "barrier" and not barrier then
+      barrier = converter
+    elseif converter.layer then
+      table.insert(layers, 1, converter)
+    end
+  end
+  for index, gms in ipairs(layers) do
+    if gms.layer == "gms" then
+      if barrier then table.insert(layers, index, barrier) end
+      table.insert(layers, index, { layer = "settings", element = gms.element, settings = {} })
+      return layers
+    end
+  end
+  if barrier then table.insert(layers, 1, barrier) end -- Validation reports that it needs gms.
+  return layers
+end
+
+-- Returns the problems that the stack has if no environment variable is set.
+local function validate(path, layers)
+  local description = stack.describe(function(s) return s.stack "imported" { "" } end)
+  description.at = path
+  for index, converter in ipairs(layers) do
+    local layer = stack.layer(classes.find(converter.layer), {})
+    layer.at = converter.element.at
+    for _, setting in ipairs(converter.settings) do
+      if setting.value.default ~= nil then
+        table.insert(layer.settings,
+          { name = setting.name, value = setting.value.default, at = setting.at })
+      end
+    end
+    description.layers[index] = layer
+  end
+  return (stack.problems(description))
+end
+
+-- ---- Output ----
+
+local function layer_source(converter)
+  local fields = {}
+  for index, setting in ipairs(converter.settings) do
+    fields[index] = ("%s = %s"):format(setting.name, setting.value.code)
+  end
+  if not fields[1] then return ("  %s {},"):format(converter.layer) end
+  local line = ("  %s { %s },"):format(converter.layer, table.concat(fields, ", "))
+  if #line <= WIDTH then return line end
+  for index, field in ipairs(fields) do
+    if #field + #"    ," > WIDTH then fields[index] = field:gsub(" %.%. env%(", "\n     %0") end
+  end
+  return ("  %s {\n    %s,\n  },"):format(converter.layer, table.concat(fields, ",\n    "))
+end
+
+local function add_comment(lines, title, entries)
+  if not entries[1] then return end
+  table.insert(lines, "--\n-- " .. title)
+  for _, entry in ipairs(entries) do
+    table.insert(lines, format.wrap("--   " .. entry, WIDTH, "--     "))
+  end
+end
+
+local function stack_source(path, version, converters, layers)
+  local file = path:match("[^/]*$"):gsub("%c", "?")
+  local skipped, ignored, unknown = {}, {}, {}
+  for _, converter in ipairs(converters) do
+    local function add(list, names)
+      if names[1] then table.insert(list, converter.name .. ": " .. table.concat(names, ", ")) end
+    end
+    if not converter.layer then table.insert(skipped, converter.name) end
+    add(ignored, converter.ignored)
+    add(unknown, converter.unknown)
+  end
+  local lines = { ("-- Imported from %s by `neap import`."):format(file) }
+  add_comment(lines, "Protocols that act only inside a JVM, and are left out:", skipped)
+  add_comment(lines, "Settings that affect only a JVM or its own tuning, and are left out:",
+    ignored)
+  add_comment(lines, "Unknown attributes, which are left out but may matter:", unknown)
+  local name = file:gsub("%.xml$", ""):gsub("%W", "_")
+  table.insert(lines, ("\nreturn stack %q {\n  %q,\n"):format(name,
+    ("Joins a JGroups %s cluster that runs %s."):format(version:match "^%d+%.%d+", file)))
+  for _, layer in ipairs(layers) do table.insert(lines, layer_source(layer)) end
+  return table.concat(lines, "\n") .. "\n}\n"
+end
+
+--- Converts a configuration.
+---@param path string the XML file
+---@param version? string the cluster's JGroups version, such as "5.4.12"; default: udp.version
+---@return string? source nil if there are errors
+---@return string[] messages the warnings, then all errors; each starts with its file and line
+function import.convert(path, version)
+  local elements, problem = xml.read(path)
+  if not elements then return nil, { problem } end
+  version = version or default_of("udp", "version")
+  local converters, errors, messages = {}, {}, {}
+  for index, element in ipairs(elements) do
+    converters[index] = setmetatable({ element = element, errors = errors, warnings = messages,
+      name = element.name:gsub("^org%.jgroups%.protocols%.", ""), version = version,
+      minor = tonumber(version:match "%.(%d+)"), settings = {}, handled = {}, ignored = {},
+      unknown = {} }, Converter)
+    converters[index].transport = converters[1]
+    convert_element(converters[index])
+  end
+  local layers = layers_of(converters)
+  if not errors[1] then errors = validate(path, layers) end
+  for _, text in ipairs(errors) do table.insert(messages, text) end
+  return not errors[1] and stack_source(path, version, converters, layers) or nil, messages
+end
+
+return import

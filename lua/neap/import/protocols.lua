@@ -1,0 +1,264 @@
+-- The JGroups protocols that `neap import` accepts, and how their attributes map to parameters.
+--
+-- The names and defaults are those of JGroups 5.5.
+
+local netif = require "neap.base.netif"
+local value = require "neap.import.value"
+
+---@class import.Protocol
+---@field layer? string the Neap layer; nil if the protocol sends nothing and can be left out
+---@field protocol? string the value of the layer's parameter `protocol`
+---@field params? table[] Each is `{ attribute, type, default, as = parameter }`. The parameter has
+---  the attribute's name unless `as` is given. The JGroups default is listed if it must be set.
+---  A parameter that needs a value has a `sample`, with which the rest of the stack is validated.
+---@field convert? fun(element: import.Converter) handles what `params` cannot express
+---@field ignored? string Attributes that do not change what other members may expect. "name.*"
+---  stands for those of a component.
+---@field required? table<string, string> attributes that Neap supports only with the given value
+
+local protocols = {}
+
+--- Attributes of every protocol, as in `ignored`.
+protocols.COMMON = "after_creation_hook ergonomics level policies preview_warning stats"
+
+-- ---- Addresses ----
+
+-- Until 5.3, the default multicast addresses were different.
+local function group_of(element, old_address, address, port)
+  local ip = element:read("mcast_addr", "text", element.minor < 3 and old_address or address)
+  local is_ipv6 = (ip.default or ""):find ":" ~= nil
+  return value.concat { value.constant(is_ipv6 and "[" or ""), ip,
+    value.constant(is_ipv6 and "]:" or ":"), element:read("mcast_port", "integer", port) }, is_ipv6
+end
+
+-- Rewrites the rules of a bind_addr in the shorter form of find_address. Returns nil and an error
+-- for a rule that it lacks.
+local function address_rules(text)
+  local rules = {}
+  for rule in text:gmatch "[^,%s]+" do
+    local keyword = rule:lower() == "localhost" and "loopback" or rule:lower()
+    if netif.is_scope(keyword) then
+      rule = keyword
+    elseif not (netif.is_ip(rule) or rule:find ":") then
+      return nil, ("host names such as '%s' are not supported; use an IP address"):format(rule)
+    end
+    rules[#rules + 1] = rule:match "^match%-interface:([%w_-]+)$" or rule
+  end
+  local ok, problem = netif.parse_rules(table.concat(rules, ","))
+  return ok and table.concat(rules, ","), problem
+end
+
+-- The address is selected where the stack runs, not where it is imported.
+local function convert_bind_addr(element, is_ipv6)
+  local rules = element:read("bind_addr", { parse = address_rules }, "non_loopback,loopback")
+  local default = rules.default or ""
+  if rules.is_constant and netif.is_ip(default) then return element:set("bind_addr", rules) end
+  if rules.is_constant then rules = value.env({ "NEAP_INTERFACE" }, rules) end
+  is_ipv6 = is_ipv6 or netif.is_ip(default) and default:find ":"
+  element:set("bind_addr", { code = ("find_address(%s%s)"):format(rules.code,
+    is_ipv6 and ", 6" or "") })
+end
+
+-- ---- Transports ----
+
+local TRANSPORT_IGNORED = [[
+  async_executor.* bundler.* bundler_type diag.* local_transport.* local_transport_class
+  log_discard_msgs log_discard_msgs_version logical_addr_cache_expiration
+  logical_addr_cache_max_size logical_addr_cache_reaper_interval message_processing_policy
+  msg_processing_policy.* msg_stats.* receive_interfaces receive_on_all_interfaces
+  suppress_time_different_cluster_warnings suppress_time_different_version_warnings
+  thread_naming_pattern thread_pool.* time_service_interval use_virtual_threads use_vthreads
+  who_has_cache_timeout ]]
+
+local UDP = {
+  layer = "udp",
+  convert = function(element)
+    local group, is_ipv6 = group_of(element, "228.8.8.8", "239.8.8.8", "7600")
+    element:set("group", group)
+    convert_bind_addr(element, is_ipv6)
+    element:set("version", value.constant(element.version))
+  end,
+  params = { { "bind_port", "integer" }, { "port_range", "integer" }, { "external_addr", "text" },
+    { "external_port", "integer" }, { "ip_ttl", "integer" },
+    { "ip_mcast", "boolean", as = "multicast" } },
+  ignored = TRANSPORT_IGNORED .. [[
+    disable_loopback mcast_receiver_threads mcast_recv_buf_size mcast_send_buf_size
+    suppress_time_out_of_buffer_space tos ucast_receiver_threads ucast_recv_buf_size
+    ucast_send_buf_size ]],
+}
+
+-- sock_conn_timeout is not connect_timeout: JGroups keeps it short because connecting blocks.
+local TCP = {
+  layer = "tcp",
+  convert = function(element)
+    convert_bind_addr(element, false)
+    element:set("version", value.constant(element.version))
+  end,
+  params = { { "bind_port", "integer", "0" }, { "port_range", "integer", "10" },
+    { "external_addr", "text" }, { "external_port", "integer" } },
+  required = { ["tls.enabled"] = "false", use_acks = "false" },
+  ignored = TRANSPORT_IGNORED .. [[
+    buffered_input_stream_size buffered_output_stream_size client_bind_addr client_bind_port
+    conn_expire_time copy_on_partial_write defer_client_bind_addr enable_suspect_events linger
+    log_accept_error log_details max_length max_send_buffers max_send_queue non_blocking_sends
+    peer_addr_read_timeout reader_idle_time reaper_interval recv_buf_size send_buf_size
+    sock_conn_timeout tcp_nodelay tls.* use_direct_memory use_lock_to_send ]],
+}
+
+-- ---- Discovery ----
+
+local function discovery(protocol)
+  protocol.params = protocol.params or {}
+  table.insert(protocol.params, { "break_on_coord_rsp", "boolean" })
+  protocol.ignored = (protocol.ignored or "") .. [[
+    async_discovery async_discovery_use_separate_thread_per_request discovery_rsp_expiry_time
+    max_members_in_discovery_request max_rank_to_reply num_discovery_runs return_entire_cache
+    send_cache_on_join stagger_timeout use_disk_cache ]]
+  return protocol
+end
+
+local TCPPING = discovery {
+  layer = "tcpping",
+  params = { { "initial_hosts", "text", sample = "" }, { "port_range", "integer", "1" } },
+  required = { initial_hosts_file = "" },
+  ignored = "max_dynamic_hosts",
+}
+
+local MPING = discovery {
+  layer = "mping",
+  convert = function(element)
+    element:set("group", (group_of(element, "230.5.6.7", "232.5.6.7", "7555")))
+  end,
+  params = { { "ip_ttl", "integer" } },
+  ignored = "bind_addr bind_interface receive_interfaces receive_on_all_interfaces "
+    .. "send_interfaces send_on_all_interfaces",
+}
+
+local RECORD_TYPE = { parse = string.upper }
+
+local DNS_PING = discovery {
+  layer = "dns_ping",
+  -- JGroups probes the ports that its transport would try.
+  convert = function(element)
+    element:set("port_range", element.transport:read("port_range", "integer", "10"))
+  end,
+  params = { { "dns_query", "text", sample = "example.org" }, { "dns_record_type", RECORD_TYPE },
+    { "dns_address", "text" },
+    { "probe_transport_ports", "boolean" } },
+  ignored = "dns_context_factory",
+}
+
+local FILE_PING = discovery {
+  layer = "file_ping",
+  params = { { "location", "text", "/tmp/jgroups" },
+    { "remove_old_coords_on_view_change", "boolean" } },
+  ignored = [[
+    info_writer_max_writes_after_view info_writer_sleep_time num_read_loops read_sleep
+    register_shutdown_hook remove_all_data_on_view_change update_store_on_view_change
+    write_data_on_find ]],
+}
+
+-- ---- Reliability ----
+
+local RETRANSMISSION_IGNORED = [[
+  dynamic_buffers log_not_found_msgs max_batch_size max_xmit_req_size reuse_message_batches
+  send_atomically xmit_table_max_compaction_time xmit_table_msgs_per_row xmit_table_num_rows
+  xmit_table_resize_factor ]]
+
+local function nakack(protocol, ...)
+  return { layer = "nakack", protocol = protocol,
+    params = { { "xmit_interval", "time" }, { "use_mcast_xmit", "boolean" }, ... },
+    ignored = RETRANSMISSION_IGNORED .. [[
+      ack_threshold become_server_queue_size discard_delivered_msgs log_discard_msgs
+      resend_last_seqno resend_last_seqno_max_times suppress_time_non_member_warnings
+      use_mcast_xmit_req xmit_from_random_member ]] }
+end
+
+-- JGroups drops messages beyond its window, so the send window must not be larger.
+local NAKACK4 = nakack("NAKACK4", { "capacity", "integer", "16384", as = "window_messages" })
+function NAKACK4.convert(element) element:set("retransmission", value.constant "ack") end
+
+local function unicast(protocol, ...)
+  return { layer = "unicast", protocol = protocol,
+    params = { { "xmit_interval", "time" }, { "conn_expiry_timeout", "time" },
+      { "conn_close_timeout", "time" }, { "max_retransmit_time", "time" }, ... },
+    ignored = RETRANSMISSION_IGNORED .. "ack_threshold loopback sync_min_interval xmits_enabled" }
+end
+
+local function flow_control(layer)
+  return { layer = layer, params = { { "max_credits", "size", "5M" },
+    { "min_threshold", "real", "0.2" }, { "min_credits", "size" }, { "max_block_time", "time" } } }
+end
+
+local function frag(protocol)
+  return { layer = "frag", protocol = protocol, params = { { "frag_size", "size", "60K" } } }
+end
+
+local RSVP = {
+  layer = "rsvp",
+  convert = function(element)
+    local on_delivery = element:read("ack_on_delivery", "boolean", "true")
+    element:set("ack_on", value.choose(on_delivery, "delivery", "reception"))
+  end,
+  params = { { "timeout", "time" }, { "resend_interval", "time" } },
+  ignored = "throw_exception_on_timeout",
+}
+
+--- The accepted protocols, by their name within org.jgroups.protocols.
+---@type table<string, import.Protocol>
+protocols.SUPPORTED = {
+  UDP = UDP, TCP = TCP, TCP_NIO2 = TCP,
+  PING = discovery { layer = "ping" },
+  TCPPING = TCPPING, MPING = MPING, ["dns.DNS_PING"] = DNS_PING, FILE_PING = FILE_PING,
+  MERGE3 = { layer = "merge",
+    params = { { "min_interval", "time", "1s" }, { "max_interval", "time", "10s" } },
+    ignored = "check_interval max_participants_in_merge" },
+  FD_SOCK2 = { layer = "fd_sock",
+    params = { { "offset", "integer" }, { "port_range", "integer" }, { "connect_timeout", "time" },
+      { "suspect_msg_interval", "time" } },
+    required = { min_port = "1024", max_port = "65536", external_port = "0" },
+    ignored = "bind_addr client_bind_port external_addr linger" },
+  FD_ALL3 = { layer = "fd_all",
+    params = { { "timeout", "time", "40s" }, { "interval", "time", "8s" } } },
+  VERIFY_SUSPECT2 = { layer = "verify_suspect", params = { { "timeout", "time" } },
+    ignored = "num_msgs use_mcast_rsps" },
+  BARRIER = { layer = "barrier",
+    params = { { "max_close_time", "time" }, { "flush_timeout", "time", as = "drain_timeout" } } },
+  ["pbcast.NAKACK2"] = nakack "NAKACK2",
+  NAKACK3 = nakack "NAKACK3",
+  NAKACK4 = NAKACK4,
+  UNICAST3 = unicast "UNICAST3",
+  UNICAST4 = unicast("UNICAST4", { "capacity", "integer", "2048", as = "window_messages" }),
+  ["pbcast.STABLE"] = { layer = "stable", params = {
+    { "desired_avg_gossip", "time", "20s", as = "interval" }, { "max_bytes", "size", "2M" } } },
+  ["pbcast.GMS"] = { layer = "gms",
+    params = { { "join_timeout", "time", "2s" }, { "max_join_attempts", "integer" },
+      { "all_clients_retry_timeout", "time" }, { "leave_timeout", "time" },
+      { "merge_timeout", "time" }, { "view_ack_collection_timeout", "time" },
+      { "use_delta_views", "boolean" } },
+    ignored = [[
+      log_collect_msgs log_view_warnings max_leave_attempts membership_change_policy num_prev_mbrs
+      num_prev_views print_local_addr print_physical_addrs print_view_details ]] },
+  MFC = flow_control "mfc", UFC = flow_control "ufc",
+  FRAG2 = frag "FRAG2", FRAG3 = frag "FRAG3", FRAG4 = frag "FRAG4",
+  RSVP = RSVP,
+  ["pbcast.STATE_TRANSFER"] = { layer = "state_transfer" },
+}
+
+-- These add no header and send no message. They measure, queue or drop within one JVM.
+for name in ([[
+  HDRS MAKE_BATCH NON_BLOCKING_SENDS RATE RATE_LIMITER RATE_LIMITER2 RED SIZE SIZE2 SNIFF SOS STATS
+  THREAD_COUNT TIME TRACE UNBATCH UNBATCH_OOB ]]):gmatch "%S+" do
+  protocols.SUPPORTED[name] = {}
+end
+
+--- For some unsupported protocols, the one that the whole cluster could use instead. Even the
+--- closest relatives, such as MFC_NB and MFC, have different protocol ids and ignore each other.
+protocols.ALTERNATIVES = {
+  FD_ALL = "FD_ALL3", FD_ALL2 = "FD_ALL3", FD_SOCK = "FD_SOCK2", FRAG = "FRAG2", MFC_NB = "MFC",
+  UFC_NB = "UFC", VERIFY_SUSPECT = "VERIFY_SUSPECT2",
+  ["pbcast.STATE"] = "pbcast.STATE_TRANSFER", ["pbcast.STATE_SOCK"] = "pbcast.STATE_TRANSFER",
+  ["kubernetes.KUBE_PING"] = "dns.DNS_PING",
+}
+
+return protocols
