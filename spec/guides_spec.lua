@@ -10,6 +10,7 @@ local lfs = require "lfs"
 -- in each guide. Without them, a change of markup could skip the examples unnoticed.
 local GUIDES = {
   { path = "stacks/README.md", lua_blocks = 6, sessions = 1 },
+  { path = "stacks/DISCOVERY.md", lua_blocks = 3, sessions = 0 },
   { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },
   { path = "lua/SERVICE.md", lua_blocks = 5, sessions = 0, real = true },
   { path = "lua/neap/layer/README.md", lua_blocks = 6, sessions = 2 },

@@ -25,13 +25,15 @@ end
 --- membership.group.
 function discovery.group(name, params, options)
   options = setmetatable({ stack = discovery.stack(name, params, options) }, { __index = options })
-  return membership.group(options)
+  local group = membership.group(options)
+  group.transport = options.transport or "udp"
+  return group
 end
 
 --- Returns the number of other members whose physical address `name` has in its transport.
 function discovery.known_addresses(group, name)
   local stack = group.channels[name].stack
-  return #(stack.udp or stack.tcp):list_addresses()
+  return #stack[group.transport]:list_addresses()
 end
 
 return discovery

@@ -1,7 +1,7 @@
 -- Extracts and decodes the JGroups traffic in a capture file.
 --
--- Each UDP datagram is one packet. A JGroups TCP connection starts with a greeting and continues
--- with length-prefixed frames:
+-- Each UDP datagram is one packet, or a bare message from mping. A JGroups TCP connection starts
+-- with a greeting and continues with length-prefixed frames:
 --
 --     greeting   "bela" | version (2) | address length (2) | IP address of the sender
 --     frame      length (4) | packet, or a bare message on an FD_SOCK2 connection
@@ -132,7 +132,9 @@ local function new_decoder(on_item)
 
   local function udp(flow, bytes, frame, cut)
     if cut or frame.cut then counts.cut = counts.cut + 1 end
-    local found = packet(bytes)
+    local request = #bytes > 0 and bytes:byte() <= BARE_FIRST_BYTE_MAX
+      and dissect.bare(bytes, "bytes")
+    local found = request and { kind = "message", message = request } or packet(bytes)
     found.transport, found.len = "udp", #bytes
     item(found, flow, frame, bytes)
   end

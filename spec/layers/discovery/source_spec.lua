@@ -32,7 +32,7 @@ end
 
 describe("a discovery layer", function()
   for _, layer in ipairs(LAYERS) do
-    for _, transport in ipairs { "udp" } do
+    for _, transport in ipairs { "udp", "tcp" } do
       it(("%s over %s forms and heals a group, reproducibly"):format(layer[1], transport),
         function()
           seeds.each(10, function(seed)
@@ -41,6 +41,31 @@ describe("a discovery layer", function()
           end)
         end)
     end
+  end
+
+  for _, transport in ipairs { "udp", "tcp" } do
+    it(("mping over %s sends and accepts no plaintext with encrypt"):format(transport), function()
+      local options = { transport = transport, latency = "1ms", log = 10000 }
+      local plain = discovery.stack("mping", {}, options)
+      local group = discovery.group("mping", {}, options)
+      group.stack = neap.stack(function(s)
+        return s.extend(plain, { s.before(transport, s.encrypt {}) })
+      end)
+      group.sim:partition({ "ann", "bob" }, { "cho" })
+      group:form({ "ann", "bob", "cho" }):agree { "ann", "bob" }
+      group.sim:heal()
+      group:wait({ "ann", "bob", "cho" }, 60e9)
+      local multicasts = 0
+      for _, packet in ipairs(group.sim:log()) do
+        assert.is_nil(packet.bytes:find "chat")
+        if packet.multicast then multicasts = multicasts + 1 end
+      end
+      assert.is_true(multicasts > 0)
+      group.stack = plain
+      group:form({ "eve" }):agree { "eve" }
+      assert.equal(2, discovery.known_addresses(group, "ann"))
+      group:close()
+    end)
   end
 
   it("asks a seed from a Lua layer at once", function()

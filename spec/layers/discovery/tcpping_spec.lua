@@ -69,6 +69,19 @@ describe("tcpping", function()
     group:close()
   end)
 
+  it("splits the addresses of a large group into responses that fit a packet", function()
+    local group, names = new_group("10.0.0.1", { latency = "1ms" }), {}
+    for n = 1, 25 do names[n] = ("m"):rep(50) .. n end
+    group.sim:set { mtu = "1400B" }
+    group.sim:drop { layer = "merge" }
+    group:form(names)
+    local last = tcpping(group, names[25])
+    assert.equal(24, discovery.known_addresses(group, names[25]))
+    assert.is_true(last.responses_received >= 3 and last.responses_received < 10)
+    assert.equal(2, last.requests_sent) -- Before and after it had its seeds; no lookup.
+    group:close()
+  end)
+
   it("answers a lookup at the coordinator if the addresses were lost", function()
     local group = new_group("ann", { latency = "1ms" })
     group.sim:drop { layer = "merge" }

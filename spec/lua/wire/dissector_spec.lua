@@ -3,6 +3,7 @@
 
 local build = require "support.build"
 local capture_reader = require "neap.wire.capture_reader"
+local discovery = require "support.discovery"
 local dissect = require "neap.wire.dissect"
 local generate = require "neap.wire.wireshark.generate"
 local Field = require "neap.wire.field"
@@ -144,6 +145,21 @@ describe("the Wireshark dissector", function()
         bytes = 0x7fffffffffffffffLL, received = 2LL ^ 53 + 1, votes = 1 } } } } } })
   end
 
+  local function mping_request()
+    local group = discovery.group("mping", {}, { log = 10 }):join("ann"):run "10ms"
+    local bytes = group.sim:log()[1].bytes
+    group:close()
+    return bytes
+  end
+
+  it("is matched by the capture reader in decoding a request of mping", function()
+    local items = {}
+    assert(capture_reader.read(frames.pcap(1, { ethernet(mping_request()) }),
+      function(item) items[#items + 1] = item end))
+    assert.same({ "mping", "ann" },
+      { items[1].message.headers[1].name, items[1].message.payload[1].name })
+  end)
+
   -- Combines all test packets in one file, because tshark takes a second to start.
   local function all_captures()
     local parts = { golden.text(golden.captures[1] .. ".pcap"):sub(1, 24) }
@@ -151,6 +167,7 @@ describe("the Wireshark dissector", function()
       parts[n + 1] = golden.text(name .. ".pcap"):sub(25)
     end
     local others = { ethernet(big_integers()), ethernet(unknown_header()) }
+    table.insert(others, ethernet(mping_request()))
     for _, bytes in ipairs(flush_traffic.packets()) do table.insert(others, ethernet(bytes)) end
     return table.concat(parts) .. frames.pcap(1, others):sub(25)
   end

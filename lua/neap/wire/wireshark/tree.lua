@@ -198,12 +198,22 @@ end
 
 local function bytes_of(tvb) return tvb:len() > 0 and tvb():raw() or "" end
 
+-- Returns true if the datagram is a request of mping, after adding it.
+local function dissect_mping(tvb, pinfo, root)
+  local is_bare = tvb:len() > 0 and tvb(0, 1):uint() <= BARE_FIRST_BYTE_MAX
+  local message = is_bare and reader.bare(bytes_of(tvb), "bytes")
+  if not message or message.payload_kind ~= "records" then return false end
+  add_message(root:add(neap, tvb()), tvb, message)
+  set_columns(pinfo, { message }, "message")
+  return true
+end
+
 local function looks_like_packet(tvb)
   return tvb:len() >= 10 and math.floor(tvb(0, 1):uint() / 8) == 5 and tvb(2, 1):uint() <= 3
 end
 
 neap:register_heuristic("udp", function(tvb, pinfo, root)
-  if not looks_like_packet(tvb) then return false end
+  if not looks_like_packet(tvb) then return dissect_mping(tvb, pinfo, root) end
   local packet = reader.packet(bytes_of(tvb))
   if packet.fault and #packet.messages == 0 then return false end
   dissect_datagram(tvb, pinfo, root, packet)
@@ -292,6 +302,7 @@ end)
 ---@return integer consumed number of bytes
 function neap.dissector(tvb, pinfo, root)
   if pinfo.port_type == 2 then return dissect_stream(tvb, pinfo, root) end -- 2 is PT_TCP.
+  if dissect_mping(tvb, pinfo, root) then return tvb:len() end
   return dissect_datagram(tvb, pinfo, root, reader.packet(bytes_of(tvb)))
 end
 
