@@ -360,6 +360,7 @@ describe("a state transfer across a merge", function()
     g.sim:clear(loss)
     g:quiesce()
     assert.same({ true, 1 }, { ok, requests })
+    assert.equal(2, g.ann.state_transfer.stale) -- The request and its cancellation.
   end))
 
   it("restarts if the provider had removed the requester", group.modes(function()
