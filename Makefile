@@ -277,6 +277,10 @@ fuzz-live: built-with-sanitizers
 	@$(WITH_SANITIZERS) luajit spec/fuzz/live_main.lua $(or $(SECONDS),300) "$(SEED)" \
 	  $(BUILD)/fuzz-live
 
+## fuzz-streams: write mutated greetings and frames to a simulated tcp group (SEEDS=1..200)
+fuzz-streams: built-with-sanitizers
+	@$(WITH_SANITIZERS) luajit spec/fuzz/streams_main.lua $(subst .., ,$(or $(SEEDS),1..200))
+
 ## fuzz-repl: feed 200 random lines per seed to the REPL (SEEDS=1..50)
 fuzz-repl: built-with-sanitizers
 	@$(WITH_SANITIZERS) ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1 \
@@ -327,5 +331,5 @@ help:
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  deps doc format fuzz fuzz-live fuzz-repl help install install-lua interop lint mutant mutants \
-  repl run shrink sim soak test test-full uninstall FORCE
+  deps doc format fuzz fuzz-live fuzz-repl fuzz-streams help install install-lua interop lint \
+  mutant mutants repl run shrink sim soak test test-full uninstall FORCE

@@ -533,6 +533,7 @@ void neap_sim_net_init(struct sim *sim)
       *(uint64_t *)at = attr->value;
   }
   neap_link_init(&sim->connections);
+  neap_link_init(&sim->listeners);
   neap_random_seed(&sim->kernel_random, ~sim->world.seed);
   neap_registry_init(&sim->registry);
   neap_sim_register_headers(&sim->world, neap_known_headers);
@@ -540,7 +541,8 @@ void neap_sim_net_init(struct sim *sim)
 
 void neap_sim_net_free(struct sim *sim)
 {
-  NEAP_ASSERT(neap_list_empty(&sim->connections)); /* Layers close their streams. */
+  /* Layers close their streams. */
+  NEAP_ASSERT(neap_list_empty(&sim->connections) && neap_list_empty(&sim->listeners));
   for (uint32_t h = 0; h < sim->host_count; h++) {
     struct host *host = sim->hosts[h];
     for (uint32_t i = 0; i < host->link_count; i++) {

@@ -155,7 +155,7 @@ struct sim {
   struct queue bottlenecks[BOTTLENECKS_MAX]; /* Indexed by the `bottleneck` setting - 1. */
   uint64_t last_packet_id;
   bool closing;
-  struct neap_link connections; /* Streams and listeners, oldest first (see stream.c). */
+  struct neap_link connections, listeners; /* Oldest first (see stream.c). */
   /* Decides the fate of TCP segments and ICMP errors, so that they do not affect datagrams. */
   struct neap_random kernel_random;
   struct neap_random entropy; /* Serves the world's `entropy` method. */

@@ -73,7 +73,7 @@ struct end {
 
 struct connection {
   struct sim *sim;
-  struct neap_link link; /* Node in sim->connections. */
+  struct neap_link link; /* Node in sim->connections or sim->listeners. */
   struct neap_addr addr; /* The listening address. */
   struct end client, server;
 };
@@ -92,10 +92,9 @@ static bool has_address(const struct end *e)
 
 static struct end *find_listener(struct sim *sim, const struct neap_addr *addr)
 {
-  for (struct neap_link *l = sim->connections.next; l != &sim->connections; l = l->next) {
+  for (struct neap_link *l = sim->listeners.next; l != &sim->listeners; l = l->next) {
     struct connection *c = CONNECTION_OF(l);
-    if (c->client.state == LISTENING && neap_addr_equal(&c->addr, addr) && has_address(&c->client))
-      return &c->client;
+    if (neap_addr_equal(&c->addr, addr) && has_address(&c->client)) return &c->client;
   }
   return NULL;
 }
@@ -291,7 +290,8 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- The world's methods ---- */
 
-static struct connection *connection_new(struct sim *sim, const struct neap_addr *addr)
+static struct connection *connection_new(
+  struct sim *sim, struct neap_link *list, const struct neap_addr *addr)
 {
   struct connection *c = calloc(1, sizeof *c);
   NEAP_ASSERT(c);
@@ -300,7 +300,7 @@ static struct connection *connection_new(struct sim *sim, const struct neap_addr
   c->addr = *addr;
   c->client = (struct end){.connection = c, .other = &c->server, .segment_timer = timer};
   c->server = (struct end){.connection = c, .other = &c->client, .segment_timer = timer};
-  neap_link_insert_before(&sim->connections, &c->link);
+  neap_link_insert_before(list, &c->link);
   return c;
 }
 
@@ -312,7 +312,7 @@ int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *loc
   if (find_listener(sim, local))
     return neap_error(
       err, NEAP_ADDRESS, "listen on %s: address in use", neap_addr_text(local, text));
-  struct connection *c = connection_new(sim, local);
+  struct connection *c = connection_new(sim, &sim->listeners, local);
   open_end(&c->client, layer, callback, LISTENING);
   c->client.stream.addr = *local;
   *stream = &c->client.stream;
@@ -325,7 +325,7 @@ int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *lo
 {
   struct sim *sim = neap_sim_of(neap_world_of(layer));
   const struct end *listener = find_listener(sim, to);
-  struct connection *c = connection_new(sim, to);
+  struct connection *c = connection_new(sim, &sim->connections, to);
   (void)local, (void)err;
   open_end(&c->client, layer, callback, CONNECTING);
   c->server.host = listener ? listener->host : neap_sim_host_at(sim, to);

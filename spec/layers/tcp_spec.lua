@@ -15,6 +15,7 @@ local greeting, multicast = tcp_peer.greeting, tcp_peer.multicast
 
 local TRANSPORT_ONLY = neap.stack(function(s) return s.stack "only" { "Only tcp.", s.tcp {} } end)
 local NO_FD_SOCK = neap.stack(function(s) return s.extend("tcp", { s.remove "fd_sock" }) end)
+local SEALED = neap.stack(function(s) return s.extend("tcp", { s.before("tcp", s.encrypt {}) }) end)
 
 -- Returns a test body that calls f(group) for several seeds, after `names` have joined. Each
 -- member's messages are in group.bodies[name], and all warnings in group.texts.
@@ -210,11 +211,33 @@ describe("tcp", function()
       assert.equal(1, total(group, "reaped"))
     end))
 
-  it("admits a member that restarts after a power loss", with_group(THREE, {}, function(group)
-    group:run("3s"):kill("cho"):form { "cho" }
-    assert.equal("ann", group.channels.cho:view().members[1])
-    group:wait(THREE, 60e9)
-  end))
+  for kind, stack in pairs { plain = "tcp", encrypted = SEALED } do
+    it("admits a member that restarts after a power loss: " .. kind,
+      with_group(THREE, { stack = stack }, function(group)
+        group:run("3s"):kill("cho"):form { "cho" }
+        assert.equal("ann", group.channels.cho:view().members[1])
+        group:wait(THREE, 60e9)
+      end))
+
+    it("delivers everything at 15 % loss: " .. kind,
+      with_group(THREE, { stack = stack }, function(group)
+        group.sim:set { loss = 0.15 }
+        flood(group, "bob", 1000, 1000)
+        assert_received(group:run "1min", "cho", 1000, 1000)
+        assert.equal("ann|2 {ann bob cho}", group:view "cho")
+      end))
+  end
+
+  it("forms one group of 80 members that start at once #slow", function()
+    local group, names = membership.group { stack = SEALED, latency = "1ms",
+      with = { tcpping = { port_range = 0 } } }, {}
+    for n = 1, 80 do
+      names[n] = "m" .. n
+      group:join(names[n])
+    end
+    group:wait(names, 30e9)
+    group:close()
+  end)
 
   it("resumes soon after a long cut", with_group(TWO, {}, function(group)
     group.sim:partition({ "ann" }, { "bob" })
