@@ -272,6 +272,19 @@ fuzz: built-for-tests
 	@$(BUILD)/fuzz/packet -max_total_time=$(or $(SECONDS),120) -max_len=4096 -timeout=5 \
 	  -rss_limit_mb=1024 -artifact_prefix=$(BUILD)/fuzz/ $(BUILD)/fuzz/found $(BUILD)/fuzz/seeds
 
+$(BUILD)/fuzz/sealed: spec/fuzz/sealed.c \
+  $(wildcard $(patsubst %,csrc/%/*.[ch],base schema core layers/encrypt) csrc/wire/sealed.[ch])
+	@mkdir -p $(@D)/found-sealed
+	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
+	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^) $(call pkg,--libs libsodium)
+
+## fuzz-sealed: fuzz the decryption path with libFuzzer (SECONDS=120)
+fuzz-sealed:
+	@$(DEPS) build libfuzzer
+	+@$(SUBMAKE) $(BUILD)/fuzz/sealed
+	@$(BUILD)/fuzz/sealed -max_total_time=$(or $(SECONDS),120) -max_len=4096 -timeout=5 \
+	  -artifact_prefix=$(BUILD)/fuzz/ $(BUILD)/fuzz/found-sealed
+
 ## fuzz-live: inject mutated packets into a simulated group (SECONDS=300, or one SEED)
 fuzz-live: built-with-sanitizers
 	@$(WITH_SANITIZERS) luajit spec/fuzz/live_main.lua $(or $(SECONDS),300) "$(SEED)" \
@@ -331,5 +344,5 @@ help:
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  deps doc format fuzz fuzz-live fuzz-repl fuzz-streams help install install-lua interop lint \
-  mutant mutants repl run shrink sim soak test test-full uninstall FORCE
+  deps doc format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help install install-lua \
+  interop lint mutant mutants repl run shrink sim soak test test-full uninstall FORCE

@@ -557,6 +557,14 @@ NEAP_API int neap_insert_layer(struct neap_member *member, const char *layer, co
  * @return As for neap_insert_layer(). */
 NEAP_API int neap_remove_layer(struct neap_member *member, const char *name);
 
+/** Makes the `encrypt` layer of one running member read its key file again. To switch to a new key,
+ * do this at every member and then set "encrypt.key_id" with neap_set_all().
+ * @param member The member whose keys are replaced.
+ * @return 0, `NEAP_E_SYSTEM` if the file cannot be read, `NEAP_E_CONFIG` if it is malformed,
+ *   `NEAP_E_REFUSED` if it lacks the key in use, `NEAP_E_INVALID` if the stack has no such layer,
+ *   or `NEAP_E_CLOSED`. After an error, the keys are unchanged. */
+NEAP_API int neap_reload_keys(struct neap_member *member);
+
 /** Reads a parameter or a metric of a layer as text.
  * @param member    The member to read from.
  * @param attribute Layer and attribute, such as "stable.interval" or "udp.packets_received".

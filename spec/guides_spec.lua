@@ -11,6 +11,7 @@ local lfs = require "lfs"
 local GUIDES = {
   { path = "stacks/README.md", lua_blocks = 6, sessions = 1 },
   { path = "stacks/DISCOVERY.md", lua_blocks = 3, sessions = 0 },
+  { path = "stacks/SECURITY.md", lua_blocks = 2, sessions = 2, real = true },
   { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },
   { path = "lua/SERVICE.md", lua_blocks = 5, sessions = 0, real = true },
   { path = "lua/neap/layer/README.md", lua_blocks = 6, sessions = 2 },

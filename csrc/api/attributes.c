@@ -4,6 +4,7 @@
 #include "api/private.h"
 
 #include "channel/metrics.h"
+#include "core/guarantee.h"
 #include "real/metrics_server.h"
 
 #include <stdio.h>
@@ -94,6 +95,23 @@ int neap_remove_layer(struct neap_member *member, const char *name)
   if (code < 0) return code;
   if (!name) return neap_api_fail_null(__func__, "name");
   return edit_layers(member, "remove_layer", name, NULL, __func__);
+}
+
+int neap_reload_keys(struct neap_member *member)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  const struct neap_stack *stack = member->channel->stack;
+  int index = neap_find_provider(stack->layers, stack->count, "sealed");
+  const struct neap_op *op = index < 0 ? NULL : stack->layers[index]->class->ops;
+  while (op && op->name && strcmp(op->name, "reload")) op++;
+  if (!op || !op->name)
+    return neap_api_fail(NEAP_E_INVALID, "%s: the stack has no encrypt layer", __func__);
+  struct neap_result result = {0};
+  code = neap_op_run(stack->layers[index], op, "", &result);
+  if (code < 0) neap_api_fail(code, "%s: %s", __func__, result.error);
+  neap_result_clear(&result);
+  return code;
 }
 
 /* ---- Reading ---- */

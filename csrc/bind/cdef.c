@@ -12,6 +12,7 @@
 #include "sim/sim.h"
 #include "wire/object.h"
 #include "wire/packet.h"
+#include "wire/sealed.h"
 
 #include <string.h>
 

@@ -367,6 +367,7 @@ static int sim_counts(lua_State *L)
  *   lost                   the cause of the loss, or nil
  *   from, to               member names
  *   bytes, text            the encoded packet and a description of it
+ *   plaintext              the same bytes, decrypted if they are a sealed packet
  *   background, multicast  booleans
  *   duplicate              true for a copy made by the network
  *   modified               true if a rule split messages off the original packet */
@@ -392,6 +393,9 @@ static int sim_log(lua_State *L)
   lua_setfield(L, -2, "to");
   lua_pushlstring(L, (const char *)packet.at, packet.len);
   lua_setfield(L, -2, "bytes");
+  struct neap_slice plain = neap_sim_plaintext(world, (struct neap_slice){packet.at, packet.len});
+  lua_pushlstring(L, (const char *)plain.at, plain.len);
+  lua_setfield(L, -2, "plaintext");
   lua_pushstring(L, neap_sim_describe(world, packet.at, packet.len, text, sizeof text));
   lua_setfield(L, -2, "text");
   lua_pushboolean(L, packet.background);

@@ -37,7 +37,7 @@ struct neap_buffer {
 enum neap_seal_kind {
   NEAP_SEAL_UNICAST,   /* A packet for one member. */
   NEAP_SEAL_MULTICAST, /* A packet for several members. It is sealed once for all of them. */
-  NEAP_SEAL_FRAME,     /* Bytes for one member that are not a packet, such as a frame of fd_sock. */
+  NEAP_SEAL_FRAME,     /* Bytes for another socket than the transport's, such as fd_sock's. */
 };
 
 enum neap_open_result {

@@ -10,7 +10,8 @@
  * Hosts limit the rate of refusals (ICMP port unreachable), and other traffic may have exhausted
  * the limit. The refusal then arrived shortly before the suspicion, or at another member on this
  * host, which relays it. It might also come from a firewall that lets the requests through. Such a
- * refusal therefore only speeds up verification: num_msgs requests must still go unanswered.
+ * refusal therefore only speeds up verification: num_msgs requests must still go unanswered. On a
+ * stack with encryption that applies to every refusal, because anyone can forge one.
  *
  * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
@@ -279,7 +280,7 @@ static void on_port_refused(struct verify_suspect *v, const struct neap_port_ref
   struct verification *entry = neap_peer_state(&v->layer, event->peer);
   entry->refused_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
   if (!entry->pending) return;
-  if (!event->relayed)
+  if (!event->relayed && !v->layer.stack->sealer)
     confirm_port_closed(v, entry);
   else if (!entry->fast_requests)
     send_request(v, entry);

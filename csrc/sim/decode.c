@@ -45,6 +45,13 @@ static struct neap_slice unseal(
   return (struct neap_slice){sim->plain, packet.len - NEAP_SEAL_OVERHEAD};
 }
 
+struct neap_slice neap_sim_plaintext(struct neap_world *world, struct neap_slice packet)
+{
+  struct neap_sealed_header header;
+  struct neap_slice plain = unseal(neap_sim_of(world), packet, NEAP_SEALED_PACKET, &header);
+  return plain.at ? plain : packet;
+}
+
 /* Returns a description of a challenge or reply of the encrypt layer, or NULL for other packets. */
 static const char *describe_handshake(struct sim *sim, struct neap_slice packet)
 {

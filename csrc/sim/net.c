@@ -13,7 +13,9 @@
 #include "base/array.h"
 #include "base/minmax.h"
 #include "debug/capture.h"
+#include "debug/oracle.h"
 #include "schema/protocols.h"
+#include "wire/sealed.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -372,6 +374,14 @@ static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
   if (packet.modified) neap_slab_free(&sim->world, packet.slab);
 }
 
+/* Reports a violation at `layer` if the sender of `packet` has a sealer and has not used it. */
+static void check_sealed(const struct packet *packet, const struct neap_layer *layer)
+{
+  struct neap_sealed_header header;
+  if (packet->sealer && !neap_sealed_read((struct neap_slice){packet->bytes, packet->len}, &header))
+    neap_checker_violation(layer, "%s sent a packet without sealing it", packet->from->name);
+}
+
 void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background)
 {
@@ -394,6 +404,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
     .multicast = !to,
     .sealer = port->layer->stack->sealer};
   sim->counts.sent++;
+  check_sealed(&packet, port->layer);
   neap_sim_hash_event(sim, SIM_SENT, p->host, packet.checksum);
   if (neap_sim_tracing_packets(sim)) {
     const struct endpoint *destination = to ? endpoint_find(sim, to) : NULL;
@@ -427,6 +438,7 @@ void neap_sim_receive_frame(struct sim *sim, struct packet packet, struct port *
 {
   enum rule_verdict verdict = VERDICT_FORWARD;
   sim->counts.sent++;
+  check_sealed(&packet, port->port.layer);
   if (sim->active_rules)
     verdict = neap_sim_apply_rules(sim, &packet, port->endpoint, sim->world.now);
   if (verdict == VERDICT_DROPPED) drop_packet(sim, &packet, port->host, NEAP_LOST_RULE);

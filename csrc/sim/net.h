@@ -222,7 +222,7 @@ struct packet {
   uint32_t len;
   uint64_t checksum;
   bool background, multicast, duplicate, modified;
-  struct neap_sealer *sealer; /* The sender's. NULL if it has none, or the packet is injected. */
+  struct neap_sealer *sealer; /* The sender's. NULL if it has none or is gone, or if injected. */
 };
 
 /* ---- sim.c ---- */

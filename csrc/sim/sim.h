@@ -256,6 +256,10 @@ bool neap_sim_log(const struct neap_world *world, uint32_t index, struct neap_si
 /* Clears the log and sets its capacity to `packets`. 0 disables logging. */
 void neap_sim_log_start(struct neap_world *world, uint32_t packets);
 
+/* Returns the plaintext of a sealed packet, valid until the next packet is decoded. Returns any
+ * other packet unchanged. */
+struct neap_slice neap_sim_plaintext(struct neap_world *world, struct neap_slice packet);
+
 /* Writes a packet summary such as "nakack msg seqno=5, 100 B" to `text` and returns `text`. */
 const char *neap_sim_describe(
   struct neap_world *world, const uint8_t *at, uint32_t len, char *text, size_t size);

@@ -375,7 +375,8 @@ void neap_sim_port_deliver(struct neap_port *port, struct neap_stream *stream,
     .bytes = at,
     .len = len,
     .checksum = neap_sim_checksum(at, len),
-    .background = slab->background};
+    .background = slab->background,
+    .sealer = writer->state == UNUSED ? NULL : writer->stream.layer->stack->sealer};
   neap_sim_receive_frame(
     sim, packet, NEAP_CONTAINER_OF(port, struct port, port), writer->last_sent_at);
 }

@@ -6,6 +6,8 @@
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <unistd.h>
 
 static struct probe ann, bob;
@@ -55,6 +57,49 @@ CASE(inserts_and_removes_layers)
   FAILS(neap_insert_layer(bob.member, NULL, "udp"), NEAP_E_INVALID, "'layer'");
   FAILS(neap_remove_layer(bob.member, "rsvp"), NEAP_E_REFUSED, "rsvp has a wire header");
   FAILS(neap_remove_layer(bob.member, NULL), NEAP_E_INVALID, "'name'");
+}
+
+/* Runs a shell command in the temporary home directory. */
+static void run_at_home(const char *command)
+{
+  char line[256];
+  snprintf(line, sizeof line, "neap() { (cd \"$OLDPWD\" && $NEAP \"$@\"); }; cd && %s", command);
+  EQUAL(system(line), 0);
+}
+
+CASE(rotates_the_key)
+{
+  char path[256], old[16], new[16];
+  snprintf(path, sizeof path, "%s/group.key", getenv("HOME"));
+  setenv("NEAP_KEY_FILE", path, 1);
+  run_at_home("neap keygen ~/group.key >/dev/null");
+  join_pair(&ann, &bob, "secure");
+  EQUAL(neap_get(bob.member, "encrypt.key_in_use", old, sizeof old), 0);
+  run_at_home("neap keygen ~/group.key >new");
+  snprintf(path, sizeof path, "%s/new", getenv("HOME"));
+  FILE *file = fopen(path, "r");
+  CHECK(file && fscanf(file, "%15s", new) == 1 && !fclose(file));
+
+  EQUAL(neap_reload_keys(ann.member), 0);
+  EQUAL(outcome(&ann, neap_set_all(ann.member, "encrypt.key_id", new)), NEAP_E_REFUSED);
+  run_at_home("cp group.key both && sed -i 1d group.key");
+  FAILS(neap_reload_keys(bob.member), NEAP_E_REFUSED, old);
+  run_at_home("echo x >group.key");
+  FAILS(neap_reload_keys(bob.member), NEAP_E_CONFIG, "line 1");
+  run_at_home("cp both group.key");
+  EQUAL(neap_reload_keys(bob.member), 0);
+  EQUAL(outcome(&ann, neap_set_all(ann.member, "encrypt.key_id", new)), 0);
+  run_at_home("sed -i 1d group.key");
+  EQUAL(neap_reload_keys(bob.member), 0);
+  EQUAL(send_text(&ann, "hello", 0), 0);
+  RUN_UNTIL(bob.calls[ON_MESSAGE] == 1);
+  CHECK(number(&bob, "encrypt.keys") == 1);
+}
+
+CASE(cannot_reload_keys_without_encryption)
+{
+  join(&ann, "ann", "lan");
+  FAILS(neap_reload_keys(ann.member), NEAP_E_INVALID, "the stack has no encrypt layer");
 }
 
 CASE(parses_a_value_by_the_type_of_its_parameter)

@@ -30,8 +30,8 @@ end
 local current = { worlds = {} }
 
 --- Joins the members one by one on a reliable network, then enables the requested network faults.
----@param options? table `names` (default: ann, bob, cho), `seed`, `direct`, `mtu`, the keys in
----  NETWORK, and the options of Group:join
+---@param options? table `names` (default: ann, bob, cho), `seed`, `direct`, `mtu`, `log`, the
+---  keys in NETWORK, and the options of Group:join
 ---@return table g has `sim`, `names`, `bodies` (received, by member) and each channel by name
 function group.new(options)
   options = options or {}
@@ -43,6 +43,7 @@ function group.new(options)
   if direct == nil then direct = seed % 2 == 0 end
   g.sim = neap.sim {
     seed = seed, latency = options.latency or "1ms", direct = direct, mtu = options.mtu,
+    log = options.log,
   }
   if current.seed then table.insert(current.worlds, g.sim) end
   for _, name in ipairs(g.names) do

@@ -323,6 +323,18 @@ static void on_resolve_peer(struct discovery *d, struct neap_peer *peer, bool re
   if (!d->lookup_timer.armed) neap_timer_start(&d->layer, &d->lookup_timer, 0);
 }
 
+/* Repeats the requests that the encrypt layer of another member may have dropped. */
+static void on_session_confirmed(struct discovery *d)
+{
+  struct discovery_peer *entry;
+  if (!d->round.found_coordinator) repeat_request(d);
+  neap_each_peer (&d->layer, entry) {
+    if (!entry->lookup_sent || !neap_in_view(d->layer.view, entry->peer)) continue;
+    entry->lookup_queued = true;
+    neap_timer_reduce(&d->layer, &d->lookup_timer, 0);
+  }
+}
+
 /* ---- Receiving ---- */
 
 static bool is_self_wanted(const struct discovery *d, struct neap_slice wanted)
@@ -502,6 +514,7 @@ enum neap_verdict discovery_event(struct neap_layer *layer, struct neap_event *e
     notify_source(d);
     discovery_announce(d);
   }
+  if (event->kind == NEAP_EVENT_SESSION_CONFIRMED) on_session_confirmed(d);
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
     on_add_physical_addr(d, &event->add_physical_addr);

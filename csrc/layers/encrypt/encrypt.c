@@ -39,6 +39,8 @@ static const struct neap_attr encrypt_attrs[] = {
     .doc = "Id of the key that seals outgoing packets; all keys of the file are accepted. With "
            "`auto`, a joiner tries each key and keeps the one that the group uses. A founder, or "
            "a change to `auto`, selects the first key. A member that lacks a key refuses it."},
+  {NEAP_GAUGE, "key_in_use", AT(key_in_use_text), "", .type = NEAP_TEXT,
+    .doc = "Id of the key that seals outgoing packets."},
   {NEAP_GAUGE, "keys", AT(key_count), "keys", .doc = "Number of keys that are accepted."},
   {NEAP_GAUGE, "sessions", AT(confirmed), "sessions",
     .doc = "Number of confirmed sessions of current and former members, at most 2048."},
@@ -81,6 +83,13 @@ static const struct encrypt_key *select_key(const struct encrypt_keyring *keyrin
   uint32_t id;
   if (!encrypt_parse_id(text, strlen(text), &id)) return &keyring->keys[0];
   return encrypt_keyring_find(keyring, id);
+}
+
+static void use_key(struct encrypt *e, uint32_t id)
+{
+  e->key_in_use = id;
+  snprintf(e->key_in_use_buffer, sizeof e->key_in_use_buffer, "%08x", id);
+  e->key_in_use_text = e->key_in_use_buffer;
 }
 
 /* True while this member does not know which of its keys the group uses. During a rotation, the
@@ -131,7 +140,7 @@ static struct neap_buffer seal(
   struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
   const struct encrypt_key *key = encrypt_keyring_find(e->keyring, e->key_in_use);
   bool is_multicast = kind == NEAP_SEAL_MULTICAST;
-  if (is_multicast && is_trying_keys(e)) {
+  if (kind != NEAP_SEAL_UNICAST && is_trying_keys(e)) { /* A discovery request. */
     uint64_t trial = (neap_now(&e->layer) - e->opened_at) / KEY_TRIAL_TIME;
     key = &e->keyring->keys[trial % e->keyring->count];
   }
@@ -217,9 +226,9 @@ static enum neap_open_result open_sealed(struct neap_sealer *sealer, bool is_fra
   packet.plain = (struct neap_slice){out, len};
   enum neap_open_result result = encrypt_on_packet(e, &packet, answer);
   if (result != NEAP_OPEN_ACCEPTED) return result;
-  /* Unicasts to a joiner come from the group. Multicasts may be the trials of another joiner. */
-  if (is_trying_keys(e) && !(header->counter & NEAP_SEALED_MULTICAST))
-    e->key_in_use = header->key_id;
+  /* Unicasts to a joiner come from the group. Other packets may be another joiner's trials. */
+  if (is_trying_keys(e) && !is_frame && !(header->counter & NEAP_SEALED_MULTICAST))
+    use_key(e, header->key_id);
   e->accepted++;
   *plain = take_bytes(e->receive_slab, len);
   return NEAP_OPEN_ACCEPTED;
@@ -301,7 +310,6 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   char text[NEAP_ADDR_TEXT];
   (void)argument;
   neap_result_record(result, NULL);
-  add_key_id(result, "key_in_use", e->key_in_use);
   add_key_ids(result, "keys", e);
   neap_result_list(result, "rejected");
   for (int fault = 0; fault < ENCRYPT_FAULTS; fault++) {
@@ -323,7 +331,7 @@ static const struct neap_op encrypt_ops[] = {
     "is invalid or lacks the key in use.",
     op_reload},
   {"status",
-    "Returns key_in_use, the ids of all keys, and as `rejected` the last packet dropped for each "
+    "Returns the ids of all `keys`, and as `rejected` the last packet dropped for each "
     "reason (plaintext, unknown_key or bad_tag), with from, key_id and age.",
     op_status},
   {0},
@@ -343,7 +351,7 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
     encrypt_keyring_free(keyring);
     return neap_error(err, NEAP_CONFIG, "key file %s has no key %s", e->key_file, e->key_id);
   }
-  e->key_in_use = key->id;
+  use_key(e, key->id);
   install_keyring(e, keyring);
   e->opened_at = world->now;
   world->class->entropy(world, e->session, sizeof e->session);
@@ -367,7 +375,7 @@ static void encrypt_changed(struct neap_layer *layer, const struct neap_attr *at
 {
   struct encrypt *e = (struct encrypt *)layer;
   (void)attr;
-  e->key_in_use = select_key(e->keyring, e->key_id)->id;
+  use_key(e, select_key(e->keyring, e->key_id)->id);
 }
 
 static void encrypt_close(struct neap_layer *layer)

@@ -69,13 +69,14 @@ struct encrypt {
   struct neap_sealer sealer;
 
   /* Parameters and metrics, described in encrypt_attrs. */
-  char *key_file, *key_id;
+  char *key_file, *key_id, *key_in_use_text;
   uint64_t key_count, confirmed, unconfirmed;
   uint64_t sealed, accepted, challenges_sent, replies_sent, confirmations, evictions;
   uint64_t dropped[ENCRYPT_FAULTS], dropped_replay, dropped_unconfirmed, dropped_own, malformed;
 
   struct encrypt_keyring *keyring; /* Owned. */
   uint32_t key_in_use;             /* The id of the key that seals packets. */
+  char key_in_use_buffer[ENCRYPT_ID_DIGITS + 1];
   uint64_t opened_at;
 
   uint8_t session[NEAP_SESSION_BYTES];

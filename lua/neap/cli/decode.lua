@@ -6,6 +6,7 @@ local count_of = require("neap.why.text").count
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
+local sealed = require "neap.wire.sealed"
 local wire_format = require "neap.wire.format"
 
 local decode = {}
@@ -46,6 +47,8 @@ function decode.lines(item, names)
     if packet.list then
       summary = ("%s list of %d, group %s"):format(summary, #packet.messages, packet.cluster)
     end
+  elseif item.sealed then
+    summary = sealed.format(item.sealed)
   elseif item.kind == "greeting" then
     summary = ("greeting %s from %s"):format(wire_format.version(item.version), item.peer)
   end
@@ -97,7 +100,7 @@ end
 local function item_json(item)
   local record = { frame = item.frame, time = item.time, from = item.from, to = item.to,
     transport = item.transport, kind = item.kind, len = #item.bytes, fault = item.fault,
-    version = item.version, peer = item.peer,
+    version = item.version, peer = item.peer, sealed = item.sealed,
     message = item.message and message_record(item.message) }
   local packet = item.packet
   if packet then

@@ -72,7 +72,7 @@ end
 local function decode_log(sim)
   local list = {}
   for index, packet in ipairs(sim:log()) do
-    packet.messages = dissect.packet(packet.bytes).messages
+    packet.messages = dissect.packet(packet.plaintext).messages
     for _, message in ipairs(packet.messages) do
       message.by_name = {}
       for _, header in ipairs(message.headers) do

@@ -178,7 +178,7 @@ local function find_names(log, addresses)
   local names, index = {}, #log
   for _, address in ipairs(addresses) do
     while not names[address] and index > 0 do
-      local packet = dissect.packet(log[index].bytes)
+      local packet = dissect.packet(log[index].plaintext)
       local source = packet.src or packet.messages[1] and packet.messages[1].src
       if source then names[source] = names[source] or log[index].from end
       index = index - 1
@@ -190,7 +190,7 @@ end
 -- Formats the merged view with its parts, the flush report or the order that a packet carries.
 -- Returns nil if there is none.
 local function payload_label(packet, log)
-  for _, message in ipairs(dissect.packet(packet.bytes).messages) do
+  for _, message in ipairs(dissect.packet(packet.plaintext).messages) do
     local view = type(message.payload) == "table" and message.payload.merge_view
     if view then return "merge " .. wire_format.value(find_names(log, view.members), view) end
     if message.payload and message.payload_kind == "report" then

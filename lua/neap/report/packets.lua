@@ -17,6 +17,7 @@ local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
 local kinds = require "neap.report.kinds"
+local sealed = require "neap.wire.sealed"
 local wire_format = require "neap.wire.format"
 local wire_payload = require "neap.wire.payload"
 
@@ -290,7 +291,7 @@ end
 -- send time is stored relative to `previous_time`, the send time of the previous packet.
 function Reader:encode_packet(entries, previous_time)
   local entry = entries[1]
-  local decoded = dissect.packet(entry.bytes, nil, self.wire)
+  local decoded = dissect.packet(entry.plaintext, nil, self.wire)
   learn_name(self, entry, decoded)
   local kind, labels, layers, messages = nil, {}, 0, {}
   for index, message in ipairs(decoded.messages) do
@@ -309,6 +310,9 @@ function Reader:encode_packet(entries, previous_time)
   end
   local malformed = decoded.fault or #decoded.messages == 0
   local label = #labels > 0 and join_labels(labels) or ("%d undecodable bytes"):format(#entry.bytes)
+  if sealed.kind(entry.bytes) == "handshake" then
+    kind, label, malformed = "control", entry.text, false
+  end
   local flags = (entry.multicast and MULTICAST or 0) + (entry.background and BACKGROUND or 0)
     + (malformed and MALFORMED or 0)
   return { entry.sent - previous_time, self:lane(entry.from), kind_number[kind or "other"],

@@ -637,6 +637,7 @@ end
 ---@field arrives? number arrival time, unless the packet was lost
 ---@field lost? string cause of the loss
 ---@field bytes string the datagram
+---@field plaintext string the same, but decrypted if the encrypt layer has sealed a packet in it
 ---@field text string one-line description
 ---@field summaries table[] one per message, each with a description in `text`
 ---@field multicast boolean

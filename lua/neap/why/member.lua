@@ -27,6 +27,17 @@ local STALLED_CONNECTION_NS = 1e9 -- A connection that takes no bytes for this l
 local HIGH_LOSS = 0.3 -- From this loss probability on, retransmission causes noticeable delay.
 local EXCLUSION_MARGIN = 1.2 -- Adds 20 % to the failure detection time for the view change.
 local RECENT_JOIN_NS = 60e9 -- For this long after its join, a member may be fetching the state.
+local RECENT_REJECTION_NS = 60e9 -- A misconfigured member sends a packet at least this often.
+
+-- Explanations for the reasons that encrypt:status() reports. The argument of `text` is a key id.
+local REJECTIONS = {
+  plaintext = { text = "they are not encrypted",
+    try = "use a stack with the encrypt layer at all members" },
+  unknown_key = { text = "they are sealed with key %s, which it has not loaded",
+    try = "give all members the same key file, then call encrypt:reload() or restart them" },
+  bad_tag = { text = "they are forged, damaged or for another cluster with key %s",
+    try = "check that all members use the same cluster name" },
+}
 
 -- Appends an observation about a member to `findings`. If a suggested remedy is given, the
 -- observation counts as a fault; otherwise it is only informative.
@@ -66,6 +77,24 @@ local function check_connections(findings, snapshot, channel, name)
         "the connection from %s to %s is backed up: %s wait, stalled for %s, %d packets dropped",
         channel.name, peer, tostring(quantity.size(entry.queued_bytes)),
         text.elapsed(entry.blocked_for), entry.dropped)
+    end
+  end
+end
+
+-- Reports the packets that the channel has recently dropped because of encryption.
+local function check_encryption(findings, snapshot, channel)
+  -- A larger view shows that the settings are right, so the packets may be another group's.
+  local is_alone = #member.view_members(channel) < 2
+  if is_alone and snapshot:number(channel, snapshot:transport(channel), "bad_sealed") > 0 then
+    add(findings, REJECTIONS.plaintext.try,
+      "%s has dropped encrypted packets, and its stack has no encrypt layer", channel.name)
+  end
+  for _, rejected in ipairs(snapshot:inspect(channel, "encrypt", "status").rejected or {}) do
+    local reason = REJECTIONS[rejected.reason]
+    if rejected.age.ns < RECENT_REJECTION_NS then
+      add(findings, reason.try, "%s drops packets from %s: %s", channel.name, rejected.from,
+        reason.text:format(rejected.key_id))
+      findings[#findings].is_fault = is_alone or rejected.reason ~= "bad_tag"
     end
   end
 end
@@ -344,6 +373,7 @@ function member.local_findings(snapshot, channel, findings)
     return findings
   end
   check_interface(findings, snapshot, channel)
+  check_encryption(findings, snapshot, channel)
   check_callbacks(findings, snapshot, channel)
   check_handler(findings, snapshot, channel)
   check_layers(findings, snapshot, channel)

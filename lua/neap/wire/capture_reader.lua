@@ -7,17 +7,19 @@
 --     frame      length (4) | packet, or a bare message on an FD_SOCK2 connection
 --     close      the length -5
 --
--- Connections that start without a greeting are skipped. If the capture missed the start of a
--- connection or a part of it, decoding resumes at the next segment that looks like a frame.
+-- Connections that start with neither a greeting nor a sealed frame are skipped. If the capture
+-- missed the start of a connection or a part of it, decoding resumes at the next segment that looks
+-- like a frame.
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
 local inet = require "neap.wire.inet"
 local pcap = require "neap.wire.pcap"
+local sealed = require "neap.wire.sealed"
 
 ---@class wire.Item one datagram, or one unit of a TCP stream
----@field kind "packet"|"message"|"greeting"|"close"|"broken"
+---@field kind "packet"|"message"|"sealed"|"greeting"|"close"|"broken"
 ---@field frame? integer number of the captured frame that completed the item
 ---@field time? number seconds since the first frame
 ---@field from string source address and port
@@ -27,6 +29,7 @@ local pcap = require "neap.wire.pcap"
 ---@field len? integer length without the prefix
 ---@field packet? wire.Packet
 ---@field message? wire.Message
+---@field sealed? wire.Sealed
 ---@field version? integer in a greeting
 ---@field peer? string the address in a greeting
 ---@field fault? string the reason why decoding failed
@@ -56,6 +59,7 @@ local function looks_like_frame(bytes)
   local len = u32(bytes, 1)
   if len < 3 or len > FRAME_MAX then return false end
   return bytes:byte(5) <= BARE_FIRST_BYTE_MAX or math.floor(bytes:byte(5) / 8) == 5
+    or sealed.kind(bytes:sub(5, 6)) ~= nil
 end
 
 local function decode_greeting(bytes)
@@ -73,6 +77,8 @@ local function decode_bare(bytes)
 end
 
 local function packet(bytes)
+  local header = sealed.header(bytes)
+  if header then return { kind = "sealed", sealed = header } end
   local decoded = dissect.packet(bytes)
   return { kind = "packet", packet = decoded, fault = decoded.fault }
 end
@@ -91,7 +97,9 @@ local function next_item(stream, bytes)
   if #bytes < 4 + len then return nil end
   local body = bytes:sub(5, 4 + len)
   local is_bare = len > 0 and body:byte() <= BARE_FIRST_BYTE_MAX
-  stream.kind = is_bare and "fd_sock2" or "tcp"
+  if sealed.kind(body) ~= "handshake" then -- Both kinds of connection carry these.
+    stream.kind = (is_bare or sealed.kind(body) == "frame") and "fd_sock2" or "tcp"
+  end
   local item = is_bare and decode_bare(body) or packet(body)
   item.len = len
   return item, 4 + len
@@ -99,14 +107,14 @@ end
 
 -- Decides whether a TCP stream carries JGroups traffic. Updates and returns its state:
 --
---     new      -> jgroups   either direction started with a greeting (recorded in `greeted`)
+--     new      -> jgroups   either direction started with a greeting or a sealed frame (`greeted`)
 --     new      -> foreign   otherwise; this state is final
 --     resync   -> jgroups   the buffer looks like the start of a frame
 --
 -- A stream is in the state "resync" when missing or invalid data has hidden its frame boundaries.
 local function update_state(stream, greeted, counts)
   if stream.state == "new" and #stream.buffer >= 4 then
-    if stream.buffer:sub(1, 4) == COOKIE then
+    if stream.buffer:sub(1, 4) == COOKIE or sealed.kind(stream.buffer:sub(5, 6)) == "frame" then
       greeted[stream.key], greeted[stream.to .. " " .. stream.from] = true, true
     end
     stream.state = greeted[stream.key] and "jgroups" or "foreign"

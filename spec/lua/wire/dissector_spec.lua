@@ -11,6 +11,7 @@ local flush_traffic = require "support.flush_traffic"
 local frames = require "support.frames"
 local golden = require "support.golden"
 local random = require "support.random"
+local sealing = require "support.sealing"
 local wire_format = require "neap.wire.format"
 
 -- Loads the packet decoder from the generated Wireshark dissector, so that it can be tested without
@@ -169,6 +170,7 @@ describe("the Wireshark dissector", function()
     local others = { ethernet(big_integers()), ethernet(unknown_header()) }
     table.insert(others, ethernet(mping_request()))
     for _, bytes in ipairs(flush_traffic.packets()) do table.insert(others, ethernet(bytes)) end
+    for _, frame in ipairs(sealing.sample_frames()) do table.insert(others, frame) end
     return table.concat(parts) .. frames.pcap(1, others):sub(25)
   end
 
@@ -230,6 +232,13 @@ describe("the Wireshark dissector", function()
     if item.transport ~= "udp" then add("kind", item.kind) end
     if item.version then add("version", wire_format.version(item.version)) end
     add("peer", item.peer)
+    if item.sealed then
+      add("sealed", item.sealed.kind)
+      add("sealed.key_id", item.sealed.key_id)
+      add("sealed.session", item.sealed.session)
+      add("multicast", item.sealed.multicast)
+      add("sealed.counter", item.sealed.counter)
+    end
     local packet = item.packet or {}
     if item.packet then
       add("version", wire_format.version(packet.version))

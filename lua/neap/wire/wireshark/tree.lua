@@ -6,17 +6,19 @@
 --           neap.nakack.seqno       a field of a JGroups header
 --           neap.nakack.own.epoch   a field of a Neap extension header
 --         neap.body                 the payload
+--       neap.sealed                 the kind of an encrypted packet; see also neap.sealed.key_id
 --       neap.fault                  the reason why decoding stopped
 --
 -- Traffic is recognized by heuristics. A UDP datagram must start with a version 5 packet header
--- followed by a valid message. A TCP connection must start with the JGroups greeting; its framing
--- is described in lua/neap/wire/capture_reader.lua.
+-- followed by a valid message, or be sealed. A TCP connection must start with the JGroups greeting
+-- or a sealed frame; its framing is described in lua/neap/wire/capture_reader.lua.
 
 local C = require "neap.base.cdef"
 local reader = require "neap.wire.wireshark.reader"
 local schema = require "neap.wire.wireshark.schema"
 local scalar = require "neap.wire.wireshark.scalar"
 local format = require "neap.wire.format"
+local sealed = require "neap.wire.sealed"
 
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
 -- A longer TCP frame is assumed to mean that the dissector has lost the frame boundaries.
@@ -54,6 +56,10 @@ local common = {
     "Number of extension headers unknown to this dissector"),
   header = ProtoField.string("neap.header", "Header"),
   body = ProtoField.string("neap.body", "Body"),
+  sealed = ProtoField.string("neap.sealed", "Sealed"),
+  key_id = ProtoField.string("neap.sealed.key_id", "Key id"),
+  session = ProtoField.string("neap.sealed.session", "Session"),
+  counter = ProtoField.uint64("neap.sealed.counter", "Counter"),
   fault = ProtoField.string("neap.fault", "Cannot be decoded"),
 }
 local malformed = ProtoExpert.new("neap.broken", "Cannot be decoded", expert.group.MALFORMED,
@@ -66,7 +72,7 @@ local header_fields = {}
 local registered = { common.version, common.list, common.multicast, common.dest, common.src,
   common.cluster, common.kind, common.peer, common.len, common.message, common.message_type,
   common.flags, common.message_dest, common.message_src, common.skipped, common.header,
-  common.body, common.fault }
+  common.body, common.sealed, common.key_id, common.session, common.counter, common.fault }
 
 local function field_name(header_name, is_extension, name)
   return ("neap.%s%s.%s"):format(header_name, is_extension and ".own" or "", name)
@@ -187,7 +193,19 @@ local function set_columns(pinfo, messages, fallback)
   pinfo.cols.info = #parts > 0 and table.concat(parts, ", ") or fallback
 end
 
+local function add_sealed(tree, tvb, pinfo, header)
+  local function span(name) return tvb(sealed.SPANS[name][1], sealed.SPANS[name][2]) end
+  tree:add(common.sealed, span "kind", header.kind)
+  tree:add(common.key_id, span "key_id", header.key_id)
+  tree:add(common.session, span "session", header.session)
+  tree:add(common.multicast, span "counter", header.multicast)
+  tree:add(common.counter, span "counter", UInt64.new(header.counter))
+  set_columns(pinfo, {}, sealed.format(header))
+end
+
 -- UDP.
+
+local function bytes_of(tvb) return tvb:len() > 0 and tvb():raw() or "" end
 
 local function dissect_datagram(tvb, pinfo, root, packet)
   local tree = root:add(neap, tvb())
@@ -196,7 +214,12 @@ local function dissect_datagram(tvb, pinfo, root, packet)
   return tvb:len()
 end
 
-local function bytes_of(tvb) return tvb:len() > 0 and tvb():raw() or "" end
+-- Returns true if the datagram is sealed, after adding its header.
+local function dissect_sealed(tvb, pinfo, root)
+  local header = sealed.header(bytes_of(tvb))
+  if header then add_sealed(root:add(neap, tvb()), tvb, pinfo, header) end
+  return header ~= nil
+end
 
 -- Returns true if the datagram is a request of mping, after adding it.
 local function dissect_mping(tvb, pinfo, root)
@@ -213,6 +236,7 @@ local function looks_like_packet(tvb)
 end
 
 neap:register_heuristic("udp", function(tvb, pinfo, root)
+  if dissect_sealed(tvb, pinfo, root) then return true end
   if not looks_like_packet(tvb) then return dissect_mping(tvb, pinfo, root) end
   local packet = reader.packet(bytes_of(tvb))
   if packet.fault and #packet.messages == 0 then return false end
@@ -233,7 +257,11 @@ end
 local function add_frame(tree, tvb, text, pinfo)
   tree:add(common.len, tvb(0, 4), #text - 4)
   if #text == 4 then return add_fault(tree, tvb, "short") end
-  local inner = tvb(4):tvb()
+  local inner, header = tvb(4):tvb(), sealed.header(text:sub(5))
+  if header then
+    tree:add(common.kind, tvb(), "sealed")
+    return add_sealed(tree, inner, pinfo, header)
+  end
   if text:byte(5) <= BARE_FIRST_BYTE_MAX then
     local message, reason = reader.bare(text:sub(5), "empty")
     tree:add(common.kind, tvb(), message and "message" or "broken")
@@ -291,7 +319,8 @@ local function dissect_stream(tvb, pinfo, root)
 end
 
 neap:register_heuristic("tcp", function(tvb, pinfo, root)
-  if tvb:len() < 4 or tvb(0, 4):raw() ~= COOKIE then return false end
+  local start = tvb:len() >= 4 and tvb(0, math.min(6, tvb:len())):raw() or ""
+  if start:sub(1, 4) ~= COOKIE and sealed.kind(start:sub(5)) ~= "frame" then return false end
   pinfo.conversation = neap
   dissect_stream(tvb, pinfo, root)
   return true
@@ -302,6 +331,7 @@ end)
 ---@return integer consumed number of bytes
 function neap.dissector(tvb, pinfo, root)
   if pinfo.port_type == 2 then return dissect_stream(tvb, pinfo, root) end -- 2 is PT_TCP.
+  if dissect_sealed(tvb, pinfo, root) then return tvb:len() end
   if dissect_mping(tvb, pinfo, root) then return tvb:len() end
   return dissect_datagram(tvb, pinfo, root, reader.packet(bytes_of(tvb)))
 end

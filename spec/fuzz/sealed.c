@@ -1,0 +1,155 @@
+/* libFuzzer target for the decryption path of the encrypt layer (`make fuzz-sealed`).
+ *
+ * A fuzzer cannot guess a tag, so the input is a script for an attacker who has the key. Each step
+ * starts with a byte that selects one of the actions in enum step. The layer must accept only
+ * unchanged packets, each at most once and with the right plaintext, and must not send more answers
+ * than it gets packets. Sanitizers detect invalid reads. */
+
+#include "layers/encrypt/encrypt.h"
+
+#include <stdlib.h>
+
+enum step {
+  STEP_RAW,    /* Passes bytes of the input as they are. */
+  STEP_SEAL,   /* Seals bytes of the input under a header from the input. */
+  STEP_REPLY,  /* Answers the last challenge. */
+  STEP_REPLAY, /* Passes the last sealed packet again, possibly changed or cut. */
+  STEP_WAIT,
+  STEPS
+};
+
+enum { MAX_PLAIN = 255, MAX_ACCEPTED = 4096, TARGET_AT = 1, CHALLENGE_AT = 17, ECHO_AT = 33 };
+enum { COUNTERS_AT = 49, HANDSHAKE_BYTES = 65 };
+
+extern const struct neap_class neap_encrypt;
+
+static const char CLUSTER[] = "fuzz";
+static const struct neap_class null_transport = {
+  .name = "null", .provides = "unicast", .size = sizeof(struct neap_layer)};
+
+static struct {
+  struct neap_world world;
+  struct neap_stack *stack;
+  uint8_t key[NEAP_KEY_BYTES];
+  uint8_t last[MAX_PLAIN + NEAP_SEAL_OVERHEAD], last_plain[MAX_PLAIN];
+  uint32_t last_len;
+  uint8_t member[NEAP_SESSION_BYTES], handshake[HANDSHAKE_BYTES]; /* From the last answer. */
+  struct neap_sealed_header accepted[MAX_ACCEPTED];
+  uint32_t accepted_count;
+} run;
+
+static void entropy(struct neap_world *world, uint8_t *bytes, size_t len)
+{
+  for (size_t i = 0; i < len; i++) bytes[i] = (uint8_t)neap_random_next(&world->random);
+}
+
+static void check_accepted(struct neap_slice packet, struct neap_buffer plain)
+{
+  struct neap_sealed_header *header = &run.accepted[run.accepted_count];
+  NEAP_ASSERT(packet.len == run.last_len && !memcmp(packet.at, run.last, packet.len));
+  NEAP_ASSERT(plain.len + NEAP_SEAL_OVERHEAD == packet.len);
+  NEAP_ASSERT(!memcmp(plain.at, run.last_plain, plain.len));
+  NEAP_ASSERT(++run.accepted_count < MAX_ACCEPTED && neap_sealed_read(packet, header));
+  for (const struct neap_sealed_header *old = run.accepted; old < header; old++)
+    NEAP_ASSERT(
+      old->counter != header->counter || memcmp(old->session, header->session, NEAP_SESSION_BYTES));
+}
+
+/* Opens an exact copy of the bytes, so that the sanitizer notices a read beyond them. */
+static void deliver(const uint8_t *bytes, uint32_t len, bool is_frame)
+{
+  struct neap_sealer *sealer = run.stack->sealer;
+  struct neap_buffer plain, answer;
+  struct neap_sealed_header header;
+  uint8_t *copy = memcpy(malloc(len ? len : 1), bytes, len);
+  struct neap_slice packet = {copy, len};
+  enum neap_open_result result =
+    sealer->open(sealer, is_frame, packet, &(struct neap_addr){0}, &plain, &answer);
+  NEAP_ASSERT((result == NEAP_OPEN_ACCEPTED) == (plain.slab != NULL));
+  if (plain.slab) check_accepted(packet, plain);
+  if (answer.slab) {
+    struct neap_slice sealed = {answer.at, answer.len};
+    NEAP_ASSERT(result == NEAP_OPEN_HANDSHAKE);
+    NEAP_ASSERT(answer.len == HANDSHAKE_BYTES + NEAP_SEAL_OVERHEAD);
+    NEAP_ASSERT(neap_sealed_read(sealed, &header));
+    NEAP_ASSERT(neap_sealed_open(sealed, run.key, CLUSTER, run.handshake));
+    memcpy(run.member, header.session, sizeof run.member);
+  }
+  neap_buffer_free(&run.world, &plain);
+  neap_buffer_free(&run.world, &answer);
+  free(copy);
+}
+
+static void seal_and_deliver(
+  const struct neap_sealed_header *header, struct neap_slice plain, bool is_frame)
+{
+  neap_sealed_write(header, run.key, CLUSTER, plain, run.last);
+  memcpy(run.last_plain, plain.at, plain.len);
+  run.last_len = plain.len + NEAP_SEAL_OVERHEAD;
+  deliver(run.last, run.last_len, is_frame);
+}
+
+/* Reads a counter of up to eight bytes. Short ones are likely to fall into one window. */
+static uint64_t read_counter(struct neap_reader *r)
+{
+  uint8_t bits = neap_read_u8(r);
+  return neap_read_be(r, bits % 8 + 1) ^ (bits & 8 ? NEAP_SEALED_MULTICAST : 0);
+}
+
+static void run_step(struct neap_reader *r)
+{
+  uint8_t first = neap_read_u8(r), bytes[sizeof run.last] = {0};
+  bool is_frame = first & 128;
+  struct neap_sealed_header header = {.marker = NEAP_SEALED_HANDSHAKE};
+  switch ((enum step)(first % 128 % STEPS)) {
+  case STEP_RAW: {
+    struct neap_slice raw = neap_read_slice(r, neap_read_u8(r));
+    deliver(raw.at, raw.len, is_frame);
+    break;
+  }
+  case STEP_SEAL:
+    header.marker = NEAP_SEALED_PACKET + neap_read_u8(r) % 4;
+    header.session[neap_read_u8(r) % NEAP_SESSION_BYTES] = 1;
+    header.counter = read_counter(r);
+    seal_and_deliver(&header, neap_read_slice(r, neap_read_u8(r)), is_frame);
+    break;
+  case STEP_REPLY: {
+    struct neap_writer w = {bytes + COUNTERS_AT, bytes + HANDSHAKE_BYTES, false};
+    memcpy(header.session, run.handshake + TARGET_AT, NEAP_SESSION_BYTES);
+    header.counter = read_counter(r);
+    bytes[0] = neap_read_u8(r);
+    memcpy(bytes + TARGET_AT, run.member, NEAP_SESSION_BYTES);
+    memcpy(bytes + ECHO_AT, run.handshake + CHALLENGE_AT, ECHO_AT - CHALLENGE_AT);
+    for (int i = 0; i < 2; i++) neap_write_u64(&w, read_counter(r));
+    seal_and_deliver(&header, (struct neap_slice){bytes, HANDSHAKE_BYTES}, is_frame);
+    break;
+  }
+  case STEP_REPLAY: {
+    uint8_t at = neap_read_u8(r), cut = neap_read_u8(r);
+    memcpy(bytes, run.last, sizeof bytes);
+    bytes[at] ^= neap_read_u8(r);
+    deliver(bytes, cut < run.last_len ? run.last_len - cut : run.last_len, is_frame);
+    break;
+  }
+  default:
+    run.world.now += NEAP_MS(5) << neap_read_u8(r) % 12;
+  }
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+  static const struct neap_world_class world_class = {.is_simulated = true, .entropy = entropy};
+  static const struct neap_layer_spec layers[] = {{&neap_encrypt}, {&null_transport}};
+  struct neap_error err = {""};
+  memset(&run, 0, sizeof run);
+  neap_sealed_simulation_key(0, run.key);
+  neap_world_init(&run.world, &world_class, NULL, 1);
+  run.stack = neap_stack_open(&run.world, &(struct neap_stack_spec){.layers = layers, .count = 2},
+    NULL, CLUSTER, "ann", &err);
+  NEAP_ASSERT(run.stack);
+  for (struct neap_reader r = neap_reader_of(data, size); neap_reader_remaining(&r);) run_step(&r);
+  neap_encrypt.check(run.stack->layers[0]);
+  neap_world_deinit(&run.world);
+  return 0;
+}
