@@ -271,11 +271,15 @@ describe("neap doctor #real", function()
       assert.equal("file", fs.type(location .. "/chat/old.list"))
     end))
 
-    it("the multicast of mping", on_hosts(function(host)
-      local stack = host:stack('replace("tcpping", mping { group = "239.1.2.3:7555" })', "tcp")
-      expect(0, { "ok multicast 239.1.2.3:7555 works" }, host:doctor(stack))
+    it("the multicast of mping, and who uses it", on_hosts(function(host)
+      local stack = host:stack('replace("tcpping", mping { refresh_interval = "100ms" })', "tcp")
+      host:member("bob", "chat", stack)
+      expect(0, { "ok multicast 232.5.6.7:7555 works", "0 problems, 0 warnings" },
+        host:await_doctor(stack, "group 'chat' at 232.5.6.7:7555: Neap, with mping; heard bob ("))
       host:firewall("input", "udp dport 7555 drop")
       expect(1, { "problem multicast this host drops multicasts" }, host:doctor(stack))
+      expect(1, { "problem multicast cannot use the group [ff05::7]:7555" },
+        host:doctor(host:stack('replace("tcpping", mping { group = "[ff05::7]:7555" })', "tcp")))
     end))
   end)
 
@@ -336,6 +340,8 @@ describe("neap doctor #real", function()
     net:run("bob", "nft 'table ip f { chain c { type filter hook prerouting priority 0; "
       .. "udp dport 7600 counter; }; }'")
     expect(0, { "ok multicast" }, host:doctor())
+    expect(0, { "ok multicast" },
+      host:doctor(host:stack('replace("tcpping", mping { group = "239.7.7.7:7600" })', "tcp")))
     has(net:run("bob", "nft list ruleset"), "counter packets 0 ")
   end))
 end)

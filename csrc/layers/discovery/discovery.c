@@ -448,7 +448,8 @@ const struct neap_op discovery_ops[] = {
     op_list_members},
   {"status",
     "Returns problems, a list of what went wrong when the seeds were last looked up, and "
-    "awaiting_seeds, which is true until the first attempt has ended.",
+    "awaiting_seeds, which is true until the first attempt has ended. For mping, group is the "
+    "multicast address in use.",
     discovery_status},
   {0},
 };

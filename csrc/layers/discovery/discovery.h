@@ -105,6 +105,7 @@ struct discovery {
 
   struct neap_addr physical_addr; /* This member's IP address and port. */
   struct neap_addr local_addr;    /* The transport's bound address. */
+  struct neap_addr group;         /* The multicast group of a source that has its own. */
   uint16_t bind_port;             /* The first port that the transport has tried; 0 for any. */
   bool leaving;                   /* This member is leaving and no longer answers requests. */
   /* Zero-delay timer that combines address lookups into one request. */

@@ -145,6 +145,7 @@ static void update_port(struct discovery *d)
   spec.bind.port = 0;
   if (!neap_addr_parse(p->group, &spec.group))
     neap_addr_parse(spec.bind.size == 16 ? IPV6_GROUP : IPV4_GROUP, &spec.group);
+  d->group = spec.group;
   if (spec.group.size != spec.bind.size)
     discovery_report(d, "cannot use the group %s: the transport has another IP version", p->group);
   else if (world->class->port_open(world, &d->layer, &spec, on_datagram, &p->port, &err))

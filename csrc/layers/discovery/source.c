@@ -43,8 +43,11 @@ void discovery_report(struct discovery *d, const char *format, ...)
 int discovery_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct discovery *d = (const struct discovery *)layer;
+  char text[NEAP_ADDR_TEXT];
   (void)argument;
   neap_result_record(result, NULL);
+  if (!neap_addr_none(&d->group))
+    neap_result_string(result, "group", neap_addr_text(&d->group, text));
   neap_result_bool(result, "awaiting_seeds", discovery_awaits_source(d));
   neap_result_list(result, "problems");
   for (const struct discovery_problem *p = d->problems; p < d->problems + MAX_PROBLEMS; p++)

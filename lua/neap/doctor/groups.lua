@@ -51,7 +51,6 @@ end
 
 local function fitting_stacks(group, has_jgroups)
   if not has_jgroups and group.at ~= address_of(JGROUPS_STACKS[1]) then
-    if group.headers[C.NEAP_P_MPING] then return "its stack has mping" end
     if not group.senders[1].has_flush then return "stack lan or state fits" end
     return group.headers[C.NEAP_EXT_SEQUENCER] and "stack total fits" or "stack vsync or total fits"
   end
@@ -86,10 +85,14 @@ local function report_named_group(exam, group)
     has_neap, has_jgroups = has_neap or sender.is_neap, has_jgroups or not sender.is_neap
   end
   local kind = has_neap and has_jgroups and "JGroups and Neap" or has_neap and "Neap" or "JGroups"
-  local text = ("'%s' at %s: %s, wire version %s; %s; heard %s"):format(group.name, group.at, kind,
-    group.version, fitting_stacks(group, has_jgroups), senders_text(group))
+  local details = group.version
+    and ("wire version %s; %s"):format(group.version, fitting_stacks(group, has_jgroups))
+    or "with mping"
+  local text = ("'%s' at %s: %s, %s; heard %s"):format(group.name, group.at, kind, details,
+    senders_text(group))
   local version = exam:get(exam.transport, "version")
-  if group.at ~= exam.group or minor_version(group.version) == minor_version(version) then
+  if group.at ~= exam.group or
+    minor_version(group.version or version) == minor_version(version) then
     return exam:report("ok", "group", text)
   end
   exam:report("warning", "group", text,

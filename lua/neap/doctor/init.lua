@@ -59,8 +59,9 @@ local function run_checks(exam, duration)
     host.check_mtu(exam)
     host.check_buffers(exam)
   end
-  exam.multicast_layer = exam.probe:status().multicast and exam.transport or exam:layer "mping"
-  exam.group = exam.multicast_layer and exam:get(exam.multicast_layer, "group")
+  if exam.probe:status().multicast then
+    exam.multicast_layer, exam.group = exam.transport, exam.probe.group
+  end
   exam.channel:close()
   if exam:layer "encrypt" then host.check_keys(exam, exam:layer "encrypt") end
   seeds.check(exam)

@@ -41,22 +41,23 @@ local recorder = neap.layer "seed_recorder" {
   end,
 }
 
--- Lets a discovery layer look up its seeds once, and adds them to `found`. Returns its problems,
--- and the address of the member as which it ran.
+-- Lets a discovery layer look up its seeds once, and adds them to `found`. Returns its status,
+-- with the `address` of the member as which it ran.
 local function run_source(exam, source, found)
   current = { exam = exam, seeds = found }
   local channel, problem = probe.open { source, recorder {}, probe.on_free_port(exam.transport) }
-  if not channel then return { problem } end
+  if not channel then return { problems = { problem } } end
   local layer = channel.stack[source.name]
   local function has_finished()
     local status = layer:status()
     local is_writing = source.class.name == "file_ping" and layer.writes == 0
     return not status.awaiting_seeds and (status.problems[1] or not is_writing)
   end
-  probe.await(quantity.ns(layer.refresh_timeout) + SLACK, has_finished)
-  local problems = layer:status().problems
+  probe.await(quantity.ns(exam:get(source, "refresh_timeout") or 0) + SLACK, has_finished)
+  local status = layer:status()
+  status.address = channel.address
   channel:close()
-  return problems, channel.address
+  return status
 end
 
 -- ---- Directories ----
@@ -79,7 +80,7 @@ local function read_group(exam, source, directory, found)
   for _, name in ipairs(fs.list(directory)) do
     ffi.C.neap_doctor_symlink(absolute .. "/" .. name, links .. "/" .. name)
   end
-  local problems = run_source(exam, probe.with(source, { location = location }), found)
+  local problems = run_source(exam, probe.with(source, { location = location }), found).problems
   remove_files(links, "")
   os.remove(location)
   for _, problem in ipairs(problems) do
@@ -97,11 +98,11 @@ local function check_directory(exam, source, found)
       location .. " does not exist, so a member would create it and find no other",
       ("mount the shared directory, or correct %s.location"):format(source.name))
   end
-  local problems, address = run_source(exam, source, {})
+  local status = run_source(exam, source, {})
   -- Others can write here, so the directory could be a link to files that must stay.
-  if address then remove_files(location .. "/" .. probe.GROUP, address) end
-  if problems[1] then
-    return exam:report("problem", "seeds", problems[1],
+  if status.address then remove_files(location .. "/" .. probe.GROUP, status.address) end
+  if status.problems[1] then
+    return exam:report("problem", "seeds", status.problems[1],
       "let the user who runs the member read and write " .. location)
   end
   local names = {}
@@ -188,9 +189,19 @@ local function check_seeds(exam, source, addresses)
   if exam.transport.class.name == "tcp" then check_connections(exam, addresses, hosts) end
 end
 
---- Checks the stack's tcpping, dns_ping or file_ping.
+local function check_mping(exam, mping)
+  local status = run_source(exam, mping, {})
+  if status.problems[1] then
+    return exam:report("problem", "multicast", status.problems[1],
+      ("choose another %s.group"):format(mping.name))
+  end
+  exam.multicast_layer, exam.group = mping, status.group
+end
+
+--- Checks the stack's tcpping, dns_ping or file_ping. For mping, it sets exam.group instead.
 ---@param exam doctor.Exam
 function seeds.check(exam)
+  if exam:layer "mping" then return check_mping(exam, exam:layer "mping") end
   local source, found = exam:layer "tcpping" or exam:layer "dns_ping" or exam:layer "file_ping", {}
   if not source then
     if exam.group then return end
@@ -200,7 +211,7 @@ function seeds.check(exam)
   if source.class.name == "file_ping" then
     check_directory(exam, source, found)
   else
-    for _, problem in ipairs(run_source(exam, source, found)) do
+    for _, problem in ipairs(run_source(exam, source, found).problems) do
       exam:report("problem", "seeds", problem,
         ("check the parameters of %s, and the name server"):format(source.name))
     end

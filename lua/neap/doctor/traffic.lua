@@ -19,7 +19,7 @@ int neap_doctor_close(int fd) asm("close");
 ---@class doctor.Group
 ---@field at string the multicast address and port
 ---@field name? string nil if the packets cannot be decoded
----@field version? string the wire version
+---@field version? string the wire version, which the requests of mping do not have
 ---@field key_id? string the key with which the packets are sealed
 ---@field senders table[] each has `from`, and perhaps `name`, `is_neap` and `has_flush`
 ---@field headers? table<integer, string> the names of the headers that were seen, by protocol id
@@ -65,11 +65,14 @@ local function note_sealed(groups, at, item)
 end
 
 local function note_packet(groups, at, item)
-  local packet, first = item.packet, item.packet.messages[1]
+  local packet = item.packet -- A request of mping is a bare message instead.
+    or { cluster = fields_of(item.message, "mping").cluster, messages = { item.message } }
+  local first = packet.messages[1]
   local name = packet.cluster or fields_of(first, "tp").cluster
   local address = packet.src or first and first.src
   local new = { at = at, senders = {}, headers = {} }
-  if name then new.name, new.version = printable(name), wire_format.version(packet.version) end
+  new.name = name and printable(name)
+  new.version = name and packet.version and wire_format.version(packet.version)
   local group = intern(groups, ("%s %s %s"):format(at, new.version, new.name), new, MAX_GROUPS)
   local sender = group and intern(group.senders, item.from, { from = item.from }, MAX_SENDERS)
   if not (sender and name) then return end
@@ -94,8 +97,8 @@ function traffic.listen(listeners, duration)
     neap.sleep(SLICE .. "ns")
     assert(neap.capture(false))
     capture_reader.read(assert(fs.read_file(path)), function(item)
-      local note = item.sealed and note_sealed or item.packet and note_packet
-      if note and listeners[item.to] then note(groups, listeners[item.to], item) end
+      local note = item.sealed and note_sealed or note_packet
+      if listeners[item.to] then note(groups, listeners[item.to], item) end
     end)
   until World.current():now() >= deadline
   ffi.C.neap_doctor_close(fd)
