@@ -204,6 +204,20 @@ describe("neap doctor #real", function()
         text, code)
       assert.is_nil(text:find(key:sub(1, 16), 1, true))
     end))
+
+    it("those of sealed traffic", on_hosts(function(host, net)
+      local function stack_with(path)
+        return host:stack(("encrypt { key_file = %q }"):format(path), "secure")
+      end
+      local path, id = keygen(net, "a.key")
+      host:member("bob", "chat", stack_with(path))
+      local sealed = ("group sealed packets at 239.7.7.7:7600 with key id %s"):format(id)
+      expect(0, { "0 problems, 0 warnings" },
+        host:await_doctor(stack_with(path), "ok " .. sealed .. ", which is in the key file; heard"))
+      host:await_doctor(stack_with((keygen(net, "b.key"))),
+        "warning " .. sealed .. ", which is not in the key file; heard 10.77.0.2:")
+      host:await_doctor("lan", "ok " .. sealed .. "; stack secure fits; heard")
+    end))
   end)
 
   describe("checks seeds:", function()
