@@ -11,6 +11,9 @@
 enum { LINGER_FACTOR = 2 };
 #define MIN_LINGER NEAP_MS(1)
 
+/* Upper bound on the delay of a request that follows the confirmation of a session. A guess. */
+#define MAX_REPEAT_DELAY NEAP_MS(10)
+
 /* ---- Sending ---- */
 
 bool discovery_describe(
@@ -327,7 +330,11 @@ static void on_resolve_peer(struct discovery *d, struct neap_peer *peer, bool re
 static void on_session_confirmed(struct discovery *d)
 {
   struct discovery_peer *entry;
-  if (!d->round.found_coordinator) repeat_request(d);
+  /* All members challenge a joiner at about the same time, and all answer each request. Waiting for
+   * a part of the round trip lets one request serve many of them. */
+  uint64_t delay = neap_min((neap_now(&d->layer) - d->round.started_at) / 4, MAX_REPEAT_DELAY);
+  if (d->round.running && !d->round.found_coordinator)
+    neap_timer_reduce(&d->layer, &d->repeat_timer, delay);
   neap_each_peer (&d->layer, entry) {
     if (!entry->lookup_sent || !neap_in_view(d->layer.view, entry->peer)) continue;
     entry->lookup_queued = true;

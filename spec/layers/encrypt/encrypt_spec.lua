@@ -217,6 +217,15 @@ describe("encrypt", function()
     assert.is_true(total_time "secure" < total_time "state" + 6 * 500)
   end)
 
+  it("does not make a joiner repeat its request for each member", function()
+    local names = {}
+    for index = 1, 16 do names[index] = "m" .. index end
+    local g = group.new { names = names, stack = "secure", jitter = "1ms" }
+    g:join("dee", { stack = "secure" })
+    assert.is_true(time_to_view(g.sim, g.dee, 17) < 60)
+    assert.is_true(g.dee.ping.requests_sent <= 6)
+  end)
+
   it("repeats an address lookup that was dropped for an unknown session", group.seeds(function()
     local g = new_group()
     g.sim:partition({ "cho" }, { "dee" })
