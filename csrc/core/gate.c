@@ -39,6 +39,7 @@ static unsigned owner_index(struct neap_layer *layer)
   while (owner < NEAP_GATE_OWNERS && stack->gate_owners[owner]) owner++;
   NEAP_ASSERT(owner < NEAP_GATE_OWNERS);
   stack->gate_owners[owner] = layer;
+  stack->gate_ample_space[owner] = 0;
   layer->gate_owner = (uint8_t)(owner + 1);
   return owner;
 }
@@ -51,13 +52,14 @@ static uint64_t space_until(uint64_t limit, uint64_t at)
 /* Returns a bit for each layer that refuses a message of `len` bytes. A layer whose window is at
  * least half free accepts any length. Otherwise a message larger than it could never be sent. */
 static __attribute__((noinline)) unsigned find_blockers(
-  const struct neap_gate_class *class, uint64_t len)
+  const struct neap_stack *stack, const struct neap_gate_class *class, uint64_t len)
 {
   unsigned blockers = 0;
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
     if (!class->owned[i]) continue;
     uint64_t bytes = space_until(class->owner_limit[i].bytes, class->admitted.bytes);
-    bool half_free = bytes && bytes >= class->max_space[i] / 2;
+    uint64_t ample = stack->gate_ample_space[i];
+    bool half_free = bytes && (bytes >= class->max_space[i] / 2 || (ample && bytes >= ample));
     if ((len > bytes && !half_free) || class->admitted.messages >= class->owner_limit[i].messages)
       blockers |= 1u << i;
   }
@@ -80,7 +82,7 @@ static void wake_sender(
   struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
 {
   /* Wait until half the window is free. Otherwise the sender would be woken for every message. */
-  if (!class->has_waiter || find_blockers(class, UINT64_MAX) & class->blockers) return;
+  if (!class->has_waiter || find_blockers(stack, class, UINT64_MAX) & class->blockers) return;
   class->has_waiter = false;
   if (stack->owner) stack->owner->ops->writable(stack->owner, peer);
 }
@@ -102,6 +104,11 @@ void neap_gate_set_limit(
   wake_sender(layer->stack, class, peer);
 }
 
+void neap_gate_set_ample_space(struct neap_layer *layer, uint64_t bytes)
+{
+  if (bytes || layer->gate_owner) layer->stack->gate_ample_space[owner_index(layer)] = bytes;
+}
+
 void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
 {
   if (!layer->gate_owner) return;
@@ -121,6 +128,12 @@ bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer)
   return class_of(layer->stack, peer)->has_waiter;
 }
 
+bool neap_gate_is_blocker(struct neap_layer *layer, struct neap_peer *peer)
+{
+  const struct neap_gate_class *class = class_of(layer->stack, peer);
+  return class->has_waiter && layer->gate_owner && class->blockers >> (layer->gate_owner - 1) & 1;
+}
+
 /* Records that a sender is blocked, and informs the layers so that they can solicit acks. */
 static void mark_blocked(
   struct neap_stack *stack, struct neap_gate_class *class, struct neap_peer *peer)
@@ -133,7 +146,7 @@ static void mark_blocked(
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len)
 {
   struct neap_gate_class *class = class_of(stack, to);
-  unsigned blockers = neap_gate_fits(class, len) ? 0 : find_blockers(class, len);
+  unsigned blockers = neap_gate_fits(class, len) ? 0 : find_blockers(stack, class, len);
   if (blockers) {
     class->blockers = blockers;
     mark_blocked(stack, class, to);

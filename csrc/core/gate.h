@@ -83,6 +83,14 @@ struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct ne
  * NEAP_EVENT_SEND_BLOCKED is sent down when this becomes true. */
 bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
 
+/* Returns true if a send to `peer` (NULL: a multicast) is blocked, and this layer's limit has
+ * refused it. */
+bool neap_gate_is_blocker(struct neap_layer *layer, struct neap_peer *peer);
+
+/* Normally half of a layer's window must be free for a blocked sender to be woken, or for a larger
+ * message to be admitted. This makes `bytes` suffice, if that is less; 0 restores the default. */
+void neap_gate_set_ample_space(struct neap_layer *layer, uint64_t bytes);
+
 /* Makes RSVP sends block once `limit` of them have been made since the stack opened. Wakes a
  * blocked sender if the new limit lets it proceed. */
 void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);

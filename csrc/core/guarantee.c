@@ -35,7 +35,7 @@ const struct neap_guarantee neap_guarantees[] = {
   {"settings", "parameters can be changed atomically on all members"},
   {"merge", "subgroups merge after a network partition heals"},
   {"sealed", "without a key, packets cannot be read, forged or replayed"},
-  {"jgroups5", "all traffic is compatible with the JGroups 5 wire format"},
+  {"jgroups5", "JGroups 5 can parse all traffic; its members must also have the same protocols"},
   {NULL, NULL},
 };
 

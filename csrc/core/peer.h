@@ -43,6 +43,10 @@ struct neap_peer {
   bool was_admitted;
   uint64_t arrival;
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
+  /* For a JGroups member, see core/compat.h: the sets of protocols that it was seen to use and that
+   * caused a warning, and the id of one that rules out a common group, or 0. */
+  uint64_t protocols_seen, protocols_reported;
+  uint16_t mismatch;
 
   /* The remaining fields belong to the channel. */
   /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */

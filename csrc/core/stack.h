@@ -19,6 +19,7 @@
 
 #include "base/error.h"
 #include "base/list.h"
+#include "core/compat.h"
 #include "core/attr.h"
 #include "core/digest.h"
 #include "core/event.h"
@@ -191,7 +192,8 @@ struct neap_stack {
   struct neap_gate_class **gates;
   uint32_t gates_capacity;
   struct neap_layer *gate_owners[NEAP_GATE_OWNERS];
-  uint64_t rsvp_count; /* RSVP sends admitted since the stack opened. */
+  uint64_t gate_ample_space[NEAP_GATE_OWNERS]; /* See neap_gate_set_ample_space(). */
+  uint64_t rsvp_count;                         /* RSVP sends admitted since the stack opened. */
   uint64_t rsvp_limit; /* Upper bound on rsvp_count, if rsvp_limited is set. */
   bool rsvp_limited;
   bool rsvp_has_waiter; /* An RSVP send is blocked; call `writable` when rsvp_limit increases. */
@@ -240,6 +242,7 @@ struct neap_stack {
   bool collect_due;  /* Free departed peers once the stack has processed its queued work. */
   /* Number of messages dropped for having the header of a protocol that this stack lacks. */
   uint64_t strays;
+  struct neap_compat compat;
   uint64_t malformed_due; /* The time of the next neap_log_malformed(). */
   uint64_t turns;
   uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */

@@ -786,7 +786,10 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
 static int frag_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct frag *f = (struct frag *)layer;
+  static const uint16_t ids[] = {
+    [FRAG2] = NEAP_P_FRAG, [FRAG3] = NEAP_P_FRAG_3, [FRAG4] = NEAP_P_FRAG_4};
   (void)err;
+  neap_compat_set_protocol(layer, ids[f->protocol]);
   neap_link_init(&f->in_use);
   neap_timer_init_background(layer, &f->expiry_timer, on_expiry_timer);
   update_frag_size(f);

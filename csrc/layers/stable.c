@@ -16,6 +16,11 @@
  * A sender whose window is filling up cannot wait for periodic votes. It sends WANTED to the
  * coordinator, which starts a new round and requests the votes with COLLECT.
  *
+ * A JGroups member cannot be asked. It votes about once a minute, or after a number of multicast
+ * bytes that a full window of small messages never reaches, and it does not repeat a lost vote.
+ * The blocked sender therefore multicasts padding, which counts towards that number and which GMS
+ * then discards, until a round has freed space.
+ *
  * All of these messages are unreliable. WANTED, COLLECT and votes triggered by `max_bytes` are
  * repeated with backoff. A member that votes twice in a round may have missed the last STABILITY
  * and is sent it again. A view change discards the round in progress.
@@ -47,6 +52,11 @@
  * Both values are guesses. */
 #define MAX_VOTE_BACKOFF NEAP_S(10)
 #define MAX_REQUEST_BACKOFF NEAP_S(1)
+
+/* Padding starts at 32 MB/s, which a JVM on a LAN can receive. The rate halves after every two
+ * rounds' worth (with JGroups' udp.xml), because a member may have stopped. */
+#define PADDING_INTERVAL NEAP_MS(1)
+enum { PADDING_BURST = 32000, PADDING_PER_HALVING = 8000000, MAX_PADDING_HALVINGS = 10 };
 
 /* Maximum number of holds (requests to keep multicasts from becoming stable). Exceeding it fails an
  * assertion: far fewer joins, merges and state transfers can be in progress at once. */
@@ -110,6 +120,7 @@ struct stable {
   uint64_t bytes_since_vote, missing_votes, holds, suspensions;
   uint64_t votes_sent, votes_received, duplicate_votes, votes_skipped, rounds;
   uint64_t stability_received, stability_requests, dropped, dropped_suspended, hold_timeouts;
+  uint64_t padding_bytes;
 
   /* The current view: an owned reference, or NULL before the first view. The per-member arrays in
    * this struct are owned, and are indexed by a member's position in this view (its rank). */
@@ -176,6 +187,8 @@ struct stable {
   /* This member's own multicasts are stable up to this seqno. */
   uint64_t own_stable;
   struct neap_timer request_timer;
+  uint64_t padding_start; /* The value of padding_bytes when the request began. */
+  struct neap_timer padding_timer;
 
   struct hold *hold_list; /* Owned list of the active requests to delay stability. */
   /* Stability rounds were suspended, so incoming votes may have been dropped. When rounds resume,
@@ -248,6 +261,9 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_COUNTER, "stability_requests", AT(stability_requests), "rounds",
     .doc = "Number of stability rounds requested manually or because a send window was filling "
            "up."},
+  {NEAP_COUNTER, "padding_bytes", AT(padding_bytes), "bytes",
+    .doc = "Number of bytes multicast only to make JGroups members vote, because the send window "
+           "was full. A larger `nakack.window_messages` reduces it."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
     .doc = "Number of times that a request to delay the purging of multicasts timed out: a join "
            "or state transfer exceeded `hold_timeout`, or a suspension of stability rounds was "
@@ -455,6 +471,7 @@ static void apply_result(struct stable *s, const struct progress *entries)
   if (s->request == REQUEST_ROUND || (s->request == REQUEST_SPACE && made_space)) {
     s->request = REQUEST_NONE;
     neap_timer_stop(&s->request_timer);
+    neap_timer_stop(&s->padding_timer);
   } else if (s->request == REQUEST_SPACE) {
     schedule_request_retry(s);
   }
@@ -622,7 +639,8 @@ static void on_digest(struct stable *s, const struct neap_event *event)
 static void collect_votes(struct stable *s)
 {
   bool is_retry = s->collecting;
-  if (!is_retry) reset_round(s);
+  /* Fresh votes free more, but a JGroups member would not repeat its vote. */
+  if (!is_retry && neap_view_all_neap(s->view)) reset_round(s);
   s->collecting = true;
   s->missing_votes = member_count(s) - 1 - s->votes;
   if (last_to_vote(s)) {
@@ -651,6 +669,17 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
     schedule_vote(s, &s->reply_timer);
 }
 
+/* Multicasts padding for as long as the send window waits for the votes of JGroups members. */
+static void on_padding_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct stable *s = (struct stable *)layer;
+  if (!s->view || neap_view_all_neap(s->view) || is_suspended(s)) return;
+  uint64_t halvings = (s->padding_bytes - s->padding_start) / PADDING_PER_HALVING;
+  s->padding_bytes += PADDING_BURST;
+  neap_event_up(layer, &NEAP_EVENT(send_padding, .bytes = PADDING_BURST));
+  neap_timer_start(layer, timer, PADDING_INTERVAL << neap_min(halvings, MAX_PADDING_HALVINGS));
+}
+
 /* Requests a stability round as soon as possible. REQUEST_ROUND asks for one round, and
  * REQUEST_SPACE for as many as it takes to free send window space. Only one request is pending at a
  * time; REQUEST_SPACE takes precedence. */
@@ -659,9 +688,13 @@ static void request_round(struct stable *s, enum request request)
   if (s->request == REQUEST_NONE) {
     s->request_backoff = s->min_interval;
     s->stability_requests++;
+    s->padding_start = s->padding_bytes;
     neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
   }
   if (request > s->request) s->request = request;
+  if (request == REQUEST_SPACE && s->view && !neap_view_all_neap(s->view) &&
+      !s->padding_timer.armed)
+    neap_timer_start(&s->layer, &s->padding_timer, PADDING_INTERVAL);
 }
 
 /* ---- Holds and suspensions ----
@@ -1060,6 +1093,7 @@ static int stable_open(struct neap_layer *layer, struct neap_error *err)
    * stability round is pending. */
   neap_timer_init(layer, &s->reply_timer, on_vote_timer);
   neap_timer_init(layer, &s->request_timer, on_request_timer);
+  neap_timer_init_background(layer, &s->padding_timer, on_padding_timer);
   restart_periodic_timer(s);
   return 0;
 }
@@ -1172,6 +1206,7 @@ static void stable_close(struct neap_layer *layer)
   neap_timer_stop(&s->vote_timer);
   neap_timer_stop(&s->reply_timer);
   neap_timer_stop(&s->request_timer);
+  neap_timer_stop(&s->padding_timer);
   neap_timer_stop(&s->hold_timer);
   while (s->hold_list) hold_free(s, &s->hold_list);
   free_laggards(s);

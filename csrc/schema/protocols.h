@@ -25,6 +25,7 @@ enum neap_protocol {
   NEAP_P_GMS = 12,
   NEAP_P_STABLE = 13,
   NEAP_P_STATE_TRANSFER = 14,
+  NEAP_P_COMPRESS = 15,
   NEAP_P_SEQUENCER = 19,
   NEAP_P_FD_ALL_1 = 20,
   NEAP_P_FD_ALL_2 = 21,
@@ -49,6 +50,7 @@ enum neap_protocol {
   NEAP_P_NAKACK4 = 77,
   NEAP_P_UNICAST4 = 78,
   NEAP_P_CORRELATOR = 200,
+  NEAP_P_FORK = 203,
 };
 
 /* Ids of extension headers, used as both protocol and class id. Never renumber them. */

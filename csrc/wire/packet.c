@@ -57,8 +57,8 @@ static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, u
   if (known) {
     m->marks |= NEAP_STRAY;
     m->stray_slot = UINT8_MAX;
-    info->stray_protocol = protocol;
   }
+  if (known || !neap_header_is_extension(protocol, class)) info->stray_protocol = protocol;
   neap_skip_header(r, protocol, class);
   if (!known) info->skipped++;
 }

@@ -68,7 +68,7 @@ struct neap_decode_info {
    * them. Either can be the null address; a null `dest` means a multicast. */
   struct neap_addr dest, src;
   /* If the message has a header of a known protocol that is not in this stack, that protocol's id;
-   * otherwise 0. */
+   * otherwise 0. After NEAP_FAULT_HEADER, the id of the protocol whose header is unknown. */
   uint16_t stray_protocol;
   uint16_t skipped; /* Number of unknown extension headers that were skipped. */
   /* Registry indexes of the message's headers, in the order in which they were read. With these,

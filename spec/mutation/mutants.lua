@@ -455,6 +455,14 @@ return {
       to = "" },
   },
   ["csrc/layers/flow/flow.c"] = {
+    { id = 13401, specs = { "wire/control_flags_spec" },
+      doc = "Credit messages have the flag NO_FC.",
+      from = "NEAP_OOB | NEAP_DONT_BUNDLE)",
+      to = "NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_NO_FC)" },
+    { id = 13402, specs = { "layers/jgroups_peers_spec" },
+      doc = "A sender waits for more credits than JGroups returns.",
+      from = "is_mixed ? low_water_mark(f) / 2 + 1 : 0",
+      to = "is_mixed ? UINT64_MAX : 0" },
     { id = 441, specs = { "layers/flow/ufc_spec", "layers/flow/mfc_spec" },
       doc = "Credits are granted for received bytes instead of processed bytes.",
       from = "if (threshold > half) threshold = half;",
@@ -679,6 +687,10 @@ return {
       to = ".bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_UP_MCAST," },
   },
   ["csrc/layers/gms/join.c"] = {
+    { id = 13405, specs = { "core/compat_spec" },
+      doc = "A joiner does not wait to see the NAKACK protocol.",
+      from = "NEAP_MS(50)",
+      to = "0" },
     { id = 507, specs = { "layers/gms/merge_spec" },
       doc = "A joiner does not inherit the age of its group.",
       from = "g->founding = gms_founding_of(g, ext);",
@@ -846,6 +858,10 @@ return {
       to = "at" },
   },
   ["csrc/layers/nakack/nak.c"] = {
+    { id = 13404, specs = { "layers/jgroups_peers_spec" },
+      doc = "A late answer from a JGroups sender is taken for congestion.",
+      from = "MIN_JGROUPS_RETRY_INTERVAL NEAP_MS(100)",
+      to = "MIN_JGROUPS_RETRY_INTERVAL NEAP_MS(2)" },
     { id = 302, specs = { "layers/nakack/nakack_spec" }, asserts = true,
       doc = "A gap is detected, but no NAK timer is started.",
       from = [[bool can_request = !s->nak.unrecoverable && !s->backpressured &&
@@ -1181,6 +1197,10 @@ return {
         (uint32_t)strlen(s->local_values))]] },
   },
   ["csrc/layers/stable.c"] = {
+    { id = 13403, specs = { "layers/jgroups_peers_spec" },
+      doc = "A requested round discards the votes of JGroups members.",
+      from = "if (!is_retry && neap_view_all_neap(s->view)) reset_round(s);",
+      to = "if (!is_retry) reset_round(s);" },
     { id = 2313, specs = { "scenarios/jgroups_interop_spec" },
       doc = "A request for votes reaches a JGroups member outside the view.",
       from = "!neap_peers_heard_jgroups(s->layer.stack)",

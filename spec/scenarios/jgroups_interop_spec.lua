@@ -18,6 +18,7 @@ local function mixed_group(mode, options)
   options.with = options.with or {}
   options.with.nakack = options.with.nakack or {}
   options.with.nakack.retransmission = mode
+  options.with.nakack.protocol = mode == "ack" and "NAKACK2" or nil -- The protocol of fay.
   local g = group.new(options)
   local fay = jgroups_member.new(g.sim, "fay", "chat")
   fay:join(g.ann.address)

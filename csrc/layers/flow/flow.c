@@ -9,6 +9,11 @@ NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
  * member from the view in less time, so a crash alone does not cause the warning. */
 #define STALL_WARNING_TIME NEAP_S(60)
 
+/* A JGroups member ignores credit requests until it has installed the view, so it is asked several
+ * times. The values are guesses. */
+#define PROBE_INTERVAL NEAP_S(2)
+enum { MAX_PROBES = 3 };
+
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
@@ -278,11 +283,29 @@ static void stop_timers(struct flow_stream *s)
   neap_timer_stop(&s->retry_timer);
 }
 
+static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_flow *f = (struct neap_flow *)layer;
+  struct flow_peer *c = NEAP_CONTAINER_OF(timer, struct flow_peer, probe_timer);
+  char name[NEAP_ADDR_TEXT];
+  if (neap_compat_has_seen(c->peer, f->multicast ? NEAP_ROLE_MFC : NEAP_ROLE_UFC)) return;
+  if (c->probes_sent++ < MAX_PROBES) {
+    send_credit_msg(f, c, NEAP_FC_REQUEST, 1);
+    neap_timer_start(layer, timer, PROBE_INTERVAL);
+    return;
+  }
+  neap_warn(layer, c->peer,
+    "%.36s does not answer credit requests; if its JGroups stack has no %s, sends will block "
+    "unless this layer is removed",
+    neap_peer_text(c->peer, name), f->multicast ? "MFC" : "UFC");
+}
+
 static struct flow_peer *peer_state(struct neap_flow *f, struct neap_peer *peer)
 {
   struct flow_peer *c = neap_peer_state(&f->layer, peer);
   if (c->peer) return c;
   c->peer = peer;
+  neap_timer_init_background(&f->layer, &c->probe_timer, on_probe_timer);
   if (!f->multicast) init_stream(f, &c->stream, peer);
   return c;
 }
@@ -299,6 +322,9 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
   if (c->is_member == member && !reunited) return;
   c->is_member = member;
   c->backlog = 0;
+  c->probes_sent = 0;
+  neap_timer_stop(&c->probe_timer);
+  if (member && !c->peer->generation) neap_timer_start(&f->layer, &c->probe_timer, PROBE_INTERVAL);
   if (member) {
     c->limit = stream_of(f, c)->spent + f->credits;
     if (c->applied && (!reunited || c->replenished > c->applied->bytes))
@@ -311,10 +337,19 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
   if (!f->multicast) update_gate(f, c);
 }
 
+/* A JGroups receiver keeps the credits that it owes until the sender's have fallen to the low water
+ * mark, which is below half. A sender must not wait for more than that to be available. */
+static void update_ample_space(struct neap_flow *f)
+{
+  bool is_mixed = f->layer.view && !neap_view_all_neap(f->layer.view);
+  neap_gate_set_ample_space(&f->layer, is_mixed ? low_water_mark(f) / 2 + 1 : 0);
+}
+
 static void on_view(struct neap_flow *f)
 {
   const struct neap_view *v = f->layer.view;
   struct flow_peer *c;
+  update_ample_space(f);
   for (uint32_t i = 0; i < v->count; i++)
     if (!v->members[i]->self) peer_state(f, v->members[i]);
   neap_each_peer (&f->layer, c) set_member(f, c, neap_in_view(v, c->peer));
@@ -471,6 +506,7 @@ void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr)
   uint64_t delta = f->max_credits - f->credits; /* Wraps around for a decrease. */
   (void)attr;
   f->credits = f->max_credits;
+  update_ample_space(f);
   neap_each_peer (layer, c) {
     if (c->is_member) c->limit += delta;
     if (c->is_member && c->sent_request && (int64_t)delta > 0) {
@@ -491,6 +527,7 @@ void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void 
   (void)peer;
   if (!c->peer) return;
   stop_timers(&c->stream);
+  neap_timer_stop(&c->probe_timer);
   f->unapplied_bytes -= c->arrived - c->last_applied;
   if (c->applied) neap_byte_counter_close(c->applied);
 }

@@ -23,6 +23,9 @@
  * max_credits of them are replenished in advance. When the gap is filled, the application may
  * therefore receive twice max_credits at once.
  *
+ * A JGroups member without this protocol would block the sender for good. Each one that joins is
+ * therefore asked for one credit, and the layer warns if it does not answer.
+ *
  * Invariant: limit - spent never exceeds max_credits.
  *
  * Source: JGroups MFC and UFC, whose wire format is used. Differences: credits are returned after
@@ -63,6 +66,9 @@ struct flow_peer {
    * credits in smaller amounts from then on. If max_credits is raised later, this member tells the
    * peer to go back to the normal amount. */
   bool sent_request;
+  /* Requests a credit from a JGroups member until it shows that it has this protocol. */
+  struct neap_timer probe_timer;
+  uint8_t probes_sent;
   struct flow_stream stream; /* Unicasts to the peer; ufc only. */
 
   /* Receiving from the peer. */

@@ -258,9 +258,12 @@ void gms_send(struct gms *g, struct neap_msg *m)
 void gms_stop(struct gms *g)
 {
   struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->change_timer,
-    &g->ack_timer, &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer};
+    &g->ack_timer, &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer,
+    &g->digest_poll.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
   gms_clear_exclusion(g);
+  if (g->join.response) neap_msg_free(g->join.response);
+  g->join.response = NULL;
   g->awaiting_digest = g->awaiting_acks = false;
   g->sync_id = 0;
   gms_cancel_proposal(g);
@@ -449,6 +452,13 @@ static void add_merge_status(const struct gms *g, struct neap_result *result)
   }
 }
 
+static int op_jgroups(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  (void)argument;
+  neap_compat_describe(layer->stack, result);
+  return 0;
+}
+
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   static const char *const states[] = {
@@ -493,6 +503,10 @@ static const struct neap_op gms_ops[] = {
     "Returns the membership state (idle, discovering, backoff, joining, member, leaving or left), "
     "with the progress of the current join, view change or merge.",
     op_status},
+  {"jgroups",
+    "Returns the protocols that a JGroups member needs in order to share a group with this member, "
+    "and a problem if no JGroups member can.",
+    op_jgroups},
   {"history",
     "Lists recent views, oldest first: view (its id), size and names (of the first members).",
     op_history},
@@ -517,6 +531,7 @@ static int gms_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &g->hold_timer, gms_on_hold_timer);
   neap_timer_init(layer, &g->leave.timer, gms_on_leave_timer);
   neap_timer_init_background(layer, &g->view_poll.timer, gms_on_view_poll_timer);
+  neap_timer_init_background(layer, &g->digest_poll.timer, gms_on_digest_poll_timer);
   neap_timer_init(layer, &g->exclusion.timer, gms_on_exclusion_timer);
   neap_timer_init(layer, &g->deferred.timer, gms_on_name_timer);
   neap_timer_init(layer, &g->policy.timer, gms_on_policy_timer);
@@ -678,6 +693,10 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
     event->get_max_members.count = g->max_members;
     return NEAP_ANSWER;
   }
+  if (event->kind == NEAP_EVENT_SEND_PADDING) {
+    gms_send_padding(g, event->send_padding.bytes);
+    return NEAP_STOP;
+  }
   if (gms_defer_event(g, event)) return NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_MEMBERS_FOUND:
@@ -811,7 +830,7 @@ const struct neap_class neap_gms = {
   .attrs = gms_attrs,
   .constraints = gms_constraints,
   .ops = gms_ops,
-  .readonly = "decisions status history",
+  .readonly = "decisions status jgroups history",
   .open = gms_open,
   .up = gms_up,
   /* Only incoming unicasts may skip this layer; multicasts from non-members must be dropped. */

@@ -10,6 +10,7 @@
  *   merge_leader.c leading a merge: dividing the members into parts and ranking these
  *   links.c        removing one end of each bad link
  *   names.c        delaying a view until its new members' names and physical addresses are known
+ *   poll.c         asking JGroups members for their highest seqno
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
  * durations are in nanoseconds. */
@@ -193,7 +194,10 @@ struct gms {
     /* Join attempts so far. After max_join_attempts, this member forms its own group. */
     uint64_t attempts;
     struct neap_peer *target; /* Owned; destination of the last JOIN_REQ, or NULL. */
-    struct neap_timer timer;  /* Ends the retry delay or the wait for JOIN_RSP. */
+    /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */
+    struct neap_msg *response;
+    bool has_waited;         /* A response has done so. */
+    struct neap_timer timer; /* Ends the retry delay or the wait for JOIN_RSP. */
   } join;
 
   /* The merge in progress. `id` stays set after it has ended. */
@@ -286,6 +290,12 @@ struct gms {
     uint64_t interval;
     struct neap_timer timer;
   } view_poll;
+
+  struct {
+    uint32_t
+      next; /* Modulo the size of the view, the rank at which to look for a JGroups member. */
+    struct neap_timer timer;
+  } digest_poll;
 
   /* All other members have excluded this one. It keeps its view while the timer runs, in the hope
    * of a merge; see gms_on_view_without_self(). */
@@ -558,6 +568,9 @@ void gms_send_ack(struct gms *g, struct neap_peer *to);
  * the same view. */
 void gms_request_view(struct gms *g, struct neap_peer *to);
 
+/* Multicasts at least `total` bytes that the gms of every member discards. */
+void gms_send_padding(struct gms *g, uint64_t total);
+
 /* Answers the GET_VIEW request `m` with the current view, unless the sender already has it. */
 void gms_on_get_view(struct gms *g, struct neap_msg *m);
 
@@ -721,5 +734,16 @@ void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer);
 /* Runs while a view waits for the names or physical addresses of its new members. Asks discovery
  * for those that are still unknown. After the last attempt, passes the view up without them. */
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* ---- poll.c ---- */
+
+/* Starts or stops polling JGroups members for their highest seqno, as the new view requires. */
+void gms_update_digest_poll(struct gms *g);
+
+/* Asks the next JGroups member for its digest. */
+neap_timer_fn gms_on_digest_poll_timer;
+
+/* Tells nakack the highest seqno in the DIGEST_RSP `m`, if it comes from a JGroups member. */
+void gms_on_polled_digest(struct gms *g, const struct neap_msg *m);
 
 #endif

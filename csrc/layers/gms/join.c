@@ -9,6 +9,8 @@
  * but avoids the coordinator that did not answer its previous request. After max_join_attempts it
  * founds its own group.
  *
+ * The join fails if the messages of a JGroups member show that its stack is incompatible.
+ *
  * Members that miss each other found separate groups, which the merge layer unites later. */
 
 #include "layers/gms/gms.h"
@@ -16,6 +18,10 @@
 #include <stdio.h>
 
 #include "base/minmax.h"
+
+/* Time for which a JOIN_RSP waits for the multicast that a JGroups coordinator has sent just before
+ * it, and that may be queued at another socket. The value is a guess. */
+#define VIEW_MULTICAST_WAIT NEAP_MS(50)
 
 static void start_attempt(struct gms *g)
 {
@@ -33,8 +39,30 @@ void gms_connect(struct gms *g)
 
 /* ---- Join attempts ---- */
 
+static void on_join_rejected(struct gms *g, struct neap_slice reason)
+{
+  struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
+  if (gms_view(g)) return;
+  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)reason.len,
+    (const char *)reason.at);
+  g->state = GMS_LEFT;
+  neap_timer_stop(&g->join.timer);
+  neap_event_up(&g->layer, &event);
+}
+
+static void fail_join(struct gms *g, const char *reason)
+{
+  on_join_rejected(g, (struct neap_slice){(const uint8_t *)reason, (uint32_t)strlen(reason)});
+}
+
+/* Installs the first view of a new group. Fails instead if JGroups members of this cluster were
+ * heard with which no merge could ever succeed. */
 static void found_group(struct gms *g, const char *reason)
 {
+  if (g->layer.stack->compat.unreachable[0]) {
+    fail_join(g, g->layer.stack->compat.unreachable);
+    return;
+  }
   struct neap_peer *self = gms_self(g);
   struct neap_digest *digest = neap_digest_new(1);
   neap_digest_add(digest, (struct neap_digest_entry){.peer = self});
@@ -63,22 +91,17 @@ static void retry_join(struct gms *g, uint64_t delay)
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
+  struct neap_msg *response = g->join.response;
   (void)timer;
+  g->join.response = NULL;
+  if (response) {
+    gms_on_join_rsp(g, response);
+    neap_msg_free(response);
+  }
   if (g->state == GMS_BACKOFF)
     start_attempt(g);
   else if (g->state == GMS_JOINING)
     retry_join(g, 0);
-}
-
-static void on_join_rejected(struct gms *g, struct neap_slice reason)
-{
-  struct neap_event event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
-  if (gms_view(g)) return;
-  snprintf(event.connect_failed.reason, sizeof event.connect_failed.reason, "%.*s", (int)reason.len,
-    (const char *)reason.at);
-  g->state = GMS_LEFT;
-  neap_timer_stop(&g->join.timer);
-  neap_event_up(&g->layer, &event);
 }
 
 bool gms_is_incompatible(
@@ -94,7 +117,8 @@ bool gms_is_incompatible(
     return true;
   }
   bool has_flush = neap_addr_has_flush(&self->addr);
-  if (neap_addr_has_flush(&peer->addr) == has_flush) return false;
+  if (neap_addr_has_flush(&peer->addr) == has_flush)
+    return neap_compat_is_incompatible(peer, reason);
   snprintf(reason, NEAP_EVENT_TEXT, "incompatible stacks: %.36s has the flush layer, but %.36s %s",
     neap_peer_text(has_flush ? self : peer, name),
     neap_peer_text(has_flush ? peer : self, own_name),
@@ -108,7 +132,7 @@ static bool fail_if_incompatible(struct gms *g, const struct neap_peer *peer)
 {
   char reason[NEAP_EVENT_TEXT];
   if (!gms_is_incompatible(g, peer, reason)) return false;
-  on_join_rejected(g, (struct neap_slice){(const uint8_t *)reason, (uint32_t)strlen(reason)});
+  fail_join(g, reason);
   return true;
 }
 
@@ -238,6 +262,8 @@ static void complete_join(
   if (!creator) creator = m->from;
   if (g->state != GMS_LEAVING) g->state = GMS_MEMBER;
   neap_timer_stop(&g->join.timer);
+  if (g->join.response) neap_msg_free(g->join.response); /* A second response has overtaken it. */
+  g->join.response = NULL;
   gms_install_view(g, view, digest);
   neap_digest_unref(digest);
   gms_send_ack(g, creator);
@@ -250,6 +276,20 @@ static void decline_join(struct gms *g, struct neap_msg *m)
 {
   g->dropped_non_member++;
   gms_send(g, gms_msg_new(g, m->from, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &gms_self(g)->addr));
+}
+
+/* Postpones the response `m` of a JGroups coordinator if no message has shown its NAKACK protocol
+ * yet, and returns true. If the view multicast is lost, a mismatch causes a warning later. */
+static bool postpone_response(struct gms *g, struct neap_msg *m)
+{
+  if (g->state != GMS_JOINING || g->join.has_waited || m->from->generation ||
+      neap_compat_has_seen(m->from, NEAP_ROLE_NAKACK))
+    return false;
+  m->refs++;
+  g->join.response = m;
+  g->join.has_waited = true;
+  neap_timer_start(&g->layer, &g->join.timer, VIEW_MULTICAST_WAIT);
+  return true;
 }
 
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
@@ -279,6 +319,10 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
   for (uint32_t i = 0; joining && i < view->count; i++) {
     if (!fail_if_incompatible(g, view->members[i])) continue;
     decline_join(g, m);
+    neap_view_unref(view);
+    return;
+  }
+  if (postpone_response(g, m)) {
     neap_view_unref(view);
     return;
   }

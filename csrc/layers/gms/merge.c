@@ -647,6 +647,7 @@ void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_g
       gms_begin_merge(g, GMS_MERGE_PARTICIPANT, id_of(hdr), m->from);
     break;
   case NEAP_GMS_DIGEST_RSP:
+    gms_on_polled_digest(g, m);
     on_digest_rsp(g, m, hdr);
     break;
   case NEAP_GMS_MERGE_RSP:

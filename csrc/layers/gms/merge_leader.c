@@ -117,6 +117,11 @@ void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_h
     return;
   }
   if (!c || c->answered) return;
+  char reason[NEAP_EVENT_TEXT];
+  if (neap_compat_is_incompatible(m->from, reason)) {
+    gms_cancel_merge(g, "%s", reason);
+    return;
+  }
   neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
   struct neap_view *view = payload.view.at && neap_view_parts_read(payload.view, &encoded)
                              ? gms_decode_view(g, &encoded.creator, encoded.number, encoded.members)

@@ -123,11 +123,28 @@ void gms_request_view(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
+/* Padding is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
+ * than the one in the request, which therefore has the highest possible number. */
+void gms_send_padding(struct gms *g, uint64_t total)
+{
+  uint8_t bytes[NEAP_SLAB_BYTES / 8] = {0};
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_u8(&w, 1); /* Presence flag: a view id follows. */
+  neap_write_view_id(&w, &gms_self(g)->addr, INT64_MAX);
+  uint32_t len = (uint32_t)neap_min(sizeof bytes, g->layer.stack->packet_body);
+  for (uint64_t sent = 0; sent < total; sent += len) {
+    struct neap_msg *m = gms_msg_new(
+      g, NULL, NEAP_NO_RELIABILITY | NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_GET_VIEW, NULL);
+    neap_msg_set_body(m, bytes, len);
+    gms_send(g, m);
+  }
+}
+
 void gms_on_get_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_addr creator;
   struct neap_reader r = neap_reader_of(m->body, m->len);
-  if (!gms_view(g)) return;
+  if (!gms_view(g) || !m->to) return; /* A multicast is padding. */
   if (neap_reader_remaining(&r) && neap_read_u8(&r)) {
     neap_read_addr(&r, &creator);
     uint64_t number = neap_read_clong(&r);
@@ -564,6 +581,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
   if (previous) neap_view_unref(previous);
   gms_check_acks(g);
   gms_update_view_poll(g);
+  gms_update_digest_poll(g);
   gms_schedule_view_change(g);
   gms_continue_leave(g);
 }

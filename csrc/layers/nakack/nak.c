@@ -30,6 +30,9 @@
 /* Minimum time before a NAK is repeated. With a shorter time, scheduling delays on a busy host
  * would cause needless repeats. */
 #define MIN_RETRY_INTERVAL NEAP_MS(2)
+/* The same for a JGroups sender. A busy JVM answers late, which must not be taken for congestion.
+ * The value is a guess. */
+#define MIN_JGROUPS_RETRY_INTERVAL NEAP_MS(100)
 /* The random delay before a NAK grows with the group size, up to this limit. A long round-trip time
  * can raise the delay further. The value is a guess. */
 #define MAX_JITTER NEAP_MS(10)
@@ -173,8 +176,8 @@ static uint64_t first_nak_delay(struct nakack *n, struct stream *s, bool urgent)
 
 static uint64_t retry_interval(const struct nakack *n, const struct stream *s)
 {
-  uint64_t delay =
-    neap_max(neap_rtt_timeout(&s->nak.rtt, DEFAULT_RETRY_INTERVAL), MIN_RETRY_INTERVAL);
+  uint64_t min = s->peer->generation ? MIN_RETRY_INTERVAL : MIN_JGROUPS_RETRY_INTERVAL;
+  uint64_t delay = neap_max(neap_rtt_timeout(&s->nak.rtt, DEFAULT_RETRY_INTERVAL), min);
   return neap_min(delay << s->nak.retry_backoff, n->config.xmit_interval);
 }
 

@@ -112,9 +112,7 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "window_bytes", AT(config.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
-           "this limit. Lowering it discards nothing. The value `auto` (0) normally means 12MB. "
-           "If the view has JGroups members, `auto` means 60 % of the smallest known socket "
-           "receive buffer, up to 4MB."},
+           "this limit. Lowering it discards nothing. The value `auto` (0) means 12MB."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(config.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "
@@ -235,7 +233,8 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of NAKs received for seqnos that were never sent, or of which this member has "
            "no copy."},
   {NEAP_COUNTER, "repaired", AT(stats.repaired), "messages",
-    .doc = "Number of missing messages that arrived as unicast retransmissions."},
+    .doc = "Number of missing messages that arrived as unicast retransmissions, or "
+           "from a JGroups member after a NAK."},
   {NEAP_COUNTER, "spurious_xmits", AT(stats.spurious_xmits), "messages",
     .doc = "Number of retransmissions that proved unnecessary because the original also arrived."},
   {NEAP_COUNTER, "duplicates", AT(stats.duplicates), "messages",
@@ -389,6 +388,11 @@ static void send_pending_mode(struct nakack *n)
   nakack_update_mode_change(n);
 }
 
+static void declare_protocol(struct nakack *n)
+{
+  neap_compat_set_protocol(&n->layer, nakack_headers[nakack_variant(n, n->sender.mode)].protocol);
+}
+
 /* Switches this sender to the mode (ack or nak) just assigned to the `retransmission` parameter,
  * and tells the group. A RECONFIG_DONE event follows when all members have acked the switch or
  * mode_timeout expires. The event is sent even if the value did not change. */
@@ -398,6 +402,7 @@ static void change_mode(struct nakack *n)
   if (n->config.retransmission != n->sender.mode) {
     n->sender.mode = (uint8_t)n->config.retransmission;
     n->sender.epoch++;
+    declare_protocol(n);
     n->stats.mode_changes++;
     n->mode_change.unsent = true;
     send_pending_mode(n);
@@ -603,6 +608,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
     n->sender.epoch = 1;
     n->mode_change.unsent = true;
   }
+  declare_protocol(n);
   n->sender.released = neap_gate_admitted(layer, NULL);
   neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops);
   neap_timer_init(layer, &n->announce.timer, nakack_on_announce_timer);
@@ -667,6 +673,12 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     return NEAP_PASS;
   case NEAP_EVENT_STABLE:
     nakack_on_stable(n, event->stable.digest);
+    return NEAP_PASS;
+  case NEAP_EVENT_HIGHEST_SENT:
+    nakack_on_highest_sent(n, event->highest_sent.peer, event->highest_sent.seqno);
+    return NEAP_STOP;
+  case NEAP_EVENT_SEND_BLOCKED:
+    if (!event->send_blocked.peer) nakack_request_jgroups_votes(n);
     return NEAP_PASS;
   case NEAP_EVENT_GET_LAGGARDS:
     get_laggards(n, &event->get_laggards);

@@ -502,6 +502,10 @@ bool nakack_announcement_needed(const struct nakack *n);
  * is more than half full in nak mode, also requests a stability round to free space. */
 void nakack_announce(struct nakack *n);
 
+/* Requests a stability round if the send window blocks a send and only such a round with JGroups
+ * members can free it. */
+void nakack_request_jgroups_votes(struct nakack *n);
+
 /* Schedules an announcement of this member's highest sent seqno after new members have joined. It
  * lets them detect missing multicasts, and asks for their first ack. */
 void nakack_announce_to_joiners(struct nakack *n);
@@ -566,6 +570,10 @@ void nakack_on_progress(struct nakack *n, struct stream *s);
  * only other members have received. In each entry of `digest`, `delivered` is the minimum over all
  * members and `received` is the maximum. */
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
+
+/* Records that `peer` has sent its multicasts up to `seqno`. Those that do not arrive within
+ * xmit_interval are requested. */
+void nakack_on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint64_t seqno);
 
 /* Timer callbacks. The ack timer sends a delayed ack. The backpressure timer requests dropped
  * messages again once the application's queue has space. The stability timer schedules NAKs for

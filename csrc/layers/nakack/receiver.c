@@ -390,6 +390,8 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
       nakack_set_type(n, m, NEAP_NAK_MSG);
       n->stats.xmit_rsps_received++;
     }
+    /* JGroups retransmits by multicasting the original again. */
+    is_xmit |= !m->from->generation && !neap_seqno_after(hdr->seqno, s->nak.highest_requested);
     s->ack.received_size += neap_pacer_size(m->len, 1);
     on_data(n, s, m, is_xmit, out);
   }
@@ -485,10 +487,11 @@ static bool try_fast_path(
   uint64_t ext_bit = (uint64_t)1 << n->layer.slots[NAKACK_EXT_HDR];
   struct header_filter filter = {.mask = hdr_bit | ext_bit, .expected = hdr_bit};
   if (!neap_receipts_can_track(s->receipts, seqno + batch->count)) return false;
+  /* A requested message must update the NAK state, even if it was retransmitted by multicast. */
+  if (!neap_seqno_after(seqno, s->nak.highest_requested)) return false;
   if (seqno == w->hd + 1)
     return !w->stored && has_rx_space(n, batch->bytes) && deliver_run(n, s, filter, batch, out);
-  if (!neap_seqno_after(seqno, w->high) || !neap_seqno_after(seqno, s->nak.highest_requested))
-    return false;
+  if (!neap_seqno_after(seqno, w->high)) return false;
   uint64_t last = seqno + batch->count - 1, bytes = buffered_bytes(s) + batch->bytes;
   if (last - w->hd > 2 * n->config.window_messages || bytes > 2 * n->sender.max_bytes) return false;
   return has_rx_space(n, bytes) && buffer_run(n, s, filter, batch, seqno);
@@ -635,6 +638,16 @@ void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *time
   }
 }
 
+void nakack_on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint64_t seqno)
+{
+  struct stream *s = stream_of(n, peer);
+  if (!s || !s->is_open || s == n->own) return;
+  if (!neap_seqno_after(s->nak.stability_high, s->win.hd)) s->nak.stability_seen = s->win.high;
+  if (neap_seqno_after(seqno, s->nak.stability_high)) s->nak.stability_high = seqno;
+  if (neap_seqno_after(s->nak.stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
+    neap_timer_start(&n->layer, &n->receiver.stability_timer, n->config.xmit_interval + NEAP_MS(1));
+}
+
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
@@ -646,11 +659,6 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
       continue;
     }
     nakack_drop_copies(n, s, entry->delivered);
-    if (!neap_seqno_after(s->nak.stability_high, s->win.hd)) s->nak.stability_seen = s->win.high;
-    if (neap_seqno_after(entry->received, s->nak.stability_high))
-      s->nak.stability_high = entry->received;
-    if (neap_seqno_after(s->nak.stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
-      neap_timer_start(
-        &n->layer, &n->receiver.stability_timer, n->config.xmit_interval + NEAP_MS(1));
+    nakack_on_highest_sent(n, entry->peer, entry->received);
   }
 }

@@ -23,7 +23,8 @@ enum {
    * throughput, and retransmissions would queue behind the extra data. */
   MAX_AUTO_IN_FLIGHT = 2000000,
   /* Send window for window_bytes = auto: about what a loopback interface carries in the time needed
-   * to recover from two losses. */
+   * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
+   * each, and its 4 MB of credits. */
   AUTO_WINDOW_BYTES = 12000000,
 };
 
@@ -38,8 +39,8 @@ enum {
  * A waiting message has a seqno and was delivered locally, but is neither announced nor
  * retransmitted. A probe is the body of an announcement, and a report is the body of an ack.
  *
- * JGroups members do not answer probes. With one in the view, the pacer has no paths and the
- * automatic send window shrinks to the receive window instead. */
+ * JGroups members do not answer probes. With one in the view, the pacer has no paths, and only
+ * the send window and flow control limit the data in flight. */
 
 /* Returns the total bytes of the multicasts sent so far, whether purged or still retained. */
 static uint64_t total_bytes_sent(const struct nakack *n)
@@ -80,9 +81,9 @@ static uint64_t received_by_all(const struct nakack *n)
   return received;
 }
 
-/* Recomputes the effective window_bytes and max_in_flight_bytes. Their `auto` values can depend on
- * the smallest receive window among the other members. A member that has not advertised its receive
- * window is assumed to have the same as this member. */
+/* Recomputes the effective window_bytes and max_in_flight_bytes. The latter's `auto` value depends
+ * on the smallest receive window among the other members. A member that has not advertised its
+ * receive window is assumed to have the same as this member. */
 void nakack_update_limits(struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
@@ -98,8 +99,7 @@ void nakack_update_limits(struct nakack *n)
   /* Over TCP, the bytes in flight also have to fit this member's send queues. */
   if (min_capacity == UINT64_MAX || n->layer.stack->over_streams)
     min_capacity = neap_min(min_capacity, n->receiver.capacity);
-  uint64_t auto_window = n->all_neap ? AUTO_WINDOW_BYTES : min_capacity;
-  n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : auto_window;
+  n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : AUTO_WINDOW_BYTES;
   min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
   uint64_t max_in_flight =
     n->config.max_in_flight_bytes ? n->config.max_in_flight_bytes : min_capacity;
@@ -246,14 +246,35 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
   return m;
 }
 
+/* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
+static bool needs_jgroups_votes(const struct nakack *n)
+{
+  return !n->all_neap && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
+}
+
+static void request_stability(struct nakack *n)
+{
+  n->stats.stability_requests++;
+  neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
+}
+
+/* A round with JGroups members is expensive (see stable.c), and counts only the first vote of each
+ * member. It is therefore requested only once the window is full, when it can free all of it. */
+void nakack_request_jgroups_votes(struct nakack *n)
+{
+  if (n->layer.view && needs_jgroups_votes(n) && neap_gate_is_blocker(&n->layer, NULL))
+    request_stability(n);
+}
+
 void nakack_announce(struct nakack *n)
 {
   bool requests_acks = announcement_is_acked(n) && nakack_may_request_acks(n);
   if (requests_acks) n->announce.last_request_time = neap_now(&n->layer);
   neap_pass_down_msg(&n->layer, new_announcement(n, requests_acks));
-  if (n->sender.mode == NAKACK_ACK || !near_send_limit(n)) return;
-  n->stats.stability_requests++;
-  neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
+  if (needs_jgroups_votes(n))
+    nakack_request_jgroups_votes(n);
+  else if (n->sender.mode == NAKACK_NAK && near_send_limit(n))
+    request_stability(n);
 }
 
 void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -510,6 +531,7 @@ void nakack_purge(struct nakack *n)
    * are responding, so reset the backoff of the announcements that ask them for acks. */
   if (near_send_limit(n)) n->announce.count = 0;
   if (messages) update_gate(&n->pacer);
+  nakack_request_jgroups_votes(n);
   neap_event_up(&n->layer, &NEAP_EVENT(purged, .view = neap_view_ref(n->layer.view), .seqno = to));
 }
 

@@ -124,6 +124,30 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
   neap_msg_free(m);
 }
 
+/* Counts a stray message, and compares the protocols of a JGroups sender with this stack's. */
+static void observe_headers(
+  struct neap_transport *t, const struct neap_msg *m, const struct neap_decode_info *arrival)
+{
+  if (arrival->stray_protocol) t->strays[neap_compat_role(arrival->stray_protocol)]++;
+  if (m->from->generation) return;
+  for (unsigned i = 0; i < arrival->order_count; i++) {
+    const struct neap_slot *slot = &t->layer.stack->registry.slots[arrival->order[i]];
+    uint16_t protocol = slot->variants[*neap_slot_variant(slot, m)]->protocol;
+    if (protocol != NEAP_P_TP) neap_compat_observe(&t->layer, m->from, protocol, false);
+  }
+  if (arrival->stray_protocol)
+    neap_compat_observe(&t->layer, m->from, arrival->stray_protocol, true);
+}
+
+/* Reports the protocol of a header that cannot be decoded. The cluster name may follow that header,
+ * so only a sender that is already known counts. */
+static void observe_unknown_header(struct neap_transport *t, const struct neap_decode_info *arrival)
+{
+  struct neap_peer *from = neap_peer_find(t->layer.stack, &arrival->src);
+  if (from && !from->generation)
+    neap_compat_observe(&t->layer, from, arrival->stray_protocol, true);
+}
+
 /* Decodes the packet's next message into `m`, then adds `m` to `batch` or frees it. Returns false
  * if the message is invalid, in which case the caller must drop the rest of the packet. */
 static bool read_next(
@@ -137,6 +161,7 @@ static bool read_next(
      * fast path accepts messages with matching headers without validating them. */
     neap_fastpath_reset(&t->rx_fastpath);
     neap_transport_count_bad(t, fault);
+    if (fault == NEAP_FAULT_HEADER) observe_unknown_header(t, &arrival);
     neap_msg_free(m);
     return false;
   }
@@ -153,6 +178,7 @@ static bool read_next(
     neap_msg_set_from(m, from);
     if (!(p->bits & NEAP_PACKET_LIST)) p->src = arrival.src;
     neap_msg_set_to(m, neap_addr_none(&arrival.dest) ? NULL : t->layer.stack->self);
+    observe_headers(t, m, &arrival);
     if (neap_tp_ext_hdr_get(m, &t->layer))
       on_control(t, m);
     else
@@ -235,12 +261,38 @@ static bool is_new_mismatch(struct neap_transport *t, bool is_relevant)
   return true;
 }
 
+/* Returns true if a packet with another wire version comes from a JGroups 5 member. The versions of
+ * JGroups 5 have the same layout. */
+static bool is_from_jgroups(struct neap_transport *t, uint16_t version, struct neap_slice packet)
+{
+  struct neap_stack *stack = t->layer.stack;
+  struct neap_packet p;
+  struct neap_decode_info arrival;
+  if (version >> 11 != NEAP_WIRE_VERSION >> 11) return false;
+  if (!neap_packet_open(&p, &stack->registry, packet.at, packet.len, version)) return false;
+  struct neap_msg *m = neap_msg_new(stack);
+  bool is_jgroups = neap_packet_next(&p, m, &arrival) && !validate_msg(t, &p, m, &arrival) &&
+                    !neap_addr_generation(&arrival.src);
+  neap_msg_free(m);
+  return is_jgroups;
+}
+
 /* Warns about a packet with another wire version. The layout of that version is unknown, so a
  * packet counts as meant for this cluster if it contains the name anywhere. */
 static void warn_version(struct neap_transport *t, uint16_t version, struct neap_slice packet)
 {
   char text[NEAP_ADDR_TEXT];
   if (!is_new_mismatch(t, memmem(packet.at, packet.len, t->cluster.at, t->cluster.len))) return;
+  if (is_from_jgroups(t, version, packet)) {
+    char *reason = t->layer.stack->compat.unreachable;
+    snprintf(reason, NEAP_EVENT_TEXT,
+      "%.47s uses JGroups %d.%d; set %.12s.version, or NEAP_JGROUPS_VERSION in a jgroups stack, to "
+      "%d.%d.%d",
+      neap_addr_text(t->source, text), version >> 11, version >> 6 & 31, t->layer.name,
+      version >> 11, version >> 6 & 31, version & 63);
+    neap_warn(&t->layer, NULL, "%s", reason);
+    return;
+  }
   neap_warn(&t->layer, NULL,
     "dropping packets from %s: its wire version is %d.%d, this member's is %d.%d; set the same "
     "%s.version at all members",

@@ -152,6 +152,7 @@ struct neap_transport {
     dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
     probes_ignored, path_checks, segmented;
   uint64_t bad[NEAP_FAULTS];
+  uint64_t strays[NEAP_ROLES];
 
   uint64_t bad_log_due[NEAP_FAULTS]; /* Earliest time at which each fault is logged again. */
   const struct neap_addr *source;    /* Borrowed; valid only while a packet is being decoded. */
@@ -223,6 +224,11 @@ extern const struct neap_header neap_transport_headers[];
   {                                                                                                \
     NEAP_COUNTER, "bad_" name, NEAP_TRANSPORT_AT(bad) + 8 * (fault), "packets",                    \
       .doc = "Number of packets dropped, entirely or in part, because " reason "."                 \
+  }
+#define NEAP_TRANSPORT_STRAY(name, role, protocols)                                                \
+  {                                                                                                \
+    NEAP_COUNTER, "stray_" name, NEAP_TRANSPORT_AT(strays[role]), "messages",                      \
+      .doc = "Number of messages received for a layer that this stack lacks: " protocols "."       \
   }
 #define NEAP_TRANSPORT_ENDPOINT_ATTRS(default_port)                                                \
   {NEAP_PARAM, "bind_addr", NEAP_TRANSPORT_AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",   \
@@ -308,6 +314,18 @@ extern const struct neap_header neap_transport_headers[];
     {NEAP_COUNTER, "probes_ignored", NEAP_TRANSPORT_AT(probes_ignored), "messages",                \
       .doc = "Number of round-trip time probes received from other programs. Neap does not "       \
              "answer them."},                                                                      \
+    NEAP_TRANSPORT_STRAY("discovery", NEAP_ROLE_DISCOVERY, "another discovery protocol"),          \
+    NEAP_TRANSPORT_STRAY("detection", NEAP_ROLE_DETECTION, "another failure detector"),            \
+    NEAP_TRANSPORT_STRAY("nakack", NEAP_ROLE_NAKACK, "NAKACK2, NAKACK3 or NAKACK4"),               \
+    NEAP_TRANSPORT_STRAY("unicast", NEAP_ROLE_UNICAST, "UNICAST3 or UNICAST4"),                    \
+    NEAP_TRANSPORT_STRAY("stable", NEAP_ROLE_STABLE, "STABLE"),                                    \
+    NEAP_TRANSPORT_STRAY("mfc", NEAP_ROLE_MFC, "MFC"),                                             \
+    NEAP_TRANSPORT_STRAY("ufc", NEAP_ROLE_UFC, "UFC"),                                             \
+    NEAP_TRANSPORT_STRAY("frag", NEAP_ROLE_FRAG, "FRAG2, FRAG3 or FRAG4"),                         \
+    NEAP_TRANSPORT_STRAY("sequencer", NEAP_ROLE_SEQUENCER, "SEQUENCER"),                           \
+    NEAP_TRANSPORT_STRAY("rsvp", NEAP_ROLE_RSVP, "RSVP"),                                          \
+    NEAP_TRANSPORT_STRAY("state", NEAP_ROLE_STATE, "a JGroups state transfer protocol"),           \
+    NEAP_TRANSPORT_STRAY("other", NEAP_ROLE_OTHER, "any other protocol"),                          \
     NEAP_TRANSPORT_BAD("short", NEAP_FAULT_SHORT, "they were truncated"),                          \
     NEAP_TRANSPORT_BAD("length", NEAP_FAULT_LENGTH, "a length or count was invalid"),              \
     NEAP_TRANSPORT_BAD("value", NEAP_FAULT_VALUE, "a field was out of range"),                     \

@@ -627,6 +627,7 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct unicast *u = (struct unicast *)layer;
   (void)err;
+  neap_compat_set_protocol(layer, unicast_headers[u->protocol].protocol);
   u->stamp = (uint32_t)u->first_timestamp - 1;
   resolve_window_bytes(u);
   neap_timer_init(layer, &u->mode_timer, on_mode_timeout);

@@ -169,6 +169,16 @@ local function deadlock_reason(self, to, by_address, limit)
   return limit == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout") or nil
 end
 
+-- Returns an explanation if a target runs JGroups, whose application would receive the request.
+local function jgroups_reason(self, by_address)
+  for _, address in ipairs(keys.sorted(by_address)) do
+    local peer = self.private.sender:peer(address)
+    if peer and peer.generation == 0 then
+      return ("%s is a JGroups member and cannot be inspected"):format(by_address[address].member)
+    end
+  end
+end
+
 local function outcome(to, results)
   for _, result in ipairs(results) do result.done = nil end
   if to == nil then return setmetatable(results, Results) end
@@ -190,6 +200,7 @@ function Rpc:call(to, name, args, options)
   local results, by_address, detail = targets(self, to, options.loopback)
   if not results then return nil, by_address, detail end
   local reason = deadlock_reason(self, to, by_address, limit)
+    or name == INSPECT and jgroups_reason(self, by_address)
   if reason then return nil, "refused", reason end
   if #results == 0 then return outcome(to, results) end
   self.last_id, self.count = self.last_id + 1, self.count + 1

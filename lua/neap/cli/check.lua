@@ -8,6 +8,22 @@ local stack = require "neap.stack"
 
 local check = {}
 
+-- Prints what JGroups members need in order to share a group with the stack. The layers decide
+-- that when they open, so this opens them in a simulation.
+local function print_jgroups_needs(name, description)
+  local sim = neap.sim {}
+  for _, layer in ipairs(description.layers) do
+    local member = layer.class.name == "gms" and sim:join("check", { stack = name })
+    local needs = member and member.stack[layer.name]:jgroups()
+    if needs and needs.problem then
+      io.write("  incompatible with JGroups: ", needs.problem, "\n")
+    elseif needs then
+      io.write("  JGroups members need: ", table.concat(needs.protocols, " "), "\n")
+    end
+  end
+  sim:close()
+end
+
 local function print_summary(name, description)
   io.write(("%s: valid: %s\n"):format(name, description.summary or ""))
   io.write("  provides: ", table.concat(core.guarantees(stack.prepare(name).spec), " "), "\n")
@@ -19,6 +35,8 @@ local function print_summary(name, description)
   end
   if #incompatible > 0 then
     io.write("  layers incompatible with JGroups: ", table.concat(incompatible, " "), "\n")
+  else
+    print_jgroups_needs(name, description)
   end
 end
 

@@ -343,14 +343,17 @@ local function check_view(findings, observer, channel)
   end
 end
 
-local function check_remote(findings, snapshot, observer, name, address)
+local function check_remote(findings, snapshot, observer, name, address, is_jgroups)
   local heard = member.last_heard(snapshot, observer, address or name)
   if heard then add(findings, nil, "%s: %s", name, heard) end
   for _, decision in ipairs(snapshot:decisions(observer, name)) do
     add(findings, nil, "%s", text.decision(observer.name, decision))
   end
   local is_suspected = heard and snapshot:last_heard(observer, address or name).suspected
-  if member.in_view(observer, name) and not is_suspected then
+  if is_jgroups then
+    add(findings, ("look at the log of %s, or take a thread dump of its JVM"):format(name),
+      "%s is a JGroups member, so its state is not visible here", name)
+  elseif member.in_view(observer, name) and not is_suspected then
     add(findings, ('on(%q, "why") -- or run `neap repl --attach` on its host'):format(name),
       "%s runs in another process, so its state is not visible here", name)
   else
@@ -419,16 +422,17 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
     findings[#findings].is_fault = false
     if not channel then return findings end -- There is no reason to inspect the remote member.
   end
+  local is_jgroups = not channel and snapshot:is_jgroups(observer, address or name)
   if channel then
     member.local_findings(snapshot, channel, findings)
     if expected_seqno then
       check_window(findings, snapshot, channel, observer, expected_seqno)
     end
     if channel ~= observer then check_view(findings, observer, channel) end
-  elseif snapshot.sim then
+  elseif snapshot.sim and not is_jgroups then
     add(findings, nil, "%s has closed its channel or never opened one", name)
   else
-    check_remote(findings, snapshot, observer, name, address)
+    check_remote(findings, snapshot, observer, name, address, is_jgroups)
   end
   return findings
 end

@@ -44,6 +44,12 @@ local function explain_stability(answer, snapshot, channel)
   elseif view then
     answer:add("only the coordinator, %s, knows which votes are missing", view.coordinator)
   end
+  for _, address in ipairs(view and view.addresses or {}) do
+    if snapshot:is_jgroups(channel, address) then
+      return answer:add("JGroups members vote only after their STABLE.max_bytes or "
+        .. "desired_avg_gossip; a blocked sender multicasts padding to reach max_bytes")
+    end
+  end
   answer:suggest("%s.%s:gossip_now()", channel.name, layer)
 end
 

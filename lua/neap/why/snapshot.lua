@@ -56,6 +56,12 @@ function Snapshot.address_of(_, channel, name)
   return peer ~= nil and message.address(peer) or nil
 end
 
+--- Returns true if a name or address belongs to a JGroups member in the view of `channel`.
+function Snapshot.is_jgroups(_, channel, name)
+  local peer = channel[PRIVATE].sender:peer(name)
+  return peer ~= nil and peer.generation == 0
+end
+
 -- Iterates over the `struct neap_layer` pointers of a channel.
 local function layers(channel)
   local pointer, index = channel[PRIVATE].pointer, -1

@@ -31,8 +31,8 @@ local function assert_as_recorded(message)
 end
 
 -- Returns a group of ann and bob, the JGroups member, and a function that sends its gms messages.
-local function start(with)
-  local g = group.new { names = { "ann", "bob" }, with = with }
+local function start(with, stack)
+  local g = group.new { names = { "ann", "bob" }, with = with, stack = stack }
   local fay = foreign.new(g.sim, "fay", "chat")
   fay.address = "7f" .. fay.address:sub(3) -- Above all Neap addresses, so that ann may lead.
   for n = 1, 3 do g.bob:send(tostring(n)) end
@@ -87,7 +87,8 @@ describe("gms merge with JGroups", function()
   describe("after a merge, a gap that the JGroups member does not repair", function()
     -- Merges with fay at seqno 40. Returns the group, and a function by which fay multicasts.
     local function merge(mode)
-      local g, fay, send = start { nakack = { retransmission = mode } }
+      local g, fay, send = start({ unicast = { protocol = "UNICAST3" } },
+        mode == "ack" and "jgroups_udp_new" or "jgroups_udp")
       fay:start()
       send(g.ann, { type = MERGE_REQ, merge = 1 }, "addrs", { g.ann.address, g.bob.address })
       local response = fay.inbox[MERGE_RSP].payload

@@ -15,8 +15,8 @@ local fay
 after_each(function() if fay then fay:stop() end end)
 
 -- Returns a group with the view ann, bob, fay. g.log lists ann's states and messages.
-local function mixed_group(with)
-  local g = group.new { stack = "state", names = { "ann", "bob" }, with = with }
+local function mixed_group(with, stack)
+  local g = group.new { stack = stack or "state", names = { "ann", "bob" }, with = with }
   fay = jgroups_member.new(g.sim, "fay", "chat")
   fay:join(g.ann.address)
   g.sim:run "3s"
@@ -257,7 +257,7 @@ describe("a Neap provider with a JGroups requester", function()
   end)
 
   it("announces acked multicasts that the state lacks, as the requester forgets them", function()
-    local g = mixed_group { nakack = { retransmission = "ack" } }
+    local g = mixed_group({ unicast = { protocol = "UNICAST3" } }, "jgroups_udp_new")
     g.ann:on("state_request", function()
       g.ann:send "m1"
       neap.sleep "500ms"

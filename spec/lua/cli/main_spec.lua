@@ -78,10 +78,18 @@ describe("neap check", function()
     assert.equal(0, code)
     has(text, "lan: valid")
     has(text, "mcast_fifo")
-    local lan, teaching = text:match "lan: valid[^\n]*\n([^\n]*)\nlossy.-(teaching: valid.*)$"
+    local lan, teaching = text:match "lan: valid[^\n]*\n(.-)\nlossy.-(teaching: valid.*)$"
     has(lan, "jgroups5")
+    has(lan, "JGroups members need: PING MERGE3 FD_SOCK2 FD_ALL3 VERIFY_SUSPECT2 NAKACK2 UNICAST3 "
+      .. "STABLE GMS MFC UFC FRAG2 RSVP")
     assert.is_nil(teaching:match "provides:[^\n]*jgroups5")
     has(teaching, "layers incompatible with JGroups: fifo")
+  end)
+
+  it("says if no JGroups stack fits", function()
+    local path = build.write("acks.lua",
+      'return extend("lan", { "With acks.", nakack { retransmission = "ack" } })')
+    has(neap("check " .. path), "incompatible with JGroups: JGroups has no STABLE with NAKACK4")
   end)
 
   it("reports all problems together, with file and line", function()

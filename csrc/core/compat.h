@@ -1,0 +1,68 @@
+/* Compatibility of this stack with the stacks of JGroups members.
+ *
+ * A JGroups protocol handles only the headers that have its own id. Any other message reaches the
+ * Java application unchecked, so a mismatch loses, duplicates or invents messages without an error.
+ * Members do not exchange their configurations. The transport therefore reports the protocol ids
+ * that it receives, and this module compares them with the local stack.
+ *
+ * Packets are not authenticated, so a mismatch never closes a member that has joined. It causes a
+ * warning, and lets gms refuse a join or merge. */
+
+#ifndef NEAP_CORE_COMPAT_H
+#define NEAP_CORE_COMPAT_H
+
+#include "core/event.h"
+
+struct neap_layer;
+struct neap_peer;
+struct neap_result;
+struct neap_stack;
+
+/* The role of a JGroups protocol. Protocols with the same role are alternatives. */
+enum neap_role {
+  NEAP_ROLE_OTHER,
+  NEAP_ROLE_DISCOVERY,
+  NEAP_ROLE_DETECTION,
+  NEAP_ROLE_NAKACK,
+  NEAP_ROLE_UNICAST,
+  NEAP_ROLE_STABLE,
+  NEAP_ROLE_MFC,
+  NEAP_ROLE_UFC,
+  NEAP_ROLE_FRAG,
+  NEAP_ROLE_SEQUENCER,
+  NEAP_ROLE_RSVP,
+  NEAP_ROLE_STATE,
+  NEAP_ROLES,
+};
+
+/* The state of this module in a stack. */
+struct neap_compat {
+  uint16_t sent[NEAP_ROLES]; /* Protocol ids from neap_compat_set_protocol(), or 0. */
+  uint64_t warning_due;      /* Earliest time for a warning about a sender outside the view. */
+  /* Describes a JGroups member of this cluster that discovery cannot find; empty if none. */
+  char unreachable[NEAP_EVENT_TEXT];
+};
+
+/* Declares which protocol id a layer sends, if it accepts several. */
+void neap_compat_set_protocol(struct neap_layer *layer, uint16_t protocol);
+
+/* Returns the role of a protocol id; NEAP_ROLE_OTHER if the id is unknown. */
+enum neap_role neap_compat_role(uint16_t protocol);
+
+/* Records that the JGroups member `peer` has sent a header of `protocol`, for which this stack has
+ * no layer if `is_stray` is set. Warns once per peer and protocol about a mismatch. */
+void neap_compat_observe(
+  struct neap_layer *transport, struct neap_peer *peer, uint16_t protocol, bool is_stray);
+
+/* Returns true if the JGroups member `peer` has sent a header of a protocol with this role. */
+bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role);
+
+/* Returns true and fills in `reason` if `peer` is a JGroups member that cannot share a group with
+ * this member, as far as its messages have shown. */
+bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT]);
+
+/* Writes a record with the list `protocols`, which a JGroups member needs in order to consume this
+ * stack's messages, and a `problem` if no JGroups member can share a group with this stack. */
+void neap_compat_describe(const struct neap_stack *stack, struct neap_result *result);
+
+#endif

@@ -1,0 +1,50 @@
+/* Polling of JGroups members for their highest sent seqno.
+ *
+ * NAKACK2 announces its last multicast only once. If that announcement is lost with the message,
+ * as happens when a socket buffer overflows, only a stability round reveals the loss, which takes
+ * minutes. A JGroups member does answer GET_DIGEST at any time, with its own entry. Without a merge
+ * id, the request has no other effect. The members are asked in turn, so the cost does not grow
+ * with the group. */
+
+#include "layers/gms/gms.h"
+
+/* A guess: rare enough to be negligible, and comparable to the time that JGroups takes to repair a
+ * gap. */
+#define POLL_INTERVAL NEAP_S(1)
+
+void gms_update_digest_poll(struct gms *g)
+{
+  /* NAKACK4 repeats its announcement until it is acked. */
+  if (neap_view_all_neap(gms_view(g)) ||
+      g->layer.stack->compat.sent[NEAP_ROLE_NAKACK] == NEAP_P_NAKACK4)
+    neap_timer_stop(&g->digest_poll.timer);
+  else if (!g->digest_poll.timer.armed)
+    neap_timer_start(&g->layer, &g->digest_poll.timer, POLL_INTERVAL);
+}
+
+void gms_on_digest_poll_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct gms *g = (struct gms *)layer;
+  const struct neap_view *view = gms_view(g);
+  neap_timer_start(layer, timer, POLL_INTERVAL);
+  if (g->state != GMS_MEMBER || g->merge.role != GMS_MERGE_NONE) return;
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct neap_peer *peer = view->members[g->digest_poll.next++ % view->count];
+    if (peer->generation) continue;
+    gms_send(g, gms_msg_new(g, peer, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_GET_DIGEST, NULL));
+    return;
+  }
+}
+
+void gms_on_polled_digest(struct gms *g, const struct neap_msg *m)
+{
+  struct neap_view_digest payload;
+  if (m->from->generation || !neap_in_view(gms_view(g), m->from)) return;
+  neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
+  struct neap_digest *digest = gms_read_digest(g, &payload, gms_view(g));
+  const struct neap_digest_entry *entry = neap_digest_find(digest, m->from);
+  if (entry)
+    neap_event_down(&g->layer,
+      &NEAP_EVENT(highest_sent, .peer = neap_peer_ref(m->from), .seqno = entry->received));
+  neap_digest_unref(digest);
+}
