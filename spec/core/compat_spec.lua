@@ -1,5 +1,6 @@
 -- Detection of JGroups members with an incompatible stack.
 
+local build = require "support.build"
 local dissect = require "neap.wire.dissect"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
@@ -154,6 +155,21 @@ describe("a Neap coordinator", function()
     assert.equal(2, #warnings, table.concat(warnings, "\n"))
     assert.matches("^mfc: fay does not answer credit requests; .* no MFC", warnings[1])
     assert.matches("^ufc: fay does not answer credit requests; .* no UFC", warnings[2])
+  end)
+
+  it("reads only the headers that the decoder's fast path has filled in #once", function()
+    local script = build.write("fast_path.lua", [[
+      package.path = "spec/?.lua;" .. package.path
+      local g = require("support.group").new { names = { "ann" }, stack = "jgroups_udp" }
+      local fay = require("fixtures.jgroups_member").new(g.sim, "fay", "chat")
+      fay:join(g.ann.address)
+      g.sim:run "1s"
+      for _ = 1, 500 do fay:multicast(("x"):rep(100)) end
+      g.sim:run "1s"
+      print(#g.bodies.ann)]])
+    -- glibc then fills new memory with a byte that is no valid variant of a header.
+    local text, code = build.run(("MALLOC_PERTURB_=85 %s run %s"):format(build.neap, script))
+    assert.same({ "500\n", 0 }, { text, code })
   end)
 
   it("limits its warnings about senders outside the view", function()

@@ -131,9 +131,11 @@ static void observe_headers(
   if (arrival->stray_protocol) t->strays[neap_compat_role(arrival->stray_protocol)]++;
   if (m->from->generation) return;
   for (unsigned i = 0; i < arrival->order_count; i++) {
+    /* The fast path lists the transport's header, but leaves its slot uninitialized. */
+    if (!(m->present >> arrival->order[i] & 1)) continue;
     const struct neap_slot *slot = &t->layer.stack->registry.slots[arrival->order[i]];
     uint16_t protocol = slot->variants[*neap_slot_variant(slot, m)]->protocol;
-    if (protocol != NEAP_P_TP) neap_compat_observe(&t->layer, m->from, protocol, false);
+    neap_compat_observe(&t->layer, m->from, protocol, false);
   }
   if (arrival->stray_protocol)
     neap_compat_observe(&t->layer, m->from, arrival->stray_protocol, true);
