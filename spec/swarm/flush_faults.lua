@@ -57,12 +57,13 @@ local LOCAL_LAYERS = {
 
 --- Inserts, replaces or removes a layer without a header at the member alone.
 function flush_faults.local_layer_changes(scenario, name)
-  local rng, stack = scenario.rng, scenario.channels[name].stack
+  local plan, rng, stack = scenario.plan, scenario.rng, scenario.channels[name].stack
   local layer, above, settings = unpack(rng:pick(LOCAL_LAYERS))
-  if above == "transport" then above = scenario.plan.lowest_layer end
+  above = above or rng:pick(stack:layers())
+  if above == "transport" or above == plan.transport then above = plan.lowest_layer end
   local definition, method = { layer }, "insert"
   for key, value in pairs(settings or {}) do definition[key] = value end
-  local arguments = { definition, { above = above or rng:pick(stack:layers()) } }
+  local arguments = { definition, { above = above } }
   if scenario:has_layer(name, layer) then
     method = rng:pick { "remove", "replace" }
     arguments = { layer, method == "replace" and definition or nil }

@@ -103,6 +103,7 @@ local function new_plan(seed, offset, networks, is_secure)
   -- Over TCP, a firewall that blocks TCP is a partition.
   plan.drops_packets = plan.drops_packets or plan.transport == "tcp" and plan.has.firewalls
   if is_secure then encryption.add(plan, rng) end
+  -- No layer may be inserted between encrypt and the transport.
   plan.lowest_layer = is_secure and "encrypt" or plan.transport
   plan.stack = convert(plan, plan.stack, PORT, plan.key_file)
   plan.map_stack = plan.map_stack and convert(plan, plan.map_stack, MAP_PORT)
