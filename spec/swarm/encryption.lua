@@ -1,5 +1,6 @@
--- Faults and checks that a swarm run adds on a stack with `encrypt`: key rotations, and an attacker
--- who records packets and sends them again. The channels of the maps keep one key.
+-- Faults that a swarm run adds on a stack with `encrypt`: key rotations, and an attacker who
+-- records packets and sends them again. check_sealed reports any packet that is accepted twice.
+-- The channels of the maps keep one key.
 
 local encryption = {}
 
@@ -87,40 +88,9 @@ local function replay(scenario, name)
   end
 end
 
-local function total(scenario, counter)
-  local sum = 0
-  for _, name in ipairs(scenario:alive()) do
-    sum = sum + tonumber(scenario.channels[name].stack.encrypt[counter])
-  end
-  return sum
-end
-
-local function replay_all(scenario, name)
-  for _, packet in ipairs(scenario.recorded) do
-    scenario.sim:inject { bytes = packet.bytes, from = ATTACKER, to = name }
-    scenario.sim:run "100us"
-  end
-  scenario.sim:run "100ms"
-end
-
--- Checks that a member accepts no packet twice. The first replay may bring packets that it has not
--- seen. After that, it may accept only as many as the group has sealed meanwhile, which are few.
-local function check_replays(scenario)
-  local name = scenario.rng:pick(scenario:alive())
-  local encrypt = scenario.channels[name].stack.encrypt
-  replay_all(scenario, name)
-  local sealed = total(scenario, "sealed")
-  scenario.sim:run "100ms"
-  local accepted = tonumber(encrypt.accepted)
-  replay_all(scenario, name)
-  local excess = tonumber(encrypt.accepted) - accepted - (total(scenario, "sealed") - sealed)
-  if excess > 0 then scenario.oracle:fail("replay: %s accepted %d packets again", name, excess) end
-end
-
 -- ---- Plans ----
 
---- Adds the faults and checks to a plan, and creates the file plan.key_file, which swarm.try
---- removes.
+--- Adds the faults to a plan, and creates the file plan.key_file, which swarm.try removes.
 function encryption.add(plan, rng)
   plan.key_file, plan.log = os.tmpname(), LOG_PACKETS
   for _, fault in ipairs { { "rotations", rotate }, { "replays", replay } } do
@@ -133,7 +103,6 @@ function encryption.add(plan, rng)
     scenario.recorded = {}
     write_keys(scenario, 1, 1)
   end
-  plan.check = check_replays
 end
 
 return encryption

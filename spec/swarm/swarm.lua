@@ -414,7 +414,6 @@ function swarm.run(plan)
   sim:settle()
   if plan.map_stack then scenario:check_maps() end
   if plan.has.states then scenario:check_final_transfers() end
-  if plan.check then plan.check(scenario) end
   sim:run(plan.idle_time)
   local elapsed = (scenario.last_view_time - healed) / 1e9
   if elapsed > limit then

@@ -60,6 +60,7 @@ local function convert(plan, base, port, key_file)
     local edits = {}
     if plan.key_file then
       table.insert(edits, s.before("udp", s.encrypt { key_file = key_file }))
+      table.insert(edits, s.before("encrypt", s.check_sealed {}))
     end
     if plan.hosts then table.insert(edits, s.replace("ping", s.tcpping { port_range = 0 })) end
     if plan.transport == "tcp" then
