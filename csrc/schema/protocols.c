@@ -127,7 +127,7 @@ static const char *const stream[] = {
 static const char *const settings[] = {
   "status", "request", "prepare", "vote", "commit", "done", "abort", "table", "result", NULL};
 static const char *const flush[] = {
-  "report", "ready", "request", "fetch", "forward", "stable", "quiesced", NULL};
+  "report", "ready", "request", "fetch", "forward", "stable", "quiesced", "draining", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 

@@ -366,7 +366,7 @@ static void on_control(
 {
   bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
                          hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED;
-  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_QUIESCED ||
+  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_DRAINING ||
       is_unicast_type == !m->to) {
     f->malformed++;
   } else if (m->marks & NEAP_REPLAYED || !neap_in_view(f->layer.view, m->from)) {
@@ -390,7 +390,10 @@ static void on_control(
 static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
   /* The sender's QUIESCED follows its backlog of unicasts. */
-  if (m->to && f->phase == FLUSH_FETCHING && flush_layers_await(f, m->from)) f->idle_ticks = 0;
+  if (m->to && f->phase == FLUSH_FETCHING && flush_layers_await(f, m->from)) {
+    f->idle_ticks = 0;
+    f->is_draining = true;
+  }
   if (f->installed && !f->pending) {
     flush_layers_pass_up(f, m, out);
   } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.count >= MAX_DEFERRED) {

@@ -146,6 +146,7 @@ struct flush {
   uint64_t wanted_view_number; /* At the coordinator: a member wants a view with this number. */
   struct neap_timer retry_timer;
   unsigned idle_ticks; /* Expirations of retry_timer since the flush last made progress. */
+  bool is_draining;    /* Since the last one, a unicast has arrived ahead of a missing QUIESCED. */
 
   uint32_t version;    /* Identifies the applied layout. */
   bool changes_layers; /* This flush changes the layers of a member, so unicasts wait too. */
@@ -204,7 +205,7 @@ void flush_on_end_of_view(struct flush *f);
 /* Passes the pending view up, once its layers are in place, and continues or ends the flush. */
 void flush_install_pending(struct flush *f);
 
-/* Handles a REPORT, READY, QUIESCED or REQUEST. */
+/* Handles a REPORT, READY, QUIESCED, DRAINING or REQUEST. */
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr);
 

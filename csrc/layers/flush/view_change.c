@@ -268,6 +268,10 @@ void flush_on_control(
     serve_requests(f);
     return;
   }
+  if (hdr->type == NEAP_FLUSH_DRAINING) {
+    if (flush_refers_to(hdr, f->layer.view)) f->idle_ticks = 0;
+    return;
+  }
   struct flush_peer *p = neap_peer_state(&f->layer, m->from);
   struct flush_view_id view = {hdr->creator, hdr->view, true}, previous = {0};
   if (hdr->type == NEAP_FLUSH_READY) {
@@ -361,6 +365,11 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     advance(f);
   }
   if (f->idle_ticks) flush_layers_send_quiesced(f);
+  if (f->is_draining && f->phase == FLUSH_FETCHING) {
+    struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_DRAINING};
+    neap_pass_down_msg(layer, flush_control_new(f, NULL, layer->view, hdr));
+  }
+  f->is_draining = false;
   /* While the application's queue is full, this member drops the others' reports itself. */
   if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) on_timeout(f);
   start_retry_timer(f);

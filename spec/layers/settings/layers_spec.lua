@@ -212,6 +212,18 @@ describe("a group-wide change of layers", function()
     assert.same({ "bob" }, excluded)
   end)
 
+  it("excludes nobody while another member receives a long backlog of unicasts", function()
+    local g, received = new_group { with = { flush = { timeout = "1s" } } }, 0
+    g.cho:on("message", function() received = received + 1 end)
+    for n = 1, 12 do
+      g.sim:delay { from = "bob", to = "cho", body = "m" .. n, by = n * 400 .. "ms" }
+      g.bob:send("m" .. n, { to = "cho" })
+    end
+    assert(change(g, "ann", "insert", "sequencer", ABOVE_FLUSH))
+    assert.equal(12, received)
+    for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.flush.timeouts) end
+  end)
+
   it("does not deliver the beacons of a replaced rsvp layer", function()
     local g, bodies = new_group {}, {}
     g.cho:on("message", function(msg) table.insert(bodies, msg.body or "no body") end)
