@@ -55,6 +55,9 @@ local LOCAL_LAYERS = {
   { "check_total", "state_transfer" }, { "delay", "transport", { up = "3ms", down = "1ms" } },
 }
 
+-- A stack can have 32 layers. This leaves room for a sequencer and for a replacement.
+local MAX_LAYERS = 30
+
 --- Inserts, replaces or removes a layer without a header at the member alone.
 function flush_faults.local_layer_changes(scenario, name)
   local plan, rng, stack = scenario.plan, scenario.rng, scenario.channels[name].stack
@@ -68,6 +71,7 @@ function flush_faults.local_layer_changes(scenario, name)
     method = rng:pick { "remove", "replace" }
     arguments = { layer, method == "replace" and definition or nil }
   end
+  if method == "insert" and #stack:layers() >= MAX_LAYERS then return end
   local ok, code, detail = stack[method](stack, unpack(arguments))
   if not ok then
     if tostring(detail):find "try again" or tostring(detail):find "breakpoint" then return end
