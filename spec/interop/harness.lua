@@ -401,6 +401,7 @@ function Cluster:report()
     for index = math.max(1, #member.log - REPORTED_LINES + 1), #member.log do
       lines[#lines + 1] = member.name .. ": " .. member.log[index].line:sub(1, 300)
     end
+    if not member.process:is_running() then lines[#lines + 1] = member.name .. " has exited" end
   end
   return table.concat(lines, "\n")
 end
