@@ -124,3 +124,24 @@ for _, case in ipairs { { "Neap", interop.high_uuid }, { "JGroups", interop.low_
     end)
   end)
 end
+
+-- n2 answers the leader late, so j1 has time to purge the multicasts that follow its digest.
+local SLOW = { edits = 'gms { join_timeout = "5s" }, before("udp", delay { down = "1s" })' }
+
+interop.each("partition, NAKACK4 purges", { configs = { "udp-new" }, roles = { "coordinator" } },
+  function(setting)
+    it("Neap skips the purged multicasts and delivers the later ones", function()
+      interop.with(setting, function(cluster)
+        cluster:form({ "n1", "j1", "n2" },
+          { j1 = { uuid = interop.high_uuid(1) }, n2 = SLOW })
+        local j1, n1 = cluster.j1, cluster.n1
+        cluster.net:partition({ "j1" }, { "n1", "n2" })
+        cluster:await_view({ j1 }, SPLIT_SECONDS)
+        cluster:await_view({ n1, cluster.n2 }, SPLIT_SECONDS)
+        local stream = j1:send { count = math.huge, interval_ms = 20 }
+        cluster.net:heal()
+        await_merge(cluster, { { stream = stream, subgroup = { j1 } } })
+        assert.matches("skipped multicasts .* j1 purged", table.remove(n1:events "warning").text)
+      end)
+    end)
+  end)

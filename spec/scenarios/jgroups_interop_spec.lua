@@ -144,6 +144,33 @@ for _, mode in ipairs { "nak", "ack" } do
       fay:stop()
     end))
 
+    it("stays in the view while other members join, crash and leave", function()
+      local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
+      -- While cho joins, fay (the JGroups member) must not report Neap-only headers in multicasts.
+      -- cho may send such headers until its first view tells it about fay.
+      fay.listening = false
+      g:join("cho", { with = { nakack = { retransmission = mode } } })
+      g.sim:run "5s"
+      assert.same({ "ann", "bob", "fay", "cho" }, g.ann:view().members)
+      fay:listen()
+      for _, name in ipairs { "ann", "bob", "cho" } do
+        assert(g[name]:send(name, { block = false }))
+      end
+      g.sim:run "3s"
+      assert.equal(1, count(fay.received, "cho"))
+      g.sim:kill "cho"
+      g.sim:run "20s"
+      assert.same({ "ann", "bob", "fay" }, g.ann:view().members)
+      g:call(function() g.bob:leave() end)
+      g.sim:run "3s"
+      assert.same({ "ann", "fay" }, g.ann:view().members)
+      g.ann:send("last")
+      g.sim:run "2s"
+      assert.equal(1, count(fay.received, "last"))
+      assert_no_unknown_headers(fay)
+      fay:stop()
+    end)
+
     it("no longer prevents a mode change once it has been excluded", function()
       local g, fay = mixed_group(mode, { with = { fd_all = { timeout = "4s", interval = "1s" } } })
       fay:stop()
