@@ -10,6 +10,8 @@ local lfs = require "lfs"
 -- in each guide. Without them, a change of markup could skip the examples unnoticed.
 local GUIDES = {
   { path = "stacks/README.md", lua_blocks = 6, sessions = 1 },
+  { path = "stacks/NETWORK.md", lua_blocks = 5, sessions = 0 },
+  { path = "stacks/JGROUPS.md", lua_blocks = 1, sessions = 0 },
   { path = "stacks/DISCOVERY.md", lua_blocks = 3, sessions = 0 },
   { path = "stacks/SECURITY.md", lua_blocks = 2, sessions = 2, real = true },
   { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },

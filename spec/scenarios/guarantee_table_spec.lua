@@ -132,10 +132,16 @@ describe("the README's table of guarantees", function()
 
   for _, row in ipairs(rows) do
     it(row[1], function()
-      for column = 2, #heading do
-        local g = start(heading[column])
-        assert.equal(row[column], EXPERIMENTS[row[1]](g) and "yes" or "no", heading[column])
+      local function check(stack, expected)
+        local g = start(stack)
+        assert.equal(expected, EXPERIMENTS[row[1]](g) and "yes" or "no", stack)
         g.sim:close()
+      end
+      for column = 2, #heading do
+        check(heading[column], row[column])
+        if heading[column] == "state" then
+          for _, stack in ipairs { "tcp", "secure" } do check(stack, row[column]) end
+        end
       end
     end)
   end
