@@ -24,8 +24,10 @@ interop.each("floods", function(setting)
       local from, to = route[1], route[2]
       it(("%d messages of %d B from %s to %s%s"):format(flood.count, flood.size, from, to or "all",
         flood.tag), function()
+        -- A JGroups receiver that misses the end of a JGroups flood waits minutes for STABLE.
+        local at = from == "j1" and { cluster.n1 } or nil
         local result = cluster:await_delivery(cluster[from]:send { count = flood.count,
-          size = flood.size, to = to and cluster[to] }, { seconds = SECONDS })
+          size = flood.size, to = to and cluster[to] }, { at = at, seconds = SECONDS })
         interop.note("%.1f s, longest send %.2f s", result.seconds, result.longest)
         assert.is_true(result.longest < MAX_SEND_SECONDS, result.longest)
       end)
