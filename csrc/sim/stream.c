@@ -252,6 +252,15 @@ static void on_syn(struct connection *c)
   send_segment(&c->server, 0);
 }
 
+/* A writer whose buffer is full of unread bytes sends nothing, and so would never notice that the
+ * reader is gone. Like TCP, it probes the zero window with one byte. */
+static void probe_window(struct end *writer)
+{
+  if (writer->arrived.bytes < BUFFER_BYTES || writer->stream.end_code) return;
+  writer->arrived.bytes--;
+  send_segment(writer, 0);
+}
+
 static void on_segment_lost(struct end *e)
 {
   uint64_t now = e->connection->sim->world.now;
@@ -260,6 +269,7 @@ static void on_segment_lost(struct end *e)
     abort_end(e, NEAP_TIMEOUT);
     /* The client's own retransmissions, which are not modelled, have gone unanswered too. */
     if (e->other->state == CONNECTING) abort_end(e->other, NEAP_TIMEOUT);
+    probe_window(e->other);
     return;
   }
   uint64_t rto = (e->arrived.syn ? MIN_RTO : SYN_RTO) << e->retries++;
@@ -408,6 +418,7 @@ void neap_sim_stream_close(struct neap_stream *stream)
     free(c);
   } else if (e->host->powered_off) {
     discard_output(e);
+    probe_window(e->other);
   } else if (stream->end_code != NEAP_TIMEOUT) {
     end_output(e, e->host->killed || e->other->arrived.bytes ? NEAP_RESET : NEAP_CLOSED);
   }

@@ -135,6 +135,23 @@ describe("tcp", function()
     assert.is_true(group.channels.ann.stack.verify_suspect.unsuspected > 0)
   end))
 
+  for _, failure in ipairs { "lost power", "crashed in a partition" } do
+    it(("reconnects to a member that %s while it was not reading"):format(failure),
+      with_group(TWO, { seeds = 2 }, function(group)
+        group.sim:pause "bob"
+        for n = 1, 100 do assert(group.channels.ann:send(body(n, 4000), { reliable = false })) end
+        group:run "1s"
+        assert.is_not_nil(route(group, "ann", BOB).blocked_for)
+        group.sim:partition({ "ann" }, { "bob" })
+        group.sim:kill("bob", { silent = failure == "lost power" })
+        group:run "15s"
+        assert.is_nil(route(group, "ann", BOB).blocked_for)
+        group.sim:heal()
+        group:form { "bob" }
+        group:run("60s"):agree(TWO)
+      end))
+  end
+
   it("bounds the queue of a member that stops reading, and delays no other (N2)",
     with_group(THREE, { seeds = 2, with = { tcp = { send_queue = "1MB" },
       mfc = { max_credits = "8MB" } } }, function(group)
