@@ -24,11 +24,11 @@ local function write_keys(scenario, first, last)
   scenario.oldest_key, scenario.newest_key = first, last
 end
 
--- Returns the live members for whose encrypt:status() `test` is true.
+-- Returns the live members for whose encrypt layer `test` is true.
 local function members_where(scenario, test)
   local names = {}
   for _, name in ipairs(scenario:alive()) do
-    if test(scenario.channels[name].stack.encrypt:status()) then names[#names + 1] = name end
+    if test(scenario.channels[name].stack.encrypt) then names[#names + 1] = name end
   end
   return names
 end
@@ -43,10 +43,11 @@ end
 -- and unload it at each member. Other faults happen between and during the steps.
 local function rotate(scenario, name)
   local oldest, newest = scenario.oldest_key, scenario.newest_key
-  local outdated = members_where(scenario, function(status)
-    return status.keys[1] ~= id_of(oldest) or status.keys[#status.keys] ~= id_of(newest)
+  local outdated = members_where(scenario, function(encrypt)
+    local ids = encrypt:status().keys
+    return ids[1] ~= id_of(oldest) or ids[#ids] ~= id_of(newest)
   end)
-  local behind = members_where(scenario, function(s) return s.key_in_use ~= id_of(newest) end)
+  local behind = members_where(scenario, function(e) return e.key_in_use ~= id_of(newest) end)
   local common = scenario:common_view()
   if outdated[1] then
     reload(scenario, scenario.rng:pick(outdated))
