@@ -39,7 +39,7 @@ interop.each("import", { roles = { "joiner" }, versions = jgroups.VERSIONS }, fu
 
   it("the imported stack joins the cluster and exchanges messages #short", function()
     cluster:exchange { count = 200 }
-    cluster:exchange { count = 2, size = 150000 }
+    cluster:exchange { count = 50, size = 150000 } -- Fragments, and more than the credits.
     cluster:assert_no_strays()
   end)
 
