@@ -144,7 +144,7 @@ void neap_compat_observe(
     return;
   }
   if (p->is_essential) peer->mismatch = protocol;
-  if (p->role == NEAP_ROLE_DISCOVERY) describe_mismatch(peer, p, compat->unreachable);
+  if (p->role == NEAP_ROLE_DISCOVERY) describe_mismatch(peer, p, compat->founding_error);
   warn_mismatch(transport, peer, p);
 }
 

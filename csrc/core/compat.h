@@ -39,8 +39,9 @@ enum neap_role {
 struct neap_compat {
   uint16_t sent[NEAP_ROLES]; /* Protocol ids from neap_compat_set_protocol(), or 0. */
   uint64_t warning_due;      /* Earliest time for a warning about a sender outside the view. */
-  /* Describes a JGroups member of this cluster that discovery cannot find; empty if none. */
-  char unreachable[NEAP_EVENT_TEXT];
+  /* Why this member must not found a group: a JGroups member of the cluster was heard whose version
+   * or discovery protocol differs. Empty if none was. */
+  char founding_error[NEAP_EVENT_TEXT];
 };
 
 /* Declares which protocol id a layer sends, if it accepts several. */

@@ -2,19 +2,19 @@
  *
  * A layer with the trait NEAP_SEALS, normally `encrypt`, sets stack->sealer. It opens before all
  * other layers and closes after them. Do not copy the pointer: a checker wraps it. If it is set, a
- * layer that owns a socket must seal all that it sends, and use only what `open` accepts:
+ * layer that owns a socket must seal all that it sends, and use only what `unseal` accepts:
  *
  *     struct neap_buffer plain, answer;
- *     enum neap_open_result result = sealer->open(sealer, false, packet, from, &plain, &answer);
+ *     sealer->unseal(sealer, NEAP_EXPECT_PACKET, packet, from, &plain, &answer);
  *     if (answer.slab) send(from, answer);
- *     if (result == NEAP_OPEN_ACCEPTED) decode(plain);
+ *     if (plain.slab) decode(plain);
  *     neap_buffer_free(world, &plain);
  *     neap_buffer_free(world, &answer);
  *
  * An answer is a challenge or a reply, with which two members confirm each other's sessions. It is
  * already sealed, and goes back the way that the packet came: as a unicast to its source address,
  * or on its connection, even if that is not identified yet. Any socket of a member can receive it.
- * Packets are dropped until then; the event session_confirmed tells when to repeat a request.
+ * Packets are dropped until then; the event repeat_request tells when to repeat a request.
  *
  * The source address of a packet is not authenticated, even if the packet is accepted. */
 
@@ -37,28 +37,32 @@ struct neap_buffer {
 enum neap_seal_kind {
   NEAP_SEAL_UNICAST,   /* A packet for one member. */
   NEAP_SEAL_MULTICAST, /* A packet for several members. It is sealed once for all of them. */
-  NEAP_SEAL_FRAME,     /* Bytes for another socket than the transport's, such as fd_sock's. */
+  NEAP_SEAL_BARE,      /* A bare message (wire/packet.h), as fd_sock and mping send. */
 };
 
-enum neap_open_result {
-  NEAP_OPEN_ACCEPTED, /* Authentic, and not accepted before. */
+/* What a socket receives, besides challenges and replies. The other kind is rejected. */
+enum neap_expect { NEAP_EXPECT_PACKET, NEAP_EXPECT_BARE };
+
+enum neap_unseal_result {
+  NEAP_UNSEAL_ACCEPTED, /* Authentic, and not accepted before. */
   /* A challenge, a reply, or a packet of a session that is not confirmed yet. It may be a replay,
    * so it proves nothing about the connection on which it came. */
-  NEAP_OPEN_HANDSHAKE,
+  NEAP_UNSEAL_HANDSHAKE,
   /* Plaintext, forged, replayed or this member's own. The sealer has counted and reported it. */
-  NEAP_OPEN_REJECTED,
+  NEAP_UNSEAL_REJECTED,
 };
 
 struct neap_sealer {
   /* Returns a sealed copy of `plain`, NEAP_SEAL_OVERHEAD bytes longer. The caller must free it. */
   struct neap_buffer (*seal)(
     struct neap_sealer *sealer, enum neap_seal_kind kind, struct neap_slice plain);
-  /* Verifies and decrypts `sealed`, which may be any bytes. `is_frame` selects whether frames or
-   * packets are accepted. `from` is used only in warnings and events, and may be the null address.
-   * Always sets `plain` and `answer`, which the caller must free. `plain` has bytes only if the
-   * result is NEAP_OPEN_ACCEPTED, and `answer` only if it is NEAP_OPEN_HANDSHAKE. */
-  enum neap_open_result (*open)(struct neap_sealer *sealer, bool is_frame, struct neap_slice sealed,
-    const struct neap_addr *from, struct neap_buffer *plain, struct neap_buffer *answer);
+  /* Verifies and decrypts `sealed`, which may be any bytes. `from` is used only in warnings and
+   * events, and may be the null address. Always sets `plain` and `answer`, which the caller must
+   * free. `plain` has bytes only if the result is NEAP_UNSEAL_ACCEPTED, and `answer` only if it is
+   * NEAP_UNSEAL_HANDSHAKE. */
+  enum neap_unseal_result (*unseal)(struct neap_sealer *sealer, enum neap_expect expect,
+    struct neap_slice sealed, const struct neap_addr *from, struct neap_buffer *plain,
+    struct neap_buffer *answer);
 };
 
 /* Returns the bytes that `sealer`, which may be NULL, adds to each packet. */

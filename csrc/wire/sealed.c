@@ -19,7 +19,7 @@ bool neap_sealed_read(struct neap_slice packet, struct neap_sealed_header *heade
   if (packet.len < NEAP_SEAL_OVERHEAD) return false;
   struct neap_reader r = neap_reader_of(packet.at, packet.len);
   header->marker = neap_read_u16(&r);
-  if (header->marker < NEAP_SEALED_PACKET || header->marker > NEAP_SEALED_FRAME) return false;
+  if (header->marker < NEAP_SEALED_PACKET || header->marker > NEAP_SEALED_BARE) return false;
   header->key_id = neap_read_u32(&r);
   memcpy(header->session, neap_read_slice(&r, NEAP_SESSION_BYTES).at, NEAP_SESSION_BYTES);
   header->counter = neap_read_u64(&r);
@@ -50,7 +50,7 @@ void neap_sealed_write(const struct neap_sealed_header *header, const uint8_t ke
     w.at, NULL, plain.at, plain.len, associated, len, NULL, out + NONCE_OFFSET, key);
 }
 
-bool neap_sealed_open(
+bool neap_sealed_decrypt(
   struct neap_slice packet, const uint8_t key[NEAP_KEY_BYTES], const char *cluster, uint8_t *out)
 {
   uint8_t associated[MAX_ASSOCIATED];

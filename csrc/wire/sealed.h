@@ -16,7 +16,7 @@
 enum neap_sealed_marker {
   NEAP_SEALED_PACKET = 0xfe01,
   NEAP_SEALED_HANDSHAKE = 0xfe02, /* A challenge, a reply or both. */
-  NEAP_SEALED_FRAME = 0xfe03,
+  NEAP_SEALED_BARE = 0xfe03,      /* A bare message; see packet.h. */
 };
 
 /* Flags in the first byte of a handshake's plaintext. */
@@ -43,14 +43,14 @@ void neap_sealed_write(const struct neap_sealed_header *header, const uint8_t ke
 
 /* Verifies a packet that neap_sealed_read() has accepted, and writes its plaintext to `out`.
  * Returns false if the tag is wrong. */
-bool neap_sealed_open(
+bool neap_sealed_decrypt(
   struct neap_slice packet, const uint8_t key[NEAP_KEY_BYTES], const char *cluster, uint8_t *out);
 
 /* Returns the key that stands for `key_id` in a simulation. It depends only on the id, which is a
  * hash of the real key, so it is no secret and reveals nothing. */
 void neap_sealed_simulation_key(uint32_t key_id, uint8_t key[NEAP_KEY_BYTES]);
 
-/* Like neap_sealed_open() with the simulation key of `key_id`, but verifies nothing. */
+/* Like neap_sealed_decrypt() with the simulation key of `key_id`, but verifies nothing. */
 void neap_sealed_peek(struct neap_slice packet, uint32_t key_id, uint8_t *out);
 
 #endif

@@ -56,23 +56,23 @@ static void check_accepted(struct neap_slice packet, struct neap_buffer plain)
 }
 
 /* Opens an exact copy of the bytes, so that the sanitizer notices a read beyond them. */
-static void deliver(const uint8_t *bytes, uint32_t len, bool is_frame)
+static void deliver(const uint8_t *bytes, uint32_t len, enum neap_expect expect)
 {
   struct neap_sealer *sealer = run.stack->sealer;
   struct neap_buffer plain, answer;
   struct neap_sealed_header header;
   uint8_t *copy = memcpy(malloc(len ? len : 1), bytes, len);
   struct neap_slice packet = {copy, len};
-  enum neap_open_result result =
-    sealer->open(sealer, is_frame, packet, &(struct neap_addr){0}, &plain, &answer);
-  NEAP_ASSERT((result == NEAP_OPEN_ACCEPTED) == (plain.slab != NULL));
+  enum neap_unseal_result result =
+    sealer->unseal(sealer, expect, packet, &(struct neap_addr){0}, &plain, &answer);
+  NEAP_ASSERT((result == NEAP_UNSEAL_ACCEPTED) == (plain.slab != NULL));
   if (plain.slab) check_accepted(packet, plain);
   if (answer.slab) {
     struct neap_slice sealed = {answer.at, answer.len};
-    NEAP_ASSERT(result == NEAP_OPEN_HANDSHAKE);
+    NEAP_ASSERT(result == NEAP_UNSEAL_HANDSHAKE);
     NEAP_ASSERT(answer.len == HANDSHAKE_BYTES + NEAP_SEAL_OVERHEAD);
     NEAP_ASSERT(neap_sealed_read(sealed, &header));
-    NEAP_ASSERT(neap_sealed_open(sealed, run.key, CLUSTER, run.handshake));
+    NEAP_ASSERT(neap_sealed_decrypt(sealed, run.key, CLUSTER, run.handshake));
     memcpy(run.member, header.session, sizeof run.member);
   }
   neap_buffer_free(&run.world, &plain);
@@ -81,12 +81,12 @@ static void deliver(const uint8_t *bytes, uint32_t len, bool is_frame)
 }
 
 static void seal_and_deliver(
-  const struct neap_sealed_header *header, struct neap_slice plain, bool is_frame)
+  const struct neap_sealed_header *header, struct neap_slice plain, enum neap_expect expect)
 {
   neap_sealed_write(header, run.key, CLUSTER, plain, run.last);
   memcpy(run.last_plain, plain.at, plain.len);
   run.last_len = plain.len + NEAP_SEAL_OVERHEAD;
-  deliver(run.last, run.last_len, is_frame);
+  deliver(run.last, run.last_len, expect);
 }
 
 /* Reads a counter of up to eight bytes. Short ones are likely to fall into one window. */
@@ -99,19 +99,19 @@ static uint64_t read_counter(struct neap_reader *r)
 static void run_step(struct neap_reader *r)
 {
   uint8_t first = neap_read_u8(r), bytes[sizeof run.last] = {0};
-  bool is_frame = first & 128;
+  enum neap_expect expect = first & 128 ? NEAP_EXPECT_BARE : NEAP_EXPECT_PACKET;
   struct neap_sealed_header header = {.marker = NEAP_SEALED_HANDSHAKE};
   switch ((enum step)(first % 128 % STEPS)) {
   case STEP_RAW: {
     struct neap_slice raw = neap_read_slice(r, neap_read_u8(r));
-    deliver(raw.at, raw.len, is_frame);
+    deliver(raw.at, raw.len, expect);
     break;
   }
   case STEP_SEAL:
     header.marker = NEAP_SEALED_PACKET + neap_read_u8(r) % 4;
     header.session[neap_read_u8(r) % NEAP_SESSION_BYTES] = 1;
     header.counter = read_counter(r);
-    seal_and_deliver(&header, neap_read_slice(r, neap_read_u8(r)), is_frame);
+    seal_and_deliver(&header, neap_read_slice(r, neap_read_u8(r)), expect);
     break;
   case STEP_REPLY: {
     struct neap_writer w = {bytes + COUNTERS_AT, bytes + HANDSHAKE_BYTES, false};
@@ -121,14 +121,14 @@ static void run_step(struct neap_reader *r)
     memcpy(bytes + TARGET_AT, run.member, NEAP_SESSION_BYTES);
     memcpy(bytes + ECHO_AT, run.handshake + CHALLENGE_AT, ECHO_AT - CHALLENGE_AT);
     for (int i = 0; i < 2; i++) neap_write_u64(&w, read_counter(r));
-    seal_and_deliver(&header, (struct neap_slice){bytes, HANDSHAKE_BYTES}, is_frame);
+    seal_and_deliver(&header, (struct neap_slice){bytes, HANDSHAKE_BYTES}, expect);
     break;
   }
   case STEP_REPLAY: {
     uint8_t at = neap_read_u8(r), cut = neap_read_u8(r);
     memcpy(bytes, run.last, sizeof bytes);
     bytes[at] ^= neap_read_u8(r);
-    deliver(bytes, cut < run.last_len ? run.last_len - cut : run.last_len, is_frame);
+    deliver(bytes, cut < run.last_len ? run.last_len - cut : run.last_len, expect);
     break;
   }
   default:

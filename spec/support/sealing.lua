@@ -12,7 +12,7 @@ local frames = require "support.frames"
 local fs = require "neap.base.fs"
 local stacks = require "neap.stack"
 
-local sealing = { PACKET = "\254\1", HANDSHAKE = "\254\2", FRAME = "\254\3" }
+local sealing = { PACKET = "\254\1", HANDSHAKE = "\254\2", BARE = "\254\3" }
 
 pcall(ffi.cdef, [[
 int crypto_aead_xchacha20poly1305_ietf_encrypt(char *, void *, const char *, uint64_t,
@@ -131,7 +131,7 @@ function sealing.sample_frames()
     return sealing.seal { marker = marker, key_id = "3f2a9c1e", session = sealing.session(7),
       counter = counter, multicast = multicast, plain = "hello" }
   end
-  local frame, list = seal(sealing.FRAME, 3), {}
+  local frame, list = seal(sealing.BARE, 3), {}
   for index, packet in ipairs {
     frames.ip4(17, frames.udp(7800, 7600, seal(sealing.PACKET, 70000, true))),
     frames.ip4(17, frames.udp(7800, 7801, seal(sealing.HANDSHAKE, 2))),

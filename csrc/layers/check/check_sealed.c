@@ -157,12 +157,13 @@ static struct neap_buffer seal(
   return sealed;
 }
 
-static enum neap_open_result open_sealed(struct neap_sealer *wrapper, bool is_frame,
+static enum neap_unseal_result unseal(struct neap_sealer *wrapper, enum neap_expect expect,
   struct neap_slice sealed, const struct neap_addr *from, struct neap_buffer *plain,
   struct neap_buffer *answer)
 {
   struct check_sealed *c = NEAP_CONTAINER_OF(wrapper, struct check_sealed, wrapper);
-  enum neap_open_result result = c->sealer->open(c->sealer, is_frame, sealed, from, plain, answer);
+  enum neap_unseal_result result =
+    c->sealer->unseal(c->sealer, expect, sealed, from, plain, answer);
   if (answer->slab) record(c, *answer, (struct neap_slice){0});
   if (plain->slab) check_accepted(c, sealed, *plain);
   return result;
@@ -188,7 +189,7 @@ static int check_sealed_open(struct neap_layer *layer, struct neap_error *err)
   for (uint32_t i = 0; i < c->sessions->count && !layer->inserted; i++)
     for (int kind = 0; kind < 2; kind++)
       received_from(c, i)->first[kind] = c->sessions->list[i].checksums[kind].count;
-  c->wrapper = (struct neap_sealer){.seal = seal, .open = open_sealed};
+  c->wrapper = (struct neap_sealer){.seal = seal, .unseal = unseal};
   c->sealer = layer->stack->sealer;
   layer->stack->sealer = &c->wrapper;
   return 0;

@@ -327,7 +327,7 @@ static void on_resolve_peer(struct discovery *d, struct neap_peer *peer, bool re
 }
 
 /* Repeats the requests that the encrypt layer of another member may have dropped. */
-static void on_session_confirmed(struct discovery *d)
+static void on_repeat_request(struct discovery *d)
 {
   struct discovery_peer *entry;
   /* All members challenge a joiner at about the same time, and all answer each request. Waiting for
@@ -522,7 +522,7 @@ enum neap_verdict discovery_event(struct neap_layer *layer, struct neap_event *e
     notify_source(d);
     discovery_announce(d);
   }
-  if (event->kind == NEAP_EVENT_SESSION_CONFIRMED) on_session_confirmed(d);
+  if (event->kind == NEAP_EVENT_REPEAT_REQUEST) on_repeat_request(d);
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
     on_add_physical_addr(d, &event->add_physical_addr);

@@ -71,7 +71,7 @@ static void send_request(struct discovery *d, struct neap_msg *m)
   struct neap_buffer bytes = {slab, slab->at, (uint32_t)(w.at - slab->at)};
   if (stack->sealer) {
     bytes =
-      stack->sealer->seal(stack->sealer, NEAP_SEAL_FRAME, (struct neap_slice){bytes.at, bytes.len});
+      stack->sealer->seal(stack->sealer, NEAP_SEAL_BARE, (struct neap_slice){bytes.at, bytes.len});
     neap_slab_free(stack->world, slab);
   }
   if (p->port) send_datagram(p, NULL, bytes);
@@ -111,7 +111,8 @@ static void on_datagram(struct neap_layer *layer, struct neap_slab *slab, const 
   if (neap_addr_equal(from, &p->port->local)) return;
   if (stack->sealer) {
     struct neap_buffer plain, answer;
-    stack->sealer->open(stack->sealer, true, (struct neap_slice){at, len}, from, &plain, &answer);
+    stack->sealer->unseal(
+      stack->sealer, NEAP_EXPECT_BARE, (struct neap_slice){at, len}, from, &plain, &answer);
     if (answer.slab) send_datagram(p, from, answer);
     if (plain.slab) read_datagram(&p->d, plain.at, plain.len);
     neap_buffer_free(stack->world, &plain);

@@ -1,4 +1,4 @@
-/* Sealing and opening, the choice of the key, and the handlers of encrypt. See encrypt.h. */
+/* Sealing and unsealing, the choice of the key, and the handlers of encrypt. See encrypt.h. */
 
 #include "layers/encrypt/encrypt.h"
 
@@ -145,10 +145,10 @@ static struct neap_buffer seal(
     key = &e->keyring->keys[trial % e->keyring->count];
   }
   return encrypt_seal(
-    e, key, kind == NEAP_SEAL_FRAME ? NEAP_SEALED_FRAME : NEAP_SEALED_PACKET, is_multicast, plain);
+    e, key, kind == NEAP_SEAL_BARE ? NEAP_SEALED_BARE : NEAP_SEALED_PACKET, is_multicast, plain);
 }
 
-/* ---- Opening ---- */
+/* ---- Unsealing ---- */
 
 static void warn_rejected(struct encrypt *e, enum encrypt_fault fault)
 {
@@ -170,7 +170,7 @@ static void warn_rejected(struct encrypt *e, enum encrypt_fault fault)
 }
 
 /* Counts a rejected packet, and warns at a limited rate. */
-static enum neap_open_result reject(
+static enum neap_unseal_result reject(
   struct encrypt *e, enum encrypt_fault fault, const struct neap_addr *from, uint32_t key_id)
 {
   struct encrypt_rejection *r = &e->rejections[fault];
@@ -178,16 +178,16 @@ static enum neap_open_result reject(
   r->from = *from;
   r->key_id = key_id;
   r->at = neap_now(&e->layer);
-  if (r->at < r->warn_at) return NEAP_OPEN_REJECTED;
+  if (r->at < r->warn_at) return NEAP_UNSEAL_REJECTED;
   r->warning_delay = neap_min(neap_max(2 * r->warning_delay, MIN_WARNING_DELAY), MAX_WARNING_DELAY);
   r->warn_at = r->at + r->warning_delay;
   warn_rejected(e, fault);
-  return NEAP_OPEN_REJECTED;
+  return NEAP_UNSEAL_REJECTED;
 }
 
 /* Groups may share a port, so plaintext is reported only if it has this group's name near its
  * start, where the first message's headers are. */
-static enum neap_open_result reject_plaintext(
+static enum neap_unseal_result reject_plaintext(
   struct encrypt *e, struct neap_slice packet, const struct neap_addr *from)
 {
   enum { SEARCH_BYTES = 512 };
@@ -195,10 +195,10 @@ static enum neap_open_result reject_plaintext(
   if (packet.len && memmem(packet.at, neap_min(packet.len, SEARCH_BYTES), cluster, strlen(cluster)))
     return reject(e, ENCRYPT_PLAINTEXT, from, 0);
   e->dropped[ENCRYPT_PLAINTEXT]++;
-  return NEAP_OPEN_REJECTED;
+  return NEAP_UNSEAL_REJECTED;
 }
 
-static enum neap_open_result open_sealed(struct neap_sealer *sealer, bool is_frame,
+static enum neap_unseal_result unseal(struct neap_sealer *sealer, enum neap_expect expect,
   struct neap_slice sealed, const struct neap_addr *from, struct neap_buffer *plain,
   struct neap_buffer *answer)
 {
@@ -209,7 +209,7 @@ static enum neap_open_result open_sealed(struct neap_sealer *sealer, bool is_fra
   if (!neap_sealed_read(sealed, &packet.header)) return reject_plaintext(e, sealed, from);
   if (!memcmp(header->session, e->session, sizeof e->session)) {
     e->dropped_own++;
-    return NEAP_OPEN_REJECTED;
+    return NEAP_UNSEAL_REJECTED;
   }
   packet.key = encrypt_keyring_find(e->keyring, header->key_id);
   if (!packet.key) return reject(e, ENCRYPT_UNKNOWN_KEY, from, header->key_id);
@@ -217,21 +217,22 @@ static enum neap_open_result open_sealed(struct neap_sealer *sealer, bool is_fra
   /* The sealed bytes may be shared, so they are decrypted into another buffer. */
   uint32_t len = sealed.len - NEAP_SEAL_OVERHEAD;
   uint8_t *out = free_space(e, &e->receive_slab, len);
-  if (!neap_sealed_open(sealed, packet.key->secret, e->layer.stack->cluster, out))
+  if (!neap_sealed_decrypt(sealed, packet.key->secret, e->layer.stack->cluster, out))
     return reject(e, ENCRYPT_BAD_TAG, from, header->key_id);
-  if (header->marker == (is_frame ? NEAP_SEALED_PACKET : NEAP_SEALED_FRAME)) {
+  if (header->marker == (expect == NEAP_EXPECT_BARE ? NEAP_SEALED_PACKET : NEAP_SEALED_BARE)) {
     e->malformed++;
-    return NEAP_OPEN_REJECTED;
+    return NEAP_UNSEAL_REJECTED;
   }
   packet.plain = (struct neap_slice){out, len};
-  enum neap_open_result result = encrypt_on_packet(e, &packet, answer);
-  if (result != NEAP_OPEN_ACCEPTED) return result;
+  enum neap_unseal_result result = encrypt_on_packet(e, &packet, answer);
+  if (result != NEAP_UNSEAL_ACCEPTED) return result;
   /* Unicasts to a joiner come from the group. Other packets may be another joiner's trials. */
-  if (is_trying_keys(e) && !is_frame && !(header->counter & NEAP_SEALED_MULTICAST))
+  if (is_trying_keys(e) && expect == NEAP_EXPECT_PACKET &&
+      !(header->counter & NEAP_SEALED_MULTICAST))
     use_key(e, header->key_id);
   e->accepted++;
   *plain = take_bytes(e->receive_slab, len);
-  return NEAP_OPEN_ACCEPTED;
+  return NEAP_UNSEAL_ACCEPTED;
 }
 
 /* ---- Operations ---- */
@@ -356,7 +357,7 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
   e->opened_at = world->now;
   world->class->entropy(world, e->session, sizeof e->session);
   neap_link_init(&e->unconfirmed_list);
-  e->sealer = (struct neap_sealer){.seal = seal, .open = open_sealed};
+  e->sealer = (struct neap_sealer){.seal = seal, .unseal = unseal};
   layer->stack->sealer = &e->sealer;
   return 0;
 }

@@ -1,6 +1,6 @@
 /* Encrypts and authenticates whole packets with a shared key, and rejects replayed ones.
  *
- *   encrypt.c   sealing and opening, the choice of the key, and the layer's handlers
+ *   encrypt.c   sealing and unsealing, the choice of the key, and the layer's handlers
  *   session.c   replay windows, challenges and replies
  *   keys.c      key files
  *
@@ -81,7 +81,7 @@ struct encrypt {
 
   uint8_t session[NEAP_SESSION_BYTES];
   uint64_t counters[2]; /* The last unicast and multicast counter, without the top bit. */
-  /* Owned, or NULL. The free space of these receives sealed and opened packets. */
+  /* Owned, or NULL. The free space of these receives sealed and unsealed packets. */
   struct neap_slab *send_slab, *receive_slab;
 
   struct encrypt_session *buckets[ENCRYPT_BUCKETS]; /* Owned. The other members' sessions. */
@@ -107,7 +107,7 @@ struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key
 
 /* Decides whether `packet` is fresh, or handles it if it is a challenge or a reply. Sets `answer`
  * if there is one to send. */
-enum neap_open_result encrypt_on_packet(
+enum neap_unseal_result encrypt_on_packet(
   struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer);
 
 /* Frees all sessions. */

@@ -52,7 +52,7 @@ struct encrypt_session {
   /* Used until the session is confirmed. */
   struct neap_link link;    /* In unconfirmed_list. */
   uint64_t last_dropped[2]; /* Highest unicast and multicast counter of a dropped packet. */
-  bool needs_event;         /* A packet was dropped since the last session_confirmed. */
+  bool needs_event;         /* A packet was dropped since the last repeat_request. */
   uint8_t challenge[CHALLENGE_BYTES];
   uint64_t challenges, challenge_due, challenge_expires_at;
 };
@@ -187,11 +187,11 @@ static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_sessio
     e, cause->key, NEAP_SEALED_HANDSHAKE, false, (struct neap_slice){bytes, sizeof bytes});
 }
 
-static void raise_confirmed(
+static void raise_repeat_request(
   struct encrypt *e, struct encrypt_session *s, const struct neap_addr *from)
 {
   s->needs_event = false;
-  neap_event_up(&e->layer, &NEAP_EVENT(session_confirmed, .addr = *from));
+  neap_event_up(&e->layer, &NEAP_EVENT(repeat_request, .addr = *from));
   neap_stack_ready(e->layer.stack);
 }
 
@@ -202,7 +202,7 @@ static bool is_valid_echo(
          !sodium_memcmp(echo, s->challenge, CHALLENGE_BYTES);
 }
 
-static enum neap_open_result on_handshake(
+static enum neap_unseal_result on_handshake(
   struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer)
 {
   uint64_t now = neap_now(&e->layer), counters[2];
@@ -214,15 +214,15 @@ static enum neap_open_result on_handshake(
   for (int i = 0; i < 2; i++) counters[i] = neap_read_u64(&r);
   if (r.fault || neap_reader_remaining(&r) || (counters[0] | counters[1]) & NEAP_SEALED_MULTICAST) {
     e->malformed++;
-    return NEAP_OPEN_REJECTED;
+    return NEAP_UNSEAL_REJECTED;
   }
   if (memcmp(target, e->session, sizeof e->session)) {
     e->dropped_replay++;
-    return NEAP_OPEN_REJECTED;
+    return NEAP_UNSEAL_REJECTED;
   }
 
   struct encrypt_session *s = get_session(e, packet->header.session);
-  if (!s) return NEAP_OPEN_HANDSHAKE;
+  if (!s) return NEAP_UNSEAL_HANDSHAKE;
   if (flags & NEAP_HANDSHAKE_REPLY && is_valid_echo(e, s, echo)) confirm(e, s, counters);
   if (flags & NEAP_HANDSHAKE_CHALLENGE && packet->header.counter > s->last_answered) {
     s->last_answered = packet->header.counter;
@@ -233,11 +233,11 @@ static enum neap_open_result on_handshake(
     }
   }
   /* The other side accepts what follows a reply, so a request can be repeated right behind it. */
-  if (answer->slab || (s->windows && s->needs_event)) raise_confirmed(e, s, packet->from);
-  return NEAP_OPEN_HANDSHAKE;
+  if (answer->slab || (s->windows && s->needs_event)) raise_repeat_request(e, s, packet->from);
+  return NEAP_UNSEAL_HANDSHAKE;
 }
 
-enum neap_open_result encrypt_on_packet(
+enum neap_unseal_result encrypt_on_packet(
   struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer)
 {
   if (packet->header.marker == NEAP_SEALED_HANDSHAKE) return on_handshake(e, packet, answer);
@@ -247,17 +247,17 @@ enum neap_open_result encrypt_on_packet(
   if (s && s->windows) {
     if (!window_add(&s->windows[is_multicast], counter)) {
       e->dropped_replay++;
-      return NEAP_OPEN_REJECTED;
+      return NEAP_UNSEAL_REJECTED;
     }
     s->used_at = neap_now(&e->layer);
-    return NEAP_OPEN_ACCEPTED;
+    return NEAP_UNSEAL_ACCEPTED;
   }
   e->dropped_unconfirmed++;
   /* An older packet may be a replay from a forged address. A challenge sent there would be wasted,
    * and would delay the one that the real sender needs. */
-  if (!s || counter <= s->last_dropped[is_multicast]) return NEAP_OPEN_HANDSHAKE;
+  if (!s || counter <= s->last_dropped[is_multicast]) return NEAP_UNSEAL_HANDSHAKE;
   s->last_dropped[is_multicast] = counter;
   s->needs_event = true;
   if (neap_now(&e->layer) >= s->challenge_due) *answer = new_handshake(e, s, packet, NULL);
-  return NEAP_OPEN_HANDSHAKE;
+  return NEAP_UNSEAL_HANDSHAKE;
 }

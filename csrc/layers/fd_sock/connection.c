@@ -85,8 +85,7 @@ static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t t
   NEAP_ASSERT(!w.full);
   struct neap_buffer body = {NULL, bytes, (uint32_t)(w.at - bytes)};
   if (stack->sealer)
-    body =
-      stack->sealer->seal(stack->sealer, NEAP_SEAL_FRAME, (struct neap_slice){bytes, body.len});
+    body = stack->sealer->seal(stack->sealer, NEAP_SEAL_BARE, (struct neap_slice){bytes, body.len});
   write_frame(f, c, body.at, body.len);
   neap_buffer_free(stack->world, &body);
 }
@@ -213,14 +212,14 @@ static enum input_result decode_frame(
   return result;
 }
 
-static enum input_result open_frame(
+static enum input_result unseal_frame(
   struct fd_sock *f, struct fd_sock_connection *c, struct neap_slice sealed)
 {
   struct neap_stack *stack = f->layer.stack;
   struct neap_buffer plain, answer;
-  enum neap_open_result opened =
-    stack->sealer->open(stack->sealer, true, sealed, &c->remote, &plain, &answer);
-  enum input_result result = opened == NEAP_OPEN_REJECTED ? INPUT_MALFORMED : INPUT_OK;
+  enum neap_unseal_result opened =
+    stack->sealer->unseal(stack->sealer, NEAP_EXPECT_BARE, sealed, &c->remote, &plain, &answer);
+  enum input_result result = opened == NEAP_UNSEAL_REJECTED ? INPUT_MALFORMED : INPUT_OK;
   if (plain.slab) result = decode_frame(f, c, (struct neap_slice){plain.at, plain.len});
   if (answer.slab) write_frame(f, c, answer.at, answer.len);
   /* The sealer limits the rate of its answers, and with that these repetitions. */
@@ -238,7 +237,7 @@ static enum input_result read_frame(
   if (len > FD_SOCK_MAX_FRAME - sizeof len) return INPUT_MALFORMED;
   struct neap_slice bytes = neap_read_slice(r, len);
   if (r->fault) return INPUT_INCOMPLETE;
-  return f->layer.stack->sealer ? open_frame(f, c, bytes) : decode_frame(f, c, bytes);
+  return f->layer.stack->sealer ? unseal_frame(f, c, bytes) : decode_frame(f, c, bytes);
 }
 
 static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, bool announced)

@@ -59,8 +59,8 @@ static void fail_join(struct gms *g, const char *reason)
  * heard with which no merge could ever succeed. */
 static void found_group(struct gms *g, const char *reason)
 {
-  if (g->layer.stack->compat.unreachable[0]) {
-    fail_join(g, g->layer.stack->compat.unreachable);
+  if (g->layer.stack->compat.founding_error[0]) {
+    fail_join(g, g->layer.stack->compat.founding_error);
     return;
   }
   struct neap_peer *self = gms_self(g);

@@ -531,7 +531,7 @@ static enum neap_verdict merge_event(struct neap_layer *layer, struct neap_event
   if (event->kind == NEAP_EVENT_PHYSICAL_ADDR_CHANGED)
     mg->physical_addr = event->physical_addr_changed.addr;
   /* The encrypt layer of a member that is new to this one may just have dropped the last INFO. */
-  if (event->kind == NEAP_EVENT_SESSION_CONFIRMED && mg->info_timer.armed &&
+  if (event->kind == NEAP_EVENT_REPEAT_REQUEST && mg->info_timer.armed &&
       neap_now(layer) < mg->info_allowed_at)
     neap_timer_reduce(layer, &mg->info_timer, mg->min_interval / JITTER_DIVISOR);
   if (up) return NEAP_PASS;

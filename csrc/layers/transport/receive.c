@@ -286,7 +286,7 @@ static void warn_version(struct neap_transport *t, uint16_t version, struct neap
   char text[NEAP_ADDR_TEXT];
   if (!is_new_mismatch(t, memmem(packet.at, packet.len, t->cluster.at, t->cluster.len))) return;
   if (is_from_jgroups(t, version, packet)) {
-    char *reason = t->layer.stack->compat.unreachable;
+    char *reason = t->layer.stack->compat.founding_error;
     snprintf(reason, NEAP_EVENT_TEXT,
       "%.47s uses JGroups %d.%d; set %.12s.version, or NEAP_JGROUPS_VERSION in a jgroups stack, to "
       "%d.%d.%d",
@@ -359,7 +359,7 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
 {
   struct neap_stack *stack = t->layer.stack;
   struct neap_buffer plain, answer;
-  stack->sealer->open(stack->sealer, false, packet, t->source, &plain, &answer);
+  stack->sealer->unseal(stack->sealer, NEAP_EXPECT_PACKET, packet, t->source, &plain, &answer);
   if (answer.slab) {
     t->send_packet(t, t->source, answer.slab, answer.at, answer.len, background);
     t->flush(t);

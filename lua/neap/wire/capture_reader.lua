@@ -98,7 +98,7 @@ local function next_item(stream, bytes)
   local body = bytes:sub(5, 4 + len)
   local is_bare = len > 0 and body:byte() <= BARE_FIRST_BYTE_MAX
   if sealed.kind(body) ~= "handshake" then -- Both kinds of connection carry these.
-    stream.kind = (is_bare or sealed.kind(body) == "frame") and "fd_sock2" or "tcp"
+    stream.kind = (is_bare or sealed.kind(body) == "bare") and "fd_sock2" or "tcp"
   end
   local item = is_bare and decode_bare(body) or packet(body)
   item.len = len
@@ -114,7 +114,7 @@ end
 -- A stream is in the state "resync" when missing or invalid data has hidden its frame boundaries.
 local function update_state(stream, greeted, counts)
   if stream.state == "new" and #stream.buffer >= 4 then
-    if stream.buffer:sub(1, 4) == COOKIE or sealed.kind(stream.buffer:sub(5, 6)) == "frame" then
+    if stream.buffer:sub(1, 4) == COOKIE or sealed.kind(stream.buffer:sub(5, 6)) == "bare" then
       greeted[stream.key], greeted[stream.to .. " " .. stream.from] = true, true
     end
     stream.state = greeted[stream.key] and "jgroups" or "foreign"

@@ -7,7 +7,7 @@ local C = require "neap.base.cdef"
 local sealed = {}
 
 local KINDS = { [C.NEAP_SEALED_PACKET] = "packet", [C.NEAP_SEALED_HANDSHAKE] = "handshake",
-  [C.NEAP_SEALED_FRAME] = "frame" }
+  [C.NEAP_SEALED_BARE] = "bare" }
 
 --- The fields of the header, each with its offset and length in bytes.
 sealed.SPANS = { kind = { 0, 2 }, key_id = { 2, 4 }, session = { 6, C.NEAP_SESSION_BYTES },
@@ -24,13 +24,13 @@ end
 
 --- Returns the kind of sealed packet that `bytes` starts with, or nil if it has no marker.
 ---@param bytes string
----@return "packet"|"handshake"|"frame"|nil kind
+---@return "packet"|"handshake"|"bare"|nil kind
 function sealed.kind(bytes)
   return #bytes >= 2 and KINDS[bytes:byte(1) * 256 + bytes:byte(2)] or nil
 end
 
 ---@class wire.Sealed the header of a sealed packet; nothing in it has been verified
----@field kind "packet"|"handshake"|"frame"
+---@field kind "packet"|"handshake"|"bare"
 ---@field key_id string hexadecimal
 ---@field session string hexadecimal
 ---@field multicast boolean

@@ -154,11 +154,11 @@ describe("an encrypt session", function()
     assert.same({ true, false }, { s:accepts(11, false, 1), s:accepts(11, false, 2) })
   end)
 
-  it("drops malformed handshakes, and frames that arrive as packets", function()
+  it("drops malformed handshakes, and bare messages that arrive as packets", function()
     s:confirm(1)
     s:send { marker = sealing.HANDSHAKE, counter = 2, plain = "\1" }
     s:send { marker = sealing.HANDSHAKE, counter = 3, plain = ("\255"):rep(65) }
-    s:send { marker = sealing.FRAME, counter = 4 }
+    s:send { marker = sealing.BARE, counter = 4 }
     assert.same({ 3, 0 }, { s.e.malformed, s.e.accepted })
   end)
 end)

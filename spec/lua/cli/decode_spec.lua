@@ -217,6 +217,6 @@ describe("sealed packets", function()
     assert.matches("udp .* sealed multicast key=3f2a9c1e session=07000000 counter=70000$",
       decode.lines(decoded[1], {})[1])
     assert.matches("sealed handshake .* counter=2$", decode.lines(decoded[2], {})[1])
-    assert.matches("fd_sock2 .* sealed frame .* counter=3$", decode.lines(decoded[3], {})[1])
+    assert.matches("fd_sock2 .* sealed bare .* counter=3$", decode.lines(decoded[3], {})[1])
   end)
 end)

@@ -320,7 +320,7 @@ end
 
 neap:register_heuristic("tcp", function(tvb, pinfo, root)
   local start = tvb:len() >= 4 and tvb(0, math.min(6, tvb:len())):raw() or ""
-  if start:sub(1, 4) ~= COOKIE and sealed.kind(start:sub(5)) ~= "frame" then return false end
+  if start:sub(1, 4) ~= COOKIE and sealed.kind(start:sub(5)) ~= "bare" then return false end
   pinfo.conversation = neap
   dissect_stream(tvb, pinfo, root)
   return true
