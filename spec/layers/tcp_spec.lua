@@ -321,37 +321,37 @@ describe("an unidentified tcp connection", function()
     assert.equal(1, total(group, "connects"))
   end))
 
-  it("carries a member's output only while it cannot be reached",
+  it("gets no output while the member cannot be reached",
     with_group(TWO, { stack = NO_FD_SOCK }, function(group)
-      local eve = tcp_peer.new(group:run("3s").sim, "eve")
-      -- Returns what an impostor that keeps connecting receives.
-      local function intercept(text)
-        local connections, input = {}, ""
-        for n = 1, 8 do
-          connections[n] = eve:connect(ANN, ONLY_GREETS)
-          group.channels.ann:send(text)
-          group:run "500ms"
-        end
-        for _, connection in ipairs(connections) do input = input .. connection:input() end
-        return input
-      end
+      local eve, connections = tcp_peer.new(group:run("3s").sim, "eve"), {}
       group.sim:pause "bob" -- Keeps bob from connecting to ann.
-      reset_all(group, TWO)
-      assert.not_matches("first", intercept "first")
       group.sim:set { from = "ann", to = "bob", firewall = "reject_tcp" }
       reset_all(group, TWO)
-      assert.matches("second", intercept "second")
+      for n = 1, 8 do
+        connections[n] = eve:connect(ANN, ONLY_GREETS)
+        group.channels.ann:send "secret"
+        group:run "500ms"
+      end
+      for _, impostor in ipairs(connections) do assert.not_matches("secret", impostor:input()) end
       group.sim:set { from = "ann", to = "bob", firewall = "none" }
-      intercept "third"
-      assert.equal("connected", route(group, "ann", BOB).state)
+      group.channels.ann:send "again"
+      assert.equal("connected", route(group:run "1s", "ann", BOB).state)
     end))
 
-  it("makes the member probe its old connection", with_group(TWO, {}, function(group)
-    local eve = tcp_peer.new(group:run("3s").sim, "eve")
-    group:kill "bob".sim:join("other", { name = "bob", stack = "bare" }) -- The host is up again.
-    eve:connect(ANN, greeting(BOB))
-    assert.equal(1, tcp(group, "ann").disconnects)
-  end))
+  it("cannot prevent a merge by greeting with the addresses of the other side",
+    with_group(TWO, { stack = SEALED, seeds = 2 }, function(group)
+      local eve, connections = tcp_peer.new(group.sim, "eve"), {}
+      group.sim:partition({ "ann" }, { "bob" })
+      group:run("3min"):agree { "ann" }
+      group.sim:heal()
+      for _ = 1, 60 do
+        table.insert(connections, eve:connect(ANN, greeting(BOB)))
+        table.insert(connections, eve:connect(BOB, greeting(ANN)))
+        group:run "500ms"
+      end
+      group:agree(TWO)
+      for _, connection in ipairs(connections) do assert.is_true(#connection:input() <= 4) end
+    end))
 
   it("is closed if it sends garbage, with one log record per cause (H34)",
     with_group(TWO, {}, function(group)
@@ -406,6 +406,15 @@ describe("tcp input", function()
     assert.is_true(connection:is_open())
     assert.is_false(connection:write(tcp_peer.u32(1e6 + 1)):is_open())
   end)
+
+  it("from a seed that is no member is limited to small frames",
+    with_group({ "ann" }, { with = { tcpping = { initial_hosts = BOB, port_range = 0 } } },
+      function(group)
+        local connection = tcp_peer.new(group.sim, "eve"):accept(BOB, ANN)
+        assert.is_true(connection:is_open())
+        assert.is_false(connection:write(tcp_peer.u32(200e3)):is_open())
+        assert.equal(1, tcp(group, "ann").rejected_length)
+      end))
 
   it("ends at a close frame", function()
     local sim, bodies = receiver()

@@ -160,4 +160,15 @@ describe("tcp on a real network #real", function()
     group:start "cho"
     assert.equal(1, count(group.ann:output(), "warning tcp: cannot accept"))
   end))
+
+  it("repeats its warning while it lacks descriptors #slow", on_hosts(function(group, net)
+    group:start("ann", { prefix = "prlimit --nofile=64" })
+    group:call("ann", [[_G.files = {}
+      repeat local file = io.open "/dev/null"; table.insert(_G.files, file) until not file
+      print "exhausted"]])
+    group:await("ann", "exhausted")
+    group:stranger("cho", 5, "")
+    local function warnings() return count(group.ann:output(), "warning tcp: cannot accept") end
+    net:await(LIMIT, function() return warnings() > 1 end, "the warning was not repeated")
+  end))
 end)

@@ -75,4 +75,19 @@ function Peer:connect(address, bytes)
   return setmetatable({ sim = self.sim, raw = self.raw, id = id }, Connection):write(bytes or "")
 end
 
+--- Listens at `address`, and waits up to a minute for input from the member at `member`.
+---@return table connection has the methods above
+function Peer:accept(address, member)
+  local listener, greeting = self.raw:listen(address), tcp_peer.greeting(member)
+  for _ = 1, 600 do
+    self.sim:run "100ms"
+    for id = listener + 1, listener + 8 do
+      local connection = setmetatable({ sim = self.sim, raw = self.raw, id = tostring(id) },
+        Connection)
+      if connection:input():sub(1, #greeting) == greeting then return connection end
+    end
+  end
+  error(member .. " did not connect")
+end
+
 return tcp_peer

@@ -82,9 +82,8 @@ static void update_limit(struct neap_transport *t)
 
 bool neap_transport_is_address_check_due(struct neap_transport *t, struct neap_addr_entry *p)
 {
-  if (neap_now(&t->layer) < p->path.source_check_due) return false;
-  p->path.source_check_due = neap_now(&t->layer) + ADDRESS_CHECK_INTERVAL;
-  return true;
+  return neap_rate_limit_allow(
+    &p->path.address_checks, neap_now(&t->layer), ADDRESS_CHECK_INTERVAL);
 }
 
 void neap_transport_report_unreachable(struct neap_transport *t, const struct neap_addr_entry *p,
@@ -105,8 +104,9 @@ void neap_transport_on_unreachable(
   struct neap_transport *t, struct neap_peer *from, const struct neap_addr *source)
 {
   char sender[NEAP_ADDR_TEXT], advertised[NEAP_ADDR_TEXT], observed[NEAP_ADDR_TEXT];
-  if (source->kind != NEAP_ADDR_IP || neap_now(&t->layer) < t->unreachable_log_due) return;
-  t->unreachable_log_due = neap_now(&t->layer) + ADDRESS_CHECK_INTERVAL;
+  if (source->kind != NEAP_ADDR_IP) return;
+  if (!neap_rate_limit_allow(&t->unreachable_warnings, neap_now(&t->layer), ADDRESS_CHECK_INTERVAL))
+    return;
   t->observed_addr = *source;
   neap_warn(&t->layer, from,
     "the member at %s cannot reach this one at %s, and gets its packets from %s; behind NAT, set "

@@ -97,8 +97,7 @@ void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault)
     fault == NEAP_FAULT_CLUSTER || fault == NEAP_FAULT_TARGET || fault == NEAP_FAULT_SEALED;
   char from[NEAP_ADDR_TEXT], total[24];
   t->bad[fault]++;
-  if (neap_now(&t->layer) < t->bad_log_due[fault]) return;
-  t->bad_log_due[fault] = neap_now(&t->layer) + BAD_LOG_INTERVAL;
+  if (!neap_rate_limit_allow(&t->bad_logs[fault], neap_now(&t->layer), BAD_LOG_INTERVAL)) return;
   snprintf(total, sizeof total, "%llu", (unsigned long long)t->bad[fault]);
   struct neap_record record = {is_normal ? NEAP_LEVEL_DEBUG : NEAP_LEVEL_WARNING, "bad_packet",
     "dropped a packet",
@@ -360,11 +359,13 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
   struct neap_stack *stack = t->layer.stack;
   struct neap_buffer plain, answer;
   stack->sealer->unseal(stack->sealer, NEAP_EXPECT_PACKET, packet, t->source, &plain, &answer);
-  if (answer.slab) {
+  if (answer.slab && t->send_answer) {
+    t->send_answer(t, &answer, background);
+  } else if (answer.slab) {
     t->send_packet(t, t->source, answer.slab, answer.at, answer.len, background);
     t->flush(t);
-    neap_buffer_free(stack->world, &answer);
   }
+  neap_buffer_free(stack->world, &answer);
   if (!plain.slab) return false;
   plain.slab->background = background;
   bool is_valid = decode_packet(t, plain.slab, plain.at, plain.len);

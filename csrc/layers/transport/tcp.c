@@ -28,9 +28,11 @@ static const struct neap_attr tcp_attrs[] = {
            "from it, so that they keep the queue from filling up."},
   {NEAP_PARAM, "max_frame", AT(max_frame), "bytes", 4000000, TCP_UNTRUSTED_FRAME, 1u << 30,
     .live = NEAP_NOW,
-    .doc = "Size of the largest packet accepted from a member. A larger one closes its "
-           "connection. Only JGroups without fragmentation sends more than the minimum, which is "
-           "the limit for non-members."},
+    .doc =
+      "Size of the largest packet accepted from a member. A larger one closes its "
+      "connection. Only JGroups without fragmentation sends more than the minimum, which is "
+      "the limit for non-members. Before the first view, any connection that has carried a valid "
+      "packet counts as a member's."},
   NEAP_TRANSPORT_ATTRS,
   {NEAP_GAUGE, "open_connections", AT(open_connections), "connections",
     .doc = "Number of connections, including those that are being established."},
@@ -141,6 +143,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
 
   neap_transport_set_local_addr(t, &tcp->port->local);
   t->send_packet = tcp_send_packet;
+  t->send_answer = tcp_send_answer;
   t->flush = tcp_flush;
   t->fan_out = true;
   t->auto_packet = t->max_datagram = NEAP_PACKET_MAX;
@@ -220,7 +223,7 @@ static const struct neap_op tcp_ops[] = {
   {"list_seeds", "Lists the addresses that receive discovery requests and merge announcements.",
     neap_transport_list_seeds},
   {"list_connections",
-    "Lists the addresses in use: address, member, state (connecting, connected, unidentified, "
+    "Lists the addresses in use: address, member, state (connecting, connected, "
     "closed or unreachable), outgoing, queued_bytes and dropped (packets). A backed-up connection "
     "has blocked_for, and an unreachable address has error, failing_for and, if it is "
     "that of a non-member which this member tries to reach, advertised_by.",

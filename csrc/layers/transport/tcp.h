@@ -9,24 +9,32 @@
  * full queue drops whole frames. A connection that ends takes its buffered bytes with it, so the
  * layers above must still retransmit. The end of a connection raises no suspicion.
  *
- * Anyone can greet with any address. An accepted connection is therefore "unidentified" until
- * neap_transport_receive() has accepted a packet from it, and is closed if that takes longer than
- * connect_timeout. It carries output only while its route has no other connection and, for a
- * member, only after a connect has failed.
+ * A route writes to its "active" connection. It may also have a "spare" one, which it only reads.
  *
- * A connection that becomes identified takes over the output, because its member may have restarted
- * or given up the previous one. The exception is a simultaneous connect, in which both sides choose
- * the connection that the higher address opened. The other connection becomes the route's "spare".
- * It is still read, replaces the output if that ends, and is closed once it falls silent.
+ *     connect               established
+ *     ------> CONNECTING ----------------> ESTABLISHED, active
+ *                                           ^      |       ^
+ *                       +-------------------+      | (2)   | the active one ends
+ *     accept            | valid packet             v       |
+ *     ------> UNIDENTIFIED --------------> ESTABLISHED, spare
+ *                         valid packet (1)
  *
- * A joiner behind NAT would seem reachable over its own connection, although nobody could open
- * another. If an identified connection does not come from the host that it has named, it is
- * therefore only the spare of a connect to that address. If that fails, both sides warn.
+ * The first two states end after connect_timeout, and so does a spare that stays silent that long.
+ *
+ * Anyone can greet with any address, so an accepted connection belongs to no route until
+ * neap_transport_receive() has accepted a packet from it. Until then, it is sent only the sealer's
+ * answers to its own packets. It then replaces the active connection (2), because its member may
+ * have restarted or given that one up. It becomes the spare instead (1) in two cases:
+ *
+ *   - Both sides have connected at once. They choose the connection from the higher address.
+ *   - It does not come from the host in its greeting. A joiner behind NAT would seem reachable over
+ *     its own connection, so the route checks the address with a connect. If that fails, both sides
+ *     warn and the connection is closed.
  *
  * Source: TCP in JGroups, with the same wire format. JGroups closes the second connection at once.
  *
  * Invariants:
- *   - Only the output has received part of a frame. Any other connection starts that frame again.
+ *   - Only the active connection has received part of a frame. Another starts that frame again.
  *   - Between turns, a route with frames waits for its connection or for its retry timer. */
 
 #ifndef NEAP_LAYERS_TCP_H
@@ -52,19 +60,25 @@ enum tcp_fault {
   TCP_FAULTS,
 };
 
+enum tcp_state { TCP_CONNECTING, TCP_UNIDENTIFIED, TCP_ESTABLISHED };
+
 struct tcp_connection {
+  enum tcp_state state;
   struct neap_link link;      /* Node in tcp.unidentified, or unlinked. */
   struct neap_stream *stream; /* Owned. */
-  struct tcp_route *route;    /* The route whose output or spare this is, or NULL. */
+  struct tcp_route *route;    /* Borrowed. NULL while the connection is unidentified. */
   struct neap_addr addr;      /* The other side's listening address; null until it has greeted. */
-  bool outgoing, established, identified;
-  bool translated; /* The connection awaits a connect to `addr`, because it came from elsewhere. */
-  bool blocked;    /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
+  bool outgoing;
+  bool has_valid_packet;
+  bool needs_address_check; /* It came from another host than `addr`. */
+  bool blocked;             /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
+  bool has_partial_answer;  /* An answer was cut short, so the connection must be closed. */
   uint64_t opened_at, heard_at;
   struct neap_timer timer; /* Ends a connect, an unidentified connection or a silent spare. */
   /* Owned, or NULL between frames. The last `pending` used bytes are an incomplete frame. */
   struct neap_slab *slab;
-  uint32_t pending; /* Before the greeting is complete, the bytes in `greeting`. */
+  uint32_t pending;
+  uint32_t greeting_len; /* Bytes that have been read into `greeting`. */
   uint8_t greeting[NEAP_GREETING_MAX];
 };
 
@@ -80,20 +94,20 @@ struct tcp_route {
   struct neap_link link;  /* Node in tcp.routes. */
   struct neap_link dirty; /* Node in tcp.dirty, or unlinked. */
   struct neap_addr addr;
-  struct tcp_connection *output, *spare; /* Owned, or NULL. A spare requires an output. */
+  struct tcp_connection *active, *spare; /* Owned, or NULL. A spare requires an active one. */
   struct tcp_frame *frames;              /* Owned. The queue is frames[first] to frames[end - 1]. */
   uint32_t first, end, capacity;
-  uint32_t written; /* Bytes of the first frame, with its prefix, that the output has taken. */
+  uint32_t written; /* Bytes of the first frame, with its prefix, that have been written. */
   uint64_t queued_bytes, dropped;
   uint64_t used_at;       /* Time of the last packet in either direction. */
-  uint64_t blocked_since; /* When the output last took bytes; valid while it is blocked. */
-  uint32_t failures;      /* Consecutive connections that ended without being identified. */
+  uint64_t blocked_since; /* Time of the last write; valid while `active` is blocked. */
+  uint32_t failures;      /* Consecutive connections that ended without a valid packet. */
   uint64_t retry_at;      /* Earliest time for the next connect. */
   struct neap_timer retry_timer;
   int error; /* The errno value of the last connect, or 0 once there is a connection. */
   uint64_t failing_since; /* Valid while there is an error. */
   bool warned;            /* The application knows of the error. */
-  bool reached;           /* A connect has succeeded. */
+  bool has_connected;     /* A connect has succeeded. */
 };
 
 struct tcp {
@@ -117,8 +131,7 @@ struct tcp {
   struct neap_slab *read_slab;   /* Owned, or NULL. A buffer with space for more input. */
   /* The connection whose frames are being decoded, or NULL. No connection closes meanwhile. */
   struct tcp_connection *reading;
-  /* Earliest times for the next log record or warning of each kind. */
-  uint64_t reject_log_due[TCP_FAULTS], unreachable_warning_due, accept_warning_due;
+  struct neap_rate_limit reject_logs[TCP_FAULTS], unreachable_warnings, accept_warnings;
   struct neap_timer port_timer, idle_timer;
 };
 
@@ -142,17 +155,15 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
 /* The transport's flush: writes the queued frames, and starts the connections that they need. */
 void tcp_flush(struct neap_transport *t);
 
-/* Called when the accepted connection `c` has greeted. Probes the route's present connection. */
-void tcp_route_on_greeting(struct tcp *tcp, struct tcp_connection *c);
-
-/* Called when a packet from the unidentified connection `c` was not accepted. */
-void tcp_route_on_rejected_packet(struct tcp *tcp, struct tcp_connection *c);
+/* Makes `c` the active connection of `r`, which has no spare. The previous one becomes the spare,
+ * or is closed if it is connecting or in the middle of a frame. */
+void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
 
 /* Attaches the newly identified connection `c` to its route. Returns false, after closing `c`, if
  * there is no space for a route or its address is unreachable. */
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
 
-/* Called when the output of `r` has been established, or has buffer space again. */
+/* Called when the active connection of `r` is established, or has buffer space again. */
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
 
 /* Removes `c`, which is being closed, from its route. */
@@ -184,7 +195,14 @@ void tcp_on_stream(
 void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
 
-/* Starts a connection as the output of `r`, or calls tcp_route_on_connect_failed(). */
+/* Counts and captures a packet that has been written completely. */
+void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet);
+
+/* The transport's send_answer: writes to the connection whose packet is being decoded. */
+void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer, bool background);
+
+/* Starts a connect and makes it the active connection of `r`. If that fails at once, calls
+ * tcp_route_on_connect_failed(). */
 void tcp_connect(struct tcp *tcp, struct tcp_route *r);
 
 /* Closes and frees `c`. Sends a close frame first, unless a frame is incomplete. */

@@ -24,11 +24,16 @@ static const char *const fault_texts[TCP_FAULTS] = {
 
 #define CONNECTION_OF(node) NEAP_CONTAINER_OF(node, struct tcp_connection, link)
 
+static bool is_active(const struct tcp_connection *c)
+{
+  return c->route && c == c->route->active;
+}
+
 /* ---- Closing ---- */
 
 static void unlist(struct tcp *tcp, struct tcp_connection *c)
 {
-  tcp->unidentified_connections -= !neap_list_empty(&c->link);
+  if (c->state == TCP_UNIDENTIFIED) tcp->unidentified_connections--;
   neap_link_remove(&c->link);
 }
 
@@ -36,7 +41,7 @@ void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c)
 {
   uint8_t bytes[NEAP_FRAME_PREFIX];
   neap_write_u32(&(struct neap_writer){bytes, bytes + sizeof bytes, false}, NEAP_CLOSE_FRAME);
-  bool is_mid_frame = c->route && c == c->route->output && c->route->written;
+  bool is_mid_frame = c->has_partial_answer || (is_active(c) && c->route->written);
   NEAP_ASSERT(!tcp->reading);
   if (!is_mid_frame && !neap_addr_none(&c->addr))
     tcp_world(tcp)->stream_write(c->stream, &(struct neap_slice){bytes, sizeof bytes}, 1);
@@ -54,8 +59,7 @@ void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault)
   struct neap_layer *layer = &tcp->t.layer;
   char from[NEAP_ADDR_TEXT], total[24];
   tcp->rejected[fault]++;
-  if (neap_now(layer) >= tcp->reject_log_due[fault]) {
-    tcp->reject_log_due[fault] = neap_now(layer) + TCP_WARNING_INTERVAL;
+  if (neap_rate_limit_allow(&tcp->reject_logs[fault], neap_now(layer), TCP_WARNING_INTERVAL)) {
     snprintf(total, sizeof total, "%llu", (unsigned long long)tcp->rejected[fault]);
     /* Members of other groups, and of this one before a restart, greet properly. */
     bool is_normal = fault == TCP_NOT_IDENTIFIED && !neap_addr_none(&c->addr);
@@ -78,12 +82,15 @@ void tcp_close_unidentified(struct tcp *tcp)
  * Returns false if there is none. */
 static bool evict_unidentified(struct tcp *tcp)
 {
-  struct neap_link *list = &tcp->unidentified, *l = list->next;
-  if (neap_list_empty(list)) return false;
-  /* The newest few may not have had time to greet. */
-  uint64_t older = tcp->unidentified_connections / 2;
-  for (; older && !neap_addr_none(&CONNECTION_OF(l)->addr); older--) l = l->next;
-  tcp_reject(tcp, CONNECTION_OF(older ? l : list->next), TCP_TOO_MANY);
+  struct neap_link *victim = tcp->unidentified.next, *l = victim;
+  if (neap_list_empty(&tcp->unidentified)) return false;
+  /* Only the older half is searched, because the newest may not have had time to greet. */
+  for (uint64_t i = 0; i < tcp->unidentified_connections / 2; i++, l = l->next) {
+    if (!neap_addr_none(&CONNECTION_OF(l)->addr)) continue;
+    victim = l;
+    break;
+  }
+  tcp_reject(tcp, CONNECTION_OF(victim), TCP_TOO_MANY);
   return true;
 }
 
@@ -99,14 +106,44 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct tcp *tcp = (struct tcp *)layer;
   struct tcp_connection *c = NEAP_CONTAINER_OF(timer, struct tcp_connection, timer);
   uint64_t silent_for = neap_now(layer) - c->heard_at;
-  if (!c->established)
+  if (c->state == TCP_CONNECTING)
     fail_connect(tcp, c, ETIMEDOUT);
-  else if (!c->outgoing && !c->identified)
+  else if (c->state == TCP_UNIDENTIFIED)
     tcp_reject(tcp, c, TCP_NOT_IDENTIFIED);
   else if (silent_for < tcp->connect_timeout)
     neap_timer_start(layer, timer, tcp->connect_timeout - silent_for);
   else
     tcp_close_connection(tcp, c);
+}
+
+/* ---- Output ---- */
+
+void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet)
+{
+  struct neap_world *world = neap_world_of(&tcp->t.layer);
+  tcp->packets_sent++;
+  tcp->bytes_sent += packet.len;
+  if (world->capture) neap_capture_sent(world, &tcp->t.local_addr, to, packet.at, packet.len);
+}
+
+void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer, bool background)
+{
+  struct tcp *tcp = (struct tcp *)t;
+  struct tcp_connection *c = tcp->reading;
+  /* A packet that the simulator has delayed has no connection. */
+  if (!c || is_active(c)) {
+    tcp_send_packet(t, t->source, answer->slab, answer->at, answer->len, background);
+    tcp_flush(t);
+    return;
+  }
+  uint8_t prefix[NEAP_FRAME_PREFIX];
+  neap_write_u32(&(struct neap_writer){prefix, prefix + sizeof prefix, false}, answer->len);
+  struct neap_slice packet = {answer->at, answer->len};
+  struct neap_slice pieces[] = {{prefix, sizeof prefix}, packet};
+  if (tcp_world(tcp)->stream_write(c->stream, pieces, 2) == sizeof prefix + packet.len)
+    tcp_record_sent(tcp, &c->addr, packet);
+  else
+    c->has_partial_answer = true;
 }
 
 /* ---- Input ---- */
@@ -119,7 +156,7 @@ void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8
   tcp->bytes_received += len;
   if (neap_world_of(layer)->capture) neap_capture_received(tcp->port, from, at, len);
   bool is_valid = neap_transport_receive(&tcp->t, slab, at, len, from);
-  if (tcp->reading) tcp->reading->identified |= is_valid;
+  if (tcp->reading) tcp->reading->has_valid_packet |= is_valid;
 }
 
 static uint8_t *get_buffer(struct neap_stream *stream, uint32_t *size)
@@ -127,8 +164,8 @@ static uint8_t *get_buffer(struct neap_stream *stream, uint32_t *size)
   struct tcp *tcp = (struct tcp *)stream->layer;
   struct tcp_connection *c = stream->context;
   if (neap_addr_none(&c->addr)) {
-    *size = sizeof c->greeting - c->pending;
-    return c->greeting + c->pending;
+    *size = sizeof c->greeting - c->greeting_len;
+    return c->greeting + c->greeting_len;
   }
   if (!c->slab && !tcp->read_slab)
     tcp->read_slab = neap_slab_new(neap_world_of(stream->layer), NEAP_SLAB_BYTES);
@@ -171,26 +208,30 @@ static bool is_valid_length(const struct tcp *tcp, const struct tcp_connection *
 {
   if (len <= TCP_UNTRUSTED_FRAME) return len > 0;
   if (len > tcp->max_frame) return false;
-  return c->outgoing || (c->identified && (!tcp->t.layer.view || tcp_member_at(tcp, &c->addr)));
+  if (!tcp->t.layer.view) return c->has_valid_packet;
+  return c->state == TCP_ESTABLISHED && tcp_member_at(tcp, &c->addr);
 }
 
 /* Passes on the complete frame at `at`. Returns false if `c` has been closed. */
 static bool on_frame(struct tcp *tcp, struct tcp_connection *c, const uint8_t *at, uint32_t len)
 {
-  bool was_identified = c->identified;
   c->slab->background = neap_world_of(&tcp->t.layer)->background;
   tcp->reading = c;
   tcp_world(tcp)->port_deliver(tcp->port, c->stream, c->slab, at, len, &c->addr);
   tcp->reading = NULL;
-  if (c->route && c->identified) c->route->used_at = c->heard_at;
-  if (was_identified || c->outgoing) return true;
-  if (c->identified) {
+  if (c->has_partial_answer) {
+    tcp_close_connection(tcp, c);
+    return false;
+  }
+  if (c->route && c->has_valid_packet) c->route->used_at = c->heard_at;
+  if (c->state != TCP_UNIDENTIFIED) return true;
+  if (c->has_valid_packet) {
     unlist(tcp, c);
+    c->state = TCP_ESTABLISHED;
     return tcp_route_on_identified(tcp, c);
   }
   neap_link_remove(&c->link);
   neap_link_insert_before(&tcp->unidentified, &c->link);
-  tcp_route_on_rejected_packet(tcp, c);
   return true;
 }
 
@@ -220,15 +261,15 @@ static void read_frames(struct tcp *tcp, struct tcp_connection *c)
 
 static void read_greeting(struct tcp *tcp, struct tcp_connection *c)
 {
-  int size = neap_read_greeting((struct neap_slice){c->greeting, c->pending}, &c->addr);
+  int size = neap_read_greeting((struct neap_slice){c->greeting, c->greeting_len}, &c->addr);
   if (!size) return;
   if (size < 0 || !c->addr.size) {
     c->addr = (struct neap_addr){0};
     tcp_reject(tcp, c, TCP_BAD_GREETING);
     return;
   }
-  tcp_route_on_greeting(tcp, c);
-  move_pending(tcp, c, (struct neap_slice){c->greeting + size, c->pending - (uint32_t)size}, 0);
+  move_pending(
+    tcp, c, (struct neap_slice){c->greeting + size, c->greeting_len - (uint32_t)size}, 0);
   read_frames(tcp, c);
 }
 
@@ -236,8 +277,8 @@ static void read_greeting(struct tcp *tcp, struct tcp_connection *c)
 static void on_data(struct tcp *tcp, struct tcp_connection *c, uint32_t len)
 {
   c->heard_at = neap_now(&tcp->t.layer);
-  c->pending += len;
   if (neap_addr_none(&c->addr)) {
+    c->greeting_len += len;
     read_greeting(tcp, c);
     return;
   }
@@ -246,6 +287,7 @@ static void on_data(struct tcp *tcp, struct tcp_connection *c, uint32_t len)
     tcp->read_slab = NULL;
   }
   c->slab->used += len;
+  c->pending += len;
   read_frames(tcp, c);
 }
 
@@ -277,10 +319,11 @@ void tcp_connect(struct tcp *tcp, struct tcp_route *r)
     tcp_route_on_connect_failed(tcp, r, error);
     return;
   }
-  struct tcp_connection *c = r->output = connection_new(tcp, stream);
-  c->route = r;
+  struct tcp_connection *c = connection_new(tcp, stream);
+  c->state = TCP_CONNECTING;
   c->addr = r->addr;
   c->outgoing = true;
+  tcp_route_activate(tcp, r, c);
 }
 
 static void on_connected(struct tcp *tcp, struct tcp_connection *c)
@@ -292,7 +335,7 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
   tcp_world(tcp)->stream_write(c->stream, &greeting, 1);
   tcp_world(tcp)->stream_set_timeout(c->stream, tcp->stall_timeout);
   neap_timer_stop(&c->timer);
-  c->established = true;
+  c->state = TCP_ESTABLISHED;
   c->opened_at = neap_now(&tcp->t.layer);
   tcp->connects++;
   tcp_route_on_writable(tcp, c->route);
@@ -303,7 +346,7 @@ static void on_accepted(struct tcp *tcp, struct neap_stream *stream)
   if (tcp->unidentified_connections == TCP_MAX_UNIDENTIFIED) evict_unidentified(tcp);
   struct tcp_connection *c = connection_new(tcp, stream);
   tcp_world(tcp)->stream_set_timeout(stream, tcp->stall_timeout);
-  c->established = true;
+  c->state = TCP_UNIDENTIFIED;
   neap_link_insert_before(&tcp->unidentified, &c->link);
   tcp->unidentified_connections++;
   tcp->accepts++;
@@ -316,20 +359,18 @@ static void on_accept_failed(struct tcp *tcp, const struct neap_stream *listener
   char text[NEAP_ADDR_TEXT];
   tcp->accept_failures++;
   for (uint64_t n = (tcp->unidentified_connections + 1) / 2; n; n--) evict_unidentified(tcp);
-  bool is_new = neap_now(layer) >= tcp->accept_warning_due;
-  tcp->accept_warning_due = neap_now(layer) + TCP_WARNING_INTERVAL;
-  if (is_new)
+  if (neap_rate_limit_allow(&tcp->accept_warnings, neap_now(layer), TCP_WARNING_INTERVAL))
     neap_warn(layer, NULL, "cannot accept connections at %s: %s",
       neap_addr_text(&listener->addr, text), strerror(listener->error));
 }
 
 static void on_ended(struct tcp *tcp, struct tcp_connection *c)
 {
-  if (!c->established) {
+  if (c->state == TCP_CONNECTING) {
     fail_connect(tcp, c, c->stream->error);
     return;
   }
-  tcp->disconnects += c->outgoing || c->identified;
+  if (c->state == TCP_ESTABLISHED) tcp->disconnects++;
   tcp_close_connection(tcp, c);
 }
 
@@ -352,7 +393,7 @@ void tcp_on_stream(struct neap_stream *stream, enum neap_stream_event event, str
     break;
   case NEAP_STREAM_WRITABLE:
     c->blocked = false;
-    if (c->route && c == c->route->output) tcp_route_on_writable(tcp, c->route);
+    if (is_active(c)) tcp_route_on_writable(tcp, c->route);
     break;
   case NEAP_STREAM_ENDED:
     on_ended(tcp, c);

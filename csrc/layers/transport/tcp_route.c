@@ -4,7 +4,6 @@
 
 #include "base/array.h"
 #include "base/minmax.h"
-#include "debug/capture.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -13,7 +12,7 @@ enum {
   /* Enough for every seed and cached address. Only members get a route beyond this number. */
   MAX_ROUTES = NEAP_SEEDS_MAX + NEAP_NONMEMBERS_MAX + NEAP_MEMBERS_MAX,
   /* Routes whose connection a non-member has opened. Beyond this, the longest unused is closed. */
-  MAX_GUESTS = 256,
+  MAX_ACCEPTED_NONMEMBERS = 256,
   FRAME_COST = 96,       /* Bytes charged to the queue for each frame, apart from its packet. */
   QUEUE_RESERVE = 64000, /* Bytes beyond send_queue for heartbeats and other periodic traffic. */
   /* A packet below this size is copied if it has to wait, so that it does not pin a whole slab. */
@@ -86,7 +85,7 @@ static void pop_frame(struct tcp *tcp, struct tcp_route *r)
 
 static void route_free(struct tcp *tcp, struct tcp_route *r)
 {
-  while (r->output) tcp_close_connection(tcp, r->output);
+  while (r->active) tcp_close_connection(tcp, r->active);
   while (r->end) pop_frame(tcp, r);
   neap_timer_stop(&r->retry_timer);
   neap_link_remove(&r->dirty);
@@ -104,26 +103,26 @@ void tcp_reap_routes(struct tcp *tcp)
     next = l->next;
     if (neap_now(&tcp->t.layer) - r->used_at < tcp->idle_timeout) continue;
     if (tcp_member_at(tcp, &r->addr)) continue;
-    tcp->reaped += r->output != NULL;
+    tcp->reaped += r->active != NULL;
     route_free(tcp, r);
   }
 }
 
 /* Frees the longest unused route that a non-member has opened, other than `keep`, if there are too
  * many of them. */
-static void limit_guests(struct tcp *tcp, const struct tcp_route *keep)
+static void limit_accepted_nonmembers(struct tcp *tcp, const struct tcp_route *keep)
 {
   struct tcp_route *oldest = NULL;
-  uint32_t guests = 0;
-  if (tcp->route_count <= MAX_GUESTS) return;
+  uint32_t count = 0;
+  if (tcp->route_count <= MAX_ACCEPTED_NONMEMBERS) return;
   for (struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
     struct tcp_route *r = ROUTE_OF(l);
-    if (r == keep || !r->output || r->output->outgoing || tcp_member_at(tcp, &r->addr)) continue;
+    if (r == keep || !r->active || r->active->outgoing || tcp_member_at(tcp, &r->addr)) continue;
     if (!oldest || r->used_at < oldest->used_at) oldest = r;
-    guests++;
+    count++;
   }
-  if (guests < MAX_GUESTS) return;
-  tcp_reject(tcp, oldest->output, TCP_TOO_MANY);
+  if (count < MAX_ACCEPTED_NONMEMBERS) return;
+  tcp_reject(tcp, oldest->active, TCP_TOO_MANY);
   route_free(tcp, oldest);
 }
 
@@ -131,7 +130,7 @@ static void limit_guests(struct tcp *tcp, const struct tcp_route *keep)
 
 static bool is_writable(const struct tcp_route *r)
 {
-  return r->output && r->output->established && !r->output->blocked;
+  return r->active && r->active->state == TCP_ESTABLISHED && !r->active->blocked;
 }
 
 static struct tcp_frame *push_frame(struct tcp_route *r)
@@ -184,17 +183,21 @@ static bool has_foreground_frame(const struct tcp_route *r)
 /* Removes the frames that a write of `len` bytes has completed. */
 static void advance(struct tcp *tcp, struct tcp_route *r, uint32_t len)
 {
-  struct neap_world *world = neap_world_of(&tcp->t.layer);
   r->written += len;
   while (r->end && r->written >= NEAP_FRAME_PREFIX + r->frames[r->first].packet.len) {
     struct neap_slice packet = r->frames[r->first].packet;
     r->written -= NEAP_FRAME_PREFIX + packet.len;
-    tcp->packets_sent++;
-    tcp->bytes_sent += packet.len;
-    if (world->capture)
-      neap_capture_sent(world, &tcp->t.local_addr, &r->addr, packet.at, packet.len);
+    tcp_record_sent(tcp, &r->addr, packet);
     pop_frame(tcp, r);
   }
+}
+
+/* Returns `bytes` without up to *skip bytes at its start, and deducts those from *skip. */
+static struct neap_slice skip_bytes(struct neap_slice bytes, uint32_t *skip)
+{
+  uint32_t len = (uint32_t)neap_min(*skip, bytes.len);
+  *skip -= len;
+  return (struct neap_slice){bytes.at + len, bytes.len - len};
 }
 
 /* Writes as many frames as one call allows, straight from their slabs. */
@@ -203,22 +206,22 @@ static void write_frames(struct tcp *tcp, struct tcp_route *r)
   struct neap_world *world = neap_world_of(&tcp->t.layer);
   struct neap_slice pieces[NEAP_STREAM_PIECES];
   uint32_t count = 0, len = 0, skip = r->written;
-  for (uint32_t i = 2 * r->first; i < 2 * r->end && count < NEAP_STREAM_PIECES; i++) {
-    const struct tcp_frame *frame = &r->frames[i / 2];
-    struct neap_slice piece =
-      i % 2 ? frame->packet : (struct neap_slice){frame->prefix, NEAP_FRAME_PREFIX};
-    uint32_t done = (uint32_t)neap_min(skip, piece.len);
-    skip -= done;
-    len += piece.len - done;
-    if (done < piece.len) pieces[count++] = (struct neap_slice){piece.at + done, piece.len - done};
+  for (uint32_t i = r->first; i < r->end && count + 2 <= NEAP_STREAM_PIECES; i++) {
+    const struct tcp_frame *frame = &r->frames[i];
+    struct neap_slice prefix =
+      skip_bytes((struct neap_slice){frame->prefix, NEAP_FRAME_PREFIX}, &skip);
+    struct neap_slice packet = skip_bytes(frame->packet, &skip);
+    if (prefix.len) pieces[count++] = prefix;
+    pieces[count++] = packet;
+    len += prefix.len + packet.len;
   }
   /* The simulator classifies bytes by the work that writes them. */
   bool background = world->background;
   world->background = !has_foreground_frame(r);
-  uint32_t written = world->class->stream_write(r->output->stream, pieces, count);
+  uint32_t written = world->class->stream_write(r->active->stream, pieces, count);
   world->background = background;
   if (written < len) {
-    r->output->blocked = true;
+    r->active->blocked = true;
     r->blocked_since = world->now;
     tcp->send_blocked++;
   }
@@ -236,34 +239,15 @@ void tcp_free_routes(struct tcp *tcp)
 
 /* ---- Choosing the connection ---- */
 
-static bool is_provisional(const struct tcp_connection *c)
-{
-  return !c->outgoing && !c->identified;
-}
-
-/* Makes the unidentified connection that last spoke for the address of `r` its output, if any. */
-static void borrow_unidentified(struct tcp *tcp, struct tcp_route *r)
-{
-  for (struct neap_link *l = tcp->unidentified.prev; l != &tcp->unidentified; l = l->prev) {
-    struct tcp_connection *c = NEAP_CONTAINER_OF(l, struct tcp_connection, link);
-    if (!neap_addr_equal(&c->addr, &r->addr)) continue;
-    r->output = c;
-    c->route = r;
-    return;
-  }
-}
-
 static void flush_route(struct tcp *tcp, struct tcp_route *r)
 {
   uint64_t now = neap_now(&tcp->t.layer);
   if (!r->end) return;
-  /* A member gets a connect first, or an impostor could take its output. */
-  if (!r->output && (r->error || !tcp_member_at(tcp, &r->addr))) borrow_unidentified(tcp, r);
-  if (!r->output && now >= r->retry_at) tcp_connect(tcp, r);
+  if (!r->active && now >= r->retry_at) tcp_connect(tcp, r);
   while (r->end && is_writable(r)) write_frames(tcp, r);
-  if (!r->end || (r->output && r->output->established)) return;
-  if (!r->output) neap_timer_reduce(&tcp->t.layer, &r->retry_timer, r->retry_at - now);
-  if (has_foreground_frame(r)) neap_timer_promote(r->output ? &r->output->timer : &r->retry_timer);
+  if (!r->end || (r->active && r->active->state == TCP_ESTABLISHED)) return;
+  if (!r->active) neap_timer_reduce(&tcp->t.layer, &r->retry_timer, r->retry_at - now);
+  if (has_foreground_frame(r)) neap_timer_promote(r->active ? &r->active->timer : &r->retry_timer);
 }
 
 void tcp_flush(struct neap_transport *t)
@@ -278,54 +262,14 @@ void tcp_flush(struct neap_transport *t)
   }
 }
 
-void tcp_route_on_greeting(struct tcp *tcp, struct tcp_connection *c)
+/* True if `r` keeps its active connection although the other side has just opened `c`. */
+static bool keeps_active(
+  const struct tcp *tcp, const struct tcp_route *r, const struct tcp_connection *c)
 {
-  struct neap_transport *t = &tcp->t;
-  struct tcp_route *r = *find_link(tcp, &c->addr);
-  if (!r || r->end) {
-    if (r) mark_dirty(tcp, r);
-    return;
-  }
-  if (!r->output || is_provisional(r->output)) return;
-  /* If the member has restarted, its host answers this list of no messages with a reset. */
-  struct neap_slab *slab = neap_slab_new_exact(neap_world_of(&t->layer), t->mcast_hdr_len);
-  memcpy(slab->at, t->mcast_hdr, t->mcast_hdr_len);
-  neap_packet_end_list(slab->at + t->mcast_hdr_len - sizeof(uint32_t), 0);
-  slab->used = t->mcast_hdr_len;
-  neap_transport_send(t, &r->addr, slab, slab->at, slab->used, NEAP_BACKGROUND);
-  neap_slab_free(neap_world_of(&t->layer), slab);
-}
-
-/* Takes the output from `r`, which closes it if it is of no further use. Otherwise returns it. */
-static struct tcp_connection *release_output(struct tcp *tcp, struct tcp_route *r)
-{
-  struct tcp_connection *c = r->output;
-  if (r->written || !c->established) {
-    tcp_close_connection(tcp, c);
-    return NULL;
-  }
-  c->route = NULL;
-  r->output = NULL;
-  return c;
-}
-
-void tcp_route_on_rejected_packet(struct tcp *tcp, struct tcp_connection *c)
-{
-  /* An answer, such as the challenge of encrypt, must reach the connection that has asked. */
-  struct tcp_route *r = *find_link(tcp, &c->addr);
-  if (!r || !r->output || r->output == c || !is_provisional(r->output)) return;
-  if (tcp_member_at(tcp, &r->addr)) return; /* The output must expire, so that a connect follows. */
-  release_output(tcp, r);
-  mark_dirty(tcp, r);
-}
-
-/* True if the output of `r` wins against a connection that the other side has just opened. */
-static bool wins_simultaneous_connect(const struct tcp *tcp, const struct tcp_route *r)
-{
-  const struct tcp_connection *c = r->output;
-  return c->outgoing && c->established &&
-         neap_now(&tcp->t.layer) - c->opened_at < tcp->connect_timeout &&
-         neap_addr_compare(&tcp->t.physical_addr, &r->addr) > 0;
+  if (!r->active || !r->active->outgoing) return false;
+  if (r->active->state == TCP_CONNECTING) return c->needs_address_check;
+  bool is_simultaneous = neap_now(&tcp->t.layer) - r->active->opened_at < tcp->connect_timeout;
+  return is_simultaneous && neap_addr_compare(&tcp->t.physical_addr, &r->addr) > 0;
 }
 
 static void set_spare(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c)
@@ -336,16 +280,26 @@ static void set_spare(struct tcp *tcp, struct tcp_route *r, struct tcp_connectio
   neap_timer_start(&tcp->t.layer, &c->timer, tcp->connect_timeout);
 }
 
-/* Closes the output of `r`, whose advertised address is unreachable, and tells its member why. */
-static void refuse_translated(struct tcp *tcp, struct tcp_route *r)
+void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c)
+{
+  if (r->active && (r->written || r->active->state == TCP_CONNECTING))
+    tcp_close_connection(tcp, r->active);
+  if (r->active) set_spare(tcp, r, r->active);
+  r->active = c;
+  c->route = r;
+}
+
+/* Tells the member at the other end of the active connection that its advertised address is
+ * unreachable, and closes the connection. */
+static void fail_address_check(struct tcp *tcp, struct tcp_route *r)
 {
   struct neap_addr_entry *p;
   neap_each_peer (&tcp->t.layer, p)
     if (p->known && neap_addr_equal(&p->physical_addr, &r->addr) &&
         neap_transport_is_address_check_due(&tcp->t, p))
-      neap_transport_report_unreachable(&tcp->t, p, &r->output->stream->addr, &r->addr);
+      neap_transport_report_unreachable(&tcp->t, p, &r->active->stream->addr, &r->addr);
   while (r->end && is_writable(r)) write_frames(tcp, r);
-  tcp_close_connection(tcp, r->output);
+  tcp_close_connection(tcp, r->active);
 }
 
 static void clear_error(struct tcp_route *r)
@@ -359,28 +313,8 @@ static void clear_error(struct tcp_route *r)
 static bool needs_address_check(
   const struct tcp *tcp, const struct tcp_route *r, const struct tcp_connection *c)
 {
-  if (r->reached || neap_addr_same_host(&c->stream->addr, &c->addr)) return false;
+  if (r->has_connected || neap_addr_same_host(&c->stream->addr, &c->addr)) return false;
   return tcp->t.sender && tcp->t.sender->generation && !tcp_member_at(tcp, &c->addr);
-}
-
-/* Makes `c` the spare of a connect. Returns false if that has failed at once, and closed `c`. */
-static bool start_address_check(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c)
-{
-  while (r->output && !r->output->outgoing) {
-    if (r->output == c && r->written) return true; /* It must finish its frame. */
-    struct tcp_connection *previous = release_output(tcp, r);
-    if (previous && previous != c && previous->identified) tcp_close_connection(tcp, previous);
-  }
-  if (!r->output) tcp_connect(tcp, r);
-  c->translated = true;
-  if (r->output) {
-    set_spare(tcp, r, c);
-    return true;
-  }
-  r->output = c;
-  c->route = r;
-  refuse_translated(tcp, r);
-  return false;
 }
 
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
@@ -392,28 +326,27 @@ bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
   }
   neap_timer_stop(&c->timer);
   if (r->spare) tcp_close_connection(tcp, r->spare);
-  if (needs_address_check(tcp, r, c)) {
-    r->used_at = neap_now(&tcp->t.layer);
-    if (!start_address_check(tcp, r, c)) return false;
-  } else if (r->output && wins_simultaneous_connect(tcp, r)) {
-    set_spare(tcp, r, c);
-  } else if (r->output != c) {
-    struct tcp_connection *previous = r->output ? release_output(tcp, r) : NULL;
-    if (previous && !is_provisional(previous)) set_spare(tcp, r, previous);
-    r->output = c;
-    c->route = r;
-  }
   r->used_at = neap_now(&tcp->t.layer);
+  c->needs_address_check = needs_address_check(tcp, r, c);
+  if (keeps_active(tcp, r, c))
+    set_spare(tcp, r, c);
+  else
+    tcp_route_activate(tcp, r, c);
+  if (c->needs_address_check && c == r->active) {
+    if (r->spare) tcp_close_connection(tcp, r->spare);
+    tcp_connect(tcp, r);
+    if (!r->active) return false; /* The check has failed at once. */
+  }
   clear_error(r);
   mark_dirty(tcp, r);
-  limit_guests(tcp, r);
+  limit_accepted_nonmembers(tcp, r);
   return true;
 }
 
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
 {
-  r->reached |= r->output->outgoing;
-  if (!is_provisional(r->output)) clear_error(r);
+  r->has_connected |= r->active->outgoing;
+  clear_error(r);
   flush_route(tcp, r);
 }
 
@@ -426,12 +359,12 @@ static void back_off(struct tcp *tcp, struct tcp_route *r)
 void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = c->route;
-  if (c == r->output) {
-    r->output = r->spare;
+  if (c == r->active) {
+    r->active = r->spare;
     r->written = 0;
-    if (r->output) neap_timer_stop(&r->output->timer);
-    if (c->identified) r->retry_at = r->failures = 0;
-    if (!c->identified && c->established) {
+    if (r->active) neap_timer_stop(&r->active->timer);
+    if (c->has_valid_packet) r->retry_at = r->failures = 0;
+    if (!c->has_valid_packet && c->state == TCP_ESTABLISHED) {
       clear_error(r);
       back_off(tcp, r);
     }
@@ -461,10 +394,10 @@ static void warn_unreachable(struct tcp *tcp, struct tcp_route *r)
   uint64_t now = neap_now(&tcp->t.layer);
   char name[NEAP_ADDR_TEXT], addr[NEAP_ADDR_TEXT];
   if (r->warned || now - r->failing_since < WARNING_DELAY) return;
-  struct neap_peer *peer = now >= tcp->unreachable_warning_due ? expected_peer(tcp, r) : NULL;
-  if (!peer) return;
+  struct neap_peer *peer = expected_peer(tcp, r);
+  if (!peer || !neap_rate_limit_allow(&tcp->unreachable_warnings, now, TCP_WARNING_INTERVAL))
+    return;
   r->warned = true;
-  tcp->unreachable_warning_due = now + TCP_WARNING_INTERVAL;
   neap_warn(&tcp->t.layer, peer, "cannot connect to %.36s at %s: %s", neap_peer_text(peer, name),
     neap_addr_text(&r->addr, addr), strerror(r->error));
 }
@@ -475,8 +408,9 @@ void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error
   r->error = error;
   tcp->connect_failures++;
   back_off(tcp, r);
-  for (; r->end; tcp->dropped_unreachable++) pop_frame(tcp, r);
-  if (r->output && r->output->translated) refuse_translated(tcp, r);
+  tcp->dropped_unreachable += r->end - r->first;
+  while (r->end) pop_frame(tcp, r);
+  if (r->active && r->active->needs_address_check) fail_address_check(tcp, r);
   if (error == ECONNREFUSED) neap_transport_on_refused(&tcp->t.layer, &r->addr);
   warn_unreachable(tcp, r);
 }
@@ -486,9 +420,8 @@ void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error
 static const char *state_of(const struct tcp_route *r)
 {
   if (r->error) return "unreachable";
-  if (!r->output) return "closed";
-  if (!r->output->established) return "connecting";
-  return is_provisional(r->output) ? "unidentified" : "connected";
+  if (!r->active) return "closed";
+  return r->active->state == TCP_CONNECTING ? "connecting" : "connected";
 }
 
 int tcp_list_connections(struct neap_layer *layer, const char *argument, struct neap_result *result)
@@ -506,10 +439,10 @@ int tcp_list_connections(struct neap_layer *layer, const char *argument, struct 
     if (member) neap_result_peer(result, "member", member);
     if (expected) neap_result_peer(result, "advertised_by", expected);
     neap_result_string(result, "state", state_of(r));
-    if (r->output) neap_result_bool(result, "outgoing", r->output->outgoing);
+    if (r->active) neap_result_bool(result, "outgoing", r->active->outgoing);
     neap_result_uint(result, "queued_bytes", r->queued_bytes);
     neap_result_uint(result, "dropped", r->dropped);
-    if (r->output && r->output->blocked)
+    if (r->active && r->active->blocked)
       neap_result_duration(result, "blocked_for", neap_now(layer) - r->blocked_since);
     if (r->error) {
       neap_result_string(result, "error", strerror(r->error));
@@ -526,11 +459,11 @@ void tcp_check_routes(const struct tcp *tcp)
   for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
     const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
     bytes += r->queued_bytes;
-    connections += (uint64_t)(r->output && !is_provisional(r->output)) + (r->spare != NULL);
-    NEAP_ASSERT(!r->written || (r->output && r->end));
-    NEAP_ASSERT(!r->output || r->output->route == r);
-    NEAP_ASSERT(!r->spare || (r->output && r->spare->route == r && r->spare->timer.armed));
-    bool is_waiting = r->output ? !is_writable(r) : r->retry_timer.armed;
+    connections += (uint64_t)(r->active != NULL) + (r->spare != NULL);
+    NEAP_ASSERT(!r->written || (r->active && r->end));
+    NEAP_ASSERT(!r->active || (r->active->route == r && r->active->state != TCP_UNIDENTIFIED));
+    NEAP_ASSERT(!r->spare || (r->active && r->spare->route == r && r->spare->timer.armed));
+    bool is_waiting = r->active ? !is_writable(r) : r->retry_timer.armed;
     NEAP_ASSERT(!r->end || is_waiting || !neap_list_empty(&r->dirty));
   }
   NEAP_ASSERT(bytes == tcp->queued_bytes && connections == tcp->open_connections);

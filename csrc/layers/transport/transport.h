@@ -15,6 +15,8 @@
 
 #include "schema/protocols.h"
 #include "core/layer.h"
+#include "core/rate_limit.h"
+#include "core/sealer.h"
 #include "wire/packet.h"
 #include "core/view.h"
 
@@ -87,7 +89,7 @@ struct neap_transport_path {
   bool multicast_blocked; /* The peer's multicasts do not arrive, although its unicasts do. */
   /* The source of the peer's packets, if it differs from the advertised address. */
   struct neap_addr source;
-  uint64_t source_check_due; /* Earliest time for another check of the advertised address. */
+  struct neap_rate_limit address_checks; /* Checks of the advertised address. */
   struct neap_path_check check;
 };
 
@@ -137,6 +139,9 @@ struct neap_transport {
    * `background` is true if the packet has only periodic traffic, such as heartbeats. */
   void (*send_packet)(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
     const uint8_t *at, uint32_t len, bool background);
+  /* Sends the sealer's borrowed answer back the way that the packet being decoded has come. If this
+   * is NULL, the answer is a unicast to `source`. */
+  void (*send_answer)(struct neap_transport *t, const struct neap_buffer *answer, bool background);
   /* Hands the packets that send_packet has queued to the network. */
   void (*flush)(struct neap_transport *t);
   /* The transport has no IP multicast, so a multicast is sent to each destination in turn. */
@@ -154,15 +159,15 @@ struct neap_transport {
   uint64_t bad[NEAP_FAULTS];
   uint64_t strays[NEAP_ROLES];
 
-  uint64_t bad_log_due[NEAP_FAULTS]; /* Earliest time at which each fault is logged again. */
-  const struct neap_addr *source;    /* Borrowed; valid only while a packet is being decoded. */
+  struct neap_rate_limit bad_logs[NEAP_FAULTS];
+  const struct neap_addr *source; /* Borrowed; valid only while a packet is being decoded. */
 
   struct neap_addr local_addr;    /* The address to which the transport is bound. */
   struct neap_addr physical_addr; /* The address that it advertises, which differs behind NAT. */
   /* Set once a member has reported that it cannot reach physical_addr: the source address that it
-   * sees. unreachable_log_due limits the rate of the warning. */
+   * sees. */
   struct neap_addr observed_addr;
-  uint64_t unreachable_log_due;
+  struct neap_rate_limit unreachable_warnings;
   struct neap_error outage; /* The outage of the interface that was last reported. */
   uint16_t version;
   /* True if the transport delivers this member's own multicasts locally. It does so only if the

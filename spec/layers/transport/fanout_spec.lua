@@ -83,9 +83,16 @@ describe("udp without IP multicast", function()
 end)
 
 describe("a member with a wrong external address", function()
-  for _, transport in ipairs { "udp", "tcp" } do
-    it("stays alone over " .. transport .. ", and both sides name it", group.seeds(function()
-      local stack = transport == "tcp" and "tcp" or unicast_stack(ALL)
+  local sealed = neap.stack(function(s)
+    return s.extend("tcp", { s.before("tcp", s.encrypt {}) })
+  end)
+  for _, case in ipairs {
+    { "udp", "udp", unicast_stack(ALL) },
+    { "tcp", "tcp", "tcp" },
+    { "tcp with encrypt", "tcp", sealed },
+  } do
+    local title, transport, stack = unpack(case)
+    it("stays alone over " .. title .. ", and both sides name it", group.seeds(function()
       local g, warnings = group.new { stack = stack, names = { "ann", "bob" } }, {}
       local view = g.ann:view().id
       g:join("cho", { stack = stack, with = { [transport] = { external_addr = "192.0.2.7" } } })
