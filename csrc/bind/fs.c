@@ -54,15 +54,14 @@ static int make_directory(lua_State *L)
 static int keygen(lua_State *L)
 {
   struct neap_error err = {""};
-  char text[ENCRYPT_ID_DIGITS + 1];
+  char text[ENCRYPT_ID_TEXT];
   uint32_t id;
   if (neap_encrypt_keygen(luaL_checkstring(L, 1), &id, &err)) {
     lua_pushnil(L);
     lua_pushstring(L, err.text);
     return 2;
   }
-  snprintf(text, sizeof text, "%08x", id);
-  lua_pushstring(L, text);
+  lua_pushstring(L, encrypt_id_text(id, text));
   return 1;
 }
 

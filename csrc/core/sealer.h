@@ -56,6 +56,9 @@ struct neap_sealer {
   /* Returns a sealed copy of `plain`, NEAP_SEAL_OVERHEAD bytes longer. The caller must free it. */
   struct neap_buffer (*seal)(
     struct neap_sealer *sealer, enum neap_seal_kind kind, struct neap_slice plain);
+  /* Returns how many times a multicast or a discovery request must be sealed and sent. It exceeds 1
+   * only while a joiner tries its keys, and each call of `seal` then uses the next one. */
+  uint32_t (*count_copies)(struct neap_sealer *sealer);
   /* Verifies and decrypts `sealed`, which may be any bytes. `from` is used only in warnings and
    * events, and may be the null address. Always sets `plain` and `answer`, which the caller must
    * free. `plain` has bytes only if the result is NEAP_UNSEAL_ACCEPTED, and `answer` only if it is

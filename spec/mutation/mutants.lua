@@ -265,8 +265,8 @@ return {
       to = ".counter = ++e->counters[is_multicast] - (e->counters[is_multicast] == 9)};" },
     { id = 7102, specs = { "layers/encrypt/keys_spec" },
       doc = "A joiner tries only its first key.",
-      from = "key = &e->keyring->keys[trial % e->keyring->count];",
-      to = "(void)trial;" },
+      from = "key = &e->keyring->keys[e->trials++ % e->keyring->count];",
+      to = "e->trials++;" },
   },
   ["csrc/layers/encrypt/keys.c"] = {
     { id = 7103, specs = { "layers/encrypt/keys_spec", "layers/encrypt/encrypt_spec" },
@@ -291,6 +291,10 @@ return {
       doc = "Replayed packets are challenged again and again.",
       from = "if (!s || counter <= s->last_dropped[is_multicast])",
       to = "if (!s)" },
+    { id = 7131, specs = { "layers/encrypt/session_spec" },
+      doc = "A replay ends a session that has outlived its first key.",
+      from = "w->key_id = key_id;",
+      to = "(void)key_id;" },
   },
   ["csrc/layers/fault/delay.c"] = {
     { id = 1106, specs = { "layers/fault/delay_spec" },

@@ -157,6 +157,12 @@ static struct neap_buffer seal(
   return sealed;
 }
 
+static uint32_t count_copies(struct neap_sealer *wrapper)
+{
+  struct check_sealed *c = NEAP_CONTAINER_OF(wrapper, struct check_sealed, wrapper);
+  return c->sealer->count_copies(c->sealer);
+}
+
 static enum neap_unseal_result unseal(struct neap_sealer *wrapper, enum neap_expect expect,
   struct neap_slice sealed, const struct neap_addr *from, struct neap_buffer *plain,
   struct neap_buffer *answer)
@@ -189,7 +195,7 @@ static int check_sealed_open(struct neap_layer *layer, struct neap_error *err)
   for (uint32_t i = 0; i < c->sessions->count && !layer->inserted; i++)
     for (int kind = 0; kind < 2; kind++)
       received_from(c, i)->first[kind] = c->sessions->list[i].checksums[kind].count;
-  c->wrapper = (struct neap_sealer){.seal = seal, .unseal = unseal};
+  c->wrapper = (struct neap_sealer){.seal = seal, .count_copies = count_copies, .unseal = unseal};
   c->sealer = layer->stack->sealer;
   layer->stack->sealer = &c->wrapper;
   return 0;

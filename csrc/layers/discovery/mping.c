@@ -58,6 +58,17 @@ static void send_datagram(struct mping *p, const struct neap_addr *to, struct ne
   world->class->port_flush(p->port);
 }
 
+static void send_sealed(struct mping *p, struct neap_slice plain)
+{
+  struct neap_stack *stack = p->d.layer.stack;
+  uint32_t copies = stack->sealer->count_copies(stack->sealer);
+  for (uint32_t i = 0; i < copies; i++) {
+    struct neap_buffer sealed = stack->sealer->seal(stack->sealer, NEAP_SEAL_BARE, plain);
+    send_datagram(p, NULL, sealed);
+    neap_buffer_free(stack->world, &sealed);
+  }
+}
+
 static void send_request(struct discovery *d, struct neap_msg *m)
 {
   struct mping *p = (struct mping *)d;
@@ -69,12 +80,10 @@ static void send_request(struct discovery *d, struct neap_msg *m)
   NEAP_ASSERT(!w.full);
   neap_msg_free(m);
   struct neap_buffer bytes = {slab, slab->at, (uint32_t)(w.at - slab->at)};
-  if (stack->sealer) {
-    bytes =
-      stack->sealer->seal(stack->sealer, NEAP_SEAL_BARE, (struct neap_slice){bytes.at, bytes.len});
-    neap_slab_free(stack->world, slab);
-  }
-  if (p->port) send_datagram(p, NULL, bytes);
+  if (p->port && stack->sealer)
+    send_sealed(p, (struct neap_slice){bytes.at, bytes.len});
+  else if (p->port)
+    send_datagram(p, NULL, bytes);
   neap_buffer_free(stack->world, &bytes);
 }
 

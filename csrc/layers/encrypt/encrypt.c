@@ -6,10 +6,6 @@
 
 #include <stdio.h>
 
-/* A joiner that may use any of its keys tries each for this long. That is longer than the default
- * interval of discovery requests, and short enough to try two keys twice in one discovery round. */
-#define KEY_TRIAL_TIME NEAP_MS(200)
-
 /* The time between warnings with the same reason doubles from the first value to the second. */
 #define MIN_WARNING_DELAY NEAP_S(10)
 #define MAX_WARNING_DELAY NEAP_S(3600)
@@ -88,8 +84,7 @@ static const struct encrypt_key *select_key(const struct encrypt_keyring *keyrin
 static void use_key(struct encrypt *e, uint32_t id)
 {
   e->key_in_use = id;
-  snprintf(e->key_in_use_buffer, sizeof e->key_in_use_buffer, "%08x", id);
-  e->key_in_use_text = e->key_in_use_buffer;
+  e->key_in_use_text = encrypt_id_text(id, e->key_in_use_buffer);
 }
 
 /* True while this member does not know which of its keys the group uses. During a rotation, the
@@ -140,12 +135,16 @@ static struct neap_buffer seal(
   struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
   const struct encrypt_key *key = encrypt_keyring_find(e->keyring, e->key_in_use);
   bool is_multicast = kind == NEAP_SEAL_MULTICAST;
-  if (kind != NEAP_SEAL_UNICAST && is_trying_keys(e)) { /* A discovery request. */
-    uint64_t trial = (neap_now(&e->layer) - e->opened_at) / KEY_TRIAL_TIME;
-    key = &e->keyring->keys[trial % e->keyring->count];
-  }
+  if (kind != NEAP_SEAL_UNICAST && is_trying_keys(e)) /* A discovery request. */
+    key = &e->keyring->keys[e->trials++ % e->keyring->count];
   return encrypt_seal(
     e, key, kind == NEAP_SEAL_BARE ? NEAP_SEALED_BARE : NEAP_SEALED_PACKET, is_multicast, plain);
+}
+
+static uint32_t count_copies(struct neap_sealer *sealer)
+{
+  const struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
+  return is_trying_keys(e) ? e->keyring->count : 1;
 }
 
 /* ---- Unsealing ---- */
@@ -178,9 +177,9 @@ static enum neap_unseal_result reject(
   r->from = *from;
   r->key_id = key_id;
   r->at = neap_now(&e->layer);
-  if (r->at < r->warn_at) return NEAP_UNSEAL_REJECTED;
+  if (!neap_rate_limit_is_due(&r->warning_limit, r->at)) return NEAP_UNSEAL_REJECTED;
   r->warning_delay = neap_min(neap_max(2 * r->warning_delay, MIN_WARNING_DELAY), MAX_WARNING_DELAY);
-  r->warn_at = r->at + r->warning_delay;
+  neap_rate_limit_allow(&r->warning_limit, r->at, r->warning_delay);
   warn_rejected(e, fault);
   return NEAP_UNSEAL_REJECTED;
 }
@@ -250,16 +249,14 @@ static void install_keyring(struct encrypt *e, struct encrypt_keyring *keyring)
   e->keyring = keyring;
   e->key_count = keyring->count;
   if (!keyring->is_exposed) return;
-  neap_warn(&e->layer, NULL, "every user of this host can access the key file; run chmod 600 %s",
-    e->key_file);
+  neap_warn(&e->layer, NULL, "other users can access the key file; run chmod 600 %s", e->key_file);
   neap_stack_ready(e->layer.stack);
 }
 
 static void add_key_id(struct neap_result *result, const char *name, uint32_t id)
 {
-  char text[ENCRYPT_ID_DIGITS + 1];
-  snprintf(text, sizeof text, "%08x", id);
-  neap_result_string(result, name, text);
+  char text[ENCRYPT_ID_TEXT];
+  neap_result_string(result, name, encrypt_id_text(id, text));
 }
 
 static void add_key_ids(struct neap_result *result, const char *name, const struct encrypt *e)
@@ -287,6 +284,13 @@ static int check_needed_keys(
   return 0;
 }
 
+static bool removes_key(const struct encrypt *e, const struct encrypt_keyring *keyring)
+{
+  for (uint32_t i = 0; i < e->keyring->count; i++)
+    if (!encrypt_keyring_find(keyring, e->keyring->keys[i].id)) return true;
+  return false;
+}
+
 static int op_reload(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct encrypt *e = (struct encrypt *)layer;
@@ -300,6 +304,7 @@ static int op_reload(struct neap_layer *layer, const char *argument, struct neap
     snprintf(result->error, sizeof result->error, "%s; the keys are unchanged", err.text);
     return code;
   }
+  if (removes_key(e, keyring)) encrypt_reset_handshakes(e);
   install_keyring(e, keyring);
   add_key_ids(result, NULL, e);
   return 0;
@@ -315,7 +320,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   neap_result_list(result, "rejected");
   for (int fault = 0; fault < ENCRYPT_FAULTS; fault++) {
     const struct encrypt_rejection *r = &e->rejections[fault];
-    if (!r->warn_at) continue;
+    if (!r->warning_delay) continue;
     neap_result_record(result, NULL);
     neap_result_string(result, "reason", fault_names[fault]);
     neap_result_string(result, "from", neap_addr_text(&r->from, text));
@@ -354,10 +359,9 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
   }
   use_key(e, key->id);
   install_keyring(e, keyring);
-  e->opened_at = world->now;
   world->class->entropy(world, e->session, sizeof e->session);
   neap_link_init(&e->unconfirmed_list);
-  e->sealer = (struct neap_sealer){.seal = seal, .unseal = unseal};
+  e->sealer = (struct neap_sealer){.seal = seal, .count_copies = count_copies, .unseal = unseal};
   layer->stack->sealer = &e->sealer;
   return 0;
 }

@@ -31,17 +31,23 @@
  * key, so a change of keys loses nothing. Any key holder can impersonate any member, and there is
  * no forward secrecy.
  *
+ * The holder of a leaked key can advance a replay window so far that it rejects the real sender.
+ * Each window therefore records the key that last advanced it. If a window rejects a packet after
+ * that key was removed, the session is forgotten and challenged again. In a normal rotation this
+ * does not happen, because the packets with the new key have the higher counters.
+ *
  * Source: the replay protection of Babel (RFC 8967 and RFC 9467), with the window of RFC 6479.
  *
  * Invariants:
  *   - No session changes because of a packet whose tag is wrong.
- *   - Only the confirmation of a session can evict a confirmed one.
+ *   - Only the confirmation of a session or the removal of a key can end a confirmed session.
  *   - The key in use is in the keyring. */
 
 #ifndef NEAP_LAYERS_ENCRYPT_H
 #define NEAP_LAYERS_ENCRYPT_H
 
 #include "core/layer.h"
+#include "core/rate_limit.h"
 #include "layers/encrypt/keys.h"
 
 enum {
@@ -59,7 +65,8 @@ struct encrypt_rejection {
   struct neap_addr from;
   uint32_t key_id;
   uint64_t at;
-  uint64_t warn_at, warning_delay; /* Earliest time of the next warning; 0 before the first. */
+  struct neap_rate_limit warning_limit;
+  uint64_t warning_delay; /* Time from the last warning to the next; 0 before the first. */
 };
 
 struct encrypt_session;
@@ -76,8 +83,8 @@ struct encrypt {
 
   struct encrypt_keyring *keyring; /* Owned. */
   uint32_t key_in_use;             /* The id of the key that seals packets. */
-  char key_in_use_buffer[ENCRYPT_ID_DIGITS + 1];
-  uint64_t opened_at;
+  char key_in_use_buffer[ENCRYPT_ID_TEXT];
+  uint32_t trials; /* Number of packets sealed while trying keys. */
 
   uint8_t session[NEAP_SESSION_BYTES];
   uint64_t counters[2]; /* The last unicast and multicast counter, without the top bit. */
@@ -109,6 +116,9 @@ struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key
  * if there is one to send. */
 enum neap_unseal_result encrypt_on_packet(
   struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer);
+
+/* Forgets the progress of all handshakes, which the holder of a removed key may have forged. */
+void encrypt_reset_handshakes(struct encrypt *e);
 
 /* Frees all sessions. */
 void encrypt_free_sessions(struct encrypt *e);

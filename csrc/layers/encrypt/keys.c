@@ -54,6 +54,12 @@ bool encrypt_parse_id(const char *text, size_t len, uint32_t *id)
   return true;
 }
 
+char *encrypt_id_text(uint32_t id, char text[ENCRYPT_ID_TEXT])
+{
+  snprintf(text, ENCRYPT_ID_TEXT, "%08x", id);
+  return text;
+}
+
 /* Adds the key in a line to the keyring. Returns NULL, or what is wrong with the line. */
 static const char *parse_line(struct encrypt_keyring *keyring, const char *line, size_t len)
 {
@@ -83,7 +89,7 @@ static int read_file(int fd, struct key_file *file, struct neap_error *err)
   ssize_t count;
   if (fstat(fd, &status)) return system_error(err);
   if (!S_ISREG(status.st_mode)) return neap_error(err, NEAP_CONFIG, "not a regular file");
-  file->keyring.is_exposed = status.st_mode & (S_IROTH | S_IWOTH);
+  file->keyring.is_exposed = status.st_mode & (S_IWGRP | S_IROTH | S_IWOTH);
   while ((count = read(fd, file->text + file->len, sizeof file->text - file->len)) > 0)
     file->len += (size_t)count;
   if (count < 0) return system_error(err);
@@ -160,7 +166,7 @@ static int append_key(int fd, struct key_file *file, uint32_t *id, struct neap_e
   int code = flock(fd, LOCK_EX) ? system_error(err) : read_file(fd, file, err);
   if (code) return code;
   if (keyring->is_exposed)
-    return neap_error(err, NEAP_CONFIG, "every user can access it; run `chmod 600` first");
+    return neap_error(err, NEAP_CONFIG, "other users can access it; run `chmod 600` first");
   if (keyring->count == ENCRYPT_MAX_KEYS || file->len + LINE_LEN + 2 > MAX_FILE_BYTES)
     return neap_error(err, NEAP_CONFIG, "full; remove the keys that are no longer in use");
 
@@ -169,7 +175,8 @@ static int append_key(int fd, struct key_file *file, uint32_t *id, struct neap_e
   while (encrypt_keyring_find(keyring, *id = compute_id(secret)));
   char *start = file->text + file->len, *at = start;
   if (file->len && start[-1] != '\n') *at++ = '\n';
-  snprintf(at, ENCRYPT_ID_DIGITS + 2, "%08x ", *id);
+  encrypt_id_text(*id, at);
+  at[ENCRYPT_ID_DIGITS] = ' ';
   sodium_bin2hex(at + ENCRYPT_ID_DIGITS + 1, KEY_DIGITS + 1, secret, NEAP_KEY_BYTES);
   at[LINE_LEN] = '\n';
   ssize_t len = at + LINE_LEN + 1 - start;

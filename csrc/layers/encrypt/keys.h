@@ -11,7 +11,7 @@
 #include "base/error.h"
 #include "wire/sealed.h"
 
-enum { ENCRYPT_MAX_KEYS = 8, ENCRYPT_ID_DIGITS = 8 };
+enum { ENCRYPT_MAX_KEYS = 8, ENCRYPT_ID_DIGITS = 8, ENCRYPT_ID_TEXT = ENCRYPT_ID_DIGITS + 1 };
 
 struct encrypt_key {
   uint32_t id;
@@ -19,8 +19,10 @@ struct encrypt_key {
 };
 
 struct encrypt_keyring {
-  uint32_t count;  /* At least 1. */
-  bool is_exposed; /* Every user of the host can read or write the file. */
+  uint32_t count; /* At least 1. */
+  /* Users besides the owner can change the file, or users outside its group can read it. Reading
+   * by the group is how containers and services are usually given a secret. */
+  bool is_exposed;
   struct encrypt_key keys[ENCRYPT_MAX_KEYS]; /* In the order of the file. */
 };
 
@@ -39,8 +41,11 @@ const struct encrypt_key *encrypt_keyring_find(const struct encrypt_keyring *key
 /* Parses a key id from the `len` characters at `text`. Returns false if they are not one. */
 bool encrypt_parse_id(const char *text, size_t len, uint32_t *id);
 
+/* Writes a key id to `text`, and returns `text`. */
+char *encrypt_id_text(uint32_t id, char text[ENCRYPT_ID_TEXT]);
+
 /* Appends a new random key to the key file `path`, and stores its id in *id. Creates the file with
- * mode 0600 if it does not exist. Refuses a file that is malformed, full or open to every user.
+ * mode 0600 if it does not exist. Refuses a file that is malformed, full or exposed.
  * Returns 0, or a negative error code with a message in `err`. */
 int neap_encrypt_keygen(const char *path, uint32_t *id, struct neap_error *err);
 

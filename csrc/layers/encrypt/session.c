@@ -38,6 +38,7 @@ enum {
 struct window {
   uint64_t floor; /* Counters up to this one were used before the session was confirmed. */
   uint64_t highest;
+  uint32_t key_id; /* The key of the packet or reply that set `highest`. */
   uint64_t words[WINDOW_WORDS];
 };
 
@@ -58,13 +59,14 @@ struct encrypt_session {
 };
 
 /* Records `counter` and returns true, unless it has been recorded before or is too old to tell. */
-static bool window_add(struct window *w, uint64_t counter)
+static bool window_add(struct window *w, uint64_t counter, uint32_t key_id)
 {
   if (counter <= w->floor || counter + WINDOW_PACKETS <= w->highest) return false;
   if (counter > w->highest) {
     uint64_t newest = w->highest / 64, count = neap_min(counter / 64 - newest, WINDOW_WORDS);
     for (uint64_t i = 1; i <= count; i++) w->words[(newest + i) % WINDOW_WORDS] = 0;
     w->highest = counter;
+    w->key_id = key_id;
   }
   uint64_t *word = &w->words[counter / 64 % WINDOW_WORDS], bit = (uint64_t)1 << counter % 64;
   if (*word & bit) return false;
@@ -128,17 +130,29 @@ static void evict_confirmed(struct encrypt *e)
   e->evictions++;
 }
 
-static void confirm(struct encrypt *e, struct encrypt_session *s, const uint64_t counters[2])
+static void confirm(
+  struct encrypt *e, struct encrypt_session *s, const uint64_t counters[2], uint32_t key_id)
 {
   if (e->confirmed == ENCRYPT_MAX_CONFIRMED) evict_confirmed(e);
   s->windows = calloc(2, sizeof *s->windows);
   NEAP_ASSERT(s->windows);
-  for (int i = 0; i < 2; i++) s->windows[i].floor = s->windows[i].highest = counters[i];
+  for (int i = 0; i < 2; i++) {
+    s->windows[i].floor = s->windows[i].highest = counters[i];
+    s->windows[i].key_id = key_id;
+  }
   s->used_at = neap_now(&e->layer);
   neap_link_remove(&s->link);
   e->unconfirmed--;
   e->confirmed++;
   e->confirmations++;
+}
+
+void encrypt_reset_handshakes(struct encrypt *e)
+{
+  while (e->unconfirmed)
+    remove_session(e, NEAP_CONTAINER_OF(e->unconfirmed_list.next, struct encrypt_session, link));
+  for (unsigned i = 0; i < ENCRYPT_BUCKETS; i++)
+    for (struct encrypt_session *s = e->buckets[i]; s; s = s->next) s->last_answered = 0;
 }
 
 void encrypt_free_sessions(struct encrypt *e)
@@ -223,7 +237,8 @@ static enum neap_unseal_result on_handshake(
 
   struct encrypt_session *s = get_session(e, packet->header.session);
   if (!s) return NEAP_UNSEAL_HANDSHAKE;
-  if (flags & NEAP_HANDSHAKE_REPLY && is_valid_echo(e, s, echo)) confirm(e, s, counters);
+  if (flags & NEAP_HANDSHAKE_REPLY && is_valid_echo(e, s, echo))
+    confirm(e, s, counters, packet->key->id);
   if (flags & NEAP_HANDSHAKE_CHALLENGE && packet->header.counter > s->last_answered) {
     s->last_answered = packet->header.counter;
     if (now >= s->reply_due) {
@@ -245,12 +260,17 @@ enum neap_unseal_result encrypt_on_packet(
   uint64_t counter = packet->header.counter & ~NEAP_SEALED_MULTICAST;
   struct encrypt_session *s = get_session(e, packet->header.session);
   if (s && s->windows) {
-    if (!window_add(&s->windows[is_multicast], counter)) {
+    struct window *window = &s->windows[is_multicast];
+    if (window_add(window, counter, packet->key->id)) {
+      s->used_at = neap_now(&e->layer);
+      return NEAP_UNSEAL_ACCEPTED;
+    }
+    if (encrypt_keyring_find(e->keyring, window->key_id)) {
       e->dropped_replay++;
       return NEAP_UNSEAL_REJECTED;
     }
-    s->used_at = neap_now(&e->layer);
-    return NEAP_UNSEAL_ACCEPTED;
+    remove_session(e, s); /* The window may have been forged with the removed key. */
+    s = get_session(e, packet->header.session);
   }
   e->dropped_unconfirmed++;
   /* An older packet may be a replay from a forged address. A challenge sent there would be wasted,

@@ -139,10 +139,13 @@ void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
     send_to_all(t, to, slab, at, len, marks);
     return;
   }
-  struct neap_buffer sealed = sealer->seal(
-    sealer, to ? NEAP_SEAL_UNICAST : NEAP_SEAL_MULTICAST, (struct neap_slice){at, len});
-  send_to_all(t, to, sealed.slab, sealed.at, sealed.len, marks);
-  neap_buffer_free(neap_world_of(&t->layer), &sealed);
+  enum neap_seal_kind kind = to ? NEAP_SEAL_UNICAST : NEAP_SEAL_MULTICAST;
+  uint32_t copies = to ? 1 : sealer->count_copies(sealer);
+  for (uint32_t i = 0; i < copies; i++) {
+    struct neap_buffer sealed = sealer->seal(sealer, kind, (struct neap_slice){at, len});
+    send_to_all(t, to, sealed.slab, sealed.at, sealed.len, marks);
+    neap_buffer_free(neap_world_of(&t->layer), &sealed);
+  }
 }
 
 /* ---- Lifecycle ---- */

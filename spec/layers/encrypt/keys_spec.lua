@@ -8,6 +8,8 @@ local neap = require "neap"
 local sealing = require "support.sealing"
 
 local OLD, NEW = sealing.new_key(), sealing.new_key()
+local OTHERS = {}
+for index = 1, 7 do OTHERS[index] = sealing.new_key() end
 
 describe("neap keygen #once", function()
   local dir
@@ -44,7 +46,7 @@ describe("neap keygen #once", function()
     for _ = 1, 8 do keygen(path) end
     refuses(path, "full; remove the keys that are no longer in use")
     build.run("chmod 644 " .. path)
-    refuses(path, "every user can access it")
+    refuses(path, "other users can access it")
   end)
 end)
 
@@ -93,13 +95,21 @@ describe("a key file", function()
     os.remove(fifo)
   end)
 
-  it("causes a warning if every user can read it", function()
+  local function warning_for(mode)
     local path = sealing.write(nil, OLD)
-    build.run("chmod 604 " .. path)
+    build.run(("chmod %s %s"):format(mode, path))
     local warnings = sealing.warnings(join { key_file = path })
     sim:run "1ms"
-    expect.has(warnings[1], "every user of this host can access the key file; run chmod 600")
-  end)
+    return warnings[1]
+  end
+
+  for _, mode in ipairs { "604", "602", "660" } do
+    it("causes a warning with mode " .. mode, function()
+      expect.has(warning_for(mode), "other users can access the key file; run chmod 600")
+    end)
+  end
+
+  it("may be readable by its group", function() assert.is_nil(warning_for "640") end)
 end)
 
 for _, network in ipairs(sealing.NETWORKS) do
@@ -178,6 +188,14 @@ for _, network in ipairs(sealing.NETWORKS) do
       for _, name in ipairs(g.names) do assert(g.load(name, NEW)) end
       admits(NEW, OLD, NEW)
       admits(NEW, NEW)
+    end))
+
+    it("admits a joiner whose eighth key is the group's", group.seeds(function()
+      local g, keys = new_group(), { [8] = OLD }
+      for index = 1, 7 do keys[index] = OTHERS[index] end
+      g.start("dan", unpack(keys))
+      assert.same({ 4, 1, OLD.id },
+        { #g.ann:view().members, g.dan.gms.views, g.dan.encrypt.key_in_use })
     end))
   end)
 

@@ -11,10 +11,12 @@ local Script = {}
 Script.__index = Script
 
 -- Returns a simulation with one member that sends nothing of its own accord.
-local function new_script()
+local function new_script(settings)
   local sim = neap.sim { latency = "1us", log = 8 }
   local ann = sim:join("chat", { name = "ann",
-    stack = function(s) return s.extend("bare", { s.before("udp", s.encrypt {}) }) end })
+    stack = function(s)
+      return s.extend("bare", { s.before("udp", s.encrypt(settings or {})) })
+    end })
   sim:run "1ms"
   return setmetatable({ sim = sim, ann = ann, e = ann.encrypt, handshakes = 1e6 }, Script)
 end
@@ -22,6 +24,7 @@ end
 -- Sends a packet. Returns ann's answer as { flags, target, challenge, echo, to, bytes }, or nil.
 function Script:send(options)
   options.plain = options.plain or sealing.plain_packet()
+  options.key_id = self.key_id
   options.session = sealing.session(options.session or 1)
   local before = self.e.sealed
   self.sim:inject { from = options.from or "eve", to = "ann", bytes = sealing.seal(options) }
@@ -160,5 +163,67 @@ describe("an encrypt session", function()
     s:send { marker = sealing.HANDSHAKE, counter = 3, plain = ("\255"):rep(65) }
     s:send { marker = sealing.BARE, counter = 4 }
     assert.same({ 3, 0 }, { s.e.malformed, s.e.accepted })
+  end)
+end)
+
+describe("an encrypt session, after a key was removed,", function()
+  local OLD, NEW = sealing.new_key(), sealing.new_key()
+  local FAR = 2 ^ 40
+  local s, path
+  before_each(function()
+    path = sealing.write(nil, NEW, OLD)
+    s = new_script { key_file = path, key_id = NEW.id }
+    s.key_id = OLD.id
+  end)
+  after_each(function() s.sim:close() end)
+
+  local function remove_old_key()
+    sealing.write(path, NEW)
+    assert(s.e:reload())
+    s.key_id = NEW.id
+    s.sim:run "1s"
+  end
+
+  local function recovers()
+    local answer = assert(s:send { counter = 11 }, "no challenge")
+    s:handshake { echo = answer.challenge, unicast = 11 }
+    assert.same({ false, false, true }, { s:accepts(10), s:accepts(11), s:accepts(12) })
+  end
+
+  it("recovers from a counter that was forged with that key", function()
+    s:confirm(1)
+    assert.same({ true, true }, { s:accepts(10), s:accepts(FAR) })
+    remove_old_key()
+    recovers()
+  end)
+
+  it("recovers from a forged reply", function()
+    s:confirm(1, FAR)
+    remove_old_key()
+    recovers()
+  end)
+
+  it("recovers from a counter that was forged before the confirmation", function()
+    s:send { counter = FAR }
+    remove_old_key()
+    recovers()
+  end)
+
+  it("answers challenges again after a forged one", function()
+    s:confirm(1)
+    assert.is_table(s:handshake { challenge = ZERO, counter = FAR })
+    remove_old_key()
+    assert.is_table(s:handshake { challenge = ZERO })
+  end)
+
+  it("otherwise continues, and still rejects replays (E2)", function()
+    s:confirm(1)
+    assert.same({ true, true }, { s:accepts(10), s:accepts(10, true) })
+    s.key_id = NEW.id
+    assert.is_true(s:accepts(12))
+    remove_old_key()
+    assert.same({ false, true, true, true, false }, { s:accepts(12), s:accepts(11), s:accepts(13),
+      s:accepts(11, true), s:accepts(11, true) })
+    assert.same({ 1, 1 }, { s.e.challenges_sent, s.e.confirmations })
   end)
 end)
