@@ -322,7 +322,7 @@ describe("neap doctor #real", function()
 
     it("a JGroups cluster that no shipped stack fits", on_hosts(function(host)
       host:replay "udp-nak4"
-      host:await_doctor("", "stack jgroups_udp_new lacks its rsvp, so try neap import")
+      host:await_doctor("", "jgroups_udp_new lacks the group's rsvp, so try neap import")
     end))
 
     it("undecodable packets, and names without control characters", on_hosts(function(host)

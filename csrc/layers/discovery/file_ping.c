@@ -29,7 +29,7 @@ static const struct neap_header file_ping_headers[] = {
 
 struct file_ping {
   struct discovery d;
-  char *location;
+  char *location, *observed_group;
   bool remove_old_coords;
   uint64_t writes;
 
@@ -51,6 +51,9 @@ static const struct neap_attr file_ping_attrs[] = {
     .live = NEAP_NOW,
     .doc = "A new coordinator removes the file of its predecessor. Otherwise the file of a "
            "coordinator that has crashed stays."},
+  {NEAP_PARAM, "observed_group", AT(observed_group), "", .type = NEAP_TEXT, .text = "",
+    .doc = "If set, the layer reads the files of this group instead of its own group's, and "
+           "changes none. It is meant for tools such as `neap doctor`."},
   {NEAP_COUNTER, "writes", AT(writes), "files", .doc = "Number of files written."},
   DISCOVERY_REFRESH_ATTRS,
   DISCOVERY_ATTRS,
@@ -91,7 +94,7 @@ static void add_line(struct file_ping *f, struct neap_text *text, const struct n
 static char *make_content(struct file_ping *f)
 {
   const struct neap_view *view = f->d.layer.view;
-  if (f->d.leaving || (view && !view->members[0]->self)) return NULL;
+  if (*f->observed_group || f->d.leaving || (view && !view->members[0]->self)) return NULL;
   uint32_t count = view ? view->count : 1;
   char *content = malloc(count * MAX_LINE);
   NEAP_ASSERT(content);
@@ -136,7 +139,7 @@ static void on_changed(struct discovery *d)
   struct file_ping *f = (struct file_ping *)d;
   const struct neap_peer *coordinator = d->layer.view ? d->layer.view->members[0] : NULL;
   update_file(f, false);
-  if (!coordinator) return;
+  if (!coordinator || *f->observed_group) return;
   if (coordinator->self && f->remove_old_coords && *f->coordinator_name) {
     struct neap_file_request removal = {NEAP_FILE_REMOVE, f->directory, f->coordinator_name};
     neap_timer_init(&d->layer, &removal.done, NULL);
@@ -238,7 +241,8 @@ static int file_ping_open(struct neap_layer *layer, struct neap_error *err)
   static const struct discovery_source source = {
     .refresh = refresh, .time_out = time_out, .changed = on_changed, .close = close_files};
   struct file_ping *f = (struct file_ping *)layer;
-  if (asprintf(&f->directory, "%s/%s", f->location, layer->stack->cluster) < 0)
+  const char *group = *f->observed_group ? f->observed_group : layer->stack->cluster;
+  if (asprintf(&f->directory, "%s/%s", f->location, group) < 0)
     return neap_error(err, NEAP_MEMORY, "out of memory");
   make_file_name(neap_self(layer), f->own_name);
   f->read = (struct neap_file_request){NEAP_FILE_READ_ALL, f->directory, SUFFIX};

@@ -57,13 +57,13 @@ local function fitting_stacks(group, has_jgroups)
   local fitting, closest, fewest = {}, nil, nil
   for _, name in ipairs(JGROUPS_STACKS) do
     local problems, description = stack.problems(name)
-    local missing = problems[1] and { "a valid environment" }
-      or missing_protocols(description, group)
+    if problems[1] then return ("stack %s cannot be compared: %s"):format(name, problems[1]) end
+    local missing = missing_protocols(description, group)
     if not missing[1] then table.insert(fitting, name) end
     if not fewest or #missing < #fewest then closest, fewest = name, missing end
   end
   if fitting[1] then return ("stack %s fits"):format(table.concat(fitting, " or ")) end
-  return ("stack %s lacks its %s, so try neap import"):format(closest, list_of(fewest))
+  return ("stack %s lacks the group's %s, so try neap import"):format(closest, list_of(fewest))
 end
 
 -- ---- Groups ----

@@ -3,15 +3,12 @@
 local C = require "neap.base.cdef"
 local core = require "neap.core"
 local count_of = require("neap.why.text").count
-local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local list_of = require("neap.why.text").names
 local neap = require "neap"
 local netif = require "neap.base.netif"
 local probe = require "neap.doctor.probe"
 local quantity = require "neap.base.quantity"
-
-ffi.cdef 'int neap_doctor_symlink(const char *target, const char *path) asm("symlink");'
 
 local seeds = {}
 
@@ -50,7 +47,8 @@ local function run_source(exam, source, found)
   local layer = channel.stack[source.name]
   local function has_finished()
     local status = layer:status()
-    local is_writing = source.class.name == "file_ping" and layer.writes == 0
+    local is_writing = source.class.name == "file_ping" and layer.observed_group == ""
+      and layer.writes == 0
     return not status.awaiting_seeds and (status.problems[1] or not is_writing)
   end
   probe.await(quantity.ns(exam:get(source, "refresh_timeout") or 0) + SLACK, has_finished)
@@ -70,24 +68,10 @@ local function remove_files(path, prefix)
   os.remove(path)
 end
 
--- Reads the files of one group. The layer also writes a file, which that group must not see, so it
--- is given a private directory with links to the files.
-local function read_group(exam, source, directory, found)
-  local location = os.tmpname()
-  local links = location .. "/" .. probe.GROUP
-  assert(os.remove(location) and fs.make_directory(links))
-  local absolute = directory:find "^/" and directory or "/proc/self/cwd/" .. directory
-  for _, name in ipairs(fs.list(directory)) do
-    ffi.C.neap_doctor_symlink(absolute .. "/" .. name, links .. "/" .. name)
-  end
-  local problems = run_source(exam, probe.with(source, { location = location }), found).problems
-  remove_files(links, "")
-  os.remove(location)
-  for _, problem in ipairs(problems) do
-    local first, last = problem:find(links, 1, true)
-    exam:report("warning", "seeds",
-      first and problem:sub(1, first - 1) .. directory .. problem:sub(last + 1) or problem,
-      "repair or delete the file")
+local function read_group(exam, source, name, found)
+  local status = run_source(exam, probe.with(source, { observed_group = name }), found)
+  for _, problem in ipairs(status.problems) do
+    exam:report("warning", "seeds", problem, "repair or delete the file")
   end
 end
 
@@ -109,7 +93,7 @@ local function check_directory(exam, source, found)
   for _, name in ipairs(fs.list(location)) do
     if fs.type(location .. "/" .. name) == "directory" and #names < MAX_DIRECTORIES then
       table.insert(names, name)
-      read_group(exam, source, location .. "/" .. name, found)
+      read_group(exam, source, name, found)
     end
   end
   exam:report("ok", "seeds", ("%s is writable, and has %s"):format(location,

@@ -33,6 +33,19 @@ describe("file_ping", function()
     group:close()
   end)
 
+  it("reads the files of observed_group and writes none", function()
+    local group = new_group():form { "ann" }
+    local before = group.sim:files()
+    local eve = assert(group.sim:join("tool", { name = "eve", stack = function(s)
+      return s.extend("tcp",
+        { s.replace("tcpping", s.file_ping { location = "/shared", observed_group = "chat" }) })
+    end }))
+    assert.same(before, group:run("3s").sim:files())
+    assert.same({ "10.0.0.1:7800" }, eve.stack.tcp:list_seeds())
+    assert.equal(0, eve.file_ping.writes)
+    group:close()
+  end)
+
   it("writes IPv6 without brackets, and names without spaces or slashes", function()
     local group = new_group({ bind_addr = "::1" }):form { "a b/c", "bob" }
     local path, content = next(group:agree({ "a b/c", "bob" }).sim:files())
