@@ -76,18 +76,23 @@ local function convert_param(self, param)
   if expression then self:set(param.as or name, expression) end
 end
 
-local function check_required(self, name, expected)
+-- Checks an attribute that Neap supports only with the value `expected`.
+local function check_only_with(self, name, expected)
   local attribute = xml.attribute(self.element, name)
-  local text = attribute and (value.default_text(attribute.text) or ""):lower()
-  if text and text ~= "" and text ~= expected then
+  if not attribute then return end
+  local text = (value.default_text(attribute.text) or ""):lower()
+  if text ~= "" and text ~= expected then
     self:fail(attribute.at, ": %s=\"%s\" is not supported", name, attribute.text)
+  elseif attribute.text:find("${", 1, true) then
+    table.insert(self.warnings, ('%s: warning: %s: %s="%s" is supported only if its value is "%s"')
+      :format(attribute.at, self.name, name, attribute.text, expected))
   end
 end
 
 -- Divides the attributes that have not become parameters into `ignored` and `unknown`.
 local function list_remaining(self, protocol)
   local known = { protocols.COMMON, protocol.ignored }
-  for _, name in ipairs(keys.sorted(protocol.required or {})) do table.insert(known, name) end
+  for _, name in ipairs(keys.sorted(protocol.only_with or {})) do table.insert(known, name) end
   known = " " .. table.concat(known, " "):gsub("%s+", " ") .. " "
   for _, attribute in ipairs(self.element.attributes) do
     local name = attribute.name
@@ -117,8 +122,8 @@ local function convert_element(self)
   if protocol.protocol then self:set("protocol", value.constant(protocol.protocol)) end
   if protocol.convert then protocol.convert(self) end
   for _, param in ipairs(protocol.params or {}) do convert_param(self, param) end
-  for _, name in ipairs(keys.sorted(protocol.required or {})) do
-    check_required(self, name, protocol.required[name])
+  for _, name in ipairs(keys.sorted(protocol.only_with or {})) do
+    check_only_with(self, name, protocol.only_with[name])
   end
   for _, child in ipairs(self.element.children) do
     self:fail(child.at, ": the nested element <%s> is not supported", child.name)
@@ -148,6 +153,15 @@ local function layers_of(converters)
   end
   if barrier then table.insert(layers, 1, barrier) end -- Validation reports that it needs gms.
   return layers
+end
+
+-- Returns a problem if there is a GMS but no layer that can make it exclude a member.
+local function find_detection_problem(layers)
+  local by_name = {}
+  for _, converter in ipairs(layers) do by_name[converter.layer] = converter end
+  if not by_name.gms or by_name.fd_all or by_name.verify_suspect then return nil end
+  return ("%s: %s needs failure detection below it: FD_ALL3, or FD_SOCK2 with VERIFY_SUSPECT2")
+    :format(by_name.gms.element.at, by_name.gms.name)
 end
 
 -- Returns the problems that the stack has if no environment variable is set.
@@ -234,6 +248,7 @@ function import.convert(path, version)
     convert_element(converters[index])
   end
   local layers = layers_of(converters)
+  errors[1] = errors[1] or find_detection_problem(layers)
   if not errors[1] then errors = validate(path, layers) end
   for _, text in ipairs(errors) do table.insert(messages, text) end
   return not errors[1] and stack_source(path, version, converters, layers) or nil, messages

@@ -14,7 +14,7 @@ local value = require "neap.import.value"
 ---@field convert? fun(element: import.Converter) handles what `params` cannot express
 ---@field ignored? string Attributes that do not change what other members may expect. "name.*"
 ---  stands for those of a component.
----@field required? table<string, string> attributes that Neap supports only with the given value
+---@field only_with? table<string, string> attributes that Neap supports only with the given value
 
 local protocols = {}
 
@@ -96,7 +96,7 @@ local TCP = {
   end,
   params = { { "bind_port", "integer", "0" }, { "port_range", "integer", "10" },
     { "external_addr", "text" }, { "external_port", "integer" } },
-  required = { ["tls.enabled"] = "false", use_acks = "false" },
+  only_with = { ["tls.enabled"] = "false", use_acks = "false" },
   ignored = TRANSPORT_IGNORED .. [[
     buffered_input_stream_size buffered_output_stream_size client_bind_addr client_bind_port
     conn_expire_time copy_on_partial_write defer_client_bind_addr enable_suspect_events linger
@@ -120,7 +120,7 @@ end
 local TCPPING = discovery {
   layer = "tcpping",
   params = { { "initial_hosts", "text", sample = "" }, { "port_range", "integer", "1" } },
-  required = { initial_hosts_file = "" },
+  only_with = { initial_hosts_file = "" },
   ignored = "max_dynamic_hosts",
 }
 
@@ -216,7 +216,7 @@ protocols.SUPPORTED = {
   FD_SOCK2 = { layer = "fd_sock",
     params = { { "offset", "integer" }, { "port_range", "integer" }, { "connect_timeout", "time" },
       { "suspect_msg_interval", "time" } },
-    required = { min_port = "1024", max_port = "65536", external_port = "0" },
+    only_with = { min_port = "1024", max_port = "65536", external_port = "0" },
     ignored = "bind_addr client_bind_port external_addr linger" },
   FD_ALL3 = { layer = "fd_all",
     params = { { "timeout", "time", "40s" }, { "interval", "time", "8s" } } },

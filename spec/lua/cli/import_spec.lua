@@ -134,6 +134,21 @@ return stack "in" {
     has(errors(config("<TCP/>", "<dns.DNS_PING/>")), "in.xml:3: dns_ping")
   end)
 
+  it("warns if a variable decides whether an attribute is supported", function()
+    for _, variable in ipairs { "${use.tls}", "${use.tls:false}" } do
+      local _, messages, code = import(config(('<TCP tls.enabled="%s"/>'):format(variable),
+        "<TCPPING/>", RELIABLE))
+      assert.equal(0, code, messages)
+      has(messages, ('in.xml:2: warning: TCP: tls.enabled="%s" is supported only if its value is '
+        .. '"false"'):format(variable))
+    end
+  end)
+
+  it("names the JGroups protocols for failure detection if there are none", function()
+    has(errors "<config><UDP/><PING/><NAKACK4/><UNICAST4/><pbcast.GMS/></config>",
+      "in.xml:1: pbcast.GMS needs failure detection below it: FD_ALL3, or FD_SOCK2")
+  end)
+
   describe("turns variables into env:", function()
     local function udp(attributes, environment)
       return parameters(config(("<UDP bind_addr='127.0.0.1' %s/>"):format(attributes)),
