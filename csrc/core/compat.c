@@ -109,7 +109,7 @@ static void describe_mismatch(
       neap_peer_text(peer, name), p->name);
     return;
   }
-  snprintf(text, NEAP_EVENT_TEXT, "%.36s uses %s, but %.20s %s%s; it needs %s",
+  snprintf(text, NEAP_EVENT_TEXT, "%.36s uses %s, but %.20s %s%s and needs %s",
     neap_peer_text(peer, name), p->name, neap_peer_text(stack->self, own_name),
     own ? "uses " : "does not", own ? own->name : "", p->remedy);
 }
@@ -122,8 +122,9 @@ static void warn_mismatch(
   char text[NEAP_EVENT_TEXT];
   if (peer->protocols_reported & bit) return;
   if (!neap_in_view(stack->view, peer)) {
-    if (!p->is_essential || neap_now(transport) < stack->compat.warning_due) return;
-    stack->compat.warning_due = neap_now(transport) + WARNING_INTERVAL;
+    if (!p->is_essential) return;
+    if (!neap_rate_limit_allow(&stack->compat.warning_limit, neap_now(transport), WARNING_INTERVAL))
+      return;
   }
   peer->protocols_reported |= bit;
   describe_mismatch(peer, p, text);

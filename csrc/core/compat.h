@@ -12,6 +12,7 @@
 #define NEAP_CORE_COMPAT_H
 
 #include "core/event.h"
+#include "core/rate_limit.h"
 
 struct neap_layer;
 struct neap_peer;
@@ -37,8 +38,8 @@ enum neap_role {
 
 /* The state of this module in a stack. */
 struct neap_compat {
-  uint16_t sent[NEAP_ROLES]; /* Protocol ids from neap_compat_set_protocol(), or 0. */
-  uint64_t warning_due;      /* Earliest time for a warning about a sender outside the view. */
+  uint16_t sent[NEAP_ROLES];            /* Protocol ids from neap_compat_set_protocol(), or 0. */
+  struct neap_rate_limit warning_limit; /* For senders outside the view. */
   /* Why this member must not found a group: a JGroups member of the cluster was heard whose version
    * or discovery protocol differs. Empty if none was. */
   char founding_error[NEAP_EVENT_TEXT];

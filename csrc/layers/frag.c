@@ -656,9 +656,13 @@ static void on_processed(struct frag *f, const struct neap_peer *sender, bool is
 {
   struct peer *p = neap_peer_state_find(&f->layer, sender);
   if (!p || !p->unprocessed[is_mcast] || --p->unprocessed[is_mcast]) return;
-  for (struct partial *t = p->first; t; t = t->next)
-    for (struct neap_msg *m = t->frags; m && !m->to == is_mcast; m = m->next)
+  for (struct partial *t = p->first; t; t = t->next) {
+    for (struct neap_msg *m = t->frags; m; m = m->next) {
+      bool is_mcast_fragment = !m->to;
+      if (is_mcast_fragment != is_mcast) break;
       neap_byte_counter_detach(m);
+    }
+  }
 }
 
 /* Takes ownership of a fragment. Returns the reassembled message if it is now complete, or NULL. */

@@ -60,7 +60,7 @@ describe("a Neap joiner", function()
 
   it("fails with another UNICAST protocol, and leaves again", function()
     local reason, fay = join("jgroups_udp", admit(UNICAST4, NAKACK4))
-    assert.equal("fay uses UNICAST4, but ann uses UNICAST3; it needs "
+    assert.equal("fay uses UNICAST4, but ann uses UNICAST3 and needs "
       .. 'unicast.protocol = "UNICAST4", as in the stack jgroups_udp_new', reason)
     assert.truthy(fay.inbox[LEAVE_REQ])
   end)
@@ -81,7 +81,7 @@ describe("a Neap joiner", function()
   end)
 
   it("does not found a group beside members with another discovery protocol", function()
-    assert.matches("uses MPING, but ann does not; it needs the layer mping",
+    assert.matches("uses MPING, but ann does not and needs the layer mping",
       (join("jgroups_udp", function(fay)
         fay:unreliable(nil, { header("mping", { type = 1, cluster = "chat" }) })
       end)))
@@ -130,8 +130,8 @@ describe("a Neap coordinator", function()
     end
     g.sim:run "1s"
     assert.same({ "udp: fay uses SEQUENCER, which Neap does not support",
-      "udp: fay uses RSVP, but ann does not; it needs the layer rsvp",
-      'udp: fay uses FRAG4, but ann uses FRAG2; it needs frag.protocol = "FRAG4"' }, warnings)
+      "udp: fay uses RSVP, but ann does not and needs the layer rsvp",
+      'udp: fay uses FRAG4, but ann uses FRAG2 and needs frag.protocol = "FRAG4"' }, warnings)
     local metrics = g.ann.stack:metrics().udp
     assert.same({ 3, 3, 0 }, { metrics.stray_sequencer, metrics.stray_rsvp, metrics.stray_mfc })
     assert.same({ "ann", "fay" }, g.ann:view().members)

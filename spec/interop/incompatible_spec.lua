@@ -64,9 +64,9 @@ interop.each("incompatible stacks", function(setting)
     interop.with(setting, { xml = replace("<FRAG2[^>]*>", "<FRAG3/><RSVP/>") }, function(cluster)
       cluster:form(setting.role == "joiner" and { "j1", "n1" } or { "n1", "j1" })
       cluster.j1:send { size = 150000 }
-      await_warning(cluster, 'j1 uses FRAG3, but n1 uses FRAG2; it needs frag.protocol = "FRAG3"')
+      await_warning(cluster, 'j1 uses FRAG3, but n1 uses FRAG2 and needs frag.protocol = "FRAG3"')
       cluster.j1:send { rsvp = true }
-      await_warning(cluster, "j1 uses RSVP, but n1 does not; it needs the layer rsvp")
+      await_warning(cluster, "j1 uses RSVP, but n1 does not and needs the layer rsvp")
       assert.is_true(cluster.n1:get(setting.config == "tcp" and "tcp" or "udp", "stray_rsvp") > 0)
     end)
   end)
@@ -81,7 +81,7 @@ interop.each("incompatible stacks", function(setting)
       cluster.j1:send {}
       await_warning(cluster, "j1 uses SEQUENCER, which Neap does not support")
       cluster.j1:send { to = cluster.n1, size = 1000, count = 1500 }
-      await_warning(cluster, is_new and "j1 uses UFC, but n1 does not; it needs the layer ufc"
+      await_warning(cluster, is_new and "j1 uses UFC, but n1 does not and needs the layer ufc"
         or "j1 does not answer credit requests; if its JGroups stack has no UFC")
     end)
   end)
@@ -112,7 +112,7 @@ interop.each("unreachable members", { configs = { "udp" }, roles = { "joiner" } 
       cluster:start("j1", { xml = replace("<PING */>",
         ('<TCPPING initial_hosts="%s[%d]" port_range="0"/>'):format(cluster.net:address "n1",
           cluster.n1:get("udp", "local_port"))) }):connect()
-      await_warning(cluster, "uses TCPPING, but n1 .*; it needs the layer tcpping")
+      await_warning(cluster, "uses TCPPING, but n1 .* and needs the layer tcpping")
     end)
   end)
 end)

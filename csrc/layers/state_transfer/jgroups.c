@@ -7,11 +7,15 @@
  * There is no transfer number, end digest, flow control or confirmation. requester.c and provider.c
  * go through their usual steps, with these differences.
  *
- * A Neap requester holds its acks and votes at its own digest H from the request on, because the
- * provider stops holding when it has sent the state. It repeats the request until D is at least H.
+ * A JGroups provider lets multicasts be purged as soon as it has sent the state. A Neap requester
+ * therefore protects them itself: it takes its own digest H when it sends the request, and reports
+ * nothing beyond H in its acks or stability votes. It repeats the request until D is at least H.
  * It then replays the multicasts after H rather than after D, since D can lie between two fragments
- * of a message. The provider reads its state after it has taken D, and nothing bounds what else the
- * state includes. As an estimate, the multicasts that arrive before it is installed are flagged.
+ * of a message.
+ *
+ * The provider reads its state after it has taken D, so the state can include later multicasts.
+ * The requester cannot tell which. It flags all that arrive before the state is installed as
+ * possibly included.
  *
  * A Neap provider collects the chunks into one response. It cannot learn when the requester has
  * refetched the multicasts after D, so it keeps its hold for a time after the response is acked. */

@@ -63,7 +63,9 @@ static void release_hold(struct state_transfer *s)
 static void prolong_hold(struct state_transfer *s)
 {
   uint64_t *slot = &s->lingering_holds[s->lingering_holds[0] ? 1 : 0];
-  if (*slot) return; /* That hold is lower, and its time has not begun to run. */
+  /* The hold in the second slot has an older digest, so it covers this transfer's multicasts too.
+   * Its jgroups_hold_time starts only when the first slot's has ended. */
+  if (*slot) return;
   *slot = s->hold_id;
   s->hold_id = 0;
   neap_timer_stop(&s->hold_timer);

@@ -436,9 +436,12 @@ static void on_provider_stalled(struct state_transfer *s)
     snprintf(reason, sizeof reason, "the state transfer from %.36s has stalled", provider);
   else if (s->provider_is_behind)
     snprintf(reason, sizeof reason, "%.36s still lacks multicasts that this member has", provider);
-  else
-    snprintf(reason, sizeof reason, "%.36s ignored the state request; is %s missing?", provider,
-      s->provider->generation ? "state_transfer" : "STATE_TRANSFER");
+  else if (s->provider->generation)
+    snprintf(reason, sizeof reason, "%.36s ignored the state request; is state_transfer missing?",
+      provider);
+  else /* A JGroups provider sends nothing until its whole state is ready. */
+    snprintf(reason, sizeof reason,
+      "%.36s sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER", provider);
   neap_warn(&s->layer, s->provider, "%s", reason);
   fail_over(s, NEAP_TIMEOUT, reason);
 }

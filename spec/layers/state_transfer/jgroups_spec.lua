@@ -184,7 +184,8 @@ describe("a Neap requester with a JGroups provider", function()
     local result = fetch(g)
     assert.matches("fay has STATE_TRANSFER", tostring(why.no_state(g.ann)))
     g.sim:run "2s"
-    assert.same({ nil, "timeout", "fay ignored the state request; is STATE_TRANSFER missing?" },
+    assert.same({ nil, "timeout",
+      "fay sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER" },
       result)
     assert.same({ 0, {} }, { holds(g), fay.unknown })
   end)
