@@ -18,7 +18,7 @@
  *
  * A JGroups member cannot be asked. It votes about once a minute, or after a number of multicast
  * bytes that a full window of small messages never reaches, and it does not repeat a lost vote.
- * The blocked sender therefore multicasts padding, which counts towards that number and which GMS
+ * The blocked sender therefore multicasts filler, which counts towards that number and which GMS
  * then discards, until a round has freed space.
  *
  * All of these messages are unreliable. WANTED, COLLECT and votes triggered by `max_bytes` are
@@ -53,10 +53,10 @@
 #define MAX_VOTE_BACKOFF NEAP_S(10)
 #define MAX_REQUEST_BACKOFF NEAP_S(1)
 
-/* Padding starts at 32 MB/s, which a JVM on a LAN can receive. The rate halves after every two
- * rounds' worth (with JGroups' udp.xml), because a member may have stopped. */
-#define PADDING_INTERVAL NEAP_MS(1)
-enum { PADDING_BURST = 32000, PADDING_PER_HALVING = 8000000, MAX_PADDING_HALVINGS = 10 };
+/* Filler starts at filler_rate. The rate halves after every two rounds' worth (with JGroups'
+ * udp.xml), because the link may be slower or a member may have stopped. */
+#define FILLER_DELAY NEAP_MS(1) /* Before the first burst. */
+enum { FILLER_BURST = 32000, FILLER_PER_HALVING = 8000000, MAX_FILLER_HALVINGS = 10 };
 
 /* Maximum number of holds (requests to keep multicasts from becoming stable). Exceeding it fails an
  * assertion: far fewer joins, merges and state transfers can be in progress at once. */
@@ -116,11 +116,11 @@ struct stable {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in stable_attrs. */
-  uint64_t interval, max_bytes, min_interval, hold_timeout, max_suspend_time;
+  uint64_t interval, max_bytes, min_interval, hold_timeout, max_suspend_time, filler_rate;
   uint64_t bytes_since_vote, missing_votes, holds, suspensions;
   uint64_t votes_sent, votes_received, duplicate_votes, votes_skipped, rounds;
   uint64_t stability_received, stability_requests, dropped, dropped_suspended, hold_timeouts;
-  uint64_t padding_bytes;
+  uint64_t filler_bytes;
 
   /* The current view: an owned reference, or NULL before the first view. The per-member arrays in
    * this struct are owned, and are indexed by a member's position in this view (its rank). */
@@ -187,8 +187,8 @@ struct stable {
   /* This member's own multicasts are stable up to this seqno. */
   uint64_t own_stable;
   struct neap_timer request_timer;
-  uint64_t padding_start; /* The value of padding_bytes when the request began. */
-  struct neap_timer padding_timer;
+  uint64_t filler_start; /* The value of filler_bytes when the request began. */
+  struct neap_timer filler_timer;
 
   struct hold *hold_list; /* Owned list of the active requests to delay stability. */
   /* Stability rounds were suspended, so incoming votes may have been dropped. When rounds resume,
@@ -214,6 +214,11 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Number of multicast bytes received or sent after which this member sends a stability "
            "vote (STABLE gossip) ahead of the periodic one. 0 disables this. A change does not "
            "reset the byte count."},
+  {NEAP_PARAM, "filler_rate", AT(filler_rate), "bytes", 8000000, 1000, 10000000000,
+    .live = NEAP_NOW,
+    .doc = "Maximum number of bytes per second that a blocked sender multicasts to make JGroups "
+           "members vote. Without IP multicast, each member's copy counts. Keep it below the "
+           "capacity of the slowest link; the default suits 100 Mbit/s."},
   {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_MS(20), NEAP_MS(1), NEAP_S(10),
     .live = NEAP_NOW,
     .doc = "Rate limit for this member's stability votes (STABLE gossip). Votes are spaced by "
@@ -261,7 +266,7 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_COUNTER, "stability_requests", AT(stability_requests), "rounds",
     .doc = "Number of stability rounds requested manually or because a send window was filling "
            "up."},
-  {NEAP_COUNTER, "padding_bytes", AT(padding_bytes), "bytes",
+  {NEAP_COUNTER, "filler_bytes", AT(filler_bytes), "bytes",
     .doc = "Number of bytes multicast only to make JGroups members vote, because the send window "
            "was full. A larger `nakack.window_messages` reduces it."},
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
@@ -471,7 +476,7 @@ static void apply_result(struct stable *s, const struct progress *entries)
   if (s->request == REQUEST_ROUND || (s->request == REQUEST_SPACE && made_space)) {
     s->request = REQUEST_NONE;
     neap_timer_stop(&s->request_timer);
-    neap_timer_stop(&s->padding_timer);
+    neap_timer_stop(&s->filler_timer);
   } else if (s->request == REQUEST_SPACE) {
     schedule_request_retry(s);
   }
@@ -669,15 +674,17 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
     schedule_vote(s, &s->reply_timer);
 }
 
-/* Multicasts padding for as long as the send window waits for the votes of JGroups members. */
-static void on_padding_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Multicasts filler for as long as the send window waits for the votes of JGroups members. */
+static void on_filler_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct stable *s = (struct stable *)layer;
   if (!s->view || neap_view_all_neap(s->view) || is_suspended(s)) return;
-  uint64_t halvings = (s->padding_bytes - s->padding_start) / PADDING_PER_HALVING;
-  s->padding_bytes += PADDING_BURST;
-  neap_event_up(layer, &NEAP_EVENT(send_padding, .bytes = PADDING_BURST));
-  neap_timer_start(layer, timer, PADDING_INTERVAL << neap_min(halvings, MAX_PADDING_HALVINGS));
+  uint64_t halvings = (s->filler_bytes - s->filler_start) / FILLER_PER_HALVING;
+  s->filler_bytes += FILLER_BURST;
+  neap_event_up(layer, &NEAP_EVENT(send_filler, .bytes = FILLER_BURST));
+  uint64_t copies = layer->stack->fan_out ? member_count(s) - 1 : 1;
+  uint64_t interval = NEAP_S(1) * FILLER_BURST * copies / s->filler_rate;
+  neap_timer_start(layer, timer, interval << neap_min(halvings, MAX_FILLER_HALVINGS));
 }
 
 /* Requests a stability round as soon as possible. REQUEST_ROUND asks for one round, and
@@ -688,13 +695,12 @@ static void request_round(struct stable *s, enum request request)
   if (s->request == REQUEST_NONE) {
     s->request_backoff = s->min_interval;
     s->stability_requests++;
-    s->padding_start = s->padding_bytes;
+    s->filler_start = s->filler_bytes;
     neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
   }
   if (request > s->request) s->request = request;
-  if (request == REQUEST_SPACE && s->view && !neap_view_all_neap(s->view) &&
-      !s->padding_timer.armed)
-    neap_timer_start(&s->layer, &s->padding_timer, PADDING_INTERVAL);
+  if (request == REQUEST_SPACE && s->view && !neap_view_all_neap(s->view) && !s->filler_timer.armed)
+    neap_timer_start(&s->layer, &s->filler_timer, FILLER_DELAY);
 }
 
 /* ---- Holds and suspensions ----
@@ -1093,7 +1099,7 @@ static int stable_open(struct neap_layer *layer, struct neap_error *err)
    * stability round is pending. */
   neap_timer_init(layer, &s->reply_timer, on_vote_timer);
   neap_timer_init(layer, &s->request_timer, on_request_timer);
-  neap_timer_init_background(layer, &s->padding_timer, on_padding_timer);
+  neap_timer_init_background(layer, &s->filler_timer, on_filler_timer);
   restart_periodic_timer(s);
   return 0;
 }
@@ -1206,7 +1212,7 @@ static void stable_close(struct neap_layer *layer)
   neap_timer_stop(&s->vote_timer);
   neap_timer_stop(&s->reply_timer);
   neap_timer_stop(&s->request_timer);
-  neap_timer_stop(&s->padding_timer);
+  neap_timer_stop(&s->filler_timer);
   neap_timer_stop(&s->hold_timer);
   while (s->hold_list) hold_free(s, &s->hold_list);
   free_laggards(s);

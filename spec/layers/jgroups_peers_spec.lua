@@ -93,29 +93,43 @@ describe("with a JGroups member", function()
       assert.equal(("x"):rep(300), table.concat(fay.received))
       assert.same({ 300, 300 }, { #g.bodies.ann, #g.bodies.bob })
       assert.same({}, fay.unknown)
-      local padding = g[sender].stable.padding_bytes
+      local filler = g[sender].stable.filler_bytes
       g.sim:run "1s"
-      assert.equal(padding, g[sender].stable.padding_bytes)
+      assert.equal(filler, g[sender].stable.filler_bytes)
       fay:stop()
     end))
   end
 
-  it("a sender that its window does not block sends no padding", function()
+  it("a sender that its window does not block sends no filler", function()
     local g, fay = mixed_group { nakack = { window_messages = 50 } }
     flood(g, "ann", 45, "x")
     g.sim:run "3s"
-    assert.same({ 45, 0 }, { #fay.received, g.ann.stable.padding_bytes })
+    assert.same({ 45, 0 }, { #fay.received, g.ann.stable.filler_bytes })
     assert.equal(12e6, g.ann.nakack.effective_window_bytes.bytes)
   end)
 
-  it("padding slows down if the member has stopped, and `why` names no prompt", function()
+  it("filler fits a link of 100 Mbit/s, or stable.filler_rate", function()
+    local g, fay = mixed_group { nakack = { window_messages = 50 } }
+    local function rate()
+      local before = g.ann.stable.filler_bytes
+      g.sim:run "500ms"
+      return (g.ann.stable.filler_bytes - before) * 2
+    end
+    fay:stop()
+    flood(g, "ann", 100, "x")
+    assert.near(8e6, rate(), 0.5e6)
+    g.ann.stack.stable.filler_rate = "1MB"
+    assert.near(1e6, rate(), 0.1e6)
+  end)
+
+  it("filler slows down if the member has stopped, and `why` names no prompt", function()
     local g, fay = mixed_group { nakack = { window_messages = 50 }, fd_all = { timeout = "1h" } }
     fay:stop()
     flood(g, "ann", 100, "x")
     g.sim:run "5s"
-    local padding = g.ann.stable.padding_bytes
+    local filler = g.ann.stable.filler_bytes
     g.sim:run "5s"
-    assert.is_true(padding > 8e6 and g.ann.stable.padding_bytes - padding < 10e6)
+    assert.is_true(filler > 8e6 and g.ann.stable.filler_bytes - filler < 10e6)
     local answer = tostring(why(g.ann))
     assert.matches("fay is a JGroups member", answer)
     assert.not_matches("attach", answer)

@@ -693,8 +693,8 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
     event->get_max_members.count = g->max_members;
     return NEAP_ANSWER;
   }
-  if (event->kind == NEAP_EVENT_SEND_PADDING) {
-    gms_send_padding(g, event->send_padding.bytes);
+  if (event->kind == NEAP_EVENT_SEND_FILLER) {
+    gms_send_filler(g, event->send_filler.bytes);
     return NEAP_STOP;
   }
   if (gms_defer_event(g, event)) return NEAP_STOP;

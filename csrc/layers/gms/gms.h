@@ -569,7 +569,7 @@ void gms_send_ack(struct gms *g, struct neap_peer *to);
 void gms_request_view(struct gms *g, struct neap_peer *to);
 
 /* Multicasts at least `total` bytes that the gms of every member discards. */
-void gms_send_padding(struct gms *g, uint64_t total);
+void gms_send_filler(struct gms *g, uint64_t total);
 
 /* Answers the GET_VIEW request `m` with the current view, unless the sender already has it. */
 void gms_on_get_view(struct gms *g, struct neap_msg *m);

@@ -123,9 +123,9 @@ void gms_request_view(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
-/* Padding is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
+/* Filler is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
  * than the one in the request, which therefore has the highest possible number. */
-void gms_send_padding(struct gms *g, uint64_t total)
+void gms_send_filler(struct gms *g, uint64_t total)
 {
   uint8_t bytes[NEAP_SLAB_BYTES / 8] = {0};
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
@@ -144,7 +144,7 @@ void gms_on_get_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_addr creator;
   struct neap_reader r = neap_reader_of(m->body, m->len);
-  if (!gms_view(g) || !m->to) return; /* A multicast is padding. */
+  if (!gms_view(g) || !m->to) return; /* A multicast is filler. */
   if (neap_reader_remaining(&r) && neap_read_u8(&r)) {
     neap_read_addr(&r, &creator);
     uint64_t number = neap_read_clong(&r);

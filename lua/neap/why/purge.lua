@@ -47,7 +47,7 @@ local function explain_stability(answer, snapshot, channel)
   for _, address in ipairs(view and view.addresses or {}) do
     if snapshot:is_jgroups(channel, address) then
       return answer:add("JGroups members vote only after their STABLE.max_bytes or "
-        .. "desired_avg_gossip; a blocked sender multicasts padding to reach max_bytes")
+        .. "desired_avg_gossip; a blocked sender multicasts filler to reach max_bytes")
     end
   end
   answer:suggest("%s.%s:gossip_now()", channel.name, layer)

@@ -226,7 +226,7 @@ function payload.kind(message)
   for _, header in ipairs(message.headers) do
     if header.class == C.NEAP_PING_CLASS then return "records" end
     if header.class == C.NEAP_GMS_CLASS then
-      -- The only unreliable gms message with a body is padding.
+      -- The only unreliable gms message with a body is filler.
       if bit.band(message.flags, C.NEAP_NO_RELIABILITY) ~= 0 then return nil end
       return #message.body > 0 and gms_kinds[header.fields.type] or nil
     end
