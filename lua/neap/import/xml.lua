@@ -3,6 +3,7 @@
 -- A document type declaration is refused. Without one there are no entities, so the input cannot
 -- expand or name other files.
 
+local fs = require "neap.base.fs"
 local lxp = require "lxp"
 local value = require "neap.import.value"
 
@@ -15,6 +16,7 @@ local value = require "neap.import.value"
 local xml = {}
 
 local MAX_BYTES = 256 * 1024 -- The configurations in the JGroups jar have less than 4 kB.
+local MAX_PROTOCOLS = 100 -- They have fewer than 20.
 
 local function read_file(path)
   local file, open_error = io.open(path, "rb")
@@ -90,6 +92,9 @@ local function read_include(include, directory)
   local name = file and value.default_text(file.text)
   if not name then return nil, include.at .. ": include: expected a file name with a default" end
   local path = name:find "^/" and name or directory .. name
+  if fs.type(path) == "other" then
+    return nil, ("%s: cannot include %s: not a regular file"):format(include.at, path)
+  end
   local text, problem = read_file(path)
   if not text then
     return nil, ("%s: cannot include %s; if it is in the JGroups jar, extract it with unzip")
@@ -121,10 +126,13 @@ function xml.read(path)
     return nil, ("%s: the root element must be <config>, got <%s>"):format(root.at, root.name)
   end
   local protocols = {}
-  for _, child in ipairs(root.children) do
+  for index, child in ipairs(root.children) do
     local list, problem = { child }, nil
     if child.name == "include" then list, problem = read_include(child, path:match "^.*/" or "") end
     if not list then return nil, problem end
+    if math.max(index, #protocols + #list) > MAX_PROTOCOLS then
+      return nil, ("%s: more than %d protocols or includes"):format(child.at, MAX_PROTOCOLS)
+    end
     for _, protocol in ipairs(list) do protocols[#protocols + 1] = protocol end
   end
   if not protocols[1] then return nil, root.at .. ": the configuration has no protocols" end

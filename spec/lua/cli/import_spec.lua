@@ -220,6 +220,16 @@ return stack "in" {
     has(errors(config '<include file="${name}"/>'), "in.xml:2: include: expected a file name")
   end)
 
+  it("limits what includes can add, and does not wait for a FIFO", function()
+    build.write("import/base.xml", config(("<RED/>"):rep(60)))
+    has(errors(config(('<include file="base.xml"/>'):rep(2))), "in.xml:2: more than 100 protocols")
+    build.write("import/base.xml", config())
+    has(errors(config(('<include file="base.xml"/>'):rep(101))), "more than 100 protocols")
+    build.run(("mkfifo %s/import/fifo"):format(build.scratch))
+    has(errors(config '<include file="fifo"/>'), "in.xml:2: cannot include fifo: not a regular")
+    os.remove(build.scratch .. "/import/fifo")
+  end)
+
   it("warns about an unknown attribute, and names it in the stack", function()
     local source, messages, code = import(config '<UDP ip_ttl="1"\n\n mcast_prot="2"/>')
     assert.equal("in.xml:4: warning: UDP: unknown attribute 'mcast_prot' is not imported "
