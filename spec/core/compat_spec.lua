@@ -94,6 +94,33 @@ describe("a Neap joiner", function()
           list = false, messages = { fay:message(nil, { header "fd_all" }) } } }
       end)))
   end)
+
+  it("founds a group if a packet of another version only mentions its name", function()
+    local g = group.new { names = {}, stack = "jgroups_udp" }
+    g:join "ann"
+    g.sim:run "100ms"
+    g.sim:inject { from = "fay", bytes = dissect.encode { version = 5 * 2048 + 4 * 64, list = false,
+      messages = { { type = "bytes", flags = 0, src = "4a470000-0000-0001-8000-000000000001",
+        body = "chat", headers = {} } } } }
+    g.sim:run "5s"
+    assert.same({ "ann" }, g.ann:view().members)
+  end)
+end)
+
+describe("a flood of invented senders", function()
+  it("causes one warning when the peer table is full", function()
+    local g = group.new { names = { "ann" } }
+    local warnings = record_warnings(g.ann)
+    for n = 1, 3000 do
+      g.sim:inject { from = "eve", bytes = dissect.encode { version = 0x2946, list = false,
+        messages = { { type = "bytes", flags = 0, body = "", headers = {},
+          src = ("4a470000-0000-0001-8000-%012x"):format(n) } } } }
+      g.sim:run "100us"
+    end
+    assert.is_true(g.ann.udp.dropped_peer_limit > 1)
+    assert.equal(1, #warnings)
+    assert.matches("too many senders outside the view", warnings[1])
+  end)
 end)
 
 describe("a Neap coordinator", function()

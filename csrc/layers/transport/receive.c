@@ -25,6 +25,8 @@ enum { HEADER_RESERVE = 160 };
 
 /* Minimum time between log records about bad packets with the same fault. A guess. */
 #define BAD_LOG_INTERVAL NEAP_S(10)
+/* Minimum time between warnings that the peer table is full. A guess. */
+#define PEER_LIMIT_INTERVAL NEAP_S(60)
 
 const struct neap_header neap_transport_headers[] = {
   NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "cluster name; present on every message"),
@@ -149,6 +151,18 @@ static void observe_unknown_header(struct neap_transport *t, const struct neap_d
     neap_compat_observe(&t->layer, from, arrival->stray_protocol, true);
 }
 
+static void warn_peer_limit(struct neap_transport *t)
+{
+  char from[NEAP_ADDR_TEXT];
+  if (!neap_rate_limit_allow(&t->peer_limit_warnings, neap_now(&t->layer), PEER_LIMIT_INTERVAL))
+    return;
+  neap_warn(&t->layer, NULL,
+    "dropping packets from %s: too many senders outside the view; nobody can join until some "
+    "expire",
+    neap_addr_text(t->source, from));
+  neap_stack_ready(t->layer.stack);
+}
+
 /* Decodes the packet's next message into `m`, then adds `m` to `batch` or frees it. Returns false
  * if the message is invalid, in which case the caller must drop the rest of the packet. */
 static bool read_next(
@@ -172,6 +186,7 @@ static bool read_next(
     neap_msg_free(m);
   } else if (!from) {
     drop(m, &t->dropped_peer_limit);
+    warn_peer_limit(t);
   } else if (from->self) {
     /* Another member retransmitted a message that this member sent and therefore already has. */
     drop(m, &t->dropped_own);
@@ -262,8 +277,8 @@ static bool is_new_mismatch(struct neap_transport *t, bool is_relevant)
   return true;
 }
 
-/* Returns true if a packet with another wire version comes from a JGroups 5 member. The versions of
- * JGroups 5 have the same layout. */
+/* Returns true if a packet with another wire version comes from a JGroups 5 member of this cluster.
+ * The versions of JGroups 5 have the same layout. */
 static bool is_from_jgroups(struct neap_transport *t, uint16_t version, struct neap_slice packet)
 {
   struct neap_stack *stack = t->layer.stack;
@@ -274,8 +289,11 @@ static bool is_from_jgroups(struct neap_transport *t, uint16_t version, struct n
   struct neap_msg *m = neap_msg_new(stack);
   bool is_jgroups = neap_packet_next(&p, m, &arrival) && !validate_msg(t, &p, m, &arrival) &&
                     !neap_addr_generation(&arrival.src);
+  const struct neap_tp_hdr *hdr = is_jgroups ? neap_tp_hdr_get(m, &t->layer) : NULL;
+  struct neap_slice cluster = p.bits & NEAP_PACKET_LIST ? p.cluster : (struct neap_slice){0};
+  if (hdr && hdr->cluster.at) cluster = hdr->cluster;
   neap_msg_free(m);
-  return is_jgroups;
+  return is_jgroups && cluster.at && !is_other_cluster(t, cluster);
 }
 
 /* Warns about a packet with another wire version. The layout of that version is unknown, so a

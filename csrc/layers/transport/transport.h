@@ -159,7 +159,7 @@ struct neap_transport {
   uint64_t bad[NEAP_FAULTS];
   uint64_t strays[NEAP_ROLES];
 
-  struct neap_rate_limit bad_logs[NEAP_FAULTS];
+  struct neap_rate_limit bad_logs[NEAP_FAULTS], peer_limit_warnings;
   const struct neap_addr *source; /* Borrowed; valid only while a packet is being decoded. */
 
   struct neap_addr local_addr;    /* The address to which the transport is bound. */
