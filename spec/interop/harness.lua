@@ -157,7 +157,14 @@ function Member:events(kind, since)
 end
 
 --- Returns the latest "view" event, or nil.
-function Member:view() return table.remove(self:events "view") end
+function Member:view()
+  local view = table.remove(self:events "view")
+  -- JGroups gives the address of a member whose name it has not learned yet.
+  for index, name in ipairs(view and view.members or {}) do
+    view.members[index] = self.cluster.names[name] or name
+  end
+  return view
+end
 
 --- Sends a command without waiting.
 ---@param args? table values must not contain spaces; a member stands for its name
@@ -198,6 +205,7 @@ function Member:try_connect()
     cluster = self.options.cluster or "interop" })(2 * PATIENCE)
   if not result then return nil, problem end
   self.address, self.active = result.address, true
+  self.cluster.names[self.address] = self.name
   return self
 end
 
@@ -283,6 +291,7 @@ Cluster.__index = Cluster
 ---@param options? table defaults for the options of Cluster:start
 function interop.cluster(setting, options)
   local cluster = setmetatable({ setting = setting, options = options or {}, started = {},
+    names = {}, -- By address.
     last_stream = 0, class_path = class_path(setting.version), net = netns.new(HOSTS) }, Cluster)
   local hosts = {}
   for index, host in ipairs(HOSTS) do
