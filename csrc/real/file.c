@@ -117,7 +117,9 @@ static int write_file(int dir, const struct neap_file *file)
 {
   char temporary[NEAP_FILE_NAME_SIZE + sizeof ".tmp"];
   snprintf(temporary, sizeof temporary, "%s.tmp", file->name);
-  int fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0666);
+  /* An existing entry is never opened: it could be a link, or a FIFO that blocks for ever. */
+  unlinkat(dir, temporary, 0);
+  int fd = openat(dir, temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
   if (fd < 0) return errno;
   int error = 0;
   for (uint32_t at = 0; !error && at < file->len;) {

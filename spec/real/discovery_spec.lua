@@ -103,6 +103,7 @@ describe("discovery on a real network #real", function()
     await_files "^%S+%.ann%.list\n$"
     net:run("ann", ("cd %s/a/b/chat; echo junk >bad.list; mkfifo fifo.list; mkdir dir.list; "
       .. "head -c 300000 /dev/zero >big.list"):format(net.dir))
+    net:run("ann", ("cd %s/a/b/chat; mkfifo $(echo *.ann.list).tmp"):format(net.dir))
     local bob = expect(start("bob", layer), "view of 2 ann|1")
     expect(expect(bob, "/chat/bad.list"), "/chat/big.list: File too large")
     net:run("ann", ("cd %s/a/b/chat; rm -r bad.list fifo.list dir.list big.list"):format(net.dir))

@@ -5,6 +5,8 @@
 #include "base/minmax.h"
 #include "wire/payload.h"
 
+#include <stdlib.h>
+
 /* After a coordinator responds, discovery waits a little longer for other members, which probably
  * have a similar latency. The wait is LINGER_FACTOR times as long as the coordinator took. It is
  * raised to MIN_LINGER to allow for scheduling delays, and capped by the `linger` parameter. */
@@ -36,7 +38,7 @@ bool discovery_describe(
 static struct neap_msg *new_message(
   struct discovery *d, struct neap_peer *to, struct neap_slice wanted)
 {
-  uint8_t bytes[BUFFER_SIZE];
+  uint8_t bytes[DISCOVERY_BUFFER_SIZE];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   struct neap_ping_record record;
   discovery_describe(d, neap_self(&d->layer), &record);
@@ -289,7 +291,7 @@ static void on_coordinator_found(struct discovery *d)
 static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery *d = (struct discovery *)layer;
-  uint8_t bytes[BUFFER_SIZE / 2];
+  uint8_t bytes[DISCOVERY_BUFFER_SIZE / 2];
   struct neap_writer w = {bytes + sizeof(uint16_t), bytes + sizeof bytes, false};
   struct discovery_peer *entry;
   uint16_t count = 0;
@@ -552,6 +554,7 @@ void discovery_close(struct neap_layer *layer)
   neap_timer_stop(&d->lookup_timer);
   neap_timer_stop(&d->repeat_timer);
   neap_timer_stop(&d->refresh.timer);
+  free(d->refresh.seeds);
   if (d->source->close) d->source->close(d);
 }
 

@@ -30,14 +30,16 @@
 #define NEAP_LAYERS_DISCOVERY_DISCOVERY_H
 
 #include "core/layer.h"
+#include "core/rate_limit.h"
 #include "schema/protocols.h"
 
-/* BUFFER_SIZE limits the payload of a discovery message. A request for physical addresses lists up
- * to MAX_LOOKUP_MEMBERS members. At 17 bytes each, they fit in half of BUFFER_SIZE. */
-enum { BUFFER_SIZE = 32768, MAX_LOOKUP_MEMBERS = 800 };
-
-/* Limits on the problems that are remembered, and on the ports that are tried after the first. */
-enum { MAX_PROBLEMS = 8, MAX_PORT_RANGE = 100 };
+enum {
+  DISCOVERY_BUFFER_SIZE = 32768, /* Maximum payload of a discovery message, in bytes. */
+  /* Members per request for physical addresses. At 17 bytes each, they fill under half a buffer. */
+  DISCOVERY_MAX_LOOKUP_MEMBERS = 800,
+  DISCOVERY_MAX_PROBLEMS = 8,     /* Number of problems that are remembered. */
+  DISCOVERY_MAX_PORT_RANGE = 100, /* Number of ports that can be tried after the first. */
+};
 
 /* Flags with which a discovery message describes a member: it has joined a group, and it is that
  * group's coordinator. */
@@ -72,8 +74,8 @@ struct discovery_peer {
 /* Something that a source has failed to do, such as resolving a name. */
 struct discovery_problem {
   char text[NEAP_ERROR_MAX];
-  uint64_t refresh;      /* Number of the latest refresh in which it occurred. */
-  uint64_t next_warning; /* The entry can be reused from this time on. */
+  uint64_t refresh;                /* Number of the latest refresh in which it occurred. */
+  struct neap_rate_limit warnings; /* The entry can be reused once another warning is due. */
 };
 
 struct discovery;
@@ -118,12 +120,13 @@ struct discovery {
     uint64_t interval, timeout; /* Parameters. */
     uint64_t count, failures;   /* Metrics. */
     uint64_t started_at;
-    uint32_t seeds; /* Number of seeds that the latest refresh has produced. */
+    struct neap_addr *seeds; /* Owned. The distinct seeds of the latest refresh. */
+    uint32_t seed_count, seed_capacity;
     bool running;
     bool has_finished;       /* The first refresh is over. */
     struct neap_timer timer; /* The timeout while a refresh is running; otherwise its next start. */
   } refresh;
-  struct discovery_problem problems[MAX_PROBLEMS];
+  struct discovery_problem problems[DISCOVERY_MAX_PROBLEMS];
 
   /* The current or most recent discovery round. Times are in nanoseconds. */
   struct {
@@ -158,7 +161,7 @@ struct discovery {
              "responded. The wait is shorter if the coordinator responded quickly. 0 ends "        \
              "discovery immediately."},                                                            \
     {NEAP_PARAM, "max_members_in_discovery_request", DISCOVERY_AT(max_lookup_members), "members",  \
-      500, 1, MAX_LOOKUP_MEMBERS, .live = NEAP_NOW,                                                \
+      500, 1, DISCOVERY_MAX_LOOKUP_MEMBERS, .live = NEAP_NOW,                                      \
       .doc = "Maximum number of members whose address is looked up in one request. The rest go "   \
              "into the next request."},                                                            \
     {NEAP_COUNTER, "discoveries", DISCOVERY_AT(discoveries), "rounds",                             \

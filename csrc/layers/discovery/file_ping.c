@@ -143,6 +143,7 @@ static void on_changed(struct discovery *d)
   if (coordinator->self && f->remove_old_coords && *f->coordinator_name) {
     struct neap_file_request removal = {NEAP_FILE_REMOVE, f->directory, f->coordinator_name};
     neap_timer_init(&d->layer, &removal.done, NULL);
+    /* Cancelling discards only the result; the file is still removed. */
     world_of(f)->file_start(&removal);
     world_of(f)->file_cancel(&removal);
   }
@@ -166,11 +167,13 @@ static bool parse_physical_addr(char *text, struct neap_addr *addr)
   return true;
 }
 
-/* Adds the addresses in a file as seeds. Returns false if a line is malformed. Modifies `file`. */
+/* Adds the addresses in a file as seeds. Returns false if a line is malformed, or if there are more
+ * than a view can have, which could crowd out the other files. Modifies `file`. */
 static bool read_records(struct file_ping *f, struct neap_file *file)
 {
   enum { NAME, UUID, PHYSICAL_ADDR, IS_COORDINATOR, FIELDS };
   bool is_valid = strlen(file->bytes) == file->len;
+  uint32_t records = 0;
   for (char *rest = file->bytes, *line; (line = strsep(&rest, "\n"));) {
     char *fields[FIELDS + 1], *state;
     struct neap_addr addr;
@@ -178,6 +181,7 @@ static bool read_records(struct file_ping *f, struct neap_file *file)
     while (count <= FIELDS && (fields[count] = strtok_r(count ? NULL : line, WHITESPACE, &state)))
       count++;
     if (!count || (count < FIELDS && !rest)) continue;
+    if (++records > NEAP_MEMBERS_MAX) return false;
     if (count == FIELDS && parse_physical_addr(fields[PHYSICAL_ADDR], &addr))
       discovery_add_seeds(&f->d, addr, 0);
     else

@@ -72,7 +72,7 @@ static void refresh(struct discovery *d)
     struct discovery_host *host = &h->hosts[i];
     struct neap_addr own = d->local_addr;
     own.port = 0;
-    if (h->probe_own_host && (!i || host->port != host[-1].port)) add_seeds(h, own, host->port);
+    if (h->try_own_host && (!i || host->port != host[-1].port)) add_seeds(h, own, host->port);
     host->is_resolving = true;
     host->query.addr_size = h->is_ipv6 ? 16 : d->local_addr.size;
     world_of(h)->dns_start(&host->query);

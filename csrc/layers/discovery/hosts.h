@@ -21,7 +21,7 @@ struct discovery_hosts {
   struct neap_addr server; /* The name server, or the null address for those of the system. */
   bool is_srv, is_ipv6;    /* The record type. By default, it matches the transport's address. */
   bool probe_transport_ports; /* Try an SRV target at the transport's ports too. */
-  bool probe_own_host;        /* Try the listed ports at this member's own address too. */
+  bool try_own_host;          /* Try the listed ports at this member's own address too. */
 
   struct discovery_host *hosts; /* Owned. */
   uint32_t count, resolving;

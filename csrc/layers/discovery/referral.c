@@ -3,11 +3,13 @@
  * A member may know only one seed, yet it needs the physical address of every member, and they
  * need its address. Four rules spread the addresses, all with ordinary discovery responses:
  *
- *   a joiner's request        is also answered with the coordinator's record or, by another joiner,
- *                             with that of the joiner that would found the group
- *   a new view                makes its coordinator tell new and old members about each other
- *   a lookup                  is also answered by the coordinator, and the coordinator's by anyone
- *   a non-member's address    announced for a merge, is answered with the records of the view
+ *   1. A member that answers a joiner adds the coordinator's record. A joiner that answers one adds
+ *      the record of the joiner that would found the group.
+ *   2. The coordinator of a new view sends the new members' records to the old ones, and theirs
+ *      to the new ones.
+ *   3. The coordinator answers lookups for other members, and any member answers its lookups.
+ *   4. A member that learns a non-member's address from a merge announcement sends that non-member
+ *      the records of its view.
  *
  * A record of another member never replaces a known address.
  *
@@ -29,7 +31,7 @@ struct referral {
   struct discovery *d;
   struct neap_peer *to;
   uint32_t count, len;
-  uint8_t bytes[BUFFER_SIZE];
+  uint8_t bytes[DISCOVERY_BUFFER_SIZE];
 };
 
 static void begin(struct referral *r, struct discovery *d, struct neap_peer *to)
@@ -108,7 +110,7 @@ void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_sl
   struct neap_addr addr;
   struct referral r;
   begin(&r, d, from);
-  for (uint32_t i = 0; i < MAX_LOOKUP_MEMBERS && neap_addrs_next(&it, &addr); i++) {
+  for (uint32_t i = 0; i < DISCOVERY_MAX_LOOKUP_MEMBERS && neap_addrs_next(&it, &addr); i++) {
     const struct neap_peer *peer = neap_peer_find(d->layer.stack, &addr);
     if (peer && !peer->self) add(&r, peer);
   }

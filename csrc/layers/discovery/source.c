@@ -5,6 +5,8 @@
 
 #include "layers/discovery/discovery.h"
 
+#include "base/array.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -16,7 +18,7 @@
 #define WARNING_INTERVAL NEAP_S(60)
 
 /* A seed outlives SEED_REFRESHES - 1 failed refreshes. One refresh gives at most MAX_SEEDS. */
-enum { SEED_REFRESHES = 3, MAX_SEEDS = 1024 };
+enum { SEED_REFRESHES = 3, MAX_SEEDS = 2048 };
 
 /* ---- Problems ---- */
 
@@ -30,14 +32,14 @@ void discovery_report(struct discovery *d, const char *format, ...)
   vsnprintf(text, sizeof text, format, list);
   va_end(list);
   d->refresh.failures++;
-  for (struct discovery_problem *p = d->problems; p < d->problems + MAX_PROBLEMS; p++)
-    if (!strcmp(p->text, text) || (!problem && p->next_warning <= now)) problem = p;
+  for (struct discovery_problem *p = d->problems; p < d->problems + DISCOVERY_MAX_PROBLEMS; p++)
+    if (!strcmp(p->text, text) || (!problem && neap_rate_limit_is_due(&p->warnings, now)))
+      problem = p;
   if (!problem) return;
   strcpy(problem->text, text);
   problem->refresh = d->refresh.count;
-  if (now < problem->next_warning) return;
-  problem->next_warning = now + WARNING_INTERVAL;
-  neap_warn(&d->layer, NULL, "%s", text);
+  if (neap_rate_limit_allow(&problem->warnings, now, WARNING_INTERVAL))
+    neap_warn(&d->layer, NULL, "%s", text);
 }
 
 int discovery_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
@@ -50,13 +52,22 @@ int discovery_status(struct neap_layer *layer, const char *argument, struct neap
     neap_result_string(result, "group", neap_addr_text(&d->group, text));
   neap_result_bool(result, "awaiting_seeds", discovery_awaits_source(d));
   neap_result_list(result, "problems");
-  for (const struct discovery_problem *p = d->problems; p < d->problems + MAX_PROBLEMS; p++)
-    if (*p->text && p->refresh + d->refresh.running >= d->refresh.count)
-      neap_result_string(result, NULL, p->text);
+  /* Until a refresh has ended, the problems of the previous one still apply. */
+  uint64_t last_finished = d->refresh.running ? d->refresh.count - 1 : d->refresh.count;
+  for (const struct discovery_problem *p = d->problems; p < d->problems + DISCOVERY_MAX_PROBLEMS;
+       p++)
+    if (*p->text && p->refresh >= last_finished) neap_result_string(result, NULL, p->text);
   return 0;
 }
 
 /* ---- Seeds ---- */
+
+static bool has_seed(const struct discovery *d, const struct neap_addr *addr)
+{
+  for (uint32_t i = 0; i < d->refresh.seed_count; i++)
+    if (neap_addr_equal(&d->refresh.seeds[i], addr)) return true;
+  return false;
+}
 
 void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t port_range)
 {
@@ -73,11 +84,13 @@ void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t po
     return;
   }
   for (uint64_t i = 0; i <= port_range && addr.port; i++, addr.port++) {
-    if (d->refresh.seeds == MAX_SEEDS) {
+    if (has_seed(d, &addr)) continue;
+    if (d->refresh.seed_count == MAX_SEEDS) {
       discovery_report(d, "there are more than %d seeds; the rest are ignored", MAX_SEEDS);
       return;
     }
-    d->refresh.seeds++;
+    NEAP_ARRAY_RESERVE(d->refresh.seeds, d->refresh.seed_capacity, d->refresh.seed_count + 1);
+    d->refresh.seeds[d->refresh.seed_count++] = addr;
     neap_event_down(&d->layer, &NEAP_EVENT(add_seed, .addr = addr, .lifetime = lifetime));
   }
 }
@@ -93,7 +106,7 @@ static void start_refresh(struct discovery *d)
 {
   d->refresh.count++;
   d->refresh.running = true;
-  d->refresh.seeds = 0;
+  d->refresh.seed_count = 0;
   d->refresh.started_at = neap_now(&d->layer);
   neap_timer_start(&d->layer, &d->refresh.timer, d->refresh.timeout);
   d->source->refresh(d);

@@ -17,8 +17,8 @@ static const struct neap_attr tcpping_attrs[] = {
     .validate_text = discovery_validate_hosts,
     .doc = "Comma-separated names or addresses of hosts that may run members, each as `host`, "
            "`host:port` or `host[port]`. The default port is the transport's `bind_port`."},
-  {NEAP_PARAM, "port_range", AT(port_range), "ports", 1, 0, MAX_PORT_RANGE, .live = NEAP_TICK,
-    .doc = "Number of further ports to try after the port of each host."},
+  {NEAP_PARAM, "port_range", AT(port_range), "ports", 1, 0, DISCOVERY_MAX_PORT_RANGE,
+    .live = NEAP_TICK, .doc = "Number of further ports to try after the port of each host."},
   DISCOVERY_REFRESH_ATTRS,
   DISCOVERY_ATTRS,
   {NEAP_END},
@@ -28,7 +28,7 @@ static int tcpping_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)layer;
   (void)err;
-  h->probe_own_host = true;
+  h->try_own_host = true;
   discovery_hosts_open(h);
   return 0;
 }

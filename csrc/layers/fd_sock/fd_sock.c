@@ -94,7 +94,7 @@ static struct neap_peer *next_unsuspected(const struct fd_sock *f, uint32_t rank
 }
 
 /* Sends CONNECT or CONNECT_RSP as a datagram, to test a transport port. JGroups ignores both. */
-static void send_probe(struct fd_sock *f, struct neap_peer *to, int8_t type)
+static void send_port_test(struct fd_sock *f, struct neap_peer *to, int8_t type)
 {
   struct neap_msg *m = neap_msg_new_internal(&f->layer, to, 0);
   fd_sock_put_header(f, m, type);
@@ -161,7 +161,7 @@ static void on_round_failed(struct fd_sock *f)
   reconnect(f, fd_sock_backoff(++p->failures));
   p->heard = false;
   f->layer.bypass_disabled = true; /* fd_sock_up() must see all traffic in order to set `heard`. */
-  send_probe(f, p->peer, FD_SOCK_CONNECT); /* This also looks up an unknown address. */
+  send_port_test(f, p->peer, FD_SOCK_CONNECT); /* This also looks up an unknown address. */
   suspect_if_refused(f, p);
 }
 
@@ -387,7 +387,7 @@ static void on_message(
   if (hdr->type == FD_SOCK_SUSPECT || hdr->type == FD_SOCK_UNSUSPECT)
     on_report(f, hdr);
   else if (hdr->type == FD_SOCK_CONNECT)
-    send_probe(f, from, FD_SOCK_CONNECT_RSP);
+    send_port_test(f, from, FD_SOCK_CONNECT_RSP);
   else if (hdr->type != FD_SOCK_CONNECT_RSP)
     f->malformed++;
 }

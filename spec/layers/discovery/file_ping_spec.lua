@@ -133,13 +133,29 @@ describe("file_ping", function()
     local group = new_group()
     for n = 1, 300 do
       local lines = {}
-      for m = 1, 5 do lines[m] = ("x 1 10.9.%d.%d:%d F\n"):format(m, n % 256, 7000 + n) end
+      for m = 1, 9 do lines[m] = ("x 1 10.9.%d.%d:%d F\n"):format(m, n % 256, 7000 + n) end
       group.sim:write_file(("/shared/chat/%d.list"):format(n), table.concat(lines))
     end
     group:form({ "ann", "bob" }):agree { "ann", "bob" }
-    assert.matches("more than 1024 seeds", group.warned[1])
+    assert.matches("more than 2048 seeds", group.warned[1])
     group:close()
   end)
+
+  for _, case in ipairs {
+    { "one file with too many addresses", 1, 3000, function(n) return n end },
+    { "files that repeat an address", 3, 1000, function() return 7800 end },
+  } do
+    local title, files, count, port_of = unpack(case)
+    it("finds the group behind " .. title, function()
+      local group, lines = new_group():form { "ann" }, {}
+      for n = 1, count do lines[n] = ("x 1 10.9.9.9:%d F\n"):format(port_of(n)) end
+      for n = 1, files do
+        group.sim:write_file(("/shared/chat/%d.list"):format(n), table.concat(lines))
+      end
+      assert.equal("ann|1 {ann bob}", group:form({ "bob" }):view "bob")
+      group:close()
+    end)
+  end
 
   it("requires a location", function()
     assert.error_matches(function() discovery.group("file_ping", {}):join "ann" end,
