@@ -308,6 +308,67 @@ describe("tcp", function()
   end)
 end)
 
+describe("tcp with 100 silent hosts as seeds", function()
+  -- The members' addresses sort after those of the silent hosts, so they are tried last.
+  local function new_group(latency)
+    local group = membership.group { stack = "tcp", latency = latency }
+    local hosts = {}
+    for n = 1, 100 do hosts[n] = "9.0.0." .. n end
+    group:form { "ann" }
+    group.with = { tcpping = { initial_hosts = table.concat(hosts, ",") .. ",10.0.0.1" } }
+    return group
+  end
+
+  it("finds the live one in its first round, with a bounded number of connects", function()
+    local group, most = new_group("1ms"):join "bob", 0
+    for _ = 1, 2000 do most = math.max(most, tcp(group:run "10ms", "bob").open_connections) end
+    assert.equal("ann|1 {ann bob}", group:view "bob")
+    assert.equal(0, group.warnings)
+    assert.is_true(most >= 128 and most <= 130, most)
+
+    -- A member does not wait for the seeds.
+    for _ = 1, 50 do
+      reset_all(group, TWO)
+      group:run("5ms").channels.bob:send "hello"
+      assert.equal("connected", route(group:run "10ms", "bob", ANN).state)
+      group:run "200ms"
+    end
+    group:close()
+  end)
+
+  it("reaches a distant one in the end", function()
+    local group = new_group("150ms"):form { "bob" }
+    group:wait(TWO, 60e9)
+    group:close()
+  end)
+end)
+
+describe("a tcp connection that is identified by a relayed packet", function()
+  it("gets no output if it names another member than the sender",
+    with_group(THREE, { stack = SEALED, seeds = 2, with = { tcpping = { port_range = 0,
+      initial_hosts = "10.0.0.1,10.0.0.4" } } }, function(group)
+      local eve, cho = tcp_peer.new(group.sim, "eve"), "10.0.0.3:7800"
+      group.sim:set { from = "ann", to = "bob", latency = "500ms" } -- Lets the copy arrive first.
+      group:run "3s" -- Older packets for the seed are dropped.
+      local copy = eve:accept("10.0.0.4:7800", ANN):input():sub(#greeting(ANN) + 1)
+      local accepted = group.channels.bob.stack.encrypt.accepted
+      local impostor = eve:connect(BOB, greeting(cho) .. copy)
+      assert.is_true(group.channels.bob.stack.encrypt.accepted > accepted)
+      group.channels.bob:send "hello"
+      assert.same({ "hello" }, group:run("20ms").bodies.cho)
+      assert.equal("", impostor:input())
+    end))
+
+  it("is closed if the member keeps using its own", with_group(TWO, {}, function(group)
+    local eve = tcp_peer.new(group:run("3s").sim, "eve")
+    local impostor = eve:connect(ANN, greeting(BOB) .. multicast "hi")
+    flood(group, "ann", 10, 1000)
+    for _ = 1, 50 do group:run("100ms").channels.bob:send "hello" end
+    assert.is_false(impostor:is_open())
+    assert.equal(60, #group:run("10ms").bodies.bob)
+  end))
+end)
+
 describe("an unidentified tcp connection", function()
   local ONLY_GREETS = greeting(BOB) .. tcp_peer.frame "garbage"
 

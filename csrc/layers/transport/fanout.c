@@ -8,7 +8,8 @@
  *
  * A seed is a physical address at which a member may be listening. Discovery layers supply seeds
  * with add_seed events. The address of a member that has left the view becomes one as well, so that
- * subgroups find each other after a partition even if neither has a configured seed.
+ * subgroups find each other after a partition even if neither has a configured seed. Former
+ * members have a small table of their own, so that they never displace a configured seed.
  *
  * Invariant: a multicast goes to the view that was current when it entered the bundler. */
 
@@ -30,33 +31,52 @@ static bool is_own_address(const struct neap_transport *t, const struct neap_add
 /* ---- Seeds ---- */
 
 /* Returns the entry for `addr`. If there is none, returns an expired entry, a new one or, if the
- * table is full, the one that expires first. */
-static struct neap_seed *seed_entry(struct neap_transport *t, const struct neap_addr *addr)
+ * table has `max` entries, the one that expires first. */
+static struct neap_seed *seed_entry(
+  struct neap_seed_table *table, uint32_t max, const struct neap_addr *addr, uint64_t now)
 {
   struct neap_seed *earliest = NULL;
-  for (uint32_t i = 0; i < t->seed_count; i++) {
-    struct neap_seed *seed = &t->seeds[i];
+  for (uint32_t i = 0; i < table->count; i++) {
+    struct neap_seed *seed = &table->seeds[i];
     if (neap_addr_equal(&seed->addr, addr)) return seed;
     if (!earliest || seed->expires_at < earliest->expires_at) earliest = seed;
   }
-  bool has_expired = earliest && earliest->expires_at <= neap_now(&t->layer);
-  if (!has_expired && t->seed_count < NEAP_SEEDS_MAX) {
-    NEAP_ARRAY_RESERVE(t->seeds, t->seed_capacity, t->seed_count + 1);
-    earliest = &t->seeds[t->seed_count++];
+  bool has_expired = earliest && earliest->expires_at <= now;
+  if (!has_expired && table->count < max) {
+    NEAP_ARRAY_RESERVE(table->seeds, table->capacity, table->count + 1);
+    earliest = &table->seeds[table->count++];
   }
   *earliest = (struct neap_seed){.addr = *addr};
   return earliest;
 }
 
+static void add_to_table(struct neap_transport *t, struct neap_seed_table *table, uint32_t max,
+  const struct neap_addr *addr, uint64_t lifetime)
+{
+  if (!t->fan_out || addr->kind != NEAP_ADDR_IP || !addr->port) return;
+  if (addr->size != t->local_addr.size) return; /* The socket cannot reach another IP version. */
+  uint64_t expires_at = UINT64_MAX, now = neap_now(&t->layer);
+  struct neap_seed *seed = seed_entry(table, max, addr, now);
+  if (lifetime && lifetime < UINT64_MAX - now) expires_at = now + lifetime;
+  if (expires_at > seed->expires_at) seed->expires_at = expires_at;
+}
+
 void neap_transport_add_seed(struct neap_transport *t, struct neap_addr addr, uint64_t lifetime)
 {
   if (!addr.port) addr.port = (uint16_t)t->bind_port;
-  if (!t->fan_out || addr.kind != NEAP_ADDR_IP || !addr.port) return;
-  if (addr.size != t->local_addr.size) return; /* The socket cannot reach another IP version. */
-  struct neap_seed *seed = seed_entry(t, &addr);
-  uint64_t expires_at = UINT64_MAX, now = neap_now(&t->layer);
-  if (lifetime && lifetime < UINT64_MAX - now) expires_at = now + lifetime;
-  if (expires_at > seed->expires_at) seed->expires_at = expires_at;
+  add_to_table(t, &t->seeds, NEAP_SEEDS_MAX, &addr, lifetime);
+}
+
+static bool is_usable(const struct neap_transport *t, const struct neap_seed *seed)
+{
+  return seed->expires_at > neap_now(&t->layer) && !is_own_address(t, &seed->addr);
+}
+
+static bool is_configured_seed(const struct neap_transport *t, const struct neap_addr *addr)
+{
+  for (uint32_t i = 0; i < t->seeds.count; i++)
+    if (neap_addr_equal(&t->seeds.seeds[i].addr, addr)) return is_usable(t, &t->seeds.seeds[i]);
+  return false;
 }
 
 int neap_transport_list_seeds(
@@ -66,9 +86,13 @@ int neap_transport_list_seeds(
   char text[NEAP_ADDR_TEXT];
   (void)argument;
   neap_result_list(result, NULL);
-  for (uint32_t i = 0; i < t->seed_count; i++) {
-    const struct neap_seed *seed = &t->seeds[i];
-    if (seed->expires_at > neap_now(layer) && !is_own_address(t, &seed->addr))
+  for (uint32_t i = 0; i < t->seeds.count; i++) {
+    const struct neap_seed *seed = &t->seeds.seeds[i];
+    if (is_usable(t, seed)) neap_result_string(result, NULL, neap_addr_text(&seed->addr, text));
+  }
+  for (uint32_t i = 0; i < t->former_members.count; i++) {
+    const struct neap_seed *seed = &t->former_members.seeds[i];
+    if (is_usable(t, seed) && !is_configured_seed(t, &seed->addr))
       neap_result_string(result, NULL, neap_addr_text(&seed->addr, text));
   }
   return 0;
@@ -96,6 +120,13 @@ static uint32_t collect_members(struct neap_transport *t)
   return count;
 }
 
+static void collect_seeds(
+  struct neap_transport *t, uint32_t *count, const struct neap_seed_table *table)
+{
+  for (uint32_t i = 0; i < table->count; i++)
+    if (is_usable(t, &table->seeds[i])) add_destination(t, count, &table->seeds[i].addr);
+}
+
 static int compare_addrs(const void *a, const void *b)
 {
   return neap_addr_compare(a, b);
@@ -108,8 +139,8 @@ static uint32_t collect_all(struct neap_transport *t)
   uint32_t count = 0, unique = 1;
   neap_each_peer (&t->layer, p)
     if (p->known) add_destination(t, &count, &p->physical_addr);
-  for (uint32_t i = 0; i < t->seed_count; i++)
-    if (t->seeds[i].expires_at > neap_now(&t->layer)) add_destination(t, &count, &t->seeds[i].addr);
+  collect_seeds(t, &count, &t->seeds);
+  collect_seeds(t, &count, &t->former_members);
   if (!count) return 0;
   qsort(t->destinations, count, sizeof *t->destinations, compare_addrs);
   for (uint32_t i = 1; i < count; i++)
@@ -156,7 +187,9 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
   neap_transport_flush(t);
   for (uint32_t i = 0; i < view->left_count; i++) {
     const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->left[i]);
-    if (p && p->known) neap_transport_add_seed(t, p->physical_addr, FORMER_MEMBER_LIFETIME);
+    if (p && p->known)
+      add_to_table(
+        t, &t->former_members, NEAP_FORMER_MEMBERS_MAX, &p->physical_addr, FORMER_MEMBER_LIFETIME);
   }
   neap_view_ref(view);
   neap_view_unref(t->fan_out_view);
@@ -166,10 +199,11 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
 void neap_transport_fan_out_close(struct neap_transport *t)
 {
   neap_view_unref(t->fan_out_view);
-  free(t->seeds);
+  free(t->seeds.seeds);
+  free(t->former_members.seeds);
   free(t->destinations);
   t->fan_out_view = NULL;
-  t->seeds = NULL;
+  t->seeds = t->former_members = (struct neap_seed_table){0};
   t->destinations = NULL;
-  t->seed_count = t->seed_capacity = t->destination_capacity = 0;
+  t->destination_capacity = 0;
 }

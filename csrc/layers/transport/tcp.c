@@ -153,6 +153,9 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   neap_link_init(&tcp->routes);
   neap_link_init(&tcp->dirty);
   neap_link_init(&tcp->unidentified);
+  neap_link_init(&tcp->connect_queue);
+  neap_link_init(&tcp->seed_connects);
+  neap_timer_init_background(layer, &tcp->queue_timer, tcp_on_queue_timer);
   neap_timer_init_background(layer, &tcp->port_timer, on_port_timer);
   neap_timer_init_background(layer, &tcp->idle_timer, on_idle_timer);
   neap_timer_start(layer, &tcp->idle_timer, tcp->idle_timeout / 2);
@@ -188,6 +191,7 @@ static void tcp_close(struct neap_layer *layer)
   if (tcp->read_slab) neap_slab_free(neap_world_of(layer), tcp->read_slab);
   neap_timer_stop(&tcp->port_timer);
   neap_timer_stop(&tcp->idle_timer);
+  neap_timer_stop(&tcp->queue_timer);
   tcp_world(tcp)->port_close(tcp->port);
   tcp->port = NULL;
 }

@@ -31,11 +31,20 @@
  *     its own connection, so the route checks the address with a connect. If that fails, both sides
  *     warn and the connection is closed.
  *
+ * One valid packet may have been relayed by an attacker. With a sealer, it therefore identifies no
+ * connection that has greeted with another address than its sender's. An accepted connection that
+ * carries no valid packets while the spare does is closed.
+ *
+ * Most seeds have no member, and a connect to a silent host holds a descriptor until it times out.
+ * Only TCP_MAX_SEED_CONNECTS of them run at once, and further routes wait in the "connect queue".
+ * While any route waits, the running connects time out early, so that every seed gets its turn.
+ *
  * Source: TCP in JGroups, with the same wire format. JGroups closes the second connection at once.
  *
  * Invariants:
  *   - Only the active connection has received part of a frame. Another starts that frame again.
- *   - Between turns, a route with frames waits for its connection or for its retry timer. */
+ *   - Between turns, a route with frames waits for its connection, for its retry timer or in the
+ *     connect queue. The queue timer runs while that is not empty. */
 
 #ifndef NEAP_LAYERS_TCP_H
 #define NEAP_LAYERS_TCP_H
@@ -47,6 +56,7 @@ enum {
   TCP_BUCKETS = 256, /* Size of the hash table of routes. */
   /* Beyond this number, each new connection evicts an unidentified one. */
   TCP_MAX_UNIDENTIFIED = 64,
+  TCP_MAX_SEED_CONNECTS = 128, /* A small part of the usual limit of 1,024 descriptors. */
   /* Frame size limit for connections that anyone can open. It covers a bundle of JGroups. */
   TCP_UNTRUSTED_FRAME = 128000,
 };
@@ -64,7 +74,7 @@ enum tcp_state { TCP_CONNECTING, TCP_UNIDENTIFIED, TCP_ESTABLISHED };
 
 struct tcp_connection {
   enum tcp_state state;
-  struct neap_link link;      /* Node in tcp.unidentified, or unlinked. */
+  struct neap_link link;      /* Node in tcp.unidentified or tcp.seed_connects, or unlinked. */
   struct neap_stream *stream; /* Owned. */
   struct tcp_route *route;    /* Borrowed. NULL while the connection is unidentified. */
   struct neap_addr addr;      /* The other side's listening address; null until it has greeted. */
@@ -74,7 +84,8 @@ struct tcp_connection {
   bool blocked;             /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
   bool has_partial_answer;  /* An answer was cut short, so the connection must be closed. */
   uint64_t opened_at, heard_at;
-  struct neap_timer timer; /* Ends a connect, an unidentified connection or a silent spare. */
+  uint64_t valid_packet_at; /* Time of the latest valid packet. */
+  struct neap_timer timer;  /* Ends a connect, an unidentified connection or a silent spare. */
   /* Owned, or NULL between frames. The last `pending` used bytes are an incomplete frame. */
   struct neap_slab *slab;
   uint32_t pending;
@@ -90,9 +101,10 @@ struct tcp_frame {
 };
 
 struct tcp_route {
-  struct tcp_route *next; /* Next route in the hash bucket. */
-  struct neap_link link;  /* Node in tcp.routes. */
-  struct neap_link dirty; /* Node in tcp.dirty, or unlinked. */
+  struct tcp_route *next;  /* Next route in the hash bucket. */
+  struct neap_link link;   /* Node in tcp.routes. */
+  struct neap_link dirty;  /* Node in tcp.dirty, or unlinked. */
+  struct neap_link queued; /* Node in tcp.connect_queue, or unlinked. */
   struct neap_addr addr;
   struct tcp_connection *active, *spare; /* Owned, or NULL. A spare requires an active one. */
   struct tcp_frame *frames;              /* Owned. The queue is frames[first] to frames[end - 1]. */
@@ -125,14 +137,17 @@ struct tcp {
   struct neap_stream *listener; /* Owned. NULL if listening failed after a change of address. */
   struct tcp_route *buckets[TCP_BUCKETS];
   uint32_t route_count;
-  struct neap_link routes;       /* Owned, oldest first. */
-  struct neap_link dirty;        /* The routes that tcp_flush() must visit. */
-  struct neap_link unidentified; /* Owned; the one that sent a frame most recently is last. */
-  struct neap_slab *read_slab;   /* Owned, or NULL. A buffer with space for more input. */
+  struct neap_link routes;        /* Owned, oldest first. */
+  struct neap_link dirty;         /* The routes that tcp_flush() must visit. */
+  struct neap_link unidentified;  /* Owned; the one that sent a frame most recently is last. */
+  struct neap_link connect_queue; /* The routes that wait to connect to a seed, oldest first. */
+  struct neap_link seed_connects; /* The running connects that have come from that queue. */
+  uint32_t seed_connect_count;
+  struct neap_slab *read_slab; /* Owned, or NULL. A buffer with space for more input. */
   /* The connection whose frames are being decoded, or NULL. No connection closes meanwhile. */
   struct tcp_connection *reading;
   struct neap_rate_limit reject_logs[TCP_FAULTS], unreachable_warnings, accept_warnings;
-  struct neap_timer port_timer, idle_timer;
+  struct neap_timer port_timer, idle_timer, queue_timer;
 };
 
 /* Minimum time between log records or warnings of one kind. A guess. */
@@ -165,6 +180,12 @@ bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
 
 /* Called when the active connection of `r` is established, or has buffer space again. */
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
+
+/* Called when a valid packet has arrived on the spare of `r`. May close the active connection. */
+void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r);
+
+/* The callback of queue_timer: ends the connects to seeds that have had their time. */
+void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Removes `c`, which is being closed, from its route. */
 void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c);
@@ -207,6 +228,9 @@ void tcp_connect(struct tcp *tcp, struct tcp_route *r);
 
 /* Closes and frees `c`. Sends a close frame first, unless a frame is incomplete. */
 void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c);
+
+/* Closes `c`, which is connecting, and calls tcp_route_on_connect_failed(). */
+void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error);
 
 /* Counts and logs `fault`, and closes `c`. */
 void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault);

@@ -34,6 +34,7 @@ static bool is_active(const struct tcp_connection *c)
 static void unlist(struct tcp *tcp, struct tcp_connection *c)
 {
   if (c->state == TCP_UNIDENTIFIED) tcp->unidentified_connections--;
+  if (c->state == TCP_CONNECTING && !neap_list_empty(&c->link)) tcp->seed_connect_count--;
   neap_link_remove(&c->link);
 }
 
@@ -94,7 +95,7 @@ static bool evict_unidentified(struct tcp *tcp)
   return true;
 }
 
-static void fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
+void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
 {
   struct tcp_route *r = c->route;
   tcp_close_connection(tcp, c);
@@ -107,7 +108,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct tcp_connection *c = NEAP_CONTAINER_OF(timer, struct tcp_connection, timer);
   uint64_t silent_for = neap_now(layer) - c->heard_at;
   if (c->state == TCP_CONNECTING)
-    fail_connect(tcp, c, ETIMEDOUT);
+    tcp_fail_connect(tcp, c, ETIMEDOUT);
   else if (c->state == TCP_UNIDENTIFIED)
     tcp_reject(tcp, c, TCP_NOT_IDENTIFIED);
   else if (silent_for < tcp->connect_timeout)
@@ -148,6 +149,14 @@ void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer,
 
 /* ---- Input ---- */
 
+/* True if the sealed packet just accepted is from a peer that has another address than `c`. */
+static bool is_relayed(const struct tcp *tcp, const struct tcp_connection *c)
+{
+  if (!tcp->t.layer.stack->sealer || !tcp->t.sender) return false;
+  const struct neap_addr_entry *p = neap_peer_state_find(&tcp->t.layer, tcp->t.sender);
+  return p && p->known && !neap_addr_equal(&p->physical_addr, &c->addr);
+}
+
 void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
@@ -156,7 +165,10 @@ void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8
   tcp->bytes_received += len;
   if (neap_world_of(layer)->capture) neap_capture_received(tcp->port, from, at, len);
   bool is_valid = neap_transport_receive(&tcp->t, slab, at, len, from);
-  if (tcp->reading) tcp->reading->has_valid_packet |= is_valid;
+  struct tcp_connection *c = tcp->reading;
+  if (!c || !is_valid || (c->state == TCP_UNIDENTIFIED && is_relayed(tcp, c))) return;
+  c->has_valid_packet = true;
+  c->valid_packet_at = neap_now(layer);
 }
 
 static uint8_t *get_buffer(struct neap_stream *stream, uint32_t *size)
@@ -224,6 +236,8 @@ static bool on_frame(struct tcp *tcp, struct tcp_connection *c, const uint8_t *a
     return false;
   }
   if (c->route && c->has_valid_packet) c->route->used_at = c->heard_at;
+  if (c->route && !is_active(c) && c->valid_packet_at == c->heard_at)
+    tcp_route_on_spare_packet(tcp, c->route);
   if (c->state != TCP_UNIDENTIFIED) return true;
   if (c->has_valid_packet) {
     unlist(tcp, c);
@@ -335,6 +349,7 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
   tcp_world(tcp)->stream_write(c->stream, &greeting, 1);
   tcp_world(tcp)->stream_set_timeout(c->stream, tcp->stall_timeout);
   neap_timer_stop(&c->timer);
+  unlist(tcp, c);
   c->state = TCP_ESTABLISHED;
   c->opened_at = neap_now(&tcp->t.layer);
   tcp->connects++;
@@ -367,7 +382,7 @@ static void on_accept_failed(struct tcp *tcp, const struct neap_stream *listener
 static void on_ended(struct tcp *tcp, struct tcp_connection *c)
 {
   if (c->state == TCP_CONNECTING) {
-    fail_connect(tcp, c, c->stream->error);
+    tcp_fail_connect(tcp, c, c->stream->error);
     return;
   }
   if (c->state == TCP_ESTABLISHED) tcp->disconnects++;

@@ -10,7 +10,7 @@
 
 enum {
   /* Enough for every seed and cached address. Only members get a route beyond this number. */
-  MAX_ROUTES = NEAP_SEEDS_MAX + NEAP_NONMEMBERS_MAX + NEAP_MEMBERS_MAX,
+  MAX_ROUTES = NEAP_SEEDS_MAX + NEAP_FORMER_MEMBERS_MAX + NEAP_NONMEMBERS_MAX + NEAP_MEMBERS_MAX,
   /* Routes whose connection a non-member has opened. Beyond this, the longest unused is closed. */
   MAX_ACCEPTED_NONMEMBERS = 256,
   FRAME_COST = 96,       /* Bytes charged to the queue for each frame, apart from its packet. */
@@ -24,6 +24,9 @@ enum {
  * of discovery and of verify_suspect. */
 #define MIN_BACKOFF NEAP_MS(10)
 #define MAX_BACKOFF NEAP_MS(640)
+/* The time for a connect to a seed while others wait. It lets one discovery round try all seeds,
+ * and doubles with each failure, so that a distant seed is reached in the end. */
+#define SEED_CONNECT_TIME NEAP_MS(50)
 /* Connects must fail for this long before a warning. A crashed member is excluded sooner. */
 #define WARNING_DELAY NEAP_S(3)
 
@@ -68,6 +71,7 @@ static struct tcp_route *route_to(struct tcp *tcp, const struct neap_addr *addr)
   NEAP_ASSERT(r);
   r->addr = *addr;
   neap_link_init(&r->dirty);
+  neap_link_init(&r->queued);
   neap_link_insert_before(&tcp->routes, &r->link);
   neap_timer_init_background(&tcp->t.layer, &r->retry_timer, on_retry_timer);
   tcp->route_count++;
@@ -89,6 +93,7 @@ static void route_free(struct tcp *tcp, struct tcp_route *r)
   while (r->end) pop_frame(tcp, r);
   neap_timer_stop(&r->retry_timer);
   neap_link_remove(&r->dirty);
+  neap_link_remove(&r->queued);
   neap_link_remove(&r->link);
   *find_link(tcp, &r->addr) = r->next;
   tcp->route_count--;
@@ -237,15 +242,65 @@ void tcp_free_routes(struct tcp *tcp)
   }
 }
 
-/* ---- Choosing the connection ---- */
+/* ---- Connecting ---- */
+
+/* True if a member is likely to listen at the address of `r`, which is then no mere seed. */
+static bool expects_member(const struct tcp *tcp, const struct tcp_route *r)
+{
+  const struct neap_addr_entry *p;
+  if (r->error) return tcp_member_at(tcp, &r->addr);
+  neap_each_peer (&tcp->t.layer, p)
+    if (p->known && neap_addr_equal(&p->physical_addr, &r->addr)) return true;
+  return false;
+}
+
+static void connect_or_queue(struct tcp *tcp, struct tcp_route *r)
+{
+  if (expects_member(tcp, r))
+    tcp_connect(tcp, r);
+  else if (neap_list_empty(&r->queued))
+    neap_link_insert_before(&tcp->connect_queue, &r->queued);
+}
+
+/* Starts the connects from the queue for which there is room. */
+static void serve_connect_queue(struct tcp *tcp)
+{
+  while (!neap_list_empty(&tcp->connect_queue) && tcp->seed_connect_count < TCP_MAX_SEED_CONNECTS) {
+    struct tcp_route *r = NEAP_CONTAINER_OF(tcp->connect_queue.next, struct tcp_route, queued);
+    neap_link_remove(&r->queued);
+    tcp_connect(tcp, r);
+    if (!r->active) continue;
+    neap_link_insert_before(&tcp->seed_connects, &r->active->link);
+    tcp->seed_connect_count++;
+    if (has_foreground_frame(r)) neap_timer_promote(&r->active->timer);
+  }
+  if (!neap_list_empty(&tcp->connect_queue))
+    neap_timer_reduce(&tcp->t.layer, &tcp->queue_timer, SEED_CONNECT_TIME);
+}
+
+void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct tcp *tcp = (struct tcp *)layer;
+  (void)timer;
+  if (neap_list_empty(&tcp->connect_queue)) return;
+  for (struct neap_link *l = tcp->seed_connects.next, *next; l != &tcp->seed_connects; l = next) {
+    struct tcp_connection *c = NEAP_CONTAINER_OF(l, struct tcp_connection, link);
+    next = l->next;
+    uint64_t limit = SEED_CONNECT_TIME << neap_min(c->route->failures, 16);
+    if (neap_now(layer) - c->opened_at >= limit && !tcp_member_at(tcp, &c->addr))
+      tcp_fail_connect(tcp, c, ETIMEDOUT);
+  }
+  serve_connect_queue(tcp);
+}
 
 static void flush_route(struct tcp *tcp, struct tcp_route *r)
 {
   uint64_t now = neap_now(&tcp->t.layer);
   if (!r->end) return;
-  if (!r->active && now >= r->retry_at) tcp_connect(tcp, r);
+  if (!r->active && now >= r->retry_at) connect_or_queue(tcp, r);
   while (r->end && is_writable(r)) write_frames(tcp, r);
-  if (!r->end || (r->active && r->active->state == TCP_ESTABLISHED)) return;
+  if (!r->end || !neap_list_empty(&r->queued)) return;
+  if (r->active && r->active->state == TCP_ESTABLISHED) return;
   if (!r->active) neap_timer_reduce(&tcp->t.layer, &r->retry_timer, r->retry_at - now);
   if (has_foreground_frame(r)) neap_timer_promote(r->active ? &r->active->timer : &r->retry_timer);
 }
@@ -260,7 +315,10 @@ void tcp_flush(struct neap_transport *t)
     neap_link_remove(&r->dirty);
     flush_route(tcp, r);
   }
+  serve_connect_queue(tcp);
 }
+
+/* ---- Choosing the connection ---- */
 
 /* True if `r` keeps its active connection although the other side has just opened `c`. */
 static bool keeps_active(
@@ -287,6 +345,7 @@ void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connect
   if (r->active) set_spare(tcp, r, r->active);
   r->active = c;
   c->route = r;
+  neap_link_remove(&r->queued);
 }
 
 /* Tells the member at the other end of the active connection that its advertised address is
@@ -341,6 +400,13 @@ bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
   mark_dirty(tcp, r);
   limit_accepted_nonmembers(tcp, r);
   return true;
+}
+
+void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r)
+{
+  uint64_t silent_for = neap_now(&tcp->t.layer) - r->active->valid_packet_at;
+  if (!r->active->outgoing && silent_for >= tcp->connect_timeout)
+    tcp_close_connection(tcp, r->active);
 }
 
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
@@ -406,6 +472,7 @@ void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error
 {
   if (!r->error) r->failing_since = neap_now(&tcp->t.layer);
   r->error = error;
+  neap_link_remove(&r->queued);
   tcp->connect_failures++;
   back_off(tcp, r);
   tcp->dropped_unreachable += r->end - r->first;
@@ -420,7 +487,7 @@ void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error
 static const char *state_of(const struct tcp_route *r)
 {
   if (r->error) return "unreachable";
-  if (!r->active) return "closed";
+  if (!r->active) return neap_list_empty(&r->queued) ? "closed" : "connecting";
   return r->active->state == TCP_CONNECTING ? "connecting" : "connected";
 }
 
@@ -463,9 +530,12 @@ void tcp_check_routes(const struct tcp *tcp)
     NEAP_ASSERT(!r->written || (r->active && r->end));
     NEAP_ASSERT(!r->active || (r->active->route == r && r->active->state != TCP_UNIDENTIFIED));
     NEAP_ASSERT(!r->spare || (r->active && r->spare->route == r && r->spare->timer.armed));
-    bool is_waiting = r->active ? !is_writable(r) : r->retry_timer.armed;
+    bool is_queued = !neap_list_empty(&r->queued);
+    NEAP_ASSERT(!is_queued || (!r->active && r->end && tcp->queue_timer.armed));
+    bool is_waiting = r->active ? !is_writable(r) : r->retry_timer.armed || is_queued;
     NEAP_ASSERT(!r->end || is_waiting || !neap_list_empty(&r->dirty));
   }
   NEAP_ASSERT(bytes == tcp->queued_bytes && connections == tcp->open_connections);
   NEAP_ASSERT(tcp->unidentified_connections <= TCP_MAX_UNIDENTIFIED);
+  NEAP_ASSERT(tcp->seed_connect_count <= TCP_MAX_SEED_CONNECTS);
 }

@@ -43,7 +43,9 @@ enum {
   /* Number of packets that can be reassembled from segments at once, in at most 4 MB. All senders
    * share these slots, so one can evict the incomplete packet of another. */
   NEAP_SEGMENT_SLOTS = 61,
-  NEAP_SEEDS_MAX = 2048, /* Number of seeds that are remembered; see fanout.c. */
+  /* Numbers of seeds that are remembered from discovery layers and from views; see fanout.c. */
+  NEAP_SEEDS_MAX = 2048,
+  NEAP_FORMER_MEMBERS_MAX = 64,
 };
 
 /* An outgoing packet under construction. It collects the messages for one destination. */
@@ -111,6 +113,11 @@ struct neap_mismatch {
 struct neap_seed {
   struct neap_addr addr;
   uint64_t expires_at;
+};
+
+struct neap_seed_table {
+  struct neap_seed *seeds; /* Owned. Some may have expired. */
+  uint32_t count, capacity;
 };
 
 /* Per-member state: an entry of the address cache. */
@@ -204,9 +211,9 @@ struct neap_transport {
   uint8_t mcast_hdr[NEAP_PACKET_MIN], ucast_hdr[NEAP_PACKET_MIN];
   uint32_t mcast_hdr_len, ucast_hdr_len;
   struct neap_view *fan_out_view; /* Owned, or NULL. The members that receive multicasts. */
-  struct neap_seed *seeds;        /* Owned. */
   struct neap_addr *destinations; /* Owned. Scratch space for the destinations of a multicast. */
-  uint32_t seed_count, seed_capacity, destination_capacity;
+  uint32_t destination_capacity;
+  struct neap_seed_table seeds, former_members;
   struct neap_timer reaper;      /* Evicts unused entries from the address cache. */
   struct neap_timer relay_timer; /* Relays refusals to the other members on this host. */
 };

@@ -73,6 +73,25 @@ describe("udp without IP multicast", function()
     assert.equal(0, #ann.udp:list_seeds())
   end)
 
+  it("remembers the latest former members, which displace no configured seed", function()
+    local seeds, sim = { ALL[1] }, neap.sim {}
+    for port = 2, 2048 do seeds[port] = "10.9.9.9:" .. port end
+    local ann = sim:join("chat", { stack = unicast_stack(seeds, "1h"), name = "ann" })
+    sim:run "3s"
+    for n = 2, 71 do
+      local client = sim:join("chat", { stack = unicast_stack { ALL[1] }, name = "client" .. n })
+      sim:run "200ms"
+      sim:spawn(function() assert(client:leave()) end)
+      sim:run "200ms"
+    end
+    local expected = { unpack(seeds, 2) }
+    for n = 8, 71 do table.insert(expected, ("10.0.0.%d:7800"):format(n)) end
+    local listed = { unpack(ann.udp:list_seeds()) }
+    table.sort(expected)
+    table.sort(listed)
+    assert.same(expected, listed)
+  end)
+
   it("keeps a bounded number of seeds", function()
     local seeds, sim = {}, neap.sim {}
     for port = 1, 3000 do seeds[port] = "10.9.9.9:" .. port end
