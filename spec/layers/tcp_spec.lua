@@ -404,8 +404,8 @@ describe("an unidentified tcp connection", function()
       local eve, connections = tcp_peer.new(group.sim, "eve"), {}
       group.sim:partition({ "ann" }, { "bob" })
       group:run("3min"):agree { "ann" }
-      group.sim:heal()
-      for _ = 1, 60 do
+      for round = 1, 70 do
+        if round == 10 then group.sim:heal() end
         table.insert(connections, eve:connect(ANN, greeting(BOB)))
         table.insert(connections, eve:connect(BOB, greeting(ANN)))
         group:run "500ms"
