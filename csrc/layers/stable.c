@@ -214,11 +214,6 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Number of multicast bytes received or sent after which this member sends a stability "
            "vote (STABLE gossip) ahead of the periodic one. 0 disables this. A change does not "
            "reset the byte count."},
-  {NEAP_PARAM, "filler_rate", AT(filler_rate), "bytes", 8000000, 1000, 10000000000,
-    .live = NEAP_NOW,
-    .doc = "Maximum number of bytes per second that a blocked sender multicasts to make JGroups "
-           "members vote. Without IP multicast, each member's copy counts. Keep it below the "
-           "capacity of the slowest link; the default suits 100 Mbit/s."},
   {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_MS(20), NEAP_MS(1), NEAP_S(10),
     .live = NEAP_NOW,
     .doc = "Rate limit for this member's stability votes (STABLE gossip). Votes are spaced by "
@@ -233,6 +228,11 @@ static const struct neap_attr stable_attrs[] = {
     NEAP_S(86400), .live = NEAP_NOW,
     .doc = "Time after which stability rounds resume, with a warning, if a layer or the `suspend` "
            "operation suspended them without a duration. A change applies to later suspensions."},
+  {NEAP_PARAM, "filler_rate", AT(filler_rate), "bytes", 8000000, 1000, 10000000000,
+    .live = NEAP_NOW,
+    .doc = "Maximum number of bytes per second that a blocked sender multicasts to make JGroups "
+           "members vote. Without IP multicast, each member's copy counts. Keep it below the "
+           "capacity of the slowest link; the default suits 100 Mbit/s."},
   {NEAP_GAUGE, "bytes_since_vote", AT(bytes_since_vote), "bytes",
     .doc = "Number of multicast bytes received or sent since this member's last stability vote. "
            "It votes again when this reaches the `max_bytes` parameter."},
