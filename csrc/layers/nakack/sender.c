@@ -527,6 +527,8 @@ void nakack_purge(struct nakack *n)
   n->sender.released.bytes += bytes;
   n->sender.released.messages += messages;
   n->stats.highest_purged = w->low;
+  /* A purge counts as this member's own ack, so a joiner's digest cannot start before it. */
+  n->own->highest_published = neap_max(n->own->highest_published, to);
   /* If sends are still close to blocking, more acks are needed. The purge shows that the receivers
    * are responding, so reset the backoff of the announcements that ask them for acks. */
   if (near_send_limit(n)) n->announce.count = 0;
