@@ -210,7 +210,7 @@ static void open_recv(struct unicast *u, struct peer *p, const struct window_sta
   in->conn = start->conn;
   in->base = start->base;
   in->open = true;
-  in->highest_known = in->highest_requested = in->highest_acked = low;
+  in->highest_known = in->highest_dropped = in->highest_requested = in->highest_acked = low;
   in->bytes_since_ack = in->backoff = in->rtt_seqno = in->ack_at_seqno = 0;
   in->last_used = neap_now(&u->layer);
   neap_window_init(&in->window, low, NEAP_UNI_SEQNOS);

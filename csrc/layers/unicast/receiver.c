@@ -84,6 +84,9 @@ static bool reject_out_of_window(
                                               in->window.bytes + m->len <= 2 * u->max_bytes);
   if (fits && neap_receipts_can_track(in->receipts, seqno)) return false;
   u->dropped_out_of_window++;
+  /* The limit keeps a forged seqno from causing NAKs for the rest of the connection. */
+  if (seqno - in->window.hd < NEAP_RECEIPTS_SPAN && neap_seqno_after(seqno, in->highest_dropped))
+    in->highest_dropped = seqno;
   if (neap_seqno_after(seqno, max_seqno)) seqno = max_seqno;
   if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
   return true;
@@ -269,6 +272,8 @@ static uint64_t nak_retry_interval(const struct unicast *u, const struct peer *p
 void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
+  if (in->highest_known == in->window.hd && neap_seqno_after(in->highest_dropped, in->window.hd))
+    in->highest_known += neap_min(in->highest_dropped - in->window.hd, 2 * u->window_messages);
   if (!neap_seqno_after(in->highest_known, in->window.hd)) {
     neap_timer_stop(&in->nak_timer);
     neap_timer_stop(&in->nak_retry_timer);

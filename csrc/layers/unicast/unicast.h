@@ -171,6 +171,9 @@ struct recv_conn {
   /* Highest seqno that the peer is known to have sent. It includes messages that this member had to
    * drop, so that NAKs request them again. */
   uint64_t highest_known;
+  /* Highest seqno that was dropped for being too far ahead. highest_known follows it as the window
+   * advances. */
+  uint64_t highest_dropped;
   /* Missing messages up to this seqno are requested again by nak_retry_timer. Missing messages
    * above it still await their first NAK, which nak_timer sends. */
   uint64_t highest_requested;

@@ -190,6 +190,17 @@ describe("unicast", function()
     assert.is_true(dropped > 0)
   end)
 
+  it("requests the rest of a burst that exceeded its window without waiting", function()
+    local g = pair { latency = "10ms", with = { unicast = { congestion = "off" } } }
+    g.ann:send("0", { to = "bob" })
+    g.sim:settle()
+    g.bob.stack.unicast.window_messages = 8
+    g.sim:drop { from = "ann", to = "bob", body = "1", times = 1 }
+    for i = 1, 320 do assert(g.ann:send(tostring(i), { to = "bob" })) end
+    g.sim:run "600ms" -- Twenty round trips for 16 messages each, and a margin.
+    assert.equal("0 " .. group.sequence(320), g:received "bob")
+  end)
+
   it("passes unreliable messages through without retransmitting them", function()
     local g = pair { loss = 0.5, with = { unicast = { window_bytes = "5KB" } } }
     for _ = 1, 200 do
