@@ -217,7 +217,9 @@ function Scenario:on_message(name, message)
   self:count "messages delivered"
   if has.stalled_callbacks and rng:chance(0.002) then self:sleep(rng:between(1000, 6000)) end
   if has.slow_callbacks and rng:chance(0.05) then self:sleep(rng:pick { 0, 5, 40, 200 }) end
-  if has.from_callbacks and self.echoes > 0 and rng:chance(0.1) then
+  -- The member may have restarted while this callback slept.
+  if has.from_callbacks and self.echoes > 0 and rng:chance(0.1)
+    and self.channels[name] == channel then
     self.echoes = self.echoes - 1
     self:echo(name)
   end
