@@ -367,7 +367,7 @@ static const struct layout layouts[] = {
   FIELD(neap_event, answered, "bool answered")
   FIELD(neap_event, unhandled, "bool unhandled")
   FIELD(neap_event, origin, "struct neap_layer *origin")
-  FIELD(neap_event, payload, "uint8_t payload[208]")
+  FIELD(neap_event, payload, "uint8_t payload[368]")
 
   BEGIN(neap_event_field)
   FIELD(neap_event_field, name, "const char *name")
@@ -412,7 +412,7 @@ static const struct layout layouts[] = {
 };
 /* clang-format on */
 
-_Static_assert(NEAP_NAME_MAX == 64 && NEAP_EVENT_MAX_PAYLOAD == 208 && NEAP_LAYER_HEADERS == 6 &&
+_Static_assert(NEAP_NAME_MAX == 64 && NEAP_EVENT_MAX_PAYLOAD == 368 && NEAP_LAYER_HEADERS == 6 &&
                  NEAP_BIND_TIMERS == 8 && NEAP_BIND_ATTRS == 32,
   "update the array sizes in the FFI declarations above");
 

@@ -43,7 +43,7 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
   l->failed = true;
   snprintf(
     l->error, sizeof l->error, "%.*s", (int)strcspn(text ? text : "", "\n"), text ? text : "");
-  snprintf(event.warning.text, sizeof event.warning.text, "%s: %.120s", l->layer.name,
+  snprintf(event.warning.text, sizeof event.warning.text, "%s: %.250s", l->layer.name,
     text ? l->error : "error");
   /* A layer that fails to open is not inserted, and the stack continues without it. */
   if (l->layer.inserted && !l->layer.open) {

@@ -82,7 +82,7 @@ static void reopen(struct neap_layer *layer, struct neap_timer *timer)
   }
   struct neap_event event = NEAP_EVENT(warning);
   snprintf(
-    event.warning.text, sizeof event.warning.text, "rejoin failed, will retry: %.120s", error.text);
+    event.warning.text, sizeof event.warning.text, "rejoin failed, will retry: %.280s", error.text);
   neap_delivery_add_event(channel, &event);
   channel->reopen_backoff =
     channel->reopen_backoff ? channel->reopen_backoff * 2 : REOPEN_BACKOFF_MIN;

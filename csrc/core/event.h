@@ -84,8 +84,8 @@ static inline bool neap_member_list_contains(
 /* ---- Event definitions ---- */
 
 enum {
-  NEAP_EVENT_TEXT = 160,           /* Size of a text field, including the terminating NUL. */
-  NEAP_EVENT_MAX_PAYLOAD = 208,    /* Bytes; enough for one text field and six numbers. */
+  NEAP_EVENT_TEXT = 320,           /* Size of a text field, including the terminating NUL. */
+  NEAP_EVENT_MAX_PAYLOAD = 368,    /* Bytes; enough for one text field and six numbers. */
   NEAP_EVENT_MAX_NAME = 31,        /* Characters in the name of an event or a field. */
   NEAP_EVENT_MAX_REGISTERED = 256, /* Kinds that neap_event_register can add per process. */
 };

@@ -274,7 +274,7 @@ void gms_clear_joiners(struct gms *g)
 
 static void reject_join(struct gms *g, struct neap_peer *to, const char *reason)
 {
-  uint8_t bytes[256];
+  uint8_t bytes[2 * NEAP_EVENT_TEXT];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_join_refused(&w, reason);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB, NEAP_GMS_JOIN_RSP, NULL);

@@ -128,6 +128,7 @@ describe("a member with a wrong external address", function()
       assert.matches("cannot reach cho at its advertised address 192.0.2.7:7800", warnings.ann[1])
       assert.equal(1, #warnings.cho)
       assert.matches("at 192.0.2.7:7800, and gets its packets from 10.0.0.3:", warnings.cho[1])
+      assert.matches("set external_addr and external_port$", warnings.cho[1])
       assert.matches("cho cannot be reached at", tostring(why.not_joined(g.cho)))
     end))
   end
