@@ -181,14 +181,15 @@ static void finish_packet(struct sim *sim, struct packet *packet, const struct d
   packet->modified = true;
 }
 
-static void schedule_separately(struct rewrite *s, uint64_t by)
+static void schedule_separately(struct rewrite *s, const struct rule *rule)
 {
   struct packet alone = *s->packet;
+  alone.duplicate |= rule->action == NEAP_RULE_DUPLICATE;
   struct neap_slab *slab = neap_slab_new(&s->sim->world, s->packet->len);
   struct neap_writer w = slab_writer(slab, &s->decoder);
   neap_write_bytes(&w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
   finish_packet(s->sim, &alone, &s->decoder, slab, w.at, 1);
-  neap_sim_schedule(s->sim, &alone, s->to, s->at + by);
+  neap_sim_schedule(s->sim, &alone, s->to, s->at + rule->rule.by);
   neap_slab_free(&s->sim->world, alone.slab);
   s->split_off = true;
 }
@@ -209,7 +210,7 @@ static void apply_to_message(struct rewrite *s, const struct neap_msg *m)
   const struct rule *rule = fire_rule(s->sim, s->packet->from, s->to->host, m);
   if (rule && rule->action == NEAP_RULE_DELAY) s->sim->counts.delayed++;
   if (rule && rule->action == NEAP_RULE_DUPLICATE) s->sim->counts.duplicated++;
-  if (rule && rule->action != NEAP_RULE_DROP) schedule_separately(s, rule->rule.by);
+  if (rule && rule->action != NEAP_RULE_DROP) schedule_separately(s, rule);
   if (rule && rule->action != NEAP_RULE_DUPLICATE) {
     begin_rewrite(s);
   } else if (s->slab) {

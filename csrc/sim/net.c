@@ -437,17 +437,18 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
 void neap_sim_receive_frame(struct sim *sim, struct packet packet, struct port *port, uint64_t sent)
 {
   enum rule_verdict verdict = VERDICT_FORWARD;
+  uint64_t logged = sim->logged;
   sim->counts.sent++;
   check_sealed(&packet, port->port.layer);
   if (sim->active_rules)
     verdict = neap_sim_apply_rules(sim, &packet, port->endpoint, sim->world.now);
   if (verdict == VERDICT_DROPPED) drop_packet(sim, &packet, port->host, NEAP_LOST_RULE);
+  if (verdict == VERDICT_FORWARD && sim->log)
+    neap_sim_log_add(sim, &packet, port->host, NEAP_ARRIVES, sim->world.now);
+  /* This includes the entries for what the rules have dropped, delayed or duplicated. */
+  for (; logged < sim->logged; logged++) sim->log[logged % sim->log_size].sent = sent;
   if (verdict != VERDICT_FORWARD) return;
   sim->counts.arrived++;
-  if (sim->log) {
-    uint64_t id = neap_sim_log_add(sim, &packet, port->host, NEAP_ARRIVES, sim->world.now);
-    sim->log[(id - 1) % sim->log_size].sent = sent;
-  }
   if (neap_sim_tracing_packets(sim))
     neap_trace_packet(&sim->world,
       &(struct neap_trace_packet){NEAP_TRACE_ARRIVED, port->host->name, packet.from->name,

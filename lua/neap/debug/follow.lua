@@ -195,7 +195,7 @@ end
 -- from `packet`. The packet log does not record such removals. They are detected by comparing with
 -- the other members' copies of the packet, which still contain the multicast.
 local function add_rule_drops(self, packet)
-  if not packet.modified or self.target.to then return end
+  if not packet.modified or packet.duplicate or self.target.to then return end
   for seqno = self.first, self.last do
     local destinations = self.destinations[transmission_key(packet, seqno)]
     if destinations and not destinations[packet.to] then

@@ -43,6 +43,22 @@ local function is_merge_step(packet)
   return false
 end
 
+-- Adds `packet` to the list for its multicast, or starts a list. The lists stay in the order of
+-- sending, although the frames of tcp are logged when they arrive.
+local function add_to_group(groups, packet)
+  local last = #groups
+  while groups[last] and groups[last][1].sent > packet.sent do last = last - 1 end
+  for index = last, 1, -1 do
+    local first = groups[index][1]
+    if not first.duplicate and packets.is_same_multicast(first, packet) then
+      return table.insert(groups[index], packet)
+    end
+    -- Only duplicates and changed copies come between the copies of a multicast.
+    if first.sent ~= packet.sent or not (first.duplicate or first.modified) then break end
+  end
+  table.insert(groups, last + 1, { packet })
+end
+
 -- Selects the entries of the packet log that match `options`. Returns one list per sent packet,
 -- holding the log entries for all of its receivers.
 local function group_packets(log, options)
@@ -51,14 +67,7 @@ local function group_packets(log, options)
     local matches = (options.background or not packet.background or is_merge_step(packet))
       and (not options.member or packet.from == options.member or packet.to == options.member)
       and (not options.layer or packet.text:find(options.layer, 1, true))
-    if matches then
-      local last = groups[#groups]
-      if last and packets.is_same_multicast(last[1], packet) then
-        last[#last + 1] = packet
-      else
-        groups[#groups + 1] = { packet }
-      end
-    end
+    if matches then add_to_group(groups, packet) end
   end
   return groups
 end
@@ -201,12 +210,21 @@ local function payload_label(packet, log)
   end
 end
 
+-- Over tcp, the copies of a multicast are not marked as such. They have the same messages.
+local function is_copy(other, packet)
+  if other.multicast or packet.multicast then return other.multicast end
+  for _, part in ipairs(other.summaries) do
+    if packet.summaries[1] and part.text == packet.summaries[1].text then return true end
+  end
+  return false
+end
+
 -- Names the messages that a fault rule removed, by comparing with an intact copy of the multicast.
 local function describe_removed(packet, log)
   local present, missing = {}, {}
   for _, part in ipairs(packet.summaries) do present[part.text] = true end
   for _, other in ipairs(log) do
-    if other.sent == packet.sent and other.from == packet.from and other.multicast
+    if other.sent == packet.sent and other.from == packet.from and is_copy(other, packet)
       and not other.modified and other.to ~= packet.to then
       for _, part in ipairs(other.summaries) do
         if not present[part.text] then
@@ -226,9 +244,9 @@ local function remark(packet, median, log)
   if packet.lost then return packet.lost end
   local late = packet.arrives and packet.arrives - packet.sent > median * LATE_FACTOR
   local arrival = late and ("arrives at %.1f"):format(packet.arrives / 1e6)
+  if packet.duplicate then return late and "duplicate, " .. arrival or "duplicate" end
   if packet.modified and late then return "delayed by a rule, " .. arrival end
   if packet.modified then return describe_removed(packet, log) end
-  if packet.duplicate then return late and "duplicate, " .. arrival or "duplicate" end
   return arrival
 end
 

@@ -642,7 +642,7 @@ end
 ---@field summaries table[] one per message, each with a description in `text`
 ---@field multicast boolean
 ---@field background boolean true for periodic traffic such as heartbeats
----@field duplicate boolean true for an extra copy made by the network
+---@field duplicate boolean true for an extra copy made by the network or by a rule
 ---@field modified boolean true if a fault rule changed the packet
 
 --- Returns the most recent packets, oldest first. The option `log` of neap.sim sets how many.

@@ -226,8 +226,9 @@ function payload.kind(message)
   for _, header in ipairs(message.headers) do
     if header.class == C.NEAP_PING_CLASS then return "records" end
     if header.class == C.NEAP_GMS_CLASS then
-      -- The only unreliable gms message with a body is filler.
-      if bit.band(message.flags, C.NEAP_NO_RELIABILITY) ~= 0 then return nil end
+      -- An unreliable request for the view is filler.
+      local is_unreliable = bit.band(message.flags, C.NEAP_NO_RELIABILITY) ~= 0
+      if is_unreliable and header.fields.type == C.NEAP_GMS_GET_VIEW then return nil end
       return #message.body > 0 and gms_kinds[header.fields.type] or nil
     end
     if header.class == C.NEAP_MERGE_CLASS and #message.body > 0 then return "view_rsp" end
