@@ -1,12 +1,13 @@
 -- Help texts for `neap help` and the REPL.
 --
 -- A topic can name a layer, a guarantee, a stack, an attribute, an operation or a part of the Lua
--- API. Everything with that name is shown. If nothing has the name, the text of the API
--- documentation is searched instead.
+-- API. Everything with that name is shown. If nothing has the name, it may be that of an event.
+-- Otherwise the text of the API documentation is searched.
 
 local aliases = require "neap.base.aliases"
 local api = require "neap.doc.api"
 local attribute = require "neap.runtime.attribute"
+local events = require "neap.runtime.events"
 local format = require "neap.base.format"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
@@ -89,6 +90,17 @@ local function describe_stack(name)
     description.summary, table.concat(layers, " "), name)
 end
 
+-- Returns the help text of the event `name`, or nil if it is unknown.
+local function describe_event(name, width)
+  local event, rows = events.describe(name), {}
+  if not event then return nil end
+  for _, field in ipairs(event.fields) do
+    table.insert(rows, { field.name, field.type, field.doc })
+  end
+  return ("event %s - %s\nDirection: %s.%s"):format(name, event.doc, event.direction,
+    rows[1] and "\n\n" .. format.columns(rows, width) or "")
+end
+
 local function overview(width)
   local function list(items)
     local rows = {}
@@ -128,6 +140,7 @@ local function describe_topic(topic, width, names_only, other_topics)
   add(describe_stack(topic))
   for _, layer in ipairs(layers) do add(describe_member(layer, topic)) end
   add(api.describe(topic, width))
+  if #texts == 0 then add(describe_event(topic, width)) end
   if #texts == 0 and not names_only then add(api.search(name, width)) end
   if #texts > 0 then return table.concat(texts, "\n\n") end
   local known = add_names(add_names({}, layers), guarantees)

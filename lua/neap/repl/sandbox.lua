@@ -14,7 +14,7 @@ local keys = require "neap.base.keys"
 
 local LIBRARIES = { "string", "table", "math", "bit", "coroutine", "os", "io", "debug" }
 local READONLY_LIBRARIES = { "string", "table", "math", "bit", "coroutine" }
-local BASE_FUNCTIONS = { "assert", "error", "ipairs", "next", "pairs", "pcall", "rawequal",
+local BASE_FUNCTIONS = { "error", "ipairs", "next", "pairs", "pcall", "rawequal",
   "rawget", "select", "tonumber", "tostring", "type", "unpack", "xpcall", "setmetatable",
   "rawset", "_VERSION" }
 
@@ -151,6 +151,11 @@ return function(session)
     lib[name] = keys.copy(_G[name])
   end
   for _, name in ipairs(BASE_FUNCTIONS) do lib[name] = _G[name] end
+  -- The standard assert would show only the code of a failure, without its detail.
+  function lib.assert(...)
+    local _, code, detail = ...
+    return (type(code) == "string" and detail ~= nil and api.assert or assert)(...)
+  end
   add_output(lib, session)
   guard_xpcall(lib)
   add_loaders(lib, function() return session.env end)

@@ -187,12 +187,27 @@ end
 
 -- ---- Compilation --------------------------------------------------------------------------------
 
+-- Compiles valid statements so that they return the results of the call after their last
+-- semicolon. Returns nil if there is no such call.
+local function compile_chain(text, env)
+  for at in text:gmatch "();" do
+    local head, tail = text:sub(1, at), text:sub(at + 1)
+    -- The head does not compile if the semicolon is within a string or a block.
+    if tail:find "%S" and load("return " .. tail) and load(head) then
+      return load(head .. " return " .. tail, "=prompt", "t", env)
+    end
+  end
+end
+
 -- Compiles `text` as an expression or, failing that, as statements. Returns the function, or nil
 -- and the syntax error, or nil and "more" if the input is incomplete.
 local function compile(text, env)
   local chunk, expression_err = load("return " .. text .. "\n", "=prompt", "t", env)
   local err
-  if not chunk then chunk, err = load(text, "=prompt", "t", env) end
+  if not chunk then
+    chunk, err = load(text, "=prompt", "t", env)
+    chunk = chunk and compile_chain(text, env) or chunk
+  end
   if not chunk and expression_err:find "near '<eof>'$" then err = expression_err end
   if chunk then
     -- JIT-compiled code cannot be interrupted, so disable compilation for this chunk. Disabling it
@@ -273,7 +288,8 @@ local function print_outcome(self, text, outcome)
     self.print("nil" .. hint_for(self, text:match "([%w_]+)$"))
   elseif outcome.n > 1 then
     local values = { n = outcome.n - 1 }
-    local is_call = load(text) ~= nil and load("return " .. text) ~= nil
+    local is_call = load(text) ~= nil
+      and (load("return " .. text) ~= nil or not text:find "%f[%w_]return%f[^%w_]")
     -- Drop trailing nils, so that a call returning `true, nil, nil` prints just "true".
     while is_call and values.n > 1 and outcome[values.n + 1] == nil do
       values.n = values.n - 1

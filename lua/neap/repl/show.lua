@@ -20,7 +20,7 @@ local LIMITS = {
   keys = 2000, -- keys read and sorted per table; further keys are not shown
   values = 1000, -- values shown in total
   bytes = 4000, -- bytes shown of a quoted string
-  text = 20000, -- bytes shown of a string that is not inside a table
+  text = 30000, -- bytes shown of a string outside a table; enough for the longest help text
 }
 local UNLIMITED = { depth = math.huge, width = 80, entries = math.huge, keys = math.huge,
   values = math.huge, bytes = math.huge, text = math.huge }

@@ -32,6 +32,10 @@ describe("neap help", function()
     has(neap "help view", "Provided by: gms")
   end)
 
+  it("describes an event", function()
+    has(neap "help add_seed", "event add_seed - Gives the transport", "lifetime")
+  end)
+
   it("describes an attribute of several layers, a stack and a command", function()
     local text = neap "help gap_delay"
     has(text, "nakack.gap_delay - ")

@@ -9,12 +9,65 @@ local guide = require "neap.repl.guide"
 local has = require("support.expect").has
 local reference = require "neap.doc.reference"
 local repl_session = require "support.repl_session"
+local session = require "neap.repl.session"
 local commands = require "neap.repl.commands"
 
 local function completions(t, text)
   local found = complete.at(t.session, text)
   return found and table.concat(found.words, " ") or ""
 end
+
+describe("input", function()
+  it("prints the results of the call after its last semicolon", function()
+    local t = repl_session.new { "ann" }
+    assert.equal("nothing is stuck", t:eval 'run "1s"; x = ";"; why()')
+    assert.equal("", t:eval 'x = "a; b"')
+    has(t:eval "x", "a; b")
+    assert.equal("", t:eval "for _ = 1, 2 do x = 1; why() end")
+    t:close()
+  end)
+
+  it("shows the detail of a failure that it asserts", function()
+    local t = repl_session.new { "ann" }
+    has(t:eval 'assert(nil, "refused", "bob lacks the key")', "refused: bob lacks the key")
+    assert.is_true(t:failed())
+    has(t:eval "assert(false)", "assertion failed!")
+    t:close()
+  end)
+end)
+
+describe("a fault command without its layer", function()
+  for stack, below in pairs { lan = "udp", tcp = "tcp", secure_tcp = "encrypt" } do
+    it("says where the layer goes on the stack " .. stack, function()
+      local t = repl_session.new({ "bob" }, { stack = stack })
+      -- Without `sim`, the session treats the members as real.
+      t.session = session.new { world = t.sim.world,
+        print = function(text) table.insert(t.out, text) end }
+      commands.register(t.session)
+      has(t:eval "drop {}", ('bob.stack:insert("drop", { above = "%s" })'):format(below))
+      t:close()
+    end)
+  end
+end)
+
+describe("ladder", function()
+  for _, stack in ipairs { "lan", "secure", "tcp", "secure_tcp" } do
+    it("names what a rule has done on the stack " .. stack, function()
+      local t = repl_session.new(nil, { stack = stack })
+      t:eval 'dupl { to = "bob", body = "d" }; ann:send "d"; run "3ms"'
+      t:eval 'drop { to = "cho", body = "y", times = 1 }; ann:send "x"; ann:send "y"; run "3ms"'
+      local text, previous = t:eval "ladder(30)", 0
+      has(text, "bob: duplicate", "cho: a rule dropped nakack msg seqno=")
+      assert.not_matches("removed", text)
+      for time, lanes in text:gmatch "\n +([%d.]+)  ([ |o<>x-]+)" do
+        assert(tonumber(time) >= previous and lanes:find "[<>x]", text)
+        previous = tonumber(time)
+      end
+      assert.is_true(previous > 0)
+      t:close()
+    end)
+  end
+end)
 
 describe("completion", function()
   it("never calls metamethods", function()

@@ -4,6 +4,7 @@
 -- delay and dupl can inject faults, by configuring the layer of the same name in each local stack
 -- that has it. One rule id then refers to the rule in all of these stacks.
 
+local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
@@ -211,9 +212,13 @@ local function live_rule(session, layer)
       end
     end
     if not hits[1] then
-      errors.raise("no stack in this process has a %s layer; add one in the stack file, as in "
-        .. "extend(\"lan\", { before(\"udp\", %s {}) }), or now, as in "
-        .. "ann.stack:insert(\"%s\", { above = \"udp\" })", layer, layer, layer)
+      local member = session.member()
+      local stack = member[PRIVATE].description.layers
+      local below = stack[#stack - 1]
+      if not below or below.class.name ~= "encrypt" then below = stack[#stack] end
+      errors.raise("no stack in this process has a %s layer; add one in the stack file, with "
+        .. "before(%q, %s {}), or now, as in %s.stack:insert(%q, { above = %q })", layer,
+        below.name, layer, member.name, layer, below.name)
     end
     table.insert(rules_of(session), { action = layer, match = options, hits = function()
       local all = 0
