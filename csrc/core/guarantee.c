@@ -413,6 +413,9 @@ static void check_sealer(struct validator *validator, unsigned at)
   if (layer->where && *layer->where) neap_text_add(&text, "%s: ", layer->where);
   neap_text_add(&text, "%s must be directly above the transport", layer->name);
   if (at + 1 < validator->count) neap_text_add(&text, ", but %s is below it", layer[1].name);
+  if (at + 1 < validator->count && !(layer[1].class->traits & NEAP_SEALS))
+    neap_text_add(&text, "; put other layers above it, with before(\"%s\", ...) or above = \"%s\"",
+      layer->name, layer->name);
   report_problem(validator, &text);
 }
 

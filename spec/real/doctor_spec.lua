@@ -115,6 +115,20 @@ describe("neap doctor #real", function()
     end))
   end)
 
+  it("reports variables that the stack ignores", on_hosts(function(host)
+    expect(1, { "problem keys NEAP_KEY_FILE is set, but the stack has no encrypt layer",
+      "tcp: 1 problem" }, host:doctor("tcp", "env NEAP_KEY_FILE=group.key"))
+    expect(1, { "warning seeds NEAP_HOSTS is set", "use the stack secure_tcp, or unset it" },
+      host:doctor("secure", "env NEAP_HOSTS=db1"))
+    expect(0, { "warning interface NEAP_INTERFACE is set, but the stack does not use it" },
+      host:doctor(host:stack 'udp { interface = "eth0" }', "env NEAP_INTERFACE=eht0"))
+  end))
+
+  it("shows the external address", on_hosts(function(host)
+    expect(0, { "ok interface advertised as 192.0.2.7; not checked" },
+      host:doctor(host:stack('tcp { external_addr = "192.0.2.7" }', "tcp")))
+  end))
+
   describe("checks multicast:", function()
     it("blocked on input", on_hosts(function(host)
       host:firewall("input", "udp dport 7600 drop")
@@ -228,6 +242,13 @@ describe("neap doctor #real", function()
         "ok ports TCP port 7800 is the first free one" }, host:doctor "tcp")
     end))
 
+    it("a layer that may supply its own", on_hosts(function(host, net)
+      assert(fs.write_file(net.dir .. "/mine.lua",
+        'return require("neap").layer "mine" { doc = "." }'))
+      expect(0, { "not checked: any from mine", "0 warnings" },
+        host:doctor(host:stack('before("tcpping", mine {})', "tcp")))
+    end))
+
     it("a host with or without a member, which notices nothing", on_hosts(function(host, net)
       expect(0, { "ok seeds tcpping finds 1 other host: 10.77.0.2\n",
         "so a member would start a new group" }, host:doctor("tcp", with_hosts "10.77.0.2"))
@@ -318,6 +339,13 @@ describe("neap doctor #real", function()
       host:replay "udp-drops"
       host:await_doctor("", "ok group 'gold' at 239.8.8.8:45588: JGroups, wire version 5.5.6; "
         .. "stack jgroups_udp fits; heard A (10.77.0.2:")
+    end))
+
+    it("a JGroups cluster that another stack fits", on_hosts(function(host)
+      host:replay "udp-drops"
+      host:await_doctor("jgroups_udp", "ok group 'gold'")
+      has(host:await_doctor("jgroups_udp_new", "warning group 'gold'"), "stack jgroups_udp fits",
+        "this stack cannot join it, because it lacks the group's nakack")
     end))
 
     it("a JGroups cluster that no shipped stack fits", on_hosts(function(host)

@@ -44,6 +44,21 @@ describe("encrypt on a real network #real", function()
     end
   end)
 
+  it("is missed by a member that has a key file but a plain stack", function()
+    local path = build.write("encrypt/plain.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        assert(neap.join("chat", { stack = "tcp", with = { gms = { join_timeout = "10ms" } } }))
+        neap.stop()
+      end)]])
+    local function run(file)
+      return (build.run(("NEAP_LOG=warning NEAP_KEY_FILE=%s timeout 60 %s run %s")
+        :format(file, build.neap, path)))
+    end
+    expect.has(run "group.key", "NEAP_KEY_FILE is set, but the stack has no encrypt layer")
+    assert.equal("", run "")
+  end)
+
   it("seals with the key of the file, and draws a new session at each start (E3)", function()
     local sessions = {}
     for n = 1, 2 do

@@ -140,7 +140,7 @@ describe("the README's table of guarantees", function()
       for column = 2, #heading do
         check(heading[column], row[column])
         if heading[column] == "state" then
-          for _, stack in ipairs { "tcp", "secure" } do check(stack, row[column]) end
+          for _, stack in ipairs { "tcp", "secure", "secure_tcp" } do check(stack, row[column]) end
         end
       end
     end)

@@ -181,6 +181,9 @@ function Channel.open(world, cluster, options)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.collector then world.collector:on_open(channel) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
+  if not world.is_sim and stacks.ignores_key_file(prepared.description) then
+    channel[PRIVATE].dispatcher:warn { text = stacks.KEY_FILE_IGNORED }
+  end
   return channel
 end
 

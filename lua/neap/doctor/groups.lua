@@ -91,6 +91,12 @@ local function report_named_group(exam, group)
   local text = ("'%s' at %s: %s, %s; heard %s"):format(group.name, group.at, kind, details,
     senders_text(group))
   local version = exam:get(exam.transport, "version")
+  local is_candidate = group.at == exam.group and has_jgroups and exam:layer "nakack"
+  local missing = is_candidate and missing_protocols(exam.description, group) or {}
+  if missing[1] then
+    return exam:report("warning", "group", text,
+      ("this stack cannot join it, because it lacks the group's %s"):format(list_of(missing)))
+  end
   if group.at ~= exam.group or
     minor_version(group.version or version) == minor_version(version) then
     return exam:report("ok", "group", text)
@@ -145,8 +151,8 @@ local function check_multicast(exam, listener, heard)
   local layer, is_loopback = exam.multicast_layer, netif.scope(exam.ip) == "loopback"
   if fault then
     exam:report("problem", "multicast", fault:format(exam.group),
-      ("allow UDP port %s and IGMP in this host's firewall, or use the stack tcp")
-        :format(exam.group:match "%d+$"))
+      ("allow UDP port %s and IGMP in this host's firewall, or use the stack %s")
+        :format(exam.group:match "%d+$", exam:tcp_stack()))
   elseif is_loopback then
     exam:report("ok", "multicast", exam.group .. " works within this host")
   elseif tonumber(exam:get(layer, "ip_ttl")) == 0 then
@@ -156,10 +162,11 @@ local function check_multicast(exam, listener, heard)
     exam:report("ok", "multicast", exam.group .. " works, and packets arrive from " .. remote)
   elseif not exam.interface.has_multicast then
     exam:report("warning", "multicast", exam.interface.interface .. " does not support multicast",
-      "use the stack tcp")
+      "use the stack " .. exam:tcp_stack())
   else
     exam:report("ok", "multicast", exam.group .. " works within this host, but no other host was "
-      .. "heard; if one has a member, the network may block multicast: use the stack tcp")
+      .. "heard; if one has a member, the network may block multicast: use the stack "
+      .. exam:tcp_stack())
   end
 end
 

@@ -6,6 +6,7 @@ local keys = require "neap.base.keys"
 local netif = require "neap.base.netif"
 local probe = require "neap.doctor.probe"
 local quantity = require "neap.base.quantity"
+local stack = require "neap.stack"
 
 local host = {}
 
@@ -73,6 +74,30 @@ function host.check_interface(exam)
       "give the interface an address, for example through DHCP")
   else
     exam:report("ok", "interface", text)
+  end
+  local external = exam:get(exam.transport, "external_addr")
+  if external ~= "" then
+    exam:report("ok", "interface", ("advertised as %s; not checked: the gateway must forward the "
+      .. "ports of %s and fd_sock"):format(external, exam.transport.name))
+  end
+end
+
+--- Reports the variables of the shipped stacks that are set, but have no effect on this one.
+---@param exam doctor.Exam
+function host.check_environment(exam)
+  local interface, hosts = os.getenv "NEAP_INTERFACE" or "", os.getenv "NEAP_HOSTS" or ""
+  if interface ~= "" and interface ~= exam.interface.interface and
+    interface ~= exam:get(exam.transport, "interface") then
+    exam:report("warning", "interface", "NEAP_INTERFACE is set, but the stack does not use it",
+      ("set %s.interface = env \"NEAP_INTERFACE\", or unset it"):format(exam.transport.name))
+  end
+  if hosts ~= "" and not exam:layer "tcpping" then
+    exam:report("warning", "seeds", "NEAP_HOSTS is set, but the stack has no tcpping layer",
+      ("use the stack %s, or unset it"):format(exam:tcp_stack()))
+  end
+  if stack.ignores_key_file(exam.description) then
+    exam:report("problem", "keys", stack.KEY_FILE_IGNORED,
+      "use the stack secure or secure_tcp, add encrypt to this one, or unset the variable")
   end
 end
 

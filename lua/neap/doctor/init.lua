@@ -45,6 +45,9 @@ function Exam:layer(name)
   end
 end
 
+--- Returns the name of the shipped stack to recommend where multicast does not work.
+function Exam:tcp_stack() return self:layer "encrypt" and "secure_tcp" or "tcp" end
+
 --- Returns the value of a layer's parameter as text.
 function Exam.get(_, layer, name)
   for _, attr in ipairs(reference.attributes(layer.class.class)) do
@@ -54,6 +57,7 @@ end
 
 local function run_checks(exam, duration)
   host.check_interface(exam)
+  host.check_environment(exam)
   host.check_ports(exam)
   if exam.transport.class.name == "udp" then
     host.check_mtu(exam)

@@ -57,7 +57,9 @@ function probe.open(layers)
     stack = description,
     on = {
       message = function() end,
-      warning = function(warning) table.insert(warnings, warning.text) end,
+      warning = function(warning)
+        if warning.text ~= stack.KEY_FILE_IGNORED then table.insert(warnings, warning.text) end
+      end,
     },
   })
   return channel, channel and warnings or problem

@@ -158,6 +158,10 @@ local function check_seeds(exam, source, addresses)
   for _, host in ipairs(hosts) do
     if not host.is_local then table.insert(remote, host.ip) end
   end
+  local own_layers = {} -- A layer in Lua may be a source of seeds.
+  for _, layer in ipairs(exam.description.layers) do
+    if layer.class.factory then table.insert(own_layers, layer.name) end
+  end
   local is_loopback = netif.scope(exam.ip) == "loopback"
   if is_loopback and remote[1] then
     return exam:report("problem", "seeds",
@@ -166,6 +170,9 @@ local function check_seeds(exam, source, addresses)
   elseif remote[1] then
     exam:report("ok", "seeds", ("%s finds %s"):format(source.name, count_of(#remote, "other host"))
       .. ": " .. list_of(remote))
+  elseif own_layers[1] then
+    exam:report("ok", "seeds", ("%s has no seed on another host; not checked: any from %s")
+      :format(source.name, list_of(own_layers)))
   elseif not is_loopback and source.class.name == "tcpping" then
     exam:report("warning", "seeds", "no seed is on another host",
       ("set NEAP_HOSTS for a shipped stack, or %s.initial_hosts"):format(source.name))

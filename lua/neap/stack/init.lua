@@ -164,10 +164,14 @@ end
 -- element of description.layers, or reports that it is missing.
 local function find_target(description, edit, name, problems)
   local index, layer = find_layer(description.layers, name)
-  if not index then
+  local bottom = description.layers[#description.layers]
+  if not index and (name == "udp" or name == "tcp") and bottom then
+    report(problems, edit.at, "the stack has no layer called '%s'; its transport is %s", name,
+      bottom.name)
+  elseif not index then
     report(problems, edit.at, "the stack has no layer called '%s'%s%s", name,
       suggest.nearest(name, names_of(description.layers)),
-      is_layer(edit) and "; add it with before() or after()" or "")
+      is_layer(edit) and "; add it with before() or after(), or use replace()" or "")
   end
   return index, layer
 end
@@ -610,6 +614,20 @@ function stack.prepare(source, changes)
   raise_all(problems, type(source) == "string" and "stack " .. source or "this stack")
   spec.file = description.file
   return { description = description, spec = spec, anchors = anchors }
+end
+
+--- The warning for a stack of which stack.ignores_key_file is true.
+stack.KEY_FILE_IGNORED =
+  "NEAP_KEY_FILE is set, but the stack has no encrypt layer, so its traffic is not encrypted"
+
+--- Returns true if the environment names a key file that the stack cannot use.
+---@param description neap.StackDescription
+---@return boolean
+function stack.ignores_key_file(description)
+  for _, layer in ipairs(description.layers) do
+    if layer.class.name == "encrypt" then return false end
+  end
+  return (os.getenv "NEAP_KEY_FILE" or "") ~= ""
 end
 
 --- Validates the name and parameters of one layer. Raises one error that lists all problems.

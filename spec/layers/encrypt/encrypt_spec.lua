@@ -393,6 +393,11 @@ describe("the position of encrypt", function()
     expect.has(problem(function(s)
       return s.extend("secure", { s.before("udp", s.encrypt { as = "again" }) })
     end), "but again is below it")
+    expect.has(problem(function(s) return s.extend("secure", { s.before("udp", s.drop {}) }) end),
+      'put other layers above it, with before("encrypt", ...) or above = "encrypt"')
+    local ann = group.new { stack = "secure" }.ann
+    local _, code, detail = ann.stack:insert("drop", { above = "udp" })
+    expect.has(code .. tostring(detail), 'above = "encrypt"')
   end)
 
   it("cannot be changed while running, by this member or by another", function()

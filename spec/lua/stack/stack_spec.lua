@@ -248,8 +248,11 @@ return extend("lan", {
     assert.equal("mine.lua:2: the stack has no layer called 'stabel' (did you mean 'stable'?)",
       only_problem 'return extend("lan", {\n  remove "stabel" })')
     assert.equal(
-      "mine.lua:2: the stack has no layer called 'fifo'; add it with before() or after()",
+      "mine.lua:2: the stack has no layer called 'fifo'; add it with before() or after(), or "
+        .. "use replace()",
       only_problem 'return extend("lan", {\n  fifo {} })')
+    assert.equal("mine.lua:2: the stack has no layer called 'udp'; its transport is tcp",
+      only_problem 'return extend("tcp", {\n  udp {} })')
   end)
 
   it("reports the correct line when it is a tail call", function()
