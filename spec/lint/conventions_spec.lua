@@ -29,6 +29,7 @@ local MAY_ALLOCATE = {
   ["settings/coordinator.c"] = "each queued group-wide change",
   ["stable.c"] = "each hold, and a buffer for each view",
   ["state_transfer/pause.c"] = "each batch or event that waits for a state transfer",
+  ["transport/seed_hosts.c"] = "each report on the hosts of the seeds",
   ["transport/tcp_connection.c"] = "each connection",
   ["transport/tcp_route.c"] = "each address in use",
 }

@@ -1673,6 +1673,12 @@ return {
       to = [[link->last_arrival = 0; at = out + delay > link->last_arrival ? out + delay :
         link->last_arrival;]] },
   },
+  ["csrc/layers/transport/seed_hosts.c"] = {
+    { id = 13901, specs = { "layers/transport/seed_hosts_spec" },
+      doc = "A founder warns although its seeds only refuse connections.",
+      from = "if (count && states[hosts->state].advice) warn(t, hosts, count);",
+      to = "if (count) warn(t, hosts, count);" },
+  },
   ["csrc/sim/packet_queue.c"] = {
     { id = 203, specs = { "sim/member_spec" },
       doc = "The socket buffer of a paused member is unbounded.",

@@ -50,7 +50,11 @@ static void finish_query(struct discovery_hosts *h, struct discovery_host *host,
   host->is_resolving = false;
   h->resolving--;
   for (uint32_t i = 0; i < host->query.count; i++) add_seeds(h, host->query.addrs[i], host->port);
-  if (*error) discovery_report(&h->d, "cannot resolve %s: %s", host->query.name, error);
+  /* Only the names of services start with an underscore (RFC 2782). */
+  const char *hint = host->query.name[0] == '_' && !h->is_srv
+                       ? "; an SRV name needs dns_ping with dns_record_type = \"SRV\""
+                       : "";
+  if (*error) discovery_report(&h->d, "cannot resolve %s: %s%s", host->query.name, error, hint);
 }
 
 static void on_resolved(struct neap_layer *layer, struct neap_timer *timer)

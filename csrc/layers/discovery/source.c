@@ -79,7 +79,9 @@ void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t po
     return;
   }
   if (addr.size != d->local_addr.size) {
-    discovery_report(d, "cannot use the seed %s: the transport has another IP version",
+    discovery_report(d,
+      "cannot use the seed %s: the transport has another IP version; "
+      "see its bind_addr",
       neap_addr_text(&addr, text));
     return;
   }

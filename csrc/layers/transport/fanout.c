@@ -191,6 +191,7 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
       add_to_table(
         t, &t->former_members, NEAP_FORMER_MEMBERS_MAX, &p->physical_addr, FORMER_MEMBER_LIFETIME);
   }
+  neap_transport_seed_hosts_view(t, view);
   neap_view_ref(view);
   neap_view_unref(t->fan_out_view);
   t->fan_out_view = view;
@@ -198,6 +199,7 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
 
 void neap_transport_fan_out_close(struct neap_transport *t)
 {
+  neap_timer_stop(&t->report_timer);
   neap_view_unref(t->fan_out_view);
   free(t->seeds.seeds);
   free(t->former_members.seeds);

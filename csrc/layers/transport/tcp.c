@@ -145,6 +145,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   t->send_packet = tcp_send_packet;
   t->send_answer = tcp_send_answer;
   t->flush = tcp_flush;
+  t->seed_state = tcp_seed_state;
   t->fan_out = true;
   t->auto_packet = t->max_datagram = NEAP_PACKET_MAX;
   layer->stack->over_streams = true;
@@ -226,6 +227,7 @@ static const struct neap_op tcp_ops[] = {
     neap_transport_list_addresses},
   {"list_seeds", "Lists the addresses that receive discovery requests and merge announcements.",
     neap_transport_list_seeds},
+  NEAP_TRANSPORT_SEED_HOSTS_OP,
   {"list_connections",
     "Lists the addresses in use: address, member, state (connecting, connected, "
     "closed or unreachable), outgoing, queued_bytes and dropped (packets). A backed-up connection "
@@ -245,7 +247,7 @@ const struct neap_class neap_tcp = {
   .headers = neap_transport_headers,
   .attrs = tcp_attrs,
   .ops = tcp_ops,
-  .readonly = "list_addresses list_connections list_seeds status",
+  .readonly = "list_addresses list_connections list_seed_hosts list_seeds status",
   .open = tcp_open,
   .down = tcp_down,
   .event = neap_transport_event,

@@ -199,6 +199,10 @@ void tcp_reap_routes(struct tcp *tcp);
 /* Frees all routes and their connections, after writing the frames that need not wait. */
 void tcp_free_routes(struct tcp *tcp);
 
+/* The transport's seed_state. */
+enum neap_seed_state tcp_seed_state(
+  struct neap_transport *t, const struct neap_addr *addr, int *error);
+
 /* Implements the `list_connections` operation. Ignores `argument` and always returns 0. */
 int tcp_list_connections(
   struct neap_layer *layer, const char *argument, struct neap_result *result);

@@ -491,6 +491,18 @@ static const char *state_of(const struct tcp_route *r)
   return r->active->state == TCP_CONNECTING ? "connecting" : "connected";
 }
 
+enum neap_seed_state tcp_seed_state(
+  struct neap_transport *t, const struct neap_addr *addr, int *error)
+{
+  const struct tcp_route *r = *find_link((struct tcp *)t, addr);
+  if (!r) return NEAP_SEED_UNKNOWN;
+  *error = r->error;
+  if (r->error) return r->error == ECONNREFUSED ? NEAP_SEED_REFUSED : NEAP_SEED_FAILED;
+  if (r->active && r->active->has_valid_packet) return NEAP_SEED_ANSWERED;
+  if (r->has_connected) return NEAP_SEED_SILENT;
+  return r->active ? NEAP_SEED_CONNECTING : NEAP_SEED_UNKNOWN;
+}
+
 int tcp_list_connections(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct tcp *tcp = (const struct tcp *)layer;

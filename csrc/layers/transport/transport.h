@@ -2,6 +2,7 @@
  *
  *   bundler.c      encodes outgoing messages into one open packet per destination
  *   fanout.c       sends packets; emulates multicast where the network has none
+ *   seed_hosts.c   tells what became of the packets to seeds
  *   endpoint.c     the local and the advertised address
  *   addr_cache.c   maps members to their physical addresses
  *   path.c         detects paths that drop large packets or multicasts
@@ -120,6 +121,18 @@ struct neap_seed_table {
   uint32_t count, capacity;
 };
 
+/* What became of the packets to a seed. A higher state says more about the seed's host. */
+enum neap_seed_state {
+  NEAP_SEED_UNKNOWN,
+  NEAP_SEED_REFUSED,
+  NEAP_SEED_CONNECTING,
+  NEAP_SEED_FAILED,
+  NEAP_SEED_LOOPBACK, /* The seed is on another host, but the transport is bound to loopback. */
+  NEAP_SEED_SILENT,   /* It accepts connections, but has sent no valid packet. */
+  NEAP_SEED_ANSWERED,
+  NEAP_SEED_STATES,
+};
+
 /* Per-member state: an entry of the address cache. */
 struct neap_addr_entry {
   /* The member that this address belongs to. neap_peer_hold keeps the peer from being freed while
@@ -214,8 +227,13 @@ struct neap_transport {
   struct neap_addr *destinations; /* Owned. Scratch space for the destinations of a multicast. */
   uint32_t destination_capacity;
   struct neap_seed_table seeds, former_members;
-  struct neap_timer reaper;      /* Evicts unused entries from the address cache. */
-  struct neap_timer relay_timer; /* Relays refusals to the other members on this host. */
+  /* Returns the state of a seed, and sets *error to an errno value for NEAP_SEED_FAILED. NULL for a
+   * transport without connections. */
+  enum neap_seed_state (*seed_state)(
+    struct neap_transport *t, const struct neap_addr *addr, int *error);
+  struct neap_timer report_timer; /* Warns if a founder stays alone; see seed_hosts.c. */
+  struct neap_timer reaper;       /* Evicts unused entries from the address cache. */
+  struct neap_timer relay_timer;  /* Relays refusals to the other members on this host. */
 };
 
 /* Returns the bytes that encryption adds to each packet. The size limits of a transport and of its
@@ -398,6 +416,24 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
 
 /* Frees the seeds and releases the view. */
 void neap_transport_fan_out_close(struct neap_transport *t);
+
+/* ---- seed_hosts.c ---- */
+
+/* Implements the `list_seed_hosts` operation. Ignores `argument` and always returns 0. */
+int neap_transport_list_seed_hosts(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
+
+#define NEAP_TRANSPORT_SEED_HOSTS_OP                                                               \
+  {                                                                                                \
+    "list_seed_hosts",                                                                             \
+      "Lists the other hosts that have seeds: address (of the seed that got furthest), state "     \
+      "(answered, silent, loopback, failed, connecting, refused or unknown), text and, if the "    \
+      "state is a fault, advice.",                                                                 \
+      neap_transport_list_seed_hosts                                                               \
+  }
+
+/* Schedules or cancels the warning of a founder. Call it before `view` becomes fan_out_view. */
+void neap_transport_seed_hosts_view(struct neap_transport *t, const struct neap_view *view);
 
 /* ---- receive.c ---- */
 

@@ -339,6 +339,7 @@ static const struct neap_op udp_ops[] = {
     "Lists the addresses outside the cache that get discovery requests if IP multicast is not "
     "used.",
     neap_transport_list_seeds},
+  NEAP_TRANSPORT_SEED_HOSTS_OP,
   {0},
 };
 
@@ -352,7 +353,7 @@ const struct neap_class neap_udp = {
   .headers = neap_transport_headers,
   .attrs = udp_attrs,
   .ops = udp_ops,
-  .readonly = "list_addresses list_seeds status",
+  .readonly = "list_addresses list_seed_hosts list_seeds status",
   .open = udp_open,
   .down = udp_down,
   .event = neap_transport_event,

@@ -2,7 +2,7 @@
 
 local discovery = {}
 
-local MAX_LISTED_SEEDS = 8
+local MAX_LISTED_HOSTS = 8
 
 -- The discovery layers, each with what to check if a transport without multicast finds no member.
 local LAYERS = {
@@ -20,19 +20,36 @@ local function layer_of(snapshot, channel)
   end
 end
 
-local function add_seeds(answer, snapshot, channel, class)
-  local transport = snapshot:transport(channel)
-  if transport == "udp" and snapshot:read(channel, "udp", "multicast") then return end
-  local seeds = snapshot:inspect(channel, transport, "list_seeds")
-  local listed = table.concat(seeds, ", ", 1, math.min(#seeds, MAX_LISTED_SEEDS))
-  if #seeds > MAX_LISTED_SEEDS then
-    answer:add("seeds tried: %s and %d more (%s:list_seeds)", listed, #seeds - MAX_LISTED_SEEDS,
-      transport)
-  elseif #seeds > 0 then
-    answer:add("seeds tried: %s", listed)
-  elseif class ~= "mping" then
-    answer:add("%s has no seeds to send its requests to", class)
+local function seed_hosts(snapshot, channel)
+  return snapshot:inspect(channel, snapshot:transport(channel), "list_seed_hosts")
+end
+
+--- Returns true if no other host with seeds has answered, and one has done worse than to refuse.
+function discovery.has_fault(snapshot, channel)
+  local first = seed_hosts(snapshot, channel)[1]
+  return first ~= nil and first.advice ~= nil
+end
+
+--- Adds what became of the packets to each other host that has seeds.
+function discovery.add_hosts(answer, snapshot, channel)
+  local hosts = seed_hosts(snapshot, channel)
+  for index = 1, math.min(#hosts, MAX_LISTED_HOSTS) do
+    answer:add("seed %s", hosts[index].text)
+    if hosts[index].advice then answer:suggest("%s", hosts[index].advice) end
   end
+  if #hosts > MAX_LISTED_HOSTS then
+    answer:add("%d more hosts have seeds (%s:list_seed_hosts)", #hosts - MAX_LISTED_HOSTS,
+      snapshot:transport(channel))
+  end
+end
+
+local function add_seeds(answer, snapshot, channel, class)
+  if snapshot:transport_status(channel).multicast then return end
+  discovery.add_hosts(answer, snapshot, channel)
+  if class == "mping" or seed_hosts(snapshot, channel)[1] then return end
+  local has_seeds = snapshot:inspect(channel, snapshot:transport(channel), "list_seeds")[1]
+  answer:add("%s has no seeds %s", class,
+    has_seeds and "on other hosts" or "to send its requests to")
 end
 
 --- Adds the names and files that the discovery layer could not use.

@@ -10,6 +10,7 @@ local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
 local PendingSend = require "neap.channel.pending_send"
 local Snapshot = require "neap.why.snapshot"
+local discovery = require "neap.why.discovery"
 local errors = require "neap.base.errors"
 local flush = require "neap.why.flush"
 local join = require "neap.why.join"
@@ -155,6 +156,9 @@ local function add_faults(answer, snapshot, channel)
   if is_active and not join.is_complete(snapshot, channel) then
     if merge.is_pending(snapshot, channel) then merge.explain(answer, snapshot, channel) end
     answer:add("%s", join.explain(snapshot, channel).summary)
+    if #channel:view().members == 1 and discovery.has_fault(snapshot, channel) then
+      discovery.add_hosts(answer, snapshot, channel)
+    end
     answer:suggest("why.not_joined(%s)", channel.name)
   end
   for _, name in ipairs(member.peers(snapshot, channel)) do

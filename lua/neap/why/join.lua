@@ -153,6 +153,7 @@ function join.is_complete(snapshot, channel)
   if not snapshot:layer_name(channel, "gms") then return true end
   local view, status = channel:view(), snapshot:transport_status(channel)
   local is_cut_off = status.outage or status.multicast_blocked or status.observed_address
+    or discovery.has_fault(snapshot, channel)
   return view ~= nil and #missing_members(snapshot, channel) == 0
     and (#view.members > 1 or #snapshot.channels == 1 and not is_cut_off)
     and not merge.is_pending(snapshot, channel)

@@ -165,9 +165,16 @@ describe("tcpping", function()
     group:close()
   end)
 
+  it("recognizes the name of an SRV record", function()
+    local group = new_group("_kv._tcp.test"):form { "ann" }
+    assert.matches('needs dns_ping with dns_record_type = "SRV"', group.warned[1])
+    group:close()
+  end)
+
   it("warns about seeds that the transport cannot use", function()
     local group = new_group("fd00::7[7800]"):form { "ann" }
     assert.matches("[fd00::7]:7800: the transport has another IP version", group.warned[1], 1, true)
+    assert.matches("see its bind_addr", group.warned[1])
     group.with = { udp = { bind_port = 0 }, tcpping = { initial_hosts = "ann" } }
     assert.matches("a seed has no port", group:form({ "bob" }).warned[2])
     group:close()
