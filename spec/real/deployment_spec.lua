@@ -75,7 +75,7 @@ local function rotate_key(net, members, old_id)
   reload_keys(net, members)
   members:await_traffic(NAMES)
   for _, name in ipairs(NAMES) do
-    assert.matches(id, members:repl(name, name .. ".encrypt:status().key_in_use"))
+    assert.matches(id, members:repl(name, name .. ".encrypt.key_in_use"))
     assert.equal(1, read_number(members, name, "encrypt.keys"))
   end
 end
