@@ -309,18 +309,19 @@ describe("tcp", function()
 end)
 
 describe("tcp with 100 silent hosts as seeds", function()
-  -- The members' addresses sort after those of the silent hosts, so they are tried last.
-  local function new_group(latency)
-    local group = membership.group { stack = "tcp", latency = latency }
+  -- Seeds are tried in the order of their addresses. `before` silent hosts precede the live one.
+  local function new_group(latency, before)
+    local group = membership.group { stack = "tcp", latency = latency,
+      with = { tcpping = { initial_hosts = "10.0.0.1" } } } -- ann has no seed for bob.
     local hosts = {}
-    for n = 1, 100 do hosts[n] = "9.0.0." .. n end
+    for n = 1, 100 do hosts[n] = (n <= before and "9.0.0." or "11.0.0.") .. n end
     group:form { "ann" }
     group.with = { tcpping = { initial_hosts = table.concat(hosts, ",") .. ",10.0.0.1" } }
     return group
   end
 
   it("finds the live one in its first round, with a bounded number of connects", function()
-    local group, most = new_group("1ms"):join "bob", 0
+    local group, most = new_group("1ms", 100):join "bob", 0
     for _ = 1, 2000 do most = math.max(most, tcp(group:run "10ms", "bob").open_connections) end
     assert.equal("ann|1 {ann bob}", group:view "bob")
     assert.equal(0, group.warnings)
@@ -337,7 +338,7 @@ describe("tcp with 100 silent hosts as seeds", function()
   end)
 
   it("reaches a distant one in the end", function()
-    local group = new_group("150ms"):form { "bob" }
+    local group = new_group("150ms", 50):form { "bob" }
     group:wait(TWO, 60e9)
     group:close()
   end)
