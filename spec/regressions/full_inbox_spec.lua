@@ -7,6 +7,20 @@ local group = require "support.group"
 local neap = require "neap"
 
 describe("a full inbox", function()
+  it("does not request the whole backlog each time it has space", function()
+    local received = 0
+    local g = group.new { names = { "ann", "bob" }, message = function(_, name)
+      if name ~= "bob" then return end
+      received = received + 1
+      neap.sleep "1ms"
+    end }
+    g.bob[PRIVATE].pointer.rx_limit = 20000
+    for _ = 1, 2000 do g.ann:send(("x"):rep(300)) end
+    g.sim:run "5s"
+    assert.equal(2000, received)
+    assert.is_true(g.ann.nakack.xmit_rsps_sent < 5 * 2000, g.ann.nakack.xmit_rsps_sent)
+  end)
+
   it("loses neither fragmented nor unfragmented messages", function()
     local asleep = true
     local received = {}

@@ -361,7 +361,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   notify_skipped(n, s);
   nakack_deliver_after_skip(n, s);
   nakack_on_window_advanced(n, s);
-  if (n->config.xmit_interval) nakack_send_naks_now(n, s);
+  if (n->config.xmit_interval) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
   nakack_on_progress(n, s);
 }
 

@@ -448,7 +448,7 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   nakack_schedule_nak(n, s, false);
 }
 
-void nakack_send_naks_now(struct nakack *n, struct stream *s)
+void nakack_send_naks_now(struct nakack *n, struct stream *s, uint32_t max_outstanding)
 {
   if (!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured) return;
   if (n->config.gap_delay == GAP_DELAY_TICK) {
@@ -456,7 +456,7 @@ void nakack_send_naks_now(struct nakack *n, struct stream *s)
   } else {
     clear_rounds(s);
     s->nak.highest_requested = s->win.hd;
-    s->nak.max_outstanding = NAKACK_MAX_OUTSTANDING;
+    s->nak.max_outstanding = max_outstanding;
     s->nak.highest_scheduled = highest_requestable(n, s);
     s->nak.probe_start = 0;
     start_round(n, s);

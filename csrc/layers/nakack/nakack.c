@@ -483,7 +483,7 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
   uint64_t before = n->stats.xmit_seqnos_requested;
   (void)argument;
   neap_each_peer (layer, s)
-    if (s->is_open && s != n->own) nakack_send_naks_now(n, s);
+    if (s->is_open && s != n->own) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
   neap_result_uint(result, NULL, n->stats.xmit_seqnos_requested - before);
   return 0;
 }

@@ -45,6 +45,11 @@ bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, 
 
 /* ---- Backpressure ---- */
 
+/* Messages requested at first when the application's queue has space again. The number doubles
+ * while they fit. Requesting all would make the sender repeat its backlog for every few bytes of
+ * space. */
+enum { RESUME_OUTSTANDING = 16 };
+
 /* Returns true if the application's queue has more than `bytes` free. Messages passed up in the
  * current run of the stack have not reached the queue yet, so their size (turn_bytes) is deducted
  * from the free space. */
@@ -79,7 +84,7 @@ static void end_backpressure(struct nakack *n)
   neap_each_peer (&n->layer, s) {
     if (!s->backpressured) continue;
     s->backpressured = false;
-    if (n->config.xmit_interval) nakack_send_naks_now(n, s);
+    if (n->config.xmit_interval) nakack_send_naks_now(n, s, RESUME_OUTSTANDING);
   }
 }
 
