@@ -21,6 +21,20 @@ describe("a full inbox", function()
     assert.is_true(g.ann.nakack.xmit_rsps_sent < 5 * 2000, g.ann.nakack.xmit_rsps_sent)
   end)
 
+  it("does not repeat its NAKs while it has no space", function()
+    local g = group.new { names = { "ann", "bob" }, message = function(_, name)
+      if name == "bob" then neap.sleep "10s" end
+    end }
+    g.bob[PRIVATE].pointer.rx_limit = 20000
+    g.sim:drop { from = "ann", to = "bob", layer = "nakack", times = 300 }
+    for _ = 1, 300 do g.ann:send(("x"):rep(300)) end
+    g.sim:run "2s"
+    assert.is_true(g.bob.nakack.dropped_backpressure > 0)
+    local requests = g.bob.nakack.xmit_reqs_sent
+    g.sim:run "5s"
+    assert.equal(requests, g.bob.nakack.xmit_reqs_sent)
+  end)
+
   it("loses neither fragmented nor unfragmented messages", function()
     local asleep = true
     local received = {}

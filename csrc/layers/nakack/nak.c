@@ -434,6 +434,8 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct nakack *n = (struct nakack *)layer;
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, nak.retry_timer);
   if (!n->config.xmit_interval) return;
+  /* The retransmissions would be dropped. They are requested again when there is space. */
+  if (s->backpressured && !neap_rx_space(layer)) return;
   struct nak_round *next = next_round(s);
   /* The gap_delay parameter may have been set to `tick` since this timer started. With that value,
    * gap_timer sends all NAKs periodically, so no retry is sent here. */
