@@ -171,7 +171,7 @@ static const char *find_stable_problem(const struct neap_stack *stack)
 bool neap_compat_is_incompatible(const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
 {
   char name[NEAP_ADDR_TEXT];
-  if (peer->generation) return false;
+  if (neap_peer_is_neap(peer)) return false;
   if (peer->mismatch) {
     describe_mismatch(peer, find_protocol(peer->mismatch), reason);
     return true;

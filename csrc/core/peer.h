@@ -57,6 +57,18 @@ struct neap_peer {
   bool name_reported;   /* A warning has said so. */
 };
 
+/* Returns true if `peer` runs Neap, and so understands its protocol extensions. */
+static inline bool neap_peer_is_neap(const struct neap_peer *peer)
+{
+  return peer->generation != 0;
+}
+
+/* Returns true if `peer` runs JGroups. */
+static inline bool neap_peer_is_jgroups(const struct neap_peer *peer)
+{
+  return peer->generation == 0;
+}
+
 /* Returns true if `a` is a newer incarnation than `b`, for two members that have the same name.
  *
  * Members have no common clock, and a membership policy or a merge can reorder a view, so the

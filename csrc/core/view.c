@@ -136,7 +136,7 @@ int neap_view_compare(const struct neap_view *a, uint64_t number, const struct n
 bool neap_view_all_neap(const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->count; i++)
-    if (!view->members[i]->generation) return false;
+    if (neap_peer_is_jgroups(view->members[i])) return false;
   return true;
 }
 

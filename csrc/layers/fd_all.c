@@ -317,7 +317,7 @@ static uint64_t probe_interval(const struct fd_all *f)
  * view. `peer` may be NULL. */
 static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer *peer)
 {
-  if (!peer || !peer->generation || !neap_in_view(f->layer.view, peer)) return NULL;
+  if (!peer || neap_peer_is_jgroups(peer) || !neap_in_view(f->layer.view, peer)) return NULL;
   return neap_peer_state_find(&f->layer, peer);
 }
 

@@ -337,7 +337,7 @@ static uint8_t kind_of(const struct neap_msg *m)
  * completed, because a Neap member sends all fragments of one message before the next. */
 static void abandon_older(struct frag *f, struct partial *started, const struct neap_msg *m)
 {
-  if (neap_oob(m) || !m->from->generation) return;
+  if (neap_oob(m) || neap_peer_is_jgroups(m->from)) return;
   for (struct partial *t = started->peer->first, *next; t; t = next) {
     next = t->next;
     if (t->kind == started->kind && neap_seqno_after(started->id, t->id)) abandon(f, t);
@@ -685,7 +685,7 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
     return NULL;
   }
   if (t->received == 1) abandon_older(f, t, m);
-  bool from_jgroups = !m->from->generation, is_mcast = !m->to;
+  bool from_jgroups = neap_peer_is_jgroups(m->from), is_mcast = !m->to;
   if (from_jgroups && !t->peer->unprocessed[is_mcast]) neap_byte_counter_detach(m);
   struct neap_msg *whole = NULL;
   if (t->received == t->count) {

@@ -655,7 +655,7 @@ static void collect_votes(struct stable *s)
     send_request(s, NULL, NEAP_STABLE_COLLECT);
   } else {
     for (uint32_t i = 1; i < member_count(s); i++)
-      if (!s->voted[i] && s->view->members[i]->generation)
+      if (!s->voted[i] && neap_peer_is_neap(s->view->members[i]))
         send_request(s, s->view->members[i], NEAP_STABLE_COLLECT);
   }
 }
@@ -668,7 +668,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
   schedule_request_retry(s);
   if (is_coordinator(s))
     collect_votes(s);
-  else if (s->view->members[0]->generation)
+  else if (neap_peer_is_neap(s->view->members[0]))
     send_request(s, s->view->members[0], NEAP_STABLE_WANTED);
   else
     schedule_vote(s, &s->reply_timer);

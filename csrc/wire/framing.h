@@ -11,6 +11,8 @@
 
 /* The length field that announces a close. */
 #define NEAP_CLOSE_FRAME ((uint32_t)-5)
+/* The lowest wire version that has it, 5.5. JGroups 5.4 logs it as an invalid length. */
+enum { NEAP_CLOSE_FRAME_VERSION = 5 << 11 | 5 << 6 };
 
 enum {
   NEAP_FRAME_PREFIX = 4,  /* Size of a frame's length field. */

@@ -15,6 +15,11 @@ interop.each("basics #short", { versions = jgroups.VERSIONS }, function(setting)
     local view = cluster:await_view()
     cluster:exchange()
     cluster:assert_no("failed", since)
+    for _, other in ipairs(member.is_java and {} or cluster:members()) do
+      for _, warning in ipairs(other:events("warning", since)) do
+        assert.is_nil(warning.text:match ".*IllegalArgumentException.*") -- A close frame, in 5.4.
+      end
+    end
     return view
   end
 

@@ -77,6 +77,8 @@ interop.each("state", function(setting)
     -- A JGroups requester loses a message if the state's digest lies between its fragments, which
     -- that of a Neap provider never does.
     assert.is_true(assert(cluster.j1:get_state { from = cluster.n1 }).intact)
+    -- JGroups delivers its own multicasts that follow the state only when it sends another.
+    cluster:await_delivery(cluster.j1:send {})
     for _, stream in ipairs(streams) do
       local sent = assert(stream:stop():wait()).sent
       for _, member in ipairs(cluster:members()) do

@@ -125,7 +125,7 @@ return {
       from = "if (!neap_in_view(view, previous->members[i])) view",
       to = "if (i > 1) view" },
     { id = 1125, specs = { "scenarios/jgroups_interop_spec" },
-      from = "if (!view->members[i]->generation) return false;",
+      from = "if (neap_peer_is_jgroups(view->members[i])) return false;",
       to = "" },
   },
   ["csrc/core/window.c"] = {
@@ -671,7 +671,7 @@ return {
       from = "if (!g->awaiting_acks || g->sync_id) return;",
       to = "if (!g->awaiting_acks) return;" },
     { id = 1124, specs = { "scenarios/jgroups_interop_spec" },
-      from = [[if (to->generation) *neap_gms_ext_hdr_put(m, &g->layer) = (struct
+      from = [[if (neap_peer_is_neap(to)) *neap_gms_ext_hdr_put(m, &g->layer) = (struct
         neap_gms_ext_hdr){]],
       to = "if (to) *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){" },
     { id = 1163, specs = { "layers/gms/messages_spec", "scenarios/coordinator_leaves_spec" },
@@ -979,7 +979,7 @@ return {
       from = "n->stats.highest_purged = w->low;",
       to = "" },
     { id = 1123, specs = { "scenarios/jgroups_interop_spec" },
-      from = "if (!requester->generation) return;",
+      from = "if (neap_peer_is_jgroups(requester)) return;",
       to = "" },
   },
   ["csrc/layers/discovery/file_ping.c"] = {
@@ -1019,7 +1019,8 @@ return {
       to = "if (false)" },
     { id = 7428, specs = { "layers/discovery/tcpping_spec" },
       doc = "A dead member counts as found because another has referred to it.",
-      from = "if (!first_hand && m->from->generation && discovery_needs_referrals(d)) return;",
+      from = "if (!first_hand && neap_peer_is_neap(m->from) && "
+        .. "discovery_needs_referrals(d)) return;",
       to = "" },
     { id = 521, specs = { "layers/discovery/ping_spec" },
       doc = "A process that was paused during discovery concludes that there are no members.",
@@ -1047,7 +1048,7 @@ return {
       to = [[return d->round.running && !d->layer.view && will_request_again &&
         d->round.found_coordinator;]] },
     { id = 1121, specs = { "scenarios/jgroups_interop_spec" },
-      from = "if (to->generation && d->layer.view)",
+      from = "if (neap_peer_is_neap(to) && d->layer.view)",
       to = "if (d->layer.view)" },
   },
   ["csrc/layers/rsvp/receiver.c"] = {
@@ -1088,7 +1089,7 @@ return {
         0)) return NULL;]],
       to = "(void)stack;" },
     { id = 1122, specs = { "scenarios/jgroups_interop_spec" },
-      from = "req->id_only |= !peer->generation;",
+      from = "req->id_only |= neap_peer_is_jgroups(peer);",
       to = "" },
     { id = 3306, specs = { "layers/reunion_spec" },
       from = "ext->reunited_in > req->view_number",
@@ -1312,7 +1313,7 @@ return {
       from = "state_advance_digest(s, end_digest, false);",
       to = "" },
     { id = 3312, specs = { "layers/reunion_spec" },
-      from = "if (view < s->merge_view && peer->generation) return false;",
+      from = "if (view < s->merge_view && neap_peer_is_neap(peer)) return false;",
       to = "" },
   },
   ["csrc/layers/state_transfer/requester.c"] = {

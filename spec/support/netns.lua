@@ -77,8 +77,16 @@ local function signal(process, number)
   if process.pipe then ffi.C.netns_kill(process.pid, number) end
 end
 
---- Suspends the process with SIGSTOP.
-function Process:pause() signal(self, SIGSTOP) end
+--- Suspends the process with SIGSTOP, and waits until all its threads have stopped.
+function Process:pause()
+  signal(self, SIGSTOP)
+  local running = ("grep -Ls '^State:.[TZ]' /proc/%d/task/*/status"):format(self.pid)
+  for _ = 1, 500 do
+    if not self.pipe or not build.run(running):find "status" then return end
+    netns.sleep(POLL_SECONDS)
+  end
+  error("process " .. self.pid .. " did not stop")
+end
 
 --- Lets a paused process continue.
 function Process:resume() signal(self, SIGCONT) end

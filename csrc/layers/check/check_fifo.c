@@ -111,7 +111,8 @@ static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
   struct check_fifo *c = (struct check_fifo *)layer;
   bool all_neap = layer->view && neap_view_all_neap(layer->view);
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (m->flags & NEAP_NO_RELIABILITY || (m->to ? !m->to->generation : !all_neap)) continue;
+    if (m->flags & NEAP_NO_RELIABILITY || (m->to ? neap_peer_is_jgroups(m->to) : !all_neap))
+      continue;
     struct peer *p = m->to ? peer_state(layer, m->to) : NULL;
     uint64_t *counter = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
     if (p && !p->incarnation) p->incarnation = neap_now(layer) + 1;

@@ -281,7 +281,7 @@ static void check_rsvp_down(struct neap_layer *layer, struct neap_batch *batch)
     if (!*at) continue;
     /* A JGroups member cannot decode this checker's header, so leave sends to such members
      * unchecked. */
-    if (m->to ? !m->to->generation : !all_neap) {
+    if (m->to ? neap_peer_is_jgroups(m->to) : !all_neap) {
       request_free(at);
       continue;
     }

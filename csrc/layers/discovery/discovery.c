@@ -80,7 +80,7 @@ static void send_response(struct discovery *d, struct neap_peer *to)
 {
   struct neap_msg *m = new_message(d, to, (struct neap_slice){0});
   *neap_ping_hdr_put(m, &d->layer) = (struct neap_ping_hdr){.type = NEAP_PING_RESPONSE};
-  if (to->generation && d->layer.view)
+  if (neap_peer_is_neap(to) && d->layer.view)
     *neap_ping_ext_hdr_put(m, &d->layer) =
       (struct neap_ping_ext_hdr){.members = d->layer.view->count};
   d->responses_sent++;
@@ -387,7 +387,7 @@ static void on_request(struct discovery *d, struct neap_msg *m, const struct nea
   if (d->round.running && !record->wanted.at) mark_found(d, entry, record);
   if (discovery_needs_referrals(d))
     discovery_refer(d, m->from, record->wanted);
-  else if (m->from->generation && !record->wanted.at && can_skip_response(d))
+  else if (neap_peer_is_neap(m->from) && !record->wanted.at && can_skip_response(d))
     return;
   if (is_self_wanted(d, record->wanted)) send_response(d, m->from);
 }
@@ -403,7 +403,7 @@ static void on_response(
     return;
   }
   /* A member that has been referred to may be dead, so it counts only when it responds itself. */
-  if (!first_hand && m->from->generation && discovery_needs_referrals(d)) return;
+  if (!first_hand && neap_peer_is_neap(m->from) && discovery_needs_referrals(d)) return;
   const struct neap_ping_ext_hdr *ext = first_hand ? neap_ping_ext_hdr_get(m, &d->layer) : NULL;
   if (first_hand || entry->round != d->round.number) mark_found(d, entry, record);
   if (ext) entry->view_size = ext->members;

@@ -97,7 +97,8 @@ static void close_connection(struct fd_sock *f, struct fd_sock_connection *c, bo
   uint8_t bytes[4];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_u32(&w, NEAP_CLOSE_FRAME);
-  if (announce) write_bytes(f, c, bytes, &w);
+  if (announce && (!c->shared_with_jgroups || f->version >= NEAP_CLOSE_FRAME_VERSION))
+    write_bytes(f, c, bytes, &w);
   world_of(f)->stream_close(c->stream);
   neap_timer_stop(&c->idle_timer);
   c->stream = NULL;
@@ -116,7 +117,8 @@ static bool is_used(struct fd_sock *f, const struct fd_sock_connection *c)
 static void update_shared(struct fd_sock *f, struct fd_sock_connection *c)
 {
   const struct neap_peer *member = neap_peer_find(f->layer.stack, &c->member);
-  c->shared_with_jgroups |= member && !member->generation && neap_in_view(f->layer.view, member);
+  c->shared_with_jgroups |=
+    member && neap_peer_is_jgroups(member) && neap_in_view(f->layer.view, member);
 }
 
 static void on_idle_timer(struct neap_layer *layer, struct neap_timer *timer)

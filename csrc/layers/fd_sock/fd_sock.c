@@ -139,7 +139,7 @@ static void update_neighbor(struct fd_sock *f, uint64_t delay)
   if (next == f->neighbor) return;
   neap_peer_unref(f->neighbor);
   f->neighbor = neap_peer_ref(next);
-  if (next && !next->generation && view->count == 2) delay += JGROUPS_HEAD_START;
+  if (next && neap_peer_is_jgroups(next) && view->count == 2) delay += JGROUPS_HEAD_START;
   f->neighbor_addr = (struct neap_addr){0};
   reconnect(f, delay);
 }

@@ -220,7 +220,7 @@ static void request_credits(struct neap_flow *f, struct flow_stream *s)
   struct flow_peer *c;
   neap_each_peer (&f->layer, c) {
     if (!c->is_member || stream_of(f, c) != s || !is_low_on_credits(f, s, c->limit)) continue;
-    c->sent_request = c->peer->generation != 0;
+    c->sent_request = neap_peer_is_neap(c->peer);
     send_credit_msg(
       f, c, NEAP_FC_REQUEST, (uint64_t)((int64_t)f->credits - credits_left(s, c->limit)));
   }
@@ -324,7 +324,8 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
   c->backlog = 0;
   c->probes_sent = 0;
   neap_timer_stop(&c->probe_timer);
-  if (member && !c->peer->generation) neap_timer_start(&f->layer, &c->probe_timer, PROBE_INTERVAL);
+  if (member && neap_peer_is_jgroups(c->peer))
+    neap_timer_start(&f->layer, &c->probe_timer, PROBE_INTERVAL);
   if (member) {
     c->limit = stream_of(f, c)->spent + f->credits;
     if (c->applied && (!reunited || c->replenished > c->applied->bytes))

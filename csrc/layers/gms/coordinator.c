@@ -300,7 +300,7 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
     gms_log_decision(g, m->from, "refused", reason);
     reject_join(g, m->from, reason);
     return;
-  } else if (m->from->generation && !p->joining && gms_notify_former_member(g, m->from)) {
+  } else if (neap_peer_is_neap(m->from) && !p->joining && gms_notify_former_member(g, m->from)) {
     /* The joiner is a former member. It has just been told to rejoin under a new address. */
     return;
   } else if (!p->joining && gms_view(g)->count + g->pending_joins >= g->max_members) {
@@ -345,7 +345,7 @@ static uint32_t default_members(struct gms *g, bool with_joiners, struct neap_pe
 static bool all_neap(struct neap_peer *const *members, uint32_t count)
 {
   for (uint32_t i = 0; i < count; i++)
-    if (!members[i]->generation) return false;
+    if (neap_peer_is_jgroups(members[i])) return false;
   return true;
 }
 
@@ -506,9 +506,9 @@ static void send_join_rsp(
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_join_accepted(&w, gms_view(g), digest);
   uint32_t len = (uint32_t)(w.at - bytes);
-  if (to->generation) gms_write_epochs(&w, digest);
+  if (neap_peer_is_neap(to)) gms_write_epochs(&w, digest);
   uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
-  if (to->generation) write_names(&w, digest);
+  if (neap_peer_is_neap(to)) write_names(&w, digest);
   NEAP_ASSERT(!w.full);
   uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
   struct neap_msg *m = gms_msg_new(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
@@ -516,7 +516,7 @@ static void send_join_rsp(
   m->len = len;
   /* For a Neap joiner, add the extension header. Its fields point into m's buffer, after the
    * payload, so they live as long as m. */
-  if (to->generation)
+  if (neap_peer_is_neap(to))
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
       .type = NEAP_GMS_EPOCHS,
       .epochs = {m->body + len, epochs_len},

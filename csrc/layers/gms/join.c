@@ -109,7 +109,7 @@ bool gms_is_incompatible(
 {
   char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
   const struct neap_peer *self = gms_self(g);
-  if (peer->generation && peer->generation != NEAP_GENERATION) {
+  if (neap_peer_is_neap(peer) && peer->generation != NEAP_GENERATION) {
     snprintf(reason, NEAP_EVENT_TEXT,
       "incompatible Neap protocol versions: %.36s has version %u, %.36s has version %u",
       neap_peer_text(peer, name), peer->generation, neap_peer_text(self, own_name),
@@ -122,7 +122,7 @@ bool gms_is_incompatible(
   snprintf(reason, NEAP_EVENT_TEXT, "incompatible stacks: %.36s has the flush layer, but %.36s %s",
     neap_peer_text(has_flush ? self : peer, name),
     neap_peer_text(has_flush ? peer : self, own_name),
-    peer->generation ? "does not" : "is a JGroups member");
+    neap_peer_is_neap(peer) ? "does not" : "is a JGroups member");
   return true;
 }
 
@@ -282,7 +282,7 @@ static void decline_join(struct gms *g, struct neap_msg *m)
  * yet, and returns true. If the view multicast is lost, a mismatch causes a warning later. */
 static bool postpone_response(struct gms *g, struct neap_msg *m)
 {
-  if (g->state != GMS_JOINING || g->join.has_waited || m->from->generation ||
+  if (g->state != GMS_JOINING || g->join.has_waited || neap_peer_is_neap(m->from) ||
       neap_compat_has_seen(m->from, NEAP_ROLE_NAKACK))
     return false;
   m->refs++;

@@ -81,7 +81,7 @@ struct neap_msg *gms_merge_msg_new(
    * must be reliable. The merge timer repeats the others. */
   bool is_within_subgroup =
     type == NEAP_GMS_GET_DIGEST || type == NEAP_GMS_DIGEST_RSP || type == NEAP_GMS_VIEW;
-  bool is_reliable = !to->generation || is_within_subgroup;
+  bool is_reliable = neap_peer_is_jgroups(to) || is_within_subgroup;
   struct neap_msg *m = neap_msg_new_internal(
     &g->layer, to, NEAP_OOB | NEAP_NO_FC | (is_reliable ? 0 : NEAP_NO_RELIABILITY));
   *neap_gms_hdr_put(m, &g->layer) = (struct neap_gms_hdr){.type = (int8_t)type,
@@ -102,7 +102,7 @@ static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t
   NEAP_ASSERT(!w->full);
   neap_msg_set_body(m, bytes, (uint32_t)(w->at - bytes));
   struct neap_slice epochs = neap_msg_split_body(m, len);
-  if (m->to->generation)
+  if (neap_peer_is_neap(m->to))
     *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_MERGE,
       .epochs = epochs,
       .lineage = g->lineage,
@@ -149,7 +149,7 @@ static void send_response(struct gms *g)
     type = NEAP_GMS_DIGEST_RSP;
     neap_write_u16(&w, NEAP_VD_DIGEST | NEAP_VD_MEMBERS);
     neap_write_digest(&w, digest);
-  } else if (to->generation) {
+  } else if (neap_peer_is_neap(to)) {
     neap_write_view_digest(&w, view, digest);
   } else {
     /* A JGroups leader expects the view to list only the members that the response speaks for. */
@@ -285,7 +285,8 @@ void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
   advance_merge(g);
   if (g->merge.role == GMS_MERGE_LEADER) gms_send_merge_reqs(g, true);
-  if (g->merge.role == GMS_MERGE_RESPONDER && g->merge.responded && g->merge.requester->generation)
+  if (g->merge.role == GMS_MERGE_RESPONDER && g->merge.responded &&
+      neap_peer_is_neap(g->merge.requester))
     send_response(g);
 }
 
@@ -418,7 +419,7 @@ static void count_confirmation(struct gms *g, struct gms_peer *p)
 
 void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
 {
-  if (g->state != GMS_MEMBER || !m->from->generation || m->from->self) return;
+  if (g->state != GMS_MEMBER || neap_peer_is_jgroups(m->from) || m->from->self) return;
   if (!g->merge.role && !neap_in_view(gms_view(g), m->from)) return;
   struct gms_peer *p = gms_peer_state(g, m->from);
   p->lineage = ext->lineage;
@@ -617,7 +618,7 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
     gms_install_merge_view(g, view, digest, body);
   }
   if (neap_view_same_id(gms_view(g), view)) {
-    if (!m->from->generation && neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
+    if (neap_peer_is_jgroups(m->from) && neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
       gms_send_ack(g, m->from);
   } else if (neap_in_view(view, gms_self(g))) {
     g->views_refused++;

@@ -40,9 +40,9 @@ struct part {
 static void add_candidate(struct gms *g, struct neap_peer *peer, struct neap_view *view)
 {
   struct gms_candidate *c = neap_in_view(view, peer) ? gms_add_candidate(g, peer, view) : NULL;
-  if (!c || peer->generation) return;
+  if (!c || neap_peer_is_neap(peer)) return;
   for (const struct gms_candidate *other = g->merge.candidates + 1; other < c; other++)
-    if (!other->peer->generation && !other->asked && neap_view_same_id(other->view, view))
+    if (neap_peer_is_jgroups(other->peer) && !other->asked && neap_view_same_id(other->view, view))
       c->delegate = other->delegate;
 }
 
@@ -65,7 +65,7 @@ void gms_send_merge_reqs(struct gms *g, bool repeat)
 {
   for (uint32_t i = 1; i < g->merge.count; i++) {
     struct gms_candidate *c = &g->merge.candidates[i];
-    bool is_due = !c->asked || (repeat && !c->answered && c->peer->generation);
+    bool is_due = !c->asked || (repeat && !c->answered && neap_peer_is_neap(c->peer));
     if (is_due && c->delegate == c->peer) send_merge_req(g, c->peer);
     c->asked = true;
   }
@@ -95,7 +95,7 @@ static void record_response(
     c->answered = true;
     c->entry = *entry;
     /* A JGroups response omits the members that were not requested, so prefer the reported view. */
-    if (m->from->generation || !neap_view_same_id(c->view, view)) {
+    if (neap_peer_is_neap(m->from) || !neap_view_same_id(c->view, view)) {
       neap_view_unref(c->view);
       c->view = neap_view_ref(view);
     }
@@ -218,7 +218,7 @@ static uint32_t find_parts(struct gms *g, struct part *parts)
   bool all_neap = true;
   for (uint32_t i = 0; i < g->merge.count; i++) {
     c[i].part = c[i].answered ? i : UINT32_MAX;
-    if (c[i].answered && !c[i].peer->generation) all_neap = false;
+    if (c[i].answered && neap_peer_is_jgroups(c[i].peer)) all_neap = false;
   }
   combine_parts(g, true);
   combine_parts(g, false);

@@ -30,7 +30,7 @@ void gms_on_digest_poll_timer(struct neap_layer *layer, struct neap_timer *timer
   if (g->state != GMS_MEMBER || g->merge.role != GMS_MERGE_NONE) return;
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[g->digest_poll.next++ % view->count];
-    if (peer->generation) continue;
+    if (neap_peer_is_neap(peer)) continue;
     gms_send(g, gms_msg_new(g, peer, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_GET_DIGEST, NULL));
     return;
   }
@@ -39,7 +39,7 @@ void gms_on_digest_poll_timer(struct neap_layer *layer, struct neap_timer *timer
 void gms_on_polled_digest(struct gms *g, const struct neap_msg *m)
 {
   struct neap_view_digest payload;
-  if (m->from->generation || !neap_in_view(gms_view(g), m->from)) return;
+  if (neap_peer_is_neap(m->from) || !neap_in_view(gms_view(g), m->from)) return;
   neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
   struct neap_digest *digest = gms_read_digest(g, &payload, gms_view(g));
   const struct neap_digest_entry *entry = neap_digest_find(digest, m->from);

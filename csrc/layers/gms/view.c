@@ -65,7 +65,7 @@ void gms_send_ack(struct gms *g, struct neap_peer *to)
 {
   if (to->self) return;
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW_ACK, NULL);
-  if (to->generation)
+  if (neap_peer_is_neap(to))
     *neap_gms_ext_hdr_put(m, &g->layer) =
       (struct neap_gms_ext_hdr){.type = NEAP_GMS_INSTALLED, .number = gms_view(g)->number};
   gms_send(g, m);
@@ -106,7 +106,7 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
   bool needs_ack = !is_creator || neap_addr_equal(&to->addr, &g->last_remote_creator);
   /* Repeat the view ack only to a Neap member (nonzero generation). A JGroups coordinator could
    * mistake it for the ack of a later view. */
-  if (needs_ack && to->generation) gms_send_ack(g, to);
+  if (needs_ack && neap_peer_is_neap(to)) gms_send_ack(g, to);
   if (is_creator && gms_peer_state(g, to)->acked < view->number) gms_send_view(g, to);
 }
 
@@ -160,7 +160,7 @@ void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_
 {
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  if (!peer->generation) return;
+  if (neap_peer_is_jgroups(peer)) return;
   neap_write_peers(&w, view->members, view->count);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
@@ -296,7 +296,7 @@ static bool object_to_former_members(
   for (uint32_t i = 0; i < view->joined_count; i++) {
     const struct neap_peer *peer = view->joined[i];
     /* A JGroups member repeats a failed join under the same address. */
-    if (!peer->generation || !is_former_member(g, peer, GMS_MAX_FORMER_MEMBERS)) continue;
+    if (neap_peer_is_jgroups(peer) || !is_former_member(g, peer, GMS_MAX_FORMER_MEMBERS)) continue;
     /* A retransmission of this request could arrive after a merge has made it obsolete. */
     gms_send(
       g, gms_msg_new(g, from, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_REQ, &peer->addr));

@@ -223,7 +223,7 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
     return;
   }
   if (hdr->name.len) neap_peer_set_name(m->from, (const char *)hdr->name.at, hdr->name.len);
-  if (m->from->generation && m->from->generation != NEAP_GENERATION) {
+  if (neap_peer_is_neap(m->from) && m->from->generation != NEAP_GENERATION) {
     if (!mg->warned.version)
       neap_warn(&mg->layer, m->from,
         "cannot merge with %.32s: it has Neap protocol version %u, not %u", m->from->name,
@@ -250,7 +250,7 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
   if (!merge_has_other_view(mg, m->from, mg->layer.view)) return;
   if (is_ack)
     p->ack_expires_at = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
-  else if (m->from->generation)
+  else if (neap_peer_is_neap(m->from))
     send_info(mg, m->from);
   schedule_early_info(mg);
   if (!mg->check_timer.armed)
@@ -286,7 +286,7 @@ static void send_view_rsp(struct merge *mg, struct neap_peer *to)
   struct neap_msg *m = new_message(mg, to, NEAP_MERGE_VIEW_RSP);
   neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
   struct neap_slice encoded_acks = neap_msg_split_body(m, len);
-  if (to->generation)
+  if (neap_peer_is_neap(to))
     *neap_merge_ext_hdr_put(m, &mg->layer) =
       (struct neap_merge_ext_hdr){.type = NEAP_MERGE_LINKS, .acked_by = encoded_acks};
   neap_pass_down_msg(&mg->layer, m);

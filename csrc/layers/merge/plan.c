@@ -89,7 +89,7 @@ static bool is_abandoned(const struct merge *mg, const struct neap_view *view)
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_peer *peer = view->members[i];
     if (is_view_id_known(mg, peer) && !merge_has_other_view(mg, peer, view))
-      return neap_in_view(later, peer) || !peer->generation;
+      return neap_in_view(later, peer) || neap_peer_is_jgroups(peer);
   }
   return false;
 }
@@ -158,7 +158,8 @@ static struct obstacle find_bad_link(
   for (uint32_t i = 0; i < a->count; i++) {
     for (uint32_t k = 0; k < b->count; k++) {
       const struct neap_peer *x = a->members[i], *y = b->members[k];
-      if (!x->generation || !y->generation) continue; /* JGroups members send no acks. */
+      if (neap_peer_is_jgroups(x) || neap_peer_is_jgroups(y))
+        continue; /* JGroups members send no acks. */
       if (!has_acked(mg, x, y) || !has_acked(mg, y, x))
         return (struct obstacle){OBSTACLE_BAD_LINK, x, y, 0};
     }
@@ -185,7 +186,7 @@ static bool precedes_self(const struct merge *mg, const struct merge_peer *p)
 {
   bool is_coordinator = p->view->members[0] == p->peer;
   if (is_coordinator != mg->layer.view->members[0]->self) return is_coordinator;
-  if (!is_coordinator && !p->peer->generation) return false;
+  if (!is_coordinator && neap_peer_is_jgroups(p->peer)) return false;
   return neap_addr_compare(&p->peer->addr, &neap_self(&mg->layer)->addr) < 0;
 }
 

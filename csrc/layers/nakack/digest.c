@@ -391,7 +391,8 @@ static uint64_t end_of_first_gap(const struct stream *s)
 /* Starts the timeout for the messages from before a merge, if a JGroups sender may owe any. */
 static void await_jgroups_repair(struct nakack *n, struct stream *s)
 {
-  if (s->peer->generation || (s->win.hd >= s->merge_seqno && s->merge_purge == PURGE_NONE)) return;
+  if (neap_peer_is_neap(s->peer) || (s->win.hd >= s->merge_seqno && s->merge_purge == PURGE_NONE))
+    return;
   s->merge_progress = s->win.hd;
   s->merge_known = s->nak.highest_known;
   neap_timer_start(&n->layer, &s->merge_timer, JGROUPS_REPAIR_TIMEOUT);
@@ -429,7 +430,8 @@ void nakack_merge_digest(
     }
     s->merge_seqno = entry->delivered;
     /* With NAKACK2 nothing is purged, because JGroups suspends stability rounds during a merge. */
-    if (!entry->peer->generation && nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4 &&
+    if (neap_peer_is_jgroups(entry->peer) &&
+        nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4 &&
         neap_is_reunited(view, entry->peer))
       s->merge_purge = PURGE_IN_PROGRESS;
     install_entry(n, entry, NEAP_EVENT_SET_DIGEST, false);

@@ -87,7 +87,7 @@ static struct neap_peer *nak_destination(struct nakack *n, const struct stream *
   const struct neap_view *view = n->layer.view;
   if (!n->config.xmit_from_random_member || !view || !recently_advanced(n, s->peer)) return s->peer;
   struct neap_peer *member = view->members[neap_layer_random(&n->layer, view->count)];
-  return member->self || !member->generation ? s->peer : member;
+  return member->self || neap_peer_is_jgroups(member) ? s->peer : member;
 }
 
 /* Sends one NAK for the missing seqnos in [from, to]. Returns the last seqno that it covers, which
@@ -176,7 +176,7 @@ static uint64_t first_nak_delay(struct nakack *n, struct stream *s, bool urgent)
 
 static uint64_t retry_interval(const struct nakack *n, const struct stream *s)
 {
-  uint64_t min = s->peer->generation ? MIN_RETRY_INTERVAL : MIN_JGROUPS_RETRY_INTERVAL;
+  uint64_t min = neap_peer_is_neap(s->peer) ? MIN_RETRY_INTERVAL : MIN_JGROUPS_RETRY_INTERVAL;
   uint64_t delay = neap_max(neap_rtt_timeout(&s->nak.rtt, DEFAULT_RETRY_INTERVAL), min);
   return neap_min(delay << s->nak.retry_backoff, n->config.xmit_interval);
 }

@@ -697,7 +697,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
 static const char *mode_refusal(const struct nakack *n, struct neap_peer *peer, uint64_t mode)
 {
   const struct stream *s = neap_peer_state_find(&n->layer, peer);
-  if (!peer->generation) return "is not a Neap member and does not support mode changes";
+  if (neap_peer_is_jgroups(peer)) return "is not a Neap member and does not support mode changes";
   if (mode != NAKACK_NAK || !s || !s->remote.lacks_stable) return NULL;
   if (neap_pending_value(&n->layer, AT(config.force), n->config.force)) return NULL;
   return "takes no part in stability rounds, which nak mode needs (see `force`)";

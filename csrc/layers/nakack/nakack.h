@@ -594,8 +594,8 @@ void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool
  * remains. */
 void nakack_on_window_advanced(struct nakack *n, struct stream *s);
 
-/* Requests the stream's missing messages without waiting for a timer: `max_outstanding` at first, and
- * more as these arrive. */
+/* Requests the stream's missing messages without waiting for a timer: `max_outstanding` at first,
+ * and more as these arrive. */
 void nakack_send_naks_now(struct nakack *n, struct stream *s, uint32_t max_outstanding);
 
 /* Applies a new xmit_interval to the timers that repeat NAKs and announce the highest sent seqno.

@@ -358,7 +358,7 @@ static void on_control(
   if (hdr->type == NEAP_NAK_XMIT_REQ) {
     nakack_on_nak(n, m, hdr);
   } else if (hdr->type == NEAP_NAK_HIGHEST) {
-    if (is_remote && m->len && s->peer->generation) on_probe(n, s, m);
+    if (is_remote && m->len && neap_peer_is_neap(s->peer)) on_probe(n, s, m);
     bool solicits_ack = (variant == NEAP_NAK_VARIANT_4 && !m->len) || m->flags & NEAP_RSVP;
     if (is_remote) on_announcement(n, s, hdr->seqno, solicits_ack);
   } else if (hdr->type == NEAP_NAK_ACK) {
@@ -396,7 +396,8 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
       n->stats.xmit_rsps_received++;
     }
     /* JGroups retransmits by multicasting the original again. */
-    is_xmit |= !m->from->generation && !neap_seqno_after(hdr->seqno, s->nak.highest_requested);
+    is_xmit |=
+      neap_peer_is_jgroups(m->from) && !neap_seqno_after(hdr->seqno, s->nak.highest_requested);
     s->ack.received_size += neap_pacer_size(m->len, 1);
     on_data(n, s, m, is_xmit, out);
   }
@@ -405,7 +406,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
 /* Infers whether a JGroups sender expects acks from its header: only NAKACK4 does. */
 static void infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
-  if (m->from->generation || !has_header(n, m, NAKACK_HDR)) return;
+  if (neap_peer_is_neap(m->from) || !has_header(n, m, NAKACK_HDR)) return;
   uint8_t mode = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_4 ? NAKACK_ACK : NAKACK_NAK;
   if (mode == s->mode) return;
   s->mode = mode;
@@ -553,7 +554,7 @@ static uint8_t local_votes(struct nakack *n)
 /* Adds the receive window and the highest received seqno to an ack for a Neap member. */
 static void add_window_header(struct nakack *n, const struct stream *s, struct neap_msg *m)
 {
-  if (!s->peer->generation) return;
+  if (neap_peer_is_jgroups(s->peer)) return;
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_WINDOW,
     .bytes = n->receiver.capacity,

@@ -547,7 +547,7 @@ static void update_min_acked(struct nakack *n)
     if (view->members[i]->self) continue;
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     n->sender.min_acked = neap_min(n->sender.min_acked, s->remote.highest_acked);
-    if (!s->remote.has_acked && view->members[i]->generation) n->sender.unacked_joiners++;
+    if (!s->remote.has_acked && neap_peer_is_neap(view->members[i])) n->sender.unacked_joiners++;
   }
 }
 
@@ -740,7 +740,7 @@ static uint64_t xmit_multicast(struct nakack *n, struct neap_msg *m)
  * nothing for a JGroups member, because JGroups has no such message. */
 static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
 {
-  if (!requester->generation) return;
+  if (neap_peer_is_jgroups(requester)) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, requester, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_PURGED, .sender = neap_self(&n->layer)->addr, .low = n->own->win.low};

@@ -216,7 +216,7 @@ void neap_rsvp_on_reset(struct rsvp *r, struct neap_peer *peer)
 
 void neap_rsvp_report_ack_loss(struct rsvp *r, struct neap_peer *peer)
 {
-  if (peer->self || !peer->generation || !neap_in_view(r->layer.view, peer)) return;
+  if (peer->self || neap_peer_is_jgroups(peer) || !neap_in_view(r->layer.view, peer)) return;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_OOB);
   *neap_rsvp_ext_hdr_put(m, &r->layer) = (struct neap_rsvp_ext_hdr){.number = 0};
   neap_pass_down_msg(&r->layer, m);
@@ -268,7 +268,7 @@ static void add_target(struct request *req, struct neap_peer *peer)
 {
   req->targets[req->count++] = (struct target){neap_peer_ref(peer), WAITING};
   req->waiting++;
-  req->id_only |= !peer->generation;
+  req->id_only |= neap_peer_is_jgroups(peer);
 }
 
 /* Sets the members that must ack: `to`, or all members of `view` if `to` is NULL. */

@@ -138,7 +138,7 @@ static void withdraw_request(struct settings *s, uint32_t request_id)
 {
   const struct neap_view *view = s->layer.view;
   struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_ABORT, .request_id = request_id};
-  if (view && !view->members[0]->self && view->members[0]->generation)
+  if (view && !view->members[0]->self && neap_peer_is_neap(view->members[0]))
     settings_send(s, view->members[0], &hdr, (struct neap_slice){0});
 }
 
@@ -215,7 +215,7 @@ void settings_send_status(struct settings *s)
     if (s->requests[i].request_id && s->requests[i].orphaned) hdr.bits |= NEAP_SETTINGS_HAS_ORPHANS;
   if (coordinator->self)
     settings_on_status(s, coordinator, &hdr, &s->current);
-  else if (coordinator->generation)
+  else if (neap_peer_is_neap(coordinator))
     settings_send(s, coordinator, &hdr, settings_table_body(&s->current));
   else
     /* A JGroups coordinator never sends the group settings. Use the local copy to decide whether

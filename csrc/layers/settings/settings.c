@@ -179,7 +179,7 @@ void settings_send_all(
     return;
   }
   for (uint32_t i = 0; i < view->count; i++)
-    if (view->members[i]->generation && !view->members[i]->self)
+    if (neap_peer_is_neap(view->members[i]) && !view->members[i]->self)
       settings_send(s, view->members[i], hdr, body);
 }
 
@@ -187,7 +187,7 @@ struct neap_peer *settings_find_jgroups_member(const struct settings *s)
 {
   const struct neap_view *view = s->layer.view;
   for (uint32_t i = 0; i < view->count; i++)
-    if (!view->members[i]->generation) return view->members[i];
+    if (neap_peer_is_jgroups(view->members[i])) return view->members[i];
   return NULL;
 }
 

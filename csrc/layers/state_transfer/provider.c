@@ -95,7 +95,7 @@ static void send_refusal(
   struct state_transfer *s, struct neap_peer *peer, uint32_t number, int code, const char *reason)
 {
   s->refused++;
-  if (!peer->generation) {
+  if (neap_peer_is_jgroups(peer)) {
     state_jgroups_send_exception(s, peer, reason);
     return;
   }
@@ -162,7 +162,7 @@ void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 
 void state_update_stall_timer(struct state_transfer *s)
 {
-  bool has_unacked = s->provide_step == PROVIDE_READING && s->current.peer->generation &&
+  bool has_unacked = s->provide_step == PROVIDE_READING && neap_peer_is_neap(s->current.peer) &&
                      s->send_offset + s->send_window > s->send_limit;
   if (!has_unacked || (state_next_request(s) == s->queued && !s->paused))
     neap_timer_stop(&s->stall_timer);
@@ -291,7 +291,7 @@ void state_serve_next(struct state_transfer *s)
 static bool is_valid_requester(
   const struct state_transfer *s, const struct neap_peer *peer, uint64_t view)
 {
-  if (view < s->merge_view && peer->generation) return false;
+  if (view < s->merge_view && neap_peer_is_neap(peer)) return false;
   return neap_in_view(s->layer.view, peer) || view > s->layer.view->number;
 }
 
@@ -432,7 +432,7 @@ void state_provide_on_view(struct state_transfer *s)
   else if (s->provide_step == PROVIDE_AWAIT_VIEW)
     start_request(s);
   else if (s->layer.view->merged && s->provide_step && s->provide_step < PROVIDE_ENDED &&
-           !s->current.peer->generation)
+           neap_peer_is_jgroups(s->current.peer))
     refuse_current(s, NEAP_RESET, "groups merged during the state transfer");
   add_annotated_requests(s);
   state_serve_next(s);
@@ -444,7 +444,8 @@ void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
   if (!p || !p->last_request_received) return;
-  if (!peer->generation && s->current.peer != peer) return; /* It has acked the last response. */
+  if (neap_peer_is_jgroups(peer) && s->current.peer != peer)
+    return; /* It has acked the last response. */
   send_refusal(s, peer, p->last_request_received, NEAP_RESET,
     "the connection to the state provider was reset");
   if (s->current.peer == peer) abort_transfer(s);
@@ -498,7 +499,7 @@ static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
     set_hold(s, digest);
     s->provided_digest = neap_digest_ref(digest);
   }
-  bool is_jgroups = !s->current.peer->generation;
+  bool is_jgroups = neap_peer_is_jgroups(s->current.peer);
   if (!is_jgroups) send_digest(s);
   s->provide_step = PROVIDE_READING;
   reopen_barrier(s);
@@ -558,7 +559,7 @@ static void collect_chunk(struct state_transfer *s, const struct neap_msg *m)
 
 static void send_end(struct state_transfer *s)
 {
-  if (s->current.peer->generation) {
+  if (neap_peer_is_neap(s->current.peer)) {
     struct neap_msg *m = state_msg_new(s, s->current.peer,
       (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = s->current.number});
     if (s->provided_digest) state_write_digest(m, s->provided_digest);
@@ -589,10 +590,10 @@ void state_provide_on_event(struct state_transfer *s, struct neap_event *event)
     return;
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
     s->state_was_read = true;
-    if (s->provided_digest && event->state_read_end.digest && s->current.peer->generation)
+    if (s->provided_digest && event->state_read_end.digest && neap_peer_is_neap(s->current.peer))
       on_read_end(s, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
-    if (s->current.peer->generation)
+    if (neap_peer_is_neap(s->current.peer))
       send_chunk(s, &event->state_write);
     else
       collect_chunk(s, event->state_write.msg);

@@ -196,7 +196,7 @@ static void record_digests(struct state_transfer *s)
   for (uint32_t i = 0; i < start_digest->count; i++) {
     p = start_filtering(s, start_digest->entries[i].peer);
     p->start_seqno = start_digest->entries[i].delivered;
-    p->from_jgroups = !s->provider->generation;
+    p->from_jgroups = neap_peer_is_jgroups(s->provider);
   }
 }
 
@@ -230,7 +230,7 @@ static void reopen_barrier(struct state_transfer *s)
 /* Ends the hold with which this member protects the replay for the state of a JGroups provider. */
 static void release_own_hold(struct state_transfer *s)
 {
-  if (!s->provider->generation)
+  if (neap_peer_is_jgroups(s->provider))
     neap_event_down(&s->layer, &NEAP_EVENT(release, .hold_id = STATE_REQUESTER_HOLD));
 }
 
@@ -350,7 +350,7 @@ static void send_request(struct state_transfer *s)
     return;
   }
   struct state_peer *p = neap_peer_state(&s->layer, s->provider);
-  s->fetch_mode = s->provider->generation ? (uint8_t)s->mode : STATE_APPLIED;
+  s->fetch_mode = neap_peer_is_neap(s->provider) ? (uint8_t)s->mode : STATE_APPLIED;
   p->last_request_sent = ++s->number;
   s->progress_at = neap_now(&s->layer);
   neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
@@ -366,7 +366,7 @@ static void send_request(struct state_transfer *s)
     return;
   }
   s->fetch_step = FETCH_REQUESTED;
-  if (!s->provider->generation) { /* state_fetch_on_own_digest() continues. */
+  if (neap_peer_is_jgroups(s->provider)) { /* state_fetch_on_own_digest() continues. */
     s->provider_view = s->layer.view->number;
     neap_event_down(&s->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD));
     neap_query_down(&s->layer, &NEAP_EVENT(get_digest, .query_id = s->number));
@@ -436,7 +436,7 @@ static void on_provider_stalled(struct state_transfer *s)
     snprintf(reason, sizeof reason, "the state transfer from %.36s has stalled", provider);
   else if (s->provider_is_behind)
     snprintf(reason, sizeof reason, "%.36s still lacks multicasts that this member has", provider);
-  else if (s->provider->generation)
+  else if (neap_peer_is_neap(s->provider))
     snprintf(reason, sizeof reason, "%.36s ignored the state request; is state_transfer missing?",
       provider);
   else /* A JGroups provider sends nothing until its whole state is ready. */
@@ -493,7 +493,7 @@ static const char *validate_request(const struct state_transfer *s)
 {
   if (state_is_fetching(s)) return "a state transfer is already in progress";
   /* A JGroups requester can be finished well before its ack arrives. */
-  bool awaits_ack = s->provide_step == PROVIDE_ENDED && !s->current.peer->generation;
+  bool awaits_ack = s->provide_step == PROVIDE_ENDED && neap_peer_is_jgroups(s->current.peer);
   if (s->provide_step && !awaits_ack)
     return "cannot fetch the state while providing it to another member";
   if (!s->layer.view) return "cannot fetch the state before the first view is installed";
@@ -677,7 +677,7 @@ static void install_if_complete(struct state_transfer *s)
 {
   if (s->fetch_step != FETCH_READING || !s->end_received || !s->app_ready) return;
   if (!s->caught_up) return;
-  if (!s->provider->generation) s->end_digest = state_jgroups_end_digest(s);
+  if (neap_peer_is_jgroups(s->provider)) s->end_digest = state_jgroups_end_digest(s);
   s->fetch_step = FETCH_INSTALLING;
   state_notify(s,
     NEAP_EVENT(state_end, .request_id = s->request_id, .digest = neap_digest_ref(s->end_digest)));

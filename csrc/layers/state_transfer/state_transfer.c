@@ -183,7 +183,7 @@ struct neap_msg *state_msg_new(
 
 void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr)
 {
-  if (to->generation) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
+  if (neap_peer_is_neap(to)) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
 }
 
 bool state_is_transitional(const struct state_transfer *s, const struct neap_peer *peer)
@@ -285,7 +285,7 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
 static void on_jgroups_msg(struct state_transfer *s, struct neap_msg *m)
 {
   int type = neap_state_hdr_get(m, &s->layer)->type;
-  bool is_valid = s->layer.view && m->to && !m->from->generation;
+  bool is_valid = s->layer.view && m->to && neap_peer_is_jgroups(m->from);
   if (is_valid && type == NEAP_STATE_JGROUPS_REQ)
     state_provide_on_jgroups_request(s, m->from);
   else if (is_valid && (type == NEAP_STATE_JGROUPS_RSP || type == NEAP_STATE_JGROUPS_EX))
@@ -299,7 +299,7 @@ static void on_jgroups_msg(struct state_transfer *s, struct neap_msg *m)
 static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr hdr = *neap_state_ext_hdr_get(m, &s->layer);
-  if (!s->layer.view || !m->to || !m->from->generation) {
+  if (!s->layer.view || !m->to || neap_peer_is_jgroups(m->from)) {
     s->malformed++;
     neap_msg_free(m);
     return;
@@ -568,7 +568,8 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   (void)argument;
   neap_result_record(result, NULL);
   if (s->provider) neap_result_peer(result, "provider", s->provider);
-  if (s->provider && !s->provider->generation) neap_result_bool(result, "from_jgroups", true);
+  if (s->provider && neap_peer_is_jgroups(s->provider))
+    neap_result_bool(result, "from_jgroups", true);
   if (s->provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
   if (s->current.peer) neap_result_peer(result, "requester", s->current.peer);
   if (s->fetch_step == FETCH_BLOCKED || s->fetch_step == FETCH_FLUSHING)

@@ -158,7 +158,7 @@ static void relay_refusal(struct neap_transport *t, struct neap_addr_entry *refu
   if (is_local_member(t, refuser) || neap_now(&t->layer) < refuser->next_relay) return;
   refuser->next_relay = neap_now(&t->layer) + NEAP_ICMP_INTERVAL / 2;
   neap_each_peer (&t->layer, p)
-    if (is_local_member(t, p) && p->peer->generation)
+    if (is_local_member(t, p) && neap_peer_is_neap(p->peer))
       neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);
 }
 

@@ -156,7 +156,7 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
 static bool should_segment(const struct neap_transport *t, const struct neap_peer *to, uint32_t len)
 {
   if (!t->path_limit || len <= t->effective_max_packet) return false;
-  return to ? to->generation : t->layer.view && neap_view_all_neap(t->layer.view);
+  return to ? neap_peer_is_neap(to) : t->layer.view && neap_view_all_neap(t->layer.view);
 }
 
 /* Completes and transmits the packet in `b`, which has at least one message. */

@@ -169,7 +169,8 @@ static void start_check(
 void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source)
 {
-  if (!p->peer->generation || p->path.check.running || t->layer.stack->over_streams) return;
+  if (neap_peer_is_jgroups(p->peer) || p->path.check.running || t->layer.stack->over_streams)
+    return;
   if (!neap_transport_is_address_check_due(t, p)) return;
   p->path.source = *source;
   start_check(t, p, (struct neap_path_check){.of_address = true});
@@ -222,7 +223,7 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_addr_entry *p;
   (void)timer;
   neap_each_peer (layer, p)
-    if (p->known && p->peer->generation && !p->path.check.running) check_sizes(t, p);
+    if (p->known && neap_peer_is_neap(p->peer) && !p->path.check.running) check_sizes(t, p);
   t->largest_multicast = 0;
   t->check_allowed_at =
     neap_now(layer) + (layer->view ? layer->view->count : 0) * CHECK_INTERVAL_PER_MEMBER;
@@ -327,7 +328,7 @@ void neap_transport_path_received(
     path->multicast_blocked = path->check.awaiting_multicast = false;
   } else if (path->multicast_due) {
     if (now < path->multicast_due || path->check.running || path->multicast_blocked) return;
-    if (p->peer->generation && neap_in_view(t->layer.view, p->peer))
+    if (neap_peer_is_neap(p->peer) && neap_in_view(t->layer.view, p->peer))
       start_check(t, p, (struct neap_path_check){.awaiting_multicast = true});
   }
   path->multicast_due = now + MULTICAST_SILENCE;

@@ -113,7 +113,8 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
 {
   const struct neap_tp_ext_hdr *hdr = neap_tp_ext_hdr_get(m, &t->layer);
   if (hdr->type == NEAP_TP_UNREACHABLE) neap_transport_on_unreachable(t, m->from, &hdr->source);
-  struct neap_addr_entry *p = m->from->generation ? neap_transport_resolve(t, m->from) : NULL;
+  struct neap_addr_entry *p =
+    neap_peer_is_neap(m->from) ? neap_transport_resolve(t, m->from) : NULL;
   if (p && hdr->type == NEAP_TP_QUERY) neap_transport_on_query(t, p, hdr);
   if (p && hdr->type == NEAP_TP_REPORT) neap_transport_on_report(t, p, hdr);
   if (p && hdr->type == NEAP_TP_REFUSAL) neap_transport_on_relayed_refusal(t, p, &hdr->refused);
@@ -130,7 +131,7 @@ static void observe_headers(
   struct neap_transport *t, const struct neap_msg *m, const struct neap_decode_info *arrival)
 {
   if (arrival->stray_protocol) t->strays[neap_compat_role(arrival->stray_protocol)]++;
-  if (m->from->generation) return;
+  if (neap_peer_is_neap(m->from)) return;
   for (unsigned i = 0; i < arrival->order_count; i++) {
     /* The fast path lists the transport's header, but leaves its slot uninitialized. */
     if (!(m->present >> arrival->order[i] & 1)) continue;
@@ -147,7 +148,7 @@ static void observe_headers(
 static void observe_unknown_header(struct neap_transport *t, const struct neap_decode_info *arrival)
 {
   struct neap_peer *from = neap_peer_find(t->layer.stack, &arrival->src);
-  if (from && !from->generation)
+  if (from && neap_peer_is_jgroups(from))
     neap_compat_observe(&t->layer, from, arrival->stray_protocol, true);
 }
 
@@ -336,7 +337,7 @@ static void observe_packet(
   struct neap_transport *t, const struct neap_packet *p, uint32_t len, const struct neap_addr *from)
 {
   if (!t->sender || !neap_addr_equal(&t->sender->addr, &p->src)) return;
-  if (!t->sender->generation) neap_peers_note_jgroups(t->layer.stack);
+  if (neap_peer_is_jgroups(t->sender)) neap_peers_note_jgroups(t->layer.stack);
   struct neap_addr_entry *entry = neap_peer_state_find(&t->layer, t->sender);
   if (!entry || !entry->known) return;
   bool multicast = p->bits & NEAP_PACKET_MULTICAST;

@@ -373,7 +373,7 @@ static bool needs_address_check(
   const struct tcp *tcp, const struct tcp_route *r, const struct tcp_connection *c)
 {
   if (r->has_connected || neap_addr_same_host(&c->stream->addr, &c->addr)) return false;
-  return tcp->t.sender && tcp->t.sender->generation && !tcp_member_at(tcp, &c->addr);
+  return tcp->t.sender && neap_peer_is_neap(tcp->t.sender) && !tcp_member_at(tcp, &c->addr);
 }
 
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)

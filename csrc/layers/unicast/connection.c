@@ -570,7 +570,7 @@ static void request_sync(struct unicast *u, struct peer *p)
   in->sync_attempts++;
   in->stamp = ++u->stamp;
   in->last_sync_at = neap_now(&u->layer);
-  if (u->sync == NEAP_UNI_HANDSHAKE && p->peer->generation) {
+  if (u->sync == NEAP_UNI_HANDSHAKE && neap_peer_is_neap(p->peer)) {
     send_sync(u, p);
   } else {
     struct neap_uni_hdr hdr = {.type = NEAP_UNI_SEND_FIRST_SEQNO, .stamp = in->stamp};
@@ -586,7 +586,7 @@ static void on_sync_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.sync_timer);
   struct recv_conn *in = &p->in;
   if (!in->early.first && !in->syncing) return;
-  if (in->sync_attempts >= MAX_SYNC_ATTEMPTS && (!p->peer->generation || !p->is_member)) {
+  if (in->sync_attempts >= MAX_SYNC_ATTEMPTS && (neap_peer_is_jgroups(p->peer) || !p->is_member)) {
     u->dropped_early += in->early.count;
     cancel_sync(u, p);
     return;

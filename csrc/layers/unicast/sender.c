@@ -45,7 +45,7 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
-  bool is_paced = p->is_member && p->peer->generation && !p->peer->self &&
+  bool is_paced = p->is_member && neap_peer_is_neap(p->peer) && !p->peer->self &&
                   u->congestion != NEAP_CONGESTION_OFF && !u->layer.stack->over_streams;
   /* The send window protects the receiver's buffer, so the pacer needs no tighter maximum. */
   uint64_t max_window =
@@ -213,7 +213,7 @@ const struct neap_pacer_ops neap_unicast_pacer_ops = {transmit, new_probe, updat
 void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
   struct neap_probe probe;
-  if (!p->peer->generation || !neap_probe_read(&probe, m)) {
+  if (neap_peer_is_jgroups(p->peer) || !neap_probe_read(&probe, m)) {
     u->malformed++;
     return;
   }
@@ -352,7 +352,7 @@ void neap_unicast_send_status(
  * ours. The margin of a quarter is a guess. */
 static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
-  if (!p->peer->generation) return u->xmit_interval + u->xmit_interval / 4;
+  if (neap_peer_is_jgroups(p->peer)) return u->xmit_interval + u->xmit_interval / 4;
   uint64_t estimate = u->ack_delay + neap_unicast_reply_timeout(p);
   uint64_t confirmed = neap_min(estimate, 2 * p->pacer.rtt);
   uint64_t timeout = neap_max(neap_max(estimate, u->tail_delay), p->out.backoff);
@@ -435,7 +435,7 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
     u->xmit_rsps_sent++;
     neap_pacer_count(&p->pacer, &batch);
     neap_pass_down(&u->layer, &batch);
-  } else if (p->peer->generation) {
+  } else if (neap_peer_is_neap(p->peer)) {
     neap_unicast_send_status(u, p, out->open ? NEAP_UNI_EMPTY : NEAP_UNI_NONE, stamp, 0);
   } else {
     /* JGroups has no message that reports an empty send window. Instead, set the `first` flag on

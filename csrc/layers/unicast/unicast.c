@@ -250,7 +250,8 @@ static void resolve_window_bytes(struct unicast *u)
 
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p)
 {
-  return p->peer->generation && !p->peer->self ? (enum neap_uni_mode)p->mode : NEAP_UNI_ACK_MODE;
+  return neap_peer_is_neap(p->peer) && !p->peer->self ? (enum neap_uni_mode)p->mode
+                                                      : NEAP_UNI_ACK_MODE;
 }
 
 static bool can_change_mode(const struct peer *p)
@@ -365,7 +366,8 @@ void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *
   /* If `m` is a retransmitted announcement of a switch between ack and nak mode, keep the mode that
    * it first announced. The connection may have switched again since then. */
   if (existing && existing->type == NEAP_UNI_MODE) ext = *existing;
-  if (!existing && (!p->peer->generation || (!out->epoch && out->base == out->conn))) return;
+  if (!existing && (neap_peer_is_jgroups(p->peer) || (!out->epoch && out->base == out->conn)))
+    return;
   ext.conn = (int16_t)out->conn;
   ext.base = (int16_t)out->base;
   *neap_uni_ext_hdr_put(m, &u->layer) = ext;
@@ -553,7 +555,7 @@ static int set_mode(struct neap_layer *layer, const char *argument, struct neap_
   int code = find_peer(layer, argument, result, &p);
   if (code) return code;
   const char *reason = NULL;
-  if (!p->peer->generation) reason = "the peer is not a Neap member";
+  if (neap_peer_is_jgroups(p->peer)) reason = "the peer is not a Neap member";
   if (!can_change_mode(p)) reason = "the peer has not acknowledged the previous mode changes";
   if (reason) {
     snprintf(result->error, sizeof result->error, "cannot change the unicast mode for '%s': %s",
