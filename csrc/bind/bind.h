@@ -215,7 +215,7 @@ struct neap_bind_layer {
   X(const char *, neap_bind_refusal,                                                               \
     (struct neap_channel * channel, const struct neap_send *send))                                 \
   X(bool, neap_bind_is_rpc, (const struct neap_msg *m))                                            \
-  X(const uint8_t *, neap_bind_payload, (const struct neap_msg *m, uint32_t *len)) \
+  X(const uint8_t *, neap_bind_payload, (const struct neap_msg *m, uint32_t *len))                 \
   X(const char *, neap_bind_rpc_prefix, (void))                                                    \
   X(double, neap_bind_flush_sent,                                                                  \
     (struct neap_channel * channel, struct neap_peer * to, uint64_t timeout))                      \
