@@ -155,7 +155,7 @@ double neap_object_real(const struct neap_object *object)
   return unboxed_type(object->type) == NEAP_VALUE_FLOAT ? (double)f32 : f64;
 }
 
-struct neap_slice neap_msg_payload(const struct neap_msg *m)
+struct neap_slice neap_msg_payload_slow(const struct neap_msg *m)
 {
   static const struct neap_slice none = {0};
   if (m->marks & NEAP_NULL_BODY || m->type == NEAP_TYPE_EMPTY) return none;

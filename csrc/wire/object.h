@@ -19,6 +19,7 @@
 #ifndef NEAP_WIRE_OBJECT_H
 #define NEAP_WIRE_OBJECT_H
 
+#include "core/msg.h"
 #include "schema/header.h"
 
 struct neap_msg;
@@ -93,10 +94,18 @@ double neap_object_real(const struct neap_object *object);
   WHEN(flag, more, null, NEAP_IN(0), "true if the cause follows")
 NEAP_HEADER(neap_exception, NEAP_EXCEPTION)
 
+/* The general case of neap_msg_payload(). */
+struct neap_slice neap_msg_payload_slow(const struct neap_msg *m);
+
 /* Returns the payload of `m` as an application sees it, borrowed from `m`. `at` is NULL if there is
  * none. A Java byte array or string in an object message or a SERIALIZED message is returned
  * without its wrapper, and Java's null is no payload. Any other body is returned unchanged. */
-struct neap_slice neap_msg_payload(const struct neap_msg *m);
+static inline struct neap_slice neap_msg_payload(const struct neap_msg *m)
+{
+  if (m->type == NEAP_TYPE_BYTES && m->len && !(m->flags & NEAP_SERIALIZED))
+    return (struct neap_slice){m->body, m->len};
+  return neap_msg_payload_slow(m);
+}
 
 /* ---- for the packet decoder ---- */
 
