@@ -149,7 +149,7 @@ for _, mode in ipairs { "nak", "ack" } do
       -- While cho joins, fay (the JGroups member) must not report Neap-only headers in multicasts.
       -- cho may send such headers until its first view tells it about fay.
       fay.listening = false
-      g:join("cho", { with = { nakack = { retransmission = mode } } })
+      g:join("cho", { with = { nakack = { retransmission = mode, protocol = "NAKACK2" } } })
       g.sim:run "5s"
       assert.same({ "ann", "bob", "fay", "cho" }, g.ann:view().members)
       fay:listen()

@@ -351,7 +351,7 @@ describe("flush_sent", function()
     local ok, code, detail = g:call(function() return g.ann:flush_sent() end)
     assert.is_nil(ok)
     assert.equal("refused", code)
-    assert.matches("not supported by non%-Neap members", detail)
+    assert.matches("cannot ask a JGroups member for a confirmation", detail)
     assert.is_true((g:call(function() return g.ann:flush_sent { to = "bob" } end)))
   end)
 

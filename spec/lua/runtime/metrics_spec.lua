@@ -172,6 +172,9 @@ describe("neap.metrics.text", function()
   end)
 
   it("has a distinct, valid metric for every attribute of every built-in layer", function()
+    local CHECKED_STACKS = { check_fifo = "lan", check_sealed = "secure" }
+    local DISCOVERY = { tcpping = { initial_hosts = "localhost" }, mping = {},
+      dns_ping = { dns_query = "members.test" }, file_ping = { location = "/members" } }
     local expected, index = 0, 0
     while C.neap_bind_class(index) ~= nil do
       local class, at = C.neap_bind_class(index), 0
@@ -182,10 +185,12 @@ describe("neap.metrics.text", function()
       end
       local name = ffi.string(class.name)
       index = index + 1
-      local stack = name:find "^check_"
-        and checkers.add_to(name == "check_fifo" and "lan" or "total")
+      local stack = name:find "^check_" and checkers.add_to(CHECKED_STACKS[name] or "total")
       join(name, stack or neap.stack(function(s)
         if name == "fifo" then return s.stack "t" { "Test.", s.fifo {}, s.udp {} } end
+        if DISCOVERY[name] then
+          return s.extend("tcp", { "Test.", s.replace("tcpping", s[name](DISCOVERY[name])) })
+        end
         local is_fault = name:find "^d" or name == "shuffle"
         return s.extend("state", { "Test.", is_fault and s.before("udp", s[name] {}) or nil })
       end), name)
