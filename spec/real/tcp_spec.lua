@@ -157,7 +157,9 @@ describe("tcp on a real network #real", function()
     group:await("bob", "received 10 from ann")
     assert.equal(1, count(group.bob:output(), "view {"))
     stranger:kill()
+    local released_at = netns.now()
     group:start "cho"
+    assert.is_true(netns.now() - released_at < 5)
     assert.equal(1, count(group.ann:output(), "warning tcp: cannot accept"))
   end))
 
