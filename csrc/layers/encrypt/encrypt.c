@@ -119,7 +119,7 @@ struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key
 {
   uint32_t len = plain.len + NEAP_SEAL_OVERHEAD;
   struct neap_sealed_header header = {
-    .marker = marker, .key_id = key->id, .counter = ++e->counters[is_multicast]};
+    .marker = (uint16_t)marker, .key_id = key->id, .counter = ++e->counters[is_multicast]};
   NEAP_ASSERT(header.counter < NEAP_SEALED_MULTICAST); /* Centuries away at any packet rate. */
   if (is_multicast) header.counter |= NEAP_SEALED_MULTICAST;
   memcpy(header.session, e->session, sizeof e->session);
