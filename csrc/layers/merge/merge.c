@@ -213,6 +213,15 @@ static bool differs_in_flush(const struct merge *mg, const struct neap_peer *pee
   return neap_addr_has_flush(&peer->addr) != neap_addr_has_flush(&neap_self(&mg->layer)->addr);
 }
 
+/* True if `peer` is a member that reported view `number` just before it installed the current view.
+ * A merge would take it for part of another subgroup, and could leave it out. A member that has
+ * really missed the view says so again in its next INFO. */
+static bool is_overtaken(const struct merge *mg, const struct neap_peer *peer, uint64_t number)
+{
+  return neap_in_view(mg->layer.view, peer) && number < mg->layer.view->number &&
+         neap_now(&mg->layer) - mg->view_installed_at < mg->min_interval / 2;
+}
+
 static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merge_hdr *hdr)
 {
   struct neap_addr creator = {0};
@@ -243,6 +252,7 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
     neap_event_down(&mg->layer,
       &NEAP_EVENT(add_physical_addr, .peer = neap_peer_ref(m->from), .addr = hdr->physical_addr));
 
+  if (is_overtaken(mg, m->from, number)) return;
   const struct neap_merge_ext_hdr *ext = neap_merge_ext_hdr_get(m, &mg->layer);
   bool is_ack = ext && ext->type == NEAP_MERGE_ACK;
   struct merge_peer *p = record_view_id(mg, m->from, &creator, number);
@@ -331,6 +341,10 @@ static void on_view_rsp(struct merge *mg, struct neap_msg *m)
   if (!neap_in_view(view, m->from)) {
     neap_view_unref(view);
     mg->malformed++;
+    return;
+  }
+  if (is_overtaken(mg, m->from, view->number)) {
+    neap_view_unref(view);
     return;
   }
   const struct neap_merge_ext_hdr *ext = neap_merge_ext_hdr_get(m, &mg->layer);
@@ -436,6 +450,7 @@ static void on_view(struct merge *mg, const struct neap_view *view)
   for (uint32_t i = 0; i < view->reunited_count; i++)
     hold_peer(mg, view->reunited[i])->probation_until = neap_now(&mg->layer) + mg->max_backoff;
   mg->warned = (struct merge_warned){0};
+  mg->view_installed_at = neap_now(&mg->layer);
   if (mg->leaving) return;
 
   bool is_first = !mg->info_timer.armed;

@@ -47,7 +47,8 @@ struct merge {
   struct neap_addr physical_addr; /* This member's IP address and port. */
   bool leaving;                   /* This member is leaving and takes no part in merges. */
 
-  uint64_t info_interval;   /* Upper limit of the time from one INFO to the next. */
+  uint64_t info_interval; /* Upper limit of the time from one INFO to the next. */
+  uint64_t view_installed_at;
   uint64_t info_allowed_at; /* Earliest time for the next INFO. */
   struct neap_timer info_timer;
 
