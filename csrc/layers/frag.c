@@ -438,6 +438,17 @@ static void on_skipped(struct frag *f, const struct neap_skipped_event *event)
   abandon_cut_off(f);
 }
 
+static void on_unicasts_skipped(struct frag *f, const struct neap_unicasts_skipped_event *event)
+{
+  struct peer *p = neap_peer_state_find(&f->layer, event->peer);
+  for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
+    next = t->next;
+    if (!(t->kind & KIND_MCAST) && t->frags && t->frags->receipts &&
+        !neap_seqno_after(t->frags->seqno, event->seqno))
+      abandon(f, t);
+  }
+}
+
 /* Called when nakack stops redelivering old multicasts for a state transfer. Discards the
  * redelivered fragments that do not form a complete message. No message is lost, because the
  * original copies of those fragments are reassembled separately. */
@@ -771,6 +782,7 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
     abandon_cut_off(f);
   if (event->kind == NEAP_EVENT_PACKET_SIZE_CHANGED) update_frag_size(f);
   if (event->kind == NEAP_EVENT_SKIPPED) on_skipped(f, &event->skipped);
+  if (event->kind == NEAP_EVENT_UNICASTS_SKIPPED) on_unicasts_skipped(f, &event->unicasts_skipped);
   if (event->kind == NEAP_EVENT_REPLAY_END) on_replay_end(f);
   if (event->kind == NEAP_EVENT_CONNECTION_OPENED)
     on_connection_ended(f, event->connection_opened.peer);

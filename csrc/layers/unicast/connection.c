@@ -235,6 +235,8 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   if (in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, low)) in->ack_at_seqno = low + 1;
   if (neap_seqno_after(low, in->highest_known)) in->highest_known = low;
   if (neap_seqno_after(low, in->highest_requested)) in->highest_requested = low;
+  neap_event_up(
+    &u->layer, &NEAP_EVENT(unicasts_skipped, .peer = neap_peer_ref(p->peer), .seqno = low));
 }
 
 bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn)
@@ -257,7 +259,10 @@ void neap_unicast_on_window_start(
   if (in->open && conn_in_range(start.base, start.conn, in->conn)) {
     in->conn = start.conn; /* Same connection, but a handshake may have changed its id. */
     in->base = start.base;
-    if (neap_seqno_after(start.low, in->window.hd)) skip_to(u, p, start.low);
+    if (neap_seqno_after(start.low, in->window.hd)) {
+      neap_pass_up(&u->layer, up);
+      skip_to(u, p, start.low);
+    }
   } else {
     /* Resuming at the tombstone neither loses nor repeats a message, so it raises no event. */
     bool is_resumed = in->has_tombstone &&
