@@ -19,4 +19,20 @@ describe("a view response that a newer view has overtaken", function()
     assert.same({}, left)
     assert.equal(3, #g.ann:view().members)
   end))
+
+  it("does not split the subgroup that another leader merges with", group.seeds(function()
+    local g, left = group.new { stack = "vsync", latency = "20ms" }, {}
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g.sim:run "3min"
+    g.ann:on("view", function(view) left[#left + 1] = view.left[1] end)
+    g.sim:delay { from = "cho", to = "ann", layer = "merge", type = "view_req", by = "120ms" }
+    g.sim:heal()
+    local requests = g.cho.merge.checks
+    while g.cho.merge.checks == requests do g.sim:run "10ms" end
+    g.sim:run "30ms"
+    g.sim:spawn(function() g.ann:flush() end) -- bob has answered with the old view, ann has not.
+    g.sim:run "30s"
+    assert.same({}, left)
+    assert.equal(3, #g.ann:view().members)
+  end))
 end)

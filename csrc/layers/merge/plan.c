@@ -120,6 +120,19 @@ static struct neap_view *new_subgroup(const struct merge *mg, const struct neap_
 
 /* ---- Obstacles ---- */
 
+/* Returns a member of the view that `p` has reported whose last known view is a predecessor of it,
+ * or NULL. That member has probably installed the view since. */
+static const struct neap_peer *find_straggler(const struct merge *mg, const struct merge_peer *p)
+{
+  for (uint32_t i = 0; i < p->view->count; i++) {
+    const struct neap_peer *peer = p->view->members[i];
+    if (peer->self || !is_view_id_known(mg, peer)) continue;
+    const struct merge_peer *q = state_of(mg, peer);
+    if (q->number < p->number && neap_addr_equal(&q->creator, &p->creator)) return peer;
+  }
+  return NULL;
+}
+
 /* Finds a reason to leave `group` out of any merge. */
 static struct obstacle find_member_obstacle(const struct merge *mg, const struct neap_view *group)
 {
@@ -139,6 +152,10 @@ static struct obstacle find_member_obstacle(const struct merge *mg, const struct
       neap_in_view(mg->layer.view, member) && neap_in_view(p->view, neap_self(&mg->layer));
     if (is_mutual && now < settled_at)
       return (struct obstacle){OBSTACLE_VIEW_CHANGE, member, NULL, settled_at};
+    /* A merge would leave a straggler out. The next check asks for its view again. */
+    uint64_t rechecked_at = p->view_id_seen_at + mg->min_interval;
+    const struct neap_peer *straggler = i == 0 && now < rechecked_at ? find_straggler(mg, p) : NULL;
+    if (straggler) return (struct obstacle){OBSTACLE_VIEW_CHANGE, straggler, NULL, rechecked_at};
   }
   return (struct obstacle){0};
 }
