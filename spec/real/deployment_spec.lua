@@ -25,7 +25,7 @@ local function key_file(net, name) return ("%s/%s.key"):format(net.dir, name) en
 
 -- Adds a key to the operator's file, and returns its id.
 local function new_key(net)
-  return net:run("ann", build.neap .. " keygen " .. key_file(net, "operator")):match(("%x"):rep(8))
+  return build.run(build.neap .. " keygen " .. key_file(net, "operator")):match(("%x"):rep(8))
 end
 
 local function distribute_keys(net)

@@ -14,10 +14,11 @@ function deployment.new(net)
   return setmetatable({ net = net, processes = {}, positions = {} }, Deployment)
 end
 
--- Returns `command` with the environment that members and attached REPLs share.
+-- Returns `command` with the environment that members and attached REPLs share. Net:run removes
+-- LD_PRELOAD, which a build with sanitizers needs.
 local function with_environment(self, command)
-  return ("env NEAP_INTERFACE=eth0 XDG_RUNTIME_DIR=%s %s %s")
-    :format(self.net.dir, build.neap, command)
+  return ("env LD_PRELOAD='%s' NEAP_INTERFACE=eth0 XDG_RUNTIME_DIR=%s %s %s")
+    :format(os.getenv "LD_PRELOAD" or "", self.net.dir, build.neap, command)
 end
 
 --- Starts a member on the host of the same name.

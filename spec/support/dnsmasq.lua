@@ -43,7 +43,8 @@ function dnsmasq.start(net, host, records)
       words[#words + 1] = ("--srv-host=%s,%s"):format(name, (target:gsub(":", ",")))
     end
   end
-  local process = net:spawn(host, table.concat(words, " "))
+  -- dnsmasq does not start with the sanitizer runtime preloaded.
+  local process = net:spawn(host, "env -u LD_PRELOAD " .. table.concat(words, " "))
   net:await(20, function() return process:output():find "started" end, "dnsmasq did not start")
   process.address = ("%s:%d"):format(net:address(host), port)
   return process
