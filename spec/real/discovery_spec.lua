@@ -32,7 +32,8 @@ local function with_hosts(f)
           mounts = ("%s mount --bind %s /etc/%s;"):format(mounts, path .. name, name)
         end
         -- After SIGTERM the Lua state is not closed, so its live objects would count as leaks.
-        return net:spawn(host, "env ASAN_OPTIONS=detect_leaks=0 " .. ("%s sh -ec '%s exec %s run %s %s %s'")
+        local environment = "env ASAN_OPTIONS=detect_leaks=0 "
+        return net:spawn(host, environment .. ("%s sh -ec '%s exec %s run %s %s %s'")
           :format(options.etc and "unshare -m" or "", mounts, build.neap, MEMBER, host, path))
       end
       f(net, start, function(process, text)
