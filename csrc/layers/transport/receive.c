@@ -158,7 +158,7 @@ static void warn_peer_limit(struct neap_transport *t)
   if (!neap_rate_limit_allow(&t->peer_limit_warnings, neap_now(&t->layer), PEER_LIMIT_INTERVAL))
     return;
   neap_warn(&t->layer, NULL,
-    "dropping packets from %s: too many senders outside the view; nobody can join until some "
+    "dropping packets from %s: too many senders outside the view; joins are blocked until some "
     "expire",
     neap_addr_text(t->source, from));
   neap_stack_ready(t->layer.stack);
