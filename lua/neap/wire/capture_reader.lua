@@ -1,7 +1,8 @@
 -- Extracts and decodes the JGroups traffic in a capture file.
 --
--- Each UDP datagram is one packet, or a bare message from mping. A JGroups TCP connection starts
--- with a greeting and continues with length-prefixed frames:
+-- A UDP datagram is a packet, several packets that offload has joined (see offload.lua), or a bare
+-- message from mping. A JGroups TCP connection starts with a greeting and continues with
+-- length-prefixed frames:
 --
 --     greeting   "bela" | version (2) | address length (2) | IP address of the sender
 --     frame      length (4) | packet, or a bare message on an FD_SOCK2 connection
@@ -15,10 +16,11 @@ local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
 local inet = require "neap.wire.inet"
+local offload = require "neap.wire.offload"
 local pcap = require "neap.wire.pcap"
 local sealed = require "neap.wire.sealed"
 
----@class wire.Item one datagram, or one unit of a TCP stream
+---@class wire.Item one packet, or one unit of a TCP stream; several can share a captured frame
 ---@field kind "packet"|"message"|"sealed"|"greeting"|"close"|"broken"
 ---@field frame? integer number of the captured frame that completed the item
 ---@field time? number seconds since the first frame
@@ -142,9 +144,16 @@ local function new_decoder(on_item)
     if cut or frame.cut then counts.cut = counts.cut + 1 end
     local request = #bytes > 0 and bytes:byte() <= BARE_FIRST_BYTE_MAX
       and dissect.bare(bytes, "bytes")
-    local found = request and { kind = "message", message = request } or packet(bytes)
-    found.transport, found.len = "udp", #bytes
-    item(found, flow, frame, bytes)
+    if request then
+      item({ kind = "message", message = request, transport = "udp", len = #bytes }, flow, frame,
+        bytes)
+      return
+    end
+    for _, part in ipairs(offload.split(bytes, dissect.packet)) do
+      item({ kind = part.sealed and "sealed" or "packet", sealed = part.sealed,
+        packet = part.packet, fault = part.packet and part.packet.fault, transport = "udp",
+        len = #part.bytes }, flow, frame, part.bytes)
+    end
   end
 
   local function tcp(stream, bytes, frame, after_gap)

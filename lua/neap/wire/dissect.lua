@@ -10,6 +10,7 @@
 ---@field list boolean true for a bundle of messages, which also has `dest`, `src` and `cluster`
 ---@field messages wire.Message[]
 ---@field fault? string the reason why decoding stopped
+---@field trailing? integer for the fault "trailing": the number of bytes after the last message
 
 ---@class wire.Message
 ---@field type string "bytes", "empty", "object" and so on
@@ -178,12 +179,13 @@ function dissect.packet(bytes, version, wire)
     packet.cluster = decoded.cluster ~= nil and ffi.string(decoded.cluster, decoded.cluster_len)
       or nil
   end
-  local step = lib.neap_wire_next(wire)
+  local step, rest = lib.neap_wire_next(wire), decoded.rest
   while step == 1 do
-    packet.messages[#packet.messages + 1] = read_message(wire, 0)
+    packet.messages[#packet.messages + 1], rest = read_message(wire, 0)
     step = lib.neap_wire_next(wire)
   end
   if step < 0 then packet.fault = Field.fault(-step) end
+  if packet.fault == "trailing" then packet.trailing = rest end
   return packet, bytes
 end
 

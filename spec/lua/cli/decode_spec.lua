@@ -81,6 +81,40 @@ describe("neap decode", function()
     end
   end)
 
+  local function datagram(bytes)
+    return frames.pcap(101, { frames.ip4(17, frames.udp(7800, 45588, bytes)) })
+  end
+
+  it("splits a datagram that segmentation offload made of several packets", function()
+    assert.same({ "one", "two" }, bodies(datagram(packet "one" .. packet "two")))
+    local decoded, counts = items(datagram(packet("full"):rep(63) .. packet "end"))
+    assert.same({ 64, 1, 0 }, { counts.packets, counts.frames, counts.broken })
+    assert.same({ 1, packet "end" }, { decoded[64].frame, decoded[64].bytes })
+  end)
+
+  it("decodes the packets of an offloaded datagram before and after a damaged one", function()
+    local damaged = packet("two"):gsub("\3two", "\9two")
+    local decoded = items(datagram(packet "one" .. damaged .. packet "six" .. "\41"))
+    assert.same({ "one", "length", "six", "short" }, { decoded[1].packet.messages[1].body,
+      decoded[2].fault, decoded[3].packet.messages[1].body, decoded[4].fault })
+  end)
+
+  it("does not take other trailing bytes for a packet", function()
+    local decoded = items(datagram(packet "one" .. "garbage"))
+    assert.same({ 1, "trailing" }, { #decoded, decoded[1].fault })
+  end)
+
+  it("splits offloaded sealed packets at their session id", function()
+    local function sealed(counter, len)
+      return "\254\1key!0123456789abcdef" .. frames.big(counter, 8) .. ("x"):rep(len + 16)
+    end
+    local found = {}
+    for n, item in ipairs((items(datagram(sealed(7, 90) .. sealed(8, 90) .. sealed(9, 5))))) do
+      found[n] = { item.sealed.counter, item.sealed.len }
+    end
+    assert.same({ { 7, 90 }, { 8, 90 }, { 9, 5 } }, found)
+  end)
+
   local function stream(parts, seq)
     local packets = {}
     for n, part in ipairs(parts) do

@@ -50,7 +50,7 @@ end
 local function plain(packet)
   local copy = { version = packet.version, list = packet.list, multicast = packet.multicast,
     dest = packet.dest, src = packet.src, cluster = packet.cluster, fault = packet.fault,
-    messages = {} }
+    trailing = packet.trailing, messages = {} }
   for n, message in ipairs(packet.messages) do copy.messages[n] = plain_message(message) end
   return copy
 end
@@ -146,6 +146,10 @@ describe("the Wireshark dissector", function()
         bytes = 0x7fffffffffffffffLL, received = 2LL ^ 53 + 1, votes = 1 } } } } } })
   end
 
+  local function sealed_packet(len)
+    return "\254\1key!" .. "0123456789abcdef" .. ("\0"):rep(len - 22)
+  end
+
   local function mping_request()
     local group = discovery.group("mping", {}, { log = 10 }):join("ann"):run "10ms"
     local bytes = group.sim:log()[1].bytes
@@ -169,6 +173,8 @@ describe("the Wireshark dissector", function()
     end
     local others = { ethernet(big_integers()), ethernet(unknown_header()) }
     table.insert(others, ethernet(mping_request()))
+    table.insert(others, ethernet(big_integers():rep(3) .. unknown_header())) -- As with offload.
+    table.insert(others, ethernet(sealed_packet(100):rep(2) .. sealed_packet(60)))
     for _, bytes in ipairs(flush_traffic.packets()) do table.insert(others, ethernet(bytes)) end
     for _, frame in ipairs(sealing.sample_frames()) do table.insert(others, frame) end
     return table.concat(parts) .. frames.pcap(1, others):sub(25)

@@ -35,8 +35,8 @@ end
 ]]
 
 local MODULES = { "neap.wire.mutf8", "neap.wire.slice", "neap.wire.format", "neap.wire.payload",
-  "neap.wire.sealed", "neap.wire.wireshark.scalar", "neap.wire.wireshark.reader",
-  "neap.wire.wireshark.tree" }
+  "neap.wire.sealed", "neap.wire.offload", "neap.wire.wireshark.scalar",
+  "neap.wire.wireshark.reader", "neap.wire.wireshark.tree" }
 local STRUCTURES = { "record", "view", "merge_view", "delta_view", "view_digest", "join_rsp",
   "exception" }
 

@@ -395,7 +395,10 @@ function reader.packet(bytes)
     packet.messages[#packet.messages + 1] = read_message(c, u16(c), packet, 0)
     count = count - 1
   end
-  if not c.fault and left(c) > 0 then fault(c, "trailing") end
+  if not c.fault and left(c) > 0 then
+    packet.trailing = left(c)
+    fault(c, "trailing")
+  end
   packet.fault = c.fault
   return packet
 end

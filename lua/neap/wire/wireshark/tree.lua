@@ -1,6 +1,6 @@
 -- Wireshark integration: registers the protocol and builds the packet details tree.
 --
---     neap, neap.version, ...       the packet
+--     neap, neap.version, ...       each packet; with offload, a datagram holds several
 --       neap.message                each message, summarized as by `neap decode`
 --         neap.header               each header
 --           neap.nakack.seqno       a field of a JGroups header
@@ -18,6 +18,7 @@ local reader = require "neap.wire.wireshark.reader"
 local schema = require "neap.wire.wireshark.schema"
 local scalar = require "neap.wire.wireshark.scalar"
 local format = require "neap.wire.format"
+local offload = require "neap.wire.offload"
 local sealed = require "neap.wire.sealed"
 
 local COOKIE, CLOSE = "bela", "\255\255\255\251"
@@ -193,32 +194,34 @@ local function set_columns(pinfo, messages, fallback)
   pinfo.cols.info = #parts > 0 and table.concat(parts, ", ") or fallback
 end
 
-local function add_sealed(tree, tvb, pinfo, header)
+local function add_sealed(tree, tvb, header)
   local function span(name) return tvb(sealed.SPANS[name][1], sealed.SPANS[name][2]) end
   tree:add(common.sealed, span "kind", header.kind)
   tree:add(common.key_id, span "key_id", header.key_id)
   tree:add(common.session, span "session", header.session)
   tree:add(common.multicast, span "counter", header.multicast)
   tree:add(common.counter, span "counter", UInt64.new(header.counter))
-  set_columns(pinfo, {}, sealed.format(header))
 end
 
 -- UDP.
 
 local function bytes_of(tvb) return tvb:len() > 0 and tvb():raw() or "" end
 
-local function dissect_datagram(tvb, pinfo, root, packet)
-  local tree = root:add(neap, tvb())
-  add_packet(tree, tvb, packet)
-  set_columns(pinfo, packet.messages, "packet")
-  return tvb:len()
-end
-
--- Returns true if the datagram is sealed, after adding its header.
-local function dissect_sealed(tvb, pinfo, root)
-  local header = sealed.header(bytes_of(tvb))
-  if header then add_sealed(root:add(neap, tvb()), tvb, pinfo, header) end
-  return header ~= nil
+-- Adds one tree for each packet of a datagram. `parts` is the result of offload.split().
+local function add_datagram(tvb, pinfo, root, parts)
+  local messages = {}
+  for _, part in ipairs(parts) do
+    local span = tvb(part.offset, #part.bytes)
+    local tree = root:add(neap, span)
+    if part.sealed then
+      add_sealed(tree, span:tvb(), part.sealed)
+    else
+      add_packet(tree, span:tvb(), part.packet)
+      for _, message in ipairs(part.packet.messages) do messages[#messages + 1] = message end
+    end
+  end
+  set_columns(pinfo, messages, parts[1].sealed and sealed.format(parts[1].sealed) or "packet")
+  if #parts > 1 then pinfo.cols.info:prepend(("%d packets: "):format(#parts)) end
 end
 
 -- Returns true if the datagram is a request of mping, after adding it.
@@ -236,11 +239,14 @@ local function looks_like_packet(tvb)
 end
 
 neap:register_heuristic("udp", function(tvb, pinfo, root)
-  if dissect_sealed(tvb, pinfo, root) then return true end
-  if not looks_like_packet(tvb) then return dissect_mping(tvb, pinfo, root) end
-  local packet = reader.packet(bytes_of(tvb))
-  if packet.fault and #packet.messages == 0 then return false end
-  dissect_datagram(tvb, pinfo, root, packet)
+  local bytes = bytes_of(tvb)
+  if not sealed.header(bytes) and not looks_like_packet(tvb) then
+    return dissect_mping(tvb, pinfo, root)
+  end
+  local parts = offload.split(bytes, reader.packet)
+  local first = parts[1].packet
+  if first and first.fault and #first.messages == 0 then return false end
+  add_datagram(tvb, pinfo, root, parts)
   return true
 end)
 
@@ -260,7 +266,8 @@ local function add_frame(tree, tvb, text, pinfo)
   local inner, header = tvb(4):tvb(), sealed.header(text:sub(5))
   if header then
     tree:add(common.kind, tvb(), "sealed")
-    return add_sealed(tree, inner, pinfo, header)
+    set_columns(pinfo, {}, sealed.format(header))
+    return add_sealed(tree, inner, header)
   end
   if text:byte(5) <= BARE_FIRST_BYTE_MAX then
     local message, reason = reader.bare(text:sub(5), "empty")
@@ -331,9 +338,10 @@ end)
 ---@return integer consumed number of bytes
 function neap.dissector(tvb, pinfo, root)
   if pinfo.port_type == 2 then return dissect_stream(tvb, pinfo, root) end -- 2 is PT_TCP.
-  if dissect_sealed(tvb, pinfo, root) then return tvb:len() end
-  if dissect_mping(tvb, pinfo, root) then return tvb:len() end
-  return dissect_datagram(tvb, pinfo, root, reader.packet(bytes_of(tvb)))
+  if not dissect_mping(tvb, pinfo, root) then
+    add_datagram(tvb, pinfo, root, offload.split(bytes_of(tvb), reader.packet))
+  end
+  return tvb:len()
 end
 
 DissectorTable.get("udp.port"):add_for_decode_as(neap)
