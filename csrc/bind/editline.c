@@ -4,6 +4,9 @@
  * lua/neap/repl/editor.lua reads input with core.line_bytes and splits it into keys. It handles
  * completion, history search and pasted text itself, and passes the other keys to core.line_key.
  *
+ * Output appears above the line being edited, or above the frame that `watch` redraws in place. At
+ * most one of the two is on the screen, and it is erased and drawn again around each output.
+ *
  * The state is static, because a process has only one terminal. */
 
 #include "bind/bind.h"
@@ -20,6 +23,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <termios.h>
 #include <unistd.h>
 #include <wchar.h>
 
@@ -39,29 +43,40 @@ static struct {
   size_t key_at, key_len;
 } line;
 
-/* ---- Ctrl-C during editing ---- */
+static struct {
+  char *text;    /* Owned; lines that each end in a newline, or NULL if no frame is shown. */
+  bool had_echo; /* The terminal echoed input before the frame was shown. */
+} frame;
 
-/* The SIGINT handler writes to this pipe to wake up poll(). Lua normally reads the byte soon after.
- * If the byte stays unread, stuck_hook() assumes that a callback is in an endless loop and aborts
- * the callback. */
-static int sigint_pipe[2] = {-1, -1};
-static struct sigaction saved_sigint;
-/* True while our SIGINT handler is installed: from core.line_start until core.line_end. */
+static struct winsize drawn_for; /* The terminal size when the line or the frame was last drawn. */
+
+static struct winsize terminal_size(void)
+{
+  struct winsize size = {0};
+  ioctl(STDOUT_FILENO, TIOCGWINSZ, &size);
+  if (!size.ws_col) size.ws_col = 80;
+  if (!size.ws_row) size.ws_row = 24;
+  return size;
+}
+
+/* ---- Signals during editing ---- */
+
+/* The handlers of SIGINT and SIGWINCH write to this pipe to wake up poll(). */
+static int signal_pipe[2] = {-1, -1};
+/* Lua normally consumes a SIGINT soon. If it stays pending, stuck_hook() assumes that a callback is
+ * in an endless loop and aborts the callback. */
+static volatile sig_atomic_t sigint_pending;
+static struct sigaction saved_sigint, saved_sigwinch;
+/* True while our handlers are installed: from core.line_start until core.line_end. */
 static bool handler_installed;
 static lua_State *editing; /* The Lua thread that edits a line, or NULL. */
 /* If Lua runs this many instructions after SIGINT without handling the signal, the running callback
  * is considered stuck and is aborted with an "interrupted" error. The value is a guess. */
 enum { STUCK_THRESHOLD = 200000 };
 
-static bool sigint_pending(void)
-{
-  struct pollfd pipe = {.fd = sigint_pipe[0], .events = POLLIN};
-  return poll(&pipe, 1, 0) > 0;
-}
-
 static void stuck_hook(lua_State *L, lua_Debug *ar)
 {
-  if (!sigint_pending()) {
+  if (!sigint_pending) {
     lua_sethook(L, NULL, 0, 0);
   } else if (L != editing && neap_bind_is_user_code(L, ar)) {
     luaL_error(L, "interrupted");
@@ -71,36 +86,41 @@ static void stuck_hook(lua_State *L, lua_Debug *ar)
   }
 }
 
-static void on_sigint(int signum)
+static void on_signal(int signum)
 {
-  (void)signum;
   int error = errno;
-  ssize_t written = write(sigint_pipe[1], "", 1);
+  if (signum == SIGINT) sigint_pending = 1;
+  ssize_t written = write(signal_pipe[1], "", 1);
   (void)written; /* If the pipe is full, a wake-up is already pending. */
-  if (editing) lua_sethook(editing, stuck_hook, LUA_MASKCOUNT, STUCK_THRESHOLD);
+  if (signum == SIGINT && editing) lua_sethook(editing, stuck_hook, LUA_MASKCOUNT, STUCK_THRESHOLD);
   errno = error;
 }
 
-static bool consume_sigint(void)
+/* Empties the pipe. Returns true if a SIGINT was pending. */
+static bool consume_signals(void)
 {
   char bytes[16];
-  bool any = false;
-  while (sigint_pipe[0] >= 0 && read(sigint_pipe[0], bytes, sizeof bytes) > 0) any = true;
-  return any;
+  while (signal_pipe[0] >= 0 && read(signal_pipe[0], bytes, sizeof bytes) > 0) continue;
+  if (!sigint_pending) return false;
+  sigint_pending = 0;
+  return true;
 }
 
-static bool open_sigint_pipe(void)
+static bool open_signal_pipe(void)
 {
-  return sigint_pipe[0] >= 0 || pipe2(sigint_pipe, O_NONBLOCK | O_CLOEXEC) == 0;
+  return signal_pipe[0] >= 0 || pipe2(signal_pipe, O_NONBLOCK | O_CLOEXEC) == 0;
 }
 
 static void begin_edit(lua_State *L)
 {
-  if (!open_sigint_pipe()) return;
-  struct sigaction on = {.sa_handler = on_sigint};
+  if (!open_signal_pipe()) return;
+  struct sigaction on = {.sa_handler = on_signal};
   sigemptyset(&on.sa_mask);
   editing = L;
-  if (!handler_installed) sigaction(SIGINT, &on, &saved_sigint);
+  if (handler_installed) return;
+  sigaction(SIGINT, &on, &saved_sigint);
+  on.sa_flags = SA_RESTART;
+  sigaction(SIGWINCH, &on, &saved_sigwinch);
   handler_installed = true;
 }
 
@@ -108,7 +128,7 @@ static void end_edit(lua_State *L)
 {
   editing = NULL;
   lua_sethook(L, NULL, 0, 0);
-  consume_sigint();
+  consume_signals();
 }
 
 /* ---- libedit ---- */
@@ -203,6 +223,7 @@ static int line_start(lua_State *L)
   if (line.started) return 0;
   begin_edit(L); /* Install the SIGINT handler before the user can see the prompt. */
   set_bracketed_paste(true);
+  drawn_for = terminal_size();
   el_resize(line.el);
   el_set(line.el, EL_UNBUFFERED, 1);
   line.started = true;
@@ -222,11 +243,34 @@ static int line_stop(lua_State *L)
   return 0;
 }
 
-/* core.line_end(): frees the editor and its history, and restores the SIGINT handler. */
+/* Turns the echo of typed keys on or off. Returns true if it was on. */
+static bool set_echo(bool on)
+{
+  struct termios mode;
+  if (tcgetattr(STDOUT_FILENO, &mode) < 0) return false;
+  bool was_on = mode.c_lflag & ECHO;
+  mode.c_lflag = on ? mode.c_lflag | ECHO : mode.c_lflag & ~(tcflag_t)ECHO;
+  tcsetattr(STDOUT_FILENO, TCSANOW, &mode);
+  return was_on;
+}
+
+/* Stops redrawing the frame, which stays on the screen as ordinary output. */
+static void end_frame(void)
+{
+  if (frame.text) set_echo(frame.had_echo);
+  free(frame.text);
+  frame.text = NULL;
+}
+
+/* core.line_end(): frees the editor and its history, and restores the signal handlers. */
 static int line_end(lua_State *L)
 {
   line_stop(L);
-  if (handler_installed) sigaction(SIGINT, &saved_sigint, NULL);
+  end_frame();
+  if (handler_installed) {
+    sigaction(SIGINT, &saved_sigint, NULL);
+    sigaction(SIGWINCH, &saved_sigwinch, NULL);
+  }
   handler_installed = false;
   if (!line.el) return 0;
   el_end(line.el);
@@ -291,73 +335,172 @@ static int line_history(lua_State *L)
 
 /* ---- Output ---- */
 
-static unsigned terminal_width(void)
-{
-  struct winsize size;
-  return ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col ? size.ws_col : 80;
-}
-
-/* Advances a screen position by the `len` bytes of `text`, wrapping at the terminal width. */
-static void advance(const char *text, size_t len, unsigned *row, unsigned *column)
+/* Decodes the first character of the `len` bytes at `text`. Returns its length in bytes. */
+static size_t decode_char(const char *text, size_t len, wchar_t *c)
 {
   mbstate_t state = {0};
-  unsigned width = terminal_width();
+  size_t nread = mbrtowc(c, text, len, &state);
+  if (nread > 0 && nread <= len) return nread;
+  *c = L'?';
+  return 1;
+}
+
+static unsigned cells_of(wchar_t c)
+{
+  int cells = c < L' ' ? 2 : wcwidth(c); /* Control characters are shown as ^X. */
+  return cells > 0 ? (unsigned)cells : 0;
+}
+
+/* Advances a screen position by the `len` bytes of `text`, wrapping at `width`. */
+static void advance(const char *text, size_t len, unsigned width, unsigned *row, unsigned *column)
+{
   bool escaped = false;
   for (size_t at = 0; at < len;) {
     wchar_t c;
-    size_t nread = mbrtowc(&c, text + at, len - at, &state);
-    if (nread == 0 || nread > len - at) nread = 1, c = L'?', state = (mbstate_t){0};
-    at += nread;
+    at += decode_char(text + at, len - at, &c);
     if (c == (wchar_t)ESCAPE) {
       escaped = !escaped;
     } else if (c == L'\n') {
       (*row)++;
       *column = 0;
     } else if (!escaped) {
-      int cells = c < L' ' ? 2 : wcwidth(c); /* Control characters are shown as ^X. */
-      *column += cells > 0 ? (unsigned)cells : 0;
+      *column += cells_of(c);
       if (*column >= width) (*row)++, *column -= width;
     }
   }
 }
 
-/* Erases the prompt and the current line from the screen. */
-static void erase_line(void)
+/* Returns the width at which the text on the screen is wrapped. Most terminals wrap it again when
+ * they are resized, but xterm and the Linux console do not. */
+static unsigned wrap_width(void)
 {
-  const LineInfo *info = el_line(line.el);
-  unsigned row = 0, column = 0;
-  advance(line.prompt, strlen(line.prompt), &row, &column);
-  advance(info->buffer, (size_t)(info->cursor - info->buffer), &row, &column);
+  const char *term = getenv("TERM");
+  bool keeps_rows =
+    term && (!strcmp(term, "linux") || (!strncmp(term, "xterm", 5) && getenv("XTERM_VERSION")));
+  return keeps_rows ? drawn_for.ws_col : terminal_size().ws_col;
+}
+
+/* Goes through the part of the frame that fits into `drawn_for`, and prints it if `print` is set.
+ * Returns the number of rows that it occupies when wrapped at `width`. The last column and two rows
+ * stay free, so that the frame neither wraps nor scrolls out of the cursor's reach. */
+static unsigned lay_out_frame(bool print, unsigned width)
+{
+  unsigned max_lines = drawn_for.ws_row > 3 ? drawn_for.ws_row - 2u : 1, lines = 0, rows = 0;
+  for (const char *c = frame.text; *c; c++) lines += *c == '\n';
+  const char *next = frame.text;
+  for (unsigned n = 1; n <= lines && n <= max_lines; n++) {
+    char note[48];
+    const char *text = next;
+    next = strchr(next, '\n') + 1;
+    if (n == max_lines && lines > n) {
+      snprintf(note, sizeof note, "... %u more lines\n", lines - n + 1);
+      text = note;
+    }
+    size_t len = strcspn(text, "\n"), at = 0;
+    unsigned cells = 0;
+    while (at < len) {
+      wchar_t c;
+      size_t nread = decode_char(text + at, len - at, &c);
+      if (cells + cells_of(c) >= drawn_for.ws_col) break;
+      cells += cells_of(c);
+      at += nread;
+    }
+    if (print) fprintf(stdout, "%.*s\n", (int)at, text);
+    rows += cells ? (cells + width - 1) / width : 1;
+  }
+  return rows;
+}
+
+/* Erases the prompt and the current line, or else the frame, from the screen. */
+static void erase(void)
+{
+  unsigned row = 0, column = 0, width = wrap_width();
+  if (line.started) {
+    const LineInfo *info = el_line(line.el);
+    advance(line.prompt, strlen(line.prompt), width, &row, &column);
+    advance(info->buffer, (size_t)(info->cursor - info->buffer), width, &row, &column);
+  } else {
+    row = lay_out_frame(false, width);
+  }
   if (row) fprintf(stdout, "\033[%uA", row);
   fputs("\r\033[J", stdout);
+}
+
+static bool was_resized(void)
+{
+  struct winsize size = terminal_size();
+  return size.ws_col != drawn_for.ws_col || size.ws_row != drawn_for.ws_row;
+}
+
+/* Draws what erase() has erased, for the current size of the terminal. */
+static void draw(void)
+{
+  fflush(stdout);
+  if (!line.started && !frame.text) return;
+  if (line.started && was_resized()) el_resize(line.el);
+  drawn_for = terminal_size();
+  if (line.started)
+    el_set(line.el, EL_REFRESH);
+  else
+    lay_out_frame(true, drawn_for.ws_col);
+  fflush(stdout);
+}
+
+/* Redraws after a resize. Returns true if Ctrl-C was pressed. */
+static bool handle_signals(void)
+{
+  bool interrupted = consume_signals();
+  if ((line.started || frame.text) && was_resized()) {
+    erase();
+    draw();
+  }
+  return interrupted;
 }
 
 /* core.line_clear(): erases the current line from the screen and stops editing it. */
 static int line_clear(lua_State *L)
 {
   if (!line.started) return 0;
-  erase_line();
+  erase();
   fflush(stdout);
   return line_stop(L);
 }
 
-/* core.line_print_above(text): prints text and redraws the current line below it. */
+/* core.line_print_above(text): prints text and redraws the current line or frame below it. */
 static int line_print_above(lua_State *L)
 {
   size_t len;
   const char *text = luaL_checklstring(L, 1, &len);
-  if (line.started) erase_line();
+  if (line.started || frame.text) erase();
   fwrite(text, 1, len, stdout);
-  fflush(stdout);
-  if (line.started) el_set(line.el, EL_REFRESH);
-  fflush(stdout);
+  draw();
+  return 0;
+}
+
+/* core.line_frame(text): replaces the frame by `text`, whose lines each end in a newline and have
+ * no other control characters. "" ends the frame. Does nothing while a line is being edited. */
+static int line_frame(lua_State *L)
+{
+  const char *text = luaL_checkstring(L, 1);
+  if (!*text || line.started) {
+    end_frame();
+    return 0;
+  }
+  if (frame.text)
+    erase();
+  else
+    frame.had_echo = set_echo(false); /* An echo would move the cursor. */
+  free(frame.text);
+  frame.text = strdup(text);
+  NEAP_ASSERT(frame.text);
+  draw();
   return 0;
 }
 
 /* core.line_width() -> columns: returns the width of the terminal, or 80 if it is unknown. */
 static int line_width(lua_State *L)
 {
-  lua_pushinteger(L, (lua_Integer)terminal_width());
+  lua_pushinteger(L, (lua_Integer)terminal_size().ws_col);
   return 1;
 }
 
@@ -387,22 +530,32 @@ static int line_read(lua_State *L)
 
 /* core.line_bytes(other_fd?) -> string | boolean | nothing
  * Blocks until stdin has input and returns it. Returns false at end of file, true on Ctrl-C, and
- * nothing if `other_fd` becomes readable first. */
+ * nothing if `other_fd` becomes readable first. Returns "" after handling a resize. */
 static int line_bytes(lua_State *L)
 {
   int other = luaL_optint(L, 1, -1);
   struct pollfd fds[] = {
     {.fd = STDIN_FILENO, .events = POLLIN},
-    {.fd = sigint_pipe[0], .events = POLLIN},
+    {.fd = signal_pipe[0], .events = POLLIN},
     {.fd = other, .events = POLLIN},
   };
   while (poll(fds, 3, -1) < 0 && errno == EINTR) continue;
-  if (consume_sigint()) {
+  if (handle_signals()) {
     lua_pushboolean(L, 1);
     return 1;
   }
-  if (!fds[0].revents) return 0;
-  return read_bytes(L, STDIN_FILENO);
+  if (fds[0].revents) return read_bytes(L, STDIN_FILENO);
+  if (fds[2].revents) return 0;
+  lua_pushliteral(L, "");
+  return 1;
+}
+
+/* core.line_interrupted() -> boolean
+ * For use while no input is read: handles a resize, and returns true once after Ctrl-C. */
+static int line_interrupted(lua_State *L)
+{
+  lua_pushboolean(L, handle_signals());
+  return 1;
 }
 
 /* core.line_files(directory) -> names
@@ -439,12 +592,12 @@ static void on_input(void *context, int fd)
 }
 
 /* core.line_watch(world, interrupt?) -> watch | nothing
- * Makes core.step return when stdin is readable or, if `interrupt` is true, on Ctrl-C. Returns
- * nothing for a simulated world or if the descriptor cannot be watched. */
+ * Makes core.step return when stdin is readable or, if `interrupt` is true, on Ctrl-C or a
+ * resize. Returns nothing for a simulated world or if the descriptor cannot be watched. */
 static int line_watch(lua_State *L)
 {
   int fd = STDIN_FILENO;
-  if (lua_toboolean(L, 2)) fd = open_sigint_pipe() ? sigint_pipe[0] : -1;
+  if (lua_toboolean(L, 2)) fd = open_signal_pipe() ? signal_pipe[0] : -1;
   if (fd < 0) return 0;
   struct neap_bind *bind = neap_bind_enter(L);
   bool real = !strcmp(bind->world->class->name, "real");
@@ -467,8 +620,11 @@ static int line_unwatch(lua_State *L)
  * Returns true if a core.line_watch fired since the previous call and its input is unread. */
 static int line_input(lua_State *L)
 {
-  struct pollfd input = {.fd = STDIN_FILENO, .events = POLLIN};
-  lua_pushboolean(L, was_readable && (poll(&input, 1, 0) > 0 || sigint_pending()));
+  struct pollfd fds[] = {
+    {.fd = STDIN_FILENO, .events = POLLIN},
+    {.fd = signal_pipe[0], .events = POLLIN},
+  };
+  lua_pushboolean(L, was_readable && poll(fds, 2, 0) > 0);
   was_readable = false;
   return 1;
 }
@@ -482,6 +638,8 @@ const luaL_Reg neap_bind_line_functions[] = {
   {"line_insert", line_insert},
   {"line_clear", line_clear},
   {"line_print_above", line_print_above},
+  {"line_frame", line_frame},
+  {"line_interrupted", line_interrupted},
   {"line_width", line_width},
   {"line_history", line_history},
   {"line_read", line_read},

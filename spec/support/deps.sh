@@ -72,7 +72,7 @@ probe() {
   prometheus) program promtool prometheus ;;
   format) program clang-format clang-format ;;
   libfuzzer) need "clang with libFuzzer" "clang libclang-rt-14-dev" has_libfuzzer ;;
-  chromium | clang | iperf3 | tshark | valgrind) program "$1" "$1" ;;
+  chromium | clang | iperf3 | tmux | tshark | valgrind) program "$1" "$1" ;;
   *)
     echo "deps.sh: unknown dependency group '$1'" >&2
     exit 2

@@ -57,8 +57,8 @@ sim:argument("args", "Passed to the script in `arg` and `...`."):args "*"
 local repl = add_command("repl", "Start a REPL for a simulated or live group.", [[
 By default the members are simulated, and time advances only on commands such as run "1s".
 Piped input is executed line by line; the exit status is 1 if any line fails.]])
-repl:argument("target", "A stack name or file (default: lan). With --attach, a member name or a "
-  .. "process id."):args "?"
+repl:argument("target", "A stack name or file (default: lan). With --attach, a member name, a "
+  .. "process id, or the path of a socket (with a slash)."):args "?"
 repl:group("Simulated group",
   repl:option("--nodes", "Member names, separated by commas.", "ann,bob,cho"),
   add_number_option(repl, "--seed", "Random seed. The same seed reproduces a run."),

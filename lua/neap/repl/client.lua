@@ -2,7 +2,8 @@
 --
 -- The client only edits lines and prints output. Evaluation and completion happen in the target
 -- process (server.lua). To find that process, the client connects to every socket in the user's
--- runtime directory and asks for the member names. frames.lua describes the protocol.
+-- runtime directory and asks for the member names, unless it is given the path of a socket.
+-- frames.lua describes the protocol.
 
 local Editor = require "neap.repl.editor"
 local core = require "neap.core"
@@ -23,6 +24,7 @@ local DUPLICATE_TIMEOUT_MS = 100
 local HELLO_POLL_MS = 10
 local COMPLETE_TIMEOUT_MS = 300 -- Wait for Tab completions. Short, because typing is blocked.
 local POLL_INTERVAL_MS = 100
+local OTHER_SOCKETS_MAX = 10 -- Sockets of other directories that an error message lists.
 
 -- ---- Connecting ---------------------------------------------------------------------------------
 
@@ -61,15 +63,11 @@ local function request(conn, kind, text, response)
   frames.write(conn.fd, kind, text)
 end
 
--- Connects to a process and sends hello. Returns the connection, or nil if it is not listening.
-local function connect(directory, pid, mode)
-  local path = directory .. "/" .. pid
+-- Connects to a process and sends hello. Returns the connection, or nil and the system's error.
+local function connect(path, mode)
   local fd, err = core.unix_connect(path)
-  if not fd then
-    if err == "Connection refused" then os.remove(path) end -- Stale socket of a dead process.
-    return nil
-  end
-  local conn = { fd = fd, bytes = "", pid = pid, outstanding = {} }
+  if not fd then return nil, err end
+  local conn = { fd = fd, bytes = "", pid = path:match "[^/]*$", outstanding = {} }
   request(conn, "hello", mode, "hello")
   return conn
 end
@@ -108,6 +106,38 @@ local function format_processes(conns)
   return table.concat(lines, "\n")
 end
 
+local NOT_RESPONDING = "process %s is not responding: it is blocked or has too many REPLs attached"
+
+-- Connects to the socket at `path`. Returns the connection, or nil and an error message.
+local function open_path(path, mode)
+  local conn, err = connect(path, mode)
+  if not conn then return nil, ("cannot connect to %s: %s"):format(path, err) end
+  await_hellos { conn }
+  if conn.names then return conn end
+  core.unix_close(conn.fd)
+  return nil, NOT_RESPONDING:format("at " .. path)
+end
+
+-- Says that `directory` was searched, and lists the sockets that are visible in the usual
+-- directories of all users.
+local function describe_search(directory)
+  local lines = { ("Looked in %s.\nA process with another user or XDG_RUNTIME_DIR has its socket "
+    .. "elsewhere, and logs\nthe path at level info. Attach to it with: neap repl --attach PATH")
+    :format(directory) }
+  local function add(other)
+    for _, file in ipairs(other ~= directory and core.line_files(other) or {}) do
+      if file:find "^[%d.]+$" and #lines <= OTHER_SOCKETS_MAX then
+        lines[#lines + 1] = ("  found %s/%s"):format(other, file)
+      end
+    end
+  end
+  for _, user in ipairs(core.line_files "/run/user") do add("/run/user/" .. user .. "neap") end
+  for _, entry in ipairs(core.line_files "/tmp") do
+    if entry:find "^neap%-%d+/$" then add("/tmp/" .. entry:sub(1, -2)) end
+  end
+  return table.concat(lines, "\n")
+end
+
 -- Connects to the process whose pid or member name is `name`. Returns the connection, or nil and an
 -- error message unless exactly one process matches.
 local function find(name, mode)
@@ -117,7 +147,12 @@ local function find(name, mode)
   local pids = core.line_files(directory)
   table.sort(pids)
   local conns = {}
-  for _, pid in ipairs(pids) do conns[#conns + 1] = connect(directory, pid, mode) end
+  for _, pid in ipairs(pids) do
+    local path = directory .. "/" .. pid
+    local conn, problem = connect(path, mode)
+    if problem == "Connection refused" then os.remove(path) end -- Stale socket of a dead process.
+    conns[#conns + 1] = conn
+  end
   await_hellos(conns, name)
   for _, conn in ipairs(conns) do
     if not conn.names then
@@ -137,14 +172,14 @@ local function find(name, mode)
   elseif found[1] then
     return found[1]
   elseif unresponsive[1] then
-    return nil, ("process %s is not responding: it is blocked or has too many REPLs attached")
-      :format(table.concat(unresponsive, ", "))
+    return nil, NOT_RESPONDING:format(table.concat(unresponsive, ", "))
   elseif not all[1] then
     return nil, "no process to attach to; start one with: neap run --repl FILE\n"
-      .. "(it must have the same user and XDG_RUNTIME_DIR as this command)"
+      .. describe_search(directory)
   end
-  return nil, ("unknown member '%s'%s; available processes:\n%s"):format(name,
-    suggest.nearest(name, table.concat(known, " ")), format_processes(all))
+  return nil, ("unknown member '%s'%s; available processes:\n%s\n%s"):format(name,
+    suggest.nearest(name, table.concat(known, " ")), format_processes(all),
+    describe_search(directory))
 end
 
 -- ---- Input loop ---------------------------------------------------------------------------------
@@ -227,13 +262,14 @@ local function piped(conn)
 end
 
 --- Attaches to a process and runs a REPL on standard input until the user quits.
----@param name? string a member name or pid; may be omitted if only one process is listening
+---@param name? string a member name, a pid, or the path of a socket, which must contain a slash;
+---  may be omitted if only one process is listening
 ---@param write? boolean allow changes; by default the session is read-only
 ---@return integer status 1 if attaching or any piped input failed, otherwise 0
 function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
     .. (core.is_tty(0) and "" or " piped")
-  local conn, err = find(name, mode)
+  local conn, err = (name and name:find "/" and open_path or find)(name, mode)
   if not conn then
     io.stderr:write("neap repl: ", err, "\n")
     return 1

@@ -37,6 +37,7 @@ function Server.open(world, limit)
     limit = type(limit) == "number" and limit / 1e9 or DEFAULT_TIME_LIMIT }, Server)
   server.watch = core.unix_watch(world.handle, fd)
   world.repl_server = server
+  world.logger:write("info", "repl", "accepting REPL connections", nil, { socket = path })
   return server
 end
 

@@ -195,6 +195,24 @@ describe("an attached REPL #real", function()
     assert.equal("true\n0\n", (attach("bob --write", "clear()\n#bob.delay.when\n")))
   end)
 
+  it("says where it looked, and attaches to a socket by its path", function()
+    local function elsewhere(target)
+      return build.run(("echo bob.name | XDG_RUNTIME_DIR=%s/other %s repl --attach %s")
+        :format(home, build.neap, target))
+    end
+    assert(lfs.mkdir(home .. "/other"))
+    has(elsewhere "bob", ("Looked in %s/other/neap."):format(home))
+    has(attach("zed", ""), ("Looked in %s/neap."):format(home))
+    local socket = build.run(("ls %s/neap/*"):format(home)):match "%S+"
+    assert.same({ "bob\n", 0 }, { elsewhere(socket) })
+    local file = build.write("attach/not_a_socket", "kept")
+    has(elsewhere(file), ("cannot connect to %s: Connection refused"):format(file))
+    assert(lfs.attributes(file))
+    has(build.run(("NEAP_LOG=info XDG_RUNTIME_DIR=%s %s run --repl %s"):format(home, build.neap,
+      build.write("attach/empty.lua", "require('neap').run(function() end)"))),
+      ("socket=%s/neap/"):format(home))
+  end)
+
   it("is available only with --repl or NEAP_REPL", function()
     local path = build.write("attach/count_sockets.lua", "require('neap').run(function() "
       .. "print('sockets', io.popen('ls $XDG_RUNTIME_DIR/neap | wc -l'):read '*n') end)")

@@ -1,0 +1,70 @@
+-- What the REPL leaves on the screen of a terminal that is resized.
+
+local build = require "support.build"
+local pty = require "support.pty"
+local tmux = require "support.tmux"
+
+local it = tmux.case(it, pending)
+
+local function count(text, pattern) return select(2, text:gsub(pattern, "")) end
+
+describe("the REPL's screen #real #once", function()
+  local home, window, service
+
+  local START = {
+    live = function() return ("repl --live --name ann --group %s"):format(home:match "%w+$") end,
+    attached = function()
+      service = pty.start(("%s run --repl %s %s"):format(build.neap, build.write("screen.lua", [[
+        local neap = require "neap"
+        neap.run(function()
+          neap.join(arg[1], { stack = "lan", name = "ann", on = { message = function() end } })
+          print "ready"
+        end)]]), home:match "%w+$"), { XDG_RUNTIME_DIR = home })
+      service:expect "ready"
+      return "repl --attach ann --write"
+    end,
+  }
+
+  local function start(kind, columns, rows)
+    window = tmux.start(home, build.neap .. " " .. START[kind](), columns, rows)
+    window:await(kind == "live" and "view ann" or "neap>")
+  end
+
+  before_each(function() home = build.run("mktemp -d"):match "%S+" end)
+  after_each(function()
+    if window then window:close() end
+    if service then service:close() end
+    window, service = nil, nil
+    build.run("rm -rf " .. home)
+  end)
+
+  for _, kind in ipairs { "live", "attached" } do
+    it("keeps all output after a resize, " .. kind, function()
+      start(kind, 120, 50)
+      window:type(("neap.spawn(function() repeat neap.sleep '20ms' until io.open '%s/go' "
+        .. "for n = 1, 10 do print('tick' .. n) neap.sleep '5ms' end end)"):format(home), "Enter")
+      window:await "end%)\nneap>"
+      window:type("text = '" .. ("z"):rep(160))
+      window:await(("z"):rep(54))
+      window:resize(70, 50)
+      window:type("", "-N 70 Left")
+      window:type "!"
+      window:await "z!z"
+      build.run(("touch %s/go"):format(home))
+      local screen = window:await "tick10\nneap> text[^!]*![z\n]*$"
+      assert.equal(10, count(screen, "tick%d"), screen)
+      assert.equal(1, count(screen, "text = "), screen)
+    end)
+
+    it("redraws the line as soon as the terminal is resized, " .. kind, function()
+      start(kind, 120, 20)
+      window:type "abc"
+      window:await "neap> abc"
+      -- tmux keeps its own picture right, so look at the bytes that the REPL writes.
+      window:command(("pipe-pane 'cat > %s/written'"):format(home))
+      window:resize(60, 20)
+      assert.equal(0, select(2, build.run(
+        ("timeout 20 sh -c 'until grep -qs abc %s/written; do sleep 0.05; done'"):format(home))))
+    end)
+  end
+end)
