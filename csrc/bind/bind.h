@@ -86,6 +86,7 @@ struct neap_box {
   /* For a message that a Lua layer took out of its input: counts such messages, and is negative if
    * it was travelling down. 0 for a message that the layer created. */
   double arrival;
+  double owner; /* The number of the Lua layer instance that may use the message; otherwise 0. */
 };
 
 /* An attribute value with the metadata needed to convert it to Lua. */
@@ -272,6 +273,7 @@ struct neap_bind_layer {
   X(void, neap_bind_msg_set_from, (struct neap_msg * m, struct neap_peer * from))                  \
   X(void, neap_bind_done_attach,                                                                   \
     (struct neap_layer * layer, struct neap_msg * m, uint64_t tag, uint64_t seqno))                \
+  X(bool, neap_bind_field_present, (const struct neap_field *field, const void *hdr))              \
   X(const struct neap_header *, neap_bind_known_header,                                            \
     (int protocol, int class, const struct neap_field **fields, unsigned *count))                  \
   X(struct neap_peer *, neap_bind_peer_find, (struct neap_layer * layer, const char *text))        \
@@ -301,7 +303,7 @@ struct neap_bind_layer {
   X(bool, neap_bind_byte_counter_attach,                                                           \
     (struct neap_byte_counter * counter, struct neap_msg * m))                                     \
   X(void, neap_bind_byte_counter_close, (struct neap_byte_counter * counter))                      \
-  X(void, neap_bind_gate_set_limit,                                                                \
+  X(bool, neap_bind_gate_set_limit,                                                                \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t bytes, uint64_t messages))       \
   X(uint64_t, neap_bind_gate_space,                                                                \
     (struct neap_layer * layer, struct neap_peer * peer, uint64_t * messages))                     \

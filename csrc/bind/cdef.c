@@ -73,6 +73,7 @@ static const struct layout layouts[] = {
   FIELD(neap_box, m, "struct neap_msg *m")
   FIELD(neap_box, index, "double index")
   FIELD(neap_box, arrival, "double arrival")
+  FIELD(neap_box, owner, "double owner")
 
   BEGIN(neap_batch)
   FIELD(neap_batch, first, "struct neap_msg *first")
@@ -80,6 +81,7 @@ static const struct layout layouts[] = {
   FIELD(neap_batch, count, "uint32_t count")
   FIELD(neap_batch, bytes, "uint32_t bytes")
   FIELD(neap_batch, hdr_mask, "uint64_t hdr_mask")
+  FIELD(neap_batch, mixed, "bool mixed")
 
   BEGIN(neap_in_flight)
   FIELD(neap_in_flight, batch, "struct neap_batch batch")

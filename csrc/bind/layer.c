@@ -144,8 +144,8 @@ void neap_bind_layer_removing(struct neap_layer *layer)
 void neap_bind_layer_close(struct neap_layer *layer)
 {
   struct neap_bind_layer *l = lua_layer(layer);
-  for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_stop(&l->timers[i]);
   if (call(l, l->call, NEAP_CALLBACK_CLOSE)) lua_pop(l->bind->L, 1);
+  for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_stop(&l->timers[i]);
   neap_batch_free(&l->in);
   neap_batch_free(&l->out_up);
   neap_batch_free(&l->out_down);
@@ -177,6 +177,7 @@ static void process_batch(
   neap_batch_append(&l->in, in);
   l->at = l->in.first;
   if (call(l, function, callback)) lua_pop(l->bind->L, 1);
+  l->at = NULL; /* The layer may have kept the iterator. */
   if (l->failed) return;
   neap_bind_move_runs(l);
   discard(l, &l->discarded);

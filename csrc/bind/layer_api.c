@@ -11,6 +11,8 @@
 
 #include <string.h>
 
+enum { BUILTIN_GATE_OWNERS = 5 }; /* nakack, unicast, mfc, ufc and flush. */
+
 /* ---- Messages ---- */
 
 /* Returns a copy of `bytes` that lives as long as the message, for use in its header fields. */
@@ -62,6 +64,11 @@ const struct neap_header *neap_bind_known_header(
     return h;
   }
   return NULL;
+}
+
+bool neap_bind_field_present(const struct neap_field *field, const void *hdr)
+{
+  return neap_field_present(field, hdr);
 }
 
 /* ---- Peers ---- */
@@ -200,10 +207,19 @@ void neap_bind_byte_counter_close(struct neap_byte_counter *counter)
 
 /* ---- Flow control limits on sending ---- */
 
-void neap_bind_gate_set_limit(
+/* Returns false, and does nothing, if the layer would take the place of a built-in layer in
+ * stack->gate_owners. Those may set their first limit later, and assert that there is a place. */
+bool neap_bind_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)
 {
+  unsigned lua_owners = 0;
+  for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
+    const struct neap_layer *owner = layer->stack->gate_owners[i];
+    lua_owners += owner && owner->class->open == layer->class->open;
+  }
+  if (!layer->gate_owner && lua_owners >= NEAP_GATE_OWNERS - BUILTIN_GATE_OWNERS) return false;
   neap_gate_set_limit(layer, peer, bytes, messages);
+  return true;
 }
 
 /* Returns how many more bytes flow control allows to be sent to `peer` (NULL: multicast). Stores

@@ -102,7 +102,7 @@ function golden.digest(digest, without_members)
   local all = {}
   for n, entry in ipairs(digest) do
     all[n] = { delivered = entry.hd, received = entry.hr }
-    if not without_members then all[n].member = golden.addr(entry.member) end
+    if not without_members then all[n].address = golden.addr(entry.member) end
   end
   return all
 end

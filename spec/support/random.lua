@@ -111,7 +111,7 @@ local generators = {
   view_id = view_id, view_id_opt = maybe(view_id), view = view, view_opt = maybe(view),
   digest = function(self)
     local all = self:list(digest_entry)
-    for _, entry in ipairs(all) do entry.member = self:member() end
+    for _, entry in ipairs(all) do entry.address = self:member() end
     return all
   end,
   seq2s = function(self) return self:list(digest_entry) end,

@@ -240,7 +240,7 @@ local function add_stability(self, packet, message)
   local header, list = message.by_name.stable, message.payload
   if self.target.to or not header or header.type_name ~= "stability" or packet.lost then return end
   for _, entry in ipairs(type(list) == "table" and list.value or {}) do
-    if self.names[entry.member] == self.target.from and entry.delivered >= self.last then
+    if self.names[entry.address] == self.target.from and entry.delivered >= self.last then
       add_once(self, "stable " .. packet.to, packet.arrives, packet.to,
         "stable: delivered by all members", ORDER.stable)
     end

@@ -128,8 +128,8 @@ local suggest = require "neap.base.suggest"
 ---@api layer.validate
 ---@param self neap.Layer
 ---@param name string The parameter's name.
----@param value integer|string The new value: durations in nanoseconds, sizes in bytes, booleans as
----  0 or 1, and choices as a 0-based index. Not meaningful for a real-valued parameter.
+---@param value number|string The new value: durations in nanoseconds, sizes in bytes, booleans as
+---  0 or 1, and choices as a 0-based index.
 ---@return string? reason A string refuses the change.
 
 --- Called after a parameter has changed at run time. The new value is in `self[name]`.

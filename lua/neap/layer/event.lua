@@ -37,6 +37,7 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local aliases = require "neap.base.aliases"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local ffi = require "ffi"
@@ -72,7 +73,7 @@ local readers = {
 }
 
 function readers.text(text) return text[0] ~= 0 and ffi.string(text) or nil end
-function readers.message(m) return message.box(m, event.IN_EVENT) end
+function readers.message(m, instance) return message.box(m, event.IN_EVENT, 0, instance.number) end
 function readers.receipts(pointer, instance) return instance.trackers[tostring(pointer)] end
 readers.counter = readers.receipts
 
@@ -143,24 +144,19 @@ end
 
 -- ---- From Lua to C ------------------------------------------------------------------------------
 
--- Converters of event fields from Lua to C, by type. f(value, find_peer) returns the value, or nil
--- and a description of what it expects. A Lua layer cannot set fields of any other type.
+-- Converters of event fields from Lua to C, by type. f(value, find_peer, unbox) returns the value,
+-- or nil and a description of what it expects. A Lua layer cannot set fields of any other type.
 local parsers = {}
 
 local function integer_parser(min, limit, expected)
   return function(value)
-    local is_64_bit = ffi.istype("uint64_t", value) or ffi.istype("int64_t", value)
-    local number = (is_64_bit or type(value) == "number") and tonumber(value)
-    -- `limit` can be 2^64, because tonumber rounds the largest uint64_t values up to that. A plain
-    -- Lua number of 2^64 would pass the range check but does not fit in 64 bits, so reject it.
-    if not is_64_bit and number == 2 ^ 64 then return nil, expected end
-    if number and number % 1 == 0 and number >= min and number <= limit then return value end
+    if argument.is_integer(value, min, limit) then return value end
     return nil, expected
   end
 end
 
-parsers.int = integer_parser(-2 ^ 31, 2 ^ 31 - 1, "a 32-bit integer")
-parsers.u32 = integer_parser(0, 2 ^ 32 - 1, "an unsigned 32-bit integer")
+parsers.int = integer_parser(-2 ^ 31, 2 ^ 31, "a 32-bit integer")
+parsers.u32 = integer_parser(0, 2 ^ 32, "an unsigned 32-bit integer")
 parsers.u64 = integer_parser(0, 2 ^ 64, "an unsigned integer")
 
 function parsers.duration(value)
@@ -186,25 +182,34 @@ end
 
 function parsers.peer(value, find_peer) return find_peer(value), "a member" end
 
-function parsers.message(handle)
-  if type(handle) == "cdata" and handle.m ~= nil then return handle.m end
+function parsers.message(handle, _, unbox)
+  if ffi.istype(message.box, handle) and handle.m ~= nil then return unbox(handle) end
   return nil, "a message that has not been passed on or freed"
 end
 
--- Converts a list of per-member tables with convert(item, peer). Returns nil if any is invalid.
-local function parse_entries(list, find_peer, convert)
-  if type(list) ~= "table" then return nil end
-  local entries = {}
+-- Converts a list of per-member tables with convert(item, peer). Returns nil if any is invalid, has
+-- a key that is not in the set `known`, or repeats a member.
+local function parse_entries(list, known, find_peer, convert)
+  if type(list) ~= "table" or #keys.sorted(list) ~= #list then return nil end
+  local entries, seen = {}, {}
   for index, item in ipairs(list) do
-    local peer = type(item) == "table" and find_peer(item.address or item.name)
-    entries[index] = peer and convert(item, peer)
+    item = aliases.translate(aliases.event_member_fields, item)
+    local member = type(item) == "table" and keys.unknown(item, known) == nil
+      and (item.address or item.name)
+    local peer = member and find_peer(member)
+    entries[index] = peer and not seen[peer.slot] and convert(item, peer)
     if not entries[index] then return nil end
+    seen[peer.slot] = true
   end
   return entries
 end
 
+local DIGEST_KEYS = keys.set { "name", "address", "delivered", "received" }
+local MEMBER_KEYS = keys.set { "name", "address", "physical_addr", unpack(MEMBER_FLAGS) }
+for _, key in ipairs(MEMBER_NUMBERS) do MEMBER_KEYS[key] = true end
+
 function parsers.digest(list, find_peer)
-  return parse_entries(list, find_peer, function(item, peer)
+  return parse_entries(list, DIGEST_KEYS, find_peer, function(item, peer)
     local delivered = parsers.u64(item.delivered)
     local received = parsers.u64(item.received or delivered)
     if not (delivered and received and delivered <= received) then return nil end
@@ -214,10 +219,9 @@ function parsers.digest(list, find_peer)
 end
 
 function parsers.members(list, find_peer)
-  return parse_entries(list, find_peer, function(item, peer)
+  return parse_entries(list, MEMBER_KEYS, find_peer, function(item, peer)
     local entry = ffi.new("struct neap_member_info", { peer = peer })
     for _, key in ipairs(MEMBER_FLAGS) do entry[key] = item[key] == true end
-    item = aliases.translate(aliases.event_member_fields, item)
     for _, key in ipairs(MEMBER_NUMBERS) do
       local number = parsers.u64(item[key] or 0)
       if not number then return nil end
@@ -248,7 +252,7 @@ function acquire.members(entries)
   return list
 end
 
-local function parse_field(definition, field, given, find_peer)
+local function parse_field(definition, field, given, find_peer, unbox)
   local parser = parsers[field.type]
   local value = field.type == "peer" and given[address_key(field)] or given[field.name]
   if value == nil and field.optional then return nil end
@@ -260,22 +264,22 @@ local function parse_field(definition, field, given, find_peer)
     if not acquire[field.type] then return nil end
     errors.raise("event '%s': field '%s' is required", definition.name, field.name)
   end
-  local parsed, expected = parser(value, find_peer)
+  local parsed, expected = parser(value, find_peer, unbox)
   if parsed == nil then
     errors.raise("event '%s': field '%s' must be %s, got %s", definition.name, field.name, expected,
-      type(value) == "table" and "an invalid table" or ("'%s'"):format(tostring(value)))
+      type(value) == "table" and "an invalid table" or argument.describe(value))
   end
   return parsed
 end
 
 -- Copies fields from the table `given` to the C event `c`. If `results` is true, copies the fields
 -- that hold a query's answer; otherwise copies all the others.
-local function store_fields(c, given, results, find_peer)
+local function store_fields(c, given, results, find_peer, unbox)
   local payload, definition = events.payload(c)
   local values = {}
   for index, field in ipairs(definition.fields) do
     if field.result == results then
-      values[index] = parse_field(definition, field, given, find_peer)
+      values[index] = parse_field(definition, field, given, find_peer, unbox)
     end
   end
   for index, field in ipairs(definition.fields) do
@@ -326,8 +330,9 @@ end
 ---@param name string the event's name
 ---@param fields table its fields, and `query = true` for a query
 ---@param find_peer function maps a member's name or address to a borrowed peer
+---@param unbox function maps a message of the layer to its struct neap_msg
 ---@return ffi.cdata* c a struct neap_event that owns its references; the caller must send it
-function event.write(name, fields, find_peer)
+function event.write(name, fields, find_peer, unbox)
   local definition = definition_named(name)
   local given = check_names(definition, fields)
   if definition.direction == "local" then
@@ -337,7 +342,7 @@ function event.write(name, fields, find_peer)
   end
   local c = ffi.new "struct neap_event"
   c.kind, c.query = definition.kind, given.query == true
-  store_fields(c, given, false, find_peer)
+  store_fields(c, given, false, find_peer, unbox)
   return c
 end
 
@@ -346,9 +351,10 @@ end
 ---@param c ffi.cdata* the struct neap_event being answered
 ---@param e neap.LayerEvent the table that the handler received
 ---@param find_peer function maps a member's name or address to a borrowed peer
-function event.answer(c, e, find_peer)
+---@param unbox function maps a message of the layer to its struct neap_msg
+function event.answer(c, e, find_peer, unbox)
   if not c.query then errors.raise("event '%s' is not a query and cannot be answered", e.kind) end
-  store_fields(c, check_names(events.describe(c.kind), e), true, find_peer)
+  store_fields(c, check_names(events.describe(c.kind), e), true, find_peer, unbox)
 end
 
 -- ---- Registration -------------------------------------------------------------------------------

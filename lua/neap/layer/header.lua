@@ -5,6 +5,8 @@
 -- fields are slices; their bytes are stored with the message and live as long as it does.
 
 local C = require "neap.base.cdef"
+local argument = require "neap.base.argument"
+local checkers = require "neap.layer.value"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -32,6 +34,8 @@ local header = {}
 local MAX_BYTES = 30000
 local MAX_ID = 32767 -- Ids are signed 16-bit integers on the wire.
 local SLICE, ADDR, SEQ2 = "struct neap_slice", "struct neap_addr", "struct neap_seq2"
+local NOT_NULLABLE = keys.set { "ip", "view_id", "view", "merge_view", "subviews", "delta_view",
+  "digest", "seq2s", "seqnos", "frames" }
 
 -- Field types by name. `code` is the value in enum neap_field_type.
 local TYPES, TYPE_NAMES = {}, {}
@@ -121,75 +125,107 @@ local function to_lua(type_name, value)
   return type(value) == "cdata" and quantity.exact(value) or value
 end
 
--- Writes one header field. Returns the size in bytes of its variable-length data. Data longer than
--- MAX_BYTES is not stored, and the caller must then raise an error.
-local function write_field(m, hdr, member, type_name, value)
+-- Raises a usage error unless `values` has only the fields `names`, each with a valid value.
+local function check_values(layer, names, types, values)
+  argument.typed("put", "the header's fields", values, "table")
+  local unknown = keys.unknown(values, types)
+  if unknown ~= nil then
+    errors.raise("the header of %s has no field '%s'%s", layer, tostring(unknown),
+      suggest.nearest(unknown, names))
+  end
+  for index = 1, #names do
+    local name = names[index]
+    if values[name] ~= nil then
+      local problem, path = checkers[types[name]](values[name])
+      if problem then errors.raise("put: header field '%s%s' %s", name, path or "", problem) end
+    end
+  end
+end
+
+-- Writes a valid value to a zeroed field. Returns the bytes of a variable-length value instead of
+-- storing them.
+local function write_field(hdr, member, type_name, value)
   local ctype = TYPES[type_name].ctype
   if ctype == SLICE then
-    local slice, bytes = hdr[member], nil
-    if value ~= nil then bytes = require("neap.wire.field").content(type_name, value) end
-    slice.at, slice.len = nil, 0
-    if not bytes then return 0 end
-    if #bytes > MAX_BYTES then return #bytes end
-    slice.at, slice.len = C.neap_bind_msg_store_bytes(m, bytes, #bytes), #bytes
-    return #bytes
+    return require("neap.wire.field").content(type_name, value)
   elseif ctype == ADDR then
-    ffi.fill(hdr[member], ffi.sizeof(ADDR))
-    if value and not C.neap_bind_addr_parse(value, hdr[member]) then
-      errors.raise("put: header field value '%s' is not a valid member address", tostring(value))
-    end
+    C.neap_bind_addr_parse(value, hdr[member])
   elseif ctype == SEQ2 then
-    hdr[member].a, hdr[member].b = value and value[1] or 0, value and value[2] or 0
+    hdr[member].a, hdr[member].b = value[1], value[2]
   else
-    hdr[member] = value or 0
+    hdr[member] = value
   end
-  return 0
 end
 
 -- Returns the functions that write and read a header, and its field names. The header's index and
 -- its byte offset in a message differ between protocol stacks, so they are passed on each call.
-local function build_accessors(fields, struct)
-  local pointer = ffi.typeof(struct .. " *")
+local function build_accessors(layer, fields, struct, c_fields)
+  local ctype, pointer = ffi.typeof(struct), ffi.typeof(struct .. " *")
   local names, members, types, all_scalar = {}, {}, {}, true
   for index, field in ipairs(fields) do
     local name, type_name = field[1], field[2]
     names[index], members[name], types[name] = name, "f_" .. name, type_name
     all_scalar = all_scalar and not TYPES[type_name].ctype:find "^struct"
   end
+  local function member_of(name)
+    return members[name] or errors.raise("the header has no field '%s'", tostring(name))
+  end
   local Header = {}
   function Header.__index(hdr, name)
-    local member = members[name]
-    if not member then errors.raise("the header has no field '%s'", tostring(name)) end
-    local value = hdr[member]
-    if type(value) == "cdata" then return to_lua(types[name], value) end
+    local value = hdr[member_of(name)]
+    if type(value) == "cdata" then return quantity.exact(value) end
     return value
   end
   -- Headers with identical fields share an FFI type. Setting its metatable again fails harmlessly.
-  pcall(ffi.metatype, ffi.typeof(struct), Header)
+  pcall(ffi.metatype, ctype, Header)
+  local Decoded = { __index = function(_, name) member_of(name) end }
+
+  -- Builds the header outside the message, which therefore does not change if that fails.
+  local function encode(m, values)
+    local hdr, contents, total = ctype(), {}, 0
+    for index, name in ipairs(names) do
+      if values[name] ~= nil then
+        contents[name] = write_field(hdr, members[name], types[name], values[name])
+        total = total + #(contents[name] or "")
+      elseif NOT_NULLABLE[types[name]] and C.neap_bind_field_present(c_fields + index - 1, hdr) then
+        errors.raise("put: header field '%s' is required, because a %s cannot be null", name,
+          types[name])
+      end
+    end
+    if total > MAX_BYTES then
+      errors.raise("put: header has %d bytes, but the maximum is %d; use the message body instead",
+        total, MAX_BYTES)
+    end
+    for _, name in ipairs(names) do
+      local slice, bytes = hdr[members[name]], contents[name]
+      if bytes then slice.at, slice.len = C.neap_bind_msg_store_bytes(m, bytes, #bytes), #bytes end
+    end
+    return hdr
+  end
+
   local function put(m, slot, at, values)
+    check_values(layer, names, types, values)
     local start = ffi.cast("char *", m) + at
     local hdr = ffi.cast(pointer, start)
+    if all_scalar then
+      for index = 1, #names do hdr[members[names[index]]] = values[names[index]] or 0 end
+    else
+      hdr[0] = encode(m, values)
+    end
     m.present = bit.bor(m.present, bit.lshift(1ULL, slot))
     -- A byte in front of the header struct selects the header's variant (wire format). Headers
     -- defined in Lua have only variant 0.
     start[-C.NEAP_SLOT_PREFIX] = 0
-    if all_scalar then
-      for index = 1, #names do hdr[members[names[index]]] = values[names[index]] or 0 end
-      return
-    end
-    local bytes = 0
-    for index = 1, #names do
-      local name = names[index]
-      bytes = bytes + write_field(m, hdr, members[name], types[name], values[name])
-    end
-    if bytes <= MAX_BYTES then return end
-    m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, slot)))
-    errors.raise("put: header has %d bytes, but the maximum is %d; use the message body instead",
-      bytes, MAX_BYTES)
   end
+
+  -- Returns a copy, because the layer may keep it longer than the message.
   local function get(m, slot, at)
     if bit.band(bit.rshift(m.present, slot), 1ULL) == 0 then return nil end
-    return ffi.cast(pointer, ffi.cast("char *", m) + at)
+    local hdr = ffi.cast(pointer, ffi.cast("char *", m) + at)
+    if all_scalar then return ctype(hdr[0]) end
+    local decoded = {}
+    for _, name in ipairs(names) do decoded[name] = to_lua(types[name], hdr[members[name]]) end
+    return setmetatable(decoded, Decoded)
   end
   return put, get, names
 end
@@ -240,9 +276,8 @@ local function build_header(layer, definition, doc, c)
   for _, field in ipairs(fields) do
     assert(field.at == ffi.offsetof(ffi.typeof(struct), "f_" .. field[1]), field[1])
   end
-  local put, get, names = build_accessors(fields, struct)
-  return { name = name, custom_fields = custom_fields, put = put, get = get, names = names,
-    known = keys.set(names) }
+  local put, get, names = build_accessors(layer, fields, struct, custom_fields or c_fields[0])
+  return { name = name, custom_fields = custom_fields, put = put, get = get, names = names }
 end
 
 --- Builds the headers of a layer. Raises a usage error if a declaration is invalid.

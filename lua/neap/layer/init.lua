@@ -15,10 +15,13 @@
 --   - No FFI function called from here calls back into Lua, which LuaJIT would not allow.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
+local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local build_class = require "neap.layer.class"
 local classes = require "neap.stack.classes"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
@@ -43,14 +46,21 @@ local next_message, IN_BATCH = layer_api.next_message, layer_api.IN_BATCH
 
 -- ---- Attribute declarations ----
 
+local METRIC_OPTIONS = { "string", doc = "any", unit = "any" }
+local PARAM_OPTIONS = { "string", doc = "any", unit = "any", default = "any", min = "any",
+  max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any" }
+
 local function attr_constructor(kind)
   return function(t)
     if type(t) ~= "table" or type(t[1]) ~= "string" then
       errors.raise("%s: expected a table whose first element is the attribute's name, for example "
         .. "%s { \"size\", doc = \"...\" }", kind, kind)
     end
-    t.kind, t.name = kind, t[1]
-    return t
+    Options.check(("%s '%s'"):format(kind, t[1]), t,
+      kind == "param" and PARAM_OPTIONS or METRIC_OPTIONS)
+    local attr = keys.copy(t)
+    attr.kind, attr.name = kind, t[1]
+    return attr
   end
 end
 
@@ -108,7 +118,13 @@ end
 local function publish_metrics(instance)
   local values, object = instance.c.values, instance.object
   for _, metric in ipairs(instance.class.metrics) do
-    values[metric.index].number = object[metric.name]
+    local value = object[metric.name]
+    if type(value) == "number" then value = math.floor(value) end
+    if not argument.is_integer(value, 0, 2 ^ 64) then
+      errors.raise("%s: the metric self.%s must be a non-negative number, got %s",
+        instance.class.name, metric.name, argument.describe(value))
+    end
+    values[metric.index].number = value
   end
 end
 
@@ -143,26 +159,36 @@ end
 local Batch = {}
 Batch.__index = Batch
 
+local function instance_of_batch(batch)
+  if getmetatable(batch) ~= Batch then
+    errors.raise "batch methods must be called with a colon, for example batch:each()"
+  elseif not batch[INSTANCE].in_batch then
+    errors.raise "this batch is no longer valid: its callback has returned"
+  end
+  return batch[INSTANCE]
+end
+
 --- Iterates over the messages of a batch, in order. A batch can be iterated only once, and only
 --- during the call that received it.
 ---
 ---     for m in batch:each() do self:pass_up(m) end
 ---@api batch:each
 ---@return function iterator Returns the next neap.Message.
-function Batch:each() return next_message, self[INSTANCE] end
+function Batch:each() return next_message, instance_of_batch(self) end
 
 --- Returns the number of messages in the batch. Call it before iterating, because messages that
 --- have been handled may no longer be counted.
 ---@api batch:count
 ---@return integer count
-function Batch:count() return self[INSTANCE].c.batch.count end
+function Batch:count() return instance_of_batch(self).c.batch.count end
 
 local function batch_entry(instance, direction)
   local object, batch = instance.object, instance.batch
   local sign = direction == "up" and 1 or -1
   return function()
-    instance.direction = sign
+    instance.direction, instance.in_batch = sign, true
     instance[direction](object, batch)
+    instance.in_batch = false
     finish_call(instance, instance.discarded)
   end
 end
@@ -215,10 +241,18 @@ callbacks[C.NEAP_CALLBACK_REMOVING] = function(instance)
   finish_call(instance)
 end
 
+-- The metatable of an instance whose C struct has been freed, while `self` is still in use.
+local Closed = {}
+
+function Closed.__index(instance, key)
+  if key == "c" then errors.raise("layer %s is closed", instance.class.name) end
+end
+
 callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   local close = instance.class.definition.close
   local ok, err = true, nil
   running.remove(instance)
+  instance.restricted, instance.in_batch = "close", false
   if close then ok, err = xpcall(close, errors.traceback, instance.object) end
   for index = #instance.held, 1, -1 do
     local box = instance.held[index]
@@ -230,6 +264,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
     tracker:close()
   end
   pcall(finish_call, instance)
+  setmetatable(instance, Closed).c = nil
   if not ok then error(err, 0) end
 end
 
@@ -248,15 +283,24 @@ end
 
 callbacks[C.NEAP_CALLBACK_VALIDATE] = function(instance)
   local name, value = instance.class.attr_defs[instance.c.number + 1].name, instance.c.value
-  local proposed = value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
-  return instance.class.definition.validate(instance.object, name, proposed)
+  local proposed = value.type == C.NEAP_REAL and value.real
+    or value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
+  instance.restricted = "validate"
+  local reason = instance.class.definition.validate(instance.object, name, proposed)
+  instance.restricted = false
+  return reason
 end
 
 callbacks[C.NEAP_CALLBACK_PEER_GONE] = function(instance)
   local slot = instance.c.peer.slot
   local state, gone = instance.states[slot], instance.class.definition.peer_gone
   instance.states[slot], instance.names[slot], instance.peers[slot] = nil, nil, nil
-  if state and gone then gone(instance.object, state) end
+  local ok, err = true, nil
+  if state and gone then ok, err = xpcall(gone, errors.traceback, instance.object, state) end
+  for _, tracker in keys.each(instance.trackers) do -- any order: trackers are independent
+    if tracker.slot == slot then tracker:close() end
+  end
+  if not ok then error(err, 0) end
   finish_call(instance)
 end
 
@@ -266,13 +310,16 @@ callbacks[C.NEAP_CALLBACK_END_TURN] = function(instance)
 end
 
 callbacks[C.NEAP_CALLBACK_CHECK] = function(instance)
+  instance.restricted = "check"
   instance.class.definition.check(instance.object)
+  instance.restricted = false
 end
 
 local function handle_event(instance, c, e)
   local verdict = instance.class.definition.event(instance.object, e, instance.c.event_up)
   if verdict == "answer" then
-    event.answer(c, e, function(member) return find_peer(instance, member) end)
+    event.answer(c, e, function(member) return find_peer(instance, member) end,
+      function(box) return layer_api.unbox(instance, box) end)
   end
   return verdict
 end
@@ -308,6 +355,9 @@ end
 ---@param ... any its arguments
 ---@return any ... its results; if the first is a table, it is wrapped as a neap.Result
 function layer.run_operation(instance, name, ...)
+  if core.in_layer() then
+    errors.raise("%s:%s: cannot be called from a layer's callback", instance.class.name, name)
+  end
   local function finish(...)
     finish_call(instance)
     C.neap_bind_flush(instance.c)
@@ -360,6 +410,7 @@ local function new_factory(class)
       class = class, object = object, header = class.header, strict = strict,
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
       held = {}, has_new_held = false, direction = 1, arrivals = 0,
+      restricted = false, in_batch = false,
       states = {}, names = {}, peers = {}, max_slot = -1, timers = {}, trackers = {},
     }
     instances_created = instances_created + 1

@@ -18,21 +18,24 @@
 
 local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
+local Options = require "neap.base.options"
 local aliases = require "neap.base.aliases"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
-local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
-local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
 --- The private state of a running Lua layer, stored as self[INSTANCE]. A "box" is the Lua object
 --- that wraps a C message.
 ---@class LayerInstance
----@field c ffi.cdata* the struct neap_bind_layer; borrowed
+---@field c ffi.cdata* the struct neap_bind_layer; borrowed. Reading it after `close` raises.
+---@field number integer unique in the process; box.owner of the layer's messages
+---@field restricted string|false the running callback, if it must not send events
+---@field in_batch boolean true while `up` or `down` runs
 ---@field class LayerClass
 ---@field object neap.Layer the layer's `self`
 ---@field strict boolean true if the world has checking enabled; boxes are then never reused
@@ -83,22 +86,34 @@ local INSTANCE = {} -- A unique key, which cannot collide with the layer's own f
 local Layer = {}
 Layer.__index = Layer
 
+local function instance_of(self)
+  return type(self) == "table" and self[INSTANCE]
+    or errors.raise "layer methods must be called with a colon, for example self:pass_up(m)"
+end
+
 local function pointer(instance) return ffi.cast("struct neap_layer *", instance.c) end
 
 -- ---- Message ownership ----
 
-local function raise_missing_message()
-  errors.raise("missing message argument; declare the handler as function(self, m) and pass the "
-    .. "message explicitly, as in self:pass_up(m)")
+local function raise_invalid_message(box)
+  if box == nil then
+    errors.raise("missing message argument; declare the handler as function(self, m) and pass the "
+      .. "message explicitly, as in self:pass_up(m)")
+  elseif type(box) == "table" and rawget(box, INSTANCE) then
+    errors.raise "expected a message; to iterate over a batch, write: for m in batch:each() do"
+  elseif not ffi.istype(new_box, box) then
+    errors.raise("expected a message, got %s", argument.describe(box))
+  elseif box.m == nil then
+    errors.raise "this message is no longer valid: it was passed on, freed or not held"
+  end
+  errors.raise "this message belongs to the application, to another layer or to another member"
 end
 
--- Returns the struct neap_msg that a Lua message wraps. Raises a usage error if it is invalid.
-local function unbox(box)
-  if not box then raise_missing_message() end
-  if box.m == nil then
-    errors.raise(type(box) == "cdata"
-      and "this message is no longer valid: it was passed on, freed or not held"
-      or "expected a message; to iterate over a batch, write: for m in batch:each() do")
+-- Returns the struct neap_msg that a Lua message wraps. Raises a usage error unless the message is
+-- valid and belongs to this instance.
+local function unbox(instance, box)
+  if not ffi.istype(new_box, box) or box.m == nil or box.owner ~= instance.number then
+    raise_invalid_message(box)
   end
   return box.m
 end
@@ -132,7 +147,7 @@ end
 
 -- Returns the C message, which the caller then owns, and invalidates its Lua wrapper, `box`.
 local function take_message(instance, box)
-  local m = unbox(box)
+  local m = unbox(instance, box)
   if box.index == IN_EVENT then
     errors.raise "cannot pass on or free a message that belongs to an event; use self:clone(m)"
   end
@@ -146,8 +161,8 @@ end
 ---@api self:pass_up
 ---@param m neap.Message
 function Layer:pass_up(box)
-  local instance = self[INSTANCE]
-  if not box then raise_missing_message() end
+  local instance = instance_of(self)
+  unbox(instance, box)
   local c = instance.c
   if box.index == IN_BATCH then
     if c.down_run > 0 then C.neap_bind_move_runs(c) end
@@ -164,8 +179,8 @@ end
 ---@api self:pass_down
 ---@param m neap.Message
 function Layer:pass_down(box)
-  local instance = self[INSTANCE]
-  if not box then raise_missing_message() end
+  local instance = instance_of(self)
+  unbox(instance, box)
   local c = instance.c
   if box.index == IN_BATCH then
     if c.up_run > 0 then C.neap_bind_move_runs(c) end
@@ -183,8 +198,8 @@ end
 ---@api self:free
 ---@param m neap.Message
 function Layer:free(box)
-  local instance = self[INSTANCE]
-  local in_batch = unbox(box) and box.index == IN_BATCH
+  local instance = instance_of(self)
+  local in_batch = unbox(instance, box) and box.index == IN_BATCH
   local m = take_message(instance, box)
   if in_batch then push(instance.discarded, m) else free(m) end
 end
@@ -195,8 +210,8 @@ end
 ---@param m neap.Message
 ---@return neap.Message m The same message.
 function Layer:hold(box)
-  local instance = self[INSTANCE]
-  unbox(box)
+  local instance = instance_of(self)
+  unbox(instance, box)
   if box.index == IN_EVENT then
     errors.raise "cannot hold a message that belongs to an event; use self:hold(self:clone(m))"
   end
@@ -219,7 +234,7 @@ local function wrap_message(instance, m)
     box = new_box()
     instance.boxes[count] = box
   end
-  box.m, box.arrival = m, 0
+  box.m, box.arrival, box.owner = m, 0, instance.number
   return box
 end
 
@@ -237,7 +252,7 @@ local function next_message(instance)
     box = new_box()
     instance.current = box
   end
-  box.m, box.index = m, IN_BATCH
+  box.m, box.index, box.owner = m, IN_BATCH, instance.number
   return box
 end
 
@@ -273,22 +288,28 @@ local function view_members(instance)
   return peers
 end
 
--- Returns the peer (borrowed) for a name, an address or the sender of a message, and nil for nil.
--- An unknown member raises a usage error, or gives nil if `lenient` is set.
+-- Returns the peer (borrowed) for a name, an address or the sender of a message. An unknown member
+-- raises a usage error, or gives nil if `lenient` is set.
 local function find_peer(instance, to, lenient)
-  if to == nil then return nil end
-  if type(to) == "cdata" then return unbox(to).from end
+  if ffi.istype(new_box, to) then return unbox(instance, to).from end
+  if to == nil and lenient then return nil end
+  if type(to) ~= "string" then
+    argument.reject(instance.class.name, "a member", "a name, an address or a message", to)
+  end
   local found = view_members(instance)[to]
   if found then return message.newest(found) end
-  local peer = C.neap_bind_peer_find(pointer(instance), tostring(to))
+  local peer = C.neap_bind_peer_find(pointer(instance), to)
   if peer ~= nil then return peer end
   -- Also search the members for which the layer has state: a stack without gms has no views.
   for slot = 0, instance.max_slot do
     if instance.names[slot] == to then return instance.peers[slot] end
   end
   if lenient then return nil end
-  errors.raise("%s: unknown member '%s'", instance.class.name, tostring(to))
+  errors.raise("%s: unknown member %s", instance.class.name, argument.describe(to))
 end
+
+-- Like find_peer, but gives nil for nil or false, which stand for a multicast.
+local function find_destination(instance, to) return to and find_peer(instance, to) or nil end
 
 -- ---- Creating messages ----
 
@@ -310,6 +331,34 @@ end
 ---@field type? integer The JGroups message type.
 ---@field request_id? integer The id of the synchronous send that the message belongs to.
 
+local function message_options(schema)
+  for _, flag in ipairs(FLAGS) do schema[flag[1]] = "boolean" end
+  schema.loopback, schema.background = "boolean", "boolean"
+  schema.type, schema.request_id = "number", "number"
+  return schema
+end
+
+local MESSAGE_OPTIONS = {
+  new = message_options { to = "any", body = "string" },
+  clone = message_options { to = "any", from = "any" },
+  mark = message_options {},
+}
+
+-- Validates the options of self:new, self:clone or self:mark. Returns them with current names.
+local function check_message_options(operation, options)
+  if type(options) == "table" and options.ticket then
+    options = aliases.translate(aliases.layer_keys, options)
+  end
+  options = Options.check(operation, options, MESSAGE_OPTIONS[operation])
+  if options.type then
+    argument.integer(operation, "option 'type'", options.type, 0, C.NEAP_TYPE_EARLY_BATCH + 1)
+  end
+  if options.request_id then
+    argument.integer(operation, "option 'request_id'", options.request_id, 0, 2 ^ 32)
+  end
+  return options
+end
+
 -- Applies all options except `to`, `from` and `body` to a struct neap_msg.
 local function apply_options(m, options)
   local flags, marks = m.flags, m.marks
@@ -326,20 +375,25 @@ local function apply_options(m, options)
     marks = options.loopback and bit.band(marks, bit.bnot(C.NEAP_NO_LOOPBACK)) or
       bit.bor(marks, C.NEAP_NO_LOOPBACK)
   end
-  if options.background then marks = bit.bor(marks, C.NEAP_BACKGROUND) end
+  if options.background ~= nil then
+    marks = options.background and bit.bor(marks, C.NEAP_BACKGROUND) or
+      bit.band(marks, bit.bnot(C.NEAP_BACKGROUND))
+  end
   m.flags, m.marks = flags, marks
   if options.type then m.type = options.type end
-  local request_id = aliases.translate(aliases.layer_keys, options).request_id
-  if request_id then m.request_id = request_id end
+  if options.request_id then m.request_id = options.request_id end
 end
 
 --- Changes the flags of a message.
 ---@api self:mark
 ---@param m neap.Message
----@param options neap.LayerMessageOptions `to`, `from` and `body` are ignored.
+---@param options neap.LayerMessageOptions All except `to`, `from` and `body`.
 ---@return neap.Message m The same message.
 function Layer:mark(box, options)
-  apply_options(unbox(box), options)
+  local instance = instance_of(self)
+  apply_options(unbox(instance, box), check_message_options("mark", options))
+  -- A batch is either all OOB or all regular, unless it is marked as mixed.
+  if box.index == IN_BATCH then instance.c.batch.mixed = true end
   return box
 end
 
@@ -352,16 +406,16 @@ end
 ---@param options? neap.LayerMessageOptions
 ---@return neap.Message copy Freed when the callback returns, unless it is passed on or held.
 function Layer:clone(box, options)
-  local instance = self[INSTANCE]
-  local m = C.neap_bind_msg_clone(unbox(box))
-  if options then
-    if options.to ~= nil then
-      C.neap_bind_msg_redirect(pointer(instance), m,
-        options.to and find_peer(instance, options.to) or nil)
-    end
-    if options.from then C.neap_bind_msg_set_from(m, find_peer(instance, options.from)) end
-    apply_options(m, options)
-  end
+  local instance = instance_of(self)
+  local original = unbox(instance, box)
+  if options == nil then return wrap_message(instance, C.neap_bind_msg_clone(original)) end
+  options = check_message_options("clone", options)
+  local to = find_destination(instance, options.to)
+  local from = options.from ~= nil and find_peer(instance, options.from)
+  local m = C.neap_bind_msg_clone(original)
+  if options.to ~= nil then C.neap_bind_msg_redirect(pointer(instance), m, to) end
+  if from then C.neap_bind_msg_set_from(m, from) end
+  apply_options(m, options)
   return wrap_message(instance, m)
 end
 
@@ -373,9 +427,10 @@ end
 ---@param options? neap.LayerMessageOptions
 ---@return neap.Message m Freed when the callback returns, unless it is passed on or held.
 function Layer:new(options)
-  local instance = self[INSTANCE]
-  options = options or {}
-  local m = C.neap_bind_msg_new_internal(pointer(instance), find_peer(instance, options.to), 0)
+  local instance = instance_of(self)
+  options = check_message_options("new", options)
+  local to = find_destination(instance, options.to)
+  local m = C.neap_bind_msg_new_internal(pointer(instance), to, 0)
   if options.body then C.neap_bind_msg_set_body(m, options.body, #options.body) end
   apply_options(m, options)
   return wrap_message(instance, m)
@@ -391,26 +446,19 @@ local function find_header(instance, name)
   errors.raise("layer %s has no header '%s'", instance.class.name, tostring(name))
 end
 
---- Adds one of the layer's headers to a message, or overwrites it. Raises an error if the
---- variable-length fields exceed 30,000 bytes in total or, while checking is enabled, if a field
---- is unknown.
+--- Adds one of the layer's headers to a message, or overwrites it. Raises an error, and leaves the
+--- message unchanged, if a field is unknown, if its type cannot represent the value, or if the
+--- variable-length fields exceed 30,000 bytes in total.
 ---@api self:put
 ---@param m neap.Message
 ---@param fields table Values by field name. Omitted fields are 0, false or null.
 ---@param name? string The header's name. Default: the layer's first header.
 ---@return neap.Message m The same message.
 function Layer:put(box, fields, name)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   local hdr = find_header(instance, name)
-  if instance.strict then
-    local unknown = keys.unknown(fields, hdr.known)
-    if unknown ~= nil then
-      errors.raise("the header of %s has no field '%s'%s", instance.class.name,
-        tostring(unknown), suggest.nearest(unknown, hdr.names))
-    end
-  end
   local layer = instance.c.layer
-  hdr.put(unbox(box), layer.slots[hdr.index], layer.at[hdr.index], fields)
+  hdr.put(unbox(instance, box), layer.slots[hdr.index], layer.at[hdr.index], fields)
   if box.index ~= IN_BATCH then return box end
   -- The message is still in the input batch, so add the new header to the batch's set of headers.
   local batch = instance.c.batch
@@ -422,13 +470,13 @@ end
 ---@api self:get
 ---@param m neap.Message
 ---@param name? string The header's name. Default: the layer's first header.
----@return table|nil header Read-only fields, or nil if the header is absent. It points into the
----  message and must not be used after the message is passed on or freed.
+---@return table|nil header A copy of the fields, or nil if the header is absent.
 function Layer:get(box, name)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   local hdr, layer = instance.header[name or 1], instance.c.layer
+  local m = unbox(instance, box)
   if not hdr then return name and find_header(instance, name) or nil end
-  return hdr.get(unbox(box), layer.slots[hdr.index], layer.at[hdr.index])
+  return hdr.get(m, layer.slots[hdr.index], layer.at[hdr.index])
 end
 
 --- Removes one of the layer's headers from a message. To drop the message itself, use self:free.
@@ -436,8 +484,8 @@ end
 ---@param m neap.Message
 ---@param name? string The header's name. Default: the layer's first header.
 function Layer:drop(box, name)
-  local instance = self[INSTANCE]
-  local m, slot = unbox(box), instance.c.layer.slots[find_header(instance, name).index]
+  local instance = instance_of(self)
+  local m, slot = unbox(instance, box), instance.c.layer.slots[find_header(instance, name).index]
   m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, slot)))
 end
 
@@ -459,8 +507,8 @@ end
 ---@param m neap.Message
 ---@return table state
 function Layer:peer_of(box)
-  local instance = self[INSTANCE]
-  local peer = unbox(box).from
+  local instance = instance_of(self)
+  local peer = unbox(instance, box).from
   return instance.states[peer.slot] or create_state(instance, peer)
 end
 
@@ -476,7 +524,7 @@ end
 ---@api self:peers
 ---@return function iterator
 function Layer:peers()
-  local instance, slot = self[INSTANCE], -1
+  local instance, slot = instance_of(self), -1
   return function()
     local state
     slot, state = next_state(instance, slot)
@@ -508,7 +556,7 @@ end
 ---@param options? table `{ background = true }` for periodic work such as heartbeats, which
 ---  sim:settle does not wait for.
 function Layer:after(delay, f, options)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   if type(f) ~= "function" then
     errors.raise("after: the callback must be a function, got %s", type(f))
   end
@@ -522,7 +570,7 @@ end
 ---@param f function
 ---@param options? table As for self:after.
 function Layer:no_later_than(delay, f, options)
-  local instance, due = self[INSTANCE], self:due(f)
+  local instance, due = instance_of(self), self:due(f)
   if due and due <= self:now() + quantity.ns(delay) then return end
   Layer.after(instance.object, delay, f, options)
 end
@@ -532,7 +580,7 @@ end
 ---@param f function The timer's callback.
 ---@return number|nil time Nanoseconds, comparable with self:now(); nil if it is not running.
 function Layer:due(f)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   for number = 0, MAX_TIMERS - 1 do
     local timer = instance.c.timers[number]
     if timer.armed and instance.timers[number] == f then return tonumber(timer.at) end
@@ -544,7 +592,7 @@ end
 ---@param f? function The timer's callback. Default: any of the layer's timers.
 ---@return boolean running
 function Layer:waiting(f)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   for number = 0, MAX_TIMERS - 1 do
     if instance.c.timers[number].armed and (f == nil or instance.timers[number] == f) then
       return true
@@ -557,7 +605,7 @@ end
 ---@api self:cancel
 ---@param f? function The timer's callback. Default: all of the layer's timers.
 function Layer:cancel(f)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   for number = 0, MAX_TIMERS - 1 do
     if f == nil or instance.timers[number] == f then C.neap_bind_timer_stop(instance.c, number) end
   end
@@ -568,7 +616,7 @@ end
 ---@api self:now
 ---@return number time In nanoseconds, for example `self:now() - started > self.timeout.ns`.
 function Layer:now()
-  return tonumber(self[INSTANCE].c.layer.stack.world.now)
+  return tonumber(instance_of(self).c.layer.stack.world.now)
 end
 
 --- Returns a random integer from the stack's generator, so that a seed reproduces the run.
@@ -576,23 +624,31 @@ end
 ---@param bound integer Must be positive.
 ---@return integer n Uniformly distributed from 0 to `bound` - 1.
 function Layer:random(bound)
-  return C.neap_bind_layer_random(pointer(self[INSTANCE]), bound)
+  argument.integer("random", "the bound", bound, 1, 2 ^ 53)
+  return C.neap_bind_layer_random(pointer(instance_of(self)), bound)
 end
 
 --- Returns the latest view that reached this layer.
 ---@api self:view
 ---@return neap.View|nil view nil before the first view.
 function Layer:view()
-  local view = self[INSTANCE].c.layer.view
+  local view = instance_of(self).c.layer.view
   if view ~= nil then return view_of(view) end
 end
 
 -- ---- Events ----
 
 local function send_event(self, kind, fields, up)
-  local instance = self[INSTANCE]
-  local c = event.write(kind, fields or {}, function(member) return find_peer(instance, member) end)
-  C.neap_bind_event_send(instance.c, c, up)
+  local instance = instance_of(self)
+  local layer = instance.c -- Raises if the layer is closed, before the event takes any references.
+  if instance.restricted then
+    errors.raise("%s: cannot send an event from the '%s' callback", instance.class.name,
+      instance.restricted)
+  end
+  if fields == nil then fields = {} end
+  local c = event.write(kind, fields, function(member) return find_peer(instance, member) end,
+    function(box) return unbox(instance, box) end)
+  C.neap_bind_event_send(layer, c, up)
 end
 
 --- Sends an event to the layers above. Raises an error if the kind or a field is invalid.
@@ -614,7 +670,7 @@ function Layer:event_down(kind, fields) send_event(self, kind, fields, false) en
 --- only in the `event` callback, which must then return "stop" to avoid forwarding it twice.
 ---@api self:pass_event
 function Layer:pass_event()
-  local c = self[INSTANCE].c
+  local c = instance_of(self).c
   if c.event == nil then errors.raise("pass_event: must be called from the 'event' callback") end
   C.neap_bind_event_pass(c)
 end
@@ -625,7 +681,7 @@ end
 ---@api self:address
 ---@return string address
 function Layer:address()
-  return message.address(self[INSTANCE].c.layer.stack.self)
+  return message.address(instance_of(self).c.layer.stack.self)
 end
 
 --- Returns a member's position in the layer's view.
@@ -633,7 +689,7 @@ end
 ---@param member string|neap.Message
 ---@return integer|nil rank 1 for the coordinator; nil if the member is not in the view.
 function Layer:rank(member)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   local peer = find_peer(instance, member, true)
   local rank = peer and C.neap_bind_rank(pointer(instance), peer) or -1
   return rank >= 0 and rank + 1 or nil
@@ -645,7 +701,7 @@ end
 ---@param create? boolean Create the state if the member has none yet.
 ---@return table|nil state nil if the member is unknown or has no state.
 function Layer:state_of(member, create)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   local peer = find_peer(instance, member, true)
   if not peer then return nil end
   return instance.states[peer.slot] or (create and create_state(instance, peer)) or nil
@@ -656,7 +712,7 @@ end
 ---@api self:hold_member
 ---@param member string|neap.Message
 function Layer:hold_member(member)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   C.neap_bind_peer_hold(pointer(instance), find_peer(instance, member))
 end
 
@@ -665,7 +721,7 @@ end
 ---@api self:release_member
 ---@param member string|neap.Message
 function Layer:release_member(member)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   C.neap_bind_peer_release(pointer(instance), find_peer(instance, member))
 end
 
@@ -674,7 +730,7 @@ end
 ---@param member string|neap.Message
 ---@return boolean is_neap False for a JGroups member or an unknown member.
 function Layer:is_neap(member)
-  local peer = find_peer(self[INSTANCE], member, true)
+  local peer = find_peer(instance_of(self), member, true)
   return peer ~= nil and peer.generation ~= 0
 end
 
@@ -683,7 +739,7 @@ end
 ---@param member string|neap.Message
 ---@return string name The argument itself if the member is unknown.
 function Layer:name_of(member)
-  local peer = find_peer(self[INSTANCE], member, true)
+  local peer = find_peer(instance_of(self), member, true)
   return peer and message.name(peer) or member
 end
 
@@ -692,7 +748,8 @@ end
 ---@param text string The layer's name is added as a prefix.
 ---@param member? string The member that the warning concerns.
 function Layer:warn(text, member)
-  local name = ffi.string(self[INSTANCE].c.layer.name)
+  local name = ffi.string(instance_of(self).c.layer.name)
+  argument.typed("warn", "the text", text, "string")
   self:event_up("warning", { peer = member, text = name .. ": " .. text })
 end
 
@@ -703,7 +760,7 @@ end
 ---@param text string
 ---@param fields? table<string, any> As for neap.log.info. The default `event` is "layer".
 function Layer:log(level, text, fields)
-  Logger.write_for_layer(pointer(self[INSTANCE]), level, text, fields)
+  Logger.write_for_layer(pointer(instance_of(self)), level, text, fields)
 end
 
 -- ---- Completion tracking (see csrc/core/receipt.h) ----
@@ -715,7 +772,28 @@ end
 ---@param tag integer Chosen by the layer and returned in the event.
 ---@param seqno? integer Also returned in the event. Default: 0.
 function Layer:done(box, tag, seqno)
-  C.neap_bind_done_attach(pointer(self[INSTANCE]), unbox(box), tag, seqno or 0)
+  local instance = instance_of(self)
+  C.neap_bind_done_attach(pointer(instance), unbox(instance, box),
+    argument.integer("done", "the tag", tag), argument.integer("done", "the seqno", seqno or 0))
+end
+
+-- Returns the C object of a receipt tracker or byte counter. Raises a usage error if it is closed.
+local function tracker_pointer(tracker, class, operation)
+  if getmetatable(tracker) ~= class then
+    errors.raise("%s must be called with a colon", operation)
+  end
+  return tracker.c or errors.raise("%s: the tracker is closed", operation)
+end
+
+local function close_tracker(tracker, class, operation, close)
+  if getmetatable(tracker) == class and not tracker.c then return end
+  close(tracker_pointer(tracker, class, operation))
+  tracker.instance.trackers[tracker.key], tracker.c = nil, false
+end
+
+-- Lua numbers must count seqnos exactly, so a tracker cannot start close to 2^53.
+local function check_applied(operation, applied)
+  return tonumber(argument.integer(operation, "the processed seqno", applied, 0, 2 ^ 52))
 end
 
 --- Tracks how much of one sender's stream the application has processed; see self:receipts.
@@ -728,6 +806,7 @@ Receipts.__index = Receipts
 -- assertion on it. Also forgets the seqnos that have been processed.
 local function claim_seqno(tracker, seqno)
   local applied = tracker:applied()
+  seqno = tonumber(argument.integer("receipts", "the seqno", seqno, 0, 2 ^ 53))
   while tracker.prune_from <= applied do
     tracker.claimed[tracker.prune_from] = nil
     tracker.prune_from = tracker.prune_from + 1
@@ -745,9 +824,10 @@ end
 ---@param m neap.Message
 ---@param seqno integer Not used before, and from 1 to 1,000,000 above receipts:applied().
 function Receipts:attach(box, seqno)
-  unbox(box)
+  local c, m = tracker_pointer(self, Receipts, "receipts:attach"), unbox(self.instance, box)
   claim_seqno(self, seqno)
-  if not C.neap_bind_receipt_attach(self.c, unbox(box), seqno) then
+  if not C.neap_bind_receipt_attach(c, m, seqno) then
+    self.claimed[tonumber(seqno)] = nil
     errors.raise("receipts:attach: the message already has a receipt")
   end
 end
@@ -757,30 +837,35 @@ end
 ---@api receipts:mark
 ---@param seqno integer As for receipts:attach.
 function Receipts:mark(seqno)
+  local c = tracker_pointer(self, Receipts, "receipts:mark")
   claim_seqno(self, seqno)
-  C.neap_bind_receipt_done(self.c, seqno)
+  C.neap_bind_receipt_done(c, seqno)
 end
 
 --- Returns the highest seqno up to which all of the sender's messages have been processed.
 ---@api receipts:applied
 ---@return integer seqno
-function Receipts:applied() return quantity.exact(self.c.applied) end
+function Receipts:applied()
+  return quantity.exact(tracker_pointer(self, Receipts, "receipts:applied").applied)
+end
 
 --- Restarts the tracking of processed messages at another seqno, which may be lower.
 ---@api receipts:reset
 ---@param applied integer The next seqno is `applied` + 1.
 ---@return boolean ok False, with nothing changed, if a tracked message is not yet processed.
 function Receipts:reset(applied)
-  if not C.neap_bind_receipts_reset(self.c, applied) then return false end
+  local c = tracker_pointer(self, Receipts, "receipts:reset")
+  applied = check_applied("receipts:reset", applied)
+  if not C.neap_bind_receipts_reset(c, applied) then return false end
   self.prune_from, self.claimed = applied + 1, {}
   return true
 end
 
---- Closes the tracker, typically in `peer_gone`. It must not be used or closed again.
+--- Closes the tracker, after which its other methods raise an error. Neap closes it after the
+--- `peer_gone` callback for its sender.
 ---@api receipts:close
 function Receipts:close()
-  self.trackers[self.key] = nil
-  C.neap_bind_receipts_close(self.c)
+  close_tracker(self, Receipts, "receipts:close", C.neap_bind_receipts_close)
 end
 
 --- Sums the body lengths of messages that the application has processed; see self:byte_counter.
@@ -793,7 +878,8 @@ ByteCounter.__index = ByteCounter
 ---@api byte_counter:attach
 ---@param m neap.Message
 function ByteCounter:attach(box)
-  if not C.neap_bind_byte_counter_attach(self.c, unbox(box)) then
+  local c = tracker_pointer(self, ByteCounter, "byte_counter:attach")
+  if not C.neap_bind_byte_counter_attach(c, unbox(self.instance, box)) then
     errors.raise("byte_counter:attach: the message already has a byte counter")
   end
 end
@@ -801,20 +887,25 @@ end
 --- Returns the number of bytes counted since the counter was created.
 ---@api byte_counter:bytes
 ---@return integer bytes
-function ByteCounter:bytes() return quantity.exact(self.c.bytes) end
+function ByteCounter:bytes()
+  return quantity.exact(tracker_pointer(self, ByteCounter, "byte_counter:bytes").bytes)
+end
 
---- Closes the counter, typically in `peer_gone`. It must not be used or closed again.
+--- Closes the counter, after which its other methods raise an error. Neap closes it after the
+--- `peer_gone` callback for its sender.
 ---@api byte_counter:close
 function ByteCounter:close()
-  self.trackers[self.key] = nil
-  C.neap_bind_byte_counter_close(self.c)
+  close_tracker(self, ByteCounter, "byte_counter:close", C.neap_bind_byte_counter_close)
 end
 
 -- Creates the Lua wrapper for `c`, a C object that tracks the seqnos or bytes that the application
 -- has processed. The wrapper is stored under the address of `c`, so that Neap can find the wrapper
--- for an event and close it when the layer closes.
-local function new_tracker(instance, c, member, class)
-  local tracker = { c = c, key = tostring(c), trackers = instance.trackers, address = member }
+-- for an event and close it when the layer closes. C only borrows `peer`, so the tracker is also
+-- closed when that is gone.
+local function new_tracker(instance, c, peer, member, class)
+  C.neap_bind_peer_track(pointer(instance), peer)
+  local tracker =
+    { c = c, key = tostring(c), instance = instance, slot = peer.slot, address = member }
   setmetatable(tracker, class)
   instance.trackers[tracker.key] = tracker
   return tracker
@@ -827,10 +918,12 @@ end
 ---@param applied? integer The first seqno is `applied` + 1. Default: 0.
 ---@return neap.Receipts receipts
 function Layer:receipts(member, applied)
-  local instance = self[INSTANCE]
-  local c = C.neap_bind_receipts(pointer(instance), find_peer(instance, member), applied or 0)
-  local tracker = new_tracker(instance, c, member, Receipts)
-  tracker.prune_from, tracker.claimed = (applied or 0) + 1, {}
+  local instance = instance_of(self)
+  local peer = find_peer(instance, member)
+  applied = check_applied("receipts", applied or 0)
+  local c = C.neap_bind_receipts(pointer(instance), peer, applied)
+  local tracker = new_tracker(instance, c, peer, member, Receipts)
+  tracker.prune_from, tracker.claimed = applied + 1, {}
   return tracker
 end
 
@@ -840,9 +933,10 @@ end
 ---@param member string|neap.Message The sender.
 ---@return neap.ByteCounter counter
 function Layer:byte_counter(member)
-  local instance = self[INSTANCE]
-  local c = C.neap_bind_byte_counter(pointer(instance), find_peer(instance, member))
-  return new_tracker(instance, c, member, ByteCounter)
+  local instance = instance_of(self)
+  local peer = find_peer(instance, member)
+  local c = C.neap_bind_byte_counter(pointer(instance), peer)
+  return new_tracker(instance, c, peer, member, ByteCounter)
 end
 
 -- ---- Backpressure (see csrc/core/gate.h) ----
@@ -859,8 +953,13 @@ local messages = ffi.new "uint64_t[1]"
 ---@param count integer Limit on the total number of messages.
 ---@param to? string The unicast destination. Default: multicasts.
 function Layer:set_send_limit(bytes, count, to)
-  local instance = self[INSTANCE]
-  C.neap_bind_gate_set_limit(pointer(instance), find_peer(instance, to), bytes, count)
+  local instance = instance_of(self)
+  argument.integer("set_send_limit", "the number of bytes", bytes)
+  argument.integer("set_send_limit", "the number of messages", count)
+  local peer = find_destination(instance, to)
+  if not C.neap_bind_gate_set_limit(pointer(instance), peer, bytes, count) then
+    errors.raise("set_send_limit: too many layers of this stack have set send limits")
+  end
 end
 
 --- Returns the total bytes and messages accepted for sending so far; see self:set_send_limit.
@@ -869,8 +968,9 @@ end
 ---@return integer bytes
 ---@return integer messages
 function Layer:admitted(to)
-  local instance = self[INSTANCE]
-  local bytes = C.neap_bind_gate_admitted(pointer(instance), find_peer(instance, to), messages)
+  local instance = instance_of(self)
+  local peer = find_destination(instance, to)
+  local bytes = C.neap_bind_gate_admitted(pointer(instance), peer, messages)
   return quantity.exact(bytes), quantity.exact(messages[0])
 end
 
@@ -880,8 +980,8 @@ end
 ---@return integer bytes
 ---@return integer messages
 function Layer:send_space(to)
-  local instance = self[INSTANCE]
-  local bytes = C.neap_bind_gate_space(pointer(instance), find_peer(instance, to), messages)
+  local instance = instance_of(self)
+  local bytes = C.neap_bind_gate_space(pointer(instance), find_destination(instance, to), messages)
   return quantity.exact(bytes), quantity.exact(messages[0])
 end
 
@@ -891,7 +991,8 @@ end
 ---@param m neap.Message
 ---@return boolean admitted False if there is not enough space.
 function Layer:admit(box)
-  return C.neap_bind_gate_admit(pointer(self[INSTANCE]), unbox(box))
+  local instance = instance_of(self)
+  return C.neap_bind_gate_admit(pointer(instance), unbox(instance, box))
 end
 
 --- Limits the total number of synchronous (RSVP) sends since the stack was opened. Further ones
@@ -900,7 +1001,8 @@ end
 ---@api self:set_rsvp_limit
 ---@param count integer
 function Layer:set_rsvp_limit(count)
-  C.neap_bind_gate_set_rsvp_limit(pointer(self[INSTANCE]), count)
+  argument.integer("set_rsvp_limit", "the limit", count)
+  C.neap_bind_gate_set_rsvp_limit(pointer(instance_of(self)), count)
 end
 
 --- Returns the free space in the application's receive queues. If there is none, a reliable layer
@@ -908,7 +1010,7 @@ end
 ---@api self:rx_space
 ---@return integer bytes
 function Layer:rx_space()
-  return quantity.exact(C.neap_bind_rx_space(pointer(self[INSTANCE])))
+  return quantity.exact(C.neap_bind_rx_space(pointer(instance_of(self))))
 end
 
 -- ---- Reconfiguration ----
@@ -919,10 +1021,14 @@ end
 ---@param name string An integer, duration or size parameter. An unknown name raises an error.
 ---@return integer value Durations are in nanoseconds and sizes in bytes.
 function Layer:pending_value(name)
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
+  argument.typed("pending_value", "the name", name, "string")
   local attr = C.neap_bind_attr_find(instance.c.layer.class, name)
-  if attr == nil then
+  if attr == nil or attr.kind ~= C.NEAP_PARAM then
     errors.raise("pending_value: %s has no parameter '%s'", instance.class.name, name)
+  elseif attr.type == C.NEAP_REAL or attr.type == C.NEAP_TEXT then
+    errors.raise("pending_value: %s.%s is not an integer, duration or size", instance.class.name,
+      name)
   end
   return quantity.exact(C.neap_bind_pending_value(pointer(instance), attr))
 end
@@ -935,8 +1041,10 @@ end
 ---@param format string As for string.format; used literally if there are no further arguments.
 ---@param ... any
 function Layer:violation(format, ...)
-  local text = select("#", ...) > 0 and format:format(...) or format
-  C.neap_bind_violation(pointer(self[INSTANCE]), text)
+  local ok, text = true, argument.typed("violation", "the format", format, "string")
+  if select("#", ...) > 0 then ok, text = pcall(string.format, format, ...) end
+  if not ok then errors.raise("violation: %s", text) end
+  C.neap_bind_violation(pointer(instance_of(self)), text)
 end
 
 --- Iterates over the other instances of this layer in the same simulation. This lets a checker
@@ -946,7 +1054,7 @@ end
 ---@api self:others
 ---@return function iterator Returns the other instance's `self` and the name of its member.
 function Layer:others()
-  local instance, list = self[INSTANCE], {}
+  local instance, list = instance_of(self), {}
   for _, other in ipairs(running.of_class(instance.class.name)) do
     if other ~= instance and
       other.c.layer.stack.world == instance.c.layer.stack.world then
@@ -956,6 +1064,7 @@ function Layer:others()
   local index = 0
   return function()
     index = index + 1
+    while list[index] and not rawget(list[index], "c") do index = index + 1 end -- Closed since.
     local other = list[index]
     if other then return other.object, message.name(other.c.layer.stack.self) end
   end
@@ -968,5 +1077,5 @@ end
 return {
   Layer = Layer, INSTANCE = INSTANCE, IN_BATCH = IN_BATCH, MAX_TIMERS = MAX_TIMERS,
   preallocate_boxes = preallocate_boxes, next_message = next_message,
-  create_state = create_state, find_peer = find_peer,
+  create_state = create_state, find_peer = find_peer, unbox = unbox,
 }

@@ -343,7 +343,7 @@ function builders.seq2s(list) return write_list("i16", "seq2", seqno_pairs(list)
 
 function builders.digest(list)
   local members = {}
-  for n, item in ipairs(list) do members[n] = item.member end
+  for n, item in ipairs(list) do members[n] = item.address end
   return builders.addrs(members) .. builders.seq2s(list):sub(3)
 end
 

@@ -62,7 +62,7 @@ local function table_text(names, value)
     return id .. list_text(names, value.members) .. parts
   end
   if value.delivered then
-    local prefix = value.member and value_text(names, value.member) .. ":" or ""
+    local prefix = value.address and value_text(names, value.address) .. ":" or ""
     return ("%s%s/%s"):format(prefix, number_text(value.delivered), number_text(value.received))
   end
   if value.topic then return ("topic=%s len=%d"):format(number_text(value.topic), #value.data) end

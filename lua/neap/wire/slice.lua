@@ -29,7 +29,7 @@ end
 function slices.digest(r, cursor)
   local members = slices.addrs(r, cursor)
   local list = to_digest_entries(read_list(r, cursor, #members, "seq2"))
-  for n, member in ipairs(members) do list[n].member = member end
+  for n, address in ipairs(members) do list[n].address = address end
   return list
 end
 

@@ -161,7 +161,8 @@ describe("gms merge with JGroups", function()
     fay:join(g.ann.address)
     g.sim:run "1s"
     send(g.bob, { type = GET_DIGEST, merge = 1 })
-    assert.same({ bits = 18, digest = { { member = g.bob.address, delivered = 3, received = 3 } } },
+    assert.same({ bits = 18,
+      digest = { { address = g.bob.address, delivered = 3, received = 3 } } },
       fay.inbox[DIGEST_RSP].payload)
     local view = { creator = fay.address, number = 9, members = members,
       parts = { { creator = g.ann.address, number = 2, members = members } } }

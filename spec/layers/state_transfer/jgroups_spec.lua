@@ -53,7 +53,7 @@ describe("a Neap requester with a JGroups provider", function()
     for index, member in ipairs(fay.view.members) do
       local seqno = member == fay.address and fay.seqno or fay.streams[member]
       if member == g.bob.address then seqno = seqno - (behind or 0) end
-      entries[index] = { member = member, delivered = seqno, received = seqno }
+      entries[index] = { address = member, delivered = seqno, received = seqno }
     end
     return entries
   end
@@ -231,7 +231,7 @@ describe("a Neap provider with a JGroups requester", function()
     assert.equal(RSP, response.fields.type)
     assert.equal(("a"):rep(600) .. ("b"):rep(600), response.body)
     assert.equal(3, #response.fields.digest)
-    assert.same({ member = g.bob.address, delivered = seqno, received = seqno },
+    assert.same({ address = g.bob.address, delivered = seqno, received = seqno },
       response.fields.digest[2])
     assert.same({ {}, {} }, { fay.state_inbox, fay.unknown })
   end)

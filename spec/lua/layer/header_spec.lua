@@ -39,7 +39,7 @@ describe("the headers of a Lua layer", function()
         self:put(m, { key = "a key \0 with ü", raw = "\1\2\0", who = me, both = { 3, 2 ^ 40 },
           more = { me, me } }, "query")
         self:put(m, { view = { creator = me, number = 7 }, n = 5,
-          state = { { member = me, delivered = 4, received = 9 } } }, "reply")
+          state = { { address = me, delivered = 4, received = 9 } } }, "reply")
         self:pass_down(m)
       end,
       each_up = function(self, m)
@@ -112,7 +112,7 @@ describe("the headers of a Lua layer", function()
     }
     local sim, m = start_members { wrong }
     m.ann:send "x"
-    fails("'nobody' is not a valid member address", sim.settle, sim)
+    fails("header field 'who' must be a member's address", sim.settle, sim)
     for _, sizes in ipairs { { 40000, 0 }, { 20000, 20000 } } do
       local large = layer {
         headers = { id = 2808, { "one", "ascii" }, { "two", "str" } },
