@@ -252,6 +252,8 @@ struct neap_bind_layer {
   X(void, neap_bind_quantity_text, (uint64_t number, const char *unit, char *text, int size))      \
   X(const struct neap_class *, neap_bind_class, (int index))                                       \
   X(const struct neap_class *, neap_bind_plugin, (const char *path, char *error, int size))        \
+  X(bool, neap_bind_guarantee_define, (const char *name, const char *doc))                         \
+  X(bool, neap_bind_provides, (const struct neap_layer *layer, const char *guarantee))             \
   X(const char *, neap_bind_guarantee, (int index, const char **doc))                              \
   X(void, neap_bind_suggest, (const char *wanted, const char *words, char *text, int size))        \
   X(void, neap_bind_flush, (struct neap_bind_layer * layer))                                       \

@@ -369,6 +369,17 @@ const char *neap_bind_guarantee(int index, const char **doc)
   return neap_guarantees[index].name;
 }
 
+bool neap_bind_guarantee_define(const char *name, const char *doc)
+{
+  return neap_guarantee_define(name, doc);
+}
+
+/* Returns true if the stack of `layer` provides `guarantee` to the application. */
+bool neap_bind_provides(const struct neap_layer *layer, const char *guarantee)
+{
+  return neap_stack_provides(layer->stack, guarantee);
+}
+
 /* ---- State transfer and view policy ---- */
 
 double neap_bind_get_state(

@@ -8,9 +8,10 @@
 #include "base/text.h"
 #include "core/layer.h"
 
+#include <stdatomic.h>
 #include <string.h>
 
-const struct neap_guarantee neap_guarantees[] = {
+struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"unicast", "best-effort delivery to one member"},
   {"multicast", "best-effort delivery to all members"},
   {"discovery", "members can be discovered before a view is installed"},
@@ -36,13 +37,11 @@ const struct neap_guarantee neap_guarantees[] = {
   {"merge", "subgroups merge after a network partition heals"},
   {"sealed", "without a key, packets cannot be read, forged or replayed"},
   {"jgroups5", "JGroups 5 can parse all traffic; its members must also have the same protocols"},
-  {NULL, NULL},
 };
 
-_Static_assert(sizeof neap_guarantees / sizeof *neap_guarantees - 1 <= 64,
-  "a set of guarantees must fit in a uint64_t");
+_Static_assert(NEAP_GUARANTEES_MAX <= 64, "a set of guarantees must fit in a uint64_t");
 
-enum { PROBLEM_TEXT = 768 };
+enum { PROBLEM_TEXT = 768, DOC_TEXT = 200 };
 
 /* ---- Parsing and evaluation ---- */
 
@@ -115,6 +114,24 @@ static int find_guarantee(const char *guarantee, size_t len)
     if (strlen(neap_guarantees[i].name) == len && !strncmp(neap_guarantees[i].name, guarantee, len))
       return i;
   return -1;
+}
+
+bool neap_guarantee_define(const char *name, const char *doc)
+{
+  static char names[NEAP_GUARANTEES_MAX][NEAP_NAME_MAX], docs[NEAP_GUARANTEES_MAX][DOC_TEXT];
+  static atomic_flag lock = ATOMIC_FLAG_INIT; /* Each thread can have a Lua state of its own. */
+  NEAP_ASSERT(strlen(name) < sizeof *names);
+  while (atomic_flag_test_and_set(&lock)) continue;
+  unsigned i = 0;
+  while (neap_guarantees[i].name && strcmp(neap_guarantees[i].name, name)) i++;
+  if (i < NEAP_GUARANTEES_MAX && !neap_guarantees[i].name) {
+    struct neap_text text = neap_text_of(docs[i], sizeof docs[i]);
+    neap_text_add(&text, "%s", doc);
+    neap_guarantees[i].doc = docs[i];
+    neap_guarantees[i].name = strcpy(names[i], name); /* Last, because readers take no lock. */
+  }
+  atomic_flag_clear(&lock);
+  return i < NEAP_GUARANTEES_MAX;
 }
 
 static bool condition_holds(const struct neap_layer_config *layer, const struct condition *c)

@@ -16,13 +16,20 @@
 
 #include "core/stack.h"
 
+enum { NEAP_GUARANTEES_MAX = 64 };
+
 struct neap_guarantee {
-  const char *name, *doc;
+  const char *_Atomic name;
+  const char *doc;
 };
 
 /* The properties that a layer can provide or require, such as "mcast_fifo". The table ends with an
- * entry whose name is NULL. */
-extern const struct neap_guarantee neap_guarantees[];
+ * entry whose name is NULL. Only neap_guarantee_define() may change it. */
+extern struct neap_guarantee neap_guarantees[];
+
+/* Adds a guarantee for all threads of the process, unless one of that name exists. Copies `name`,
+ * which must be shorter than NEAP_NAME_MAX, and `doc`. Returns false if the table is full. */
+bool neap_guarantee_define(const char *name, const char *doc);
 
 /* A layer and its current or proposed parameter values. Arrays of these start at the top layer. */
 struct neap_layer_config {

@@ -12,6 +12,7 @@ local World = require "neap.runtime.world"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local guarantees = require "neap.runtime.guarantees"
 local layer = require "neap.layer"
 local log = require "neap.runtime.log"
 local map = require "neap.blocks.map"
@@ -251,7 +252,7 @@ end
 neap.log = log
 neap.sim = Sim.new
 neap.stack = stack.describe
-neap.layer = layer.define
+neap.layer, neap.guarantee = layer.define, guarantees.define
 neap.param, neap.gauge, neap.counter = layer.param, layer.gauge, layer.counter
 
 return neap

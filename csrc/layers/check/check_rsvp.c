@@ -16,6 +16,7 @@
  * The layer belongs above rsvp. It reports violations to the oracle (debug/oracle.h). */
 
 #include "schema/protocols.h"
+#include "core/guarantee.h"
 #include "debug/oracle.h"
 
 #include <stdlib.h>
@@ -175,11 +176,13 @@ static bool is_holding_back(const struct check_rsvp *c)
 {
   const struct neap_stack *stack = c->layer.stack;
   for (uint32_t i = c->layer.position + 1u; i < stack->count; i++) {
-    const struct neap_class *class = stack->layers[i]->class;
-    const struct neap_attr *attr = neap_attr_find(class, "waiting");
-    if (attr && class->provides && !strcmp(class->provides, "total") &&
-        neap_attr_get(stack->layers[i], attr).number)
-      return true;
+    struct neap_layer *const *layer = &stack->layers[i];
+    if (neap_find_provider(layer, 1, "total") < 0 && neap_find_provider(layer, 1, "causal") < 0 &&
+        neap_find_provider(layer, 1, "ordered") < 0)
+      continue;
+    /* An ordering layer without this gauge may be holding multicasts at any time. */
+    const struct neap_attr *attr = neap_attr_find((*layer)->class, "waiting");
+    if (!attr || neap_attr_get(*layer, attr).number) return true;
   }
   return stack->paused || c->barrier_closed || c->is_blocked;
 }

@@ -179,6 +179,7 @@ function Channel.open(world, cluster, options)
   channel.stack = Stack.new(channel, { flush = methods.flush })
   refresh_address(channel)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
+  if world.is_sim then world.descriptions[id] = prepared.description end
   if world.collector then world.collector:on_open(channel) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
   if not world.is_sim and stacks.ignores_key_file(prepared.description) then

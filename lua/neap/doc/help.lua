@@ -77,6 +77,7 @@ local function describe_guarantee(guarantee, layers)
     if relation.field == "provides" and #names == 0 then names[1] = "no layer" end
     if #names > 0 then lines[#lines + 1] = relation.inverse .. ": " .. table.concat(names, " ") end
   end
+  if guarantee.checker then lines[#lines + 1] = "Checked by: " .. guarantee.checker end
   return table.concat(lines, "\n")
 end
 

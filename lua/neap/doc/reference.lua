@@ -5,6 +5,7 @@
 local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
+local guarantees = require "neap.runtime.guarantees"
 
 local reference = {}
 
@@ -178,12 +179,14 @@ function reference.setting(layer, name)
 end
 
 --- Returns all guarantees that a layer can provide or require, in the order of their declaration.
----@return { name: string, doc: string }[]
+---@return { name: string, doc: string, checker: string? }[] `checker` is from neap.guarantee
 function reference.guarantees()
   local result, index, doc = {}, 0, ffi.new "const char *[1]"
   local name = C.neap_bind_guarantee(index, doc)
   while name ~= nil do
-    result[#result + 1] = { name = ffi.string(name), doc = str(doc[0]) }
+    local defined = guarantees.defined[ffi.string(name)] or {}
+    result[#result + 1] = { name = ffi.string(name), doc = defined.doc or str(doc[0]),
+      checker = defined.checker }
     index = index + 1
     name = C.neap_bind_guarantee(index, doc)
   end

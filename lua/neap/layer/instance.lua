@@ -17,6 +17,7 @@
 -- any other message is output. Messages therefore leave in the order of the layer's calls.
 
 local C = require "neap.base.cdef"
+local World = require "neap.runtime.world"
 local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local aliases = require "neap.base.aliases"
@@ -1045,6 +1046,19 @@ function Layer:violation(format, ...)
   if select("#", ...) > 0 then ok, text = pcall(string.format, format, ...) end
   if not ok then errors.raise("violation: %s", text) end
   C.neap_bind_violation(pointer(instance_of(self)), text)
+end
+
+--- Returns a table, initially empty, that all instances of this layer in one simulation share. It
+--- outlives members that leave or crash, and is kept across a reload. Like self:others, it is for
+--- checkers; a protocol must communicate through messages instead.
+---@api self:shared
+---@return table shared
+function Layer:shared()
+  local instance = self[INSTANCE]
+  local world, name = World.of(instance.c.layer.stack.world), instance.class.name
+  local shared = world and world.shared or {}
+  shared[name] = shared[name] or {}
+  return shared[name]
 end
 
 --- Iterates over the other instances of this layer in the same simulation. This lets a checker

@@ -135,6 +135,7 @@ function reload.adopt(running, new)
 end
 
 --- Reloads a layer from its file in all stacks of this process. Calling the module does the same.
+--- Other layers that the file defines are reloaded with it.
 --- Raises an error if the layer is not a Lua layer, cannot be loaded or is incompatible.
 ---@param name string
 ---@return integer count number of instances updated
@@ -147,11 +148,22 @@ function reload.layer(name)
     errors.raise("reload: no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
   end
   if not class.source then errors.raise("reload: %s is written in C, not in Lua", name) end
-  local running = instances(name)
+  local before = {}
+  for index, other in ipairs(classes.names()) do before[index] = classes.find(other) end
   run_file(class)
-  reload.adopt(running, classes.find(name))
-  Recorder.reloaded(classes.find(name))
-  return #running
+  local changed = {} -- The file may define several layers, such as a protocol and its checker.
+  for _, old in ipairs(before) do
+    local new = classes.find(old.name)
+    if new ~= old or old == class then changed[#changed + 1] = new end
+  end
+  for _, new in ipairs(changed) do
+    for _, instance in ipairs(instances(new.name)) do check_compatible(instance.class, new) end
+  end
+  for _, new in ipairs(changed) do
+    reload.adopt(instances(new.name), new)
+    Recorder.reloaded(new)
+  end
+  return #instances(name)
 end
 
 return setmetatable(reload, { __call = function(_, name) return reload.layer(name) end })

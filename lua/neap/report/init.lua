@@ -14,6 +14,7 @@
 
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local checkers = require "neap.stack.checkers"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local delays = require "neap.report.delays"
@@ -98,20 +99,21 @@ local function describe_members(sim)
   return list
 end
 
--- Returns the checker layers in use, their violations, and whether invariants were checked.
+-- Returns the result for each guarantee, the checker layers in use, their violations, and whether
+-- invariants were checked.
 local function check_results(sim, members)
-  local checkers, seen = {}, {}
+  local layers, seen, violations = {}, {}, sim:violation_records()
   for _, member in ipairs(members) do
     for _, name in ipairs(member.layers) do
       if name:match "^check_" and not seen[name] then
         seen[name] = true
         local class = classes.find(name)
-        checkers[#checkers + 1] = { name = name, doc = class and ffi.string(class.class.doc) or "" }
+        layers[#layers + 1] = { name = name, doc = class and ffi.string(class.class.doc) or "" }
       end
     end
   end
-  return { checkers = checkers, violations = sim:violation_records(),
-    checked = sim.world.pointer.checking and true or false }
+  return { guarantees = checkers.results(sim.world, violations), checkers = layers,
+    violations = violations, checked = sim.world.pointer.checking and true or false }
 end
 
 local function sample_data(collector)

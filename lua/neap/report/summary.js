@@ -40,15 +40,26 @@ function lostText() {
   return rest ? `${first}, ${countText(rest)} for other reasons` : first;
 }
 
+// Returns the guarantees of the stacks that have a status: "held", "violated" or "not checked".
+function guaranteesWith(status) {
+  return (run.checks.guarantees || []).filter((item) => item.status === status);
+}
+
+// The tile is green only if a guarantee was checked, and says how many were not.
+function showChecksTile() {
+  const violations = run.checks.violations.length, held = guaranteesWith("held").length;
+  const unchecked = guaranteesWith("not checked").length;
+  const more = unchecked ? `${unchecked} not checked` : "";
+  if (violations) addTile("Guarantees", plural(violations, "violation"), more, "bad");
+  else if (held) addTile("Guarantees", `${held} held`, more, "good");
+  else addTile("Guarantees", "Not checked", "none was verified");
+}
+
 function showTiles() {
   const sent = finalValue("sent"), retransmissions = finalValue("retransmissions");
   const lost = Object.values(run.counts.lost).reduce((sum, count) => sum + count, 0);
   const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();
-  const violations = run.checks.violations.length;
-  const checkers = run.checks.checkers.length;
-  const checks = checkers + (run.checks.checked ? 1 : 0);
-  addTile("Checks", violations ? plural(violations, "violation") : "Passed",
-    checkers ? plural(checks, "check") : "no checker layers", violations ? "bad" : "good");
+  showChecksTile();
   const open = run.members.filter((member) => member.open).length;
   addTile("Members", String(run.members.length), `${open} running at the end`);
   addTile("Virtual time", timeText(run.now, NS.ms), `seed ${run.seed}`);
@@ -78,22 +89,35 @@ function addResult(colour, sign, heading, text) {
   byId("checks").append(box);
 }
 
+const MAX_VIOLATIONS = 20;
+
 function showChecks() {
   const { violations, checkers, checked } = run.checks;
-  const unmatched = new Set(violations);
-  for (const checker of checkers) {
-    const matching = violations.filter((item) => item.layer === checker.name);
-    for (const item of matching) unmatched.delete(item);
-    if (!matching.length) addResult("good", "\u2713", checker.name, checker.doc);
-    for (const item of matching.slice(0, 20)) addResult("bad", "\u2717", checker.name, item.text);
+  const names = (items) => items.map((item) => item.name).join(", ");
+  const addGroups = (status, colour, sign) => {
+    const items = guaranteesWith(status);
+    for (const checker of new Set(items.map((item) => item.checker))) {
+      addResult(colour, sign, names(items.filter((item) => item.checker === checker)),
+        `${status}; checked by ${checker}`);
+    }
+  };
+  addGroups("violated", "bad", "\u2717");
+  for (const item of violations.slice(0, MAX_VIOLATIONS)) {
+    addResult("bad", "\u2717", "violation", item.text);
   }
-  for (const item of [...unmatched].slice(0, 20)) addResult("bad", "\u2717", "violation", item.text);
+  addGroups("held", "good", "\u2713");
+  const unchecked = guaranteesWith("not checked");
+  if (unchecked.length) addResult("none", "\u2013", names(unchecked), "not checked");
+  // The remaining checkers were idle, or verify something that is not declared as a guarantee.
+  const others = checkers.filter(({ name }) => !violations.some((item) => item.layer === name)
+    && !(run.checks.guarantees || []).some((item) => item.checker === name));
+  if (others.length) addResult("none", "\u2013", names(others), "reported no violation");
   if (checked) {
-    addResult("good", "\u2713", "invariants", "All layer invariants held after every turn.");
+    addResult("none", "\u2013", "invariants", "Layers asserted their invariants after every turn.");
   }
-  if (!checkers.length) {
+  if (!checkers.length && !guaranteesWith("held").length) {
     addResult("none", "\u2013", "no checkers",
-      "To verify a guarantee, add a checker such as check_fifo above the layer that provides it.");
+      "Guarantees are verified by checker layers, which scenarios and the simulated REPL insert.");
   }
 }
 

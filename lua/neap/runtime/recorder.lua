@@ -22,6 +22,7 @@
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
+local guarantees = require "neap.runtime.guarantees"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
@@ -88,10 +89,12 @@ Recorder.plain = plain
 
 -- ---- Stacks and layers --------------------------------------------------------------------------
 
--- Tests whether source code ends by returning a layer. Only such files are copied into a recording:
--- a replay executes the copy, and must not run a whole program that happens to define a layer.
+-- Tests whether source code ends by returning a layer or a guarantee. Only such files are copied
+-- into a recording: a replay executes the copy, and must not run a whole program that happens to
+-- define a layer.
 local function is_layer_file(text)
   local rest = ("\n" .. text):match "\nreturn [^\n]-layer%s*[\"'%(%[](.*)$"
+    or ("\n" .. text):match "\nreturn [^\n]-guarantee%s*[\"'%(%[](.*)$"
   return rest and not rest:find "\n[%a_]"
 end
 
@@ -106,10 +109,24 @@ local function source_of(class)
 end
 Recorder.source_of = source_of
 
+-- Records the user-defined guarantees that a class names, because another file may define them.
+local function add_guarantees(self, class)
+  for _, field in ipairs { "provides", "requires", "requires_above", "conflicts", "breaks" } do
+    for _, name in ipairs(keys.sorted(guarantees.of(class, field))) do
+      local guarantee = guarantees.defined[name]
+      if guarantee and not self.guarantees[name] then
+        self.guarantees[name] = true
+        self:add { "guarantee", name, doc = guarantee.doc, checker = guarantee.checker }
+      end
+    end
+  end
+end
+
 -- Copies the source of a Lua layer into the recording, once, so a replay needs no other files.
 local function add_class(self, class)
   if not (class.factory or class.file) or self.layers[class.name] then return end
   self.layers[class.name] = true
+  add_guarantees(self, class)
   local path, text = class.file, nil
   if class.factory then path, text = source_of(class) end
   self:add { "layer", class.name, file = path, text = text }
@@ -155,7 +172,7 @@ end
 ---@return table recorder
 function Recorder.new(world)
   local self = setmetatable({ world = world, entries = {}, written = 0, layers = {}, stacks = {},
-    stack_count = 0, names = {}, delivery = nil }, Recorder)
+    guarantees = {}, stack_count = 0, names = {}, delivery = nil }, Recorder)
   self.entries[1] = { "neap run", Recorder.VERSION, seed = world.seed,
     checking = world.pointer.checking, direct = world.pointer.direct or nil }
   world.recorder, world.tracks_input = self, true

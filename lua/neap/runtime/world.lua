@@ -47,6 +47,15 @@ local failure_handlers = setmetatable({}, { __mode = "k" }) -- by coroutine
 ---@return table|nil world
 function World.current() return current end
 
+local worlds = setmetatable({}, { __mode = "v" }) -- by the address of the C struct
+
+local function address_of(pointer) return tonumber(ffi.cast("uintptr_t", pointer)) end
+
+--- Returns the Lua object of a world.
+---@param pointer ffi.cdata* struct neap_world
+---@return table|nil world nil while the garbage collector is closing it
+function World.of(pointer) return worlds[address_of(pointer)] end
+
 -- ---- Lifecycle ----------------------------------------------------------------------------------
 
 local function failure_collector(failures)
@@ -81,6 +90,8 @@ function World.new(handle, env, is_sim)
     logger = Logger.attach(handle, is_sim),
     next_item = ffi.new "struct neap_delivery", -- output parameter for World:drain
     channels = {}, -- by channel id
+    descriptions = {}, -- in a simulation, the stack of every channel so far, by channel id
+    shared = {}, -- the results of self:shared, by layer class
     last_id = nil, -- id of the newest channel
     -- The number of times that C has passed an event or a sender's messages to a channel. When a
     -- simulation is recorded, this count identifies the point at which each application call was
@@ -108,6 +119,7 @@ function World.new(handle, env, is_sim)
     traces = {}, -- active traces (debug/trace.lua)
   }, World)
   world.finalizer = new_finalizer(world)
+  worlds[address_of(world.pointer)] = world
   env[1] = errors.traceback
   env[2] = failure_collector(world.layer_failures)
   env[3] = function(name) return World.find_class(name) end

@@ -23,6 +23,7 @@ local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
+local guarantees = require "neap.runtime.guarantees"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
 local stacks = require "neap.stack"
@@ -87,6 +88,11 @@ function actions.layer(self, entry)
     errors.raise("layer '%s' is neither loaded nor included in the recording; it was defined in %s",
       name, tostring(entry.file))
   end
+end
+
+function actions.guarantee(_, entry)
+  if guarantees.defined[entry[2]] then return end
+  guarantees.define(entry[2]) { doc = entry.doc, checker = entry.checker }
 end
 
 -- Repeats a reload of a Lua layer, for the instances in this simulation only.

@@ -243,6 +243,26 @@ describe("the report", function()
     assert(#data.checks.checkers >= 5 and #data.checks.violations == 0)
   end)
 
+  it("says for each guarantee of the stacks whether it was checked", function()
+    local function statuses(...)
+      local sim, by_name = neap.sim(options { report = true }), {}
+      for _, stack in ipairs { ... } do sim:join("group", { stack = stack }) end
+      sim:run "3s"
+      local checks = page_data(sim).checks
+      for _, item in ipairs(checks.guarantees) do by_name[item.name] = item.status end
+      sim:close()
+      return by_name
+    end
+    local checked = "spec/fixtures/checked.lua"
+    assert.equal("not checked", statuses("lan").view)
+    assert.equal("not checked", statuses(checked, "lan").view)
+    local all = statuses(checked, checked)
+    assert.same({ "held", "held", "not checked" }, { all.view, all.mcast_fifo, all.flow })
+    assert.is_nil(all.total)
+    -- Without multicasts, check_total has had nothing to compare.
+    assert.equal("not checked", statuses("spec/fixtures/checked_total.lua").total)
+  end)
+
   it("escapes markup in titles, member names and message bodies", function()
     local sim, members = group(options { report = true }, { "<b>\"&'", "bob" })
     members.bob:send(HOSTILE)
