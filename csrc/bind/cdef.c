@@ -313,6 +313,7 @@ static const struct layout layouts[] = {
   FIELD(neap_header, doc, "const char *doc")
   FIELD(neap_header, dynamic_fields, "const struct neap_field *dynamic_fields")
   FIELD(neap_header, dynamic_count, "unsigned dynamic_count")
+  FIELD(neap_header, label, "const char *label")
 
   BEGIN(neap_op)
   FIELD(neap_op, name, "const char *name")

@@ -160,13 +160,16 @@ int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *hdr, int n
   return import_value(&copy, field->type, (uint8_t *)hdr->data + field->at);
 }
 
+/* Fills in `hdr`, through which Lua accesses a protocol header. The name, ids and size come from
+ * the definition `header`. `memory` holds the field values; it is NULL if only the definition is
+ * needed. */
 void neap_wire_describe_header(
   struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory)
 {
   unsigned fields;
   neap_header_fields(header, &fields);
-  *hdr = (struct neap_wire_hdr){header->name, header->doc, header, memory, header->protocol,
-    header->class, (int32_t)fields, header->size};
+  *hdr = (struct neap_wire_hdr){header->name, header->label, header->doc, header, memory,
+    header->protocol, header->class, (int32_t)fields, header->size};
 }
 
 /* ---- Header definitions, and payload records, which are declared like headers ---- */

@@ -220,6 +220,33 @@ void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr)
     hdr, slot->variants[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
 }
 
+/* Points `cursor` at the encoded headers of the message that was last decoded, which must have an
+ * unknown header. Returns their number. */
+int neap_wire_raw_headers(struct neap_wire *wire, struct neap_wire_cursor *cursor)
+{
+  NEAP_ASSERT(wire->arrival.skipped);
+  struct neap_reader r = {wire->arrival.headers, wire->packet.r.at, NEAP_FAULT_NONE};
+  int count = neap_read_u16(&r);
+  *cursor = (struct neap_wire_cursor){r.at, r.end, NEAP_FAULT_NONE};
+  return count;
+}
+
+/* Skips the next of those headers. Stores its protocol id in value->number, its class id in
+ * value->second and, if it is an extension header, its contents in value->at and value->len. */
+void neap_wire_raw_header(struct neap_wire_cursor *cursor, struct neap_wire_value *value)
+{
+  struct neap_reader r = {cursor->at, cursor->end, NEAP_FAULT_NONE};
+  uint16_t protocol = neap_read_u16(&r), class = neap_read_u16(&r);
+  struct neap_slice contents = {0};
+  if (neap_header_is_extension(protocol, class))
+    contents = neap_read_slice(&r, neap_read_u16(&r));
+  else
+    neap_skip_header(&r, protocol, class);
+  *value = (struct neap_wire_value){
+    .number = protocol, .second = class, .at = contents.at, .len = (int32_t)contents.len};
+  cursor->at = r.at;
+}
+
 /* ---- Encoding ---- */
 
 /* Clears the output buffer and the current message. */

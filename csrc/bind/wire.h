@@ -31,7 +31,7 @@
     char text[64]; /* The value of an address field, as text. */                                   \
   };                                                                                               \
   struct neap_wire_hdr { /* A header or payload record: its definition and decoded struct. */      \
-    const char *name, *doc;                                                                        \
+    const char *name, *label, *doc;                                                                \
     const struct neap_header *header;                                                              \
     void *data;                                                                                    \
     int32_t protocol, class_, fields, size;                                                        \
@@ -59,6 +59,10 @@
     struct neap_wire *wire, const char *bytes, int len, int32_t *written);                         \
   void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message);                  \
   void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr);                 \
+  int neap_wire_raw_headers(struct neap_wire *wire, struct neap_wire_cursor *cursor);              \
+  void neap_wire_raw_header(struct neap_wire_cursor *cursor, struct neap_wire_value *value);       \
+  void neap_wire_describe_header(struct neap_wire_hdr *hdr, const struct neap_header *header,      \
+    void *memory);                                                                                 \
   void neap_wire_field(                                                                            \
     const struct neap_wire_hdr *hdr, int n, struct neap_wire_value *value);                        \
                                                                                                    \
@@ -132,10 +136,5 @@ struct neap_wire {
 void neap_wire_export_addr(struct neap_wire_value *value, const struct neap_addr *addr);
 /* Converts an address that Lua stored in `value` to `addr`. Returns false if it is invalid. */
 bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr *addr);
-/* Fills in `hdr`, through which Lua accesses a protocol header. The name, ids and size come from
- * the definition `header`. `memory` holds the field values; it is NULL if only the definition is
- * needed. */
-void neap_wire_describe_header(
-  struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory);
 
 #endif

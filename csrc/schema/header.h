@@ -137,6 +137,9 @@ struct neap_header {
   const char *doc;
   const struct neap_field *dynamic_fields; /* Fields of a header defined at run time; borrowed. */
   unsigned dynamic_count;
+  /* Tells the headers of a user-defined layer apart in traces and rules, such as "ping". May be
+   * NULL. */
+  const char *label;
 };
 
 /* Returns a header's field definitions (borrowed) and stores their number in `*count`. */
@@ -196,7 +199,7 @@ enum { NEAP_HEADER_MAX = 512 };
 /* Initializer of a struct neap_header for a header declared with NEAP_HEADER. */
 #define NEAP_HEADER_DEF(owner, protocol, class, hdr, doc)                                          \
   {                                                                                                \
-    owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0                         \
+    owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, NULL                   \
   }
 
 /* ---- codecs; errors are reported through the reader or writer ---- */

@@ -151,6 +151,7 @@ static bool read_message(struct neap_packet *p, struct neap_msg *m, struct neap_
       neap_fastpath_read_rest(p->fastpath, r, m, m->flags, info->order, &info->order_count))
     return true;
 
+  info->headers = r->at;
   int16_t headers = (int16_t)neap_read_u16(r);
   if (headers < 0 || (size_t)headers > neap_reader_remaining(r) / NEAP_HEADER_MIN_SIZE)
     neap_fault(r, NEAP_FAULT_LENGTH);

@@ -71,6 +71,8 @@ struct neap_decode_info {
    * otherwise 0. After NEAP_FAULT_HEADER, the id of the protocol whose header is unknown. */
   uint16_t stray_protocol;
   uint16_t skipped; /* Number of unknown extension headers that were skipped. */
+  /* Position of the message's header count in the packet. Only valid if `skipped` is not 0. */
+  const uint8_t *headers;
   /* Registry indexes of the message's headers, in the order in which they were read. With these,
    * the message can be encoded again byte for byte. */
   uint8_t order[NEAP_SLOTS_MAX];

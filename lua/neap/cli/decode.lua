@@ -3,10 +3,12 @@
 local Field = require "neap.wire.field"
 local capture_reader = require "neap.wire.capture_reader"
 local count_of = require("neap.why.text").count
+local declarations = require "neap.cli.declarations"
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
 local sealed = require "neap.wire.sealed"
+local user_headers = require "neap.wire.user_headers"
 local wire_format = require "neap.wire.format"
 
 local decode = {}
@@ -78,6 +80,13 @@ local function to_json_value(value)
   end
   if type(value) ~= "table" then return value end
   local object, list = {}, {}
+  local map_keys = (getmetatable(value) or {}).wire_keys
+  if map_keys then -- A map field. Its keys need not be strings.
+    for _, key in ipairs(map_keys) do
+      object[tostring(to_json_value(key))] = to_json_value(value[key])
+    end
+    return object
+  end
   for index, element in ipairs(value) do list[index] = to_json_value(element) end
   for key, element in keys.each(value) do -- any order will do: the JSON encoder sorts the keys
     if type(key) == "string" then object[key] = to_json_value(element) end
@@ -125,19 +134,26 @@ local function format_totals(counts)
 end
 
 --- Runs `neap decode`, which prints the packets of a capture file.
----@param args { file: string, json: boolean? }
----@return integer status 1 if a packet could not be decoded, 2 if the file could not be read
----@return string? error
+---@param args { file: string, json: boolean?, stacks: string[]?, layers: string[]? }
+---@return integer status 1 if a packet could not be decoded, 2 if a file could not be read
+---@return string? error also the hint about unknown headers, with --json
 function decode.main(args)
+  local loaded, load_error = declarations.load(args)
+  if not loaded then return 2, load_error end
   local contents, read_error = fs.read_file(args.file)
   if not contents then return 2, read_error end
-  local names = {}
+  local names, unknown = {}, {}
   local counts, format_error = capture_reader.read(contents, function(item)
+    for _, message in ipairs(item.packet and item.packet.messages or { item.message }) do
+      user_headers.add_unknown(unknown, message)
+    end
     io.write(args.json and item_json(item) or table.concat(decode.lines(item, names), "\n"), "\n")
   end)
   if not counts then return 2, ("%s: %s"):format(args.file, format_error) end
-  if not args.json then io.write(format_totals(counts), "\n") end
-  return counts.broken > 0 and 1 or 0
+  local status, hint = counts.broken > 0 and 1 or 0, user_headers.hint(unknown)
+  if args.json then return status, hint end
+  io.write(hint and hint .. "\n" or "", format_totals(counts), "\n")
+  return status
 end
 
 return decode

@@ -30,6 +30,14 @@ local function add_number_option(command, name, description)
   end)
 end
 
+-- Adds the options that declarations.lua implements.
+local function add_declaration_options(command)
+  command:option("--stack", "Decode the headers of the user-defined layers in this stack. May be "
+    .. "repeated."):count "*":target "stacks":argname "<stack>"
+  command:option("--layer", "Decode the headers of the layer in this Lua file or plug-in. May be "
+    .. "repeated."):count "*":target "layers":argname "<file>"
+end
+
 local function parse_seeds(text)
   local first, last = text:match "^(%d+)%.%.(%d+)$"
   first = tonumber(first or text:match "^%d+$")
@@ -134,8 +142,9 @@ local decode = add_command("decode", "Print the packets in a capture file.",
   "The exit status is 1 if any packet cannot be decoded.")
 decode:argument("file", "A pcap or pcapng file.")
 decode:flag("--json", "Print one JSON object per packet.")
+add_declaration_options(decode)
 
-add_command("dissector", "Print a dissector for Wireshark and tshark.", [[
+local dissector = add_command("dissector", "Print a dissector for Wireshark and tshark.", [[
 Every header field can be used in a display filter:
 
   neap dissector > neap.lua
@@ -143,6 +152,7 @@ Every header field can be used in a display filter:
   tshark -X lua_script:neap.lua -i lo -Y 'neap.header contains "gms"'
 
 For Wireshark, copy the file to the personal Lua plugin directory (Help > About > Folders).]])
+add_declaration_options(dissector)
 
 add_command("doc", "Regenerate the reference pages in the source tree.")
   :flag("--check", "Write nothing; fail if a page is out of date.")

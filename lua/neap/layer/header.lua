@@ -272,6 +272,7 @@ local function build_header(layer, definition, doc, c)
     c.name, c.protocol, c.class = layer, id, class
     c.size, c.doc = ffi.sizeof(ffi.typeof(struct)), doc
     c.dynamic_fields, c.dynamic_count = custom_fields, #fields
+    c.label = name
   end
   for _, field in ipairs(fields) do
     assert(field.at == ffi.offsetof(ffi.typeof(struct), "f_" .. field[1]), field[1])

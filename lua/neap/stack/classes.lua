@@ -12,6 +12,7 @@ local bit = require "bit"
 local ffi = require "ffi"
 local readable = require("neap.stack.loader").readable
 local suggest = require "neap.base.suggest"
+local user_headers = require "neap.wire.user_headers"
 
 local classes = {}
 local by_name, names = {}, {}
@@ -31,6 +32,7 @@ local by_name, names = {}, {}
 function classes.add(class)
   if not by_name[class.name] then names[#names + 1] = class.name end
   by_name[class.name] = class
+  user_headers.declare(class)
   return class
 end
 
@@ -133,16 +135,25 @@ end
 
 -- ---- Lua files ----
 
+-- If `name` is given, the file must define the layer of that name.
 local function load_lua(path, name)
   local chunk, err = loadfile(path)
   if not chunk then raise("%s", err) end
   local layer = chunk()
   local class = type(layer) == "table" and rawget(layer, "class")
-  if not class or class.name ~= name then
-    raise("%s must return neap.layer \"%s\" { ... }, got %s", path, name,
+  if not class or name and class.name ~= name then
+    raise("%s must return neap.layer \"%s\" { ... }, got %s", path, name or "NAME",
       class and ("layer '%s'"):format(class.name) or type(layer))
   end
   return class
+end
+
+--- Loads and registers the layer in a Lua file or, if the name ends in ".so", in a plug-in. Raises
+--- an error if the file is invalid.
+---@param path string
+---@return LayerClass class
+function classes.load_file(path)
+  return path:find "%.so$" and classes.plugin(path) or load_lua(path)
 end
 
 -- ---- Search ----

@@ -8,6 +8,7 @@
 
 local ffi = require "ffi"
 local quantity = require "neap.base.quantity"
+local user_headers = require "neap.wire.user_headers"
 
 local native = {}
 
@@ -69,6 +70,7 @@ function native.build(description, report)
     local c = layers[index - 1]
     local settings = types.settings(#layer.settings)
     c.class, c.line = layer.class.class, add_location(layer.at)
+    user_headers.declare(layer.class)
     if layer.as then c.as = layer.as end
     c.settings, c.setting_count = settings, 0
     for _, setting in ipairs(layer.settings) do

@@ -1,8 +1,9 @@
 -- Conversion between packets and Lua tables, for tools and tests.
 --
 -- The C codec does the decoding and encoding, driven by the header declarations in
--- csrc/schema/protocols.c, so a new header needs no code here. Decoding accepts arbitrary bytes:
--- the result contains everything up to the first error, and the name of that error.
+-- csrc/schema/protocols.c and user_headers.lua, so a new header needs no code here. Decoding
+-- accepts arbitrary bytes: the result contains everything up to the first error, and the name of
+-- that error.
 
 ---@class wire.Packet
 ---@field version integer packed JGroups version
@@ -19,7 +20,6 @@
 ---@field src? string
 ---@field own_src boolean whether the source is encoded in the message rather than in its bundle
 ---@field headers wire.Header[]
----@field skipped? integer number of unknown extension headers
 ---@field body? string nil if the message has no payload
 ---@field direct? boolean for the type "nio": whether the sender used a direct ByteBuffer
 ---@field payload_kind? string see payload.lua
@@ -32,17 +32,22 @@
 ---@field protocol integer protocol id
 ---@field class integer class id
 ---@field type_name? string symbolic name of the field `type`, such as "xmit_req"
+---@field label? string which of the headers of a user-defined layer this is, such as "ping"
+---@field unknown? true it matches no declaration; see format.unknown_header
 ---@field fields table<string, any>
 ---@field order string[] names of the fields that are present, in wire order
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local Field = require "neap.wire.field"
+local format = require "neap.wire.format"
 local payload = require "neap.wire.payload"
+local user_headers = require "neap.wire.user_headers"
 
 local dissect = {}
 
 local lib = Field.lib
+local cursor_t = ffi.typeof "struct neap_wire_cursor"
 local header_t = ffi.typeof "struct neap_wire_hdr"
 local message_t = ffi.typeof "struct neap_wire_message"
 local value_t = ffi.typeof "struct neap_wire_value"
@@ -69,19 +74,55 @@ end
 
 -- Decoding.
 
-local function read_headers(wire, count)
-  local headers = {}
-  for n = 1, count do
-    local hdr = header_t()
-    lib.neap_wire_header(wire, n - 1, hdr)
-    local fields, order = Field.fields(hdr)
-    local type_name = type(fields.type) == "number" and lib.neap_wire_type_name(hdr, fields.type)
-    headers[n] = {
-      name = ffi.string(hdr.name), protocol = hdr.protocol, class = hdr.class_,
-      type_name = type_name and type_name ~= nil and ffi.string(type_name) or nil,
-      fields = fields, order = order,
-    }
+local function label_of(hdr) return hdr.label ~= nil and ffi.string(hdr.label) or nil end
+
+local function to_header(hdr)
+  local fields, order = Field.fields(hdr)
+  local type_name = type(fields.type) == "number" and lib.neap_wire_type_name(hdr, fields.type)
+  return {
+    name = ffi.string(hdr.name), protocol = hdr.protocol, class = hdr.class_, label = label_of(hdr),
+    type_name = type_name and type_name ~= nil and ffi.string(type_name) or nil,
+    fields = fields, order = order,
+  }
+end
+
+local user_struct = ffi.new("uint64_t[?]", C.NEAP_HEADER_MAX / 8) -- The decoded user header.
+
+-- Decodes the contents of an extension header that the codec does not know. If they do not fit the
+-- declaration, the sender has another layer with these ids, so the header counts as unknown.
+local function read_user_header(protocol, class, at, len)
+  local declaration = user_headers.find(protocol, class)
+  if declaration and declaration.size <= C.NEAP_HEADER_MAX then
+    local hdr, cursor = header_t(), Field.cursor(at, len)
+    lib.neap_wire_describe_header(hdr, declaration, user_struct)
+    lib.neap_wire_table_read(cursor, hdr)
+    if cursor.fault == 0 then return to_header(hdr) end
   end
+  return format.unknown_header(protocol, class, ffi.string(at, len))
+end
+
+-- Inserts the headers that the codec has skipped into the list of those it has decoded.
+local function add_skipped_headers(wire, headers)
+  local cursor, raw, index = cursor_t(), value_t(), 1
+  for _ = 1, lib.neap_wire_raw_headers(wire, cursor) do
+    lib.neap_wire_raw_header(cursor, raw)
+    local protocol, class, known = tonumber(raw.number), tonumber(raw.second), headers[index]
+    if known and known.protocol == protocol and known.class == class then
+      index = index + 1
+    elseif raw.at ~= nil then
+      table.insert(headers, index, read_user_header(protocol, class, raw.at, raw.len))
+      index = index + 1
+    end
+  end
+end
+
+local function read_headers(wire, decoded)
+  local headers, hdr = {}, header_t()
+  for n = 1, decoded.headers do
+    lib.neap_wire_header(wire, n - 1, hdr)
+    headers[n] = to_header(hdr)
+  end
+  if decoded.skipped > 0 then add_skipped_headers(wire, headers) end
   return headers
 end
 
@@ -97,10 +138,9 @@ local function read_message(wire, depth)
     dest = Field.addr(decoded.dest),
     src = Field.addr(decoded.src),
     own_src = decoded.own_source ~= 0,
-    headers = read_headers(wire, decoded.headers),
+    headers = read_headers(wire, decoded),
     body = not null and ffi.string(decoded.body, decoded.len) or nil,
     direct = has_bit(decoded.marks, DIRECT_BODY) or nil,
-    skipped = decoded.skipped > 0 and decoded.skipped or nil,
   }
   if message.type == "composite" or message.type == "early_batch" then
     message.messages, message.payload_fault = read_nested(message, depth + 1)
@@ -155,8 +195,7 @@ end
 --- Decodes a packet. Never raises an error for malformed input.
 ---@param bytes string
 ---@param version? integer reject packets incompatible with this version (default: accept any)
----@param wire? ffi.cdata* codec context that knows the headers of a world's user-defined layers
----  (default: built-in headers only)
+---@param wire? ffi.cdata* codec context whose declarations precede those of user_headers.lua
 ---@return wire.Packet
 function dissect.packet(bytes, version, wire)
   local decoded = message_t()
@@ -306,8 +345,8 @@ local function read_declaration(hdr)
       type_names[type] = ffi.string(type_name)
     end
   end
-  return { name = ffi.string(hdr.name), doc = ffi.string(hdr.doc), protocol = hdr.protocol,
-    class = hdr.class_, fields = fields, type_names = type_names }, memory
+  return { name = ffi.string(hdr.name), label = label_of(hdr), doc = ffi.string(hdr.doc),
+    protocol = hdr.protocol, class = hdr.class_, fields = fields, type_names = type_names }, memory
 end
 
 local function list_declarations(step)
@@ -332,6 +371,17 @@ end
 ---@return table[] headers each has `name`, `doc`, `protocol`, `class`, `fields` (a list of
 ---  wire.FieldDeclaration) and optionally `type_names` (by number)
 function dissect.headers() return list_declarations(lib.neap_wire_known_header) end
+
+--- Like dissect.headers(), but returns the headers of the user-defined layers that are loaded.
+---@return table[] headers each may also have a `label`
+function dissect.user_headers()
+  local headers = user_headers.list()
+  return list_declarations(function(index, hdr)
+    if index == #headers then return 0 end
+    lib.neap_wire_describe_header(hdr, headers[index + 1], nil)
+    return 1
+  end)
+end
 
 --- Like dissect.headers(), but returns only the headers that built-in layers declare.
 ---@return table[] headers

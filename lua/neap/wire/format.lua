@@ -32,6 +32,12 @@ function format.version(version)
     version % 64)
 end
 
+local MAX_FIELD_TEXT = 160 -- Fits a map with three entries whose keys are addresses.
+
+local function hex(bytes)
+  return (bytes:gsub(".", function(char) return ("%02x"):format(char:byte()) end))
+end
+
 local value_text -- Mutually recursive with list_text and table_text.
 
 local function list_text(names, list)
@@ -83,24 +89,44 @@ end
 function value_text(names, value)
   if type(value) == "table" then return table_text(names, value) end
   if type(value) == "string" then
+    if value:find "%c" then return "0x" .. hex(value) end
     return names[value] or (value:find "^[%w%p ]*$" and value or ("%q"):format(value))
   end
   return number_text(value)
 end
 
---- Formats a header, for example as "nakack msg seqno=5".
+--- Returns what stands for a header without a declaration. Its name is "unknown", and its fields are
+--- `id`, `class` if that differs, and `bytes` in hexadecimal.
+---@param protocol integer
+---@param class integer
+---@param bytes string its contents
+---@return wire.Header
+function format.unknown_header(protocol, class, bytes)
+  return { name = "unknown", unknown = true, protocol = protocol, class = class,
+    fields = { id = protocol, class = class ~= protocol and class or nil, bytes = hex(bytes) },
+    order = class ~= protocol and { "id", "class", "bytes" } or { "id", "bytes" } }
+end
+
+-- Shortens a long value, if possible after an item. Keeps the closing bracket or quote.
+local function abbreviate(text)
+  if #text <= MAX_FIELD_TEXT then return text end
+  local start = text:sub(1, MAX_FIELD_TEXT)
+  return (start:match "^.* " or start) .. "..." .. text:match "[]}\"]?$"
+end
+
+--- Formats a header, for example as "nakack msg seqno=5". Abbreviates long values.
 ---@param names table<string, string> member names to show instead of addresses, by address
 ---@param header wire.Header
 ---@return string
 function format.header(names, header)
-  local parts = { header.name }
+  local parts = { header.name, header.label }
   for _, name in ipairs(header.order) do
     local value = header.fields[name]
     local text = value_text(names, value)
     if name == "type" and header.type_name then
       parts[#parts + 1] = header.type_name
     elseif value ~= nil then
-      parts[#parts + 1] = ("%s=%s"):format(name, text)
+      parts[#parts + 1] = ("%s=%s"):format(name, abbreviate(text))
     end
   end
   return table.concat(parts, " ")
@@ -120,9 +146,7 @@ function format.body(names, message)
   if message.type == "empty" then return "empty" end
   if not message.body then return message.type .. " null" end
   local text = message.body:sub(1, 32)
-  text = text:find "^[%w%p ]*$" and ("%q"):format(text) or (text:gsub(".", function(c)
-    return ("%02x"):format(c:byte())
-  end))
+  text = text:find "^[%w%p ]*$" and ("%q"):format(text) or hex(text)
   return ("%s %d%s"):format(message.type, #message.body, #message.body > 0 and " " .. text or "")
 end
 

@@ -30,7 +30,7 @@ local function load_reader()
   return reader
 end
 
-local message_keys = { "type", "flags", "dest", "src", "own_src", "body", "direct", "skipped",
+local message_keys = { "type", "flags", "dest", "src", "own_src", "body", "direct",
   "payload_kind", "payload", "payload_fault" }
 
 local function plain_message(message)
@@ -38,7 +38,8 @@ local function plain_message(message)
   for _, key in ipairs(message_keys) do copy[key] = message[key] end
   for n, header in ipairs(message.headers) do
     copy.headers[n] = { name = header.name, protocol = header.protocol, class = header.class,
-      type_name = header.type_name, fields = header.fields, order = header.order }
+      label = header.label, type_name = header.type_name, fields = header.fields,
+      order = header.order, unknown = header.unknown }
   end
   if message.messages then
     copy.messages = {}
@@ -128,9 +129,10 @@ describe("the Wireshark dissector", function()
     return (bytes:gsub("\4\76\4\76", "\7\231\7\231")) -- Changes both ids from 1100 to 2023.
   end
 
-  it("skips an unknown extension header using its length", function()
+  it("shows an unknown extension header with its id and bytes", function()
     local message = reader.packet(unknown_header()).messages[1]
-    assert.same({ "hi", 1, 0 }, { message.body, message.skipped, #message.headers })
+    assert.same({ "hi", { id = 2023, bytes = "0105" } }, { message.body, message.headers[1].fields })
+    assert.same(plain_message(dissect.packet(unknown_header()).messages[1]), plain_message(message))
   end)
 
   local has_tshark = select(2, build.run "command -v tshark") == 0
@@ -196,7 +198,7 @@ describe("the Wireshark dissector", function()
     for line in text:gmatch "[^\n]+" do
       frame = line:match '<field name="num".- show="(%d+)"' or frame
       local field, value = line:match '<field name="(neap%.[^"]*)".- show="([^"]*)"'
-      if field then
+      if field and field ~= "neap.undeclared" then -- That one is an expert info.
         result[#result + 1] = ("%s %s=%s"):format(frame, field, unescaped(value))
       end
     end
@@ -225,12 +227,11 @@ describe("the Wireshark dissector", function()
       add("message.src", message.src)
       for _, header in ipairs(message.headers) do
         add("header", wire_format.header({}, header))
-        local own = header.protocol >= 1024 and ".own" or ""
+        local own = header.protocol >= 1024 and not header.unknown and ".own" or ""
         for _, name in ipairs(header.order) do
           add(header.name .. own .. "." .. name, header.fields[name])
         end
       end
-      add("message.skipped", message.skipped)
       add("body", wire_format.body({}, message))
       for _, inner in ipairs(message.messages or {}) do add_message(inner) end
     end

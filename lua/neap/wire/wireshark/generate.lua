@@ -64,7 +64,7 @@ end
 -- `headers` maps "<protocol id> <class id>" to a layout, and its array part lists those keys.
 --
 -- Consecutive headers with the same fields, such as NAKACK2 and NAKACK4, get the same `slot`
--- number. A message may carry only one header per slot.
+-- number. A message may carry only one header per slot. User-defined headers have none.
 local function build_schema()
   local headers, tables, slot, previous = {}, {}, 0, nil
   for index, header in ipairs(dissect.headers()) do
@@ -73,6 +73,11 @@ local function build_schema()
     header.slot = slot
     local key = header.protocol .. " " .. header.class
     headers[index], headers[key] = key, header
+  end
+  for _, header in ipairs(dissect.user_headers()) do
+    local key = header.protocol .. " " .. header.class
+    index_conditions(header.fields)
+    if not headers[key] then headers[#headers + 1], headers[key] = key, header end
   end
   for _, name in ipairs(STRUCTURES) do
     tables[name] = index_conditions(dissect.table_fields(name))
@@ -99,7 +104,7 @@ function generate.modules()
   return table.concat(parts, "\n")
 end
 
---- Returns the complete dissector.
+--- Returns the complete dissector. It knows the headers of the layers that are loaded.
 ---@return string source
 function generate.dissector()
   return generate.modules() .. '\nrequire "neap.wire.wireshark.tree"\n'

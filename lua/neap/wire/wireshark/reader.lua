@@ -9,6 +9,7 @@
 -- the first error.
 
 local C = require "neap.base.cdef"
+local format = require "neap.wire.format"
 local mutf8 = require "neap.wire.mutf8"
 local payload = require "neap.wire.payload"
 local schema = require "neap.wire.wireshark.schema"
@@ -217,25 +218,44 @@ local function extension_cursor(c)
   return body
 end
 
+-- Reads the fields of a header from `c`.
+local function to_header(c, layout)
+  local fields, order, spans = read_fields(c, layout.fields)
+  return { name = layout.name, protocol = layout.protocol, class = layout.class,
+    label = layout.label, type_name = layout.type_names and layout.type_names[fields.type],
+    fields = fields, order = order, spans = spans }
+end
+
+-- Reads a header that is not built in. It is unknown if it does not fit `layout`, or that is nil.
+local function read_user_header(c, protocol, class, layout)
+  local body = extension_cursor(c)
+  local span = { at = body.at, past = c.at }
+  local header = layout and to_header(body, layout)
+  if header and not body.fault then return header end
+  header = format.unknown_header(protocol, class, c.bytes:sub(span.at, span.past - 1))
+  header.spans = { bytes = span }
+  return header
+end
+
 local function read_header(c, message, seen)
   local at, protocol, class = c.at, u16(c), u16(c)
   local layout = schema.headers[protocol .. " " .. class]
   local is_extension = protocol >= C.NEAP_EXT_HEADERS and class >= C.NEAP_EXT_HEADERS
   if c.fault then return end
-  if not layout then
-    if not is_extension then return fault(c, "header") end
-    extension_cursor(c)
-    message.skipped = (message.skipped or 0) + 1
-    return
+  local header
+  if layout and layout.slot then
+    if seen[layout.slot] then return fault(c, "value") end
+    seen[layout.slot] = true
+    local body = is_extension and extension_cursor(c) or c
+    header = to_header(body, layout)
+    if is_extension and body.fault then fault(c, body.fault) end
+  elseif is_extension then
+    header = read_user_header(c, protocol, class, layout)
+  else
+    return fault(c, "header")
   end
-  if seen[layout.slot] then return fault(c, "value") end
-  seen[layout.slot] = true
-  local body = is_extension and extension_cursor(c) or c
-  local fields, order, spans = read_fields(body, layout.fields)
-  if is_extension and body.fault then fault(c, body.fault) end
-  message.headers[#message.headers + 1] = { name = layout.name, protocol = protocol, class = class,
-    type_name = layout.type_names and layout.type_names[fields.type], fields = fields,
-    order = order, spans = spans, at = at, past = c.at }
+  header.at, header.past = at, c.at
+  message.headers[#message.headers + 1] = header
 end
 
 -- Messages.

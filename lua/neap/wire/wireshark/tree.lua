@@ -5,6 +5,8 @@
 --         neap.header               each header
 --           neap.nakack.seqno       a field of a JGroups header
 --           neap.nakack.own.epoch   a field of a Neap extension header
+--           neap.causal.clock       a field of the user-defined layer causal
+--           neap.unknown.id         the id of a header without a declaration; also .bytes
 --         neap.body                 the payload
 --       neap.sealed                 the kind of an encrypted packet; see also neap.sealed.key_id
 --       neap.fault                  the reason why decoding stopped
@@ -53,8 +55,9 @@ local common = {
   flags = ProtoField.int16("neap.message.flags", "Flags"),
   message_dest = ProtoField.string("neap.message.dest", "Destination"),
   message_src = ProtoField.string("neap.message.src", "Source"),
-  skipped = ProtoField.uint32("neap.message.skipped", "Skipped", base.DEC, nil, 0,
-    "Number of extension headers unknown to this dissector"),
+  unknown_id = ProtoField.uint16("neap.unknown.id", "id"),
+  unknown_class = ProtoField.uint16("neap.unknown.class", "class"),
+  unknown_bytes = ProtoField.string("neap.unknown.bytes", "bytes"),
   header = ProtoField.string("neap.header", "Header"),
   body = ProtoField.string("neap.body", "Body"),
   sealed = ProtoField.string("neap.sealed", "Sealed"),
@@ -65,6 +68,9 @@ local common = {
 }
 local malformed = ProtoExpert.new("neap.broken", "Cannot be decoded", expert.group.MALFORMED,
   expert.severity.ERROR)
+local undeclared = ProtoExpert.new("neap.undeclared",
+  "No matching declaration; use `neap dissector --layer FILE` or `--stack FILE`",
+  expert.group.UNDECODED, expert.severity.NOTE)
 
 local number_fields = { i8 = "int8", u8 = "uint8", i16 = "int16", u16 = "uint16", i32 = "int32",
   u32 = "uint32", i64 = "int64", cint = "uint32", clong = "uint64" }
@@ -72,8 +78,9 @@ local number_fields = { i8 = "int8", u8 = "uint8", i16 = "int16", u16 = "uint16"
 local header_fields = {}
 local registered = { common.version, common.list, common.multicast, common.dest, common.src,
   common.cluster, common.kind, common.peer, common.len, common.message, common.message_type,
-  common.flags, common.message_dest, common.message_src, common.skipped, common.header,
-  common.body, common.sealed, common.key_id, common.session, common.counter, common.fault }
+  common.flags, common.message_dest, common.message_src, common.header, common.body,
+  common.unknown_id, common.unknown_class, common.unknown_bytes, common.sealed, common.key_id,
+  common.session, common.counter, common.fault }
 
 local function field_name(header_name, is_extension, name)
   return ("neap.%s%s.%s"):format(header_name, is_extension and ".own" or "", name)
@@ -100,14 +107,14 @@ end
 local fields_by_id = {} -- Wireshark fields, by "<protocol id> <class id>" and then by field name.
 for _, ids in ipairs(schema.headers) do
   local layout = schema.headers[ids]
-  local is_extension = tonumber(ids:match "^%d+") >= C.NEAP_EXT_HEADERS
+  local is_extension = layout.slot and layout.protocol >= C.NEAP_EXT_HEADERS -- One of Neap's own.
   fields_by_id[ids] = {}
   for _, field in ipairs(layout.fields) do
     fields_by_id[ids][field.name] = { type = field.type,
       field = register_field(layout, is_extension, field) }
   end
 end
-neap.fields, neap.experts = registered, { malformed }
+neap.fields, neap.experts = registered, { malformed, undeclared }
 
 -- The packet details tree.
 
@@ -126,6 +133,13 @@ end
 local function add_header(tree, tvb, header)
   local fields = fields_by_id[header.protocol .. " " .. header.class]
   local subtree = tree:add(common.header, range(tvb, header), format.header({}, header))
+  if header.unknown then
+    for _, name in ipairs(header.order) do
+      subtree:add(common["unknown_" .. name], range(tvb, header.spans[name] or header),
+        header.fields[name])
+    end
+    return subtree:add_proto_expert_info(undeclared)
+  end
   for _, name in ipairs(header.order) do
     local value, layout = header.fields[name], fields[name]
     if value ~= nil then
@@ -147,7 +161,6 @@ local function add_message(tree, tvb, message)
   if message.dest then subtree:add(common.message_dest, span, message.dest) end
   if message.src then subtree:add(common.message_src, span, message.src) end
   for _, header in ipairs(message.headers) do add_header(subtree, tvb, header) end
-  if message.skipped then subtree:add(common.skipped, span, message.skipped) end
   local body = range(tvb, { at = message.body_at, past = message.body_past })
   subtree:add(common.body, body, format.body({}, message))
   if message.payload_fault then
