@@ -5,6 +5,7 @@
  * therefore change freely. spec/lua/base/cdef_spec.lua verifies the result. */
 
 #include "bind/bind.h"
+#include "schema/items.h"
 
 #include "debug/breakpoint.h"
 #include "real/real.h"
@@ -304,6 +305,7 @@ static const struct layout layouts[] = {
   FIELD(neap_field, when_size, "uint8_t when_size")
   FIELD(neap_field, when_at, "uint16_t when_at")
   FIELD(neap_field, when_mask, "uint32_t when_mask")
+  FIELD(neap_field, of, "const char *of")
 
   BEGIN(neap_header)
   FIELD(neap_header, name, "const char *name")

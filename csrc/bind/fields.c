@@ -43,6 +43,7 @@ static void export_value(struct neap_wire_value *value, enum neap_field_type typ
 {
   value->type = type_names[type];
   value->is_signed = is_signed(type);
+  value->of = NULL;
   value->at = NULL;
   value->number = value->second = value->len = value->kind = 0;
   switch (type) {
@@ -137,6 +138,7 @@ void neap_wire_field(const struct neap_wire_hdr *hdr, int n, struct neap_wire_va
   export_value(value, field->type, (const uint8_t *)hdr->data + field->at);
   value->name = field->name;
   value->doc = field->doc;
+  value->of = field->of;
   value->present = neap_field_present(field, hdr->data);
   value->when_mask = field->when_mask;
   value->when = -1;
@@ -256,13 +258,6 @@ void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *h
 
 /* ---- Single values ---- */
 
-union field_value {
-  uint64_t number;
-  struct neap_seq2 pair;
-  struct neap_addr addr;
-  struct neap_slice slice;
-};
-
 /* Returns the enum neap_field_type with this name, or -1. */
 int neap_wire_find_field_type(const char *name)
 {
@@ -274,7 +269,7 @@ int neap_wire_find_field_type(const char *name)
 /* Decodes one value and advances the cursor. Errors are reported in cursor->fault. */
 void neap_wire_value_read(struct neap_wire_cursor *cursor, int type, struct neap_wire_value *value)
 {
-  union field_value read = {0};
+  union neap_field_value read = {0};
   struct neap_reader r = reader_of(cursor);
   neap_field_read(&r, (enum neap_field_type)type, &read);
   update_cursor(cursor, &r);
@@ -284,7 +279,7 @@ void neap_wire_value_read(struct neap_wire_cursor *cursor, int type, struct neap
 /* Appends one value to the output. Returns 1, or 0 if it is invalid for the type. */
 int neap_wire_value_write(struct neap_wire *wire, int type, const struct neap_wire_value *value)
 {
-  union field_value imported = {0};
+  union neap_field_value imported = {0};
   if (!import_value(value, (enum neap_field_type)type, &imported)) return 0;
   neap_field_write(&wire->w, (enum neap_field_type)type, &imported);
   return 1;

@@ -22,7 +22,7 @@
   struct neap_header;                                                                              \
   struct neap_world;                                                                               \
   struct neap_wire_value { /* The definition and value of one field. */                            \
-    const char *name, *doc, *type;                                                                 \
+    const char *name, *doc, *type, *of;                                                            \
     const uint8_t *at; /* Bytes of a variable-length field or opaque address, or NULL. */          \
     int64_t number, second;                                                                        \
     int32_t len, kind, present, is_signed;                                                         \

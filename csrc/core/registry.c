@@ -4,6 +4,7 @@
 
 #include "core/registry.h"
 
+#include "schema/items.h"
 #include "base/assert.h"
 
 #include <stdio.h>
@@ -59,6 +60,17 @@ static int refuse(char *reason, size_t size, const struct neap_header *def, cons
   return -1;
 }
 
+/* Returns true unless a list or map lacks a valid item type, or another field has one. */
+static bool has_valid_items(const struct neap_header *def)
+{
+  unsigned count;
+  struct neap_item_type item;
+  for (const struct neap_field *field = neap_header_fields(def, &count); count--; field++)
+    if ((field->of || field->type >= NEAP_FIELD_list) && !neap_item_type_of(field, &item))
+      return false;
+  return true;
+}
+
 /* Checks all definitions before any is added, so that a failure leaves the registry unchanged. */
 static int check_definitions(
   const struct neap_registry *registry, const struct neap_header *defs, char *reason, size_t size)
@@ -82,6 +94,8 @@ static int check_definitions(
       return refuse(reason, size, def, "cannot be added: the stack has too many headers");
     if (def->size > NEAP_HEADER_MAX)
       return refuse(reason, size, def, "is larger than NEAP_HEADER_MAX bytes");
+    if (!has_valid_items(def))
+      return refuse(reason, size, def, "has a field with an invalid .of; see schema/items.h");
   }
   return 0;
 }
@@ -193,6 +207,7 @@ static bool has_same_fields(const struct neap_slot *slot, const struct neap_head
   for (const struct neap_field *a = fields, *b = slot->fields; a < fields + count; a++, b++) {
     if (strcmp(a->name, b->name) || a->at != b->at || a->type != b->type) return false;
     if (a->when_at != b->when_at || a->when_mask != b->when_mask) return false;
+    if (a->of && (!b->of || strcmp(a->of, b->of))) return false;
   }
   return true;
 }

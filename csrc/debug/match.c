@@ -6,6 +6,7 @@
 #include "core/attr.h"
 #include "base/error.h"
 #include "wire/packet.h"
+#include "schema/items.h"
 #include "schema/protocols.h"
 
 #include <ctype.h>
@@ -39,11 +40,10 @@ static bool address_matches(const struct neap_rule_context *ctx, const struct ne
          neap_addr_equal(&wanted, addr);
 }
 
-static bool field_matches(const struct neap_rule_context *ctx, const struct neap_header *header,
+static bool value_matches(const struct neap_rule_context *ctx, const struct neap_header *header,
   const struct neap_field *field, const void *hdr, const struct neap_rule_term *term)
 {
   const void *at = (const char *)hdr + field->at;
-  if (!neap_field_present(field, hdr)) return false;
   if (neap_field_is_number(field->type)) {
     int64_t number = neap_field_number(field, hdr);
     if (term->range) return number >= (int64_t)term->number && number <= (int64_t)term->last;
@@ -55,6 +55,25 @@ static bool field_matches(const struct neap_rule_context *ctx, const struct neap
   if (!is_text(field->type)) return false;
   const struct neap_slice *slice = at;
   return slice->len == term->len && (!term->len || !memcmp(slice->at, term->text, term->len));
+}
+
+/* A list or map matches if the first value of one of its items does. */
+static bool field_matches(const struct neap_rule_context *ctx, const struct neap_header *header,
+  const struct neap_field *field, const void *hdr, const struct neap_rule_term *term)
+{
+  struct neap_item_type item;
+  if (!neap_field_present(field, hdr)) return false;
+  if (!neap_item_type_of(field, &item)) return value_matches(ctx, header, field, hdr, term);
+  const struct neap_slice *items = (const void *)((const char *)hdr + field->at);
+  struct neap_reader r = neap_reader_of(items->at, items->len);
+  const struct neap_field first = {.type = item.types[0]};
+  for (unsigned count = neap_read_u16(&r); count && !r.fault; count--) {
+    union neap_field_value value;
+    neap_field_read(&r, first.type, &value);
+    if (value_matches(ctx, header, &first, &value, term)) return true;
+    for (unsigned n = 1; n < item.count; n++) neap_field_read(&r, item.types[n], &value);
+  }
+  return false;
 }
 
 static const struct neap_field *find_field(const struct neap_header *header, const char *name)
@@ -115,9 +134,10 @@ bool neap_rule_hit(struct neap_rule *rule)
 /* Returns true if the value of a name=value term has a type that suits the header field. */
 static bool comparable(const struct neap_field *field, const struct neap_rule_term *term)
 {
-  if (neap_field_is_number(field->type))
-    return !term->text || term->range || !strcmp(term->name, "type");
-  return term->text && (is_address(field->type) || is_text(field->type));
+  struct neap_item_type item;
+  unsigned type = neap_item_type_of(field, &item) ? item.types[0] : field->type;
+  if (neap_field_is_number(type)) return !term->text || term->range || !strcmp(term->name, "type");
+  return term->text && (is_address(type) || is_text(type));
 }
 
 /* Returns true if a header of `layer` (NULL: any layer) has a field whose name and type suit the

@@ -13,7 +13,9 @@
  *
  * Any other name is a header field. All field terms must match within one header, which must belong
  * to `layer` if that is given. `type` accepts a type name such as xmit_req, an address field
- * accepts a member name, and a numeric field accepts an inclusive range such as seqno=5..9.
+ * accepts a member name, and a numeric field accepts an inclusive range such as seqno=5..9. A list
+ * matches if one of its items (of a record: its first field) does, and a map if one of its keys
+ * does.
  *
  * The simulator (sim/faults.c), the fault injection layers (layers/fault) and trace filters use
  * rules. Each rule has its own random generator, so adding one does not shift the random numbers

@@ -167,6 +167,7 @@ enum encoding {
   /* A count of `width` bytes, then the elements. A null list has the count -1 if `width` is 2, and
    * 0 if it is 4. */
   LIST,
+  ITEMS, /* list or map */
 };
 
 struct codec {
@@ -208,6 +209,8 @@ static const struct codec codecs[NEAP_FIELD_TYPE_COUNT] = {
   [NEAP_FIELD_seq2s] = {COMPOUND, 0, skip_pairs},
   [NEAP_FIELD_seqnos] = {COMPOUND, 0, skip_seqnos},
   [NEAP_FIELD_frames] = {COMPOUND, 0, skip_frames},
+  [NEAP_FIELD_list] = {ITEMS, 2, NULL},
+  [NEAP_FIELD_map] = {ITEMS, 2, NULL},
 };
 
 static const struct codec *codec_of(enum neap_field_type type)
@@ -279,6 +282,7 @@ static void write_compound(
   if (codec->encoding == COMPOUND_OPT) neap_write_u8(w, slice.at != NULL);
   if (codec->encoding == LIST && !slice.at)
     neap_write_be(w, codec->width == 2 ? UINT16_MAX : 0, codec->width);
+  if (codec->encoding == ITEMS && !slice.at) neap_write_u16(w, 0);
   neap_write_bytes(w, slice.at, slice.len);
 }
 
@@ -324,6 +328,9 @@ void neap_field_read(struct neap_reader *r, enum neap_field_type type, void *at)
   case COMPOUND_OPT:
   case LIST:
     *slice = read_compound(r, codec);
+    break;
+  case ITEMS:
+    neap_fault(r, NEAP_FAULT_TYPE);
     break;
   }
 }
@@ -372,6 +379,7 @@ void neap_field_write(struct neap_writer *w, enum neap_field_type type, const vo
   case COMPOUND:
   case COMPOUND_OPT:
   case LIST:
+  case ITEMS:
     write_compound(w, codec, *slice);
     break;
   }
@@ -415,6 +423,7 @@ uint32_t neap_field_size(enum neap_field_type type, const void *at)
   case TEXT:
   case TEXT_OPT:
   case LIST:
+  case ITEMS:
     return codec->width + slice->len;
   case COMPOUND:
     return slice->len;

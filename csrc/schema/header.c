@@ -3,6 +3,7 @@
 #include "schema/header.h"
 
 #include "base/assert.h"
+#include "schema/items.h"
 
 const struct neap_field *neap_header_fields(const struct neap_header *header, unsigned *count)
 {
@@ -60,9 +61,14 @@ void neap_header_write(struct neap_writer *w, const struct neap_header *header, 
 void neap_fields_read(
   struct neap_reader *r, const struct neap_field *fields, unsigned count, void *hdr)
 {
-  for (unsigned n = 0; n < count; n++)
-    if (neap_field_present(&fields[n], hdr))
-      neap_field_read(r, fields[n].type, (uint8_t *)hdr + fields[n].at);
+  for (const struct neap_field *field = fields; count--; field++) {
+    if (!neap_field_present(field, hdr)) continue;
+    void *at = (uint8_t *)hdr + field->at;
+    if (field->of)
+      *(struct neap_slice *)at = neap_items_read(r, field);
+    else
+      neap_field_read(r, field->type, at);
+  }
 }
 
 void neap_fields_write(

@@ -44,7 +44,8 @@
  *     digest       addrs, then one seq2 per address
  *     seq2s        i16 count, that many seq2 (a digest without its addresses)
  *     seqnos       i32 number of bits, i64 first seqno, bitmap in 64-bit words
- *     frames       Java stack trace: i16 count; for each: str class, method and file, cint line */
+ *     frames       Java stack trace: i16 count; for each: str class, method and file, cint line
+ *     list, map    u16 count, items of the declared type; see items.h */
 
 #ifndef NEAP_SCHEMA_HEADER_H
 #define NEAP_SCHEMA_HEADER_H
@@ -88,7 +89,9 @@ struct neap_seq2 {
   X(digest_opt, struct neap_slice)                                                                 \
   X(seq2s, struct neap_slice)                                                                      \
   X(seqnos, struct neap_slice)                                                                     \
-  X(frames, struct neap_slice)
+  X(frames, struct neap_slice)                                                                     \
+  X(list, struct neap_slice)                                                                       \
+  X(map, struct neap_slice)
 
 enum neap_field_type {
 #define X(name, type) NEAP_FIELD_##name,
@@ -100,6 +103,14 @@ enum neap_field_type {
 #define X(name, type) typedef type neap_ctype_##name;
 NEAP_FIELD_TYPES(X)
 #undef X
+
+/* Storage for a decoded value of any type. */
+union neap_field_value {
+  uint64_t number;
+  struct neap_seq2 pair;
+  struct neap_addr addr;
+  struct neap_slice slice;
+};
 
 /* Conditions for WHEN, which declares a field whose presence depends on an earlier, controlling
  * field. NEAP_IN(v) holds if the controlling field equals v (0 to 30); alternatives are combined
@@ -119,6 +130,7 @@ struct neap_field {
   /* The condition that an earlier field must meet for this one to be present, built with NEAP_IN or
    * NEAP_BITS. 0 if this field is always present. */
   uint32_t when_mask;
+  const char *of; /* The item type of a list or map (items.h); otherwise NULL. */
 };
 
 /* Returns a static array of field definitions and stores its length in `*count`. */
@@ -164,13 +176,21 @@ enum { NEAP_HEADER_MAX = 512 };
 
 /* Helpers for NEAP_HEADER. They expand each FIELD or WHEN entry of a field list into a struct
  * member (NEAP_MEMBER) or a struct neap_field initializer (NEAP_FIELD_DEF). */
-#define NEAP_MEMBER(type, name, doc) neap_ctype_##type name;
-#define NEAP_MEMBER_WHEN(type, name, on, when, doc) neap_ctype_##type name;
-#define NEAP_FIELD_DEF(type, name, doc)                                                            \
-  {#name, doc, offsetof(neap_this_hdr, name), NEAP_FIELD_##type, 0, 0, 0},
-#define NEAP_FIELD_DEF_WHEN(type, name, on, when, doc)                                             \
-  {#name, doc, offsetof(neap_this_hdr, name), NEAP_FIELD_##type, sizeof(((neap_this_hdr *)0)->on), \
-    offsetof(neap_this_hdr, on), when},
+#define NEAP_MEMBER(type, name, ...) neap_ctype_##type name;
+#define NEAP_MEMBER_WHEN(type, name, on, when, ...) neap_ctype_##type name;
+#define NEAP_FIELD_DEF(kind, member, ...)                                                          \
+  {.name = #member,                                                                                \
+    .at = offsetof(neap_this_hdr, member),                                                         \
+    .type = NEAP_FIELD_##kind,                                                                     \
+    .doc = __VA_ARGS__},
+#define NEAP_FIELD_DEF_WHEN(kind, member, on, when, ...)                                           \
+  {.name = #member,                                                                                \
+    .at = offsetof(neap_this_hdr, member),                                                         \
+    .type = NEAP_FIELD_##kind,                                                                     \
+    .when_size = sizeof(((neap_this_hdr *)0)->on),                                                 \
+    .when_at = offsetof(neap_this_hdr, on),                                                        \
+    .when_mask = when,                                                                             \
+    .doc = __VA_ARGS__},
 
 /* Defines `struct hdr` and the function hdr_fields() from the field list macro LIST. */
 #define NEAP_HEADER(hdr, LIST)                                                                     \
@@ -231,7 +251,8 @@ void neap_fields_write(
 /* Returns an upper bound on the number of bytes that neap_fields_write produces. */
 uint32_t neap_fields_size(const struct neap_field *fields, unsigned count, const void *hdr);
 
-/* Decodes one value into `at`, which points to the C type of `type`. Slices borrow the input. */
+/* Decodes one value into `at`, which points to the C type of `type`. Slices borrow the input.
+ * Lists and maps need their declaration; see neap_items_read(). */
 void neap_field_read(struct neap_reader *r, enum neap_field_type type, void *at);
 
 /* Encodes the value at `at`. Asserts that `type` can represent it. */

@@ -366,6 +366,7 @@ static bool learn_field(
   const uint8_t *value = (const uint8_t *)neap_slot_at(slot, l->m) + field->at;
   _Alignas(8) uint8_t scratch[sizeof(struct neap_addr)];
   const uint8_t *at = l->r.at;
+  if (field->of) return false; /* Lists and maps rarely repeat. */
   neap_field_read(&l->r, field->type, scratch);
   if (l->r.fault) return false;
   if (field->type == NEAP_FIELD_clong) {

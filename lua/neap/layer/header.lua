@@ -9,6 +9,7 @@ local argument = require "neap.base.argument"
 local checkers = require "neap.layer.value"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local items = require "neap.layer.items"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
@@ -19,8 +20,8 @@ local suggest = require "neap.base.suggest"
 ---     headers = { id = 3001, { "seqno", "clong", "assigned by the sender" } }
 ---     headers = { { "request", id = 3001, { "key", "str" } }, { "vote", id = 13, class = 56 } }
 ---
---- Common types are `u8`, `u16`, `u32`, `i64`, `clong` (a variable-length integer), `flag`, `str`,
---- `bytes`, `addr`, `view_id` and `digest`; csrc/schema/header.h lists them all. A field with
+--- The guide, lua/neap/layer/README.md, lists the types. A `list` needs its item type, `of`, and
+--- a `map` needs `key` and `value`. `of` and `value` can also be a list of fields. A field with
 --- `when = { "kind", 1, 3 }` is sent only if the earlier field `kind` is 1 or 3. To use a built-in
 --- header, give its ids and no fields.
 ---@class neap.HeaderDeclaration
@@ -65,10 +66,11 @@ end
 
 -- Declares the C struct for a list of fields and returns its name. FFI types cannot be redefined
 -- or freed, so the name encodes the fields and identical headers share one type.
-local function declare_struct(fields)
+local function declare_struct(layer, fields)
   local parts, lines = { "struct neap_hdr_" .. #fields }, {}
   for index, field in ipairs(fields) do
-    parts[index + 1] = field[2] .. "_" .. field[1]
+    parts[index + 1] = field[2] .. "_" .. field[1] .. (items.describe(layer, field) or "")
+      :gsub("%W", { [":"] = "_is_", [","] = "_and_", ["="] = "_to_" })
     lines[index] = ("%s f_%s;"):format(TYPES[field[2]].ctype, field[1])
   end
   if #fields == 0 then lines[1] = "uint8_t unused;" end
@@ -99,12 +101,22 @@ local function build_fields(layer, fields, struct)
     field.at = ffi.offsetof(ffi.typeof(struct), "f_" .. field[1])
     field[3] = field[3] or ""
     c.name, c.doc, c.at, c.type = field[1], field[3], field.at, TYPES[field[2]].code
+    c.of = items.describe(layer, field)
     set_condition(layer, field, fields, c)
   end
   return c_fields
 end
 
 -- ---- Accessors ----
+
+-- Returns the name by which neap.wire.field knows a field's type, such as "u8" or "list(u8)".
+local function type_name_of(layer, field)
+  local of = items.describe(layer, field)
+  if not of then return field[2] end
+  local name = ("%s(%s)"):format(field[2], of)
+  TYPES[name] = TYPES[field[2]]
+  return name
+end
 
 local addr_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 
@@ -113,7 +125,7 @@ local addr_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 local function to_lua(type_name, value)
   local ctype = TYPES[type_name].ctype
   if ctype == SLICE then
-    if value.at == nil then return nil end
+    if value.at == nil then return type_name:find "%(" and {} or nil end -- A list is never null.
     return require("neap.wire.field").content_of(type_name, value.at, value.len)
   elseif ctype == ADDR then
     if value.kind == C.NEAP_ADDR_NONE then return nil end
@@ -163,7 +175,7 @@ local function build_accessors(layer, fields, struct, c_fields)
   local ctype, pointer = ffi.typeof(struct), ffi.typeof(struct .. " *")
   local names, members, types, all_scalar = {}, {}, {}, true
   for index, field in ipairs(fields) do
-    local name, type_name = field[1], field[2]
+    local name, type_name = field[1], type_name_of(layer, field)
     names[index], members[name], types[name] = name, "f_" .. name, type_name
     all_scalar = all_scalar and not TYPES[type_name].ctype:find "^struct"
   end
@@ -266,7 +278,7 @@ local function build_header(layer, definition, doc, c)
     errors.raise("%s: header id %d is reserved; custom headers start at %d", layer,
       id, C.NEAP_USER_HEADERS)
   end
-  local struct = declare_struct(fields)
+  local struct = declare_struct(layer, fields)
   if known == nil or c.name == nil then
     custom_fields = build_fields(layer, fields, struct)
     c.name, c.protocol, c.class = layer, id, class

@@ -41,6 +41,8 @@ local function headers_signature(class)
     end
     lines[#lines + 1] = ("%s %s"):format(tostring(part.id), tostring(part.class))
     for index = 1, #part do add(part[index]) end
+    add(part.of or part.value or "")
+    add(part.key or "")
   end
   add(class.definition.headers or "")
   return table.concat(lines, "\n")

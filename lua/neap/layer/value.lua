@@ -7,6 +7,7 @@ local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 
 local MAX_ITEMS = 32767 -- Lists have a signed 16-bit count on the wire.
@@ -130,4 +131,47 @@ end
 checkers.ip_opt, checkers.view_id_opt, checkers.digest_opt =
   checkers.ip, checkers.view_id, checkers.digest
 
-return checkers
+-- The items of a list or map are read back like the parts of other compound values.
+local item_checkers = keys.copy(checkers)
+item_checkers.cint, item_checkers.clong = integer(-2 ^ 31, 2 ^ 32), seqno
+item_checkers.addr = member
+for _, name in ipairs { "str", "utf", "ascii", "bytes" } do
+  item_checkers[name] = function(value)
+    if type(value) == "string" and #value <= MAX_ITEMS then return end
+    return mismatch(("a string of at most %d bytes"):format(MAX_ITEMS), value)
+  end
+end
+
+function item_checkers.seq2(value)
+  local problem, path = checkers.seq2(value)
+  if problem or value[1] <= value[2] then return problem, path end
+  return mismatch("at least the first number", value[2]), "[2]"
+end
+
+local function map(check_key, check_item)
+  return function(value)
+    if type(value) ~= "table" then return mismatch("a table", value) end
+    local all = keys.sorted(value)
+    if #all > MAX_ITEMS then return ("has %d items; the limit is %d"):format(#all, MAX_ITEMS) end
+    for _, key in ipairs(all) do
+      local key_problem = check_key(key)
+      if key_problem then return "has a key that " .. key_problem end
+      local problem, path = check_item(value[key])
+      if problem then return problem, ("[%s]%s"):format(argument.describe(key), path or "") end
+    end
+  end
+end
+
+-- The checker of a list or map, such as "list(clong)", is built on first use.
+return setmetatable(checkers, { __index = function(_, name)
+  local item = slice.item_type(name)
+  if not item then return nil end
+  local parts = {}
+  for index, field in ipairs(item.names or {}) do
+    local check = item_checkers[item.types[index]]
+    parts[field] = item.types[index] == "ip" and check or optional(check)
+  end
+  local check = item.names and compound(parts) or item_checkers[item.types[1]]
+  checkers[name] = item.key and map(item_checkers[item.key], check) or list(check)
+  return checkers[name]
+end })

@@ -335,7 +335,7 @@ local function read_declaration(hdr)
   hdr.data = memory
   for n = 1, hdr.fields do
     lib.neap_wire_field(hdr, n - 1, value)
-    fields[n] = add_condition({ name = ffi.string(value.name), type = ffi.string(value.type),
+    fields[n] = add_condition({ name = ffi.string(value.name), type = Field.type_of(value),
       doc = ffi.string(value.doc) }, value, fields)
   end
   for type = 0, HEADER_TYPE_MAX do

@@ -8,7 +8,8 @@
 --     Field.write("view_id_opt", value)  -->  bytes
 --
 -- A type name is either a field type of csrc/schema/header.h or one of the structures that occur
--- in payloads: record, view, merge_view, delta_view, view_digest, join_rsp and exception.
+-- in payloads: record, view, merge_view, delta_view, view_digest, join_rsp and exception. The name
+-- of a list or map includes its item type, as in "list(clong)"; see slice.item_type.
 --
 -- Integers of magnitude 2^53 or more are int64_t cdata. Strings are standard UTF-8. An address is
 -- a string, or nil for the null address; one that is neither a UUID nor an IP address is "raw:"
@@ -19,6 +20,7 @@
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local mutf8 = require "neap.wire.mutf8"
 local quantity = require "neap.base.quantity"
 local slice = require "neap.wire.slice"
@@ -90,6 +92,14 @@ end
 
 Field.from_java, Field.to_java = from_java, to_java
 
+--- Returns the type name of a field.
+---@param value ffi.cdata* struct neap_wire_value
+---@return string
+function Field.type_of(value)
+  local name = ffi.string(value.type)
+  return value.of ~= nil and ("%s(%s)"):format(name, ffi.string(value.of)) or name
+end
+
 --- Converts a decoded address to a string.
 ---@param value ffi.cdata* struct neap_wire_value
 ---@return string? address nil for the null address
@@ -159,7 +169,7 @@ function Field.fields(header)
     if value.present ~= 0 then
       local name = ffi.string(value.name)
       order[#order + 1] = name
-      fields[name] = to_lua(ffi.string(value.type), value)
+      fields[name] = to_lua(Field.type_of(value), value)
     end
   end
   return fields, order
@@ -258,7 +268,7 @@ function Field.fill(wire, header, fields)
   for n = 0, header.fields - 1 do
     lib.neap_wire_field(header, n, value)
     local input = fields[ffi.string(value.name)]
-    if input ~= nil then values[n] = to_c(value_t(), ffi.string(value.type), input, anchors) end
+    if input ~= nil then values[n] = to_c(value_t(), Field.type_of(value), input, anchors) end
   end
   if wire == scratch then lib.neap_wire_begin(wire) end
   for n = 0, header.fields - 1 do
@@ -406,6 +416,38 @@ function builders.frames(list)
   end
   return table.concat(parts)
 end
+
+-- Returns the encoder of a list or map. A map is sorted by its encoded keys, so that equal maps
+-- have equal encodings.
+local function items_builder(item)
+  local function write_item(value)
+    if not item.names then return write(item.types[1], value) end
+    local parts = {}
+    for n, name in ipairs(item.names) do
+      local type_name = item.types[n]
+      parts[n] = write(type_name, value[name] or type_name == "seq2" and { 0, 0 } or nil)
+    end
+    return table.concat(parts)
+  end
+  return function(input)
+    local parts = {}
+    if item.key then
+      for key, value in keys.each(input) do -- any order: sorted below
+        parts[#parts + 1] = write(item.key, key) .. write_item(value)
+      end
+      table.sort(parts)
+    else
+      for n, value in ipairs(input) do parts[n] = write_item(value) end
+    end
+    return write("u16", #parts) .. table.concat(parts)
+  end
+end
+
+setmetatable(builders, { __index = function(_, name)
+  local item = slice.item_type(name)
+  builders[name] = item and items_builder(item) or false
+  return builders[name]
+end })
 
 builders.view_id_opt, builders.digest_opt = builders.view_id, builders.digest
 

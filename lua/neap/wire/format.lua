@@ -59,8 +59,18 @@ local KEY_ORDER = { "class", "kind", "bits", "creator", "number", "old_creator",
   "installed", "pending", "merge_rank", "counts", "annotations", "rank", "count" }
 
 -- Formats a view as "ann|3[ann bob]", a digest entry as "ann:delivered/received", an annotation by
--- its topic and length, and any other table as key=value pairs.
+-- its topic and length, a map as "{ann:1 bob:2}", a record as "(member=ann state=1)", and any other
+-- table as key=value pairs.
 local function table_text(names, value)
+  local meta = getmetatable(value) or {}
+  if meta.wire_keys or meta.field_names then
+    local parts = {}
+    for n, key in ipairs(meta.wire_keys or meta.field_names) do
+      parts[n] = value_text(names, key) .. (meta.wire_keys and ":" or "=")
+        .. value_text(names, value[key])
+    end
+    return (meta.wire_keys and "{%s}" or "(%s)"):format(table.concat(parts, " "))
+  end
   if value.creator and value.number and not value.old_creator then
     local id = ("%s|%s"):format(value_text(names, value.creator), number_text(value.number))
     if not value.members then return id end

@@ -1,4 +1,4 @@
--- Parsers for compound fields: address lists, views, digests, seqno bitmaps and stack traces.
+-- Parsers for compound fields: lists, maps, views, digests, seqno bitmaps and stack traces.
 --
 -- The caller supplies the function that reads primitive fields. This lets the C-based decoder
 -- (field.lua) and the Wireshark dissector share this module, which must therefore run on any
@@ -99,6 +99,50 @@ end
 
 slices.view_id_opt, slices.digest_opt = slices.view_id, slices.digest
 
+--- Parses the type name of a list or map, such as "list(clong)" or "map(addr=state:u8,n:clong)".
+--- The text in parentheses is described in csrc/schema/items.h.
+---@param name string
+---@return { key: string?, types: string[], names: string[]? }? item the type of the key, the types
+---  of the other values, and their names if they form a record; nil for any other type
+function slice.item_type(name)
+  local of = name:match "^%a+%((.*)%)$"
+  if not of then return nil end
+  local key, value = of:match "^(.*)=(.*)$"
+  local item = { key = key, types = { value or of } }
+  for field, type_name in (value or of):gmatch "([^:,]+):([^,]+)" do
+    item.names = item.names or {}
+    item.names[#item.names + 1] = field
+    item.types[#item.names] = type_name
+  end
+  return item
+end
+
+-- Returns the parser of a list or map, or nil for any other type. For format.lua, the metatable of
+-- a record has its `field_names`, and that of a map its `wire_keys` in order.
+local function items_parser(name)
+  local item = slice.item_type(name)
+  if not item then return nil end
+  local record_meta = { field_names = item.names }
+  local function read_item(r, cursor)
+    if not item.names then return r.read(cursor, item.types[1]) end
+    local record = {}
+    for n, field in ipairs(item.names) do record[field] = r.read(cursor, item.types[n]) end
+    return setmetatable(record, record_meta)
+  end
+  return function(r, cursor)
+    local result, wire_keys = {}, item.key and {}
+    for n = 1, r.read(cursor, "u16") do
+      local key = n
+      if wire_keys then
+        key = r.read(cursor, item.key)
+        wire_keys[n] = key
+      end
+      result[key] = read_item(r, cursor)
+    end
+    return wire_keys and setmetatable(result, { wire_keys = wire_keys }) or result
+  end
+end
+
 --- Returns the parsers of compound fields, set up to read primitive fields with `read`.
 ---@param read fun(cursor: any, type: string, as_struct: boolean?): any reads the next value
 ---@param add fun(seqno: any, offset: integer): any adds without rounding, even above 2^53
@@ -106,8 +150,8 @@ slices.view_id_opt, slices.digest_opt = slices.view_id, slices.digest
 function slice.readers(read, add)
   local r = { read = read, add = add }
   return setmetatable({}, { __index = function(readers, name)
-    local parse = slices[name]
-    local reader = parse and function(cursor) return parse(r, cursor) end or nil
+    local parse = slices[name] or items_parser(name)
+    local reader = parse and function(cursor) return parse(r, cursor) end or false
     rawset(readers, name, reader)
     return reader
   end })

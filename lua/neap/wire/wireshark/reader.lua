@@ -146,6 +146,25 @@ function skip.frames(c)
 end
 
 skip.view_id_opt, skip.digest_opt = skip.view_id, skip.digest
+
+local function skip_items(c, item)
+  local count = u16(c)
+  if count * (#item.types + (item.key and 1 or 0)) > left(c) then return fault(c, "length") end
+  local function skip_value(name, nullable)
+    if simple_types[name](c) == nil and not nullable then fault(c, "value") end
+  end
+  skip_each(c, count, function()
+    if item.key then skip_value(item.key, false) end
+    for _, name in ipairs(item.types) do skip_value(name, item.names) end
+  end)
+end
+
+setmetatable(skip, { __index = function(_, name)
+  local item = slice.item_type(name)
+  skip[name] = item and function(c) skip_items(c, item) end or false
+  return skip[name]
+end })
+
 local flagged = { view_id_opt = true, view_opt = true, digest_opt = true }
 
 local slices -- Parsers from slice.lua, bound once read_value is defined.
