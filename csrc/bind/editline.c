@@ -550,10 +550,13 @@ static int line_bytes(lua_State *L)
   return 1;
 }
 
-/* core.line_interrupted() -> boolean
- * For use while no input is read: handles a resize, and returns true once after Ctrl-C. */
+/* core.line_interrupted(timeout_ms?) -> boolean
+ * For use while no input is read: waits for a signal for up to `timeout_ms` (default 0), handles a
+ * resize, and returns true once after Ctrl-C. */
 static int line_interrupted(lua_State *L)
 {
+  struct pollfd signals = {.fd = signal_pipe[0], .events = POLLIN};
+  poll(&signals, 1, luaL_optint(L, 1, 0));
   lua_pushboolean(L, handle_signals());
   return 1;
 }

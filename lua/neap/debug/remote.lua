@@ -162,6 +162,13 @@ end
 
 function Layer.__tostring(self) return self[CACHE].text end
 
+--- Returns the class name of a remote layer's proxy, or nil for any other value.
+---@param value any
+---@return string|nil class
+function remote.class_of(value)
+  return debug.getmetatable(value) == Layer and value[CACHE].class or nil
+end
+
 local function layer_proxy(self, name)
   local layers = self[CACHE]
   if not layers[name] then

@@ -23,6 +23,7 @@ local HELLO_TIMEOUT_MS = 3000
 local DUPLICATE_TIMEOUT_MS = 100
 local HELLO_POLL_MS = 10
 local COMPLETE_TIMEOUT_MS = 300 -- Wait for Tab completions. Short, because typing is blocked.
+local INTERRUPT_TIMEOUT_MS = 500 -- Wait for the server to confirm Ctrl-C, or a detach.
 local POLL_INTERVAL_MS = 100
 local OTHER_SOCKETS_MAX = 10 -- Sockets of other directories that an error message lists.
 
@@ -40,9 +41,12 @@ local function await(conn, wanted, ms)
       if conn.outstanding[kind] then conn.outstanding[kind] = conn.outstanding[kind] - 1 end
       if kind == wanted and conn.outstanding[kind] == 0 then return text end
       if kind == "print" then core.line_print_above(text) end
+      if kind == "frame" then core.line_frame(text) end
+      if kind == "watching" then conn.is_watching = true end
     elseif core.guard_interrupted() then
       return nil
     elseif not core.unix_wait(conn.fd, ms == 0 and 0 or POLL_INTERVAL_MS) then
+      if wanted == "done" then core.line_interrupted() end -- Redraws a frame after a resize.
       waited = waited + POLL_INTERVAL_MS
       if ms and waited > ms then return nil end
     else
@@ -121,8 +125,8 @@ end
 -- Says that `directory` was searched, and lists the sockets that are visible in the usual
 -- directories of all users.
 local function describe_search(directory)
-  local lines = { ("Looked in %s.\nA process with another user or XDG_RUNTIME_DIR has its socket "
-    .. "elsewhere, and logs\nthe path at level info. Attach to it with: neap repl --attach PATH")
+  local lines = { ("Looked in %s, for processes with the same user and XDG_RUNTIME_DIR.\n"
+    .. "For another process, use the path that it logs at level info: neap repl --attach PATH")
     :format(directory) }
   local function add(other)
     for _, file in ipairs(other ~= directory and core.line_files(other) or {}) do
@@ -185,12 +189,17 @@ end
 -- ---- Input loop ---------------------------------------------------------------------------------
 
 local function run(conn, text)
+  conn.is_watching = false
   request(conn, "run", text, "done")
   local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
   if stopped then
-    core.line_print_above "(stopped waiting; the code runs on until it finishes or times out)\n"
-    return core.is_tty(0) and "done" or "quit"
+    frames.write(conn.fd, "interrupt", "")
+    if not result and not (conn.is_watching and await(conn, "done", INTERRUPT_TIMEOUT_MS)) then
+      core.line_print_above "(stopped waiting; the code runs on until it finishes or times out)\n"
+    end
+    result = core.is_tty(0) and "done" or "quit"
   end
+  core.line_frame ""
   return result
 end
 
@@ -242,6 +251,10 @@ local function terminal(conn)
     end
   end
   core.line_end()
+  if not conn.closed then
+    request(conn, "detach", "", "done")
+    await(conn, "done", INTERRUPT_TIMEOUT_MS)
+  end
   return 0
 end
 
@@ -268,7 +281,7 @@ end
 ---@return integer status 1 if attaching or any piped input failed, otherwise 0
 function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
-    .. (core.is_tty(0) and "" or " piped")
+    .. (core.is_tty(0) and "" or " piped") .. (reader.can_redraw() and " redraw" or "")
   local conn, err = (name and name:find "/" and open_path or find)(name, mode)
   if not conn then
     io.stderr:write("neap repl: ", err, "\n")

@@ -6,6 +6,11 @@
 --     hello "read" | "write"     hello, with the member names separated by spaces
 --     run INPUT                  done "done" | "failed" | "more" (incomplete) | "quit"
 --     complete INPUT             found, with the word, then "replacement\tlabel\tdetail" per line
+--     detach                     done
+--
+-- A `run` that starts a watch is acknowledged with `watching`, and is done when the watch ends or
+-- the client sends `interrupt`. If the client has appended " redraw" to its hello, the watch
+-- sends `frame` with each text to show, and with "" at its end.
 --
 -- The server may send output in `print` frames at any time. The client may append " colour" and
 -- " piped" to its hello; " piped" delays `done` until a suspended chunk has finished. The server

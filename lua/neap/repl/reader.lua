@@ -28,9 +28,17 @@ local function redirect_output(self)
   end
 end
 
-local function terminal(self, wait)
+local function terminal(self, wait, run_until)
+  local function finished()
+    if core.line_interrupted() then session.interrupt(self) end
+    return not session.is_busy(self)
+  end
   local editor = Editor.new {
-    run = function(text) return session.run(self, text) end,
+    run = function(text)
+      local status = session.run(self, text)
+      if run_until and session.is_busy(self) then run_until(finished) end
+      return status
+    end,
     complete = function(text)
       local ok, found = pcall(complete.at, self, text)
       return ok and found or nil
@@ -89,6 +97,7 @@ end
 ---@return integer status 1 if any piped input failed, otherwise 0
 function reader.read(self, wait, run_until)
   local restore = redirect_output(self)
+  self.redraw = reader.can_redraw() and core.line_frame or nil
   local read = core.is_tty(0) and terminal or piped
   local ok, result = xpcall(read, debug.traceback, self, wait, run_until)
   restore()
@@ -97,11 +106,14 @@ function reader.read(self, wait, run_until)
   error(result, 0)
 end
 
+--- Tests whether standard output is a terminal that can move its cursor.
+---@return boolean
+function reader.can_redraw() return core.is_tty(1) and os.getenv "TERM" ~= "dumb" end
+
 --- Tests whether standard output is a colour terminal and NO_COLOR is unset or empty.
 ---@return boolean
 function reader.colour()
-  return core.is_tty(1) and (os.getenv "NO_COLOR" or "") == ""
-    and os.getenv "TERM" ~= "dumb"
+  return reader.can_redraw() and (os.getenv "NO_COLOR" or "") == ""
 end
 
 --- Prints text and a newline above the line being edited.

@@ -9,6 +9,7 @@ local commands = require "neap.repl.commands"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
+local live_rules = require "neap.repl.live_rules"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
 
@@ -56,7 +57,10 @@ local function disconnect(server, client)
   client.closed = true
   -- Defer stopping the client's traces. If sending trace output has failed, the event loop is still
   -- iterating over world.traces, so no trace may be removed from that list now.
-  if client.session then server.world:defer(client.session.end_traces) end
+  if client.session then
+    server.world:defer(client.session.end_traces)
+    session.interrupt(client.session)
+  end
   core.unix_unwatch(client.watch)
   core.unix_close(client.fd)
   for index, other in ipairs(server.clients) do
@@ -76,6 +80,12 @@ local function send_output(server, client, text)
   end
 end
 
+-- Fault rules outlive the session that added them, so a user at a terminal is told about them.
+local function remind_of_rules(server, client)
+  local reminder = not client.session.sequential and live_rules.reminder(server.world)
+  if reminder then client.session.print(reminder) end
+end
+
 -- Request handlers, by frame kind.
 local handlers = {}
 
@@ -86,14 +96,20 @@ function handlers.hello(server, client, text)
     print = function(line) send_output(server, client, line .. "\n") end,
     colour = text:find " colour" ~= nil }
   client.session.sequential = text:find " piped" ~= nil
+  if text:find " redraw" then
+    function client.session.redraw(frame)
+      send(server, client, "frame", frame:sub(1, PRINT_FRAME_BYTES):match "^.*\n" or "")
+    end
+  end
   commands.register(client.session)
   send(server, client, "hello", names_of(server.world))
+  remind_of_rules(server, client)
 end
 
--- Tells a REPL client that its input has been evaluated, by sending a `done` frame. If the input
--- was piped and its code is still suspended, sends nothing; Server:serve tries again later.
+-- Tells a REPL client that its input has been evaluated, by sending a `done` frame. If the client
+-- has to wait for code that is still suspended, sends nothing; Server:serve tries again later.
 local function send_done(server, client, result)
-  client.awaiting_done = client.session.sequential and session.is_suspended(client.session)
+  client.awaiting_done = session.is_busy(client.session)
   if client.awaiting_done then return end
   if result == "done" and client.session.exiting then
     result = "quit"
@@ -104,7 +120,21 @@ local function send_done(server, client, result)
 end
 
 function handlers.run(server, client, text)
+  session.interrupt(client.session) -- A session has at most one watch.
   send_done(server, client, session.run(client.session, text))
+  if client.awaiting_done and client.session.foreground then
+    send(server, client, "watching", "")
+  end
+end
+
+function handlers.interrupt(server, client)
+  session.interrupt(client.session)
+  if client.awaiting_done then send_done(server, client, "done") end
+end
+
+function handlers.detach(server, client)
+  remind_of_rules(server, client)
+  send(server, client, "done", "quit")
 end
 
 function handlers.complete(server, client, text)

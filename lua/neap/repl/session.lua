@@ -35,13 +35,14 @@ local suggest = require "neap.base.suggest"
 ---@field failed? boolean the last chunk raised an error or was interrupted
 ---@field exiting? boolean quit() was called
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
+---@field redraw? function replaces the frame on a terminal by a text; "" ends the frame
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field before_run? function called with the text of each chunk before it runs
 ---@field after_run? function called with the text and "done", "suspended", "failed" or "stopped"
 local session = {}
 
-local guard_coroutine, guarded, drive -- Forward declarations.
+local guard_coroutine, guarded, drive, enter_foreground -- Forward declarations.
 
 -- Maximum number of lines printed for one REPL input. Further output is discarded, so that a
 -- runaway loop cannot flood the terminal.
@@ -178,6 +179,7 @@ function session.new(options)
   if not self.readonly then self.wrap, self.unwrap = identity, identity end
   self.env = environment(self)
   self.drive = function(f) return drive(self, f) end
+  self.enter_foreground = function(command) enter_foreground(self, command) end
   self.guarded = function(f) return type(f) == "function" and guarded(self, f) or f end
   self.guard_coroutine = function(co)
     if self.limit > 0 and self.world then guard_coroutine(self, co) end
@@ -400,6 +402,18 @@ function drive(self, f)
   if failure then error(failure, 0) end
 end
 
+-- Makes the REPL wait for the running chunk instead of showing a prompt, until the chunk ends or
+-- session.interrupt abandons it.
+function enter_foreground(self, command)
+  local co = coroutine.running()
+  local is_awaited = co == self.active_chunk or co == self.last_chunk and session.is_awaited(self)
+  if not is_awaited then
+    errors.raise("%s must be called at the prompt, not in a coroutine or after a wait", command)
+  end
+  self.foreground = co
+  if not self.sim then guard_coroutine(self, co) end
+end
+
 -- The xpcall handler for REPL input. If the error is a plain table, shows its contents.
 local function traceback(err)
   local bare = type(err) == "table" and not getmetatable(err) and not err.message
@@ -464,7 +478,7 @@ end
 ---@param text string
 ---@return "done"|"more" status "more" if the text is incomplete and was not run
 function session.run(self, text)
-  self.printed = 0
+  self.printed, self.foreground = 0, nil
   refresh_members(self)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
@@ -489,7 +503,7 @@ function session.run(self, text)
     self.print(self.paint("error", tostring(finished)))
   elseif not finished and self.sim then
     self.print "(waiting; advance time to continue, for example with run \"1s\")"
-  elseif not finished and not self.sequential then
+  elseif not finished and not session.is_awaited(self) then
     self.print "(waiting; the result will be printed when it is ready)"
   end
   if self.after_run then
@@ -504,6 +518,30 @@ end
 ---@return boolean
 function session.is_suspended(self)
   return self.last_chunk ~= nil and coroutine.status(self.last_chunk) == "suspended"
+end
+
+--- Tests whether the REPL waits for the most recent input: if it is piped, or a watch.
+---@param self ReplSession
+---@return boolean
+function session.is_awaited(self)
+  return self.sequential or self.foreground ~= nil
+end
+
+--- Tests whether the next input has to wait for the most recent one.
+---@param self ReplSession
+---@return boolean
+function session.is_busy(self) return session.is_awaited(self) and session.is_suspended(self) end
+
+--- Ends a watch on a real network: its input is never resumed. Does nothing if there is none.
+---@param self ReplSession
+function session.interrupt(self)
+  local co = self.foreground
+  self.foreground = nil
+  if not co or coroutine.status(co) == "dead" then return end
+  self.world.guards[co] = function() return true end
+  self.last_chunk = nil
+  if self.redraw then self.redraw "" end
+  self.print(self.paint("error", STOPPED.interrupted))
 end
 
 -- ---- Colour -------------------------------------------------------------------------------------

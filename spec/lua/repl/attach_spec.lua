@@ -201,8 +201,8 @@ describe("an attached REPL #real", function()
         :format(home, build.neap, target))
     end
     assert(lfs.mkdir(home .. "/other"))
-    has(elsewhere "bob", ("Looked in %s/other/neap."):format(home))
-    has(attach("zed", ""), ("Looked in %s/neap."):format(home))
+    has(elsewhere "bob", ("Looked in %s/other/neap,"):format(home))
+    has(attach("zed", ""), ("Looked in %s/neap,"):format(home))
     local socket = build.run(("ls %s/neap/*"):format(home)):match "%S+"
     assert.same({ "bob\n", 0 }, { elsewhere(socket) })
     local file = build.write("attach/not_a_socket", "kept")

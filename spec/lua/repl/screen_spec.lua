@@ -1,6 +1,7 @@
--- What the REPL leaves on the screen of a terminal that is resized.
+-- What the REPL leaves on the screen of a terminal that is resized, or that shows a watch.
 
 local build = require "support.build"
+local has = require("support.expect").has
 local pty = require "support.pty"
 local tmux = require "support.tmux"
 
@@ -38,6 +39,25 @@ describe("the REPL's screen #real #once", function()
     build.run("rm -rf " .. home)
   end)
 
+  it("ends a simulated watch on Ctrl-C", function()
+    window = tmux.start(home, build.neap .. " repl", 80, 24)
+    window:await "neap>"
+    window:type("watch('now()', '100ms')", "Enter")
+    window:await "\n[2-9][%d.]*s  every"
+    window:type("", "C-c")
+    assert.equal(1, count(window:await "interrupted\nneap>", "every 100ms"))
+  end)
+
+  it("reminds of fault rules on detaching and attaching", function()
+    local attach = build.neap .. " " .. START.attached()
+    window = tmux.start(home, ("sh -c '%s; %s'"):format(attach, attach), 80, 24)
+    window:await "neap>"
+    window:type("drop { times = 1 }", "Enter")
+    window:await "inserted layer drop above udp at ann.*neap>"
+    window:type("", "C-d")
+    window:await "1 fault rule is active.*Attached.*1 fault rule is active"
+  end)
+
   for _, kind in ipairs { "live", "attached" } do
     it("keeps all output after a resize, " .. kind, function()
       start(kind, 120, 50)
@@ -54,6 +74,24 @@ describe("the REPL's screen #real #once", function()
       local screen = window:await "tick10\nneap> text[^!]*![z\n]*$"
       assert.equal(10, count(screen, "tick%d"), screen)
       assert.equal(1, count(screen, "text = "), screen)
+    end)
+
+    it("redraws a watch in place, below other output, until Ctrl-C, " .. kind, function()
+      start(kind, 60, 12)
+      window:type("n = 0; function f() n = n + 1; if n < 4 then print('note' .. n) end "
+        .. "return 'frame' .. n .. ('w'):rep(99) .. ('\\nrow'):rep(30) end", "Enter")
+      window:type("watch(f, '50ms')", "Enter")
+      window:await "frame%d%d+w+\n[row\n]*%.%.%. 23 more lines"
+      window:type("", "Enter") -- Typing must not move the cursor.
+      window:resize(80, 16)
+      window:await "%.%.%. 19 more lines"
+      window:type("", "C-c")
+      window:await "interrupted\nneap>"
+      window:type("m = n; neap.sleep '200ms'; print('further ' .. n - m)", "Enter")
+      local screen = window:await "further %d"
+      assert.same({ 1, 1, 3 },
+        { count(screen, "frame%d"), count(screen, "every 50ms"), count(screen, "note%d") }, screen)
+      has(screen, "further 0")
     end)
 
     it("redraws the line as soon as the terminal is resized, " .. kind, function()

@@ -1,15 +1,13 @@
 -- REPL commands for fault injection.
 --
 -- In a simulation they act on the simulated network and its members. In a live process only drop,
--- delay and dupl can inject faults, by configuring the layer of the same name in each local stack
--- that has it. One rule id then refers to the rule in all of these stacks.
+-- delay and dupl can inject faults; see live_rules.lua.
 
-local PRIVATE = require "neap.runtime.private"
-local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
+local live_rules = require "neap.repl.live_rules"
 
 local faults = { title = "Inject faults", mutates = true }
 
@@ -42,23 +40,28 @@ faults.usage = {
 -- ---- Listing and removing rules -----------------------------------------------------------------
 
 -- Returns the drop, delay and dupl rules by id. They are stored outside the REPL session, so they
--- persist when a client detaches. In a live process, each rule has `hits` and `clear` functions.
+-- persist when a client detaches.
 local function rules_of(session)
   local owner = session.sim or session.world or session
   owner.rules = owner.rules or {}
   return owner.rules
 end
 
+local function is_active(rule)
+  if rule.is_active then return rule.is_active() end
+  return not rule.cleared
+end
+
 local function each_rule(session, f)
   local all = rules_of(session)
   for _, id in ipairs(keys.sorted(all)) do
-    if not all[id].cleared then f(all[id], id) end
+    if is_active(all[id]) then f(all[id], id) end
   end
 end
 
 local function rule_of(session, id)
   local rule = rules_of(session)[id]
-  if rule and not rule.cleared then return rule end
+  if rule and is_active(rule) then return rule end
   errors.raise("no fault rule has id %s; see rules()", tostring(id))
 end
 
@@ -91,7 +94,6 @@ local function clear(session, id)
   end
   local rule = rule_of(session, id)
   if session.sim then return session.sim:clear(id) end
-  rule.cleared = true
   rule.clear()
   return true
 end
@@ -150,85 +152,8 @@ local function register_members(session, define)
   end)
 end
 
--- ---- Faults in a live process -------------------------------------------------------------------
-
--- LAYERS[name](member, options) installs a fault rule in the member's drop, delay or dupl layer. It
--- returns a function that counts the rule's matches and a function that removes the rule.
-local LAYERS = {}
-
-function LAYERS.drop(member, options)
-  local id, code, detail = member.drop:rule(options)
-  if not id then errors.raise("%s", tostring(detail or code)) end
-  return function()
-    for _, rule in ipairs(member.drop:list()) do
-      if rule.id == id then return rule.hits end
-    end
-    return 0
-  end, function() return member.drop:clear(id) end
-end
-
-local function remover(member, layer)
-  return function() return member.stack:set { [layer] = { when = "", up = 0, down = 0 } } end
-end
-
-function LAYERS.delay(member, options)
-  local by, rest, before = options.by or "10ms", {}, member.delay.delayed
-  for _, key in ipairs(keys.sorted(options)) do
-    if key ~= "by" then rest[key] = options[key] end
-  end
-  member.stack:set { delay = { when = format.arguments(rest), up = by, down = by } }
-  return function() return member.delay.delayed - before end, remover(member, "delay")
-end
-
-function LAYERS.dupl(member, options)
-  local before = member.dupl.copies_up + member.dupl.copies_down
-  member.stack:set { dupl = { when = format.arguments(options), up = 1, down = 1 } }
-  return function() return member.dupl.copies_up + member.dupl.copies_down - before end,
-    remover(member, "dupl")
-end
-
--- Wraps f to return 0 once the member has closed, because its layers no longer exist then.
-local function while_open(member, f)
-  return function() return member:is_open() and f() or 0 end
-end
-
-local function live_rule(session, layer)
-  return function(options)
-    if type(options) ~= "table" then
-      errors.raise("%s: expected a table, as in %s { layer = \"nakack\", times = 1 }", layer, layer)
-    end
-    options = Recorder.plain(options)
-    each_rule(session, function(rule, id)
-      if rule.action ~= layer or layer == "drop" then return end
-      errors.raise("%s: the layer supports one rule at a time; call clear(%d) first", layer, id)
-    end)
-    local hits, removers = {}, {}
-    for _, name in ipairs(session.names()) do
-      local member = session.members[name]
-      if member:is_open() and member[layer] then
-        local count, remove = LAYERS[layer](member, options)
-        hits[#hits + 1] = while_open(member, count)
-        removers[#removers + 1] = while_open(member, remove)
-      end
-    end
-    if not hits[1] then
-      local member = session.member()
-      local stack = member[PRIVATE].description.layers
-      local below = stack[#stack - 1]
-      if not below or below.class.name ~= "encrypt" then below = stack[#stack] end
-      errors.raise("no stack in this process has a %s layer; add one in the stack file, with "
-        .. "before(%q, %s {}), or now, as in %s.stack:insert(%q, { above = %q })", layer,
-        below.name, layer, member.name, layer, below.name)
-    end
-    table.insert(rules_of(session), { action = layer, match = options, hits = function()
-      local all = 0
-      for _, count in ipairs(hits) do all = all + count() end
-      return all
-    end, clear = function()
-      for _, remove in ipairs(removers) do remove() end
-    end })
-    return #rules_of(session)
-  end
+local function live_rule(session, command)
+  return function(options) return live_rules.add(session, rules_of(session), command, options) end
 end
 
 --- Defines the fault injection commands by calling `define(name, f)` for each.

@@ -30,6 +30,7 @@ local GROUPS = {
   require "neap.repl.commands.inspect",
   require "neap.repl.commands.why",
   require "neap.repl.commands.remote",
+  require "neap.repl.commands.watch",
   require "neap.repl.commands.reconfig",
   require "neap.repl.commands.time",
   require "neap.repl.commands.trace",
