@@ -105,8 +105,8 @@ function value_text(names, value)
   return number_text(value)
 end
 
---- Returns what stands for a header without a declaration. Its name is "unknown", and its fields are
---- `id`, `class` if that differs, and `bytes` in hexadecimal.
+--- Returns what stands for a header without a declaration. Its name is "unknown", and its fields
+--- are `id`, `class` if that differs, and `bytes` in hexadecimal.
 ---@param protocol integer
 ---@param class integer
 ---@param bytes string its contents

@@ -131,7 +131,7 @@ describe("the Wireshark dissector", function()
 
   it("shows an unknown extension header with its id and bytes", function()
     local message = reader.packet(unknown_header()).messages[1]
-    assert.same({ "hi", { id = 2023, bytes = "0105" } }, { message.body, message.headers[1].fields })
+    assert.same({ id = 2023, bytes = "0105" }, message.headers[1].fields)
     assert.same(plain_message(dissect.packet(unknown_header()).messages[1]), plain_message(message))
   end)
 

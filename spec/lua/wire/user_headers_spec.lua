@@ -34,7 +34,7 @@ describe("a user-defined header", function()
   end)
   after_each(function() sim:close() end)
 
-  local function has(text, part) assert(text:find(part, 1, true), part .. " is not in\n" .. text) end
+  local function has(text, part) assert(text:find(part, 1, true), part .. " not in\n" .. text) end
 
   local function command(format, ...)
     return build.run(("%q "):format(build.neap) .. format:format(...))
