@@ -2,6 +2,7 @@
 
 #include "bind/wire.h"
 
+#include "base/text.h"
 #include "sim/sim.h"
 
 #include <stdlib.h>
@@ -179,6 +180,17 @@ int neap_wire_fastpath_roundtrip(
       &out, &wire->registry, at, (size_t)(wire->w.at - at), wire->msg, p->cluster.at);
   }
   return read;
+}
+
+/* Describes the last decoded message; see struct neap_summary. */
+void neap_wire_summarize(struct neap_wire *wire, struct neap_wire_summary *out)
+{
+  struct neap_text text = neap_text_of(out->text, sizeof out->text);
+  struct neap_summary summary = {0};
+  neap_summarize_message(&text, &wire->registry, wire->msg, &wire->arrival, &summary);
+  out->headers_len = (int32_t)summary.headers_len;
+  out->prefix_len = (int32_t)summary.prefix_len;
+  out->seqno = (double)summary.seqno;
 }
 
 /* Fills in `message` with the fields of the last decoded message and of its packet header. The

@@ -43,6 +43,7 @@
     const uint8_t *cluster;                                                                        \
     struct neap_wire_value dest, src, list_dest, list_src;                                         \
   };                                                                                               \
+  struct neap_wire_summary { char text[1024]; int32_t headers_len, prefix_len; double seqno; };    \
   struct neap_wire_cursor { const uint8_t *at, *end; int32_t fault; };                             \
                                                                                                    \
   struct neap_wire *neap_wire_new(void);                                                           \
@@ -58,6 +59,7 @@
   int neap_wire_fastpath_roundtrip(                                                                \
     struct neap_wire *wire, const char *bytes, int len, int32_t *written);                         \
   void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message);                  \
+  void neap_wire_summarize(struct neap_wire *wire, struct neap_wire_summary *out);                 \
   void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr);                 \
   int neap_wire_raw_headers(struct neap_wire *wire, struct neap_wire_cursor *cursor);              \
   void neap_wire_raw_header(struct neap_wire_cursor *cursor, struct neap_wire_value *value);       \

@@ -102,18 +102,6 @@ const struct neap_msg *neap_sim_decode_next(struct sim *sim, struct decoder *dec
 
 /* ---- Packet summaries ---- */
 
-/* Structured data that is collected while a message is formatted as text for the packet log.
- * neap_sim_summarize() returns the data along with the text. */
-struct summary {
-  /* If not NULL, receives the message type of each header, such as nakack = "msg". Borrowed. */
-  struct neap_result *types;
-  /* Offsets in the message's description: where the headers end, and where the digits of the first
-   * seqno start. `prefix_len` is 0 if there is no seqno. */
-  size_t headers_len, prefix_len;
-  /* Value of the first header field named "seqno". If there is none, `prefix_len` is 0. */
-  uint64_t seqno;
-};
-
 /* Returns true for fields that would lengthen a summary without helping the reader, such as hashes.
  * `neap decode` and the packet details of a report show all fields. */
 static bool is_omitted(const struct neap_header *header, const char *field, const void *hdr)
@@ -130,7 +118,7 @@ static bool is_omitted(const struct neap_header *header, const char *field, cons
 }
 
 static void add_number(struct neap_text *text, const struct neap_header *header,
-  const struct neap_field *field, const void *hdr, struct summary *summary)
+  const struct neap_field *field, const void *hdr, struct neap_summary *summary)
 {
   if (!neap_field_is_number(field->type) || is_omitted(header, field->name, hdr)) return;
   int64_t number = neap_field_number(field, hdr);
@@ -177,13 +165,12 @@ static void add_seqnos(struct neap_text *text, struct neap_seqnos *it)
   }
 }
 
-static void add_message(
-  struct sim *sim, struct neap_text *text, const struct decoder *decoder, struct summary *summary)
+void neap_summarize_message(struct neap_text *text, const struct neap_registry *registry,
+  const struct neap_msg *m, const struct neap_decode_info *arrival, struct neap_summary *summary)
 {
-  const struct neap_msg *m = sim->scratch;
   bool any = false;
-  for (unsigned i = 0; i < decoder->arrival.order_count; i++) {
-    const struct neap_slot *slot = &sim->registry.slots[decoder->arrival.order[i]];
+  for (unsigned i = 0; i < arrival->order_count; i++) {
+    const struct neap_slot *slot = &registry->slots[arrival->order[i]];
     const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
     const void *hdr = neap_slot_at(slot, m);
     unsigned count;
@@ -217,7 +204,8 @@ const char *neap_sim_describe(
   } else if (neap_sim_decode_begin(sim, &decoder, at, len)) {
     for (; neap_sim_decode_next(sim, &decoder); any = true) {
       if (any) neap_text_add(&text, " | ");
-      add_message(sim, &text, &decoder, &(struct summary){0});
+      neap_summarize_message(
+        &text, &sim->registry, sim->scratch, &decoder.arrival, &(struct neap_summary){0});
     }
   }
   if (!any) neap_text_add(&text, "%u undecodable bytes", len);
@@ -244,10 +232,10 @@ void neap_sim_summarize(
   while (neap_sim_decode_next(sim, &decoder)) {
     char buffer[1024];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
-    struct summary summary = {.types = result};
+    struct neap_summary summary = {.types = result};
     neap_result_record(result, NULL);
     neap_result_record(result, "types");
-    add_message(sim, &text, &decoder, &summary);
+    neap_summarize_message(&text, &sim->registry, sim->scratch, &decoder.arrival, &summary);
     neap_result_end(result);
     neap_result_string(result, "text", buffer);
     neap_result_uint(result, "body_len", sim->scratch->len);

@@ -275,6 +275,24 @@ struct neap_result;
 void neap_sim_summarize(
   struct neap_world *world, const uint8_t *at, uint32_t len, struct neap_result *result);
 
+/* Structured data that is collected while a message is formatted as text for a packet log. */
+struct neap_summary {
+  /* If not NULL, receives the message type of each header, such as nakack = "msg". Borrowed. */
+  struct neap_result *types;
+  /* Offsets in the message's description: where the headers end, and where the digits of the first
+   * seqno start. `prefix_len` is 0 if there is no seqno. */
+  size_t headers_len, prefix_len;
+  /* Value of the first header field named "seqno". If there is none, `prefix_len` is 0. */
+  uint64_t seqno;
+};
+
+/* Appends the description of a message that was decoded with `registry` to `text`. Needs no
+ * simulation, so packets from a real network are described in the same words. */
+struct neap_text;
+struct neap_decode_info;
+void neap_summarize_message(struct neap_text *text, const struct neap_registry *registry,
+  const struct neap_msg *m, const struct neap_decode_info *arrival, struct neap_summary *summary);
+
 /* Returns the world's registry of all known headers, for decoding logged packets. */
 const struct neap_registry *neap_sim_registry(const struct neap_world *world);
 

@@ -4,6 +4,7 @@ local Field = require "neap.wire.field"
 local capture_reader = require "neap.wire.capture_reader"
 local count_of = require("neap.why.text").count
 local declarations = require "neap.cli.declarations"
+local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
@@ -16,23 +17,9 @@ local decode = {}
 local INDENT = (" "):rep(7) -- Indents message lines past the column of frame numbers.
 local JSON_DIGITS = 14 -- Significant digits in JSON: enough for timestamps with microseconds.
 
--- Records the member names that discovery and merge messages announce.
-local function learn_names(names, message)
-  for _, header in ipairs(message.headers) do
-    if header.name == "merge" and header.fields.name and message.src then
-      names[message.src] = header.fields.name
-    end
-  end
-  if message.payload_kind == "records" and message.payload then
-    for _, record in ipairs(message.payload) do
-      if record.member and record.name then names[record.member] = record.name end
-    end
-  end
-end
-
 local function add_messages(lines, names, messages, indent)
   for _, message in ipairs(messages) do
-    learn_names(names, message)
+    dissect.learn_names(names, message)
     lines[#lines + 1] = indent .. wire_format.message(names, message)
     add_messages(lines, names, message.messages or {}, indent .. "  ")
   end

@@ -1,4 +1,4 @@
--- Draws the packet log of a simulation as a ladder diagram (a message sequence chart) in text.
+-- Draws a packet log as a ladder diagram (a message sequence chart) in text.
 --
 --          ms  ann     bob     cho
 --        12.4   o------>------->       nakack msg seqno=5 "hello"
@@ -6,9 +6,10 @@
 --        18.9   <--------------o       nakack xmit_req sender=ann
 --
 -- Each line is one packet at its send time: "o" marks the sender, ">" and "<" the receivers, and
--- "x" a loss. The brackets give the packet's role in retransmission, the cause of a loss, and the
--- arrival time of an unusually slow packet. They also show a merged view and its parts, the counts
--- of a flush report, and the runs of an order.
+-- "x" a loss. On a real network, "?" marks a receiver that was not observed. The brackets give the
+-- packet's role in retransmission, the cause of a loss, and the arrival time of an unusually slow
+-- packet. They also show a merged view and its parts, the counts of a flush report, and the runs of
+-- an order.
 --
 -- In a large group, only the members involved in the latest packets get their own lanes. The rest
 -- share one lane, which is labelled with their number, such as "+193".
@@ -29,6 +30,7 @@ local MAX_LABEL = 80 -- Characters shown of the counts in a report, or of the ru
 local DEFAULT_PACKETS = 30
 local MAX_ENTRIES = 64 -- Maximum number of message descriptions printed for one packet.
 local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by this factor.
+local MIN_LATE = 5e5 -- Nanoseconds. Real networks and hosts vary by this much in any case.
 
 local OPTIONS = { last = "number", layer = "string", member = "string", ["*"] = "any" }
 
@@ -124,7 +126,7 @@ local function arrow(group, names, lanes)
       for column = from + step, to - step, step do
         if cells[column] == " " then cells[column] = "-" end
       end
-      cells[to] = packet.lost and "x" or (to > from and ">" or "<")
+      cells[to] = packet.lost and "x" or packet.unknown and "?" or (to > from and ">" or "<")
     end
   end
   cells[from] = "o"
@@ -155,7 +157,7 @@ end
 local function median_delay(log)
   local times = {}
   for _, packet in ipairs(log) do
-    if packet.arrives and packet.from ~= packet.to then
+    if packet.arrives and packet.from ~= packet.to and not packet.estimated then
       times[#times + 1] = packet.arrives - packet.sent
     end
   end
@@ -242,7 +244,8 @@ end
 -- to one receiver. Otherwise returns nil or false.
 local function remark(packet, median, log)
   if packet.lost then return packet.lost end
-  local late = packet.arrives and packet.arrives - packet.sent > median * LATE_FACTOR
+  local late = packet.arrives and not packet.estimated
+    and packet.arrives - packet.sent > math.max(median * LATE_FACTOR, MIN_LATE)
   local arrival = late and ("arrives at %.1f"):format(packet.arrives / 1e6)
   if packet.duplicate then return late and "duplicate, " .. arrival or "duplicate" end
   if packet.modified and late then return "delayed by a rule, " .. arrival end

@@ -43,7 +43,8 @@ function stepButtons() {
 // ---- Packet -------------------------------------------------------------------------------------
 
 function receiverText(packet, copy) {
-  const outcome = copy.lost
+  if (copy.unknown) return `unknown: ${copy.unknown}`;
+  const outcome = copy.lost || (packet.flags & ESTIMATED && timeText(copy.arrival, NS.us))
     || `${timeText(copy.arrival, NS.us)}, after ${durationText(copy.arrival - packet.sent)}`;
   return outcome + (copy.flags & DUPLICATE ? ", duplicated by the network" : "")
     + (copy.flags & MODIFIED ? ", modified by a fault rule" : "");
@@ -63,7 +64,7 @@ function showPacket(packet) {
   details.append(badges);
   const table = element("table");
   addRow(table, "from", run.lanes[packet.from]);
-  addRow(table, "sent", timeText(packet.sent, NS.us));
+  addRow(table, packet.flags & ESTIMATED ? "first seen" : "sent", timeText(packet.sent, NS.us));
   addRow(table, "size", bytesText(packet.size));
   for (const copy of packet.copies) {
     const text = receiverText(packet, copy);
@@ -105,7 +106,7 @@ function messageHistory(message) {
   }
   if (others.length > MAX_HISTORY) addRow(table, "", `and ${others.length - MAX_HISTORY} more`);
   for (const delivery of (deliveries.byKey.get(message.key) || []).slice(0, MAX_HISTORY)) {
-    addRow(table, "delivered",
+    addRow(table, simulated ? "delivered" : "arrived",
       `${run.lanes[delivery.lane]}, after ${durationText(delivery.delay)}`);
   }
   return table;
@@ -126,7 +127,12 @@ function renderMessage(message, title) {
   return box;
 }
 
-const LEGEND = [
+const LEGEND = !simulated ? [
+  ["view", "View received"],
+  ["kill", "Packet lost: its receiver was observed"],
+  ["unknown", "Arrival not observed"],
+  ["nak", "Member reports missing messages (NAK)"],
+] : [
   ["view", "View installed"],
   ["toggle", "Retransmission mode changed"],
   ["setting", "Parameter changed"],

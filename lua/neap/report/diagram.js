@@ -7,6 +7,7 @@ const HEADER = 34; // Height of the row of member names, in pixels.
 const MARGIN = 48; // Pixels beside the leftmost and rightmost member lanes (vertical lines).
 const MIN_LANE_GAP = 84, MAX_LANE_GAP = 460; // Pixels between the lanes of adjacent members.
 const LOST_LENGTH = 0.62; // Fraction of the arrow that is drawn for a lost packet.
+const UNKNOWN_RADIUS = 3.5; // Of the circle that ends an arrow if its arrival was not observed.
 
 // The numbers of visible arrows above which labels, arrowheads and dashes are no longer drawn.
 const MAX_LABELS = 1500, MAX_ARROWHEADS = 3000, MAX_DASHED = 5000;
@@ -214,7 +215,7 @@ function elideEnd(text, space) {
 function arrowLine(arrow) {
   const x0 = laneX(arrow.from), y0 = timeY(arrow.sent);
   const x1 = targetX(arrow), y1 = timeY(arrow.end);
-  if (arrow.copy.arrival !== null) return { x0, y0, x1, y1 };
+  if (!arrow.copy.lost) return { x0, y0, x1, y1 };
   return { x0, y0, x1: x0 + (x1 - x0) * LOST_LENGTH, y1: y0 + (y1 - y0) * LOST_LENGTH };
 }
 
@@ -243,6 +244,16 @@ function strokeKind(kind, list, total) {
   ctx.beginPath();
   for (const arrow of list) if (arrow.copy.arrival !== null) arrowHead(arrowLine(arrow));
   ctx.stroke();
+  ctx.beginPath();
+  for (const arrow of list) {
+    if (!arrow.copy.unknown) continue;
+    const { x1, y1 } = arrowLine(arrow);
+    ctx.moveTo(x1 + UNKNOWN_RADIUS, y1);
+    ctx.arc(x1, y1, UNKNOWN_RADIUS, 0, 7);
+  }
+  ctx.fillStyle = theme.inset;
+  ctx.fill();
+  ctx.stroke();
 }
 
 function drawCrosses(list) {
@@ -252,7 +263,7 @@ function drawCrosses(list) {
   ctx.lineWidth = many ? 1.2 : 2.2;
   ctx.beginPath();
   for (const arrow of list) {
-    if (arrow.copy.arrival !== null) continue;
+    if (!arrow.copy.lost) continue;
     const { x1, y1 } = arrowLine(arrow);
     ctx.moveTo(x1 - half, y1 - half);
     ctx.lineTo(x1 + half, y1 + half);
@@ -371,7 +382,7 @@ function drawMark(mark, y, withLabel) {
   ctx.beginPath();
   ctx.arc(x, y, 10, 0, 7);
   ctx.fill();
-  ctx.strokeStyle = { kill: theme.bad, dropped: theme.bad, warning: theme.warn,
+  ctx.strokeStyle = { kill: theme.bad, dropped: theme.bad, nak: theme.bad, warning: theme.warn,
     toggle: theme.retransmission, view: theme.accent }[mark.kind] || theme.ink;
   ctx.lineWidth = 2;
   ctx.stroke(markPath(mark.kind, x, y));
@@ -399,6 +410,7 @@ function markLabel(mark) {
   }
   if (mark.kind === "toggle") return mark.label;
   if (mark.kind === "dropped") return `dropped ${mark.label}`;
+  if (mark.kind === "nak") return `missing ${mark.label}`;
   if (mark.kind === "warning") return mark.text;
   return mark.lane < 0 ? describeMark(mark) : markName(mark);
 }

@@ -1,13 +1,15 @@
--- Writes a self-contained HTML report of a simulation.
+-- Writes a self-contained HTML report of a simulation, a live group or a capture.
 --
 --     local sim = neap.sim { seed = 7, report = true }
 --     ...
 --     sim:report "run.html"
 --
--- packets.lua decodes the packet log, collector.lua supplies timeline marks and metric samples, and
--- delays.lua combines the two into delivery latencies. This file inserts the result into page.html
--- as JSON, along with style.css and the scripts that render it. Without the option `report` there
--- is no collector, and the page is drawn from the packet log alone.
+-- The page is drawn from a report.Source. packets.lua decodes its packet log, and this file inserts
+-- the result into page.html as JSON, along with style.css and the scripts that render it.
+--
+-- For a simulation, collector.lua supplies timeline marks and metric samples, and delays.lua the
+-- delivery latencies. Without the option `report` there is no collector, and the page is drawn from
+-- the packet log alone. For a real network, observed.lua derives the source from the packets.
 --
 -- Member names and message bodies are untrusted. They appear only in the JSON, whose encoder
 -- escapes HTML metacharacters, and the scripts never insert them as markup.
@@ -31,11 +33,12 @@ local report = {}
 -- Limits for the option `events`: how many of the latest packet log entries the diagram shows.
 local DEFAULT_EVENTS = 20000
 local MAX_EVENTS = 200000
+report.DEFAULT_EVENTS, report.MAX_EVENTS = DEFAULT_EVENTS, MAX_EVENTS
 local OPTIONS = { title = "string", events = "number" }
 
 -- The report's JavaScript files. They are concatenated in this order and share one scope.
 local SCRIPTS = { "model.js", "scale.js", "diagram.js", "navigation.js", "details.js", "charts.js",
-  "summary.js", "page.js" }
+  "summary.js", "observed.js", "page.js" }
 
 local ASSET_DIR = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
 
@@ -134,9 +137,9 @@ end
 
 -- Encodes each timeline event as { time, kind, lane, text, label }. `lane` is the member's column
 -- in the diagram, or -1 if the event concerns the whole network.
-local function encode_marks(collector, lane_of)
+local function encode_marks(marks, lane_of)
   local list = {}
-  for index, mark in ipairs(collector:all_marks()) do
+  for index, mark in ipairs(marks) do
     list[index] = { mark.time, mark.kind, mark.member and lane_of[mark.member] or -1, mark.text,
       mark.label }
   end
@@ -152,26 +155,57 @@ local function log_tail(sim, events)
   return list, first - 1, count > 0 and count == sim.world.log_size
 end
 
--- Returns the data to embed in the report as JSON. The page's JavaScript reads it as `run`.
-local function page_data(sim, options)
+--- What a report is drawn from.
+---@class report.Source
+---@field title string the default title
+---@field log neap.LoggedPacket[] the packets for the diagram, of which it shows the latest
+---@field skipped integer the number of earlier ones
+---@field lanes string[] the members, in the order of the diagram's columns
+---@field names table<string, string> member names by address
+---@field wire? ffi.cdata* codec context for dissect.packet
+---@field marks table[] timeline events `{ time, kind, member, text, label }`, in time order
+---@field collector? table a simulation's collector, which knows the deliveries
+---@field page table passed to the page's scripts unchanged. `source` is "simulation", "live" or
+---  "capture". All sources have `now` (the duration), `members`, `counts`, `samples` and
+---  `marks_omitted`. Only a simulation has `seed`, `hash`, `settings` and `checks`. Only the others
+---  have `observers` and `warnings`.
+
+local function sim_source(sim, events)
+  if sim.world.finished then errors.raise "report: the simulation is already closed" end
   local collector, members = sim.world.collector, describe_members(sim)
-  local log, skipped, full = log_tail(sim, options.events or DEFAULT_EVENTS)
-  local decoded = packets.read(log, sim.world, sim.hosts)
+  local source = packets.world_source(sim.world, sim.hosts)
+  local log, skipped, full = log_tail(sim, events)
+  source.log, source.skipped = log, skipped
   if collector then collector:sample(sim:now()) end
-  local marks = collector and encode_marks(collector, decoded.lane_of) or {}
-  return {
-    title = options.title or "", seed = sim.seed, now = sim:now(), hash = sim:hash(),
-    collected = collector ~= nil, logged = sim.world.log_size > 0,
+  source.title, source.collector = ("Neap, seed %d"):format(sim.seed), collector
+  source.marks = collector and collector:all_marks() or {}
+  source.page = {
+    source = "simulation", seed = sim.seed, now = sim:now(), hash = sim:hash(),
+    collected = collector ~= nil, logged = sim.world.log_size > 0, log_full = full,
     settings = network_settings(sim), members = members, checks = check_results(sim, members),
-    counts = sim:counts(), lanes = decoded.lanes, constants = packets.CONSTANTS,
-    kinds = describe_kinds(), layers = describe_layers(decoded),
-    strings = decoded.strings, templates = decoded.templates, packets = decoded.list,
-    events = decoded.events, omitted = skipped + decoded.omitted, log_full = full,
-    deliveries = collector and delays.read(collector, decoded) or {},
-    marks = marks, dropped = collector and collector.dropped or 0,
+    counts = sim:counts(), dropped = collector and collector.dropped or 0,
     marks_omitted = collector and collector.marks_omitted or 0,
     samples = collector and sample_data(collector) or { times = {}, metrics = {}, members = {} },
   }
+  return source
+end
+
+-- Returns the data to embed in the report as JSON. The page's JavaScript reads it as `run`.
+local function page_data(source, options)
+  local log, first = {}, math.max(1, #source.log - (options.events or DEFAULT_EVENTS) + 1)
+  for index = math.floor(first), #source.log do log[#log + 1] = source.log[index] end
+  local decoded = packets.decode(log, source)
+  local data = {
+    title = options.title or not source.page.seed and source.title or "",
+    lanes = decoded.lanes, constants = packets.CONSTANTS,
+    kinds = describe_kinds(), layers = describe_layers(decoded),
+    strings = decoded.strings, templates = decoded.templates, packets = decoded.list,
+    events = decoded.events, omitted = source.skipped + #source.log - #log + decoded.omitted,
+    deliveries = source.collector and delays.read(source.collector, decoded) or {},
+    marks = encode_marks(source.marks, decoded.lane_of),
+  }
+  for _, key in ipairs(keys.sorted(source.page)) do data[key] = source.page[key] end
+  return data
 end
 
 -- ---- HTML ---------------------------------------------------------------------------------------
@@ -190,34 +224,34 @@ local function check_options(options)
 end
 
 --- Renders the report. Raises an error if an option is invalid or the simulation is closed.
----@param sim neap.Sim
+---@param source neap.Sim|report.Source
 ---@param options? table `title` and `events`, as for sim:report
 ---@return string html
-function report.html(sim, options)
+function report.html(source, options)
   options = options or {}
   check_options(options)
-  if sim.world.finished then errors.raise "report: the simulation is already closed" end
+  if not source.page then source = sim_source(source, options.events or DEFAULT_EVENTS) end
   local scripts = {}
   for index, name in ipairs(SCRIPTS) do scripts[index] = read_asset(name) end
   local parts = {
-    title = escape_html(options.title or ("Neap, seed %d"):format(sim.seed)),
+    title = escape_html(options.title or source.title),
     style = read_asset "style.css",
     script = "(() => {\n\"use strict\";\n" .. table.concat(scripts, "\n") .. "})();",
-    data = json.encode(page_data(sim, options)),
+    data = json.encode(page_data(source, options)),
   }
   return (read_asset("page.html"):gsub("{{(%w+)}}", parts))
 end
 
---- Writes the result of report.html(sim, options) to the file `path`.
+--- Writes the result of report.html(source, options) to the file `path`.
 ---@return true|nil ok
 ---@return string? code "system" if the file cannot be written
 ---@return string? detail
-function report.write(sim, path, options)
+function report.write(source, path, options)
   if type(path) ~= "string" or path == "" then
     errors.raise("report: expected a file name such as \"run.html\", got %s",
       path == "" and "an empty string" or type(path))
   end
-  local ok, detail = fs.write_file(path, report.html(sim, options))
+  local ok, detail = fs.write_file(path, report.html(source, options))
   if ok then return true end
   return nil, "system", detail
 end

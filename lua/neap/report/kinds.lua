@@ -20,7 +20,7 @@ kinds.doc = {
   announcement = "Announcement of a sender's progress, which reveals tail loss and congestion",
   control = "Discovery, membership, flush, order, mode change, group settings or state transfer",
   heartbeat = "Detection of failures, partitions and paths that drop large packets",
-  other = "Undecodable packet, or control message of a custom layer",
+  other = "Encrypted or undecodable packet, or control message of a custom layer",
 }
 
 -- Maps a layer name and header type to a message kind. The key `true` matches all other types.
@@ -78,6 +78,17 @@ function kinds.classify(message)
   if data_header then return "data", data_header end
   if unlisted then return message.body and "data" or "other", unlisted end
   return "data", nil
+end
+
+--- Tests whether a packet has only messages that members send periodically, even when idle. The
+--- simulator knows this from the timer that caused a packet; a real network does not tell.
+---@param packet wire.Packet
+---@return boolean
+function kinds.is_periodic(packet)
+  for _, message in ipairs(packet.messages) do
+    if kinds.classify(message) ~= "heartbeat" then return false end
+  end
+  return packet.messages[1] ~= nil
 end
 
 local PRIORITY = { retransmission = 8, control = 7, request = 6, data = 5, other = 4, ack = 3,

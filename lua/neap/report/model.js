@@ -1,14 +1,17 @@
 // Unpacks the embedded run data (see init.lua and packets.lua), and defines the filter state and
-// the formatting helpers that the other scripts share. Times are in virtual nanoseconds.
+// the formatting helpers that the other scripts share. Times are in nanoseconds.
 //
 // Strings from the run are untrusted. Insert them with textContent or fillText, never as markup.
 
 const run = JSON.parse(document.getElementById("run").textContent);
 const NS = { us: 1e3, ms: 1e6, s: 1e9 };
 
-// Constants for unpacking packets, defined in packets.lua. The first three are flags of a packet,
-// and the next two are flags of one receiver's copy. MAX_LAYERS is the width of a layer bit mask.
-const { MULTICAST, BACKGROUND, MALFORMED, DUPLICATE, MODIFIED, MAX_LAYERS } = run.constants;
+const simulated = run.source === "simulation";
+
+// Constants for unpacking packets, defined in packets.lua. The first four are flags of a packet,
+// and the next three are flags of one receiver's copy. MAX_LAYERS is the width of a layer bit mask.
+const { MULTICAST, BACKGROUND, MALFORMED, ESTIMATED, DUPLICATE, MODIFIED, UNKNOWN,
+  MAX_LAYERS } = run.constants;
 
 const byId = (id) => document.getElementById(id);
 
@@ -60,16 +63,17 @@ function plural(count, noun) {
 // ---- Packets ------------------------------------------------------------------------------------
 
 // Converts encoded packets to objects. A packet has one copy per receiver. A lost copy has a null
-// `arrival` and the reason in `lost`.
+// `arrival` and the reason in `lost`. If its fate was not observed, the reason is in `unknown`.
 function unpackPackets(list, strings) {
   let time = 0;
   return list.map(([delta, from, kind, label, layers, flags, size, messages, raw], index) => {
     time += delta;
     const copies = [];
     for (let i = 0; i < raw.length; i += 3) {
-      const transit = raw[i + 1];
+      const transit = raw[i + 1], reason = transit < 0 ? strings[-1 - transit] : null;
+      const isUnknown = raw[i + 2] & UNKNOWN;
       copies.push({ to: raw[i], arrival: transit < 0 ? null : time + transit, flags: raw[i + 2],
-        lost: transit < 0 ? strings[-1 - transit] : null });
+        lost: isUnknown ? null : reason, unknown: isUnknown ? reason : null });
     }
     return { index, sent: time, from, kind, label: strings[label], layers, flags, size, copies,
       messages: messages.map((message) => unpackMessage(message, strings)) };
@@ -86,16 +90,27 @@ function median(values) {
   return sorted.length ? sorted[sorted.length >> 1] : 0;
 }
 
+// Returns a length for arrows if no transit time was measured. It is short enough that most arrows
+// end before the next member sends, which may be a response.
+function assumedTransit(packets) {
+  const gaps = packets.slice(1).flatMap((packet, i) =>
+    packet.from === packets[i].from ? [] : [packet.sent - packets[i].sent]);
+  const short = Float64Array.from(gaps).sort()[gaps.length >> 2];
+  return Math.max(10 * NS.us, Math.min(NS.ms, short ?? NS.ms));
+}
+
 // Builds one diagram arrow per packet and receiver, sorted by send time. Also returns the median
 // (`typical`) and longest transit times. A lost packet is drawn as if it took the median time.
 function buildArrows(packets) {
   const transits = [];
   for (const packet of packets) {
     for (const copy of packet.copies) {
-      if (copy.arrival !== null) transits.push(copy.arrival - packet.sent);
+      if (copy.arrival === null || packet.flags & ESTIMATED) continue;
+      transits.push(copy.arrival - packet.sent);
     }
   }
-  const typical = median(transits) || NS.ms;
+  const typical = simulated ? median(transits) || NS.ms
+    : Math.max(median(transits), assumedTransit(packets) / (transits.length ? 10 : 1));
   const list = [];
   let longest = typical;
   for (const packet of packets) {
@@ -125,14 +140,39 @@ function indexByKey(packets) {
   return packetsByKey;
 }
 
-// Unpacks the flat array of deliveries from delays.lua into objects, and groups them by message.
+// Unpacks the flat array of deliveries from delays.lua into objects.
 function unpackDeliveries(raw) {
-  const list = [], byKey = new Map();
+  const list = [];
   let time = 0;
   for (let i = 0; i < raw.length; i += 4) {
     time += raw[i];
-    const delivery = { time, lane: raw[i + 1], key: raw[i + 2], delay: raw[i + 3] };
-    list.push(delivery);
+    list.push({ time, lane: raw[i + 1], key: raw[i + 2], delay: raw[i + 3] });
+  }
+  return list;
+}
+
+// Packets do not show deliveries. Returns instead the first arrival of each message at each member,
+// if the first transmission was observed and no earlier copy may have arrived unobserved.
+function firstArrivals() {
+  const list = [];
+  for (const [key, uses] of packetsByKey) {
+    const sends = uses.filter((use) => !use.isRequest).map((use) => use.packet), first = sends[0];
+    if (!first || first.flags & ESTIMATED) continue;
+    if (run.kinds[first.messages.find((item) => item.key === key).kind].name !== "data") continue;
+    const done = new Set([first.from]);
+    for (const copy of sends.flatMap((packet) => packet.copies)) {
+      if (copy.lost || done.has(copy.to)) continue;
+      done.add(copy.to);
+      if (copy.unknown) continue;
+      list.push({ time: copy.arrival, lane: copy.to, key, delay: copy.arrival - first.sent });
+    }
+  }
+  return list;
+}
+
+function groupByKey(list) {
+  const byKey = new Map();
+  for (const delivery of list) {
     if (!byKey.has(delivery.key)) byKey.set(delivery.key, []);
     byKey.get(delivery.key).push(delivery);
   }
@@ -142,7 +182,7 @@ function unpackDeliveries(raw) {
 const packets = unpackPackets(run.packets, run.strings);
 const arrows = buildArrows(packets);
 const packetsByKey = indexByKey(packets);
-const deliveries = unpackDeliveries(run.deliveries);
+const deliveries = groupByKey(simulated ? unpackDeliveries(run.deliveries) : firstArrivals());
 const marks = run.marks.map(([time, kind, lane, text, label]) =>
   ({ time, kind, lane, text, label }));
 
@@ -210,7 +250,8 @@ const MEMBER_DASHES = ["", "7 3", "2 3", "9 3 2 3", "4 4", "12 4", "1 3", "6 2 1
 
 // Display names for the kinds of timeline event. Other kinds are displayed unchanged.
 const MARK_NAMES = { toggle: "mode change", setting: "parameter change", set: "network settings",
-  drop: "drop rule", kill: "killed", end: "closed", pause: "paused", resume: "resumed" };
+  drop: "drop rule", kill: "killed", end: "closed", pause: "paused", resume: "resumed",
+  nak: "is missing" };
 
 const markName = (mark) => MARK_NAMES[mark.kind] || mark.kind;
 const describeMark = (mark) => [markName(mark), mark.text].filter(Boolean).join(" ");
@@ -218,6 +259,7 @@ const describeMark = (mark) => [markName(mark), mark.text].filter(Boolean).join(
 // Icons by kind of timeline event, as SVG paths on a 16 x 16 grid. `note` is the fallback.
 const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H5l3-3m-3 3 3 3",
   setting: "M2 4h12M2 8h12M2 12h12M5 2v4M11 6v4M7 10v4", kill: "M3 3 13 13M13 3 3 13",
+  nak: "M5 5.5a3 3 0 1 1 3 3v2M8 13v1", unknown: "M8 4.5a3.5 3.5 0 1 0 .01 0",
   dropped: "M8 2a6 6 0 1 0 .01 0M4 12l8-8",
   end: "M3 3h10v10H3z", pause: "M5 3v10M11 3v10", resume: "M4 3 13 8 4 13z",
   warning: "M8 2 14.5 13.5H1.5zM8 6v4", cut: "M8 1v5M8 10v5M3 8h10",
@@ -225,7 +267,7 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
 
 function glyph(kind) {
   const svg = svgNode("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
-  const colour = { kill: "bad", dropped: "bad", end: "soft", warning: "warn", toggle: "two",
+  const colour = { kill: "bad", dropped: "bad", nak: "bad", end: "soft", warning: "warn", toggle: "two",
     view: "accent" }[kind];
   svg.append(svgNode("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
     stroke: `var(--${colour || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));

@@ -1,4 +1,4 @@
--- Decodes the simulator's packet log into the compact arrays that model.js unpacks.
+-- Decodes a packet log into the compact arrays that model.js unpacks.
 --
 --     packet     { ns since the previous packet, sender lane, kind, label*, layer bit mask,
 --                  packet flags, size, messages, copies }
@@ -6,8 +6,8 @@
 --                  headers, keys requested for retransmission }
 --     header     { template index, field value ... }
 --     template   { layer name, header type, field names, field descriptions }
---     copies     three numbers per receiver: lane, transit time in ns, copy flags. For a lost copy,
---                the transit time is replaced by -1 - reason*.
+--     copies     three numbers per receiver: lane, transit time in ns, copy flags. For a copy that
+--                is lost or UNKNOWN, the transit time is replaced by -1 - reason*.
 --
 -- Fields marked * are indexes into a string table. All indexes start at 0, for JavaScript. A lane
 -- is a member's column in the diagram. A key identifies one seqno of one stream, which links a
@@ -16,6 +16,7 @@
 local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local sealed = require "neap.wire.sealed"
 local wire_format = require "neap.wire.format"
@@ -34,12 +35,13 @@ local MAX_LAYERS = 30 -- A packet's mask has one bit per layer and must fit in a
 
 -- Bit flags in the report's data. The first line applies to a whole packet, and the second to one
 -- receiver's copy of the packet.
-local MULTICAST, BACKGROUND, MALFORMED = 1, 2, 4
-local DUPLICATE, MODIFIED = 1, 2
+local MULTICAST, BACKGROUND, MALFORMED, ESTIMATED = 1, 2, 4, 8
+local DUPLICATE, MODIFIED, UNKNOWN = 1, 2, 4
 
 --- The constants that model.js needs to unpack the arrays.
 packets.CONSTANTS = { MULTICAST = MULTICAST, BACKGROUND = BACKGROUND, MALFORMED = MALFORMED,
-  DUPLICATE = DUPLICATE, MODIFIED = MODIFIED, MAX_LAYERS = MAX_LAYERS }
+  ESTIMATED = ESTIMATED, DUPLICATE = DUPLICATE, MODIFIED = MODIFIED, UNKNOWN = UNKNOWN,
+  MAX_LAYERS = MAX_LAYERS }
 
 local kind_number = {}
 for number, kind in ipairs(kinds.list) do kind_number[kind] = number - 1 end
@@ -82,6 +84,8 @@ local function requested_seqnos(message)
   local list = type(payload) == "table" and type(payload.value) == "table" and payload.value
   if list and type(list[1]) == "number" then return list end
 end
+
+packets.format_ranges, packets.requested_seqnos = format_ranges, requested_seqnos
 
 local function seqno_of(header)
   local seqno = header.fields.seqno or header.fields.seq
@@ -155,7 +159,7 @@ local function field_docs()
   return docs
 end
 
-local function new_reader(world)
+local function new_reader(source)
   local strings, string_number = new_string_table()
   local layers, layer_number = new_string_table()
   local _, key_number = new_string_table()
@@ -165,10 +169,10 @@ local function new_reader(world)
     templates = {}, template_of = {}, docs = field_docs(),
     names = {}, lanes = {}, lane_of = {},
     list = {}, first_sends = {}, seen = {}, message_count = 0,
-    wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free),
+    wire = source.wire,
   }, Reader)
-  for _, channel in ipairs(world:list_channels()) do
-    reader.names[channel.address] = channel.name
+  for _, address in ipairs(keys.sorted(source.names)) do
+    reader.names[address] = source.names[address]
   end
   return reader
 end
@@ -229,6 +233,18 @@ local function stream_position(message, packet, header)
     header.name, conn and " " .. conn or ""), seqno
 end
 
+packets.stream_position = stream_position
+
+--- Tests whether a message that was sent before is merely another receiver's copy of a multicast,
+--- as on a network without IP multicast.
+---@param first string|true the receiver of the first transmission, or true for an IP multicast
+---@param to string|true the same for this transmission
+---@param header wire.Header the header with the seqno
+---@return boolean
+function packets.is_fan_out(first, to, header)
+  return header.name == "nakack" and first ~= true and to ~= true and first ~= to
+end
+
 -- Returns a message's kind, such as "data" or "ack", and the header that determined the kind. For
 -- data with a seqno, also returns an id that all transmissions of the message share. A message
 -- whose id was seen before is a "retransmission", unless the network duplicated the packet.
@@ -240,10 +256,11 @@ function Reader:classify(entry, message, packet)
   end
   if not stream then return kind, header end
   local key = self.key(stream .. "#" .. seqno)
-  if self.seen[key] and not entry.duplicate then
+  local first, to = self.seen[key], entry.multicast or entry.to
+  if first and not entry.duplicate and not packets.is_fan_out(first, to, header) then
     kind = "retransmission"
-  elseif not self.seen[key] then
-    self.seen[key] = true
+  elseif not first then
+    self.seen[key] = to
     table.insert(self.first_sends, { time = entry.sent, from = message.src, seqno = seqno,
       to = stream_destination(message, packet, header), key = key })
   end
@@ -310,11 +327,14 @@ function Reader:encode_packet(entries, previous_time)
   end
   local malformed = decoded.fault or #decoded.messages == 0
   local label = #labels > 0 and join_labels(labels) or ("%d undecodable bytes"):format(#entry.bytes)
-  if sealed.kind(entry.bytes) == "handshake" then
-    kind, label, malformed = "control", entry.text, false
+  local seal = sealed.kind(entry.plaintext) -- Only a handshake is sealed if the key is known.
+  if seal then
+    kind, label, malformed = seal == "handshake" and "control" or "other", entry.text, false
   end
-  local flags = (entry.multicast and MULTICAST or 0) + (entry.background and BACKGROUND or 0)
-    + (malformed and MALFORMED or 0)
+  local background = rawget(entry, "background") -- An observed entry would decode the packet again.
+  if background == nil then background = kinds.is_periodic(decoded) end
+  local flags = (entry.multicast and MULTICAST or 0) + (background and BACKGROUND or 0)
+    + (malformed and MALFORMED or 0) + (entry.estimated and ESTIMATED or 0)
   return { entry.sent - previous_time, self:lane(entry.from), kind_number[kind or "other"],
     self.string(label), layers, flags, #entry.bytes, messages, self:encode_copies(entries) }
 end
@@ -324,10 +344,10 @@ function Reader:encode_copies(entries)
   for _, entry in ipairs(entries) do
     if entry.to ~= entry.from then
       copies[#copies + 1] = self:lane(entry.to)
-      copies[#copies + 1] = entry.lost and -1 - self.string(entry.lost)
-        or entry.arrives - entry.sent
+      copies[#copies + 1] = entry.arrives and entry.arrives - entry.sent
+        or -1 - self.string(entry.lost or entry.unknown)
       copies[#copies + 1] = (entry.duplicate and DUPLICATE or 0)
-        + (entry.modified and MODIFIED or 0)
+        + (entry.modified and MODIFIED or 0) + (entry.unknown and UNKNOWN or 0)
     end
   end
   return copies
@@ -364,12 +384,11 @@ end
 ---     first_sends                  { time, from, to, seqno, key } for each key, in time order
 ---     events, omitted              the numbers of log entries decoded and skipped
 ---@param entries neap.LoggedPacket[]
----@param world table the simulation's world
----@param names string[] the hosts that get the first lanes, even if they sent nothing
+---@param source report.Source supplies `lanes`, `names` and `wire`
 ---@return table decoded
-function packets.read(entries, world, names)
-  local reader = new_reader(world)
-  for _, name in ipairs(names) do reader:lane(name) end
+function packets.decode(entries, source)
+  local reader = new_reader(source)
+  for _, name in ipairs(source.lanes) do reader:lane(name) end
   local first, previous_time = first_to_decode(entries), 0
   local index = first
   while index <= #entries do
@@ -390,6 +409,22 @@ function packets.read(entries, world, names)
     lanes = reader.lanes, lane_of = reader.lane_of, names = reader.names,
     list = reader.list, first_sends = reader.first_sends,
     events = #entries - first + 1, omitted = first - 1 }
+end
+
+--- Returns the fields `lanes`, `names` and `wire` of a report.Source for a simulation.
+---@param world table the simulation's world
+---@param lanes string[] its hosts
+---@return table source
+function packets.world_source(world, lanes)
+  local names = {}
+  for _, channel in ipairs(world:list_channels()) do names[channel.address] = channel.name end
+  return { lanes = lanes, names = names,
+    wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free) }
+end
+
+--- Like packets.decode, for the log of a simulation with this world and these hosts.
+function packets.read(entries, world, lanes)
+  return packets.decode(entries, packets.world_source(world, lanes))
 end
 
 return packets

@@ -104,6 +104,7 @@ function addLaneChips() {
 }
 
 function noteText() {
+  if (!simulated) return observedNote();
   if (!packets.length) {
     return run.logged ? "No packets were sent."
       : "The packet log is disabled. Enable it with neap.sim { report = true }.";
@@ -118,8 +119,8 @@ function noteText() {
 // Returns the time to which the diagram is first scrolled. In order of preference: the first fault
 // or retransmission mode change, the first loss or retransmission, or the first message.
 function initialTime() {
-  const wanted = ["toggle", "kill", "pause", "cut", "partition"];
-  const mark = marks.find((item) => wanted.includes(item.kind));
+  const wanted = ["toggle", "kill", "pause", "cut", "partition", "nak"];
+  const mark = marks.find((item) => wanted.includes(item.kind) && (simulated || isDrawn(item.time)));
   if (mark) return mark.time;
   const kindOf = (packet) => run.kinds[packet.kind].name;
   const sent = packets.filter((packet) => ["data", "retransmission"].includes(kindOf(packet)));
@@ -156,8 +157,8 @@ function init() {
   scrollToTime(initialTime());
   const [, linkedIndex] = location.hash.match(/^#packet-(\d+)$/) || [];
   showDetails(null);
-  showSummary();
-  showCharts();
+  if (simulated) showSummary(); else showObservedSummary();
+  if (simulated) showCharts(); else showObservedCharts();
   new ResizeObserver(resizeDiagram).observe(byId("diagram").parentElement);
   new ResizeObserver(drawCharts).observe(byId("charts"));
   setTheme("auto");

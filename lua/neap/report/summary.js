@@ -151,7 +151,8 @@ function showTimeline() {
   const more = Math.max(0, lines.length - MAX_TIMELINE) + run.marks_omitted;
   if (more > 0) box.append(element("p", "muted", `and ${more} more`));
   if (!marks.length) {
-    box.append(element("p", "empty", run.collected ? "No views, parameter changes or faults."
+    box.append(element("p", "empty", !simulated ? "No view changes or NAKs were seen."
+      : run.collected ? "No views, parameter changes or faults."
       : "No events were collected. Enable them with neap.sim { report = true }."));
   }
 }

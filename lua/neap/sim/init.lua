@@ -629,13 +629,16 @@ function Sim:counts()
   return counts
 end
 
---- A packet on one link of the simulated network. A multicast has one entry per destination.
+--- A packet on one link of the network. A multicast has one entry per destination.
 ---@class neap.LoggedPacket
 ---@field from string
 ---@field to string
 ---@field sent number send time in nanoseconds
----@field arrives? number arrival time, unless the packet was lost
+---@field arrives? number arrival time, if the packet is known to have arrived
 ---@field lost? string cause of the loss
+---@field unknown? string on a real network: why neither an arrival nor a loss could be observed
+---@field estimated? boolean on a real network: the send was not observed, and `sent` is the time
+---  at which the packet was first seen
 ---@field bytes string the datagram
 ---@field plaintext string the same, but decrypted if the encrypt layer has sealed a packet in it
 ---@field text string one-line description

@@ -228,6 +228,29 @@ function dissect.packet(bytes, version, wire)
   return packet, bytes
 end
 
+--- Describes each message of a packet in the form of neap.LoggedPacket.summaries.
+---@param bytes string
+---@param wire? ffi.cdata* codec context, as for dissect.packet
+---@return table[] summaries
+function dissect.summaries(bytes, wire)
+  local list, out = {}, ffi.new "struct neap_wire_summary"
+  wire = wire or wire_at(0)
+  local version = #bytes >= 2 and bytes:byte(1) * 256 + bytes:byte(2) or 0
+  if lib.neap_wire_open(wire, bytes, #bytes, version) ~= 0 then return list end
+  while lib.neap_wire_next(wire) == 1 do
+    lib.neap_wire_summarize(wire, out)
+    local message, types, has_seqno = read_message(wire, 0), {}, out.prefix_len > 0
+    for _, header in ipairs(message.headers) do
+      -- An extension header has the name of the JGroups header that it extends.
+      if header.protocol < C.NEAP_EXT_HEADERS then types[header.name] = header.type_name end
+    end
+    list[#list + 1] = { text = ffi.string(out.text), types = types,
+      body_len = #(message.body or ""), headers_len = out.headers_len,
+      seqno = has_seqno and out.seqno or nil, prefix_len = has_seqno and out.prefix_len or nil }
+  end
+  return list
+end
+
 --- Decodes a bare message, which has no packet header or type id. FD_SOCK2 sends these.
 ---@param bytes string
 ---@param type_name? string message type (default "empty")
@@ -238,6 +261,22 @@ function dissect.bare(bytes, type_name)
   if not message then return nil, left end
   if left > 0 then return nil, "trailing" end
   return message
+end
+
+--- Records the member names that a discovery or merge message announces.
+---@param names table<string, string> member names by address; updated in place
+---@param message wire.Message
+function dissect.learn_names(names, message)
+  for _, header in ipairs(message.headers) do
+    if header.name == "merge" and header.fields.name and message.src then
+      names[message.src] = header.fields.name
+    end
+  end
+  if message.payload_kind == "records" and message.payload then
+    for _, record in ipairs(message.payload) do
+      if record.member and record.name then names[record.member] = record.name end
+    end
+  end
 end
 
 -- Encoding.

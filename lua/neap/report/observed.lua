@@ -1,0 +1,237 @@
+-- Derives the source of a report from the packets of a live group or a capture.
+--
+-- Packets show what was sent, views, NAKs and retransmissions. They do not show deliveries to the
+-- application, window sizes or violated guarantees. Latency is therefore measured up to the first
+-- arrival of a message, and only where both its send and that arrival were observed.
+--
+-- Totals, charts and the timeline cover all packets, including those that the diagram omits.
+
+local dissect = require "neap.wire.dissect"
+local keys = require "neap.base.keys"
+local kinds = require "neap.report.kinds"
+local packets = require "neap.report.packets"
+local sealed = require "neap.wire.sealed"
+
+local observed = {}
+
+local SAMPLES = 1000 -- Number of equal intervals at which the counters are sampled.
+local MAX_MARKS = 4096 -- For views, and again for NAKs.
+local MAX_TEXT_BYTES = 240
+local METRICS = { "packets", "bytes", "sent", "retransmissions", "xmit_requests" }
+
+local Scan = {}
+Scan.__index = Scan
+
+local function name_of(self, address) return self.run.names[address] or address:sub(-8) end
+
+local function add_mark(self, kind, time, member, text, label)
+  self.mark_counts[kind] = (self.mark_counts[kind] or 0) + 1
+  if self.mark_counts[kind] > MAX_MARKS then
+    self.marks_omitted = self.marks_omitted + 1
+    return
+  end
+  table.insert(self.marks, { time = time, kind = kind, member = member, label = label,
+    text = text:sub(1, MAX_TEXT_BYTES), number = #self.marks })
+end
+
+-- ---- Views --------------------------------------------------------------------------------------
+
+local function view_id(self, creator, number)
+  return ("%s|%s"):format(name_of(self, creator or "?"), tostring(number))
+end
+
+-- Returns the id and the member addresses of the view that a message installs. The members of a
+-- delta view are nil if its predecessor was not seen.
+local function read_view(self, message, header)
+  local payload = type(message.payload) == "table" and message.payload
+  if not payload or header.type_name ~= "view" and header.type_name ~= "join_rsp" then return end
+  local view = payload.view or payload.merge_view or payload.delta_view
+  if not view then return end
+  local id, members = view_id(self, view.creator, view.number), view.members
+  local old = not members and self.views[view_id(self, view.old_creator, view.old_number)]
+  if old then
+    local left = keys.set(view.left or {})
+    members = {}
+    for _, address in ipairs(old) do
+      if not left[address] then members[#members + 1] = address end
+    end
+    for _, address in ipairs(view.joined or {}) do members[#members + 1] = address end
+  end
+  self.views[id] = members or self.views[id]
+  return id, self.views[id]
+end
+
+-- Marks a view at its sender, and at each of its members when the first copy is not lost.
+local function scan_view(self, index, message, header)
+  local id, addresses = read_view(self, message, header)
+  if not id then return end
+  local from, sent = self.run:packet(index)
+  local names = {}
+  for n, address in ipairs(addresses or {}) do names[n] = name_of(self, address) end
+  local text = addresses and id .. ": " .. table.concat(names, " ") or id
+  local is_member = keys.set(names)
+  local function install(name, time)
+    local member = self.by_name[name]
+    if not member or member.views[id] or addresses and not is_member[name] then return end
+    member.views[id], member.view = true, id
+    add_mark(self, "view", time, name, text, id)
+  end
+  install(from, sent)
+  self.run:each_copy(index, function(to, arrives, unknown)
+    if arrives or unknown then install(to, arrives or sent) end
+  end)
+end
+
+-- ---- Messages -----------------------------------------------------------------------------------
+
+local function scan_request(self, member, time, message, packet, header)
+  local requested = packets.requested_seqnos(message)
+  if not requested then return end
+  local sender = header.fields.sender or message.dest or packet.dest
+  local ranges = packets.format_ranges(requested)
+  member.totals.xmit_requests = member.totals.xmit_requests + 1
+  add_mark(self, "nak", time, member.name, ("%s %s from %s"):format(
+    header.name == "nakack" and "multicast" or "unicast", ranges, name_of(self, sender or "?")),
+    ranges)
+end
+
+-- Counts a message as sent or retransmitted. Over tcp, a multicast is sent once to each receiver.
+local function scan_data(self, member, index, kind, message, packet, header)
+  local stream, seqno = packets.stream_position(message, packet, header)
+  local totals, is_first = member.totals, true
+  if stream then
+    local seen = self.streams[stream] or {}
+    local to = self.run:destination(index)
+    local first = seen[seqno]
+    self.streams[stream], seen[seqno] = seen, first or to
+    if first and kind == "data" and packets.is_fan_out(first, to, header) then return end
+    is_first = not first
+  end
+  local metric = is_first and kind == "data" and "sent" or "retransmissions"
+  totals[metric] = totals[metric] + 1
+end
+
+local function scan_packet(self, index)
+  local from, sent, bytes = self.run:packet(index)
+  local member, counts = self.by_name[from], self.counts
+  member.totals.packets = member.totals.packets + 1
+  member.totals.bytes = member.totals.bytes + #bytes
+  if sealed.kind(bytes) then
+    counts.encrypted = counts.encrypted + 1
+    return
+  end
+  local packet = dissect.packet(bytes, nil, self.run.wire)
+  if packet.fault then counts.malformed = counts.malformed + 1 end
+  for _, message in ipairs(packet.messages) do
+    local kind, header = kinds.classify(message)
+    for _, each in ipairs(message.headers) do
+      if each.name == "gms" then scan_view(self, index, message, each) end
+      if not member.has_layer[each.name] and each.name ~= "tp" then
+        member.has_layer[each.name], member.layers[#member.layers + 1] = true, each.name
+      end
+    end
+    if kind == "data" or kind == "retransmission" then
+      scan_data(self, member, index, kind, message, packet, header)
+    elseif kind == "request" then
+      scan_request(self, member, sent, message, packet, header)
+    end
+  end
+end
+
+-- ---- Source -------------------------------------------------------------------------------------
+
+local function take_sample(self, time)
+  table.insert(self.times, time)
+  for _, member in ipairs(self.members) do
+    for n, metric in ipairs(METRICS) do table.insert(member.series[n], member.totals[metric]) end
+  end
+end
+
+local function scan(run)
+  local self = setmetatable({ run = run, members = {}, by_name = {}, views = {}, streams = {},
+    marks = {}, mark_counts = {}, marks_omitted = 0, times = {},
+    counts = { sent = #run.packets, arrived = 0, unknown = 0, lost = { ["not received"] = 0 },
+      encrypted = 0, malformed = 0 } }, Scan)
+  for index, name in ipairs(run.members) do
+    local member = { name = name, totals = {}, series = {}, views = {}, layers = {},
+      has_layer = {} }
+    for n, metric in ipairs(METRICS) do member.totals[metric], member.series[n] = 0, {} end
+    self.members[index], self.by_name[name] = member, member
+  end
+  local counts, step, due = self.counts, math.max(1, math.ceil(run.duration / SAMPLES)), 0
+  local function count_copy(_, arrives, unknown)
+    if arrives then
+      counts.arrived = counts.arrived + 1
+    elseif unknown then
+      counts.unknown = counts.unknown + 1
+    else
+      counts.lost["not received"] = counts.lost["not received"] + 1
+    end
+  end
+  for index = 1, #run.packets do
+    local _, sent = run:packet(index)
+    while due <= sent do
+      take_sample(self, due)
+      due = due + step
+    end
+    run:each_copy(index, count_copy)
+    scan_packet(self, index)
+  end
+  take_sample(self, math.max(due, run.duration))
+  table.sort(self.marks, function(a, b)
+    if a.time ~= b.time then return a.time < b.time end
+    return a.number < b.number
+  end)
+  return self
+end
+
+local function describe_observers(run, warnings)
+  local list = {}
+  for index, observer in ipairs(run.observers) do
+    list[index] = { name = observer.name, members = observer.members, packets = #observer.events,
+      truncated = observer.truncated or false, ahead = observer.ahead, error = observer.error }
+    if observer.is_guess and observer.events[1] then
+      table.insert(warnings, ("%s shares no unique packet with the others, so its clock offset is "
+        .. "a guess."):format(observer.name))
+    end
+  end
+  return list
+end
+
+--- Returns the source of a report of packets that were observed on a real network.
+---@param run debug.Run the third result of packet_log.merge
+---@param about table `kind` is "live" or "capture". Optional: `title`; `warnings`, a list of
+---  sentences for the top of the page; and `members`, which maps a name to what is known of that
+---  member: `stack` (a name), `layers` (a list of names) and `view` (an id).
+---@return report.Source source
+function observed.source(run, about)
+  local self, members, samples, metrics = scan(run), {}, {}, {}
+  local warnings = { unpack(about.warnings or {}) }
+  for index, member in ipairs(self.members) do
+    local known = about.members and about.members[member.name] or {}
+    members[index] = { name = member.name, stack = known.stack or "headers seen",
+      layers = known.layers or member.layers, view = known.view or member.view or "",
+      observed = run.observer_of[member.name] ~= nil }
+    samples[index] = { name = member.name, series = member.series }
+  end
+  for index, name in ipairs(METRICS) do metrics[index] = { name = name, counter = true } end
+  if self.counts.encrypted > 0 then
+    table.insert(warnings, ("%d of %d packets are encrypted. Only their senders, times and sizes "
+      .. "are shown."):format(self.counts.encrypted, #run.packets))
+  end
+  if self.counts.malformed > 0 then
+    table.insert(warnings, ("%d of %d packets cannot be decoded completely."):format(
+      self.counts.malformed, #run.packets))
+  end
+  local observers = describe_observers(run, warnings)
+  return {
+    title = about.title or (about.kind == "live" and "Live group" or "Packet capture"),
+    log = run.log, skipped = run.omitted, lanes = run.members, names = run.names, wire = run.wire,
+    marks = self.marks,
+    page = { source = about.kind, now = run.duration, members = members, counts = self.counts,
+      observers = observers, warnings = warnings, marks_omitted = self.marks_omitted,
+      samples = { times = self.times, metrics = metrics, members = samples } },
+  }
+end
+
+return observed
