@@ -105,6 +105,43 @@ function Page:errors()
   return lines
 end
 
+local LABEL_PROBLEMS = [[(() => {
+  const labels = [], problems = [];
+  const walker = document.createTreeWalker(document.querySelector(%q), NodeFilter.SHOW_TEXT);
+  for (let node; (node = walker.nextNode());) {
+    const range = document.createRange(), text = node.data.trim(), parent = node.parentElement;
+    range.selectNodeContents(node);
+    const frame = parent.closest("svg, .card") || document.body;
+    const bounds = frame.getBoundingClientRect();
+    for (const box of text ? range.getClientRects() : []) {
+      const isInside = box.left >= bounds.left - 0.5 && box.right <= bounds.right + 0.5
+        && box.top >= bounds.top - 0.5 && box.bottom <= bounds.bottom + 0.5;
+      if (!isInside && !parent.closest(".scroll")) problems.push(`clipped: ${text}`);
+      labels.push({ node, text, box });
+    }
+  }
+  labels.sort((a, b) => a.box.top - b.box.top);
+  for (const [i, a] of labels.entries()) {
+    for (let j = i + 1; j < labels.length && labels[j].box.top < a.box.bottom - 2; j++) {
+      const b = labels[j];
+      const overlap = Math.min(a.box.right, b.box.right) - Math.max(a.box.left, b.box.left);
+      if (a.node !== b.node && overlap > 0.5) problems.push(`overlap: ${a.text}, ${b.text}`);
+    }
+  }
+  if (!labels.length) problems.push("no labels");
+  if (document.documentElement.scrollWidth > innerWidth) problems.push("wider than the window");
+  return problems;
+})()]]
+
+--- Lists the texts in an element that overlap each other, or extend beyond their SVG image or card.
+--- Waits until the page has handled a change of size. Does not see the text on a canvas.
+---@param selector string CSS selector of the element
+---@return string[] problems
+function Page:label_problems(selector)
+  self:value "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))"
+  return self:value(LABEL_PROBLEMS:format(selector))
+end
+
 --- Saves the viewport as a PNG file.
 function Page:screenshot(path)
   local encoded = self:call("Page.captureScreenshot", { format = "png" }).data

@@ -4,7 +4,8 @@
 // The axis is divided into buckets of equal width. A line has one [time, value] point per bucket,
 // with a null value where there is no data.
 
-const FRAME = { left: 58, right: 14, top: 14, bottom: 24, height: 190 };
+const MIN_LEFT = 58; // The left margin grows from this many pixels to fit the widest axis label.
+const FRAME = { left: MIN_LEFT, right: 14, top: 14, bottom: 24, height: 190 };
 const BUCKETS = 140; // Number of time intervals, and thus of points per line, in a chart.
 const MAX_LINES = 8; // With more members than this, charts show only the maximum and the mean.
 const axis = chartScale();
@@ -394,6 +395,13 @@ function showCharts() {
   drawCharts();
 }
 
+// Draws all charts with the same left margin, so that their time axes line up.
 function drawCharts() {
+  for (const chart of charts) drawChart(chart);
+  const labels = byId("charts").querySelectorAll("text[text-anchor=end]");
+  const left = Math.max(MIN_LEFT,
+    ...Array.from(labels, (label) => Math.ceil(label.getComputedTextLength()) + 10));
+  if (left === FRAME.left) return;
+  FRAME.left = left;
   for (const chart of charts) drawChart(chart);
 }

@@ -16,6 +16,7 @@
 
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local assets = require "neap.report.assets"
 local checkers = require "neap.stack.checkers"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
@@ -23,7 +24,6 @@ local delays = require "neap.report.delays"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
-local json = require "neap.base.json"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local packets = require "neap.report.packets"
@@ -37,10 +37,8 @@ report.DEFAULT_EVENTS, report.MAX_EVENTS = DEFAULT_EVENTS, MAX_EVENTS
 local OPTIONS = { title = "string", events = "number" }
 
 -- The report's JavaScript files. They are concatenated in this order and share one scope.
-local SCRIPTS = { "model.js", "scale.js", "diagram.js", "navigation.js", "details.js", "charts.js",
-  "summary.js", "observed.js", "page.js" }
-
-local ASSET_DIR = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
+local SCRIPTS = { "format.js", "model.js", "scale.js", "diagram.js", "navigation.js", "details.js",
+  "charts.js", "summary.js", "observed.js", "page.js" }
 
 -- ---- Page data ----------------------------------------------------------------------------------
 
@@ -210,12 +208,6 @@ end
 
 -- ---- HTML ---------------------------------------------------------------------------------------
 
-local function read_asset(name) return assert(fs.read_file(ASSET_DIR .. name)) end
-
-local function escape_html(text)
-  return (text:gsub("[&<>\"']", function(c) return ("&#%d;"):format(c:byte()) end))
-end
-
 local function check_options(options)
   local events = Options.check("report", options, OPTIONS).events
   if events and not (events >= 1 and events <= MAX_EVENTS) then
@@ -231,15 +223,8 @@ function report.html(source, options)
   options = options or {}
   check_options(options)
   if not source.page then source = sim_source(source, options.events or DEFAULT_EVENTS) end
-  local scripts = {}
-  for index, name in ipairs(SCRIPTS) do scripts[index] = read_asset(name) end
-  local parts = {
-    title = escape_html(options.title or source.title),
-    style = read_asset "style.css",
-    script = "(() => {\n\"use strict\";\n" .. table.concat(scripts, "\n") .. "})();",
-    data = json.encode(page_data(source, options)),
-  }
-  return (read_asset("page.html"):gsub("{{(%w+)}}", parts))
+  return assets.page("page.html", SCRIPTS, options.title or source.title,
+    page_data(source, options))
 end
 
 --- Writes the result of report.html(source, options) to the file `path`.

@@ -1,10 +1,9 @@
 // Unpacks the embedded run data (see init.lua and packets.lua), and defines the filter state and
-// the formatting helpers that the other scripts share. Times are in nanoseconds.
+// the styles that the other scripts share. Times are in nanoseconds.
 //
 // Strings from the run are untrusted. Insert them with textContent or fillText, never as markup.
 
 const run = JSON.parse(document.getElementById("run").textContent);
-const NS = { us: 1e3, ms: 1e6, s: 1e9 };
 
 const simulated = run.source === "simulation";
 
@@ -12,53 +11,6 @@ const simulated = run.source === "simulation";
 // and the next three are flags of one receiver's copy. MAX_LAYERS is the width of a layer bit mask.
 const { MULTICAST, BACKGROUND, MALFORMED, ESTIMATED, DUPLICATE, MODIFIED, UNKNOWN,
   MAX_LAYERS } = run.constants;
-
-const byId = (id) => document.getElementById(id);
-
-function element(tag, className, text) {
-  const node = document.createElement(tag);
-  if (className) node.className = className;
-  if (text !== undefined) node.textContent = text;
-  return node;
-}
-
-function svgNode(tag, attributes) {
-  const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  for (const name in attributes) node.setAttribute(name, attributes[name]);
-  return node;
-}
-
-// ---- Formatting ---------------------------------------------------------------------------------
-
-// Formats a duration with three significant digits: "12.4 ms", "1.20 s".
-function durationText(ns) {
-  if (ns === 0) return "0 ms";
-  const [unit, name] = ns >= NS.s ? [NS.s, "s"] : ns >= NS.ms ? [NS.ms, "ms"]
-    : ns >= NS.us ? [NS.us, "\u00b5s"] : [1, "ns"];
-  const value = ns / unit;
-  const digits = unit === 1 || value >= 100 ? 0 : value >= 10 ? 1 : 2;
-  return `${value.toFixed(digits)} ${name}`;
-}
-
-// Formats a time in seconds, with enough decimals to distinguish times that are `step` apart.
-function timeText(ns, step = NS.ms / 10) {
-  const digits = step >= NS.s ? 0 : Math.min(9, Math.ceil(-Math.log10(step / NS.s) - 1e-9));
-  return `${(ns / NS.s).toFixed(digits)} s`;
-}
-
-function countText(count) {
-  if (count < 10000) return String(Math.round(count * 10) / 10);
-  return count < 1e6 ? `${(count / 1e3).toFixed(1)} k` : `${(count / 1e6).toFixed(2)} M`;
-}
-
-function bytesText(bytes) {
-  if (bytes < 1000) return `${bytes} B`;
-  return bytes < 1e6 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`;
-}
-
-function plural(count, noun) {
-  return `${countText(count)} ${noun}${count === 1 ? "" : "s"}`;
-}
 
 // ---- Packets ------------------------------------------------------------------------------------
 
@@ -243,7 +195,6 @@ const DASHES = { data: [], retransmission: [9, 4], request: [2, 3], ack: [7, 3, 
 const WIDTHS = { data: 1.4, retransmission: 2, request: 2.2, ack: 1.3, announcement: 1.3,
   control: 2.2, heartbeat: 1.2, other: 1.5 };
 
-const MEMBER_COLOURS = ["one", "two", "three", "four", "five", "six", "seven", "eight"];
 const MEMBER_DASHES = ["", "7 3", "2 3", "9 3 2 3", "4 4", "12 4", "1 3", "6 2 1 2"];
 
 // ---- Marks and icons ----------------------------------------------------------------------------

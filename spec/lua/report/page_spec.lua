@@ -68,6 +68,21 @@ describe("the report page #real", function()
     assert.equal(1, select(2, timeline:gsub("view ann|4", "")), timeline)
   end)
 
+  it("makes room for the widest axis label of the charts", function()
+    if missing then pending(missing) end
+    local sim, members = group(options { report = { "udp.bytes_sent" } }, { "ann", "bob" })
+    for _ = 1, 300 do
+      members.ann:send(("x"):rep(500))
+      sim:run "1ms"
+    end
+    open(sim)
+    assert.matches("400.0 kB/s", page:value 'document.getElementById("charts").textContent')
+    for _, width in ipairs { 360, 1280 } do
+      page:size(width, 900)
+      assert.same({}, page:label_problems "#charts")
+    end
+  end)
+
   it("draws 20,000 packets quickly and filters them", function()
     if missing then pending(missing) end
     local sim, members = group(options { report = true, loss = 0.02 },
