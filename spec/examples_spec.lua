@@ -188,6 +188,16 @@ describe("examples", function()
     os.remove(text:match "neap replay (%S+)")
   end)
 
+  it("25 says which retransmission mode and STABLE interval the figures favour #slow", function()
+    local output = build.write("compare.csv", ""):gsub("%.csv$", "")
+    local text = example("25-compare.lua", "0.01 3 " .. output)
+    assert_matches(text, "Ack or nak for 3 members with 1 %% loss")
+    assert_matches(text, "\nFewest packets: nak %d+s")
+    assert_matches(text, "\nLeast memory: ack [^n]*\n")
+    assert_matches(text, "the figures favour nak 1s%.\n$") -- nak 20s exceeds the memory budget.
+    assert.equal(19, select(2, fs.read_file(output .. ".csv"):gsub("\n", "")))
+  end)
+
   it("20 applies transfers and refuses those that exceed a balance #real", function()
     local input = "alice bruno 70\\nalice carla 70\\nalice zoe 1\\n"
     local text = example("20-ledger/main.lua", "ann bank-" .. os.time(), input)

@@ -9,7 +9,7 @@ local lfs = require "lfs"
 -- `lua_blocks` and `sessions` are the minimum numbers of Lua examples and REPL transcripts expected
 -- in each guide. Without them, a change of markup could skip the examples unnoticed.
 local GUIDES = {
-  { path = "stacks/README.md", lua_blocks = 6, sessions = 1 },
+  { path = "stacks/README.md", lua_blocks = 8, sessions = 1 },
   { path = "stacks/NETWORK.md", lua_blocks = 5, sessions = 0 },
   { path = "stacks/JGROUPS.md", lua_blocks = 1, sessions = 0 },
   { path = "stacks/DISCOVERY.md", lua_blocks = 3, sessions = 0 },

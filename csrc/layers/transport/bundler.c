@@ -147,6 +147,7 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
     memcpy(at, body.at, body.len);
   else
     memset(at, 0, body.len);
+  t->messages_sent++;
   neap_transport_send(t, to ? &to->physical_addr : NULL, slab, begin, headers + body.len,
     background ? NEAP_BACKGROUND : 0);
   recycle_slab(t, slab, w.at);

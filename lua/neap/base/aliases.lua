@@ -17,7 +17,6 @@ aliases.modules = {
   ["neap.ladder"] = "neap.debug.ladder",
   ["neap.look"] = "neap.debug.remote",
   ["neap.replay"] = "neap.sim.replay",
-  ["neap.report.beside"] = "neap.report.compare",
 }
 
 -- Renamed parameters and metrics, grouped by layer name.

@@ -57,6 +57,7 @@ local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
 local checkers = require "neap.stack.checkers"
+local compare = require "neap.scenario.compare"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
@@ -188,17 +189,20 @@ local function handlers(run, name)
       if message then message(msg) end
     end
   end
-  return on, received
+  return run.meter and run.meter:handlers(name, on) or on, received
 end
 
--- Runs until time `goal`, or until an `always` or `never` condition fails. Returns the failure.
-local function advance(run, goal)
+-- Runs until time `goal`, until the optional function `is_done` returns true, or until an `always`
+-- or `never` condition fails. Returns the failure.
+local function advance(run, goal, is_done)
   local world, failure = run.sim.world, nil
   local function holds()
+    if run.meter then run.meter:on_step() end
     failure = check_conditions(run, "always") or check_conditions(run, "never")
     return not failure
   end
-  world:drive(goal, false, nil, #run.always + #run.never > 0 and { once = true, again = holds })
+  local is_observed = run.meter or #run.always + #run.never > 0
+  world:drive(goal, false, is_done, is_observed and { once = true, again = holds })
   world:raise_errors()
   -- Check once more, because world:drive does not call holds() if it had nothing to execute.
   if not failure then holds() end
@@ -225,6 +229,7 @@ local function join_members(run)
     end
     if not run.channels[name] then table.insert(run.names, name) end
     run.channels[name], channel.received = channel, received
+    if run.meter then run.meter:on_join(channel) end
     return channel
   end
   for _, name in ipairs(case.members) do run.join(name) end
@@ -253,6 +258,20 @@ local function await_eventually(run, now)
   return advance(run, now + quantity.ns(spec.holds_for or "1s"))
 end
 
+-- Runs the schedule, which ends at time `goal`, as the measured period of scenario.compare. The
+-- faults continue while the last messages are delivered. Returns a failure or nil.
+local function advance_measured(run, goal)
+  local meter = run.meter
+  if checkers.provides(run.spec.stack, "view") and not is_group_formed(run) then
+    return new_failure("error", "the members did not form one group")
+  end
+  meter:on_start(run.sim)
+  local failure = advance(run, goal)
+    or advance(run, goal + meter.drain, function() return meter:is_drained() end)
+  if not failure then meter:on_stop(run.channels) end
+  return failure
+end
+
 local function first_violation(run)
   local first = run.sim:violation_records()[1]
   return first and new_failure("checker", first.member .. " " .. first.layer, first.text)
@@ -262,10 +281,11 @@ end
 -- the simulation and its channels. The caller must close that table's `sim`.
 local function run_case(spec, case, options)
   local latency = case.net.latency or "1ms"
-  local run = { spec = spec, case = case, channels = {}, names = {},
+  local run = { spec = spec, case = case, channels = {}, names = {}, meter = options.meter,
     always = conditions(spec.always), never = conditions(spec.never),
     eventually = conditions(spec.eventually) }
   run.sim = Sim.new { seed = case.seed, latency = latency, direct = spec.direct,
+    mtu = case.net.mtu, buffer = case.net.buffer, -- Members read these two when they join.
     log = options.log, record = options.record, report = options.report }
   local failure
   local ok, problem = xpcall(function()
@@ -279,7 +299,8 @@ local function run_case(spec, case, options)
         schedule.perform(step, run)
       end)
     end
-    failure = advance(run, start + last) or await_eventually(run, start + last)
+    failure = (run.meter and advance_measured or advance)(run, start + last)
+      or await_eventually(run, run.sim:now())
   end, errors.traceback)
   failure = failure or first_violation(run)
   if not ok and not failure then
@@ -374,15 +395,36 @@ local function with_checkers(spec)
   return copy
 end
 
+local function prepare(spec)
+  check_spec(spec)
+  return with_checkers(spec)
+end
+
+--- Runs a scenario or workload for every combination of settings, with the same seeds for each.
+--- Measures latency, traffic and retained memory from the start of the schedule, after the group
+--- has formed. A run that fails is listed in the result and does not stop the others. An invalid
+--- definition raises an error before anything runs.
+---
+---     print(scenario.compare {
+---       "Ack or nak?", members = 5, net = { loss = 0.02 }, workload = { rate = 100 },
+---       grid = { { "nakack.retransmission", { "ack", "nak" } } }, html = "modes.html",
+---     })
+---@api scenario.compare
+---@param options neap.CompareOptions
+---@return neap.Comparison result
+---@return string? problem why `csv` or `html` could not be written, also shown on standard error
+function scenario.compare(options)
+  return compare(options, { OPTIONS = OPTIONS, DEFAULT_MEMBERS = DEFAULT_MEMBERS,
+    prepare = prepare, seeds_of = seeds_of, new_case = new_case, run_case = run_case })
+end
+
 --- Like `scenario`, but returns a failure instead of raising it.
 --- An invalid definition or stack still raises an error.
 ---@api scenario.try
 ---@param spec neap.ScenarioOptions
 ---@return neap.ScenarioFailure|nil failure for the first seed that fails; nil if all pass
 function scenario.try(spec)
-  spec = aliases.translate(aliases.options.scenario, spec)
-  check_spec(spec)
-  spec = with_checkers(spec)
+  spec = prepare(aliases.translate(aliases.options.scenario, spec))
   for _, seed in ipairs(seeds_of(spec.seeds)) do
     local case = new_case(spec, seed)
     local failure, run = run_case(spec, case, {})

@@ -323,28 +323,6 @@ describe("neap replay --report", function()
   end)
 end)
 
-describe("report.compare", function()
-  local compare = require "neap.report.compare"
-
-  it("prints one column of statistics per run", function()
-    local one = run_sample { report = true }
-    local other = run_sample { report = true, seed = 6, loss = 0.2 }
-    local text = compare { { "quiet", one }, { "lossy", other } }
-    assert(text:find "^%s+quiet%s+lossy\n", text)
-    assert(text:find "\nseed%s+5%s+6\n", text)
-    assert(text:find "\nmessages sent%s+6%s+6\n", text)
-    assert(text:find "\nlatency p50%s+1ms%s+[%d.]+m?s\n", text)
-    assert(tonumber(text:match "\npackets lost%s+%d+%s+(%d+)")
-      > tonumber(text:match "\npackets lost%s+(%d+)"), text)
-    assert.equal(13, select(2, text:gsub("\n", "")) + 1)
-  end)
-
-  it("rejects a simulation without a collector", function()
-    local ok, problem = pcall(compare, { { "bare", neap.sim {} } })
-    assert(not ok and problem:find "report_spec.lua:%d+: compare: run 1 must be", problem)
-  end)
-end)
-
 describe("the ShiViz export", function()
   it("has vector clocks that order each receive after its send", function()
     local sim = run_sample { log = 5000, loss = 0.1 }

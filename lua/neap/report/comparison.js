@@ -1,0 +1,173 @@
+// Draws the page of a comparison (see comparison.lua): a table, and a dot plot of each measure.
+//
+// A plot has one row per cell of the grid. It is made of HTML elements instead of SVG, so that the
+// browser wraps long labels and no label can overlap another. Labels are untrusted: insert them
+// with textContent, never as markup.
+
+const { title, axes, seeds, measures, cells } = JSON.parse(byId("comparison").textContent);
+const MAX_INTERVALS = 4; // Between the ticks of an axis; their labels then fit on a phone.
+const LOG_RATIO = 50; // An axis is logarithmic if its values differ by more than this factor.
+
+// ---- Values -------------------------------------------------------------------------------------
+
+function valueText(value, unit) {
+  if (Number.isNaN(value)) return "\u2013";
+  if (value === Infinity) return unit === "ns" ? "never" : "\u221e";
+  if (value < 0) return `\u2212${valueText(-value, unit)}`;
+  if (unit === "ns") return durationText(value);
+  if (unit === "bytes") return bytesText(Math.round(value));
+  const text = value < 100 ? String(Number(value.toPrecision(3))) : countText(value);
+  return unit ? `${text} ${unit}` : text;
+}
+
+// Returns a cell's median, which is NaN if no run has a value.
+const medianOf = (cell, measure) => Number(cell.median[measure.name]);
+
+// Returns { seed, value } for the runs of a cell that have a value and did not fail, lowest first.
+function pointsOf(cell, measure) {
+  return cell.runs.filter((run) => !run.failure && measure.name in run.values)
+    .map((run) => ({ seed: run.seed, value: Number(run.values[measure.name]) }))
+    .sort((a, b) => a.value - b.value);
+}
+
+// ---- Table --------------------------------------------------------------------------------------
+
+function measureCell(cell, measure, lowest) {
+  const median = medianOf(cell, measure), box = element("td");
+  const isLowest = median === lowest && !cell.problems;
+  box.append(element(isLowest ? "b" : "span", "", valueText(median, measure.unit)));
+  const texts = pointsOf(cell, measure).map(({ value }) => valueText(value, measure.unit));
+  const min = texts[0], max = texts.at(-1);
+  if (min !== max) box.append(element("span", "range", `${min} to ${max}`));
+  return box;
+}
+
+function showTable() {
+  const shown = measures.filter((measure) => measure.heading);
+  const hasProblems = cells.some((cell) => cell.problems);
+  const lowest = shown.map((measure) => Math.min(...cells.filter((cell) => !cell.problems)
+    .map((cell) => medianOf(cell, measure)).filter(Number.isFinite)));
+  const table = element("table", "list"), headings = table.insertRow();
+  headings.append(...axes.map((axis) => element("th", "setting", axis)));
+  if (hasProblems) headings.append(element("th", "setting", "problems"));
+  headings.append(...shown.map((measure) => element("th", "", measure.name)));
+  for (const cell of cells) {
+    const row = table.insertRow();
+    row.classList.toggle("flagged", cell.problems !== "");
+    row.append(...cell.labels.map((label) => element("td", "setting", label)));
+    if (hasProblems) row.append(element("td", "setting problem", cell.problems));
+    row.append(...shown.map((measure, i) => measureCell(cell, measure, lowest[i])));
+  }
+  byId("table").append(table);
+}
+
+function showFailures() {
+  for (const cell of cells) {
+    const settings = axes.map((axis, i) => `${axis} = ${cell.labels[i]}`).join(", ");
+    for (const { seed, failure } of cell.runs.filter((run) => run.failure)) {
+      byId("failures").hidden = false;
+      byId("failures").append(element("p", "result description",
+        `${settings}, seed ${seed}: ${failure}`));
+    }
+  }
+}
+
+// ---- Plots --------------------------------------------------------------------------------------
+
+// Returns the ticks of an axis for the values, and a function from a value to a percentage.
+function axisFor(values) {
+  const min = values.reduce((a, b) => Math.min(a, b), Infinity);
+  const max = values.reduce((a, b) => Math.max(a, b), 0);
+  const log = min > 0 && max / min > LOG_RATIO;
+  const scaled = log ? Math.log10 : (value) => value;
+  const from = log ? Math.floor(scaled(min)) : Math.min(0, min), span = scaled(max) - from || 1;
+  const step = log ? Math.ceil(span / MAX_INTERVALS) : niceStep(span / MAX_INTERVALS);
+  const first = log ? from : Math.floor(from / step) * step;
+  const count = Math.ceil((from + span - first) / step - 1e-9);
+  const ticks = Array.from({ length: count + 1 }, (_, i) => first + i * step);
+  return { log, ticks: log ? ticks.map((tick) => 10 ** tick) : ticks,
+    percent: (value) => 100 * (scaled(value) - first) / (count * step) };
+}
+
+function addToTrack(track, className, percent, text) {
+  const node = element("span", className, text);
+  node.style.left = `${percent}%`;
+  track.append(node);
+  return node;
+}
+
+function plotRow(cell, measure, { ticks, percent }, colour) {
+  const track = element("div", "track"), median = medianOf(cell, measure);
+  const all = pointsOf(cell, measure), points = all.filter(({ value }) => Number.isFinite(value));
+  track.style.color = `var(--${colour})`;
+  for (const tick of ticks) addToTrack(track, "rule", percent(tick));
+  if (points.length) {
+    const left = percent(points[0].value);
+    addToTrack(track, "range", left).style.width = `${percent(points.at(-1).value) - left}%`;
+  }
+  for (const { seed, value } of points) {
+    const dot = addToTrack(track, "seed", percent(value));
+    dot.title = `seed ${seed}: ${valueText(value, measure.unit)}`;
+  }
+  if (Number.isFinite(median)) addToTrack(track, "median", percent(median));
+  const label = element("div", "label", cell.labels.join(" \u00b7 "));
+  if (cell.problems) label.append(element("div", "problem", cell.problems));
+  const value = element("div", "value", valueText(median, measure.unit));
+  if (points.length < all.length && median !== Infinity) {
+    const note = `${valueText(Infinity, measure.unit)} in ${all.length - points.length}`;
+    value.append(element("div", "problem", note));
+  }
+  const row = element("div", "row");
+  row.append(label, track, value);
+  return row;
+}
+
+function plot(measure) {
+  const axis = axisFor(cells.flatMap((cell) => pointsOf(cell, measure)).map(({ value }) => value)
+    .filter(Number.isFinite));
+  const heading = element("div", "head"), rows = element("div", "rows");
+  heading.append(element("h3", "", measure.name),
+    element("span", "muted", measure.doc + (axis.log ? " (logarithmic scale)" : "")));
+  const ticks = element("div", "track"), top = element("div", "row axis");
+  for (const tick of axis.ticks) {
+    const text = valueText(tick, measure.unit).replace(/\.0+ /, " ");
+    addToTrack(ticks, "tick", axis.percent(tick), text);
+  }
+  top.append(element("div", "label", axes.join(" \u00b7 ")), ticks, element("div"));
+  // The colour of a row stands for its value on the first axis.
+  const groups = [...new Set(cells.map((cell) => cell.labels[0]))];
+  rows.append(top, ...cells.map((cell) => plotRow(cell, measure, axis,
+    MEMBER_COLOURS[groups.indexOf(cell.labels[0]) % MEMBER_COLOURS.length])));
+  const box = element("section", "card plot");
+  box.append(heading, rows);
+  return box;
+}
+
+function showPlots() {
+  for (const topic of new Set(measures.map((measure) => measure.topic).filter(Boolean))) {
+    const section = element("section"), plots = element("div", "plots");
+    plots.append(...measures.filter((measure) => measure.topic === topic).map(plot));
+    section.append(element("h2", "outside", topic), plots);
+    byId("main").append(section);
+  }
+}
+
+// ---- Initialization -----------------------------------------------------------------------------
+
+const themeButtons = document.querySelectorAll("button[data-theme]");
+
+function setTheme(name) {
+  document.documentElement.dataset.theme = name;
+  for (const button of themeButtons) button.ariaPressed = String(button.dataset.theme === name);
+}
+
+for (const button of themeButtons) {
+  button.addEventListener("click", () => setTheme(button.dataset.theme));
+}
+setTheme("auto");
+byId("title").textContent = title;
+byId("subtitle").textContent =
+  `${plural(cells.length, "configuration")}, each with ${plural(seeds.length, "seed")}`;
+showTable();
+showFailures();
+showPlots();

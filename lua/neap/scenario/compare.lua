@@ -1,0 +1,295 @@
+-- Runs a scenario for every cell of a grid and every seed, and summarizes the measurements.
+--
+-- grid.lua produces the cells, meter.lua measures one run, and report/comparison.lua formats the
+-- result. Everything is validated before the first run. Only a few numbers of each run are kept.
+
+--- The definition of a comparison. Its first element is a title, which is required. It also takes
+--- the options of neap.ScenarioOptions, except for `shrink` and `report`.
+---
+--- An axis of the grid is a name and a list of values, as in `{ "net.loss", { 0, 0.1 } }`. The name
+--- is a setting: "LAYER.PARAMETER", "net.SETTING", "workload.OPTION", "stack" or "members". An axis
+--- may have any name if each value is a label with settings: `{ "reliable", stack = "lan" }`.
+---@class neap.CompareOptions
+---@field grid table[] the axes; every combination of their values is a cell, up to 1000
+---@field workload? neap.Workload messages to send; required unless there is a `schedule`
+---@field schedule? table|function As for a scenario. A function also receives the cell's settings,
+---  by axis name.
+---@field members? integer|string[] a number n stands for the names m1 to mn
+---@field seeds? integer|integer[] number of seeds, or a list of them, for every cell (default 5)
+---@field drain? string How long to wait for missing deliveries after the schedule, before the
+---  network heals (default "10s").
+---@field checkers? boolean as for a scenario, but off by default, because some checkers add headers
+---@field measures? table Your own measures, by name. Each is a counter such as "nakack.acks_sent",
+---  which is summed over the members and the measured period, or a function `f(members, sim)` that
+---  is called at the end of that period and returns a number, duration, size or nil.
+---@field csv? string path of a CSV file to write
+---@field html? string path of an HTML page to write
+---@field progress? boolean|function False hides the progress bar on standard error. A function
+---  replaces it, and is called as `f(done, total)` before the first run and after each run.
+
+--- The result of scenario.compare: plain data, with three methods that format it.
+--- Times are in nanoseconds and sizes in bytes.
+---@class neap.Comparison
+---@field title string
+---@field axes string[] the names of the axes
+---@field seeds integer[]
+---@field measures table[] the `name`, `unit` and `doc` of each measure
+---@field cells neap.ComparisonCell[] with the last axis varying fastest
+---@field text function `result:text()` or `tostring(result)` returns a table of medians.
+---  `result:text { "latency_max" }` selects the measures and adds their range over the seeds.
+---@field csv function `result:csv()` returns CSV with one row per run
+---@field html function `result:html()` returns a self-contained page with plots
+
+--- The results for one combination of settings. `median`, `min` and `max` cover the runs that did
+--- not fail, and lack a measure for which no such run has a value.
+---@class neap.ComparisonCell
+---@field settings table the cell's value on each axis, by axis name
+---@field label string the settings as text
+---@field runs table[] For each seed: `seed`, the `values` by measure name, and `failure`, a
+---  description, if the run failed.
+---@field median table<string, number> by measure name
+---@field min table<string, number>
+---@field max table<string, number>
+---@field failed integer number of runs that failed
+---@field undelivered integer deliveries that were missing, in all runs together
+---@field failed_sends integer sends that returned an error, in all runs together
+
+local Comparison = require "neap.report.comparison"
+local Meter = require "neap.scenario.meter"
+local Options = require "neap.base.options"
+local Sim = require "neap.sim"
+local errors = require "neap.base.errors"
+local fs = require "neap.base.fs"
+local grid = require "neap.scenario.grid"
+local keys = require "neap.base.keys"
+local new_progress = require "neap.scenario.progress"
+local quantity = require "neap.base.quantity"
+local reference = require "neap.doc.reference"
+local schedule = require "neap.sim.schedule"
+local stacks = require "neap.stack"
+local suggest = require "neap.base.suggest"
+
+local OWN_OPTIONS = { grid = "table", workload = "table", drain = "any", measures = "table",
+  csv = "string", html = "string", progress = "boolean|function" }
+local DEFAULT_SEEDS, DEFAULT_DRAIN, MAX_SEEDS = 5, "10s", 10000
+local FORMATS = { "csv", "html" }
+
+-- ---- Validation ---------------------------------------------------------------------------------
+
+local function check_options(options, runner)
+  if type(options) ~= "table" or type(options[1]) ~= "string" then
+    errors.raise("compare: expected a table that starts with a title string")
+  end
+  local schema = keys.copy(runner.OPTIONS)
+  for name, types in keys.each(OWN_OPTIONS) do schema[name] = types end -- any order
+  schema.members, schema.shrink, schema.report = "number|table", nil, nil
+  Options.check("compare", options, schema)
+  for _, name in ipairs { "drain", "within", "holds_for" } do
+    local _, problem = quantity.read(options[name] or 0, "ns")
+    if problem then errors.raise("compare: option '%s': %s", name, problem) end
+  end
+  for _, name in ipairs(FORMATS) do
+    local path = options[name]
+    local directory = path and (path:match "^(.*/)" or ".")
+    if path and (path == "" or fs.type(path) == "directory" or fs.type(directory) ~= "directory")
+    then
+      errors.raise("compare: option '%s' must name a file in an existing directory, got '%s'", name,
+        path)
+    end
+  end
+end
+
+local function read_seeds(given, runner)
+  local count = type(given) == "table" and #given or given or DEFAULT_SEEDS
+  if type(count) ~= "number" or not (count >= 1 and count <= MAX_SEEDS) or count % 1 ~= 0 then
+    errors.raise("compare: option 'seeds' must be a count or list of 1 to %d seeds, got %s",
+      MAX_SEEDS, tostring(count))
+  end
+  local seeds, seen = keys.copy(runner.seeds_of(given or count)), {}
+  for _, seed in ipairs(seeds) do
+    if type(seed) ~= "number" or seed < 0 or seed % 1 ~= 0 or seen[seed] then
+      errors.raise("compare: seeds must be distinct non-negative integers, got %s", tostring(seed))
+    end
+    seen[seed] = true
+  end
+  return seeds
+end
+
+-- Returns the definition of the scenario for one cell. Raises an error if it is invalid.
+local function cell_spec(options, cell, seed, runner)
+  local spec = grid.apply(options, cell.changes)
+  local given, workload = spec.schedule, spec.workload
+  if not given and not workload then errors.raise "expected a 'workload' or a 'schedule'" end
+  for name in keys.each(OWN_OPTIONS) do spec[name] = nil end -- any order
+  spec.checkers, spec.members = spec.checkers or false, spec.members or runner.DEFAULT_MEMBERS
+  spec = runner.prepare(spec)
+  local add_workload = workload and grid.workload(workload, spec.members)
+  local function own_steps(random)
+    return schedule.read(type(given) == "function" and given(random, cell.settings) or given or {})
+  end
+  function spec.schedule(random)
+    local steps = own_steps(random)
+    if add_workload then add_workload(steps) end
+    return steps
+  end
+  runner.new_case({ schedule = own_steps }, seed)
+  local sim = Sim.new {}
+  local ok, problem = pcall(sim.set, sim, spec.net or {})
+  sim:close()
+  if not ok then error(problem, 0) end
+  return spec
+end
+
+local function cell_specs(options, cells, seed, runner)
+  local specs = {}
+  for index, cell in ipairs(cells) do
+    local ok, spec = pcall(cell_spec, options, cell, seed, runner)
+    if not ok then
+      local problem, where = errors.text(spec), errors.where() .. ": "
+      if problem:sub(1, #where) == where then problem = problem:sub(#where + 1) end
+      errors.raise("compare: for %s: %s", cell.label, problem)
+    end
+    specs[index] = spec
+  end
+  return specs
+end
+
+-- Returns the declaration of the counter "layer.attribute". At least one cell must have it.
+local function find_counter(name, path, specs)
+  local known = {}
+  for _, spec in ipairs(specs) do
+    local descriptions = { spec.stack }
+    for _, member in ipairs(keys.sorted(spec.stacks)) do
+      table.insert(descriptions, spec.stacks[member])
+    end
+    for _, description in ipairs(descriptions) do
+      for _, layer in ipairs(stacks.describe(description).layers) do
+        for _, attr in ipairs(reference.attributes(layer.class.class)) do
+          if attr.kind == "counter" then known[layer.name .. "." .. attr.name] = attr end
+        end
+      end
+    end
+    if known[path] then return known[path] end
+  end
+  errors.raise("compare: measure '%s': no stack has the counter '%s'%s", name, path,
+    suggest.nearest(path, keys.sorted(known)))
+end
+
+-- Returns the descriptions of the built-in measures, followed by those of the user's.
+local function list_measures(given, axes, specs)
+  local measures, taken = {}, keys.set { "seed", "failure", unpack(axes) }
+  local function add(measure)
+    if taken[measure.name] then
+      errors.raise("compare: the name '%s' is already used by an axis or measure", measure.name)
+    end
+    taken[measure.name] = true
+    table.insert(measures, measure)
+  end
+  for _, measure in ipairs(Meter.MEASURES) do add(keys.copy(measure)) end
+  for _, name in ipairs(keys.sorted(given)) do
+    local source = given[name]
+    if type(name) ~= "string" or type(source) ~= "string" and type(source) ~= "function" then
+      errors.raise("compare: option 'measures' must map names to functions or counters, got "
+        .. "[%s] = %s", tostring(name), type(source))
+    end
+    local attr = type(source) == "string" and find_counter(name, source, specs) or {}
+    add { name = name, heading = name, topic = "Custom", doc = attr.doc or "",
+      unit = (attr.unit == "ns" or attr.unit == "bytes") and attr.unit or "" }
+  end
+  return measures
+end
+
+-- ---- Running ------------------------------------------------------------------------------------
+
+-- Calls the user's function for a measure. A duration or size also determines the measure's unit.
+local function evaluate(measure, f, members, sim)
+  local value = f(members, sim)
+  if quantity.is(value) then
+    measure.unit = quantity.unit(value)
+    return tonumber(value.number)
+  end
+  if value ~= nil and (type(value) ~= "number" or value ~= value) then
+    errors.raise("measure '%s' must return a number, duration, size or nil, got %s", measure.name,
+      tostring(value))
+  end
+  return value
+end
+
+-- Runs one cell with one seed. Returns { seed, values, failure }.
+local function measure_run(spec, seed, measures, sources, drain, runner)
+  local counters, values = {}, {}
+  for _, measure in ipairs(measures) do
+    local source = sources[measure.name]
+    if type(source) == "string" then table.insert(counters, source) end
+  end
+  local meter = Meter.new(drain, function(members, sim)
+    for _, measure in ipairs(measures) do
+      local f = sources[measure.name]
+      if type(f) == "function" then values[measure.name] = evaluate(measure, f, members, sim) end
+    end
+  end, counters)
+  local failure, run = runner.run_case(spec, runner.new_case(spec, seed), { meter = meter })
+  run.sim:close()
+  local metered = meter.start and meter:values() or {}
+  for _, measure in ipairs(measures) do
+    values[measure.name] = values[measure.name] or metered[sources[measure.name] or measure.name]
+  end
+  return { seed = seed, values = values, failure = failure and failure.summary }
+end
+
+local function summarize(cell, measures)
+  cell.failed, cell.undelivered, cell.failed_sends = 0, 0, 0
+  for _, run in ipairs(cell.runs) do
+    cell.failed = cell.failed + (run.failure and 1 or 0)
+    cell.undelivered = cell.undelivered + (run.values.undelivered or 0)
+    cell.failed_sends = cell.failed_sends + (run.values.failed_sends or 0)
+  end
+  cell.median, cell.min, cell.max = {}, {}, {}
+  for _, measure in ipairs(measures) do
+    local name, list = measure.name, {}
+    for _, run in ipairs(cell.runs) do
+      if not run.failure then list[#list + 1] = run.values[name] end
+    end
+    table.sort(list)
+    cell.min[name], cell.max[name] = list[1], list[#list]
+    cell.median[name] = list[1]
+      and (list[math.ceil(#list / 2)] + list[math.floor(#list / 2) + 1]) / 2
+  end
+end
+
+--- Implements scenario.compare, which documents the options and results.
+---@param runner table the functions of init.lua that prepare and run a scenario
+return function(options, runner)
+  check_options(options, runner)
+  local seeds = read_seeds(options.seeds, runner)
+  local drain = quantity.ns(options.drain or DEFAULT_DRAIN)
+  local cells, axes = grid.cells(options.grid)
+  local specs, sources = cell_specs(options, cells, seeds[1], runner), options.measures or {}
+  local measures = list_measures(sources, axes, specs)
+  local progress = type(options.progress) == "function" and options.progress
+    or options.progress ~= false and new_progress() or function() end
+
+  local total = #seeds * #cells
+  for _, cell in ipairs(cells) do cell.runs, cell.changes = {}, nil end
+  progress(0, total)
+  -- Cells differ in cost and seeds do not, so this order gives the best estimate of the time left.
+  for round, seed in ipairs(seeds) do
+    for index, cell in ipairs(cells) do
+      cell.runs[round] = measure_run(specs[index], seed, measures, sources, drain, runner)
+      progress((round - 1) * #cells + index, total)
+    end
+  end
+  for _, cell in ipairs(cells) do summarize(cell, measures) end
+
+  local result = setmetatable({ title = options[1], axes = axes, seeds = seeds,
+    measures = measures, cells = cells }, Comparison)
+  local problem
+  for _, name in ipairs(FORMATS) do
+    if options[name] then
+      problem = select(2, fs.write_file(options[name], result[name](result))) or problem
+    end
+  end
+  if not problem then return result end
+  io.stderr:write("compare: cannot write ", problem, "\n")
+  return result, problem
+end

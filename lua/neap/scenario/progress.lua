@@ -1,0 +1,40 @@
+-- Shows the progress of a series of runs on standard error, with an estimate of the time left.
+--
+-- A terminal gets a bar that is redrawn in place and erased at the end. Anything else, such as a CI
+-- log, gets one line per quarter of the work.
+
+local core = require "neap.core"
+
+local BAR_WIDTH = 24 -- The whole line then fits in 60 columns, so it rarely wraps.
+local PLAIN_LINES = 4
+
+local function format_seconds(seconds)
+  seconds = math.ceil(seconds)
+  if seconds < 100 then return seconds .. " s" end
+  return ("%d min %d s"):format(seconds / 60, seconds % 60)
+end
+
+--- Returns a function `show(done, total)`, to call before the first run and after each run.
+---@return function show
+return function()
+  local is_terminal = core.is_tty(2) and os.getenv "TERM" ~= "dumb"
+  local start, start_cpu = os.time(), os.clock()
+  return function(done, total)
+    -- CPU time is precise, but too short on a busy machine. The wall clock has whole seconds.
+    local elapsed = math.max(os.clock() - start_cpu, os.time() - start - 1)
+    local text = ("%d/%d runs"):format(done, total)
+    if done == total then
+      text = ("%s in %s"):format(text, format_seconds(elapsed))
+    elseif done > 0 then
+      text = ("%s, about %s left"):format(text, format_seconds(elapsed / done * (total - done)))
+    end
+    local function scaled(runs, parts) return math.floor(runs * parts / total) end
+    if is_terminal then
+      local filled = scaled(done, BAR_WIDTH)
+      local bar = ("[%s%s] %s"):format(("#"):rep(filled), (" "):rep(BAR_WIDTH - filled), text)
+      io.stderr:write("\r\27[K", done < total and bar or "")
+    elseif done > 0 and scaled(done, PLAIN_LINES) > scaled(done - 1, PLAIN_LINES) then
+      io.stderr:write("compare: ", text, "\n")
+    end
+  end
+end
