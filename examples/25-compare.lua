@@ -19,7 +19,7 @@ end
 local result = scenario.compare {
   ("Ack or nak for %g members with %g %% loss"):format(size, loss * 100),
   members = size, net = { loss = loss, latency = "1ms", jitter = "200us" },
-  workload = { senders = 2, rate = 100, size = "1KB", duration = "10s" },
+  workload = { senders = 2, rate = 200, size = "500B", duration = "6s" },
   grid = {
     { "nakack.retransmission", { "ack", "nak" } },
     { "stable.interval", { "100ms", "1s", "20s" } },

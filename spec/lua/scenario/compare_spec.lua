@@ -108,8 +108,9 @@ describe("the measurements of a comparison", function()
     -- With acks, each message is kept for one round trip of 2 ms, out of every 100 ms.
     assert.equal(100, ack.retained_peak)
     assert.near(2, ack.retained_mean, 0.05)
-    -- With NAKs, none is freed: 100 bytes for 100 ms, then 200, and so on up to 1000.
-    assert.same({ 1000, 550 }, pick(nak, "retained_peak retained_mean"))
+    -- With NAKs, only the first is acked. Then 100 bytes are kept for 100 ms, 200, and up to 900.
+    assert.equal(900, nak.retained_peak)
+    assert.near(450, nak.retained_mean, 1)
   end)
 
   it("include the time that a send waits for backpressure", function()
