@@ -104,7 +104,7 @@ struct neap_reading {
 enum neap_unit { NEAP_UNIT_NONE, NEAP_UNIT_TIME, NEAP_UNIT_SIZE };
 
 /* Maximum number of timers and attributes of a Lua layer. */
-enum { NEAP_BIND_TIMERS = 8, NEAP_BIND_ATTRS = 32 };
+enum { NEAP_BIND_ATTRS = 32 };
 
 /* C calls the handlers of a Lua layer with one of these values, which tells the Lua side which
  * handler to run. */
@@ -156,7 +156,10 @@ struct neap_bind_layer {
   struct neap_peer *peer;
   const struct neap_value *value;
 
-  struct neap_timer timers[NEAP_BIND_TIMERS];
+  /* Owned, like its elements. Lua assigns the numbers, which are indexes, to its running timers. */
+  struct neap_bind_timer **timers;
+  uint32_t timer_count, timers_capacity;
+
   union {
     uint64_t number;
     double real;
@@ -262,7 +265,7 @@ struct neap_bind_layer {
   X(void, neap_bind_event_send,                                                                    \
     (struct neap_bind_layer * layer, struct neap_event * event, bool up))                          \
   X(void, neap_bind_event_pass, (struct neap_bind_layer * layer))                                  \
-  X(void, neap_bind_timer_start,                                                                   \
+  X(double, neap_bind_timer_start,                                                                 \
     (struct neap_bind_layer * layer, int number, uint64_t delay, bool background))                 \
   X(void, neap_bind_timer_stop, (struct neap_bind_layer * layer, int number))                      \
   X(void, neap_bind_peer_track, (struct neap_layer * layer, struct neap_peer * peer))              \

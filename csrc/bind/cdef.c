@@ -411,14 +411,13 @@ static const struct layout layouts[] = {
   FIELD(neap_bind_layer, event_up, "bool event_up")
   FIELD(neap_bind_layer, peer, "struct neap_peer *peer")
   FIELD(neap_bind_layer, value, "const struct neap_value *value")
-  FIELD(neap_bind_layer, timers, "struct neap_timer timers[8]")
   FIELD(neap_bind_layer, values,
     "union { uint64_t number; double real; char *text; bool flag; } values[32]")
 };
 /* clang-format on */
 
 _Static_assert(NEAP_NAME_MAX == 64 && NEAP_EVENT_MAX_PAYLOAD == 368 && NEAP_LAYER_HEADERS == 6 &&
-                 NEAP_BIND_TIMERS == 8 && NEAP_BIND_ATTRS == 32,
+                 NEAP_BIND_ATTRS == 32,
   "update the array sizes in the FFI declarations above");
 
 #define X(result, name, arguments) #result " " #name " " #arguments ";\n"

@@ -14,6 +14,7 @@
  * that they can be inspected. Other stacks keep running. */
 
 #include "bind/bind.h"
+#include "base/array.h"
 #include "real/real.h"
 
 #include <stdio.h>
@@ -21,6 +22,11 @@
 #include <string.h>
 
 _Thread_local int neap_bind_in_layer;
+
+struct neap_bind_timer {
+  struct neap_timer timer;
+  uint32_t number; /* Index in neap_bind_layer.timers. */
+};
 
 static struct neap_bind_layer *lua_layer(const struct neap_layer *layer)
 {
@@ -96,7 +102,7 @@ static void dispatch(struct neap_bind_layer *l, enum neap_lua_callback callback)
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_bind_layer *l = lua_layer(layer);
-  l->number = (uint32_t)(timer - l->timers);
+  l->number = NEAP_CONTAINER_OF(timer, struct neap_bind_timer, timer)->number;
   dispatch(l, NEAP_CALLBACK_TIMER);
 }
 
@@ -111,7 +117,6 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
   lua_State *L = bind->L;
   l->bind = bind;
   NEAP_ASSERT(L);
-  for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_init(layer, &l->timers[i], on_timer);
   lua_checkstack(L, 8);
   lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
   lua_pushlightuserdata(L, (void *)(uintptr_t)layer->class);
@@ -145,7 +150,14 @@ void neap_bind_layer_close(struct neap_layer *layer)
 {
   struct neap_bind_layer *l = lua_layer(layer);
   if (call(l, l->call, NEAP_CALLBACK_CLOSE)) lua_pop(l->bind->L, 1);
-  for (unsigned i = 0; i < NEAP_BIND_TIMERS; i++) neap_timer_stop(&l->timers[i]);
+  while (l->timer_count) {
+    struct neap_bind_timer *timer = l->timers[--l->timer_count];
+    neap_timer_stop(&timer->timer);
+    free(timer);
+  }
+  free(l->timers);
+  l->timers = NULL;
+  l->timers_capacity = 0;
   neap_batch_free(&l->in);
   neap_batch_free(&l->out_up);
   neap_batch_free(&l->out_down);
@@ -337,17 +349,30 @@ void neap_bind_event_pass(struct neap_bind_layer *l)
   (l->event_up ? neap_event_up : neap_event_down)(&l->layer, &copy);
 }
 
-/* Starts the layer's timer with index `number`, to fire after `delay` ns. */
-void neap_bind_timer_start(struct neap_bind_layer *l, int number, uint64_t delay, bool background)
+/* Starts the layer's timer with index `number`, to fire after `delay` ns, and returns its expiry
+ * time. The index after the highest one so far creates a timer. */
+double neap_bind_timer_start(struct neap_bind_layer *l, int number, uint64_t delay, bool background)
 {
-  l->timers[number].background = background;
+  NEAP_ASSERT((uint32_t)number <= l->timer_count);
+  if ((uint32_t)number == l->timer_count) {
+    struct neap_bind_timer *created = calloc(1, sizeof *created);
+    NEAP_ASSERT(created);
+    created->number = l->timer_count;
+    neap_timer_init(&l->layer, &created->timer, on_timer);
+    NEAP_ARRAY_RESERVE(l->timers, l->timers_capacity, l->timer_count + 1);
+    l->timers[l->timer_count++] = created;
+  }
+  struct neap_timer *timer = &l->timers[number]->timer;
+  timer->background = background;
   neap_real_update_time(l->layer.stack->world); /* The handler may have run for a long time. */
-  neap_timer_start(&l->layer, &l->timers[number], delay);
+  neap_timer_start(&l->layer, timer, delay);
+  return (double)timer->at;
 }
 
 void neap_bind_timer_stop(struct neap_bind_layer *l, int number)
 {
-  neap_timer_stop(&l->timers[number]);
+  NEAP_ASSERT((uint32_t)number < l->timer_count);
+  neap_timer_stop(&l->timers[number]->timer);
 }
 
 /* Records that the layer has Lua state for `peer`, so that its peer_gone handler is called. */

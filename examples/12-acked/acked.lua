@@ -7,7 +7,7 @@ local function retransmit(self)
     for seq = p.acked + 1, p.sent do
       if p.unacked[seq] then self:pass_down(self:clone(p.unacked[seq])) end
     end
-    if p.acked < p.sent then self:after(self.interval, retransmit) end
+    if p.acked < p.sent then self.resend:start(self.interval) end
   end
 end
 
@@ -17,6 +17,7 @@ return neap.layer "acked" {
   headers = { id = 2212, { "ack", "flag", "Set in acks." }, { "seq", "clong", "Message number." } },
   attrs = { neap.param { "interval", unit = "ns", default = "20ms", live = "now",
     doc = "Time between retransmissions." } },
+  open = function(self) self.resend = self:timer(retransmit) end,
   peer = function() return { sent = 0, acked = 0, unacked = {}, seen = {} } end,
   each_down = function(self, m, p)
     if not p then return self:pass_down(m) end -- A multicast has no destination peer.
@@ -24,7 +25,7 @@ return neap.layer "acked" {
     self:put(m, { seq = p.sent })
     p.unacked[p.sent] = self:hold(self:clone(m))
     self:pass_down(m)
-    self:no_later_than(self.interval, retransmit)
+    self.resend:no_later_than(self.interval)
   end,
   each_up = function(self, m, p)
     local header = self:get(m)

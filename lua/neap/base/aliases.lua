@@ -189,7 +189,6 @@ aliases.layer_methods = {
   keep_member = "hold_member",
   note = "mark",
   room = "send_space",
-  sooner = "no_later_than",
   tally = "byte_counter",
   trouble = "warn",
   will_be = "pending_value",

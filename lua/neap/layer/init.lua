@@ -17,6 +17,7 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
+local Timers = require "neap.layer.timer"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local build_class = require "neap.layer.class"
@@ -260,6 +261,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
     box.m, box.index = nil, 0
   end
   instance.held = {}
+  instance.timers:cancel_all()
   for _, tracker in keys.each(instance.trackers) do -- any order: trackers are independent
     tracker:close()
   end
@@ -269,7 +271,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
 end
 
 callbacks[C.NEAP_CALLBACK_TIMER] = function(instance)
-  instance.timers[instance.c.number](instance.object)
+  instance.timers:fire(instance.c.number)
   finish_call(instance)
 end
 
@@ -393,10 +395,7 @@ local function adopt(instance, class, replacements)
   instance.previous_class = instance.class
   instance.class = setmetatable({ class = c_class }, { __index = class })
   set_batch_handlers(instance, class.definition)
-  for number = 0, layer_api.MAX_TIMERS - 1 do
-    local f = instance.timers[number]
-    instance.timers[number] = f and replacements[f] or f
-  end
+  instance.timers:reload(replacements)
 end
 
 -- Returns the function that C calls to create an instance of `class` when a stack opens.
@@ -411,10 +410,11 @@ local function new_factory(class)
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
       held = {}, has_new_held = false, direction = 1, arrivals = 0,
       restricted = false, in_batch = false,
-      states = {}, names = {}, peers = {}, max_slot = -1, timers = {}, trackers = {},
+      states = {}, names = {}, peers = {}, max_slot = -1, trackers = {},
     }
     instances_created = instances_created + 1
     instance.number = instances_created
+    instance.timers = Timers.new(instance)
     object[INSTANCE] = instance
     instance.batch = setmetatable({ [INSTANCE] = instance }, Batch)
     running.add(instance)

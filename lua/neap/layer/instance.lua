@@ -50,10 +50,9 @@ local view_of = require "neap.runtime.view"
 ---@field has_new_held boolean true if the current callback has held one of `boxes`
 ---@field states table<integer,table> per-member state by peer slot; `names` and `peers` match it
 ---@field max_slot integer highest slot ever used in `states`, or -1
----@field timers table<integer,function> the callback of each C timer, indexed from 0
+---@field timers LayerTimers
 ---@field trackers table<string,table> open receipt trackers and byte counters, by C address
 
-local MAX_TIMERS = C.NEAP_BIND_TIMERS
 local PREALLOCATED_BOXES = 128 -- Initial pool of Lua message wrappers; enough for a typical batch.
 -- A layer can track which of a sender's seqnos the application has processed (self:receipts). This
 -- limits how far a tracked seqno may be ahead of the highest one processed in order. Exceeding the
@@ -535,82 +534,26 @@ end
 
 -- ---- Timers and environment ----
 
--- Returns the index of the C timer for callback `f`, assigning an idle timer if it has none.
-local function timer_index(instance, f)
-  for number = 0, MAX_TIMERS - 1 do
-    if instance.timers[number] == f then return number end
-  end
-  for number = 0, MAX_TIMERS - 1 do
-    if not instance.c.timers[number].armed then
-      instance.timers[number] = f
-      return number
-    end
-  end
-  errors.raise("%s: cannot start a timer: all %d are running", instance.class.name, MAX_TIMERS)
-end
-
---- Starts a one-shot timer that calls `f(self)`. The function identifies the timer, so passing it
---- again reschedules that timer. A layer can run 8 timers at once; one more raises an error.
+--- Starts a new timer that calls `f(self)` once, unless it is cancelled or the layer is closed or
+--- removed. Raises an error if the layer already has 100,000 running timers.
 ---@api self:after
 ---@param delay string|neap.Duration For example "50ms".
 ---@param f function
 ---@param options? table `{ background = true }` for periodic work such as heartbeats, which
 ---  sim:settle does not wait for.
+---@return neap.LayerTimer timer Needed only to cancel or restart the timer.
 function Layer:after(delay, f, options)
-  local instance = instance_of(self)
-  if type(f) ~= "function" then
-    errors.raise("after: the callback must be a function, got %s", type(f))
-  end
-  C.neap_bind_timer_start(instance.c, timer_index(instance, f), quantity.ns(delay),
-    options ~= nil and options.background == true)
+  return instance_of(self).timers:create("after", f, options):start(delay)
 end
 
---- Starts a timer like self:after, but never postpones one that is already running.
----@api self:no_later_than
----@param delay string|neap.Duration
+--- Creates a timer like self:after, but does not start it.
+---
+---     open = function(self) self.resend_timer = self:timer(resend) end
+---@api self:timer
 ---@param f function
 ---@param options? table As for self:after.
-function Layer:no_later_than(delay, f, options)
-  local instance, due = instance_of(self), self:due(f)
-  if due and due <= self:now() + quantity.ns(delay) then return end
-  Layer.after(instance.object, delay, f, options)
-end
-
---- Returns the time at which a timer will fire.
----@api self:due
----@param f function The timer's callback.
----@return number|nil time Nanoseconds, comparable with self:now(); nil if it is not running.
-function Layer:due(f)
-  local instance = instance_of(self)
-  for number = 0, MAX_TIMERS - 1 do
-    local timer = instance.c.timers[number]
-    if timer.armed and instance.timers[number] == f then return tonumber(timer.at) end
-  end
-end
-
---- Tests whether a timer is running.
----@api self:waiting
----@param f? function The timer's callback. Default: any of the layer's timers.
----@return boolean running
-function Layer:waiting(f)
-  local instance = instance_of(self)
-  for number = 0, MAX_TIMERS - 1 do
-    if instance.c.timers[number].armed and (f == nil or instance.timers[number] == f) then
-      return true
-    end
-  end
-  return false
-end
-
---- Stops a timer, if it is running.
----@api self:cancel
----@param f? function The timer's callback. Default: all of the layer's timers.
-function Layer:cancel(f)
-  local instance = instance_of(self)
-  for number = 0, MAX_TIMERS - 1 do
-    if f == nil or instance.timers[number] == f then C.neap_bind_timer_stop(instance.c, number) end
-  end
-end
+---@return neap.LayerTimer timer
+function Layer:timer(f, options) return instance_of(self).timers:create("timer", f, options) end
 
 --- Returns the monotonic time, which is virtual in a simulation. It does not advance during a
 --- callback.
@@ -1089,7 +1032,7 @@ for _, methods in ipairs { Layer, Receipts, ByteCounter } do
 end
 
 return {
-  Layer = Layer, INSTANCE = INSTANCE, IN_BATCH = IN_BATCH, MAX_TIMERS = MAX_TIMERS,
+  Layer = Layer, INSTANCE = INSTANCE, IN_BATCH = IN_BATCH,
   preallocate_boxes = preallocate_boxes, next_message = next_message,
   create_state = create_state, find_peer = find_peer, unbox = unbox,
 }

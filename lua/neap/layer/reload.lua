@@ -2,7 +2,7 @@
 --
 -- The layer's file is executed again, which registers a new class, and every instance switches to
 -- the callbacks of that class. Attribute values, the fields of `self`, per-member state, held
--- messages and timers are preserved; `open` is not called again. A running timer calls the new
+-- messages and timers are preserved; `open` is not called again. A timer calls the new
 -- function of the same name, or the old function if there is none.
 --
 -- C keeps using the original attribute, header and operation tables, so a reload that changes

@@ -66,7 +66,7 @@ local function on_gap_timer(self)
       deliver_in_order(self, p)
     end
   end
-  if self.buffered > 0 then self:after(self.gap_timeout, on_gap_timer) end
+  if self.buffered > 0 then self.gap_timer:start(self.gap_timeout) end
 end
 
 return neap.layer "fifo_lua" {
@@ -107,7 +107,7 @@ return neap.layer "fifo_lua" {
         .. "skipped." },
   },
 
-  open = function(self) self.send_seqno = 0 end,
+  open = function(self) self.send_seqno, self.gap_timer = 0, self:timer(on_gap_timer) end,
 
   -- Adds a seqno to each outgoing multicast. Unicasts, which have a destination, pass unchanged.
   down = function(self, batch)
@@ -137,8 +137,8 @@ return neap.layer "fifo_lua" {
         deliver_in_order(self, p)
       end
     end
-    if self.buffered > 0 and not self:waiting(on_gap_timer) then
-      self:after(self.gap_timeout, on_gap_timer)
+    if self.buffered > 0 and not self.gap_timer:due() then
+      self.gap_timer:start(self.gap_timeout)
     end
   end,
 
@@ -147,7 +147,7 @@ return neap.layer "fifo_lua" {
     for p in self:peers() do
       assert(not p.slots[p.next_seqno], "the next expected message was buffered but not delivered")
     end
-    assert(self.buffered == 0 or self:waiting(on_gap_timer),
+    assert(self.buffered == 0 or self.gap_timer:due(),
       "messages are buffered but the gap timer is not running")
   end,
 }

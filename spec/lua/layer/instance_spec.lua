@@ -393,27 +393,6 @@ describe("a Lua layer", function()
     assert.same({ last }, gone)
   end)
 
-  it("advances but never postpones a timer with no_later_than", function()
-    local at, due
-    local function ring(self) at = self:now() end
-    local timer = layer {
-      open = function(self)
-        self:after("10ms", ring)
-        self:no_later_than("20ms", ring)
-        due = { self:due(ring) }
-        self:no_later_than("5ms", ring)
-        due[2] = self:due(ring)
-        due[3] = self:due(function() end) == nil
-      end,
-    }
-    local stack = neap.stack(function(s) return s.stack "t" { "S.", timer {}, s.udp {} } end)
-    local sim = neap.sim { seed = 1 }
-    sim:join("g", { stack = stack, name = "ann" })
-    sim:run "1s"
-    assert.same({ 10e6, 5e6, true }, due)
-    assert.equal(5e6, at)
-  end)
-
   it("validates parameters that are set together with pending_value", function()
     local pair = layer {
       attrs = { param { "low", default = 1, max = 100, live = "now", doc = "Not above high." },

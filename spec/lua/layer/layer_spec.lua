@@ -118,13 +118,13 @@ describe("a layer with a batch handler", function()
         param { "delay", unit = "ns", default = "10ms", live = "now", doc = "Delivery delay." },
         gauge { "held", unit = "messages", doc = "Messages being delayed." },
       },
-      open = function(self) self.waiting_list = {} end,
+      open = function(self) self.waiting_list, self.release = {}, self:timer(pass) end,
       up = function(self, batch)
         for m in batch:each() do
           table.insert(self.waiting_list, self:hold(m))
           self.held = self.held + 1
         end
-        if not self:waiting() then self:after(self.delay, pass) end
+        self.release:no_later_than(self.delay)
       end,
       check = function(self) assert(#self.waiting_list == self.held) end,
     }

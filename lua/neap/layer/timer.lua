@@ -1,0 +1,146 @@
+-- The timers of a Lua layer.
+--
+-- A running timer occupies one of the layer's numbered C timers (csrc/bind/layer.c), so the world
+-- orders, traces and suspends it like any other. A stopped timer is only a Lua table, which the
+-- garbage collector frees.
+--
+-- Invariant: timer.number is n exactly if set.running[n] is that timer and C timer n is armed.
+
+local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
+local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
+
+-- Far more than a protocol needs, but reached within seconds by a layer that leaks timers.
+local MAX_RUNNING = 100000
+local OPTIONS = { background = "boolean" }
+
+--- A timer of a Lua layer; see self:after and self:timer. It fires once for each start. Timers that
+--- are due at the same time fire in the order in which they were started.
+---@class neap.LayerTimer
+local Timer = {}
+Timer.__index = Timer
+
+--- The timers of one layer instance.
+---@class LayerTimers
+---@field instance LayerInstance
+---@field running table<integer,neap.LayerTimer> by the number of their C timer
+---@field idle integer[] the numbers below `allocated` that are not in use
+---@field allocated integer how many C timers exist
+---@field reloaded table<function,function> the current version of functions of reloaded code
+local Timers = {}
+Timers.__index = Timers
+
+local function check_timer(timer)
+  if getmetatable(timer) == Timer then return timer end
+  errors.raise "timer methods must be called with a colon, for example timer:cancel()"
+end
+
+local function release(timer)
+  local set = timer.set
+  set.running[timer.number], set.idle[#set.idle + 1] = nil, timer.number
+  timer.number, timer.at = false, false
+end
+
+local function start(timer, ns)
+  local set = timer.set
+  local c = set.instance.c -- Raises an error if the layer is closed.
+  if not timer.number then
+    if not set.idle[1] then
+      if set.allocated == MAX_RUNNING then
+        errors.raise("%s: cannot start a timer: %d are running, which is the limit",
+          set.instance.class.name, MAX_RUNNING)
+      end
+      set.idle[1], set.allocated = set.allocated, set.allocated + 1
+    end
+    timer.number = table.remove(set.idle)
+    set.running[timer.number] = timer
+  end
+  timer.at = C.neap_bind_timer_start(c, timer.number, ns, timer.background)
+  return timer
+end
+
+--- Starts the timer, or moves it if it is running. Raises an error if the layer already has
+--- 100,000 running timers.
+---@api timer:start
+---@param delay string|neap.Duration For example "50ms".
+---@return neap.LayerTimer timer The same timer.
+function Timer:start(delay) return start(check_timer(self), quantity.ns(delay)) end
+
+--- Starts the timer like timer:start, but never postpones it.
+---@api timer:no_later_than
+---@param delay string|neap.Duration
+---@return neap.LayerTimer timer The same timer.
+function Timer:no_later_than(delay)
+  local ns = quantity.ns(delay)
+  if check_timer(self).at and self.at <= self.set.instance.object:now() + ns then return self end
+  return start(self, ns)
+end
+
+--- Stops the timer if it is running. It can be started again.
+---@api timer:cancel
+function Timer:cancel()
+  if not check_timer(self).number then return end
+  C.neap_bind_timer_stop(self.set.instance.c, self.number)
+  release(self)
+end
+
+--- Returns the time at which the timer will fire.
+---@api timer:due
+---@return number|nil time Nanoseconds, comparable with self:now(); nil if it is not running.
+function Timer:due() return check_timer(self).at or nil end
+
+function Timer:__tostring()
+  return self.at and ("timer, due at %s"):format(quantity.time(self.at)) or "timer, stopped"
+end
+
+--- Creates the set of timers for a layer instance.
+---@param instance LayerInstance
+---@return LayerTimers
+function Timers.new(instance)
+  return setmetatable({ instance = instance, running = {}, idle = {}, allocated = 0,
+    reloaded = {} }, Timers)
+end
+
+--- Returns a new, stopped timer. Raises a usage error for an invalid argument.
+---@param operation string the method that the layer called
+---@param f function
+---@param options? table
+---@return neap.LayerTimer
+function Timers:create(operation, f, options)
+  argument.typed(operation, "the callback", f, "function")
+  local background = options ~= nil and Options.check(operation, options, OPTIONS).background
+  return setmetatable({ set = self, f = f, background = background == true, number = false,
+    at = false }, Timer)
+end
+
+--- Runs the callback of a C timer that has expired.
+---@param number integer
+function Timers:fire(number)
+  local timer = self.running[number]
+  release(timer)
+  local f = self.reloaded[timer.f] or timer.f
+  f(self.instance.object)
+end
+
+--- Makes existing timers, running or not, call the new versions of their functions.
+---@param replacements table<function,function> maps old functions to new ones
+function Timers:reload(replacements)
+  local reloaded = keys.copy(replacements)
+  for first, last in keys.each(self.reloaded) do -- any order: builds a map
+    reloaded[first] = replacements[last] or last
+  end
+  self.reloaded = reloaded
+end
+
+--- Cancels all timers.
+function Timers:cancel_all()
+  -- Newest first, which is the cheapest order for timers that expired while the stack was paused.
+  for number = self.allocated - 1, 0, -1 do
+    if self.running[number] then self.running[number]:cancel() end
+  end
+end
+
+return Timers
