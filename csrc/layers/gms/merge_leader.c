@@ -71,9 +71,19 @@ void gms_send_merge_reqs(struct gms *g, bool repeat)
   }
 }
 
+/* True if the reports were evaluated in an earlier view. The merge layer can ask again while the
+ * view that completes a merge is on its way to that layer. */
+static bool is_outdated(const struct gms *g, const struct neap_member_list *reports)
+{
+  for (uint32_t i = 0; i < reports->count; i++)
+    if (reports->entries[i].peer->self)
+      return !neap_view_same_id(reports->entries[i].view, gms_view(g));
+  return false;
+}
+
 void gms_lead_merge(struct gms *g, const struct neap_member_list *reports)
 {
-  if (g->state != GMS_MEMBER || g->merge.role) return;
+  if (g->state != GMS_MEMBER || g->merge.role || is_outdated(g, reports)) return;
   struct gms_merge_id id = {gms_self(g)->addr, ++g->merge.last_number};
   gms_begin_merge(g, GMS_MERGE_LEADER, id, gms_self(g));
   for (uint32_t i = 0; i < reports->count; i++)

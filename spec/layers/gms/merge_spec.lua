@@ -1,6 +1,7 @@
 -- The merge exchange: parts and their order, overlapping views, and faults during a merge.
 
 local merging = require "support.merging"
+local neap = require "neap"
 local seeds = require "support.seeds"
 local why = require "neap.why"
 
@@ -48,6 +49,27 @@ describe("gms merge", function()
     merging.heal(group)
     assert.equal(16, #group.channels.m1:view().parts)
     merging.finish(group)
+  end)
+
+  it("does not start again if a check ends in the turn that completes the merge", function()
+    for _, direct in ipairs { true, false } do
+      local sim, channels = neap.sim { seed = 1, latency = "1ms", direct = direct }, {}
+      for index, name in ipairs { "ann", "bob" } do
+        channels[index] = sim:join("g", { stack = "lan", name = name })
+        sim:run "2s"
+      end
+      sim:partition({ "ann" }, { "bob" })
+      sim:run "2min"
+      -- With the round trip, the response takes merge.min_interval, the time between checks.
+      sim:delay { layer = "gms", type = "merge_rsp", by = "998ms" }
+      sim:heal()
+      sim:run "30s"
+      assert.equal(2, channels[1].stack.merge.merges_requested
+        + channels[2].stack.merge.merges_requested)
+      assert.equal(1, channels[1].stack.gms.merge_attempts)
+      assert.equal(2, #channels[1]:view().members)
+      sim:close()
+    end
   end)
 
   it("repeats lost messages", function()
