@@ -153,8 +153,9 @@ static const struct neap_attr nakack_attrs[] = {
            "at all members."},
   {NEAP_PARAM, "become_server_queue_size", AT(config.become_server_queue_size), "messages", 50, 0,
     1024, .live = NEAP_NOW,
-    .doc = "Maximum number of incoming messages queued before the first view is installed. "
-           "Further messages are dropped and retransmitted later. 0 disables the queue."},
+    .doc = "Maximum number of incoming multicasts queued until a view with their sender is "
+           "installed: the first view, or one that follows within 10 ms. Further messages are "
+           "dropped and retransmitted later. 0 disables the queue."},
 
   {NEAP_GAUGE, "current_seqno", AT(stats.current_seqno), "seqno",
     .doc = "Highest seqno assigned to a multicast of this member."},
@@ -188,7 +189,7 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_GAUGE, "repair_time", AT(stats.repair_time), "ns",
     .doc = "Smoothed time from detecting a missing message to receiving it."},
   {NEAP_GAUGE, "buffered_early", AT(stats.buffered_early), "messages",
-    .doc = "Number of messages queued until the first view is installed."},
+    .doc = "Number of messages queued until a view with their sender is installed."},
   {NEAP_GAUGE, "holds", AT(stats.holds), "digests",
     .doc = "Number of joins and state transfers in progress that currently limit purging. Each "
            "one retains the multicasts that the joiner or state requester may still need."},
@@ -613,6 +614,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops);
   neap_timer_init(layer, &n->announce.timer, nakack_on_announce_timer);
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
+  neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
   neap_timer_init(layer, &n->mode_change.timer, on_mode_timeout);
   neap_timer_init_background(layer, &n->receiver.backpressure_timer, nakack_on_backpressure_timer);
   nakack_update_limits(n);
@@ -748,6 +750,7 @@ static void nakack_close(struct neap_layer *layer)
   neap_timer_stop(&n->receiver.stability_timer);
   neap_timer_stop(&n->mode_change.timer);
   neap_timer_stop(&n->receiver.backpressure_timer);
+  neap_timer_stop(&n->receiver.early_timer);
   neap_pacer_clear(&n->pacer);
   neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->receiver.early);
@@ -848,7 +851,7 @@ static void nakack_check(const struct neap_layer *layer)
   neap_pacer_check(&n->pacer);
   NEAP_ASSERT(waiting == n->stats.buffered && copies == n->stats.third_party_copies);
   NEAP_ASSERT(n->stats.buffered_early == n->receiver.early.count &&
-              (!layer->view || !n->receiver.early.count));
+              (!layer->view || !n->receiver.early.count || n->receiver.early_timer.armed));
 }
 
 const struct neap_class neap_nakack = {

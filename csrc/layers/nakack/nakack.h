@@ -338,7 +338,10 @@ struct nakack_receiver {
   /* Caches whether this stack takes part in stability rounds, as a NAKACK_VOTES_* value. */
   uint8_t votes;
   uint64_t votes_checked_at;
-  struct neap_batch early; /* Messages received before the first view; owned. */
+  /* Multicasts that wait for a view with their sender; owned. Once this member has a view, the
+   * timer runs whenever there are any, and drops them. */
+  struct neap_batch early;
+  struct neap_timer early_timer;
   /* Runs after multicasts were dropped because the application's queue was full. It checks the
    * queue periodically, and requests the dropped messages once there is space. */
   struct neap_timer backpressure_timer;
@@ -540,9 +543,12 @@ void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_h
  * ownership of the messages. */
 void nakack_receive(struct nakack *n, struct neap_batch *batch);
 
-/* Empties the queue of multicasts that arrived before the first view. Each is delivered, buffered
- * or dropped as if it had just arrived. Called when the first view is installed. */
+/* Handles the multicasts that have waited for a view as if they had just arrived. Called when a
+ * view is installed. */
 void nakack_receive_early(struct nakack *n);
+
+/* Drops the multicasts from non-members that have waited for a view in vain. */
+void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Passes up the buffered messages that are next in order after a gap was skipped. */
 void nakack_deliver_after_skip(struct nakack *n, struct stream *s);

@@ -287,19 +287,34 @@ static void on_data(
 
 /* ---- Dispatch by message type ---- */
 
-/* Queues a message that arrives before the first view, or drops one from a non-member. */
+/* How long multicasts from non-members wait for a view that admits their sender. The view is sent
+ * at about the same time as the sender's first multicast, so this need only cover reordering. */
+#define NON_MEMBER_WAIT NEAP_MS(10)
+
+/* Queues a multicast whose sender is not in the view, because it may have overtaken the next view.
+ * A flush needs the first multicast of every new member, and would otherwise wait for a repair. */
 static void on_unknown_sender(struct nakack *n, struct neap_msg *m)
 {
-  if (n->layer.view) {
-    n->stats.dropped_non_member++;
+  if (n->receiver.early.count >= n->config.become_server_queue_size) {
+    if (n->layer.view)
+      n->stats.dropped_non_member++;
+    else
+      n->stats.dropped_early++;
     neap_msg_free(m);
-  } else if (n->receiver.early.count >= n->config.become_server_queue_size) {
-    n->stats.dropped_early++;
-    neap_msg_free(m);
-  } else {
-    neap_batch_push(&n->receiver.early, m);
-    n->stats.buffered_early = n->receiver.early.count;
+    return;
   }
+  neap_batch_push(&n->receiver.early, m);
+  n->stats.buffered_early = n->receiver.early.count;
+  if (n->layer.view) neap_timer_reduce(&n->layer, &n->receiver.early_timer, NON_MEMBER_WAIT);
+}
+
+void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct nakack *n = (struct nakack *)layer;
+  (void)timer;
+  n->stats.dropped_non_member += n->receiver.early.count;
+  n->stats.buffered_early = 0;
+  neap_batch_free(&n->receiver.early);
 }
 
 /* Validates and frees `m`, a sender's notice that it has already purged the requested messages. If

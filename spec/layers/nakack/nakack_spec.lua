@@ -141,6 +141,20 @@ describe("nakack", function()
     assert.equal(3, nakack(g, "bob").dropped_non_member)
   end)
 
+  it("keeps a multicast that overtakes the view that admits its sender", function()
+    local g = new()
+    g.sim:delay { to = "bob", layer = "gms", type = "view", by = "5ms" }
+    g.sim:drop { layer = "nakack", type = "xmit_rsp", from = "dee" }
+    g:join "dee"
+    assert(g.sim:run_until(function() return g.dee:view() end, "10s"))
+    send(g, "dee", 1, 1)
+    assert(g.sim:run_until(function() return nakack(g, "bob").buffered_early > 0 end, "1s"))
+    assert.equal(3, #g.bob:view().members)
+    g.sim:run "1s"
+    assert.equal("1", g:received "bob")
+    assert.equal(0, nakack(g, "bob").dropped_non_member)
+  end)
+
   it("delivers each stream without gaps to a member that joins under load", function()
     for _, mode in ipairs(MODES) do
       group.each_seed(20, function(seed)
