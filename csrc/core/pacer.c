@@ -354,17 +354,24 @@ static void send_repair(struct neap_pacer *p)
   neap_pass_down_msg(p->layer, m);
 }
 
-/* Transmits the first waiting message, and further ones until their size reaches `size`. */
+static uint64_t receive_window(const struct neap_pacer *p)
+{
+  return p->paths ? UINT64_MAX : p->ops->receive_window(p);
+}
+
+/* Transmits the first waiting message, and further ones until their size reaches `size` or the
+ * receive window is full. */
 static void send_queued(struct neap_pacer *p, uint64_t size)
 {
   struct neap_batch batch = {0};
   struct neap_msg *last = p->queue.first;
   uint32_t count = 0, bytes = 0;
+  uint64_t max_count = receive_window(p);
   for (;; last = last->next) {
     count++;
     bytes += last->len;
     p->queued_charge -= last->charge;
-    if (!last->next || neap_pacer_size(bytes, count) >= size) break;
+    if (!last->next || count == max_count || neap_pacer_size(bytes, count) >= size) break;
   }
   neap_batch_move_first(&p->queue, last, count, bytes, &batch);
   count_common(p, batch_size(&batch));
@@ -383,8 +390,8 @@ void neap_pacer_run(struct neap_pacer *p)
     uint64_t size = budget(p);
     if (size && p->repairs.first)
       send_repair(p);
-    else if (p->queue.first && (size || is_control(p->queue.first)))
-      send_queued(p, neap_min(size, excess(p->probed + p->probe_step, p->sent)));
+    else if (p->queue.first && (size || is_control(p->queue.first)) && receive_window(p))
+      send_queued(p, p->paths ? neap_min(size, excess(p->probed + p->probe_step, p->sent)) : size);
     else
       break;
   }
@@ -392,7 +399,7 @@ void neap_pacer_run(struct neap_pacer *p)
     p->repairs_due = UINT64_MAX;
   else if (p->repairs_due == UINT64_MAX)
     p->repairs_due = neap_now(p->layer) + p->rtt;
-  if (neap_pacer_has_backlog(p) && p->sent < p->edge)
+  if (p->paths && neap_pacer_has_backlog(p) && p->sent < p->edge)
     neap_timer_start(p->layer, &p->pacing_timer,
       neap_max(excess(p->busy_until, neap_now(p->layer) + burst_time(p) / 2), BURST_TIME / 2));
   else
@@ -410,23 +417,31 @@ static void on_pacing_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_pacer_run(NEAP_CONTAINER_OF(timer, struct neap_pacer, pacing_timer));
 }
 
+static void enqueue(struct neap_pacer *p, struct neap_batch *batch)
+{
+  for (const struct neap_msg *m = batch->first; m; m = m->next) p->queued_charge += m->charge;
+  neap_batch_append(&p->queue, batch);
+  neap_pacer_run(p);
+}
+
 void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch)
 {
   uint64_t size = batch_size(batch);
   if (!p->paths) {
-    p->ops->transmit(p, batch);
+    if (!p->queue.first && receive_window(p) == UINT64_MAX)
+      p->ops->transmit(p, batch);
+    else
+      enqueue(p, batch);
     return;
   }
   if (neap_now(p->layer) - p->quiet_since > QUIET_TIME + p->timeout) expire_quiet_data(p);
   if (!neap_pacer_has_backlog(p) && size <= p->probe_step && size <= budget(p)) {
     count_common(p, size);
     p->ops->transmit(p, batch);
-    if (!is_probe_due(p)) return;
+    if (is_probe_due(p)) neap_pacer_run(p);
   } else {
-    for (const struct neap_msg *m = batch->first; m; m = m->next) p->queued_charge += m->charge;
-    neap_batch_append(&p->queue, batch);
+    enqueue(p, batch);
   }
-  neap_pacer_run(p);
 }
 
 bool neap_pacer_accepts_repair(const struct neap_pacer *p)
@@ -515,7 +530,8 @@ void neap_pacer_describe(
 
 void neap_pacer_check(const struct neap_pacer *p)
 {
-  NEAP_ASSERT(!neap_pacer_has_backlog(p) || p->probe_timer.armed || p->pacing_timer.armed);
+  NEAP_ASSERT(
+    !p->paths || !neap_pacer_has_backlog(p) || p->probe_timer.armed || p->pacing_timer.armed);
   NEAP_ASSERT(p->queue.first || !p->queued_charge);
   NEAP_ASSERT(p->cleared <= p->sent && p->probed <= p->sent && p->common <= p->sent);
 }

@@ -25,7 +25,11 @@
  * stays silent while others report, so a dead member cannot hold up a view or a retransmission.
  * Such a receiver still blocks the application once max_window bytes are unreported.
  *
- * Invariant: the probe timer or the pacing timer is running whenever a message waits. */
+ * JGroups members do not answer probes, so a pacer that sends to them has no paths. It then holds
+ * back only the messages that would not fit their receive windows.
+ *
+ * Invariant: with paths, the probe timer or the pacing timer is running whenever a message
+ * waits. */
 
 #ifndef NEAP_CORE_PACER_H
 #define NEAP_CORE_PACER_H
@@ -76,6 +80,9 @@ struct neap_pacer_ops {
   struct neap_msg *(*new_probe)(struct neap_pacer *pacer);
   /* Sets the layer's limit at the send gate, with neap_pacer_set_gate(). */
   void (*update_gate)(struct neap_pacer *pacer);
+  /* Returns how many of the waiting messages the receivers have room for, or UINT64_MAX if they
+   * have no limit. Used only without paths. The layer calls neap_pacer_run() when it grows. */
+  uint64_t (*receive_window)(const struct neap_pacer *pacer);
 };
 
 struct neap_pacer {
@@ -83,7 +90,7 @@ struct neap_pacer {
   const struct neap_pacer_ops *ops;
   enum neap_congestion_mode mode;
   uint64_t max_window;
-  struct neap_path *paths; /* Borrowed. Without paths, nothing is held back. */
+  struct neap_path *paths; /* Borrowed. */
   uint32_t path_count;
 
   struct neap_batch queue, repairs; /* Waiting new messages and retransmissions; owned. */

@@ -293,6 +293,7 @@ NEAP_HEADER(neap_nak_ext_hdr, NEAP_NAK_EXT_HDR)
 enum { NEAP_NAK_MODE = 1, NEAP_NAK_PURGED = 2, NEAP_NAK_WINDOW = 3 };
 
 /* Reliable unicast. The variants are UNICAST3 and UNICAST4. */
+enum neap_uni_variant { NEAP_UNI_VARIANT_3, NEAP_UNI_VARIANT_4 };
 #define NEAP_UNI_HDR(FIELD, WHEN)                                                                  \
   FIELD(i8, type, "0 data, 1 ack, 2 send-first-seqno, 3 request, 4 close")                         \
   WHEN(clong, seqno, type, NEAP_IN(0) | NEAP_IN(1), "seqno of the data, or cumulative ack")        \

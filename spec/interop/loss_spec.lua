@@ -1,6 +1,7 @@
 -- Packet loss and outages between JGroups and Neap members.
 
 local interop = require "interop.harness"
+local jgroups = require "support.jgroups"
 
 interop.each("loss", function(setting)
   local cluster
@@ -63,3 +64,18 @@ interop.each("loss", function(setting)
     cluster:assert_no_strays()
   end)
 end)
+
+-- A JGroups 5.4 receiver that has a gap blocks for good on a seqno beyond its capacity.
+interop.each("capacity", { configs = { "udp-new" }, roles = { "joiner" },
+  versions = jgroups.VERSIONS },
+  function(setting)
+    it("a message with more fragments than the receive window survives loss #short", function()
+      interop.with(setting, function(cluster)
+        cluster:form { "j1", "n1" }
+        cluster.net:lose(0.001)
+        for _, to in ipairs { cluster.j1, false } do
+          cluster:await_delivery(cluster.n1:send { size = 12000000, to = to }, { seconds = 60 })
+        end
+      end)
+    end)
+  end)

@@ -128,7 +128,7 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "window_messages", AT(config.window_messages), "messages", 16384, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
-           "Each fragment counts as one message."},
+           "In ack mode, also the number of fragments that JGroups members have room for."},
   {NEAP_PARAM, "max_xmit_req_size", AT(config.max_xmit_req_size), "seqnos", 1024, 64,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW,
     .doc = "Maximum seqno range covered by one NAK. A larger gap takes several NAKs."},

@@ -39,8 +39,8 @@ enum {
  * A waiting message has a seqno and was delivered locally, but is neither announced nor
  * retransmitted. A probe is the body of an announcement, and a report is the body of an ack.
  *
- * JGroups members do not answer probes. With one in the view, the pacer has no paths, and only
- * the send window and flow control limit the data in flight. */
+ * JGroups members do not answer probes. With one in the view, the pacer has no paths, and only the
+ * send window, flow control and the capacity of NAKACK4 limit the data in flight. */
 
 /* Returns the total bytes of the multicasts sent so far, whether purged or still retained. */
 static uint64_t total_bytes_sent(const struct nakack *n)
@@ -289,7 +289,7 @@ void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer
   }
   if (!should_announce(n)) return;
   /* While messages wait, the pacer's probes serve as announcements. */
-  if (!n->pacer.queue.first) nakack_announce(n);
+  if (!n->pacer.queue.first || !n->pacer.paths) nakack_announce(n);
   n->announce.count++;
   uint64_t rtt = neap_min(n->pacer.rtt, n->config.xmit_interval);
   if (should_announce(n)) neap_timer_start(layer, timer, neap_max(next_announce_delay(n), rtt));
@@ -467,7 +467,23 @@ static struct neap_msg *new_probe(struct neap_pacer *pacer)
   return new_announcement((struct nakack *)pacer->layer, false);
 }
 
-const struct neap_pacer_ops nakack_pacer_ops = {transmit, new_probe, update_gate};
+/* NAKACK4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a multicast
+ * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
+static uint64_t receive_window(const struct neap_pacer *pacer)
+{
+  const struct nakack *n = (const struct nakack *)pacer->layer;
+  const struct neap_view *view = n->layer.view;
+  uint64_t limit = UINT64_MAX;
+  if (n->all_neap || n->sender.mode != NAKACK_ACK) return UINT64_MAX;
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    if (!neap_peer_is_jgroups(view->members[i])) continue;
+    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
+    limit = neap_min(limit, s->remote.highest_acked + n->config.window_messages);
+  }
+  return limit - neap_min(limit, highest_transmitted(n));
+}
+
+const struct neap_pacer_ops nakack_pacer_ops = {transmit, new_probe, update_gate, receive_window};
 
 /* Removes the unreliable multicasts from `batch` and passes them down. They are not paced. */
 static void send_unreliable(struct nakack *n, struct neap_batch *batch)
@@ -558,6 +574,11 @@ void nakack_sender_on_view(struct nakack *n)
   nakack_purge(n);
 }
 
+static bool awaits_receive_window(const struct nakack *n)
+{
+  return n->pacer.queue.first && !n->pacer.paths;
+}
+
 /* Called when a member's acked seqno has changed. Frees the multicasts that all members have acked,
  * and lets blocked sends continue. Also completes a fully acked switch between ack and nak mode,
  * and stops announcing the highest seqno once all members have acked it. */
@@ -565,6 +586,7 @@ static void on_acks_changed(struct nakack *n)
 {
   update_min_acked(n);
   nakack_purge(n);
+  if (awaits_receive_window(n)) neap_pacer_run(&n->pacer);
   if (n->mode_change.seqno) nakack_update_mode_change(n);
   nakack_update_announce_timer(n);
 }
@@ -579,7 +601,7 @@ static void raise_acked(struct nakack *n, struct stream *s, uint64_t seqno)
 
 /* Records that the member of stream `s` has acked our multicasts up to `seqno`. The lowest ack of
  * all members is recomputed only if this is the member's first ack, if it was the slowest member,
- * or if a change of retransmission mode is pending. */
+ * if a change of retransmission mode is pending, or if multicasts wait for acks. */
 static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   if (neap_seqno_after(seqno, n->own->win.high)) {
@@ -590,7 +612,7 @@ static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
   s->remote.has_acked = true;
   if (!first && !neap_seqno_after(seqno, s->remote.highest_acked)) return;
   raise_acked(n, s, seqno);
-  if (first || was_slowest || n->mode_change.seqno) on_acks_changed(n);
+  if (first || was_slowest || n->mode_change.seqno || awaits_receive_window(n)) on_acks_changed(n);
 }
 
 /* Records `seqno` as the highest of this member's multicasts that s->peer has received. */

@@ -208,7 +208,18 @@ static void update_gate(struct neap_pacer *pacer)
     (struct unicast *)pacer->layer, NEAP_CONTAINER_OF(pacer, struct peer, pacer));
 }
 
-const struct neap_pacer_ops neap_unicast_pacer_ops = {transmit, new_probe, update_gate};
+/* UNICAST4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a message
+ * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
+static uint64_t receive_window(const struct neap_pacer *pacer)
+{
+  const struct unicast *u = (const struct unicast *)pacer->layer;
+  const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
+  if (!neap_peer_is_jgroups(p->peer) || p->variant != NEAP_UNI_VARIANT_4) return UINT64_MAX;
+  return u->window_messages - neap_min(p->out.window.stored, u->window_messages);
+}
+
+const struct neap_pacer_ops neap_unicast_pacer_ops = {
+  transmit, new_probe, update_gate, receive_window};
 
 void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
@@ -269,6 +280,7 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
     neap_unicast_arm_tail_timer(u, p); /* The timeout may have become shorter. */
   else
     neap_timer_stop(&out->tail_timer);
+  if (p->pacer.queue.first && !p->pacer.paths) neap_pacer_run(&p->pacer);
   neap_unicast_update_gate(u, p);
   if (!out->mode_seqno || neap_seqno_after(out->mode_seqno, seqno)) return;
   out->mode_seqno = out->unacked_modes = 0;

@@ -83,7 +83,8 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, NEAP_UNI_MESSAGES_MAX,
     .live = NEAP_NOW,
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
-           "not affect messages in flight."},
+           "not affect messages in flight. With UNICAST4, also the number of fragments that a "
+           "JGroups member has room for."},
   {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
