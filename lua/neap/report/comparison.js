@@ -15,6 +15,7 @@ function valueText(value, unit) {
   if (value === Infinity) return unit === "ns" ? "never" : "\u221e";
   if (value < 0) return `\u2212${valueText(-value, unit)}`;
   if (unit === "ns") return durationText(value);
+  if (unit === "bytes" && value >= 1e6) return `${Number((value / 1e6).toPrecision(3))} MB`;
   if (unit === "bytes") return bytesText(Math.round(value));
   const text = value < 100 ? String(Number(value.toPrecision(3))) : countText(value);
   return unit ? `${text} ${unit}` : text;
@@ -32,10 +33,8 @@ function pointsOf(cell, measure) {
 
 // ---- Table --------------------------------------------------------------------------------------
 
-function measureCell(cell, measure, lowest) {
-  const median = medianOf(cell, measure), box = element("td");
-  const isLowest = median === lowest && !cell.problems;
-  box.append(element(isLowest ? "b" : "span", "", valueText(median, measure.unit)));
+function measureCell(cell, measure) {
+  const box = element("td", "", valueText(medianOf(cell, measure), measure.unit));
   const texts = pointsOf(cell, measure).map(({ value }) => valueText(value, measure.unit));
   const min = texts[0], max = texts.at(-1);
   if (min !== max) box.append(element("span", "range", `${min} to ${max}`));
@@ -45,8 +44,6 @@ function measureCell(cell, measure, lowest) {
 function showTable() {
   const shown = measures.filter((measure) => measure.heading);
   const hasProblems = cells.some((cell) => cell.problems);
-  const lowest = shown.map((measure) => Math.min(...cells.filter((cell) => !cell.problems)
-    .map((cell) => medianOf(cell, measure)).filter(Number.isFinite)));
   const table = element("table", "list"), headings = table.insertRow();
   headings.append(...axes.map((axis) => element("th", "setting", axis)));
   if (hasProblems) headings.append(element("th", "setting", "problems"));
@@ -56,7 +53,7 @@ function showTable() {
     row.classList.toggle("flagged", cell.problems !== "");
     row.append(...cell.labels.map((label) => element("td", "setting", label)));
     if (hasProblems) row.append(element("td", "setting problem", cell.problems));
-    row.append(...shown.map((measure, i) => measureCell(cell, measure, lowest[i])));
+    row.append(...shown.map((measure) => measureCell(cell, measure)));
   }
   byId("table").append(table);
 }
@@ -114,8 +111,8 @@ function plotRow(cell, measure, { ticks, percent }, colour) {
   if (cell.problems) label.append(element("div", "problem", cell.problems));
   const value = element("div", "value", valueText(median, measure.unit));
   if (points.length < all.length && median !== Infinity) {
-    const note = `${valueText(Infinity, measure.unit)} in ${all.length - points.length}`;
-    value.append(element("div", "problem", note));
+    const runs = plural(all.length - points.length, "run");
+    value.append(element("div", "problem", `${valueText(Infinity, measure.unit)} in ${runs}`));
   }
   const row = element("div", "row");
   row.append(label, track, value);
@@ -130,7 +127,7 @@ function plot(measure) {
     element("span", "muted", measure.doc + (axis.log ? " (logarithmic scale)" : "")));
   const ticks = element("div", "track"), top = element("div", "row axis");
   for (const tick of axis.ticks) {
-    const text = valueText(tick, measure.unit).replace(/\.0+ /, " ");
+    const text = valueText(tick, measure.unit).replace(/\.0+ /, " ").replace(/(\.\d)0 /, "$1 ");
     addToTrack(ticks, "tick", axis.percent(tick), text);
   }
   top.append(element("div", "label", axes.join(" \u00b7 ")), ticks, element("div"));
