@@ -77,6 +77,7 @@ describe("the measurements of a comparison", function()
     end
     table.insert(steps, at "500ms" { "send", "cho", ("x"):rep(150000) })
     local values = measure { net = { loss = 0.1 }, schedule = steps,
+      workload = { senders = 1, rate = 200, duration = "1s" }, -- Enough for congestion probes.
       measures = { stop = function(_, sim) sim:capture(false) end } }
     local seen, counts = {}, { packets = 0, bytes = 0, retransmissions = 0, control = 0 }
     for frame in pcap.frames(fs.read_file(path)) do
