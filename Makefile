@@ -318,13 +318,16 @@ $(BENCH_MEMBERS): $(BUILD)/bench/%: spec/bench/members/%.c $(wildcard spec/bench
 
 bench-programs: $(BUILD)/neap-bench $(BENCH_MEMBERS)
 
-# The build without trace hooks is the baseline for the cost of tracing while it is off.
+# Builds without their hooks are the baselines for tracing and the packet buffer while they are off.
 ## bench: run the benchmarks on an idle machine (ROWS="summary" selects some, QUICK=1 runs once)
 bench: built
 	@$(DEPS) valgrind network iperf3
 	+@$(SUBMAKE) bench-programs
 	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "tracing off" || \
 	  $(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench
+	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "packet buffer off" || \
+	  $(SUBMAKE) BUILD=$(BUILD)/unbuffered OPT="$(OPT) -DNEAP_UNBUFFERED" built \
+	    $(BUILD)/unbuffered/bench/one_process
 	@$(BUILD)/neap run spec/bench/main.lua $(ROWS)
 
 # ---- Other ----

@@ -8,6 +8,7 @@
 #include "schema/items.h"
 
 #include "debug/breakpoint.h"
+#include "debug/packet_buffer.h"
 #include "real/real.h"
 #include "schema/protocols.h"
 #include "sim/sim.h"

@@ -5,6 +5,8 @@
 
 #include "bind/bind.h"
 
+#include "debug/packet_buffer.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -140,7 +142,43 @@ static int inboxes(lua_State *L)
   return 1;
 }
 
+/* core.packet_buffer(world, channel_id, blocks) -> ok
+ * Replaces the channel's packet buffer with an empty one; 0 blocks switch it off. Returns false if
+ * there is not enough memory. */
+static int packet_buffer(lua_State *L)
+{
+  uint32_t blocks = (uint32_t)luaL_checknumber(L, 3);
+  struct neap_bind *bind = neap_bind_enter(L);
+  struct neap_channel *channel = neap_bind_check_channel(bind);
+  neap_bind_leave(bind);
+  lua_pushboolean(L, neap_packet_buffer_start(&channel->owner, blocks));
+  return 1;
+}
+
+/* core.packet_blocks(world, channel_id) -> blocks, overwritten | nothing
+ * Copies the blocks of the channel's packet buffer, newest first, and tells whether it once had
+ * older ones. Returns nothing if the buffer is off. */
+static int packet_blocks(lua_State *L)
+{
+  struct neap_bind *bind = neap_bind_enter(L);
+  const struct neap_packet_buffer *buffer = neap_bind_check_channel(bind)->owner.packet_buffer;
+  neap_bind_leave(bind);
+  if (!buffer) return 0;
+  lua_newtable(L);
+  uint64_t left = neap_packet_buffer_blocks(buffer);
+  for (int n = 1; left; left--, n++) {
+    struct neap_slice block = neap_packet_buffer_block(buffer, left - 1);
+    if (!block.at) break;
+    lua_pushlstring(L, (const char *)block.at, block.len);
+    lua_rawseti(L, -2, n);
+  }
+  lua_pushboolean(L, left > 0);
+  return 2;
+}
+
 const luaL_Reg neap_bind_inspect_functions[] = {
+  {"packet_buffer", packet_buffer},
+  {"packet_blocks", packet_blocks},
   {"inspect", inspect},
   {"gate", gate},
   {"inboxes", inboxes},

@@ -266,6 +266,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_stack_spec_free(&channel->spec);
   neap_stack_spec_free(&channel->layouts.original);
   neap_journal_free(&channel->journal);
+  free(channel->owner.packet_buffer);
   free(channel->spare);
   free(channel);
 }

@@ -242,6 +242,7 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
   struct neap_inbox *inbox = NULL;
   uint32_t count = 0;
   struct neap_msg *m;
+  if (NEAP_BUFFERED(channel->stack)) channel->world->observer->delivered(batch);
   while ((m = neap_batch_pop(batch))) {
     if (m->marks & NEAP_INTERNAL) { /* A protocol message that no layer consumed. */
       neap_msg_free(m);

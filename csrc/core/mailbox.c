@@ -266,7 +266,9 @@ void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m)
 
 void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m)
 {
-  if (NEAP_TRACED(layer->stack->world)) layer->stack->world->observer->dropped(layer, m);
+  struct neap_stack *stack = layer->stack;
+  if (NEAP_TRACED(stack->world) || (stack->owner && NEAP_BUFFERED(stack)))
+    stack->world->observer->dropped(layer, m);
   neap_msg_free(m);
 }
 

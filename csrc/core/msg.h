@@ -42,6 +42,10 @@ enum neap_flag {
   NEAP_SERIALIZED = 2048,   /* The body is a Java value; see wire/object.h. */
 };
 
+/* The messages of remote inspection (lua/neap/debug/remote.lua) have all of these flags, by which a
+ * packet buffer recognizes even their fragments. */
+enum { NEAP_INSPECTION_FLAGS = NEAP_NO_TOTAL_ORDER | NEAP_NO_RELAY };
+
 /* Local flags, which are not part of the flags field on the wire. */
 enum neap_mark {
   NEAP_NULL_BODY = 1,   /* The body is null, as opposed to empty. */

@@ -2,14 +2,15 @@
  *
  * The core calls tracing, breakpoints and packet capture only through the optional observer of a
  * world, so it can be linked without them. debug/observer.c is the implementation. On the data
- * path the observer is called only while world->trace or world->breakpoints is set; a world in
- * which either is set must have an observer. */
+ * path the observer is called only while world->trace or world->breakpoints is set, or a member has
+ * a packet buffer; such a world must have an observer. */
 
 #ifndef NEAP_CORE_OBSERVER_H
 #define NEAP_CORE_OBSERVER_H
 
 #include <stdbool.h>
 
+struct neap_batch;
 struct neap_item;
 struct neap_layer;
 struct neap_mailbox;
@@ -27,8 +28,10 @@ struct neap_observer {
   /* Called, if tracing is on, before `layer` handles the batch or event in `item`. */
   void (*item)(struct neap_stack *stack, const struct neap_layer *layer,
     const struct neap_item *item, bool up);
-  /* Called, if tracing is on, when `layer` drops `m` with neap_drop_msg(). */
+  /* Called, if tracing or the packet buffer is on, when `layer` drops `m` with neap_drop_msg(). */
   void (*dropped)(const struct neap_layer *layer, struct neap_msg *m);
+  /* Called, if the packet buffer is on, when a batch reaches the channel. */
+  void (*delivered)(const struct neap_batch *batch);
   /* Called, if tracing is on, before a timer of `layer` fires. */
   void (*timer)(struct neap_world *world, const struct neap_layer *layer);
   /* Called just before a layer is removed from a running stack. */
@@ -50,6 +53,14 @@ struct neap_observer {
 #define NEAP_TRACED(world) __builtin_expect((world)->trace != NULL, false)
 #define NEAP_OBSERVED(world)                                                                       \
   __builtin_expect(((uintptr_t)(world)->trace | (uintptr_t)(world)->breakpoints) != 0, false)
+#endif
+
+/* True while the member of an open stack has a packet buffer. Benchmarks define NEAP_UNBUFFERED to
+ * compile the check out. */
+#ifdef NEAP_UNBUFFERED
+#define NEAP_BUFFERED(stack) false
+#else
+#define NEAP_BUFFERED(stack) __builtin_expect((stack)->owner->packet_buffer != NULL, false)
 #endif
 
 #endif

@@ -126,6 +126,8 @@ struct neap_stack_owner {
   /* Borrowed. The journal of parameter changes shows this name as the author of local changes. */
   const char *name;
   struct neap_layouts *layouts; /* Borrowed; the layers agreed with the group (core/layout.h). */
+  /* Owned, and released with free(); NULL while it is off. See debug/packet_buffer.h. */
+  struct neap_packet_buffer *packet_buffer;
 };
 
 /* Callbacks from a stack to its owner, normally the channel. All are required. */

@@ -5,6 +5,7 @@
 #include "debug/breakpoint.h"
 #include "debug/capture.h"
 #include "debug/oracle.h"
+#include "debug/packet_buffer.h"
 #include "debug/trace.h"
 
 #include <stdio.h>
@@ -18,6 +19,12 @@ static bool should_break(
 {
   const struct neap_breakpoints *stops = stack->world->breakpoints;
   return (stops->count || stops->items) && neap_breakpoints_before_item(stack, layer, box, up);
+}
+
+static void on_dropped(const struct neap_layer *layer, struct neap_msg *m)
+{
+  if (layer->stack->owner && NEAP_BUFFERED(layer->stack)) neap_packet_buffer_dropped(layer, m);
+  if (layer->stack->world->trace) neap_trace_dropped(layer, m);
 }
 
 static void on_timer(struct neap_world *world, const struct neap_layer *layer)
@@ -51,7 +58,8 @@ static void print_recent_trace(const struct neap_world *world)
 const struct neap_observer neap_debug_observer = {
   .should_break = should_break,
   .item = neap_trace_item,
-  .dropped = neap_trace_dropped,
+  .dropped = on_dropped,
+  .delivered = neap_packet_buffer_delivered,
   .timer = on_timer,
   .layer_removing = neap_breakpoints_on_layer_removing,
   .stack_closing = on_stack_closing,

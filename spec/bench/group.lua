@@ -8,6 +8,7 @@
 --     base      the stack to extend (default "lan")
 --     edit      a change to it, as in a stack file
 --     loss      probability that the discard layer drops an incoming message
+--     env       environment variables of the members, as NAME=VALUE words
 --     cpus      pins the members to this many CPUs, in turn
 --     hosts     gives each member its own network namespace, with MTU 1500
 --     paused    the rank of a member that is stopped for the length of the measurement
@@ -96,6 +97,7 @@ function Group:spawn(case, rank, program)
     and rank == tonumber(os.getenv "RANK" or 1)
   local command = table.concat({
     self.key_file and "env NEAP_KEY_FILE=" .. self.key_file or "",
+    case.env and "env " .. case.env or "",
     self.net and "nsenter --net=" .. self.net:path(host) or "",
     case.cpus and "taskset -c " .. (rank - 1) % case.cpus or "",
     process.is_wrapped and os.getenv "WRAP" or "",

@@ -6,6 +6,7 @@
 --                  other lines must equal its output, where `...` matches any text. The exit status
 --                  must be 0, or 1 if the command ends in `# fails`. A command that ends in `&`
 --                  runs until the end of the guide.
+--                  A block with prompts such as `ann$ ` runs on hosts; see guide.run.
 --
 -- Blocks in other languages are not run. The directory has a link to examples/.
 
@@ -35,8 +36,9 @@ local function parse_console(body)
   local commands = {}
   for line in body:gmatch "[^\n]+" do
     local command, input = commands[#commands], line:match "^neap> (.*)"
-    if line:find "^%$ " then
-      table.insert(commands, { line = line:sub(3), input = "", expected = "" })
+    local host, shell_line = line:match "^(%l*)%$ (.*)"
+    if host then
+      table.insert(commands, { host = host, line = shell_line, input = "", expected = "" })
     elseif input then
       command.input = command.input .. input .. "\n"
     else
@@ -66,11 +68,15 @@ end
 
 local function run_command(run, command)
   local output, status
+  if run.hosts then command.line = run.hosts.prefix(command.host) .. " " .. command.line end
   if command.line:find "&$" then
     output, status = start_background(run, command), 0
   else
     assert(fs.write_file(run.dir .. "/input", command.input))
     output, status = shell(run, ("timeout %d sh -c %s <input"):format(TIMEOUT, quote(command.line)))
+  end
+  if run.hosts then
+    output, command.expected = run.hosts.normalize(output), run.hosts.normalize(command.expected)
   end
   local expected_status = command.line:find "# fails$" and 1 or 0
   assert(status == expected_status and guide.matches(output, command.expected),
@@ -86,10 +92,10 @@ local function run_lua(run, body, rest)
   local name = body:match "^%-%- ([%w_]+)%.lua\n"
   assert(fs.write_file(("%s/%s.lua"):format(run.dir, name or "block"), body .. "\n"))
   if name then
-    local is_argument = rest:find("\n%$ [^\n]* " .. name .. "%.lua")
+    local is_argument = rest:find("\n%l*%$ [^\n]* " .. name .. "%.lua")
     local is_layer = rest:find(name .. " {", 1, true)
     assert(is_argument or is_layer, name .. ".lua is not used by a later command or stack")
-  else
+  elseif not run.hosts then
     local output, status = shell(run, ("timeout %d neap run block.lua"):format(TIMEOUT))
     assert(status == 0, body .. "\nfailed with:\n" .. output)
   end
@@ -100,9 +106,12 @@ end
 ---@param path string the Markdown file
 ---@param check function Called at the end with a table. `lua_blocks`, `commands` and `sessions`
 ---  count what was run. `dir` is the temporary working directory, which is removed afterwards.
-function guide.run(path, check)
+---@param hosts? table If given, only the blocks for hosts run, instead of all others. The function
+---  `prefix(name)` returns the prefix of a command for that host, and `normalize(text)` removes
+---  what varies between runs from output.
+function guide.run(path, check, hosts)
   local text = assert(fs.read_file(path))
-  local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {},
+  local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {}, hosts = hosts,
     lua_blocks = 0, commands = 0, sessions = 0 }
   build.run(("ln -s $PWD/examples %s/examples"):format(run.dir))
   local ok, err = pcall(function()
@@ -110,7 +119,9 @@ function guide.run(path, check)
       if language == "lua" then
         run_lua(run, body, text:sub(after))
       elseif language == "console" then
-        for _, command in ipairs(parse_console(body)) do run_command(run, command) end
+        for _, command in ipairs(parse_console(body)) do
+          if (command.host ~= "") == (hosts ~= nil) then run_command(run, command) end
+        end
       else
         assert(not body:find "neap> ", "a REPL session must be in a console block:\n" .. body)
       end

@@ -16,6 +16,7 @@
 #include "layers/transport/transport.h"
 
 #include "base/array.h"
+#include "debug/packet_buffer.h"
 
 #include <stdlib.h>
 
@@ -149,15 +150,22 @@ static uint32_t collect_all(struct neap_transport *t)
   return unique;
 }
 
+/* Sends the `len` bytes at `at`, which are `plain` or a sealed copy of it. */
 static void send_to_all(struct neap_transport *t, const struct neap_addr *to,
-  struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks, struct neap_slice plain)
 {
+  static const struct neap_addr group = {.kind = NEAP_ADDR_NONE};
+  struct neap_stack *stack = t->layer.stack;
   bool background = marks & NEAP_BACKGROUND;
   if (to || !t->fan_out) {
+    if (NEAP_BUFFERED(stack))
+      neap_packet_buffer_add(stack, NEAP_BUFFER_SENT, to ? to : &group, 1, plain);
     t->send_packet(t, to, slab, at, len, background);
     return;
   }
   uint32_t count = marks & NEAP_TO_SEEDS || !t->fan_out_view ? collect_all(t) : collect_members(t);
+  if (NEAP_BUFFERED(stack))
+    neap_packet_buffer_add(stack, NEAP_BUFFER_SENT, t->destinations, count, plain);
   for (uint32_t i = 0; i < count; i++)
     t->send_packet(t, &t->destinations[i], slab, at, len, background);
 }
@@ -166,15 +174,16 @@ void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
 {
   struct neap_sealer *sealer = t->layer.stack->sealer;
+  struct neap_slice plain = {at, len};
   if (!sealer) {
-    send_to_all(t, to, slab, at, len, marks);
+    send_to_all(t, to, slab, at, len, marks, plain);
     return;
   }
   enum neap_seal_kind kind = to ? NEAP_SEAL_UNICAST : NEAP_SEAL_MULTICAST;
   uint32_t copies = to ? 1 : sealer->count_copies(sealer);
   for (uint32_t i = 0; i < copies; i++) {
-    struct neap_buffer sealed = sealer->seal(sealer, kind, (struct neap_slice){at, len});
-    send_to_all(t, to, sealed.slab, sealed.at, sealed.len, marks);
+    struct neap_buffer sealed = sealer->seal(sealer, kind, plain);
+    send_to_all(t, to, sealed.slab, sealed.at, sealed.len, marks, plain);
     neap_buffer_free(neap_world_of(&t->layer), &sealed);
   }
 }

@@ -6,6 +6,7 @@
 
 #include "layers/transport/transport.h"
 
+#include "debug/packet_buffer.h"
 #include "wire/sealed.h"
 
 #include <stdio.h>
@@ -359,6 +360,8 @@ static bool decode_packet(
     return false;
   }
   bool is_valid = read_all(t, &p, slab);
+  if (NEAP_BUFFERED(stack) && is_valid)
+    neap_packet_buffer_add(stack, NEAP_BUFFER_RECEIVED, t->source, 1, (struct neap_slice){at, len});
   observe_packet(t, &p, len + neap_transport_overhead(t), t->source);
   struct neap_slab *whole = t->reassembled;
   if (whole) {

@@ -5,6 +5,7 @@
 -- it is safe inside an HTML script element. Object keys are sorted.
 
 local keys = require "neap.base.keys"
+local time_slice = require "neap.base.time_slice"
 
 local json = {}
 
@@ -66,6 +67,7 @@ end
 local write
 
 local function write_array(out, array)
+  time_slice.pause()
   out[#out + 1] = "["
   for index = 1, #array do
     if index > 1 then out[#out + 1] = "," end

@@ -25,6 +25,7 @@ local ffi = require "ffi"
 local flush = require "neap.channel.flush"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
+local packet_buffer = require "neap.channel.packet_buffer"
 local policy = require "neap.channel.policy"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
@@ -143,6 +144,7 @@ function Channel.open(world, cluster, options)
       C.NEAP_NAME_MAX - 1, type(cluster) == "string" and #cluster .. " bytes" or type(cluster))
   end
   check_options(options)
+  local buffer_bytes = world.is_sim and 0 or packet_buffer.size_from_environment()
   local prepared = stacks.prepare(options.stack, options.with)
   for _, layer in ipairs(prepared.description.layers) do
     if layer.class.factory then
@@ -181,6 +183,7 @@ function Channel.open(world, cluster, options)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.is_sim then world.descriptions[id] = prepared.description end
   if world.collector then world.collector:on_open(channel) end
+  if buffer_bytes > 0 then packet_buffer.set(channel, buffer_bytes) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
   if not world.is_sim and stacks.ignores_key_file(prepared.description) then
     channel[PRIVATE].dispatcher:warn { text = stacks.KEY_FILE_IGNORED }
@@ -209,6 +212,17 @@ local function private_of(channel, method)
     errors.raise("%s must be called with a colon: channel:%s(...)", method, method)
   end
   return channel[PRIVATE]
+end
+
+--- Adds a public method that a module of a higher level implements.
+---@package
+---@param name string
+---@param f function
+function Channel.add_method(name, f)
+  methods[name] = function(self, ...)
+    private_of(self, name)
+    return f(self, ...)
+  end
 end
 
 -- Adds the setting or removal of a handler to the simulation's recording. Only message, batch and

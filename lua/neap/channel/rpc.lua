@@ -154,7 +154,7 @@ local function send_request(self, call, to, text, loopback)
       self.not_for_self[call.id], loopback = true, nil
     end
     local ok, code, detail = self.private.sender:send(text, { to = to, loopback = loopback,
-      oob = call.inspects }, true)
+      oob = call.inspects }, call.inspects and "inspection" or true)
     if not ok then self.not_for_self[call.id] = nil end
     call.sent_to = to
     if not ok then fail_call(self, call, code, detail) end
@@ -241,7 +241,7 @@ end
 
 local function reply(self, to, id, text)
   local body = ("%s!%s%s"):format(PREFIX, serialize.write(id), text)
-  local ok, code = self.private.sender:send(body, { to = to }, true)
+  local ok, code = self.private.sender:send(body, { to = to }, id < 0 and "inspection" or true)
   if ok then remember_reply(self, to, id) end
   if code == "not a member" then
     table.insert(self.early_replies, { to = to, id = id, text = text })

@@ -139,8 +139,9 @@ end
 -- the next call, so it must be copied to be kept.
 function Sender:entry(body, options, is_rpc)
   local entry = options.rsvp and {} or self.shared_entry
-  entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", is_rpc or false
+  entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", is_rpc and true or false
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
+    + (is_rpc == "inspection" and C.NEAP_INSPECTION_FLAGS or 0)
   entry.no_loopback = options.loopback == false
   if options == NONE then return entry end
   -- A channel can be without a protocol stack, for example between attempts to rejoin.
@@ -471,7 +472,8 @@ local function send_synchronously(self, entry, options)
 end
 
 --- Implements channel:send, which documents the parameters and results.
----@param is_rpc? boolean true to allow the prefix that is reserved for remote calls
+---@param is_rpc? boolean|"inspection" allows the prefix that is reserved for remote calls;
+---  "inspection" also keeps the message out of packet buffers
 function Sender:send(body, options, is_rpc)
   options = options and Options.check("send", options, SEND_OPTIONS) or NONE
   local entry, code, detail = self:entry(text_of(body), options, is_rpc)

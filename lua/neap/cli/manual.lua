@@ -36,6 +36,8 @@ local ENVIRONMENT = {
   { "NEAP_LOG_FORMAT", "The log format: text or json." },
   { "NEAP_LUAJIT", "Extra options for LuaJIT, such as -joff." },
   { "NEAP_METRICS", "The default for `neap run --metrics`." },
+  { "NEAP_PACKET_BUFFER", "1, or a size such as 64MiB, makes members record their recent packets "
+    .. "for the REPL commands ladder, follow and report. 0 is the default." },
   { "NEAP_REPL", "1 has the effect of `neap run --repl`. 0 is the default." },
   { "NEAP_SEED", "The only seed with which scenarios run." },
   { "XDG_RUNTIME_DIR", "Its subdirectory neap holds the sockets for `neap repl --attach`." },

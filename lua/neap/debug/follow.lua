@@ -1,4 +1,4 @@
--- Reconstructs the timeline of one message in a simulation (sim:follow).
+-- Reconstructs the timeline of one message in a simulation or a live group (sim:follow).
 --
 --     ann#5, to all, 2 B: "x5"
 --       1200.0  ann  sent
@@ -11,12 +11,14 @@
 --       1207.1  ann  repair to cho, arrives at 1208.1
 --
 -- Transmissions, NAKs, acks and stability come from the packet log. Arrival, delivery and drops
--- inside a stack come from the trace ring (csrc/debug/trace.h). Both are bounded, so the timeline
--- of an old message may be incomplete. For a fragmented message, all fragments are followed.
+-- inside a stack come from the trace ring (csrc/debug/trace.h), or from the packet buffers of a
+-- live group. All are bounded, so the timeline of an old message may be incomplete. For a
+-- fragmented message, all fragments are followed.
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
+local time_slice = require "neap.base.time_slice"
 
 local follow = {}
 
@@ -35,7 +37,10 @@ function follow.prepare(sim) core.trace_ring(sim.handle, RING_SIZE) end
 
 -- ---- Input --------------------------------------------------------------------------------------
 
-local function parse_query(query)
+--- Validates the query of sim:follow. Raises an error if it is invalid.
+---@param query table|neap.Message
+---@return table target `from` and `to` as names, and `seqno` or `body`
+function follow.parse_query(query)
   if type(query) == "cdata" then -- a neap.Message
     return { from = query.from, to = query.to, seqno = query.seqno }
   end
@@ -69,9 +74,10 @@ local function member_names(sim)
 end
 
 -- Returns the packet log with decoded messages. message.by_name maps header names to headers.
-local function decode_log(sim)
+local function decode_log(log)
   local list = {}
-  for index, packet in ipairs(sim:log()) do
+  for index, packet in ipairs(log) do
+    time_slice.pause()
     packet.messages = dissect.packet(packet.plaintext).messages
     for _, message in ipairs(packet.messages) do
       message.by_name = {}
@@ -119,18 +125,28 @@ local function seqno_in(self, packet, message)
   if from == self.target.from then return header.fields.seqno end
 end
 
+local function format_notes(self)
+  local notes = self.source.notes or {}
+  return notes[1] and "\n" .. table.concat(notes, "\n") or ""
+end
+
+local function has_body(self, message)
+  local body, wanted, kept = message.body, self.target.body, self.source.body_bytes or -1
+  return body and #body == #wanted and body:sub(1, kept) == wanted:sub(1, kept)
+end
+
 -- Finds the message to follow when the user gave a body instead of a seqno. Sets self.target.seqno
 -- from the last message with that body in the packet log.
 local function find_body(self, packets)
   for _, packet in ipairs(packets) do
     for _, message in ipairs(packet.messages) do
-      local seqno = message.body == self.target.body and seqno_in(self, packet, message)
+      local seqno = has_body(self, message) and seqno_in(self, packet, message)
       if seqno then self.target.seqno = seqno end
     end
   end
   if self.target.seqno then return end
-  errors.raise("follow: the packet log has no message from %s with the body %q", self.target.from,
-    self.target.body)
+  errors.raise("follow: the packet log has no message from %s with the body %q%s",
+    self.target.from, self.target.body, format_notes(self))
 end
 
 -- Sets self.first and self.last to the seqno range of the message being followed. If that message
@@ -171,6 +187,7 @@ local function milliseconds(time) return ("%.1f"):format(time / 1e6) end
 
 local function outcome(packet)
   if packet.lost then return packet.lost end
+  if packet.unknown then return "outcome unknown: " .. packet.unknown end
   return "arrives at " .. milliseconds(packet.arrives)
 end
 
@@ -189,6 +206,9 @@ local function add_transmission(self, packet, message, seqno)
   local kind = is_repair and "repair" or packet.duplicate and "duplicate" or "packet"
   add(self, packet.sent, packet.from,
     ("%s%s to %s, %s"):format(label, kind, packet.to, outcome(packet)), ORDER.packet)
+  if self.source.logs_arrivals and packet.arrives then
+    add_once(self, "arrived " .. packet.to, packet.arrives, packet.to, "arrived", ORDER.received)
+  end
 end
 
 -- Adds "a rule dropped it" to the timeline if fault injection removed the multicast being traced
@@ -230,7 +250,7 @@ local function add_ack_or_announcement(self, packet, message)
     add_once(self, "announced " .. packet.to, packet.sent, packet.from,
       ("announced to %s: up to #%s, %s"):format(packet.to, tostring(seqno), outcome(packet)))
   elseif header.type_name == "ack" and packet.to == self.target.from and seqno >= self.last then
-    if packet.from == packet.to or packet.lost then return end
+    if packet.from == packet.to or not packet.arrives then return end
     add_once(self, "acked " .. packet.from, packet.arrives, packet.to,
       ("received an ack from %s (up to #%s)"):format(packet.from, tostring(seqno)))
   end
@@ -238,7 +258,8 @@ end
 
 local function add_stability(self, packet, message)
   local header, list = message.by_name.stable, message.payload
-  if self.target.to or not header or header.type_name ~= "stability" or packet.lost then return end
+  if self.target.to or not header or header.type_name ~= "stability" then return end
+  if not packet.arrives or not self.seen["sent " .. self.last] then return end
   for _, entry in ipairs(type(list) == "table" and list.value or {}) do
     if self.names[entry.address] == self.target.from and entry.delivered >= self.last then
       add_once(self, "stable " .. packet.to, packet.arrives, packet.to,
@@ -255,7 +276,7 @@ local DATA_TYPES = { msg = true, xmit_rsp = true, data = true }
 -- Adds the message's arrival, reassembly, delivery or drop at each member to the timeline.
 local function add_trace_events(self)
   local to = self.target.to
-  local events = core.trace_find(self.sim.handle, self.target.from, self.stream.header, self.first,
+  local events = self.source.find_events(self.target.from, self.stream.header, self.first,
     self.last)
   -- The turn (one run of a stack) in which a layer dropped the message. Later trace events of that
   -- turn are ignored. They record only the first and last seqno of a batch, so the dropped message
@@ -303,18 +324,21 @@ function Timeline:__tostring()
     lines[#lines + 1] = line:format(milliseconds(entry.time), entry.member, entry.text)
   end
   if #self == 0 then lines[2] = "  the message is not in the packet log" end
-  return table.concat(lines, "\n")
+  return table.concat(lines, "\n") .. format_notes(self)
 end
 
---- Implements sim:follow. Raises an error if the query is invalid or its `body` is not in the log.
----@param sim neap.Sim
----@param query table|neap.Message
+--- Builds the timeline of a message. Raises an error if its `body` is not in the log.
+---@param target table the result of follow.parse_query
+---@param source table `log`: the packet log. `names`: member names by address. `find_events(from,
+---  header, first, last)`: returns trace entries like core.trace_find. Optional: `notes`, lines to
+---  print below; `body_bytes`, how much of a body the log has; `logs_arrivals`, true if arrivals
+---  are to be taken from the log.
 ---@return table[] timeline entries with `time`, `member` and `text`, sorted by time
-function follow.message(sim, query)
-  local self = setmetatable({ sim = sim, target = parse_query(query), seen = {},
-    destinations = {} }, Timeline)
-  self.names, self.stream = member_names(sim), self.target.to and UNICAST or MULTICAST
-  local packets = decode_log(sim)
+function follow.timeline(target, source)
+  local self = setmetatable({ source = source, target = target, seen = {}, destinations = {} },
+    Timeline)
+  self.names, self.stream = source.names, target.to and UNICAST or MULTICAST
+  local packets = decode_log(source.log)
   if not self.target.seqno then find_body(self, packets) end
   find_fragments(self, packets)
   for _, packet in ipairs(packets) do
@@ -339,6 +363,15 @@ function follow.message(sim, query)
   end)
   self.title = title(self)
   return self
+end
+
+--- Implements sim:follow. Raises an error if the query is invalid or its `body` is not in the log.
+---@param sim neap.Sim
+---@param query table|neap.Message
+---@return table[] timeline
+function follow.message(sim, query)
+  return follow.timeline(follow.parse_query(query), { log = sim:log(), names = member_names(sim),
+    find_events = function(...) return core.trace_find(sim.handle, ...) end })
 end
 
 return follow

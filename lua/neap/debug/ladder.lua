@@ -19,6 +19,7 @@ local dissect = require "neap.wire.dissect"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local packets = require "neap.report.packets"
+local time_slice = require "neap.base.time_slice"
 local wire_format = require "neap.wire.format"
 
 local ladder = {}
@@ -32,7 +33,8 @@ local MAX_ENTRIES = 64 -- Maximum number of message descriptions printed for one
 local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by this factor.
 local MIN_LATE = 5e5 -- Nanoseconds. Real networks and hosts vary by this much in any case.
 
-local OPTIONS = { last = "number", layer = "string", member = "string", ["*"] = "any" }
+local OPTIONS = { last = "number", layer = "string", member = "string", lost = "boolean",
+  ["*"] = "any" }
 
 -- A merge is background work, because periodic messages start it, but it is always drawn.
 local MERGE_TYPES = { merge_req = true, merge_rsp = true, install_merge = true,
@@ -66,12 +68,20 @@ end
 local function group_packets(log, options)
   local groups = {}
   for _, packet in ipairs(log) do
+    time_slice.pause()
     local matches = (options.background or not packet.background or is_merge_step(packet))
       and (not options.member or packet.from == options.member or packet.to == options.member)
       and (not options.layer or packet.text:find(options.layer, 1, true))
     if matches then add_to_group(groups, packet) end
   end
-  return groups
+  if not options.lost then return groups end
+  local lossy = {}
+  for _, group in ipairs(groups) do
+    for _, packet in ipairs(group) do
+      if packet.lost and lossy[#lossy] ~= group then lossy[#lossy + 1] = group end
+    end
+  end
+  return lossy
 end
 
 -- Returns the set of members that get their own lane (vertical line) in the diagram: `member` if
@@ -281,6 +291,7 @@ end
 ---@field last? integer number of most recent packets to draw (default 30)
 ---@field member? string only packets from or to this member
 ---@field layer? string only packets whose description contains this text
+---@field lost? boolean only packets that did not reach one of their receivers
 ---@field background? boolean include background traffic such as heartbeats
 
 --- Draws a packet log as a ladder diagram, with one lane per member and one line per packet.

@@ -16,6 +16,7 @@ local dissect = require "neap.wire.dissect"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local sealed = require "neap.wire.sealed"
+local time_slice = require "neap.base.time_slice"
 
 local packet_log = {}
 
@@ -24,6 +25,7 @@ local MAX_ANNOUNCEMENT_BYTES = 512
 -- Assumed bound on transit time and clock error, in ns, if no packet has measured them. A guess.
 local DEFAULT_TRANSIT = 50e6
 local MIN_TRANSIT = 1e6 -- Allows for scheduling delays on a network that is otherwise faster.
+local MAX_STALL = 2e9 -- The longest time for which a receiver is assumed not to read. A guess.
 local ALL = "*" -- The destination of a multicast, and the receivers of a host with several members.
 
 --- One packet, as one observer saw it.
@@ -59,6 +61,7 @@ end
 local function read_events(input, observer, names, wire)
   local events, sources, decoded = {}, {}, {}
   for index, record in ipairs(input.records) do
+    time_slice.pause()
     local from, bytes = record.from, record.bytes
     if not sources[from] or #bytes <= MAX_ANNOUNCEMENT_BYTES then
       if decoded[bytes] == nil then
@@ -276,6 +279,28 @@ local function match_receptions(sends, receptions, timing)
   end
 end
 
+-- A receiver that has stalled reads several identical packets at once, which then look like losses
+-- followed by duplicates. This gives each such duplicate a send, by moving the receptions before it
+-- to earlier sends.
+local function undo_false_duplicates(sends, receptions)
+  local position, receiver_of = {}, {}
+  for index, send in ipairs(sends) do position[send] = index end
+  for _, event in ipairs(receptions) do
+    local last = position[event.send]
+    local free = last
+    while free and receiver_of[free] and event.time - sends[free].time < MAX_STALL do
+      free = free - 1
+    end
+    if free and free > 0 and not receiver_of[free]
+      and (free == last or event.time - sends[free].time < MAX_STALL) then
+      for index = free, last do
+        receiver_of[index] = index < last and receiver_of[index + 1] or event
+        receiver_of[index].send = sends[index]
+      end
+    end
+  end
+end
+
 local function match_by_time(flow, timing)
   local sends, lists = {}, {}
   table.sort(flow, by_time)
@@ -288,6 +313,7 @@ local function match_by_time(flow, timing)
   end
   for _, receptions in ipairs(sends[1] and lists or {}) do
     match_receptions(sends, receptions, timing)
+    undo_false_duplicates(sends, receptions)
   end
 end
 
@@ -349,7 +375,8 @@ local function why_unknown(run, packet, member)
     return "receiver not observed"
   elseif packet.time < span.first + run.timing.clock_error then
     return observer.truncated and "receiver's records overwritten" or "receiver not observed yet"
-  elseif packet.time > span.last - run.timing.transit then
+  elseif packet.time > span.last - run.timing.transit
+    and packet.time > (packet.path.last_received[member] or -math.huge) then
     return "receiver no longer observed"
   end
 end
@@ -429,6 +456,7 @@ local function build_log(run, limit, stop)
   end
   local log, lazy = {}, lazy_fields(run.wire)
   for index = first, last do
+    time_slice.pause()
     local from, sent, bytes, multicast = run:packet(index)
     local duplicates = {}
     run:each_copy(index, function(to, arrives, unknown, is_duplicate)
@@ -441,6 +469,18 @@ local function build_log(run, limit, stop)
     for _, entry in ipairs(duplicates) do log[#log + 1] = entry end
   end
   run.log, run.omitted = log, first - 1
+end
+
+-- Gives the packets with the same sender and destination a common `path`, which has the send time
+-- of the last one that each member received. An earlier one that is missing is not on its way.
+local function find_paths(packets)
+  local paths = {}
+  for _, packet in ipairs(packets) do
+    local by_destination = paths[packet.from] or {}
+    packet.path = by_destination[packet.to] or { last_received = {} }
+    paths[packet.from], by_destination[packet.to] = by_destination, packet.path
+    for _, event in ipairs(packet) do packet.path.last_received[event.receiver] = packet.time end
+  end
 end
 
 -- Lists the members, and finds the period in which each was observed. A capture can run for longer
@@ -476,7 +516,8 @@ end
 ---@param inputs debug.Observer[]
 ---@param options? table `names`: member names by address, which packets otherwise announce.
 ---  `wire`: a codec context for dissect.packet. `limit`: the approximate maximum number of entries;
----  the latest are kept. `stop`: the time at which the log ends, in nanoseconds.
+---  the latest are kept. `stop`: the time at which the log ends, in nanoseconds. `origin`: the
+---  time on the first observer's clock that becomes 0 (default: that of the first packet).
 ---@return neap.LoggedPacket[] log
 ---@return string[] members
 ---@return debug.Run run the same and more, for neap.report.observed
@@ -499,20 +540,25 @@ function packet_log.merge(inputs, options)
   name_events(observers, names)
   local flows = find_flows(observers)
   find_anchors(flows)
+  time_slice.pause()
   for _, observer in ipairs(observers[2] and observers or {}) do
     if not observer.has_directions then infer_directions(observer) end
   end
   local run = setmetatable({ observers = observers, observer_of = find_receivers(observers),
     names = names, wire = options.wire, members = {}, spans = {}, duration = 0 }, Run)
   clocks.align(observers)
+  time_slice.pause()
   for _, observer in ipairs(observers) do
     observer.last = observer.stop or observer.events[1] and observer.events[#observer.events].time
   end
   run.timing = measure_timing(observers, flows)
   match(flows, run.timing)
   clocks.order(observers)
+  time_slice.pause()
   run.packets = list_packets(flows, run.timing.transit)
-  run.origin = run.packets[1] and run.packets[1].time or 0
+  find_paths(run.packets)
+  run.origin = options.origin and observers[1].events[1] and options.origin - observers[1].origin
+    or run.packets[1] and run.packets[1].time or 0
   for _, observer in ipairs(observers) do
     local last = observer.events[#observer.events]
     if last then run.duration = math.max(run.duration, last.time - run.origin) end

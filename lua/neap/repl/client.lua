@@ -9,6 +9,7 @@ local Editor = require "neap.repl.editor"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local frames = require "neap.repl.frames"
+local fs = require "neap.base.fs"
 local history = require "neap.repl.history"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
@@ -29,6 +30,17 @@ local OTHER_SOCKETS_MAX = 10 -- Sockets of other directories that an error messa
 
 -- ---- Connecting ---------------------------------------------------------------------------------
 
+-- Writes the `data` frames received so far to a file. The process may be less privileged than this
+-- client, so it can only name a file that the user has typed in quotes.
+local function write_file(conn, path)
+  local ok, problem = false, ("refusing to write %q: type the file name as a string"):format(path)
+  if conn.quoted and conn.quoted[path] then
+    ok, problem = fs.write_file(path, table.concat(conn.data or {}))
+  end
+  core.line_print_above((ok and "wrote " .. path or problem) .. "\n")
+  conn.data, conn.has_failed = nil, conn.has_failed or not ok
+end
+
 -- Waits for the response of kind `wanted` to the latest request, printing any output that arrives.
 -- Returns its text, or nil on Ctrl-C, disconnection, an invalid frame or after `ms` (if given).
 local function await(conn, wanted, ms)
@@ -43,6 +55,8 @@ local function await(conn, wanted, ms)
       if kind == "print" then core.line_print_above(text) end
       if kind == "frame" then core.line_frame(text) end
       if kind == "watching" then conn.is_watching = true end
+      if kind == "data" then conn.data = { table.concat(conn.data or {}), text } end
+      if kind == "file" then write_file(conn, text) end
     elseif core.guard_interrupted() then
       return nil
     elseif not core.unix_wait(conn.fd, ms == 0 and 0 or POLL_INTERVAL_MS) then
@@ -190,6 +204,10 @@ end
 
 local function run(conn, text)
   conn.is_watching = false
+  if text:find "report" then
+    conn.quoted = {}
+    for _, quoted in text:gmatch "([\"'])(.-)%1" do conn.quoted[quoted] = true end
+  end
   request(conn, "run", text, "done")
   local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
   if stopped then
@@ -271,7 +289,7 @@ local function piped(conn)
     core.line_print_above "unexpected end of input: the last statement is incomplete\n"
     failed = 1
   end
-  return conn.closed and 1 or failed
+  return (conn.closed or conn.has_failed) and 1 or failed
 end
 
 --- Attaches to a process and runs a REPL on standard input until the user quits.

@@ -15,6 +15,9 @@
 -- The server may send output in `print` frames at any time. The client may append " colour" and
 -- " piped" to its hello; " piped" delays `done` until a suspended chunk has finished. The server
 -- disconnects a client that sends a malformed, oversized or unexpected frame.
+--
+-- To have the client write a file, the server sends its contents in `data` frames, and then its
+-- path in a `file` frame.
 
 local core = require "neap.core"
 

@@ -73,10 +73,10 @@ local function send(server, client, kind, text)
   if not frames.write(client.fd, kind, text) then disconnect(server, client) end
 end
 
--- Sends output, split into as many frames as needed.
-local function send_output(server, client, text)
+-- Sends output, or the text of other frames of `kind`, split into as many frames as needed.
+local function send_output(server, client, text, kind)
   for at = 1, #text, PRINT_FRAME_BYTES do
-    send(server, client, "print", text:sub(at, at + PRINT_FRAME_BYTES - 1))
+    send(server, client, kind or "print", text:sub(at, at + PRINT_FRAME_BYTES - 1))
   end
 end
 
@@ -100,6 +100,10 @@ function handlers.hello(server, client, text)
     function client.session.redraw(frame)
       send(server, client, "frame", frame:sub(1, PRINT_FRAME_BYTES):match "^.*\n" or "")
     end
+  end
+  function client.session.send_file(path, contents)
+    send_output(server, client, contents, "data")
+    send(server, client, "file", path)
   end
   commands.register(client.session)
   send(server, client, "hello", names_of(server.world))

@@ -227,15 +227,21 @@ function report.html(source, options)
     page_data(source, options))
 end
 
+--- Raises an error unless `path` can be the name of a report's file.
+---@param path any
+function report.check_path(path)
+  if type(path) ~= "string" or path == "" then
+    errors.raise("report: expected a file name such as \"run.html\", got %s",
+      path == "" and "an empty string" or type(path))
+  end
+end
+
 --- Writes the result of report.html(source, options) to the file `path`.
 ---@return true|nil ok
 ---@return string? code "system" if the file cannot be written
 ---@return string? detail
 function report.write(source, path, options)
-  if type(path) ~= "string" or path == "" then
-    errors.raise("report: expected a file name such as \"run.html\", got %s",
-      path == "" and "an empty string" or type(path))
-  end
+  report.check_path(path)
   local ok, detail = fs.write_file(path, report.html(source, options))
   if ok then return true end
   return nil, "system", detail

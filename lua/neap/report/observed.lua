@@ -11,6 +11,7 @@ local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local packets = require "neap.report.packets"
 local sealed = require "neap.wire.sealed"
+local time_slice = require "neap.base.time_slice"
 
 local observed = {}
 
@@ -169,6 +170,7 @@ local function scan(run)
     end
   end
   for index = 1, #run.packets do
+    time_slice.pause()
     local _, sent = run:packet(index)
     while due <= sent do
       take_sample(self, due)

@@ -19,6 +19,7 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local sealed = require "neap.wire.sealed"
+local time_slice = require "neap.base.time_slice"
 local wire_format = require "neap.wire.format"
 local wire_payload = require "neap.wire.payload"
 
@@ -392,6 +393,7 @@ function packets.decode(entries, source)
   local first, previous_time = first_to_decode(entries), 0
   local index = first
   while index <= #entries do
+    time_slice.pause()
     local group = { entries[index] }
     while entries[index + 1] and packets.is_same_multicast(group[1], entries[index + 1]) do
       index = index + 1

@@ -21,7 +21,7 @@ local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
-require "neap.debug.remote" -- Lets other members inspect the channels of this process.
+require "neap.debug.live" -- Adds channel methods, and lets other members inspect this process.
 
 --- A simulated network with a virtual clock, created by neap.sim.
 ---@class neap.Sim

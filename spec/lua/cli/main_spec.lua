@@ -270,9 +270,9 @@ describe("neap repl", function()
     local group = "prompt-" .. os.time()
     local text, code = neap("repl --live --name ann --group " .. group,
       'ann:send("x", { rsvp = true })\nladder()\nmembers()\n')
-    assert.equal(1, code) -- The ladder() command in the input fails, because it needs a simulation.
+    assert.equal(1, code) -- The ladder() command in the input fails, because the buffer is off.
     has(text, "ann < ann: x")
-    has(text, "ladder requires a simulation")
+    has(text, "ladder: the packet buffer is off at ann; switch it on with packet_buffer(true)")
     has(text, "ann|0")
     assert(not text:find("leave may yield", 1, true), text)
     text, code = neap("repl --live --name ann --group " .. group, "ann.name\n")

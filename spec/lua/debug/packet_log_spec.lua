@@ -101,6 +101,34 @@ describe("packet_log.merge", function()
     end)
   end
 
+  -- ann sends packets at 10 ms intervals, which bob receives at the given times.
+  local function merge_stream(packets, arrivals, stop)
+    local ann = { name = "ann", records = {}, stop = stop }
+    local bob = { name = "bob", records = {}, stop = stop }
+    local function add(observer, time, direction, from, to, bytes)
+      table.insert(observer.records, { time = time * MS, direction = direction, from = from,
+        to = to, bytes = bytes })
+    end
+    for index, bytes in ipairs { "ping", "pong", unpack(packets) } do
+      local sender, receiver, from, to = ann, bob, "10.0.0.1:1", "10.0.0.2:1"
+      if index == 2 then sender, receiver, from, to = bob, ann, to, from end
+      add(sender, index * 10, "sent", from, to, bytes)
+      local arrival = index <= 2 and index * 10 + 1 or arrivals[index - 2]
+      if arrival then add(receiver, arrival, "received", from, to, bytes) end
+    end
+    return (packet_log.merge { ann, bob })
+  end
+
+  it("finds no loss when a stalled receiver reads identical packets at once", function()
+    local log = merge_stream({ "beat", "beat", "beat" }, { 90, 90, 90 }, 500 * MS)
+    assert.same({ 5, 0, 0 }, { #log, count(log, "lost"), count(log, "duplicate") })
+  end)
+
+  it("knows that one of the last packets is lost if a later one has arrived", function()
+    local log = merge_stream({ "slow", "lost", "next" }, { 49, false, 51 })
+    assert.equal("not received", log[4].lost)
+  end)
+
   it("estimates the offset of a clock", function()
     local run = select(3, packet_log.merge(observe.members(observe.run {},
       CLOCKS["offsets of hours"])))

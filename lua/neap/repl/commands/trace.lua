@@ -1,11 +1,15 @@
--- REPL commands that show message flow: trace, ladder and follow. See lua/neap/debug/.
+-- REPL commands that show message flow: trace, ladder, follow and packet_buffer. See
+-- lua/neap/debug/.
 
 local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
+local live = require "neap.debug.live"
+local readonly = require "neap.repl.readonly"
 local suggest = require "neap.base.suggest"
+local task = require "neap.repl.task"
 local trace = require "neap.debug.trace"
 
 local group = { title = "Trace" }
@@ -20,24 +24,30 @@ group.usage = {
   { "trace", "trace { dropped = true }", "trace dropped messages and the layers that drop them" },
   { "trace", "trace.stop()", "stop all traces; trace.list() lists them" },
   { "ladder", "ladder()", "draw recent packets as a sequence diagram; also ladder(50), ladder(bob) "
-    .. "or, with filter options, ladder { layer = \"nakack\", background = true }",
-    simulated = true },
+    .. "or, with filter options, ladder { layer = \"nakack\", background = true }" },
+  { "ladder", "ladder { lost = true }", "draw only the packets that were lost; a live group also "
+    .. "takes history (how much of each buffer to use, such as \"1MB\") and ago (such as \"5s\")" },
   { "follow", "follow { from = \"ann\", seqno = 1 }",
     "show the path of one message through all members; select it by seqno or body, and add "
-    .. "to = \"bob\" for a unicast; also accepts a message in its callback", simulated = true },
+    .. "to = \"bob\" for a unicast; also accepts a message in its callback" },
+  { "packet_buffer", "packet_buffer(true)", "record recent packets at all members of a live group, "
+    .. "for ladder, follow and report; also takes false or a size, and { member = \"bob\" }; "
+    .. "packet_buffer() shows the state", example = "packet_buffer()" },
 }
 
 -- The fields of a trace object that REPL code may read.
 local TRACE_FIELDS = keys.set { "id", "count", "shown", "more", "ended" }
-local LADDER_OPTIONS = { background = "any", last = "any", layer = "any", member = "any" }
+local LADDER_OPTIONS = { background = "any", last = "any", layer = "any", member = "any",
+  lost = "any" }
 
 -- Converts the shorthands ladder(50), ladder "bob" and ladder(bob) to an options table.
-local function expand_shorthand(options)
+local function expand_shorthand(session, options)
   if type(options) == "number" then return { last = options } end
   if type(options) == "string" then return { member = options } end
   if type(options) ~= "table" then return nil end
   if options.stack then return { member = options.name } end
-  Options.check("ladder", options, LADDER_OPTIONS)
+  if session.sim then Options.check("ladder", options, LADDER_OPTIONS) end
+  options = keys.copy(options)
   if type(options.member) == "table" then options.member = options.member.name end
   return options
 end
@@ -51,11 +61,12 @@ local function check_layer(session, layer)
 end
 
 local function ladder_options(session, options)
-  options = expand_shorthand(options)
+  options = expand_shorthand(session, options)
   local last, member = options and options.last, options and options.member
   if type(last) == "number" and not (last >= 1 and last == math.floor(last)) then
     errors.raise("ladder: option 'last' must be a positive integer, got %s", last)
   end
+  if not session.sim then return options end
   if type(member) == "string" and not session.sim.has_host[member] then
     errors.raise("unknown member '%s'%s", member, suggest.nearest(member, session.sim.hosts))
   end
@@ -117,10 +128,37 @@ local function register_trace(session, define)
   command.stop = function() session.end_traces(not session.readonly) end
 end
 
---- Defines the REPL commands trace, follow and ladder by calling `define(name, f)` for each.
+-- Like a trace, the buffer only observes, so a read-only session may switch it. It may not choose
+-- how much memory the members use.
+local function switch_buffers(session, setting, options)
+  if session.readonly and setting ~= nil and type(setting) ~= "boolean" then
+    readonly.refuse "choosing the size of the packet buffer"
+  end
+  local member = Options.check("packet_buffer", options, { member = "any" }).member
+  local plain = task.plain_options("packet_buffer",
+    { setting = setting, member = type(member) == "table" and member.name or member })
+  return task.run(session, "packet_buffer", live.packet_buffer, session.member(), plain.setting,
+    { all = true, member = plain.member })
+end
+
+local function register_live(session, define)
+  define("packet_buffer", function(...) return switch_buffers(session, ...) end)
+  define("follow", function(query, options)
+    -- Parse the query here: its metamethods are user code, and a message is valid only for now.
+    return task.run(session, "follow", live.follow, session.member(), follow.parse_query(query),
+      task.plain_options("follow", options))
+  end)
+  define("ladder", function(options)
+    return task.run(session, "ladder", live.ladder, session.member(),
+      task.plain_options("ladder", ladder_options(session, options)))
+  end)
+end
+
+--- Defines the REPL commands of this group by calling `define(name, f)` for each.
 function group.register(session, define)
   register_trace(session, define)
-  if not session.sim then return end
+  if not session.sim then return register_live(session, define) end
+  define("packet_buffer", function() return "a simulation always records its packets" end)
   follow.prepare(session.sim)
   define("follow", function(query) return follow.message(session.sim, query) end)
   define("ladder", function(options)

@@ -1,0 +1,220 @@
+/* The packet buffer; packet_buffer.h describes its contents and format. */
+
+#include "debug/packet_buffer.h"
+
+#include "core/layer.h"
+#include "debug/trace.h"
+#include "schema/protocols.h"
+#include "wire/packet.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+enum {
+  RECORD_HEADER = 1 + 4 + 8 + 1,
+  ADDR_MAX = 32, /* An encoded member address or physical address. */
+  PIECE_HEADER = 2 + 4,
+  DATA_MAX = NEAP_BUFFER_BLOCK_BYTES - RECORD_HEADER - ADDR_MAX,
+  /* A block ends early once its packets had this many bytes, because a reader restores them to
+   * their original size. */
+  BLOCK_PACKET_BYTES = 1 << 20,
+};
+
+struct block {
+  uint32_t used, packet_bytes;
+  uint8_t at[NEAP_BUFFER_BLOCK_BYTES];
+};
+
+/* One allocation, which the owner frees. The pages of a block are first touched when it is used. */
+struct neap_packet_buffer {
+  uint32_t capacity; /* Length of `blocks`. */
+  uint64_t started;  /* Number of blocks started so far. */
+  struct block *current;
+  /* The stack and the number of its headers for which the next two fields are valid. */
+  struct neap_addr self;
+  uint32_t header_count;
+  uint64_t payload_mask; /* The headers whose messages are kept whole. */
+  struct neap_fastpath fastpath;
+  uint8_t abridged[DATA_MAX];
+  struct block blocks[];
+};
+
+/* ---- The ring ---- */
+
+static void start_block(struct neap_packet_buffer *b)
+{
+  b->current = &b->blocks[b->started++ % b->capacity];
+  b->current->used = b->current->packet_bytes = 0;
+}
+
+bool neap_packet_buffer_start(struct neap_stack_owner *owner, uint32_t blocks)
+{
+  struct neap_packet_buffer *b = NULL;
+  if (blocks) {
+    b = calloc(1, sizeof *b + (size_t)blocks * sizeof b->blocks[0]);
+    if (!b) return false;
+    b->capacity = blocks;
+    start_block(b);
+  }
+  free(owner->packet_buffer);
+  owner->packet_buffer = b;
+  return true;
+}
+
+uint64_t neap_packet_buffer_blocks(const struct neap_packet_buffer *b)
+{
+  return b->started;
+}
+
+struct neap_slice neap_packet_buffer_block(const struct neap_packet_buffer *b, uint64_t number)
+{
+  if (number >= b->started || b->started - number > b->capacity) return (struct neap_slice){0};
+  const struct block *block = &b->blocks[number % b->capacity];
+  return (struct neap_slice){block->at, block->used};
+}
+
+static void append(struct neap_stack *stack, enum neap_buffer_record kind,
+  const struct neap_addr *addr, struct neap_slice data)
+{
+  struct neap_packet_buffer *b = stack->owner->packet_buffer;
+  if (b->current->used + data.len > DATA_MAX || b->current->packet_bytes > BLOCK_PACKET_BYTES)
+    start_block(b);
+  uint8_t *begin = b->current->at + b->current->used, *addr_at = begin + RECORD_HEADER;
+  struct neap_writer w = {addr_at, addr_at + ADDR_MAX, false};
+  neap_write_addr(&w, addr);
+  if (w.full) return; /* Only the address of a JGroups relay or application is that long. */
+  uint32_t addr_len = (uint32_t)(w.at - addr_at);
+  memcpy(w.at, data.at, data.len);
+  w = (struct neap_writer){begin, addr_at, false};
+  neap_write_u8(&w, (uint8_t)kind);
+  neap_write_u32(&w, 8 + 1 + addr_len + data.len);
+  neap_write_u64(&w, stack->world->now);
+  neap_write_u8(&w, (uint8_t)addr_len);
+  b->current->used += RECORD_HEADER + addr_len + data.len;
+}
+
+/* ---- Packets ---- */
+
+/* True for the headers whose payloads the tools decode; see lua/neap/wire/payload.lua. */
+static bool has_protocol_payload(const struct neap_header *header)
+{
+  uint16_t class = header->class;
+  return class == NEAP_PING_CLASS || class == NEAP_GMS_CLASS || class == NEAP_MERGE_CLASS ||
+         class == NEAP_EXT_FLUSH_CONTROL || class == NEAP_EXT_SEQUENCER;
+}
+
+/* Discards what `b` has cached about the headers, if the stack or its layers have changed. */
+static void follow_registry(struct neap_packet_buffer *b, const struct neap_stack *stack)
+{
+  const struct neap_registry *registry = &stack->registry;
+  if (b->header_count == registry->count && neap_addr_equal(&b->self, &stack->self->addr)) return;
+  b->header_count = registry->count;
+  b->self = stack->self->addr;
+  neap_fastpath_reset(&b->fastpath);
+  b->payload_mask = 0;
+  for (unsigned i = 0; i < registry->count; i++)
+    if (has_protocol_payload(registry->slots[i].variants[0])) b->payload_mask |= UINT64_C(1) << i;
+}
+
+/* Returns the number of bytes at the end of the body of `m` that are not kept. */
+static uint32_t omitted_bytes(const struct neap_packet_buffer *b, const struct neap_msg *m)
+{
+  bool is_opaque =
+    m->type == NEAP_TYPE_BYTES || m->type == NEAP_TYPE_NIO || m->type == NEAP_TYPE_FRAGMENT;
+  if (!is_opaque || m->present & b->payload_mask || m->flags & NEAP_SERIALIZED) return 0;
+  return m->len > NEAP_BUFFER_BODY_BYTES ? m->len - NEAP_BUFFER_BODY_BYTES : 0;
+}
+
+static bool is_inspection(const struct neap_msg *m, const struct neap_addr *src)
+{
+  return (m->flags & NEAP_INSPECTION_FLAGS) == NEAP_INSPECTION_FLAGS && neap_addr_generation(src);
+}
+
+/* Writes the bytes from `begin` to `end` but for the last `omitted`, or returns false. */
+static inline bool write_piece(
+  struct neap_writer *w, const uint8_t *begin, const uint8_t *end, uint32_t omitted)
+{
+  size_t len = (size_t)(end - begin) - omitted;
+  if (PIECE_HEADER + len > (size_t)(w->end - w->at)) return false;
+  neap_write_u16(w, (uint16_t)len);
+  neap_write_u32(w, omitted);
+  neap_write_bytes(w, begin, len);
+  return true;
+}
+
+/* Writes the pieces of `packet` to b->abridged and returns their length, or 0 if no message is
+ * left. Messages that cannot be decoded or do not fit end the packet. */
+static uint32_t abridge(
+  struct neap_packet_buffer *b, struct neap_stack *stack, struct neap_slice packet)
+{
+  struct neap_writer w = {b->abridged, b->abridged + DATA_MAX, false};
+  struct neap_packet p;
+  struct neap_decode_info info;
+  uint16_t version = (uint16_t)(packet.at[0] << 8 | packet.at[1]);
+  if (!neap_packet_open(&p, &stack->registry, packet.at, packet.len, version)) return 0;
+  if (!write_piece(&w, packet.at, p.r.at, 0)) return 0;
+  uint8_t *first = w.at;
+  uint32_t count = 0;
+  p.fastpath = &b->fastpath;
+  neap_fastpath_begin_packet(p.fastpath);
+  struct neap_msg *m = neap_msg_new(stack);
+  for (const uint8_t *begin = p.r.at; neap_packet_next(&p, m, &info); begin = p.r.at) {
+    if (is_inspection(m, &info.src)) continue;
+    if (!write_piece(&w, begin, p.r.at, omitted_bytes(b, m))) break;
+    count++;
+  }
+  neap_msg_free(m);
+  if (p.bits & NEAP_PACKET_LIST) neap_packet_end_list(first - sizeof count, count);
+  return count ? (uint32_t)(w.at - b->abridged) : 0;
+}
+
+void neap_packet_buffer_add(struct neap_stack *stack, enum neap_buffer_record kind,
+  const struct neap_addr *addrs, uint32_t count, struct neap_slice packet)
+{
+  struct neap_packet_buffer *b = stack->owner->packet_buffer;
+  follow_registry(b, stack);
+  struct neap_slice pieces = {b->abridged, abridge(b, stack, packet)};
+  if (!pieces.len) return;
+  for (uint32_t i = 0; i < count; i++) append(stack, kind, &addrs[i], pieces);
+  b->current->packet_bytes += packet.len;
+}
+
+/* ---- Deliveries and drops ---- */
+
+static void add_seqnos(enum neap_buffer_record kind, const struct neap_msg *m, uint64_t first,
+  uint64_t last, const char *text)
+{
+  uint8_t data[1 + 8 + 8 + 128];
+  struct neap_writer w = {data, data + sizeof data, false};
+  neap_write_u8(&w, m->to != NULL);
+  neap_write_u64(&w, first);
+  neap_write_u64(&w, last);
+  neap_write_bytes(&w, text, strlen(text));
+  append(m->stack, kind, &m->from->addr, (struct neap_slice){data, (uint32_t)(w.at - data)});
+}
+
+static bool is_numbered_delivery(const struct neap_msg *m)
+{
+  return m->seqno && !(m->marks & NEAP_INTERNAL) && !is_inspection(m, &m->from->addr);
+}
+
+void neap_packet_buffer_delivered(const struct neap_batch *batch)
+{
+  for (const struct neap_msg *m = batch->first; m; m = m->next) {
+    if (!is_numbered_delivery(m)) continue;
+    uint64_t first = m->seqno;
+    while (m->next && m->next->seqno == m->seqno + 1 && is_numbered_delivery(m->next)) m = m->next;
+    add_seqnos(NEAP_BUFFER_DELIVERED, m, first, m->seqno, "");
+  }
+}
+
+void neap_packet_buffer_dropped(const struct neap_layer *layer, struct neap_msg *m)
+{
+  if (is_inspection(m, &m->from->addr)) return;
+  struct neap_item item = {.batch = {.first = m, .last = m, .count = 1, .bytes = m->len}};
+  struct neap_trace_entry entry;
+  char label[80], text[128];
+  neap_trace_entry(layer->stack, layer, &item, true, &entry);
+  snprintf(text, sizeof text, "%s %s", entry.layer, neap_trace_label(&entry, label, sizeof label));
+  add_seqnos(NEAP_BUFFER_DROPPED, m, entry.first, entry.last, text);
+}

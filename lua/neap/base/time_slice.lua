@@ -1,0 +1,38 @@
+-- Lets long computations of the debugging tools share the event loop of a running member.
+--
+-- Such code calls pause() in its loops. That does nothing except under time_slice.run, so the same
+-- code also serves simulations and captures.
+
+local time_slice = {}
+
+local SLICE = 5e6 -- Nanoseconds of work between two pauses; short against any protocol timeout.
+
+local tasks = setmetatable({}, { __mode = "k" }) -- { world, deadline } by coroutine.
+local running = 0 -- The number of tasks. Without any, pause() costs nothing in compiled code.
+
+--- Lets the event loop run if the caller is under time_slice.run and has used up its slice.
+function time_slice.pause()
+  if running == 0 then return end
+  local task = tasks[coroutine.running() or tasks]
+  if not task or task.world:now() < task.deadline or not task.world:can_wait() then return end
+  task.world:wait(task.world:waiter(), 1)
+  task.deadline = task.world:now() + SLICE
+end
+
+local function finish(co, outer, ok, ...)
+  tasks[co], running = outer, running - 1
+  if not ok then error((...), 0) end
+  return ...
+end
+
+--- Calls f(...) and returns its results. Must be called in a coroutine of `world`.
+---@param world table
+---@param f function
+function time_slice.run(world, f, ...)
+  local co = coroutine.running()
+  local outer = tasks[co]
+  tasks[co], running = { world = world, deadline = world:now() + SLICE }, running + 1
+  return finish(co, outer, pcall(f, ...))
+end
+
+return time_slice

@@ -1,0 +1,223 @@
+-- A member's packet buffer: switching it on and off, and selecting and reading its records.
+-- csrc/debug/packet_buffer.h describes the format, and debug/live.lua uses the records.
+--
+-- A busy member overwrites its buffer in a fraction of a second, and the buffer holds more than the
+-- tools can show. A reader therefore copies the buffer at once and keeps a few blocks of it. So
+-- that all members keep the same part of the history without comparing clocks, that part is given
+-- by an anchor: a message, which each member looks up in its own records.
+
+local C = require "neap.base.cdef"
+local Field = require "neap.wire.field"
+local PRIVATE = require "neap.runtime.private"
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local quantity = require "neap.base.quantity"
+local time_slice = require "neap.base.time_slice"
+
+local packet_buffer = {}
+
+local BLOCK_BYTES = C.NEAP_BUFFER_BLOCK_BYTES
+local DEFAULT_BYTES = 16 * 2 ^ 20 -- About 100,000 packets.
+-- The upper limit keeps the time for a copy far below the timeouts of the failure detectors.
+local MIN_BYTES, MAX_BYTES = 2 * BLOCK_BYTES, 256 * 2 ^ 20
+local RECORD_HEADER, PIECE_HEADER, SEQNOS_BYTES = 14, 6, 17
+-- Limit on the omitted bytes that are restored per byte of records, which may come from any member.
+local MAX_EXPANSION = 64
+
+local DIRECTIONS = { [C.NEAP_BUFFER_SENT] = "sent", [C.NEAP_BUFFER_RECEIVED] = "received" }
+local EVENTS = { [C.NEAP_BUFFER_DELIVERED] = "delivered", [C.NEAP_BUFFER_DROPPED] = "dropped" }
+
+-- ---- Switching ----------------------------------------------------------------------------------
+
+--- Converts a setting to the size of a buffer in bytes, or 0 for none. Raises an error if invalid.
+---@param what string the name of the setting, for the error message
+---@param setting boolean|string|number|neap.Size
+---@return number bytes
+function packet_buffer.size(what, setting)
+  if type(setting) == "boolean" then return setting and DEFAULT_BYTES or 0 end
+  local ok, bytes = pcall(quantity.bytes, setting)
+  bytes = ok and tonumber(bytes)
+  if bytes and bytes >= MIN_BYTES and bytes <= MAX_BYTES then return bytes end
+  errors.raise("%s: expected true, false or a size from 128KiB to 256MiB, got %s", what,
+    tostring(setting))
+end
+
+--- Returns the size that NEAP_PACKET_BUFFER asks for, or 0. Raises an error if it is invalid.
+---@return number bytes
+function packet_buffer.size_from_environment()
+  local value = os.getenv "NEAP_PACKET_BUFFER" or ""
+  if value == "" or value == "0" then return 0 end
+  return packet_buffer.size("NEAP_PACKET_BUFFER", value == "1" or value)
+end
+
+--- Switches the buffer of an open channel on or off. A buffer that is on keeps its records unless
+--- its size changes. Raises an error if `setting` is invalid or there is not enough memory.
+---@param channel neap.Channel
+---@param setting? boolean|string|number|neap.Size nil changes nothing; true keeps an existing size
+---@return number bytes the size of the buffer, or 0 if it is off
+function packet_buffer.set(channel, setting)
+  local private = channel[PRIVATE]
+  local current = private.packet_buffer_bytes or 0
+  if setting == nil or setting == true and current > 0 then return current end
+  local bytes = packet_buffer.size("packet_buffer", setting)
+  if bytes == current then return bytes end
+  if not core.packet_buffer(private.world.handle, private.id, math.floor(bytes / BLOCK_BYTES)) then
+    errors.raise("packet_buffer: cannot allocate %d bytes", bytes)
+  end
+  private.packet_buffer_bytes, private.packet_buffer_since = bytes, private.world:now()
+  return bytes
+end
+
+-- ---- Reading ------------------------------------------------------------------------------------
+
+local function number_at(bytes, at, width)
+  local value = 0
+  for index = at, at + width - 1 do value = value * 256 + bytes:byte(index) end
+  return value
+end
+
+-- Iterates over records. Yields the positions of the last byte, of the first byte and of the data,
+-- and the kind. Stops at a record that is incomplete.
+local function next_record(bytes, previous)
+  local at = previous + 1
+  if at + RECORD_HEADER - 1 > #bytes then return nil end
+  local last = at + 4 + number_at(bytes, at + 1, 4)
+  local data = at + RECORD_HEADER + bytes:byte(at + RECORD_HEADER - 1)
+  if last <= #bytes and data <= last then return last, at, data, bytes:byte(at) end
+end
+
+local function time_of(bytes, at) return number_at(bytes, at + 5, 8) end
+
+-- Returns a function that gives the address of a record as text, or nil for the null address.
+local function address_reader()
+  local texts = {}
+  return function(bytes, at, data)
+    local encoded = bytes:sub(at + RECORD_HEADER, data - 1)
+    if texts[encoded] == nil then texts[encoded] = Field.read("addr", encoded) or false end
+    return texts[encoded] or nil
+  end
+end
+
+local function read_event(bytes, at, data, last, address_of)
+  local kind = EVENTS[bytes:byte(at)]
+  if not kind or data + SEQNOS_BYTES - 1 > last then return nil end
+  local event = { kind = kind, time = time_of(bytes, at), from = address_of(bytes, at, data),
+    unicast = bytes:byte(data) == 1, first = number_at(bytes, data + 1, 8),
+    last = number_at(bytes, data + 9, 8) }
+  if kind == "delivered" then return event end
+  event.layer, event.header, event.type = bytes:sub(data + SEQNOS_BYTES, last)
+    :match "^([%w_]+) ([%w_]+) ?([%w_]*)$"
+  return event.layer and event
+end
+
+-- Joins the pieces of a packet. Omitted bytes become zeros, so that all lengths are as they were.
+-- Returns the packet and the rest of `budget`, or nil if more bytes than that were omitted.
+local function restore_packet(bytes, at, last, budget)
+  local parts = {}
+  while at + PIECE_HEADER - 1 <= last do
+    local kept, omitted = number_at(bytes, at, 2), number_at(bytes, at + 2, 4)
+    if omitted > budget then return nil, budget end
+    at, budget = at + PIECE_HEADER + kept, budget - omitted
+    parts[#parts + 1] = bytes:sub(at - kept, math.min(at - 1, last))
+    parts[#parts + 1] = ("\0"):rep(omitted)
+  end
+  return table.concat(parts), budget
+end
+
+--- Decodes records, skipping malformed ones. May yield; see base/time_slice.lua.
+---@param bytes string any bytes
+---@return table[] packets `{ time, direction, peer, bytes }`; `peer` is a physical address, or nil
+---  for a packet that was sent by IP multicast
+---@return table[] events `{ kind, time, from, unicast, first, last }`; `kind` is "delivered" or
+---  "dropped", and a drop also has `layer`, `header` and `type`
+function packet_buffer.decode(bytes)
+  local packets, events, address_of = {}, {}, address_reader()
+  local budget = math.max(#bytes, 16 * BLOCK_BYTES) * MAX_EXPANSION
+  for last, at, data, kind in next_record, bytes, 0 do
+    time_slice.pause()
+    if DIRECTIONS[kind] then
+      local packet
+      packet, budget = restore_packet(bytes, data, last, budget)
+      packets[#packets + 1] = packet and { time = time_of(bytes, at), direction = DIRECTIONS[kind],
+        peer = address_of(bytes, at, data), bytes = packet }
+    else
+      events[#events + 1] = read_event(bytes, at, data, last, address_of)
+    end
+  end
+  return packets, events
+end
+
+-- ---- Selecting ----------------------------------------------------------------------------------
+
+--- Returns the bytes by which an anchor finds a body in a buffer: its length and its beginning.
+---@param body string
+---@return string
+function packet_buffer.body_pattern(body)
+  local length = {}
+  for index = 1, 4 do length[index] = math.floor(#body / 256 ^ (4 - index)) % 256 end
+  return string.char(unpack(length)) .. body:sub(1, C.NEAP_BUFFER_BODY_BYTES)
+end
+
+-- Returns the first delivery in a block that is from the stream of `anchor`, or of any multicast.
+local function first_delivery(block, anchor, address_of)
+  for last, at, data, kind in next_record, block, 0 do
+    local event = kind == C.NEAP_BUFFER_DELIVERED and read_event(block, at, data, last, address_of)
+    if event and event.unicast == (anchor.unicast or false)
+      and event.from == (anchor.from or event.from) then
+      return event
+    end
+  end
+end
+
+-- Returns the index of the block with the message `anchor`, or nil if it is not found.
+local function find_anchor(blocks, anchor)
+  local address_of, body = address_reader(), anchor.body
+  for index, block in ipairs(blocks) do
+    time_slice.pause()
+    if body and block:find(body, 1, true) then return index end
+    local event = anchor.seqno and first_delivery(block, anchor, address_of)
+    if event and event.first <= anchor.seqno then return index end
+  end
+end
+
+local function find_time(blocks, time)
+  for index, block in ipairs(blocks) do
+    if #block > 0 and time_of(block, 1) <= time then return index end
+  end
+  return #blocks
+end
+
+--- Copies a part of a channel's buffer. May yield; see base/time_slice.lua.
+---@param channel neap.Channel
+---@param request table `history`: about how many bytes of records to take. `anchor`: the message
+---  around which to take them, as `{ from = address, unicast, seqno }` or `{ body = pattern }`.
+---  `ago`: the age in ns of the newest record to take if the anchor is absent or not found.
+---@return table? part nil if the buffer is off. `bytes` has the records, which are complete from
+---  the time `begins` to `ends`. The buffer was switched on at `since`, had its `oldest` record and
+---  was copied `now`. `truncated` is true if there were earlier records than those taken. `anchor`
+---  and `ago` select the same part at other members.
+function packet_buffer.select(channel, request)
+  local private = channel[PRIVATE]
+  local blocks, overwritten = core.packet_blocks(private.world.handle, private.id)
+  if not blocks then return nil end
+  local now, count = private.world:now(), math.ceil(request.history / BLOCK_BYTES) + 1
+  local half = math.floor(count / 2)
+  local found = request.anchor and #blocks > count and find_anchor(blocks, request.anchor)
+  -- Take more after an anchor than before it: that is where its repair is.
+  local newest = found and math.max(found - count, 1)
+    or request.ago and find_time(blocks, now - request.ago) or 1
+  local oldest = math.min(math.max(newest + count - 1, (found or 0) + half), #blocks)
+  local parts = {}
+  for index = oldest, newest, -1 do parts[#parts + 1] = blocks[index] end
+  local function start_of(block) return block and #block > 0 and time_of(block, 1) or now end
+  local part = { bytes = table.concat(parts), now = now, since = private.packet_buffer_since,
+    begins = start_of(blocks[oldest]), ends = start_of(blocks[newest - 1]),
+    oldest = start_of(blocks[#blocks]), truncated = overwritten or oldest < #blocks }
+  part.ago = now - part.ends
+  local middle = part.truncated and first_delivery(blocks[math.min(newest + half, oldest)], {},
+    address_reader())
+  part.anchor = middle and { from = middle.from, seqno = middle.first } or nil
+  return part
+end
+
+return packet_buffer

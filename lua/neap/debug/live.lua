@@ -1,0 +1,428 @@
+-- Ladder diagrams, message histories and reports of a live group, and the channel methods for them.
+--
+--     packet buffers --remote.lua--> observers --packet_log.merge--> log --> ladder, follow, report
+--
+-- The local member fetches a part of each member's packet buffer (channel/packet_buffer.lua). The
+-- merged log has the form of a simulation's, so the tools of the simulator draw it. The work is
+-- done in time slices, so the member keeps running meanwhile. A member that does not answer, or
+-- whose buffer is off, is named in a note, and the packets of the others are still shown.
+
+local C = require "neap.base.cdef"
+local Channel = require "neap.channel"
+local Options = require "neap.base.options"
+local PRIVATE = require "neap.runtime.private"
+local dissect = require "neap.wire.dissect"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
+local keys = require "neap.base.keys"
+local packet_buffer = require "neap.channel.packet_buffer"
+local quantity = require "neap.base.quantity"
+local remote = require "neap.debug.remote"
+local suggest = require "neap.base.suggest"
+local time_slice = require "neap.base.time_slice"
+
+local live = {}
+
+local DEFAULT_HISTORY = 2 ^ 18 -- Bytes of records per member: about 2,000 packets.
+local MAX_TOTAL_HISTORY = 2 ^ 24 -- For all members together, to bound the memory of the service.
+local MAX_ENTRIES = 50000 -- Of the merged log, which has one for each receiver of a packet.
+local MAX_LINKS_SHOWN = 8
+local SWITCH_ON = "packet_buffer(true) at a REPL, channel:packet_buffer(true, { all = true }), or "
+  .. "NEAP_PACKET_BUFFER=1"
+
+--- Options of channel:ladder, channel:follow and channel:report that select what is fetched.
+---@class neap.FetchOptions
+---@field history? string|neap.Size How much of each member's packet buffer to use. The default,
+---  256 KiB, holds about 2,000 packets. The maximum is 4 MiB, and 16 MiB for all members together.
+---@field ago? string|neap.Duration Use the packets up to this long ago, instead of the latest.
+---@field timeout? string|neap.Duration Time to wait for each answer of a member (default "2s").
+local FETCH_OPTIONS = { "history", "ago", "timeout" }
+
+-- ---- Asking the members -------------------------------------------------------------------------
+
+local function check_channel(what, channel)
+  local world = channel[PRIVATE].world
+  if world.is_sim then
+    errors.raise("%s: this method is for a real network; a simulation has sim:log, sim:follow and "
+      .. "sim:report", what)
+  end
+  if not channel:is_open() then errors.raise("%s: %s is closed", what, channel.name) end
+  return world
+end
+
+-- Returns the names of the members of the view, or only the local one before the first view.
+local function member_names(channel)
+  local view = channel[PRIVATE].view
+  return view and { unpack(view.members) } or { channel.name }
+end
+
+local function check_member(what, names, name)
+  if keys.set(names)[name] then return end
+  errors.raise("%s: unknown member '%s'%s", what, tostring(name), suggest.nearest(name, names))
+end
+
+local function attempt(f, name)
+  local ok, value = pcall(f, name)
+  if ok then return { name = name, value = value } end
+  local text = tostring(value):gsub("^[^\n]-:%d+: ", ""):gsub("^%?: ", "")
+  return { name = name, problem = text:match "^[^\n]*" }
+end
+
+-- Calls f(name) for all names concurrently. Returns `{ name, value }` or `{ name, problem }` each.
+local function for_each_member(world, names, f)
+  local results, pending, done = {}, #names, world:waiter()
+  for index, name in ipairs(names) do
+    world:spawn(function()
+      results[index], pending = attempt(f, name), pending - 1
+      if pending == 0 then done.wake() end
+    end)
+  end
+  if pending > 0 then world:wait(done) end
+  return results
+end
+
+-- Splits `options` into the fetch options, validated, and a table with the others.
+local function split_options(what, options)
+  if options ~= nil and type(options) ~= "table" then
+    errors.raise("%s: expected a table of options, got %s", what, type(options))
+  end
+  local rest, fetch = keys.copy(options or {}), {}
+  for _, name in ipairs(FETCH_OPTIONS) do fetch[name], rest[name] = rest[name], nil end
+  fetch.history = fetch.history and tonumber(quantity.bytes(fetch.history)) or DEFAULT_HISTORY
+  if not (fetch.history >= 1 and fetch.history <= remote.MAX_HISTORY) then
+    errors.raise("%s: option 'history' must be a size of at most 4MiB, got %s", what,
+      tostring(options.history))
+  end
+  fetch.ago = fetch.ago and tonumber(quantity.ns(fetch.ago))
+  if fetch.timeout then quantity.ns(fetch.timeout) end -- Raises an error if it is invalid.
+  return fetch, rest
+end
+
+-- Reads the copy that a member has made of its buffer into part.bytes.
+local function read_part(ask, name, part)
+  local chunks, size = {}, 0
+  if part.size > 2 * remote.MAX_HISTORY then error("its answer is too large", 0) end
+  while size < part.size do
+    local chunk = ask(name, { "read", part.id, size })
+    if #chunk == 0 then error("its answer is incomplete", 0) end
+    chunks[#chunks + 1], size = chunk, size + #chunk
+  end
+  part.bytes = table.concat(chunks)
+  return part
+end
+
+-- Fetches the same part of the history from all members. The member `lead` chooses it, around
+-- `anchor` if that is given. Returns the results of for_each_member, the local member's first.
+local function fetch_parts(channel, fetch, lead, anchor)
+  local function ask(name, request) return remote.ask(channel, name, request, fetch.timeout) end
+  local names = { channel.name }
+  for _, name in ipairs(member_names(channel)) do
+    if name ~= channel.name then names[#names + 1] = name end
+  end
+  local request = { history = math.min(fetch.history, MAX_TOTAL_HISTORY / #names), ago = fetch.ago,
+    anchor = anchor }
+  local function select(name) return ask(name, { "select", request }) end
+  local first = attempt(select, lead)
+  if anchor and anchor.unicast then request.anchor = nil end -- Only its receiver can find it.
+  if first.value then
+    request.anchor, request.ago = request.anchor or first.value.anchor, first.value.ago
+  end
+  return for_each_member(channel[PRIVATE].world, names, function(name)
+    if name == lead and first.problem then error(first.problem, 0) end
+    local part = first.value
+    if name ~= lead then part = select(name) end
+    return part and read_part(ask, name, part)
+  end)
+end
+
+-- ---- Merging ------------------------------------------------------------------------------------
+
+-- Converts a member's part to the input of packet_log.merge, with the further field `events`.
+local function to_observer(name, part)
+  local records, events = packet_buffer.decode(part.bytes)
+  for _, record in ipairs(records) do
+    local is_multicast = bit.band(record.bytes:byte(3) or 0, C.NEAP_PACKET_MULTICAST) ~= 0
+    if record.direction == "sent" then
+      record.from, record.to = part.address, record.peer or part.group or ""
+    else
+      record.from, record.to = record.peer or "", is_multicast and part.group or part.address
+    end
+  end
+  return { name = name, records = records, events = events, truncated = part.truncated,
+    start = part.since, stop = part.ends, part = part }
+end
+
+-- Returns a function that converts a time on the clock of the observer at `index` to the time of
+-- the log. The result keeps its place between the observer's packets.
+local function time_converter(run, index, records)
+  local events = run.observers[index].events
+  return function(time)
+    local low, high = 1, #records -- Finds the last packet that is not later, or else the first.
+    while low < high do
+      local middle = math.ceil((low + high) / 2)
+      if records[middle].time <= time then low = middle else high = middle - 1 end
+    end
+    local converted = events[low].time + time - records[low].time
+    return math.min(converted, events[low + 1] and events[low + 1].time or converted) - run.origin
+  end
+end
+
+-- Updates `unacked`, the highest unacknowledged unicast seqno by link, for a message of `entry`.
+-- Returns true if it is a control message of `unicast` although nothing is unacknowledged.
+local function is_idle_control(unacked, entry, message)
+  local link, reverse = entry.from .. ">" .. entry.to, entry.to .. ">" .. entry.from
+  local is_control, is_idle = message.headers[1] ~= nil, not unacked[link] and not unacked[reverse]
+  for _, header in ipairs(message.headers) do
+    local kind, seqno = header.name == "unicast" and header.type_name, header.fields.seqno
+    if kind == "data" then
+      unacked[link] = math.max(seqno, unacked[link] or 0)
+    elseif kind == "ack" and seqno and not entry.lost and seqno >= (unacked[reverse] or 0) then
+      unacked[reverse] = nil
+    end
+    is_control = is_control and (header.name == "tp" or header.name == "unicast" and kind ~= "data")
+  end
+  return is_control and is_idle
+end
+
+-- The buffers omit the messages of remote inspection, but cannot tell their acks and congestion
+-- probes from others. This removes those that concern no unicast in the log.
+local function without_inspection_acks(log)
+  local kept, unacked = {}, {}
+  for _, entry in ipairs(log) do
+    time_slice.pause()
+    local messages = entry.multicast and {} or dissect.packet(entry.bytes).messages
+    local is_hidden = messages[1] ~= nil
+    for _, message in ipairs(messages) do
+      is_hidden = is_idle_control(unacked, entry, message) and is_hidden
+    end
+    if not is_hidden then kept[#kept + 1] = entry end
+  end
+  return kept
+end
+
+local function describe_missing(off, problems)
+  local notes = {}
+  for _, problem in ipairs(keys.sorted(problems)) do
+    notes[#notes + 1] = ("no packets from %s: %s"):format(format.names(problems[problem]), problem)
+  end
+  if off[1] then
+    notes[#notes + 1] = ("the packet buffer is off at %s; switch it on with %s"):format(
+      format.names(off), SWITCH_ON)
+  end
+  return notes
+end
+
+local function describe_period(part)
+  local function age(time) return ("%.3g s"):format((part.now - time) / 1e9) end
+  return ("this covers the time from %s to %s ago; the buffer goes back %s (options: history, ago)")
+    :format(age(part.begins), age(part.ends), age(part.oldest))
+end
+
+-- Fetches and merges the buffers. Returns the run of packet_log.merge with further fields: `notes`
+-- for the user, `inputs` (the observers), and the deliveries and drops in `stack_events`.
+local function collect(what, channel, fetch, lead, anchor)
+  local inputs, names, off, problems = {}, {}, {}, {}
+  for _, result in ipairs(fetch_parts(channel, fetch, lead or channel.name, anchor)) do
+    if result.problem then
+      problems[result.problem] = problems[result.problem] or {}
+      table.insert(problems[result.problem], result.name)
+    elseif not result.value then
+      off[#off + 1] = result.name
+    else
+      inputs[#inputs + 1] = to_observer(result.name, result.value)
+      for address, name in keys.each(result.value.names) do -- any order: independent entries
+        names[address] = names[address] or name
+      end
+    end
+  end
+  local notes = describe_missing(off, problems)
+  if not inputs[1] then errors.raise("%s: %s", what, table.concat(notes, "; ")) end
+  if inputs[1].truncated then notes[#notes + 1] = describe_period(inputs[1].part) end
+  -- With a fixed origin, successive commands show a packet at the same time. A report starts at 0.
+  local _, _, run = require("neap.debug.packet_log").merge(inputs,
+    { names = names, limit = MAX_ENTRIES, origin = what ~= "report" and inputs[1].start or nil })
+  run.log = without_inspection_acks(run.log)
+  run.notes, run.inputs, run.stack_events = notes, inputs, {}
+  for index, input in ipairs(inputs) do
+    input.convert = input.records[1] and time_converter(run, index, input.records)
+    for _, event in ipairs(input.convert and input.events or {}) do
+      event.member, event.time = input.name, input.convert(event.time)
+      run.stack_events[#run.stack_events + 1] = event
+    end
+  end
+  return run
+end
+
+-- ---- The tools ----------------------------------------------------------------------------------
+
+-- Returns a line for each link that has lost packets, the worst first.
+local function describe_losses(log)
+  local links, by_name = {}, {}
+  for _, entry in ipairs(log) do
+    local name = ("%s -> %s"):format(entry.from, entry.to)
+    local link = by_name[name] or { name = name, lost = 0, known = 0 }
+    if entry.lost and link.lost == 0 then links[#links + 1] = link end
+    by_name[name], link.lost = link, link.lost + (entry.lost and 1 or 0)
+    link.known = link.known + ((entry.unknown or entry.duplicate) and 0 or 1)
+  end
+  table.sort(links, function(a, b)
+    return a.lost > b.lost or a.lost == b.lost and a.name < b.name
+  end)
+  local lines = {}
+  for index, link in ipairs { unpack(links, 1, MAX_LINKS_SHOWN) } do
+    lines[index] = ("%s: %d of %d packets lost"):format(link.name, link.lost, link.known)
+  end
+  local more = #links - MAX_LINKS_SHOWN
+  if more > 0 then lines[#lines + 1] = ("and %d more links"):format(more) end
+  return lines
+end
+
+-- Returns the members of the view, followed by the others that occur in the log.
+local function lanes(channel, run)
+  local names = member_names(channel)
+  local is_listed = keys.set(names)
+  for _, name in ipairs(run.members) do names[#names + 1] = not is_listed[name] and name or nil end
+  return names
+end
+
+local function draw_ladder(channel, options)
+  local ladder = require "neap.debug.ladder"
+  local fetch, rest = split_options("ladder", options)
+  ladder.text({}, {}, rest) -- Reports invalid options before any work is done.
+  local run = collect("ladder", channel, fetch)
+  local names = lanes(channel, run)
+  if rest.member then check_member("ladder", names, rest.member) end
+  local lines = describe_losses(run.log)
+  table.insert(lines, 1, ladder.text(run.log, names, rest))
+  for _, note in ipairs(run.notes) do lines[#lines + 1] = note end
+  return table.concat(lines, "\n")
+end
+
+-- Converts a member's delivery or drop to the form of a trace entry, if it concerns these messages.
+local function to_trace_entry(event, header, first, last)
+  if event.unicast ~= (header == "unicast") or event.first > last or event.last < first then
+    return nil
+  end
+  if event.kind == "delivered" then
+    return { time = event.time, member = event.member, layer = "app", turn = event }
+  end
+  return event.header == header and { kind = "dropped", time = event.time, member = event.member,
+    layer = event.layer, type = event.type, seqno = event.first, turn = event,
+    to = event.unicast and event.member } or nil
+end
+
+local function follow_message(channel, query, options)
+  local follow = require "neap.debug.follow"
+  local fetch, rest = split_options("follow", options)
+  Options.check("follow", rest, {})
+  local target, view = follow.parse_query(query), channel[PRIVATE].view
+  local address, lead = nil, channel.name
+  for index, name in ipairs(view and view.members or {}) do
+    if name == target.from then address = view.addresses[index] end
+    if name == target.to then lead = name end
+  end
+  local anchor = target.seqno
+    and { from = address, seqno = target.seqno, unicast = target.to ~= nil }
+    or { body = packet_buffer.body_pattern(target.body) }
+  local run = collect("follow", channel, fetch, lead, (address or anchor.body) and anchor or nil)
+  check_member("follow", lanes(channel, run), target.from)
+  return follow.timeline(target, { log = run.log, names = run.names, notes = run.notes,
+    body_bytes = C.NEAP_BUFFER_BODY_BYTES, logs_arrivals = true,
+    find_events = function(from, header, first, last)
+      local found = {}
+      for _, event in ipairs(run.stack_events) do
+        found[#found + 1] = run.names[event.from] == from
+          and to_trace_entry(event, header, first, last) or nil
+      end
+      return found
+    end })
+end
+
+local function render_report(channel, options)
+  local fetch, rest = split_options("report", options)
+  Options.check("report", rest, { title = "string" })
+  local run, members, warnings = collect("report", channel, fetch), {}, {}
+  for _, input in ipairs(run.inputs) do members[input.name] = input.part end
+  for index, note in ipairs(run.notes) do
+    warnings[index] = note:gsub("^%l", string.upper) .. "."
+  end
+  return require("neap.report").html(require("neap.report.observed").source(run, { kind = "live",
+    title = rest.title or "Group " .. channel.cluster, members = members, warnings = warnings }))
+end
+
+local function run_tool(what, f, channel, ...)
+  local world = check_channel(what, channel)
+  world:check_can_wait(what)
+  return time_slice.run(world, f, channel, ...)
+end
+
+--- Switches the packet buffer on or off. It records a member's latest packets, deliveries and drops
+--- for channel:ladder, channel:follow and channel:report, with the first 48 bytes of each body.
+--- The environment variable `NEAP_PACKET_BUFFER` (1 or a size) switches it on from the start.
+--- Yields if other members are concerned. Members that join later are not affected.
+---@api channel:packet_buffer
+---@param setting? boolean|string|neap.Size true (16 MiB, or the size it has), false, or a size from
+---  128 KiB to 256 MiB. A change of size empties the buffer. nil changes nothing.
+---@param options? table `all = true` for all members of the view, or `member`, the name of one
+---@return table[] members each has `name` and `buffer`: its size, "off", or why it is unknown
+function live.packet_buffer(channel, setting, options)
+  local world = check_channel("packet_buffer", channel)
+  options = Options.check("packet_buffer", options, { all = "boolean", member = "string" })
+  if setting ~= nil then packet_buffer.size("packet_buffer", setting) end
+  if options.member then check_member("packet_buffer", member_names(channel), options.member) end
+  local names = options.all and not options.member and member_names(channel)
+    or { options.member or channel.name }
+  local function switch(name) return remote.ask(channel, name, { "switch", setting }) end
+  local is_local = not names[2] and names[1] == channel.name
+  if not is_local then world:check_can_wait "packet_buffer" end
+  local rows = {}
+  for index, result in ipairs(is_local and { { name = channel.name, value = switch(channel.name) } }
+    or for_each_member(world, names, switch)) do
+    rows[index] = { name = result.name, buffer = result.problem or result.value == 0 and "off"
+      or quantity.size(result.value) }
+  end
+  return rows
+end
+
+--- Draws the recent packets of the group as a ladder diagram, from the packet buffers of all
+--- members. Below it are the links that have lost packets, and the members whose buffer is off or
+--- that did not answer. Yields. Raises an error if no member has its buffer on.
+---@api channel:ladder
+---@param options? table the fields of neap.LadderOptions and neap.FetchOptions
+---@return string diagram
+function live.ladder(channel, options) return run_tool("ladder", draw_ladder, channel, options) end
+
+--- Like sim:follow, for a live group. Yields and raises errors like channel:ladder. A `body` is
+--- compared by its length and its first 48 bytes.
+---@api channel:follow
+---@param query table|neap.Message as for sim:follow
+---@param options? neap.FetchOptions
+---@return table[] timeline
+function live.follow(channel, query, options)
+  return run_tool("follow", follow_message, channel, query, options)
+end
+
+--- Returns the page that channel:report writes.
+---@return string html
+function live.html(channel, options) return run_tool("report", render_report, channel, options) end
+
+--- Writes an HTML report of the recent packets of the group. Yields and raises errors like
+--- channel:ladder.
+---@api channel:report
+---@param path string
+---@param options? table `title`, and the fields of neap.FetchOptions
+---@return true|nil ok
+---@return string? code "system" if the file cannot be written
+---@return string? detail
+function live.report(channel, path, options)
+  require("neap.report").check_path(path)
+  local ok, detail = require("neap.base.fs").write_file(path, live.html(channel, options))
+  if ok then return true end
+  return nil, "system", detail
+end
+
+for _, name in ipairs { "packet_buffer", "ladder", "follow", "report" } do
+  Channel.add_method(name, live[name])
+end
+
+return live

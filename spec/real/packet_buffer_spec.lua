@@ -1,0 +1,198 @@
+-- The packet buffer and the channel methods that read it, with members on loopback.
+
+local PRIVATE = require "neap.runtime.private"
+local build = require "support.build"
+local ffi = require "ffi"
+local neap = require "neap"
+local packet_buffer = require "neap.channel.packet_buffer"
+
+ffi.cdef [[int buffer_spec_getpid(void) asm("getpid");]]
+
+local NAMES = { "ann", "bob", "cho" }
+local PORT = 20000 + ffi.C.buffer_spec_getpid() % 1000 * 10
+local groups = 0
+
+local function await(condition)
+  for _ = 1, 2000 do
+    if condition() then return end
+    neap.sleep "5ms"
+  end
+  error("timed out", 2)
+end
+
+-- Calls f(ann, bob, cho) with members of a new group. `edits` is the text of changes to `base`.
+local function with_group(base, edits, f)
+  groups = groups + 1
+  local stack = build.write("packet_buffer_stack.lua",
+    ('return extend(%q, { gms { join_timeout = "100ms" }, %s })'):format(base, edits))
+  neap.run(function()
+    local members = {}
+    for index, name in ipairs(NAMES) do
+      members[index] = neap.assert(neap.join(("buffer-%d-%d"):format(PORT, groups),
+        { stack = stack, name = name, on = { message = function() end } }))
+      await(function() return #members[1]:view().members == index end)
+    end
+    await(function() return #members[2]:view().members == 3 and #members[3]:view().members == 3 end)
+    local ok, problem = xpcall(f, debug.traceback, unpack(members))
+    for _, member in ipairs(members) do member:close() end
+    if not ok then error(problem, 0) end
+  end)
+end
+
+local function send(channel, body, to) neap.assert(channel:send(body, { to = to, rsvp = true })) end
+
+local function assert_has(text, pattern)
+  assert(tostring(text):find(pattern), ("%q is not in:\n%s"):format(pattern, tostring(text)))
+end
+
+local function read_buffer(channel)
+  return packet_buffer.select(channel, { history = 2 ^ 22 })
+end
+
+describe("the packet buffer #real", function()
+  local key_file = build.temp_dir() .. "/key"
+  local TCP = ('tcp { bind_port = %d }, tcpping { initial_hosts = "127.0.0.1:%d" }')
+    :format(PORT, PORT)
+
+  setup(function() assert.equal(0, select(2, build.run(build.neap .. " keygen " .. key_file))) end)
+  teardown(function() build.run("rm -r " .. key_file:match "^.*/") end)
+
+  for _, case in ipairs {
+    { "udp", "lan", "" },
+    { "tcp", "tcp", TCP },
+    { "encrypt", "secure", ("encrypt { key_file = %q }"):format(key_file) },
+    { "total order", "total", "" },
+  } do
+    it("shows packets and deliveries with " .. case[1], function()
+      with_group(case[2], case[3], function(ann, bob)
+        ann:packet_buffer(true, { all = true })
+        local body = ("0123456789"):rep(100)
+        send(bob, body)
+        send(bob, "for cho", "cho")
+        local ladder = ann:ladder { last = 100 }
+        assert_has(ladder, "<%-+o[^\n]*nakack msg seqno=%d+[^\n]*, 1000 B")
+        assert(not ladder:find "lost", ladder)
+        local timeline = ann:follow { from = "bob", body = body }
+        assert_has(timeline, '^bob#%d+, to all, 1000 B: "0123456789')
+        for _, name in ipairs { "ann", "cho" } do
+          assert_has(timeline, name .. "  arrived.*" .. name .. "  delivered")
+        end
+        assert_has(timeline, "bob  delivered")
+        assert_has(ann:follow { from = "bob", to = "cho", body = "for cho" }, "cho  delivered")
+      end)
+    end)
+  end
+
+  it("keeps only the beginning of a body", function()
+    with_group("lan", "", function(ann)
+      ann:packet_buffer(true)
+      send(ann, ("a"):rep(48) .. "secret")
+      assert_has(read_buffer(ann).bytes, ("a"):rep(48))
+      assert.is_nil(read_buffer(ann).bytes:find "secret")
+    end)
+  end)
+
+  it("says how to switch it on, and names the members that are missing", function()
+    with_group("lan", "", function(ann, bob, cho)
+      assert.error_matches(function() ann:ladder() end,
+        "off at ann bob cho; switch it on with packet_buffer%(true%)")
+      assert.same({ { name = "cho", buffer = "off" } }, ann:packet_buffer(nil, { member = "cho" }))
+      ann:packet_buffer(true)
+      neap.serve(cho, "neap.look", function() neap.sleep "1s" end)
+      send(bob, "hello")
+      local ladder = ann:ladder { timeout = "200ms" }
+      assert_has(ladder, "<%-+o%-+%? +rsvp request[^\n]*nakack msg seqno=1")
+      assert_has(ladder, "no packets from cho: no answer in 200ms")
+      assert_has(ladder, "the packet buffer is off at bob;")
+      ann:packet_buffer(false)
+      assert.is_nil(read_buffer(ann))
+    end)
+  end)
+
+  it("shows the layer that dropped a message", function()
+    with_group("lan", 'before("udp", discard {})', function(ann, bob, cho)
+      ann:packet_buffer(true, { all = true })
+      cho.discard.up = 1
+      bob:send "hello"
+      await(function() return read_buffer(cho).bytes:find "discard nakack msg" end)
+      cho.discard.up = 0
+      send(bob, "next")
+      assert_has(ann:follow { from = "bob", body = "hello" },
+        "cho  dropped by layer discard.*repair to cho.*cho  delivered")
+    end)
+  end)
+
+  it("omits remote inspection, even in fragments", function()
+    with_group("lan", "udp { max_packet = '1400B' }", function(ann, bob)
+      ann:packet_buffer(true, { all = true })
+      for n = 1, 300 do send(bob, "message " .. n) end
+      ann:ladder()
+      assert.is_nil(read_buffer(bob).bytes:find "neap call")
+      local ladder = ann:ladder { last = 2000, background = true }
+      assert(not ladder:find "frag ", ladder)
+      assert_has(ann:ladder { last = 20 }, "msg seqno=300")
+    end)
+  end)
+
+  it("is bounded, and finds an old message at all members", function()
+    with_group("lan", "", function(ann, bob)
+      ann:packet_buffer("1MiB", { all = true })
+      for n = 1, 20000 do neap.assert(bob:send(("%06d"):format(n):rep(10))) end
+      send(bob, "last")
+      local part = read_buffer(ann)
+      assert.is_true(part.truncated and #part.bytes <= 2 ^ 20 and #part.bytes > 2 ^ 19)
+      for _, query in ipairs { { seqno = 12500 }, { body = ("012500"):rep(10) } } do
+        query.from = "bob"
+        local timeline = ann:follow(query, { history = "64KiB" })
+        assert_has(timeline, '^bob#12500, to all, 60 B: "012500')
+        assert_has(timeline, "cho  delivered")
+      end
+      assert_has(ann:follow { from = "bob", seqno = 5 }, "not in the packet log\nthis covers")
+    end)
+  end)
+
+  it("lets the event loop run while it makes a report", function()
+    with_group("lan", "", function(ann, bob)
+      ann:packet_buffer(true, { all = true })
+      for n = 1, 1500 do send(bob, "message " .. n) end
+      local started, previous, longest, done = os.clock(), os.clock(), 0, false
+      neap.spawn(function()
+        while not done do
+          neap.sleep "1ms"
+          previous, longest = os.clock(), math.max(longest, os.clock() - previous)
+        end
+      end)
+      assert.is_true(ann:report(build.write("live_report.html", "")))
+      neap.sleep "2ms"
+      done = true
+      assert(longest < (os.clock() - started) / 3, longest .. " s without a pause")
+    end)
+  end)
+
+  it("decodes arbitrary records without an error", function()
+    with_group("lan", "", function(ann, bob)
+      ann:packet_buffer(true)
+      send(bob, ("x"):rep(100))
+      local bytes = read_buffer(ann).bytes
+      assert.is_true(#packet_buffer.decode(bytes) > 0)
+      for at = 1, #bytes do
+        packet_buffer.decode(bytes:sub(1, at))
+        packet_buffer.decode(bytes:sub(1, at - 1) .. "\255" .. bytes:sub(at + 1))
+      end
+    end)
+  end)
+
+  it("rejects invalid arguments", function()
+    with_group("lan", "", function(ann)
+      for pattern, f in pairs {
+        ["expected true, false or a size"] = function() ann:packet_buffer "1GiB" end,
+        ["unknown member 'bobb'"] = function() ann:packet_buffer(true, { member = "bobb" }) end,
+        ["'history' must be"] = function() ann:ladder { history = "1GiB" } end,
+        ["expected a file name"] = function() ann:report() end,
+      } do
+        assert.error_matches(f, pattern)
+      end
+      assert.is_nil(ann[PRIVATE].packet_buffer_bytes)
+    end)
+  end)
+end)
