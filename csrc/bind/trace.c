@@ -110,6 +110,7 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
   bool complete = true;
   lua_newtable(L);
   neap_bind_put_text(L, "name", header->name);
+  if (header->label) neap_bind_put_text(L, "label", header->label);
   neap_bind_put_number(L, "protocol", header->protocol);
   lua_newtable(L); /* Becomes header.fields, which maps field names to values. */
   lua_newtable(L); /* Becomes header.order, which lists the field names in wire order. */
@@ -316,7 +317,11 @@ static bool entry_matches(const struct neap_trace_entry *entry, const char *from
   const char *header, uint64_t first, uint64_t last)
 {
   bool is_relevant = entry->kind == NEAP_TRACE_UP || entry->kind == NEAP_TRACE_DROPPED;
-  return is_relevant && entry->header && !strcmp(entry->header->name, header) &&
+  /* The entry shows the layer's own header, if it has one, instead of the one with the seqno. */
+  return is_relevant && entry->header &&
+         (!strcmp(entry->header->name, header) ||
+           (strcmp(entry->header->name, "nakack") && strcmp(entry->header->name, "unicast") &&
+             entry->is_unicast == !strcmp(header, "unicast"))) &&
          !strncmp(entry->from, from, sizeof entry->member - 1) && entry->first <= last &&
          entry->last >= first;
 }

@@ -94,6 +94,13 @@ static const struct neap_field *field_of(
   return find_field(header, term->name);
 }
 
+/* Returns true if the term selects one of a user-defined layer's headers, as in type=ping. */
+static bool names_header(const struct neap_rule_term *term, const struct neap_header *header)
+{
+  return header->label && term->text && !strcmp(term->name, "type") &&
+         !strcmp(term->text, header->label);
+}
+
 static bool header_matches(const struct neap_rule_context *ctx, const struct neap_rule *rule,
   const struct neap_slot *slot, const struct neap_msg *m)
 {
@@ -101,6 +108,7 @@ static bool header_matches(const struct neap_rule_context *ctx, const struct nea
   const void *hdr = neap_slot_at(slot, m);
   if (rule->layer && strcmp(rule->layer, header->name) != 0) return false;
   for (uint32_t r = 0; r < rule->field_count; r++) {
+    if (names_header(&rule->fields[r], header)) continue;
     const struct neap_field *field = field_of(slot, header, &rule->fields[r]);
     if (!field || !field_matches(ctx, header, field, hdr, &rule->fields[r])) return false;
   }
@@ -151,6 +159,7 @@ static bool field_known(
       if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
       const struct neap_field *field = find_field(slot->variants[f], term->name);
       if (field && comparable(field, term)) return true;
+      if (slot->variants[f]->label && term->text && !strcmp(term->name, "type")) return true;
     }
   }
   return false;
@@ -207,6 +216,8 @@ static int validate_type(const struct neap_registry *registry, const char *layer
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
       if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
+      if (names_header(term, slot->variants[f])) return 0;
+      if (slot->variants[f]->label) neap_suggestion_consider(&suggestion, slot->variants[f]->label);
       for (int type = 0; type <= TYPES_MAX; type++) {
         const char *type_name = neap_header_type_name(slot->variants[f], type);
         if (!type_name) continue;

@@ -6,6 +6,7 @@
 #include "base/text.h"
 #include "core/layer.h"
 #include "debug/breakpoint.h"
+#include "debug/header_text.h"
 #include "schema/protocols.h"
 #include "wire/packet.h"
 
@@ -63,9 +64,20 @@ static inline void copy_name(char to[16], const struct neap_peer *peer)
   to[15] = 0;
 }
 
+/* Returns the presence bits of the headers of `m` that have a seqno. Those of user-defined layers
+ * count only if there is no other, so that a message has one seqno in all layers. */
+static uint64_t seqno_headers(const struct neap_registry *registry, const struct neap_msg *m)
+{
+  uint64_t all = m->present & registry->seqno_mask, builtin = all;
+  for (uint64_t mask = all; mask; mask &= mask - 1)
+    if (registry->slots[__builtin_ctzll(mask)].variants[0]->protocol >= NEAP_USER_HEADERS)
+      builtin &= ~(mask & -mask);
+  return builtin ? builtin : all;
+}
+
 static uint64_t seqno_of(const struct neap_registry *registry, const struct neap_msg *m)
 {
-  for (uint64_t mask = m->present & registry->seqno_mask; mask; mask &= mask - 1) {
+  for (uint64_t mask = seqno_headers(registry, m); mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
     const char *hdr = neap_slot_at(slot, m);
     if (!neap_field_present(&slot->fields[slot->seqno - 1u], hdr)) continue;
@@ -82,18 +94,31 @@ static uint64_t transport_mask(const struct neap_registry *registry)
   return 0;
 }
 
+static void format_fields(
+  const struct neap_slot *slot, const struct neap_msg *m, struct neap_trace_entry *entry)
+{
+  const void *hdr = neap_slot_at(slot, m);
+  struct neap_text text = neap_text_of(entry->fields, sizeof entry->fields);
+  for (unsigned f = 0; f < slot->field_count; f++)
+    if (neap_field_present(&slot->fields[f], hdr))
+      neap_field_text(&text, m->stack->world, &slot->fields[f], hdr);
+  if (text.truncated) memcpy(entry->fields + text.len - 3, "...", 3);
+  if (text.len) memmove(entry->fields, entry->fields + 1, text.len); /* Drops the first space. */
+}
+
 /* Chooses which header of `m` a trace entry shows. In order of preference: the header of `layer`, a
  * header with a seqno, the header of the lowest layer above the transport. */
 static void select_header(const struct neap_registry *registry, const struct neap_layer *layer,
   const struct neap_msg *m, struct neap_trace_entry *entry)
 {
   uint64_t candidates = layer ? m->present & layer->hdr_mask : 0;
-  if (!candidates) candidates = m->present & registry->seqno_mask;
+  if (!candidates) candidates = seqno_headers(registry, m);
   if (!candidates) candidates = m->present & ~transport_mask(registry);
   if (!candidates) candidates = m->present;
   if (!candidates) return;
   const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(candidates)];
   entry->header = slot->variants[*neap_slot_variant(slot, m)];
+  if (entry->header->protocol >= NEAP_USER_HEADERS) format_fields(slot, m, entry);
   if (slot->type)
     entry->type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
 }
@@ -376,6 +401,7 @@ const char *neap_trace_label(const struct neap_trace_entry *entry, char *out, si
     return out;
   }
   const char *type_name = entry->header ? neap_header_type_name(entry->header, entry->type) : NULL;
+  if (entry->header && !type_name) type_name = entry->header->label;
   neap_text_add(&text, "%s%s%s", entry->header ? entry->header->name : "message",
     type_name ? " " : "", type_name ? type_name : "");
   return out;
@@ -391,8 +417,8 @@ const char *neap_trace_line(const struct neap_trace_entry *entry, char *out, siz
   neap_text_add(&text, "%12.6fms %-8s %-14s %-10s %-8s %s", (double)entry->time / 1e6,
     entry->member, entry->layer, neap_trace_kind_name(entry->kind), view, label);
   if (entry->first) neap_text_add(&text, " #%llu", (unsigned long long)entry->first);
-  if (*entry->fields) neap_text_add(&text, " %s", entry->fields);
   if (entry->last > entry->first) neap_text_add(&text, "..%llu", (unsigned long long)entry->last);
+  if (*entry->fields) neap_text_add(&text, " %s", entry->fields);
   if (entry->count > 1) neap_text_add(&text, " x%u", entry->count);
   if (*entry->from) neap_text_add(&text, " from %s", entry->from);
   if (entry->is_unicast) neap_text_add(&text, " to %s", entry->to);

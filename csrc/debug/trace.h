@@ -40,7 +40,7 @@ struct neap_trace_entry {
   char creator[16];      /* Name of the view's coordinator. */
   char from[24], to[24]; /* Member names, or physical addresses for real packets. */
   char detail[40];       /* Name of the event, or the reason why a packet was lost. */
-  char fields[96];       /* The fields of an event, formatted by neap_event_format. */
+  char fields[96];       /* The fields of an event, or of `header` if it is user-defined. */
 };
 
 struct neap_trace {

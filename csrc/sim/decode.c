@@ -8,6 +8,7 @@
 
 #include "base/text.h"
 #include "core/result.h"
+#include "debug/header_text.h"
 #include "schema/protocols.h"
 #include "wire/sealed.h"
 #include "wire/seqno_list.h"
@@ -180,8 +181,14 @@ void neap_summarize_message(struct neap_text *text, const struct neap_registry *
     if (!any || header->protocol != NEAP_EXT_FD_ALL)
       neap_text_add(text, "%s%s", any ? ", " : "", header->name);
     any = true;
-    for (unsigned f = 0; f < count; f++)
-      if (neap_field_present(&fields[f], hdr)) add_number(text, header, &fields[f], hdr, summary);
+    if (header->label) neap_text_add(text, " %s", header->label);
+    for (unsigned f = 0; f < count; f++) {
+      if (!neap_field_present(&fields[f], hdr)) continue;
+      if (header->protocol >= NEAP_USER_HEADERS && f + 1 != slot->seqno)
+        neap_field_text(text, summary->world, &fields[f], hdr);
+      else
+        add_number(text, header, &fields[f], hdr, summary);
+    }
   }
   summary->headers_len = text->len;
   struct neap_seqnos requested;
@@ -204,8 +211,8 @@ const char *neap_sim_describe(
   } else if (neap_sim_decode_begin(sim, &decoder, at, len)) {
     for (; neap_sim_decode_next(sim, &decoder); any = true) {
       if (any) neap_text_add(&text, " | ");
-      neap_summarize_message(
-        &text, &sim->registry, sim->scratch, &decoder.arrival, &(struct neap_summary){0});
+      neap_summarize_message(&text, &sim->registry, sim->scratch, &decoder.arrival,
+        &(struct neap_summary){.world = world});
     }
   }
   if (!any) neap_text_add(&text, "%u undecodable bytes", len);
@@ -232,7 +239,7 @@ void neap_sim_summarize(
   while (neap_sim_decode_next(sim, &decoder)) {
     char buffer[1024];
     struct neap_text text = neap_text_of(buffer, sizeof buffer);
-    struct neap_summary summary = {.types = result};
+    struct neap_summary summary = {.types = result, .world = world};
     neap_result_record(result, NULL);
     neap_result_record(result, "types");
     neap_summarize_message(&text, &sim->registry, sim->scratch, &decoder.arrival, &summary);
@@ -240,6 +247,7 @@ void neap_sim_summarize(
     neap_result_string(result, "text", buffer);
     neap_result_uint(result, "body_len", sim->scratch->len);
     neap_result_uint(result, "headers_len", summary.headers_len);
+    if (decoder.arrival.skipped) neap_result_uint(result, "skipped", 1);
     if (summary.prefix_len) {
       neap_result_uint(result, "seqno", summary.seqno);
       neap_result_uint(result, "prefix_len", summary.prefix_len);

@@ -265,6 +265,7 @@ const char *neap_sim_describe(
   struct neap_world *world, const uint8_t *at, uint32_t len, char *text, size_t size);
 
 /* Appends a list with one record per message of the packet at `at` to `result`:
+ *   skipped      1 if the message has an undeclared header, which `text` omits
  *   text         the description that neap_sim_describe gives for the message
  *   body_len     length of the body in bytes
  *   headers_len  length of the part of `text` that describes the headers
@@ -279,6 +280,7 @@ void neap_sim_summarize(
 struct neap_summary {
   /* If not NULL, receives the message type of each header, such as nakack = "msg". Borrowed. */
   struct neap_result *types;
+  struct neap_world *world; /* If not NULL, supplies the names of members. Borrowed. */
   /* Offsets in the message's description: where the headers end, and where the digits of the first
    * seqno start. `prefix_len` is 0 if there is no seqno. */
   size_t headers_len, prefix_len;

@@ -5,6 +5,7 @@
 --     ann.stack:set { ... }                -- set several parameters atomically
 --     ann.stack:remove "discard"           -- change the layers
 --     ann.stack.nakack:windows()           -- run an operation
+--     ann.stack.causal.queue               -- read a copy of a Lua layer's state
 --
 -- A proxy looks up its C layer on every access, so it stays valid when a rejoin rebuilds the stack.
 
@@ -19,6 +20,7 @@ local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local layer_edit = require "neap.channel.layer_edit"
+local layer_state = require "neap.layer.state"
 local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
@@ -103,7 +105,10 @@ function LayerProxy.__index(self, name)
       return Stack.run_operation(layer_self[CHANNEL], layer_self[LAYER_NAME], name, argument)
     end
   end
+  local value = layer_state.copy(instance, name, layer_state.LOCAL)
+  if value ~= nil then return value end
   local known = attribute_names(layer.class)
+  for _, other in ipairs(layer_state.names(instance)) do known[#known + 1] = other end
   for _, other in ipairs(reference.operations(layer.class)) do known[#known + 1] = other.name end
   errors.raise("%s has no attribute '%s'%s", self[LAYER_NAME], tostring(name),
     suggest.nearest(name, known))
@@ -120,7 +125,7 @@ end
 
 local WIDTH = 80 -- Line width of a printed layer.
 
--- Lists the layer's attributes with their values, followed by its operations.
+-- Lists the layer's attributes with their values, followed by its state and its operations.
 function LayerProxy.__tostring(self)
   local layer, lines = live_layer(self[CHANNEL], self[LAYER_NAME]), {}
   local title = ("%s - %s"):format(self[LAYER_NAME], ffi.string(layer.class.doc))
@@ -129,6 +134,11 @@ function LayerProxy.__tostring(self)
     value = quantity.is(value) and quantity.short(value) or tostring(value)
     lines[#lines + 1] = { name, (" "):rep(10 - #value) .. value,
       attr.doc ~= nil and ffi.string(attr.doc) or "" }
+  end
+  local instance = lua_layer.instance(layer)
+  for _, name in ipairs(layer_state.names(instance)) do
+    local value = layer_state.summary(instance, name)
+    lines[#lines + 1] = { name, (" "):rep(10 - #value) .. value, "(state)" }
   end
   for _, op in ipairs(reference.operations(layer.class)) do
     lines[#lines + 1] = { op.name .. "()", "", op.doc }
@@ -148,6 +158,13 @@ function Stack.is_stack(value) return debug.getmetatable(value) == StackProxy en
 function Stack.class_of(value)
   if debug.getmetatable(value) ~= LayerProxy then return nil end
   return ffi.string(live_layer(value[CHANNEL], value[LAYER_NAME]).class.name)
+end
+
+--- Lists the parts of a Lua layer's state, given its proxy object.
+---@param proxy table
+---@return string[] names empty for a C layer
+function Stack.state_names(proxy)
+  return layer_state.names(lua_layer.instance(live_layer(proxy[CHANNEL], proxy[LAYER_NAME])))
 end
 
 --- Runs an operation of a C layer.

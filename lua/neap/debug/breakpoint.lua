@@ -23,6 +23,7 @@ local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local trace = require "neap.debug.trace"
+local wire_format = require "neap.wire.format"
 
 local breakpoint = {}
 
@@ -435,7 +436,9 @@ local function decode_headers(message)
     if not header.complete then
       packet = packet or dissect.packet(message.bytes).messages[1]
       for _, other in ipairs(packet and packet.headers or {}) do
-        if other.protocol == header.protocol then header.fields = other.fields end
+        if other.protocol == header.protocol and other.label == header.label then
+          header.fields = other.fields
+        end
       end
     end
     header.complete = nil
@@ -445,29 +448,13 @@ local function decode_headers(message)
   return message
 end
 
-local HeldMessages = {}
-HeldMessages.__index = HeldMessages
-
-local function field_text(name, value)
-  if type(value) == "table" then value = "{...}" end
-  return ("%s=%s"):format(name, tostring(value))
-end
-
-local function header_text(header)
-  local parts = { header.name, header.type_name }
-  for _, name in ipairs(header.order) do
-    if not (name == "type" and header.type_name) then
-      parts[#parts + 1] = field_text(name, header.fields[name])
-    end
-  end
-  return table.concat(parts, " ")
-end
-
-function HeldMessages:__tostring()
+local function format_held(list, names)
   local lines = {}
-  for index, message in ipairs(self) do
+  for index, message in ipairs(list) do
     local headers = {}
-    for n, header in ipairs(message.headers) do headers[n] = header_text(header) end
+    for n, header in ipairs(message.headers) do
+      headers[n] = wire_format.header(names, header)
+    end
     lines[index] = ("%3d  %s -> %s  %s%s"):format(index, message.from, message.to or "all",
       table.concat(headers, ", "), message.body and ("  %q"):format(message.body) or "")
   end
@@ -485,7 +472,9 @@ function Sim:held()
   for _, message in ipairs(list) do
     aliases.install(aliases.result_fields.held, decode_headers(message))
   end
-  return setmetatable(list, HeldMessages)
+  local names = {}
+  for _, channel in ipairs(self.world:list_channels()) do names[channel.address] = channel.name end
+  return setmetatable(list, { __tostring = function() return format_held(list, names) end })
 end
 
 local function change_held(sim, action, index, ...)

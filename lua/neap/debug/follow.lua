@@ -273,6 +273,34 @@ local STAGES = { nakack = "arrived", unicast = "arrived", frag = "reassembled", 
 -- Header types that carry the message itself. Others, such as acks, only refer to its seqno.
 local DATA_TYPES = { msg = true, xmit_rsp = true, data = true }
 
+-- Names the layers that kept the message, given the events in which it entered a layer. Only the
+-- first entry into each layer counts, because the others are duplicates, unless it was dropped.
+local function add_holders(self, events)
+  local latest, entered, members = {}, {}, {}
+  for _, event in ipairs(events) do
+    local member, previous = event.member, latest[event.member]
+    if not entered[member] then entered[member], members[#members + 1] = {}, member end
+    if event.kind == "dropped" then
+      if previous and previous.layer == event.layer then
+        entered[member], latest[member] = {}, nil
+      end
+    elseif not entered[member][event.layer] then
+      entered[member][event.layer], latest[member] = true, event
+      if previous and event.time > previous.time then
+        add(self, previous.time, member, ("held by layer %s for %s ms"):format(previous.layer,
+          milliseconds(event.time - previous.time)), ORDER.received)
+      end
+    end
+  end
+  for _, member in ipairs(members) do
+    local event = latest[member]
+    if event and not entered[member].app then
+      add(self, event.time, member, ("not passed on by layer %s"):format(event.layer),
+        ORDER.received)
+    end
+  end
+end
+
 -- Adds the message's arrival, reassembly, delivery or drop at each member to the timeline.
 local function add_trace_events(self)
   local to = self.target.to
@@ -282,8 +310,13 @@ local function add_trace_events(self)
   -- turn are ignored. They record only the first and last seqno of a batch, so the dropped message
   -- could appear to be still in the batch.
   local drop_turn
+  local passages = {}
   for _, event in ipairs(events) do
     local stage, is_data = STAGES[event.layer], DATA_TYPES[event.type]
+    if (is_data or event.header ~= self.stream.header) and (not to or event.member == to)
+      and event.turn ~= drop_turn then
+      passages[#passages + 1] = event
+    end
     if event.layer == "frag" and not self.fragments then stage = nil end
     if stage == "arrived" and (event.layer ~= self.stream.header or not is_data) then
       stage = nil
@@ -299,6 +332,7 @@ local function add_trace_events(self)
         stage == "delivered" and ORDER.delivered or ORDER.received)
     end
   end
+  add_holders(self, passages)
 end
 
 -- ---- Output -------------------------------------------------------------------------------------

@@ -20,6 +20,7 @@ local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local packets = require "neap.report.packets"
 local time_slice = require "neap.base.time_slice"
+local user_headers = require "neap.wire.user_headers"
 local wire_format = require "neap.wire.format"
 
 local ladder = {}
@@ -286,6 +287,13 @@ local function remarks(group, median, log)
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end
 
+-- Replaces the addresses in header fields by the names of the hosts that sent from them.
+local function name_addresses(text, log)
+  local addresses = {}
+  for address in text:gmatch(wire_format.ADDRESS) do addresses[#addresses + 1] = address end
+  return (text:gsub(wire_format.ADDRESS, find_names(log, addresses)))
+end
+
 --- Selects the packets of a ladder diagram.
 ---@class neap.LadderOptions
 ---@field last? integer number of most recent packets to draw (default 30)
@@ -317,8 +325,12 @@ function ladder.text(log, members, options)
   end
   local out = { ("%10s  %s"):format("ms", table.concat(labels):gsub("%s+$", "")) }
   if #groups > last then out[2] = ("%10s  (%d earlier)"):format("", #groups - last) end
+  local unknown = {}
   for index = first, #groups do
     local group = groups[index]
+    for _, message in ipairs(dissect.packet(group[1].plaintext).messages) do
+      user_headers.add_unknown(unknown, message)
+    end
     out[#out + 1] = ("%10.1f  %s %s%s"):format(group[1].sent / 1e6, arrow(group, names, lanes),
       endpoints(group[1], has_lane) .. describe(group[1]), remarks(group, median, log))
   end
@@ -327,7 +339,9 @@ function ladder.text(log, members, options)
     out[#out + 1] = ("%10s  %s"):format("", #log == 0 and "the packet log is empty"
       or ("no match among the last %d packets%s"):format(#log, hint))
   end
-  return table.concat(out, "\n")
+  out[#out + 1] = user_headers.hint(unknown, "load the layer in this process, for example with "
+    .. 'dofile "NAME.lua"')
+  return name_addresses(table.concat(out, "\n"), log)
 end
 
 return ladder

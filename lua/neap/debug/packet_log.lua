@@ -424,7 +424,7 @@ end
 function Run:destination(index) return self.packets[index].to == ALL or self.packets[index].to end
 
 local function describe(bytes, wire)
-  local summaries, texts = dissect.summaries(bytes, wire), {}
+  local summaries, texts = dissect.summaries(bytes), {}
   for index, summary in ipairs(summaries) do texts[index] = summary.text end
   local header = sealed.header(bytes)
   local text = texts[1] and table.concat(texts, " | ")
@@ -438,6 +438,7 @@ end
 local function lazy_fields(wire)
   local cache, is_lazy = {}, keys.set { "summaries", "text", "background" }
   return { __index = function(entry, key)
+    if key == "messages" then return dissect.messages(entry.plaintext) end
     if not is_lazy[key] then return nil end
     cache[entry.bytes] = cache[entry.bytes] or describe(entry.bytes, wire)
     return cache[entry.bytes][key]

@@ -9,6 +9,7 @@
 --
 --     name address cluster view layers params metrics applied journal why
 --     LAYER               the layer's attribute values, operation names and description
+--     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
 -- A request may also be a table, which concerns the packet buffer (see live.lua):
@@ -27,11 +28,13 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local layer_state = require "neap.layer.state"
 local packet_buffer = require "neap.channel.packet_buffer"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.doc.reference"
 local result = require "neap.runtime.result"
 local rpc = require "neap.channel.rpc"
+local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
 local time_slice = require "neap.base.time_slice"
 
@@ -109,7 +112,13 @@ local function snapshot_layer(channel, name)
   local values = {}
   for _, attr in ipairs(reference.attributes(class)) do values[attr.name] = object[attr.name] end
   return { values = values, ops = operation_names(class), text = tostring(object),
-    class = ffi.string(class.name) }
+    class = ffi.string(class.name), state = stack_proxy.state_names(object) }
+end
+
+local function copy_state(channel, name, part)
+  find_layer(channel, name)
+  local instance = require("neap.layer").instance(attribute.layer(channel, name))
+  return layer_state.copy(instance, part, layer_state.REMOTE)
 end
 
 local buffer_handlers = { switch = packet_buffer.set }
@@ -165,6 +174,8 @@ function remote.answer(channel, path)
   if handlers[path] then return handlers[path](channel) end
   local name, op, argument = path:match "^([%w_]+):([%w_]+) ?(.*)$"
   if name then return run_operation(channel, name, op, argument) end
+  local layer, part = path:match "^([%w_]+)%.(.+)$"
+  if layer then return copy_state(channel, layer, part) end
   return snapshot_layer(channel, path)
 end
 
@@ -223,7 +234,9 @@ function Layer.__index(self, key)
       end
     end
   end
+  if keys.set(cache.state)[key] then return cache.query(cache.name .. "." .. key) end
   local names = keys.sorted(cache.values)
+  for _, part in ipairs(cache.state) do names[#names + 1] = part end
   for _, op in ipairs(cache.ops) do names[#names + 1] = op end
   errors.raise("%s has no attribute '%s'%s", cache.name, tostring(key), suggest.nearest(key, names))
 end
@@ -243,7 +256,8 @@ local function layer_proxy(self, name)
     local query = self[QUERY]
     local snapshot = query(name)
     layers[name] = setmetatable({ [CACHE] = { name = name, query = query, values = snapshot.values,
-      ops = snapshot.ops, text = snapshot.text, class = snapshot.class } }, Layer)
+      ops = snapshot.ops, text = snapshot.text, class = snapshot.class,
+      state = snapshot.state or {} } }, Layer)
   end
   return layers[name]
 end
@@ -284,6 +298,8 @@ end
 --- The proxy has `name`, `address`, `cluster`, the methods `view`, `why` and `params`, a `stack`
 --- with the methods `layers`, `metrics`, `applied` and `journal`, and each layer with its
 --- attributes and read-only operations. A layer's attributes are fetched once, on first access.
+--- The state of a Lua layer is fetched on each access, truncated to 2000 values and to 200 bytes
+--- per string.
 ---
 --- Using the proxy yields, and raises an error if the member does not reply. A member can opt out
 --- with `neap.serve(channel, "neap.look", nil)`.

@@ -137,7 +137,9 @@ local function field_of(value, name)
     return rawget(value, "stack")[attribute.LAYER](name)
   elseif stack_proxy.is_stack(value) then
     return value[attribute.LAYER](name)
-  elseif type(value) == "table" and not stack_proxy.class_of(value) then
+  elseif stack_proxy.class_of(value) then
+    return keys.set(stack_proxy.state_names(value))[name] and value[name] or nil
+  elseif type(value) == "table" then
     return rawget(value, name)
   elseif type(value) == "string" then
     return string[name]
@@ -153,6 +155,9 @@ local function add_fields(found, value, methods)
     if not methods then found:add_all(value:layers()) end
   elseif stack_proxy.class_of(value) then
     add_attributes(found, stack_proxy.class_of(value), methods)
+    for _, name in ipairs(methods and {} or stack_proxy.state_names(value)) do
+      found:add(name, "state")
+    end
   elseif type(value) == "table" then
     add_table(found, value)
   elseif type(value) == "string" then

@@ -99,7 +99,7 @@ local IMPLIED_LAYERS = { nakack = true, unicast = true }
 -- Returns a short label such as "msg", "xmit_req 7..9" or "gms view", and the seqno if any.
 local function message_label(message, header)
   if not header then return "message" end
-  local label = header.type_name or ""
+  local label = header.type_name or header.label or ""
   if not IMPLIED_LAYERS[header.name] or label == "" then
     label = header.name .. (label ~= "" and " " .. label or "")
   end
@@ -154,9 +154,14 @@ Reader.__index = Reader
 
 local function field_docs()
   local docs = {}
-  for _, header in ipairs(dissect.headers()) do
-    for _, field in ipairs(header.fields) do docs[header.name .. "." .. field.name] = field.doc end
+  for _, headers in ipairs { dissect.headers(), dissect.user_headers() } do
+    for _, header in ipairs(headers) do
+      for _, field in ipairs(header.fields) do
+        docs[header.name .. "." .. field.name] = field.doc
+      end
+    end
   end
+  docs["unknown.id"] = "No matching declaration; load the layer with --layer FILE or --stack FILE."
   return docs
 end
 
@@ -192,7 +197,7 @@ end
 -- Returns the index of a header's template, adding it if it is new. A template holds the layer,
 -- type and field names that similar headers share, so that each header stores only its values.
 function Reader:template(header)
-  local label = header.type_name or ""
+  local label = header.type_name or header.label or ""
   local key = header.name .. " " .. label .. " " .. table.concat(header.order, " ")
   if not self.template_of[key] then
     local docs = {}

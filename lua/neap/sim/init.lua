@@ -16,7 +16,9 @@ local aliases = require "neap.base.aliases"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
+local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
+local inject = require "neap.debug.inject"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
@@ -514,20 +516,29 @@ function Sim:heal()
   return true
 end
 
---- Sends a raw datagram from a host that need not be a member. Raises an error on failure.
+--- Sends a forged packet: either one message of a member, built from header fields, or raw bytes
+--- from a host that need not be a member. Raises an error on failure. The packet is not encrypted.
+---
+---     sim:inject { from = "ann", to = "bob", body = "x", causal = { clock = { ann = 5 } } }
 ---@api sim:inject
----@param options table `from` (host name), `bytes` (string) and `to` (a member; default: multicast)
+---@param options table `from` (a name), `to` (a member; default: multicast), and either `bytes` or
+---  `body` and a table of header fields for each layer. Member names stand for addresses. `type`
+---  may be the name of a message type, or of one of the headers of a user-defined layer.
 ---@return string address the physical source address of the datagram
 function Sim:inject(options)
   local given = type(options) == "table" and options or {}
-  if type(given.from) ~= "string" or type(given.bytes) ~= "string" then
+  local from = given.from ~= nil and member_name(given.from, "inject") or nil
+  if not from or given.bytes ~= nil and type(given.bytes) ~= "string" then
     errors.raise("inject: options 'from' and 'bytes' must be strings, got %s and %s",
       type(given.from), type(given.bytes))
   end
   local to = given.to ~= nil and member_name(given.to, "inject") or nil
-  local address, problem = core.sim_inject(self.handle, given.from, to, given.bytes)
+  local other = given.bytes and keys.unknown(given, keys.set { "from", "to", "bytes" })
+  if other then errors.raise("inject: cannot combine 'bytes' with '%s'", tostring(other)) end
+  local bytes = given.bytes or inject.packet(self.world, from, to, given)
+  local address, problem = core.sim_inject(self.handle, from, to, bytes)
   if not address then errors.raise("inject: %s", problem) end
-  add_host(self, given.from)
+  add_host(self, from)
   return address
 end
 
@@ -643,10 +654,29 @@ end
 ---@field plaintext string the same, but decrypted if the encrypt layer has sealed a packet in it
 ---@field text string one-line description
 ---@field summaries table[] one per message, each with a description in `text`
+---@field messages table[] decoded on access. Each has `src`, `dest`, `body`, the list `headers`,
+---  and the fields of each header by its name, as in `packet.messages[1].nakack.seqno`.
 ---@field multicast boolean
 ---@field background boolean true for periodic traffic such as heartbeats
 ---@field duplicate boolean true for an extra copy made by the network or by a rule
 ---@field modified boolean true if a fault rule changed the packet
+
+local LoggedPacket = {}
+
+function LoggedPacket:__index(key)
+  if key ~= "messages" then return nil end
+  self.messages = dissect.messages(self.plaintext)
+  return self.messages
+end
+
+-- Describes the messages of a packet. Only the slower Lua decoder shows undeclared headers.
+local function summarize(sim, packet)
+  local summaries = decode_result(core.sim_summarize(sim.handle, packet.bytes))
+  for _, summary in ipairs(summaries) do
+    if summary.skipped then return dissect.summaries(packet.plaintext) end
+  end
+  return summaries
+end
 
 --- Returns the most recent packets, oldest first. The option `log` of neap.sim sets how many.
 ---@api sim:log
@@ -656,9 +686,8 @@ function Sim:log()
   -- Caches the decoded messages by packet content, so that a multicast is decoded only once.
   local summaries = {}
   for index = 1, core.sim_log_count(self.handle) do
-    local packet = core.sim_log(self.handle, index)
-    packet.summaries = summaries[packet.bytes]
-      or decode_result(core.sim_summarize(self.handle, packet.bytes))
+    local packet = setmetatable(core.sim_log(self.handle, index), LoggedPacket)
+    packet.summaries = summaries[packet.bytes] or summarize(self, packet)
     packets[index], summaries[packet.bytes] = packet, packet.summaries
   end
   return packets

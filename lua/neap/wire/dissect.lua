@@ -86,6 +86,16 @@ local function to_header(hdr)
   }
 end
 
+--- Converts a header that a message of a running stack carries.
+---@param declaration ffi.cdata* struct neap_header
+---@param memory ffi.cdata* the decoded struct
+---@return wire.Header
+function dissect.header(declaration, memory)
+  local hdr = header_t()
+  lib.neap_wire_describe_header(hdr, declaration, memory)
+  return to_header(hdr)
+end
+
 local user_struct = ffi.new("uint64_t[?]", C.NEAP_HEADER_MAX / 8) -- The decoded user header.
 
 -- Decodes the contents of an extension header that the codec does not know. If they do not fit the
@@ -228,25 +238,41 @@ function dissect.packet(bytes, version, wire)
   return packet, bytes
 end
 
+--- Returns the messages of a packet, for neap.LoggedPacket.messages.
+---@param bytes string
+---@return wire.Message[] messages each also has the fields of its headers, by header name
+function dissect.messages(bytes)
+  local messages = dissect.packet(bytes).messages
+  for _, message in ipairs(messages) do
+    for _, header in ipairs(message.headers) do
+      if message[header.name] == nil then message[header.name] = header.fields end
+    end
+  end
+  return messages
+end
+
 --- Describes each message of a packet in the form of neap.LoggedPacket.summaries.
 ---@param bytes string
----@param wire? ffi.cdata* codec context, as for dissect.packet
 ---@return table[] summaries
-function dissect.summaries(bytes, wire)
-  local list, out = {}, ffi.new "struct neap_wire_summary"
-  wire = wire or wire_at(0)
+function dissect.summaries(bytes)
+  local list, out, wire = {}, ffi.new "struct neap_wire_summary", wire_at(0)
   local version = #bytes >= 2 and bytes:byte(1) * 256 + bytes:byte(2) or 0
   if lib.neap_wire_open(wire, bytes, #bytes, version) ~= 0 then return list end
   while lib.neap_wire_next(wire) == 1 do
     lib.neap_wire_summarize(wire, out)
     local message, types, has_seqno = read_message(wire, 0), {}, out.prefix_len > 0
+    local lead = "" -- The headers that the codec does not know.
     for _, header in ipairs(message.headers) do
       -- An extension header has the name of the JGroups header that it extends.
       if header.protocol < C.NEAP_EXT_HEADERS then types[header.name] = header.type_name end
+      if header.unknown or header.protocol >= C.NEAP_USER_HEADERS then
+        lead = lead .. format.header({}, header) .. ", "
+      end
     end
-    list[#list + 1] = { text = ffi.string(out.text), types = types,
-      body_len = #(message.body or ""), headers_len = out.headers_len,
-      seqno = has_seqno and out.seqno or nil, prefix_len = has_seqno and out.prefix_len or nil }
+    list[#list + 1] = { text = lead .. ffi.string(out.text), types = types,
+      body_len = #(message.body or ""), headers_len = #lead + out.headers_len,
+      seqno = has_seqno and out.seqno or nil,
+      prefix_len = has_seqno and #lead + out.prefix_len or nil }
   end
   return list
 end
@@ -302,9 +328,11 @@ end
 --- Encodes a packet. Uses each message's `body` and ignores its `payload`. Raises an error for an
 --- unknown header or an invalid field.
 ---@param packet wire.Packet
+---@param wire? ffi.cdata* codec context (default: one for the built-in headers)
 ---@return string bytes
-function dissect.encode(packet)
-  local wire, anchors = wire_at(0), {}
+function dissect.encode(packet, wire)
+  local anchors = {}
+  wire = wire or wire_at(0)
   lib.neap_wire_begin(wire)
   if not packet.list then
     local message = packet.messages[1]

@@ -32,7 +32,10 @@ function format.version(version)
     version % 64)
 end
 
-local MAX_FIELD_TEXT = 160 -- Fits a map with three entries whose keys are addresses.
+local MAX_FIELD_TEXT = 80
+
+--- The pattern of a member's address in formatted text.
+format.ADDRESS = ("%x"):rep(8) .. ("%-%x%x%x%x"):rep(4) .. ("%x"):rep(8)
 
 local function hex(bytes)
   return (bytes:gsub(".", function(char) return ("%02x"):format(char:byte()) end))
@@ -50,7 +53,7 @@ end
 ---@param number any
 ---@return string
 local function number_text(number)
-  return (tostring(number):gsub("LL$", ""))
+  return (tostring(number):gsub("U?LL$", ""))
 end
 
 local KEY_ORDER = { "class", "kind", "bits", "creator", "number", "old_creator", "old_number",
@@ -117,11 +120,20 @@ function format.unknown_header(protocol, class, bytes)
     order = class ~= protocol and { "id", "class", "bytes" } or { "id", "bytes" } }
 end
 
--- Shortens a long value, if possible after an item. Keeps the closing bracket or quote.
+-- Shortens a long value, if possible after an item. Keeps the closing bracket or quote. An address
+-- counts like a short name, which may replace it later.
 local function abbreviate(text)
   if #text <= MAX_FIELD_TEXT then return text end
-  local start = text:sub(1, MAX_FIELD_TEXT)
-  return (start:match "^.* " or start) .. "..." .. text:match "[]}\"]?$"
+  local width, last = 0, 0
+  for word in text:gmatch " *[^ ]+" do
+    width = width + #word:gsub(format.ADDRESS, "name")
+    if width > MAX_FIELD_TEXT then
+      local start = last > 0 and text:sub(1, last + 1) or text:sub(1, MAX_FIELD_TEXT)
+      return start .. "..." .. text:match "[]}\"]?$"
+    end
+    last = last + #word
+  end
+  return text
 end
 
 --- Formats a header, for example as "nakack msg seqno=5". Abbreviates long values.

@@ -16,6 +16,8 @@ faults.usage = {
     "drop messages that match from, to, layer, header fields or body; returns a rule id" },
   { "delay", "delay { to = \"bob\", by = \"30ms\" }", "delay matching messages (see drop)" },
   { "dupl", "dupl { to = \"bob\", times = 3 }", "duplicate matching messages (see drop)" },
+  { "inject", "inject { from = \"ann\", nakack = { type = \"highest\", seqno = 1 } }",
+    "send a forged message, given its body and header fields", simulated = true },
   { "rules", "rules()", "list the active faults and their match counts", readonly = true },
   { "hits", "hits(1)", "show how many times rule 1 has matched", readonly = true,
     example = "hits(drop { to = \"bob\" })" },
@@ -119,6 +121,7 @@ local function register_network(sim, define)
   define("partition", function(...) return sim:partition(...) end)
   define("cut", function(link) return sim:cut(link) end)
   define("reset", function(link) return sim:reset(link) end)
+  define("inject", function(packet) return sim:inject(packet) end)
   define("heal", function() return sim:heal() end)
 end
 

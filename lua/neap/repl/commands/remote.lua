@@ -66,7 +66,7 @@ local function to_query(f)
         errors.raise("%s: cannot read '%s': %s is %s", member.name, f, table.concat(steps, ".", 1,
           index - 1), tostring(value))
       end
-      local next_value = value[step]
+      local next_value = value[tonumber(step) or step]
       if type(next_value) == "function" then next_value = next_value(value) end
       value = next_value
     end

@@ -1,0 +1,170 @@
+-- Read-only access to the state of a running Lua layer, for the REPL and remote inspection.
+--
+-- The state is the layer's own fields of `self`, and `peers`, its per-member state by name. Readers
+-- get a copy that consists of plain data. Copying runs none of the layer's code, not even a
+-- metamethod, so it cannot change the layer.
+
+local argument = require "neap.base.argument"
+local dissect = require "neap.wire.dissect"
+local ffi = require "ffi"
+local keys = require "neap.base.keys"
+local message = require "neap.runtime.message"
+local quantity = require "neap.base.quantity"
+local wire_format = require "neap.wire.format"
+
+local state = {}
+
+--- Limits on a copy: the number of `values`, and the `bytes` of each string. The first keeps a huge
+--- table from stalling the event loop. The second keeps a reply below the size limit of an RPC.
+state.LOCAL = { values = 200000, bytes = math.huge }
+state.REMOTE = { values = 2000, bytes = 200 }
+
+local MAX_DEPTH = 20 -- Less than neap.base.serialize allows.
+local MAX_FIELDS = 200
+local MAX_SUMMARY = 40
+
+local function peer_states(instance)
+  local states = {}
+  for slot = 0, instance.max_slot do
+    local name = instance.names[slot]
+    if instance.states[slot] then -- A restarted member has the name of its predecessor.
+      states[states[name] and message.address(instance.peers[slot]) or name] = instance.states[slot]
+    end
+  end
+  return states
+end
+
+local function is_field(instance, name)
+  if type(name) ~= "string" or rawget(instance.object, name) == nil then return false end
+  for _, attr in ipairs(instance.class.attr_defs) do
+    if attr.name == name then return false end
+  end
+  return true
+end
+
+-- Returns the original of a part of the state, or nil if there is none of that name.
+local function find(instance, name)
+  if is_field(instance, name) then return rawget(instance.object, name) end
+  if name ~= "peers" then return nil end
+  local states = peer_states(instance)
+  return (instance.class.definition.peer or next(states)) and states or nil
+end
+
+--- Lists the parts of a layer's state. Attributes are not included.
+---@param instance? LayerInstance nil for a C layer, which has none
+---@return string[] names sorted
+function state.names(instance)
+  local names = {}
+  if not instance then return names end
+  for name in keys.each(instance.object) do -- any order: sorted below
+    if name ~= "peers" and is_field(instance, name) then names[#names + 1] = name end
+  end
+  if find(instance, "peers") ~= nil then names[#names + 1] = "peers" end
+  table.sort(names)
+  return { unpack(names, 1, math.min(#names, MAX_FIELDS)) }
+end
+
+-- ---- Copying ----
+
+local function member_names(instance)
+  local names, view = {}, instance.c.layer.view
+  for index = 0, view ~= nil and view.count - 1 or -1 do
+    names[message.address(view.members[index])] = message.name(view.members[index])
+  end
+  return names
+end
+
+-- Returns a record with the message's sender, destination and body, and the layer's own headers.
+local function message_record(copier, box)
+  local instance, texts = copier.instance, {}
+  local layer = instance.c.layer
+  local is_held = instance.held[box.index] == box -- Otherwise it may belong to another stack.
+  copier.names = copier.names or member_names(instance)
+  for _, hdr in ipairs(is_held and instance.header or {}) do
+    if bit.band(bit.rshift(box.m.present, layer.slots[hdr.index]), 1ULL) ~= 0 then
+      texts[#texts + 1] = wire_format.header(copier.names, dissect.header(
+        layer.class.headers + hdr.index, ffi.cast("char *", box.m) + layer.at[hdr.index]))
+    end
+  end
+  return { from = box.from, to = box.to or "all", body = box.body or "",
+    header = instance.header[1] and table.concat(texts, ", ") }
+end
+
+local copy
+
+local function copy_table(copier, original, depth)
+  local instance = copier.instance
+  if original == instance.object or original == instance then return "(the layer)" end
+  if rawget(original, "set") == instance.timers then return ("(%s)"):format(tostring(original)) end
+  if rawget(original, "trackers") == instance.trackers then return "(receipts or byte counter)" end
+  if copier.path[original] then return "(cycle)" end
+  if depth > MAX_DEPTH then return "(nested too deeply)" end
+  copier.path[original] = true
+  local result, others = {}, 0
+  for key, value in keys.each(original) do -- any order: the array part comes first in any case
+    if copier.values_left <= 0 then
+      result["..."] = "truncated"
+      break
+    end
+    if type(key) == "string" then
+      key = copy(copier, key)
+    elseif type(key) ~= "number" and type(key) ~= "boolean" then
+      others = others + 1
+      key = argument.is_integer(key, -2 ^ 63, 2 ^ 64) and wire_format.number(key)
+        or ("(%s %d)"):format(type(key), others)
+    end
+    result[key] = copy(copier, value, depth + 1)
+  end
+  copier.path[original] = nil
+  return result
+end
+
+function copy(copier, value, depth)
+  local kind = type(value)
+  copier.values_left = copier.values_left - 1
+  if kind == "string" and #value > copier.max_bytes then
+    return ("%s... (%d bytes)"):format(value:sub(1, copier.max_bytes), #value)
+  elseif kind == "string" or kind == "number" or kind == "boolean" then
+    return value
+  elseif kind == "table" then
+    return copy_table(copier, value, depth)
+  elseif ffi.istype(message.box, value) then
+    if value.m == nil then return "(a message that was passed on or freed)" end
+    return copy_table(copier, message_record(copier, value), depth)
+  elseif quantity.is(value) or ffi.istype("int64_t", value) or ffi.istype("uint64_t", value) then
+    return value
+  end
+  return ("(%s)"):format(kind)
+end
+
+--- Returns a copy of one part of a layer's state. A message becomes a table with `from`, `to`,
+--- `body` and `header`. Other values that are not data become a note such as "(function)".
+---@param instance? LayerInstance
+---@param name string
+---@param limits table state.LOCAL or state.REMOTE; a table that exceeds it has the key "..."
+---@return any copy nil if there is no such part
+function state.copy(instance, name, limits)
+  local original = instance and find(instance, name)
+  if original == nil then return nil end
+  return copy({ instance = instance, path = {}, values_left = limits.values,
+    max_bytes = limits.bytes }, original, 1)
+end
+
+--- Describes one part of a layer's state in a few words, such as "3 entries".
+---@param instance LayerInstance
+---@param name string one of state.names()
+---@return string
+function state.summary(instance, name)
+  local value = find(instance, name)
+  if type(value) == "table" and rawget(value, "set") ~= instance.timers then
+    local count = 0
+    for _ in keys.each(value) do count = count + 1 end -- any order: only counts
+    return ("%d %s"):format(count, count == 1 and "entry" or "entries")
+  elseif type(value) == "string" then
+    return argument.describe(value:sub(1, MAX_SUMMARY))
+  end
+  value = state.copy(instance, name, state.REMOTE)
+  return type(value) == "table" and "a message" or wire_format.number(value)
+end
+
+return state
