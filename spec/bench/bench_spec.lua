@@ -112,6 +112,14 @@ describe("a benchmark group #once", function()
   end
 end)
 
+describe("the benchmark of neap report #once", function()
+  it("measures time and memory", function()
+    for _, figure in ipairs(require("bench.report")[1].measure(500)) do
+      assert.is_true(figure[2] > 0, figure[1])
+    end
+  end)
+end)
+
 describe("the benchmark driver #once", function()
   local function drive(words)
     return build.run(("QUICK=1 %s run spec/bench/main.lua %s"):format(build.neap, words))

@@ -1,6 +1,7 @@
 -- neap decode: prints the packets of a capture file as text or as JSON.
 
 local Field = require "neap.wire.field"
+local capture_log = require "neap.debug.capture_log"
 local capture_reader = require "neap.wire.capture_reader"
 local count_of = require("neap.why.text").count
 local declarations = require "neap.cli.declarations"
@@ -8,6 +9,7 @@ local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
+local ladder = require "neap.debug.ladder"
 local sealed = require "neap.wire.sealed"
 local user_headers = require "neap.wire.user_headers"
 local wire_format = require "neap.wire.format"
@@ -120,6 +122,13 @@ local function format_totals(counts)
   return text
 end
 
+local function print_ladder(path)
+  local run, details = capture_log.read({ path }, {})
+  if not run then return 2, details end
+  io.write(ladder.text(run.log, run.members, { last = #run.packets }), "\n")
+  return 0, details.warnings[1] and "warning: " .. table.concat(details.warnings, " ")
+end
+
 --- Runs `neap decode`, which prints the packets of a capture file.
 ---@param args { file: string, json: boolean?, stacks: string[]?, layers: string[]? }
 ---@return integer status 1 if a packet could not be decoded, 2 if a file could not be read
@@ -127,6 +136,7 @@ end
 function decode.main(args)
   local loaded, load_error = declarations.load(args)
   if not loaded then return 2, load_error end
+  if args.ladder then return print_ladder(args.file) end
   local contents, read_error = fs.read_file(args.file)
   if not contents then return 2, read_error end
   local names, unknown = {}, {}
@@ -138,9 +148,12 @@ function decode.main(args)
   end)
   if not counts then return 2, ("%s: %s"):format(args.file, format_error) end
   local status, hint = counts.broken > 0 and 1 or 0, user_headers.hint(unknown)
-  if args.json then return status, hint end
+  local warning = counts.damage and ("warning: %s: %s"):format(args.file, counts.damage)
+  if args.json then
+    return status, hint and warning and hint .. "\n" .. warning or hint or warning
+  end
   io.write(hint and hint .. "\n" or "", format_totals(counts), "\n")
-  return status
+  return status, warning
 end
 
 return decode

@@ -141,8 +141,27 @@ are never changed. Give every member a copy, and name it in NEAP_KEY_FILE for th
 local decode = add_command("decode", "Print the packets in a capture file.",
   "The exit status is 1 if any packet cannot be decoded.")
 decode:argument("file", "A pcap or pcapng file.")
-decode:flag("--json", "Print one JSON object per packet.")
+decode:mutex(decode:flag("--json", "Print one JSON object per packet."),
+  decode:flag("--ladder", "Draw the packets of the busiest group as a ladder diagram."))
 add_declaration_options(decode)
+
+local report = add_command("report", "Draw an HTML report from capture files.", [[
+The report has the views, NAKs, traffic and a space-time diagram of one Neap or JGroups group.
+Given one capture per host, it also shows transit times and losses; the clocks need not agree.
+A truncated or corrupt file gives a warning, and a report of the part that is readable.]])
+report:argument("file", "A pcap or pcapng file."):args "+":target "files"
+report:option("-o --out", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"
+report:option("--group", "Name of the group (default: the one with the most packets).")
+report:option("--title", "Title of the page.")
+add_number_option(report, "--events", "Number of arrows in the diagram, which shows the latest "
+  .. "packets (default: 20000). The other sections cover all packets.")
+report:option("--until", "End the diagram at this time after the first packet, for example 1.5s.")
+  :argname "<time>":convert(function(text)
+    local ns = quantity.read(text, "ns")
+    return ns and tonumber(ns),
+      ("option '--until' must be a time such as 1.5s, got '%s'"):format(text)
+  end)
+add_declaration_options(report)
 
 local dissector = add_command("dissector", "Print a dissector for Wireshark and tshark.", [[
 Every header field can be used in a display filter:

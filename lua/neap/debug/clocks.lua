@@ -20,6 +20,8 @@
 local clocks = {}
 
 local NONE = {}
+-- Timestamps from different CPUs can be out of order by this many ns. More is a step of the clock.
+local MAX_DISORDER = 1e6
 
 -- Makes the times of an observer start at 0 and never decrease. Keeps the shift in `origin`.
 local function normalize(observer)
@@ -28,8 +30,8 @@ local function normalize(observer)
   observer.origin = shift
   observer.start = observer.start and observer.start - shift
   for _, event in ipairs(observer.events) do
-    shift = math.min(shift, event.time - previous)
-    event.time = event.time - shift
+    if event.time - shift < previous - MAX_DISORDER then shift = event.time - previous end
+    event.time = math.max(previous, event.time - shift)
     previous = event.time
   end
   observer.stop = observer.stop and math.max(previous, observer.stop - shift)

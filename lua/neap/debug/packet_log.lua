@@ -150,7 +150,8 @@ end
 
 -- ---- Where a capture was taken ------------------------------------------------------------------
 
--- Returns the hosts that take part in nearly all unicasts of a capture.
+-- Returns the hosts that take part in nearly all unicasts of a capture. A loopback address
+-- identifies no host.
 local function candidate_hosts(observer)
   local counts, total = {}, 0
   for _, event in ipairs(observer.events) do
@@ -162,7 +163,8 @@ local function candidate_hosts(observer)
   end
   local hosts = {}
   for _, host in ipairs(keys.sorted(counts)) do
-    if counts[host] >= 0.99 * total then hosts[#hosts + 1] = host end
+    local is_loopback = host:find "^127%." or host == "[::1]"
+    if counts[host] >= 0.99 * total and not is_loopback then hosts[#hosts + 1] = host end
   end
   return hosts
 end
@@ -359,6 +361,8 @@ end
 ---@class debug.Run
 ---@field log neap.LoggedPacket[] the latest entries
 ---@field omitted integer the number of packets before `log`
+---@field ends_early boolean there are also packets after `log`
+---@field packets table[] all packets in the order of sending; read them with the methods below
 ---@field members string[] observed members first, then the others in order of appearance
 ---@field names table<string, string> member names by address
 ---@field observers table[] each with `name`, `truncated`, `members` (those whose receptions it
@@ -469,7 +473,7 @@ local function build_log(run, limit, stop)
     end)
     for _, entry in ipairs(duplicates) do log[#log + 1] = entry end
   end
-  run.log, run.omitted = log, first - 1
+  run.log, run.omitted, run.ends_early = log, first - 1, last < #run.packets
 end
 
 -- Gives the packets with the same sender and destination a common `path`, which has the send time
@@ -497,6 +501,7 @@ local function find_members(run)
   end
   for _, observer in ipairs(run.observers) do
     local first, last = observer.events[1], observer.events[#observer.events]
+    for _, name in ipairs(observer.members) do extend(name) end
     if observer.member then
       extend(observer.member, observer.start)
       extend(observer.member, first and first.time)

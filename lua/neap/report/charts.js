@@ -299,7 +299,7 @@ function drawViews(svg, width, x) {
     const name = svgNode("text", { x: FRAME.left - 8, y: top + BAR / 2 + 1,
       "text-anchor": "end" });
     const text = run.members[i].name;
-    name.textContent = text.length > 8 ? `\u2026${text.slice(-7)}` : text;
+    name.textContent = text.length > 12 ? `\u2026${text.slice(-11)}` : text;
     svg.append(name);
     for (const span of views) drawViewSpan(svg, span, top, x, ids.indexOf(span.id));
   }

@@ -69,7 +69,7 @@ function showPacket(packet) {
   for (const copy of packet.copies) {
     const text = receiverText(packet, copy);
     addRow(table, `to ${copy.to >= 0 ? run.lanes[copy.to] : "unknown host"}`,
-      copy.lost ? badge(text, true) : text);
+      copy.lost ? badge(text, true) : text, run.lanes[copy.to]);
   }
   details.append(table);
 }

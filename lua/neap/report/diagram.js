@@ -68,7 +68,7 @@ function isShown({ packet, from, to }) {
     && (to < 0 || view.columns[to] >= 0);
 }
 
-const markIsShown = (mark) => mark.lane < 0 || view.columns[mark.lane] >= 0;
+const markIsShown = (mark) => isDrawn(mark.time) && (mark.lane < 0 || view.columns[mark.lane] >= 0);
 
 // Returns the packet arrows that pass the user's filters and overlap the visible time range.
 function arrowsInView() {
@@ -84,19 +84,29 @@ function arrowsInView() {
 
 // ---- Time axis and lanes ------------------------------------------------------------------------
 
-function drawIdlePeriods() {
+// Returns the collapsed periods in the viewport, with their `top` and `bottom` in pixels.
+function idleBands() {
+  return view.timeScale.idle.map((gap) => ({ ...gap,
+    top: HEADER + (gap.top - view.top) * view.scale,
+    bottom: HEADER + (gap.bottom - view.top) * view.scale,
+  })).filter(({ top, bottom }) => bottom >= HEADER && top <= view.height && bottom - top >= 6);
+}
+
+function drawIdlePeriods(bands) {
+  ctx.fillStyle = theme.card;
+  for (const { top, bottom } of bands) ctx.fillRect(gutter, top, view.width - gutter, bottom - top);
+}
+
+function drawIdleLabels(bands) {
   ctx.font = `11px ${theme.font}`;
-  for (const gap of view.timeScale.idle) {
-    const top = HEADER + (gap.top - view.top) * view.scale;
-    const bottom = HEADER + (gap.bottom - view.top) * view.scale;
-    if (bottom < HEADER || top > view.height || bottom - top < 6) continue;
-    ctx.fillStyle = theme.card;
-    ctx.fillRect(gutter, top, view.width - gutter, bottom - top);
-    if (bottom - top < 16) continue;
-    ctx.fillStyle = theme.soft;
-    ctx.textAlign = "right";
-    ctx.fillText(`idle for ${durationText(gap.to - gap.from)}`, view.width - MARGIN - 10,
-      (top + bottom) / 2 + 4);
+  ctx.fillStyle = theme.soft;
+  ctx.textAlign = "left";
+  for (const { from, to, top, bottom } of bands) {
+    const length = durationText(to - from);
+    const text = isDrawn((from + to) / 2) ? `idle for ${length}` : `${length} not shown`;
+    const width = ctx.measureText(text).width, x = view.width - MARGIN - 10 - width;
+    const y = (top + bottom) / 2;
+    if (bottom - top >= 16 && reserve(x, y, width, 0, 12)) ctx.fillText(text, x, y + 4);
   }
 }
 
@@ -129,7 +139,7 @@ function drawTimes() {
       const y = timeY(time);
       ctx.fillStyle = theme.line;
       ctx.fillRect(gutter - 6, Math.round(y), view.width, 1);
-      if (y - last < 16 || y < HEADER + 6) continue;
+      if (y - last < 16 || y < HEADER + 6 || y > view.height - 8) continue;
       ctx.fillStyle = theme.soft;
       ctx.fillText(timeText(time, step / 10).replace(/0 s$/, " s"), gutter - 12, y + 4);
       last = y;
@@ -187,7 +197,11 @@ function drawNames() {
   ctx.fillStyle = theme.ink;
   for (const [lane, name] of run.lanes.entries()) {
     if (view.columns[lane] < 0) continue;
-    ctx.fillText(elideMiddle(name, laneGap() - 12), laneX(lane), HEADER - 12);
+    const x = laneX(lane), reach = laneGap() / 2 - 6;
+    if (x < gutter - 8 || x > view.width - 12) continue;
+    const left = Math.max(4, x - reach), right = Math.min(view.width - 4, x + reach);
+    const text = elideMiddle(name, right - left), half = ctx.measureText(text).width / 2;
+    ctx.fillText(text, Math.max(left + half, Math.min(x, right - half)), HEADER - 12);
   }
 }
 
@@ -296,13 +310,27 @@ function cellsUnder(x, y, dx, dy, height) {
   const cells = [], steps = Math.ceil(Math.abs(dx) / CELL_WIDTH) || 1;
   for (let i = 0; i <= steps; i++) {
     const column = Math.floor((x + dx * i / steps) / CELL_WIDTH);
-    const top = Math.floor((y + dy * i / steps - height / 2) / CELL_HEIGHT);
-    for (let row = top; row < top + height / CELL_HEIGHT; row++) cells.push(row * 65536 + column);
+    const middle = y + dy * i / steps, top = Math.floor((middle - height / 2) / CELL_HEIGHT);
+    for (let row = top; row * CELL_HEIGHT < middle + height / 2; row++) {
+      cells.push(row * 65536 + column);
+    }
   }
   return cells;
 }
 
 function occupy(cells) { for (const cell of cells) occupied.add(cell); }
+
+// Occupies a strip (see cellsUnder) for a label. Returns false if it is not free, or if it would
+// extend into the row of names, the column of times or past an edge.
+function reserve(x, y, dx, dy, height) {
+  if (Math.min(x, x + dx) < gutter - 4 || Math.max(x, x + dx) > view.width - 6) return false;
+  if (Math.min(y, y + dy) - height / 2 < HEADER) return false;
+  if (Math.max(y, y + dy) + height / 2 > view.height - 1) return false;
+  const cells = cellsUnder(x, y, dx, dy, height);
+  if (cells.some((cell) => occupied.has(cell))) return false;
+  occupy(cells);
+  return true;
+}
 
 // A multicast has one arrow per receiver but only one label. Picks the arrow to label for each
 // packet: the one to the receiver drawn nearest to the sender, preferring the right-hand side.
@@ -318,8 +346,7 @@ function arrowsToLabel(list) {
   return [...best.values()].map(({ arrow }) => arrow);
 }
 
-// Draws an arrow's label and returns true, unless it would overlap a mark or another label. The
-// labels of a selection are always drawn.
+// Draws an arrow's label and returns true, unless it would overlap a mark or another label.
 function drawLabel(arrow, bold) {
   const line = arrowLine(arrow);
   const right = line.x1 >= line.x0;
@@ -329,12 +356,14 @@ function drawLabel(arrow, bold) {
   ctx.font = `${bold ? 600 : 400} 11.5px ${theme.font}`;
   const text = elideEnd(arrow.packet.label, Math.max(space, 60));
   const y = slope > 0.7 ? 4 : -4, width = ctx.measureText(text).width, sign = right ? 1 : -1;
-  const cells = cellsUnder(line.x0 + sign * 10, line.y0 + y - 4, sign * width * Math.cos(rotation),
-    width * Math.sin(rotation), 12);
-  if (!view.selected && cells.some((cell) => occupied.has(cell))) return false;
-  occupy(cells);
+  // The label starts clear of the icon of a mark on the sender's lane.
+  const x = line.x0 + sign * 16, rise = 16 * Math.tan(rotation);
+  const dx = sign * width * Math.cos(rotation), dy = width * Math.sin(rotation);
+  const offset = y - 3; // From the arrow to the label's centre line.
+  if (!reserve(x - sign * offset * Math.sin(rotation), line.y0 + rise + offset * Math.cos(rotation),
+    dx, dy, 12 / Math.cos(rotation) + CELL_WIDTH * Math.tan(rotation))) return false;
   ctx.save();
-  ctx.translate(line.x0 + sign * 10, line.y0);
+  ctx.translate(x, line.y0 + rise);
   ctx.rotate(right ? rotation : -rotation);
   ctx.textAlign = right ? "left" : "right";
   ctx.strokeStyle = theme.inset;
@@ -368,9 +397,10 @@ function markPath(kind, x, y) {
   return path;
 }
 
-function drawMark(mark, y, withLabel) {
-  const wide = mark.lane < 0;
-  const x = wide ? gutter + 12 : laneX(mark.lane);
+const markX = (mark) => mark.lane < 0 ? gutter + 12 : laneX(mark.lane);
+
+function drawMark(mark, y) {
+  const wide = mark.lane < 0, x = markX(mark);
   if (wide) {
     ctx.strokeStyle = theme.soft;
     ctx.setLineDash([6, 4]);
@@ -387,16 +417,20 @@ function drawMark(mark, y, withLabel) {
   ctx.lineWidth = 2;
   ctx.stroke(markPath(mark.kind, x, y));
   occupy(cellsUnder(x - 8, y, 16, 0, 16));
-  if (!withLabel) return;
+}
+
+// Draws a mark's label on whichever side of its icon is free.
+function drawMarkLabel(mark, y) {
+  const x = markX(mark);
   ctx.font = `600 11px ${theme.font}`;
   ctx.textAlign = "left";
-  const text = elideEnd(markLabel(mark), wide ? view.width - gutter - 60 : laneGap() - 30);
+  const text = elideEnd(markLabel(mark), mark.lane < 0 ? view.width - gutter - 60 : laneGap() - 42);
   const width = ctx.measureText(text).width;
-  const left = x + width + 24 > view.width ? x - width - 20 : x + 12;
+  const left = [x + 15, x - width - 23].find((at) => reserve(at, y, width + 8, 0, 17));
+  if (left === undefined) return;
   ctx.fillStyle = theme.card;
   ctx.globalAlpha = 0.9;
   ctx.fillRect(left, y - 9, width + 8, 17);
-  occupy(cellsUnder(left, y, width + 8, 0, 17));
   ctx.globalAlpha = 1;
   ctx.fillStyle = theme.ink;
   ctx.fillText(text, left + 4, y + 4);
@@ -410,12 +444,14 @@ function markLabel(mark) {
   }
   if (mark.kind === "toggle") return mark.label;
   if (mark.kind === "dropped") return `dropped ${mark.label}`;
-  if (mark.kind === "nak") return `missing ${mark.label}`;
+  if (mark.kind === "nak") return laneGap() < 140 ? mark.label : `missing ${mark.label}`;
   if (mark.kind === "warning") return mark.text;
   return mark.lane < 0 ? describeMark(mark) : markName(mark);
 }
 
+// Draws the icons of the marks in the viewport. Returns them as [mark, y], for their labels.
 function drawMarks() {
+  const drawn = [];
   const first = lowerBound(marks, (mark) => mark.time, yTime(HEADER - 20));
   const last = new Map();
   for (let i = first; i < marks.length; i++) {
@@ -423,9 +459,12 @@ function drawMarks() {
     if (y > view.height + 20) break;
     if (y < HEADER - 10 || !markIsShown(marks[i])) continue;
     const previous = last.get(marks[i].lane) ?? -100;
-    if (y - previous >= 7) drawMark(marks[i], y, y - previous > 18 && !view.selected);
-    if (y - previous >= 7) last.set(marks[i].lane, y);
+    if (y - previous < 7 || (marks[i].lane >= 0 && laneX(marks[i].lane) < gutter)) continue;
+    drawMark(marks[i], y);
+    last.set(marks[i].lane, y);
+    drawn.push([marks[i], y]);
   }
+  return drawn;
 }
 
 // ---- Selection ----------------------------------------------------------------------------------
@@ -448,7 +487,10 @@ function drawSelection(list) {
   ctx.lineCap = "butt";
   const related = list.filter((arrow) => view.related.has(arrow.packet.index));
   drawArrows(related, 1);
-  for (const arrow of arrowsToLabel(related)) drawLabel(arrow, arrow.packet === view.selected);
+  for (const arrow of arrowsToLabel(copies)) drawLabel(arrow, true);
+  for (const arrow of arrowsToLabel(related)) {
+    if (arrow.packet !== view.selected) drawLabel(arrow, false);
+  }
   for (const message of view.selected.messages) {
     for (const key of [message.key, ...message.requested]) {
       for (const delivery of deliveries.byKey.get(key) || []) drawDelivery(delivery);
@@ -477,10 +519,14 @@ function readTheme() {
 }
 
 function drawDiagram() {
-  const list = arrowsInView();
+  const list = arrowsInView(), bands = idleBands();
   ctx.clearRect(0, 0, view.width, view.height);
-  drawIdlePeriods();
+  drawIdlePeriods(bands);
   drawTimes();
+  ctx.save(); // Lanes that are scrolled to the left must not cross the times.
+  ctx.beginPath();
+  ctx.rect(gutter - 8, 0, view.width, view.height);
+  ctx.clip();
   drawLanes();
   if (view.selected) {
     drawArrows(list.filter((arrow) => !view.related.has(arrow.packet.index)), 0.22);
@@ -488,9 +534,15 @@ function drawDiagram() {
     drawArrows(list, Math.max(0.12, Math.min(1, 2500 / list.length)));
   }
   occupied.clear();
-  drawMarks();
-  if (view.selected) drawSelection(list);
-  else drawLabels(list);
+  const drawn = drawMarks();
+  if (view.selected) {
+    drawSelection(list);
+  } else {
+    for (const [mark, y] of drawn) drawMarkLabel(mark, y);
+    drawLabels(list);
+  }
+  drawIdleLabels(bands);
+  ctx.restore();
   drawNames();
   drawMinimap();
 }

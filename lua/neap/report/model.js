@@ -138,6 +138,14 @@ const deliveries = groupByKey(simulated ? unpackDeliveries(run.deliveries) : fir
 const marks = run.marks.map(([time, kind, lane, text, label]) =>
   ({ time, kind, lane, text, label }));
 
+// True if the diagram has only some of the packets that a real network's marks and charts cover.
+const isPartial = !simulated && (run.omitted > 0 || run.ends_early);
+
+// Returns true unless the diagram omits the packets around `time`.
+function isDrawn(time) {
+  return !isPartial || (time >= packets[0]?.sent && time <= packets.at(-1)?.sent);
+}
+
 // ---- Filters ------------------------------------------------------------------------------------
 
 // The user's diagram filters. An empty `layers` mask or `lanes` (members) set selects everything.
@@ -218,8 +226,8 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
 
 function glyph(kind) {
   const svg = svgNode("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
-  const colour = { kill: "bad", dropped: "bad", nak: "bad", end: "soft", warning: "warn", toggle: "two",
-    view: "accent" }[kind];
+  const colour = { kill: "bad", dropped: "bad", nak: "bad", end: "soft", warning: "warn",
+    toggle: "two", view: "accent" }[kind];
   svg.append(svgNode("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
     stroke: `var(--${colour || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));
   return svg;

@@ -75,7 +75,7 @@ function updateMinimap() {
     const height = view.timeScale.toHeight(arrow.sent) / view.timeScale.height;
     const bin = bins[Math.min(count - 1, Math.floor(height * count))];
     bin.all++;
-    if (arrow.copy.arrival === null) bin.lost++;
+    if (arrow.copy.lost) bin.lost++;
     else if (run.kinds[arrow.packet.kind].name === "retransmission") bin.retransmission++;
   }
 }
@@ -98,8 +98,8 @@ function drawMinimap() {
   }
   for (const mark of marks) {
     if (["setting", "dropped"].includes(mark.kind) || !markIsShown(mark)) continue;
-    minimapCtx.fillStyle = { kill: theme.bad, toggle: theme.retransmission }[mark.kind]
-      || theme.accent;
+    minimapCtx.fillStyle = { kill: theme.bad, nak: theme.bad,
+      toggle: theme.retransmission }[mark.kind] || theme.accent;
     const y = view.timeScale.toHeight(mark.time) / view.timeScale.height * height;
     minimapCtx.fillRect(width - 8, y - 1, 6, 2.4);
   }
@@ -205,7 +205,8 @@ function showTip(text, { x, y }) {
 function arrowTooltip(arrow) {
   const { packet, copy } = arrow;
   const to = copy.to >= 0 ? run.lanes[copy.to] : "unknown host";
-  const end = copy.lost ? copy.lost : `+${durationText(copy.arrival - packet.sent)}`;
+  const end = copy.lost || copy.unknown
+    || (packet.flags & ESTIMATED ? "arrived" : `+${durationText(copy.arrival - packet.sent)}`);
   return `${packet.label} \u00b7 ${run.lanes[packet.from]} \u2192 ${to} \u00b7 ${end}`;
 }
 

@@ -4,15 +4,10 @@
 const SOURCE_NAMES = { live: "live group", capture: "packet capture" };
 const LATENCY_NOTE = "from first transmission to first arrival";
 
-// Returns true if `time` is in the period that the diagram covers.
-function isDrawn(time) {
-  return packets.length > 0 && time >= packets[0].sent && time <= packets.at(-1).sent;
-}
-
 function observedNote() {
   if (!packets.length) return "No packets were observed.";
   const hint = run.source === "capture" ? " Choose others with --until and --events." : "";
-  const scope = packets.length >= run.counts.sent ? `${plural(packets.length, "packet")}.`
+  const scope = !isPartial ? `${plural(packets.length, "packet")}.`
     : `Only ${countText(packets.length)} of ${plural(run.counts.sent, "packet")}, from `
       + `${timeText(packets[0].sent, NS.ms)} to ${timeText(packets.at(-1).sent, NS.ms)}.${hint}`;
   return `${scope} Time runs downwards. A cross marks a loss, and a circle an unobserved arrival.`;
@@ -22,13 +17,13 @@ function showObservedTiles() {
   const { sent, arrived, unknown, encrypted } = run.counts;
   const lost = run.counts.lost["not received"];
   const count = run.members.filter((member) => member.observed).length;
-  addTile("Guarantees", "Not checked", "packets cannot show them");
-  addTile("Members", String(run.members.length), `arrivals observed at ${count || "none"}`);
+  addTile("Guarantees", "Not checked", "not visible in packets");
+  addTile("Members", String(run.members.length), `${count || "none"} seen receiving`);
   addTile("Duration", durationText(run.now), SOURCE_NAMES[run.source]);
   addTile("Packets", countText(sent), bytesText(finalValue("bytes")));
   if (lost + arrived) {
     addTile("Lost in transit", countText(lost),
-      `${countText(arrived)} arrived, ${countText(unknown)} unknown`);
+      `${countText(arrived)}\u00a0arrived, ${countText(unknown)}\u00a0unknown`);
   } else {
     addTile("Lost in transit", "Unknown", "no receiver was observed");
   }
@@ -39,12 +34,13 @@ function showObservedTiles() {
   const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();
   if (!delays.length) return;
   addTile("Median latency", durationText(percentile(delays, 0.5)),
-    `to arrival; p99: ${durationText(percentile(delays, 0.99))}`);
+    `p99: ${durationText(percentile(delays, 0.99))}`);
 }
 
 function clockText({ ahead, error }) {
   if (ahead === undefined || run.observers.length < 2) return "";
   if (ahead === 0 && error === 0) return " Its clock is the reference.";
+  if (Math.abs(ahead) <= error) return ` Its clock agrees to within ${durationText(error)}.`;
   const offset = `${durationText(Math.abs(ahead))} ${ahead < 0 ? "behind" : "ahead"}`;
   const bound = error === undefined ? "" : ` to within ${durationText(error)}`;
   return ` Its clock was ${offset}, which is corrected${bound}.`;
@@ -52,16 +48,18 @@ function clockText({ ahead, error }) {
 
 function showObservers() {
   byId("checks-head").textContent = "Observed at";
+  byId("checks").classList.add("observers");
   for (const observer of run.observers) {
     const { name, members, truncated } = observer;
-    const role = !members.length ? " It does not show whether they arrived."
+    const role = !members.length ? " The file does not show whether they arrived."
       : members[0] === name ? "" : ` It shows arrivals at ${members.join(", ")}.`;
     addResult("none", "\u2013", name, `${plural(observer.packets, "packet")}`
       + `${truncated ? "; older ones were overwritten" : ""}.${role}${clockText(observer)}`);
   }
   if (run.source === "capture") {
-    addResult("none", "\u2013", "Drops inside a host", "A capture does not show drops by a firewall "
-      + "or a full socket buffer. The NAKs on the timeline say which member missed what.");
+    byId("checks").append(element("p", "muted", "A capture does not show drops inside a host, by a "
+      + "firewall or a full socket buffer. The NAKs on the timeline say which member missed "
+      + "what."));
   }
 }
 
@@ -78,7 +76,9 @@ function showObservedMembers() {
     const total = (metric) => countText(finalValue(metric, name)), line = body.insertRow();
     const cells = [name, id || "not seen", total("packets"), bytesText(finalValue("bytes", name)),
       total("sent"), total("retransmissions"), total("xmit_requests")];
-    for (const [i, text] of cells.entries()) line.append(element("td", isText(i) ? "left" : "", text));
+    for (const [i, text] of cells.entries()) {
+      line.append(element("td", isText(i) ? "left" : "", text));
+    }
     line.append(element("td", "wrap left", layers.length ? `${stack}: ${layers.join(", ")}` : ""));
   }
   byId("members").append(table);
@@ -87,8 +87,8 @@ function showObservedMembers() {
 function showObservedSummary() {
   const more = run.lanes.length > 12 ? ` and ${run.lanes.length - 12} more` : "";
   byId("title").textContent = run.title;
-  byId("subtitle").textContent = [SOURCE_NAMES[run.source], run.lanes.slice(0, 12).join(", ") + more]
-    .filter(Boolean).join(" \u00b7 ");
+  byId("subtitle").textContent = [SOURCE_NAMES[run.source],
+    run.lanes.slice(0, 12).join(", ") + more].filter(Boolean).join(" \u00b7 ");
   byId("foot").textContent = "Times count from the first packet. Events on different hosts are "
     + "ordered by causality, and the offsets between their clocks are estimated from the packets.";
   byId("warnings").hidden = !run.warnings.length;

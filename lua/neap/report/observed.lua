@@ -232,6 +232,7 @@ function observed.source(run, about)
     marks = self.marks,
     page = { source = about.kind, now = run.duration, members = members, counts = self.counts,
       observers = observers, warnings = warnings, marks_omitted = self.marks_omitted,
+      ends_early = run.ends_early,
       samples = { times = self.times, metrics = metrics, members = samples } },
   }
 end

@@ -120,7 +120,7 @@ function noteText() {
 // or retransmission mode change, the first loss or retransmission, or the first message.
 function initialTime() {
   const wanted = ["toggle", "kill", "pause", "cut", "partition", "nak"];
-  const mark = marks.find((item) => wanted.includes(item.kind) && (simulated || isDrawn(item.time)));
+  const mark = marks.find((item) => wanted.includes(item.kind) && isDrawn(item.time));
   if (mark) return mark.time;
   const kindOf = (packet) => run.kinds[packet.kind].name;
   const sent = packets.filter((packet) => ["data", "retransmission"].includes(kindOf(packet)));

@@ -8,7 +8,7 @@
 // only as much space as 6 * the median packet transit time.
 function diagramScale(collapseIdle) {
   const idle = [];
-  const end = Math.max(run.now, arrows.typical);
+  const end = Math.max(run.now + (simulated ? 0 : arrows.typical), arrows.typical);
   if (collapseIdle) {
     const size = arrows.typical * 6;
     const times = busyTimes(isShown).filter((time) => time <= end);
@@ -27,7 +27,7 @@ function diagramScale(collapseIdle) {
 function busyTimes(include) {
   const times = [];
   for (const arrow of arrows.list) if (include(arrow)) times.push(arrow.sent, arrow.end);
-  for (const mark of marks) times.push(mark.time);
+  for (const mark of marks) if (isDrawn(mark.time)) times.push(mark.time);
   return Float64Array.from(times).sort().reduce((list, time) => {
     if (list[list.length - 1] !== time) list.push(time);
     return list;
@@ -46,6 +46,7 @@ function changeTimes() {
 // Collapsing one period makes the others relatively wider, so the calculation is repeated.
 function chartScale() {
   const end = Math.max(run.now, 1);
+  if (!simulated) return buildScale(end, []); // A real network has traffic in every period.
   const times = [...busyTimes(({ packet }) => !(packet.flags & BACKGROUND)), ...changeTimes(), end]
     .filter((time) => time <= end).sort((a, b) => a - b);
   let scale = buildScale(end, []);

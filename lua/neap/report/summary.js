@@ -1,6 +1,7 @@
 // The text sections of the report: summary tiles, check results, timeline and member table.
 
 const MAX_TIMELINE = 500;
+const MAX_NAKS = 200; // On the timeline, where they must not displace the views.
 
 function percentile(sorted, fraction) {
   if (!sorted.length) return 0;
@@ -67,7 +68,7 @@ function showTiles() {
     addTile("Messages sent", countText(sent), `${countText(finalValue("delivered"))} deliveries`);
   }
   addTile("Packets sent", countText(run.counts.sent),
-    `${countText(run.counts.arrived)} copies received`);
+    `${countText(run.counts.arrived)} arrivals at members`);
   addTile("Lost in transit", countText(lost + run.dropped), lostText());
   if (run.collected) {
     addTile("Retransmissions", countText(retransmissions),
@@ -124,8 +125,10 @@ function showChecks() {
 // Returns the timeline entries. Installations of the same view share an entry. Dropped messages
 // are too numerous to list, so they appear only in the diagram.
 function timelineEntries() {
-  const lines = [];
+  const lines = [], naks = new Set(marks.filter((item) => item.kind === "nak")
+    .sort((a, b) => isDrawn(b.time) - isDrawn(a.time)).slice(0, MAX_NAKS));
   for (const mark of marks.filter((item) => item.kind !== "dropped")) {
+    if (mark.kind === "nak" && !naks.has(mark)) continue;
     const previous = lines.findLast((line) => line.kind === "view" && line.text === mark.text);
     const name = mark.lane >= 0 ? run.lanes[mark.lane] : "all";
     if (mark.kind === "view" && previous) previous.names.push(name);
@@ -139,8 +142,10 @@ function showTimeline() {
   for (const mark of lines.slice(0, MAX_TIMELINE)) {
     const line = element("button", "mark");
     line.type = "button";
+    line.disabled = !isDrawn(mark.time);
     line.append(element("span", "time", timeText(mark.time)), glyph(mark.kind),
-      element("b", "", mark.names.slice(0, 6).join(" ")),
+      element("b", "", mark.names.slice(0, 6).join(" ")
+        + (mark.names.length > 6 ? ` +${mark.names.length - 6}` : "")),
       element("span", "text", describeMark(mark)));
     line.addEventListener("click", () => {
       scrollToTime(mark.time);
@@ -148,7 +153,9 @@ function showTimeline() {
     });
     box.append(line);
   }
-  const more = Math.max(0, lines.length - MAX_TIMELINE) + run.marks_omitted;
+  const naks = marks.filter((mark) => mark.kind === "nak").length;
+  const more = Math.max(0, lines.length - MAX_TIMELINE) + Math.max(0, naks - MAX_NAKS)
+    + run.marks_omitted;
   if (more > 0) box.append(element("p", "muted", `and ${more} more`));
   if (!marks.length) {
     box.append(element("p", "empty", !simulated ? "No view changes or NAKs were seen."

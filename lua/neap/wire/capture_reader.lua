@@ -24,6 +24,8 @@ local sealed = require "neap.wire.sealed"
 ---@field kind "packet"|"message"|"sealed"|"greeting"|"close"|"broken"
 ---@field frame? integer number of the captured frame that completed the item
 ---@field time? number seconds since the first frame
+---@field direction? "sent"|"received" as in wire.Frame
+---@field interface? integer|true as in wire.Frame
 ---@field from string source address and port
 ---@field to string destination address and port
 ---@field transport "udp"|"tcp"|"fd_sock2"
@@ -129,10 +131,11 @@ end
 
 local function new_decoder(on_item)
   local counts = { frames = 0, packets = 0, broken = 0, foreign = 0, lost = 0, cut = 0 }
-  local greeted, start = {}, nil
+  local greeted = {}
 
   local function item(found, flow, frame, bytes)
-    found.frame, found.time = frame and frame.number, frame and frame.time - start
+    found.frame, found.time = frame and frame.number, frame and frame.time - counts.start
+    found.direction, found.interface = frame and frame.direction, frame and frame.interface
     found.from, found.to, found.bytes = flow.from, flow.to, bytes
     found.transport = found.transport or flow.kind or "tcp"
     if found.fault then counts.broken = counts.broken + 1 end
@@ -180,7 +183,7 @@ local function new_decoder(on_item)
   return {
     counts = counts,
     frame = function(frame)
-      start = start or frame.time
+      counts.start = counts.start or frame.time
       counts.frames = counts.frames + 1
       net:frame(frame)
     end,
@@ -192,12 +195,13 @@ end
 ---@param text string contents of a pcap or pcapng file
 ---@param on_item fun(item: wire.Item) called for each item in order
 ---@return table? counts `frames`, `packets` (all items), `broken` (items with a fault), `foreign`
----  (skipped TCP streams), `lost` (missing TCP bytes) and `cut` (truncated datagrams)
+---  (skipped TCP streams), `lost` (missing TCP bytes) and `cut` (truncated datagrams). Also
+---  `start`, the time of the first frame, and `damage` and `dropped` as for pcap.frames.
 ---@return string? error if `text` is not a capture file
 function capture_reader.read(text, on_item)
-  local frames, reason = pcap.frames(text)
-  if not frames then return nil, reason end
   local decoder = new_decoder(on_item)
+  local frames, reason = pcap.frames(text, decoder.counts)
+  if not frames then return nil, reason end
   for frame in frames do decoder.frame(frame) end
   decoder.finish()
   return decoder.counts

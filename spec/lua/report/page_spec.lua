@@ -3,6 +3,8 @@
 
 local build = require "support.build"
 local chromium = require "support.chromium"
+local fs = require "neap.base.fs"
+local observe = require "fixtures.observers"
 local sample = require "fixtures.sample_report"
 
 local group, options, run_sample = sample.group, sample.options, sample.run
@@ -81,6 +83,61 @@ describe("the report page #real", function()
       page:size(width, 900)
       assert.same({}, page:label_problems "#charts")
     end
+  end)
+
+  -- Opens the report of captures. Returns the page's text.
+  local function open_capture(arguments)
+    local path = build.write("capture.html", "")
+    local text, status = build.run(("%s report %s -o %s"):format(build.neap, arguments, path))
+    assert.equal(0, status, text)
+    page = page or chromium.start { width = 1280, height = 900 }
+    page:visit(path)
+    return page:value "document.body.innerText"
+  end
+
+  local function assert_readable()
+    for _, width in ipairs { 1400, 800 } do
+      page:size(width, 900)
+      page:value "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))"
+      assert.same({}, page:value(fs.read_file "spec/fixtures/label_check.js"))
+    end
+    page:size(1280, 900)
+    assert.same({}, page:errors())
+  end
+
+  it("has no overlapping or clipped labels for a simulation", function()
+    if missing then pending(missing) end
+    open((run_sample { report = true, loss = 0.05 }))
+    assert_readable()
+  end)
+
+  it("says what one capture of JGroups cannot show", function()
+    if missing then pending(missing) end
+    local text = open_capture "spec/golden/udp-drops.pcap"
+    for _, pattern in ipairs { "Guarantees%s+Not checked", "Lost in transit%s+Unknown",
+      "B%s+is missing multicast 5..6 9 from A" } do
+      assert.matches(pattern, text)
+    end
+    assert(not text:find "seed" and not text:find "undefined" and not text:find "NaN", text)
+    assert.equal(0, page:value 'document.querySelectorAll(".good").length')
+    assert.matches("to B%s+unknown: receiver not observed", click "msg 3..12")
+    assert_readable()
+  end)
+
+  it("shows losses and latency from the captures of many hosts with long names", function()
+    if missing then pending(missing) end
+    local names, paths = {}, {}
+    for index = 1, 10 do names[index] = "inventory-service-eu-west-1a-replica-" .. index end
+    local clocks = { [names[2]] = function(time) return time + 90e9 end }
+    for index, observer in ipairs(observe.members(observe.run({ loss = 0.05 }, names), clocks)) do
+      paths[index] = build.write(observer.name .. ".pcap", observe.pcap(observer.records))
+    end
+    local text = open_capture(table.concat(paths, " ") .. " --events 1500")
+    for _, pattern in ipairs { "Lost in transit%s+[1-9]", "Median latency%s+1.00 ms",
+      "90.0 s ahead", "Only %d+ of %d+ packets" } do
+      assert.matches(pattern, text)
+    end
+    assert_readable()
   end)
 
   it("draws 20,000 packets quickly and filters them", function()

@@ -1,0 +1,47 @@
+-- neap report: draws the HTML report from capture files.
+
+local capture_log = require "neap.debug.capture_log"
+local count_of = require("neap.why.text").count
+local declarations = require "neap.cli.declarations"
+local observed = require "neap.report.observed"
+local report = require "neap.report"
+
+local command = {}
+
+-- Nearly all of the heap is packets that stay alive. With the default of 200, it would double
+-- between collections.
+local GC_PAUSE = 130
+
+--- Runs `neap report`. Prints warnings to standard error.
+---@param args table `files`, `out`, `group`, `title`, `events`, `until`, `stacks` and `layers`
+---@return integer status 2 if no report was written
+---@return string? error
+function command.main(args)
+  local events = args.events or report.DEFAULT_EVENTS
+  if not (events >= 1 and events <= report.MAX_EVENTS) then
+    return 2, ("option '--events' must be between 1 and %d, got %s")
+      :format(report.MAX_EVENTS, events)
+  end
+  local path = args.out or args.files[1]:gsub("%.[^./]*$", "") .. ".html"
+  for _, file in ipairs(args.files) do
+    if file == path then return 2, ("the report would overwrite the capture %s"):format(file) end
+  end
+  local ok, problem = declarations.load(args)
+  if not ok then return 2, problem end
+  collectgarbage("setpause", GC_PAUSE)
+  local run, details = capture_log.read(args.files,
+    { group = args.group, limit = events, stop = args["until"] })
+  if not run then return 2, details end
+  local source = observed.source(run, { kind = "capture", warnings = details.warnings,
+    title = args.title or ("Capture of group %s"):format(details.group) })
+  for _, warning in ipairs(source.page.warnings) do
+    io.stderr:write("neap report: warning: ", warning, "\n")
+  end
+  local is_written, _, detail = report.write(source, path, { events = events })
+  if not is_written then return 2, detail end
+  io.write(("wrote %s: %s of %s\n"):format(path, count_of(#run.packets, "packet"),
+    count_of(#run.members, "member")))
+  return 0
+end
+
+return command

@@ -1,0 +1,217 @@
+-- `neap report` and `neap decode --ladder`, on captures of JGroups, simulations and real hosts.
+
+local build = require "support.build"
+local capture_log = require "neap.debug.capture_log"
+local deployment = require "support.deployment"
+local dkjson = require "dkjson"
+local fs = require "neap.base.fs"
+local neap = require "neap"
+local netns = require "support.netns"
+local observe = require "fixtures.observers"
+local observed = require "neap.report.observed"
+local sample = require "fixtures.sample_report"
+
+local DROPS = "spec/golden/udp-drops.pcap"
+
+-- Runs the command. Returns the data in the page, if there is one, the output and the status.
+local function run_report(arguments)
+  local path = build.write("capture.html", "")
+  local text, status = build.run(("%s report %s -o %s"):format(build.neap, arguments, path))
+  local data = fs.read_file(path):match '<script type="application/json" id="run">(.-)</script>'
+  return data and dkjson.decode(data), text, status
+end
+
+local function marks(run, kind)
+  local list = {}
+  for index, mark in ipairs(sample.marks_of(run, kind)) do
+    list[index] = run.lanes[mark[3] + 1] .. ": " .. mark[4]
+  end
+  return list
+end
+
+local function total(run, metric)
+  local sum = 0
+  for index, each in ipairs(run.samples.metrics) do
+    for _, member in ipairs(each.name == metric and run.samples.members or {}) do
+      sum = sum + member.series[index][#run.samples.times]
+    end
+  end
+  return sum
+end
+
+-- Captures a simulation in which ann multicasts five messages in each of `groups`.
+local function capture_sim(stack, groups)
+  local path, sim = build.write("sim.pcapng", ""), neap.sim { seed = 1 }
+  assert(sim:capture(path))
+  for index, group in ipairs(groups) do
+    local members = {}
+    for n = 1, 4 - index do
+      members[n] = sim:join(group,
+        { name = group .. n, stack = stack, on = { message = function() end } })
+      sim:run "3s"
+    end
+    for n = 1, 5 do members[1]:send("message " .. n) end
+    sim:run "1s"
+  end
+  sim:capture(false)
+  sim:close()
+  return path
+end
+
+describe("neap report", function()
+  it("locates the losses in a JGroups capture by its NAKs, and claims no more", function()
+    local run, text, status = run_report(DROPS)
+    assert.equal(0, status, text)
+    assert.same({ "A", "B", "C" }, run.lanes)
+    assert.same({ "B: multicast 5..6 9 from A", "C: multicast 12 from A", "B: multicast 12 from A",
+      "C: multicast 11 from A", "C: unicast 3 5 from B" }, marks(run, "nak"))
+    assert.same({ "A: A|1: A B", "B: A|1: A B", "A: A|2: A B C", "B: A|2: A B C", "C: A|2: A B C" },
+      marks(run, "view"))
+    assert.equal(16, total(run, "sent"))
+    assert.same({ 0, 0 }, { run.counts.arrived, run.counts.lost["not received"] })
+    assert.same({ "capture" }, { run.source, run.checks, run.seed, run.hash })
+  end)
+
+  it("gives a member one lane over TCP, and counts its multicasts once", function()
+    local udp = run_report "spec/golden/udp-basic.pcap"
+    local tcp = run_report "spec/golden/tcp-basic.pcap"
+    assert.same({ "B", "A", "C" }, tcp.lanes)
+    assert.equal(total(udp, "sent"), total(tcp, "sent"))
+    assert.equal(0, total(tcp, "retransmissions"))
+    for _, packet in ipairs(tcp.packets) do
+      assert.not_equal("retransmission", sample.kind_of(tcp, packet), sample.label_of(tcp, packet))
+    end
+  end)
+
+  it("shows the losses and arrivals in captures of several hosts", function()
+    local truth, paths = observe.run { loss = 0.1 }, {}
+    local clocks = { bob = function(time) return time + 3600e9 end }
+    for index, observer in ipairs(observe.members(truth, clocks)) do
+      paths[index] = build.write(observer.name .. ".pcap", observe.pcap(observer.records))
+    end
+    local run, lost = run_report(table.concat(paths, " ")), 0
+    for _, entry in ipairs(truth) do lost = lost + (entry.lost and 1 or 0) end
+    assert.near(lost, run.counts.lost["not received"], 3)
+    assert.same({ "bob" }, run.observers[2].members)
+    assert.near(3600e9, run.observers[2].ahead, 1e5)
+  end)
+
+  it("counts a packet once if it was captured on two interfaces", function()
+    local records, doubled = observe.members((observe.run {}))[1].records, {}
+    for _, record in ipairs(records) do
+      doubled[#doubled + 1] = record
+      doubled[#doubled + 1] = setmetatable({ interface = 2, time = record.time + 2000 },
+        { __index = record })
+    end
+    local run = run_report(build.write("any.pcap", observe.pcap(doubled, true)))
+    assert.equal(#records, run.counts.sent)
+    assert.same({ "ann" }, run.observers[1].members)
+  end)
+
+  it("shows the busiest of several groups, or the one that is asked for", function()
+    local path = capture_sim("lan", { "orders", "stock" })
+    local run, text = run_report(path)
+    assert.same({ "orders1", "orders2", "orders3" }, run.lanes)
+    assert.matches("warning: Only the first .*'orders'.*'stock'.*%-%-group", text)
+    assert.same({ 0, 5 }, { run.counts.lost["not received"], total(run, "sent") })
+    assert.same({ "stock1", "stock2" }, run_report(path .. " --group stock").lanes)
+    assert.matches("no packets of the group 'x'; found 'orders'",
+      select(2, run_report(path .. " --group x")))
+  end)
+
+  it("says that packets are encrypted", function()
+    local run = run_report(capture_sim("secure", { "orders" }))
+    assert.equal(3, #run.lanes)
+    assert.matches("^(%d+) of %1 packets are encrypted", run.warnings[1])
+  end)
+
+  it("limits the diagram, but not the totals", function()
+    local run = run_report(DROPS .. " --events 10 --until 5.6s")
+    assert(#run.packets <= 10 and run.omitted > 0 and run.ends_early)
+    assert.equal("msg 12, msg 12", sample.label_of(run, run.packets[#run.packets]))
+    assert.same({ 66, 5 }, { run.counts.sent, #marks(run, "nak") })
+  end)
+
+  it("reports the readable part of a truncated or corrupt file, with a warning", function()
+    for _, path in ipairs { DROPS, capture_sim("lan", { "orders" }) } do
+      local whole, bytes = run_report(path), fs.read_file(path)
+      local half = bytes:sub(1, math.floor(#bytes / 2) + 1)
+      for problem, contents in pairs { truncated = half, corrupt = half .. ("\255"):rep(4000) } do
+        local run, text, status = run_report(build.write("damaged.pcap", contents))
+        assert.equal(0, status, text)
+        assert(run.counts.sent > 5 and run.counts.sent < whole.counts.sent)
+        assert.matches("warning: .*the file is " .. problem .. " after %d+ frames", text)
+        assert.matches(problem, run.warnings[1])
+      end
+    end
+  end)
+
+  it("survives changed bytes anywhere in a capture #slow", function()
+    math.randomseed(1)
+    for _, name in ipairs { "udp-merge", "udp-drops", "tcp-discard" } do
+      local original = fs.read_file(("spec/golden/%s.pcap"):format(name))
+      for _ = 1, 15 do
+        local bytes = original
+        for _ = 1, 60 do
+          local at = math.random(2000, #bytes)
+          bytes = bytes:sub(1, at - 1) .. string.char(math.random(0, 255)) .. bytes:sub(at + 1)
+        end
+        local path = build.write("mutated.pcap", bytes)
+        local run = assert(capture_log.read({ path, ("spec/golden/%s.pcap"):format(name) }, {}))
+        sample.page_data(observed.source(run, { kind = "capture" }))
+      end
+    end
+  end)
+
+  it("fails clearly without group traffic, or without a capture", function()
+    local dns = { time = 0, from = "10.0.0.1:53", to = "10.0.0.2:53", bytes = "not a packet" }
+    for arguments, message in pairs {
+      [build.write("dns.pcap", observe.pcap { dns })] = "no Neap or JGroups packets in 1 frame",
+      ["README.md"] = "README.md: not a capture file",
+      ["missing.pcap"] = "missing.pcap: No such file",
+      [DROPS .. " --events 0"] = "'--events' must be between 1 and 200000, got 0",
+    } do
+      local run, text, status = run_report(arguments)
+      assert.same({ nil, 2 }, { run, status })
+      assert.matches(message, text, 1, true)
+    end
+  end)
+
+  it("finds the lossy link in captures of real hosts #real #once", function()
+    if netns.unavailable() then return pending(netns.unavailable()) end
+    if select(2, build.run "command -v dumpcap") ~= 0 then return pending "dumpcap is missing" end
+    netns.with({ "ann", "bob", "cho" }, function(net)
+      local group, names, captures, paths = deployment.new(net), { "ann", "bob", "cho" }, {}, {}
+      for index, name in ipairs(names) do
+        paths[index] = build.write(name .. ".pcapng", "")
+        captures[index] = net:spawn(name, ("sh -c 'exec dumpcap -q -B 32 -i %s -w - >%s'")
+          :format(name == "cho" and "any" or "eth0", paths[index]))
+        net:await(30, function() return captures[index]:output():find "File:" end, "no capture")
+      end
+      for _, name in ipairs(names) do group:start(name, 'return extend("lan", { "A test." })') end
+      group:await_view(names)
+      net:lose(0.2, { from = "ann", to = "bob" })
+      group:await_traffic(names)
+      net:heal()
+      group:await_traffic(names)
+      for _, capture in ipairs(captures) do capture:terminate() end
+      for _, capture in ipairs(captures) do
+        net:await(30, function() return not capture:is_running() end, "dumpcap did not stop")
+      end
+      local run, lost = assert(capture_log.read(paths, {})), {}
+      for index, name in ipairs(names) do assert.same({ name }, run.observers[index].members) end
+      for _, entry in ipairs(run.log) do
+        if entry.lost then lost[entry.from .. ">" .. entry.to] = true end
+      end
+      assert.same({ ["ann>bob"] = true }, lost)
+    end)
+  end)
+end)
+
+describe("neap decode --ladder", function()
+  it("draws a capture, with question marks for arrivals that it does not show", function()
+    local text, status = build.run(("%s decode --ladder %s"):format(build.neap, DROPS))
+    assert.equal(0, status, text)
+    assert.matches("?-------o       |        nakack xmit_req, missing 5..6 9", text, 1, true)
+  end)
+end)
