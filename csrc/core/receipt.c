@@ -86,6 +86,7 @@ struct neap_receipts *neap_receipts_new(
   NEAP_ASSERT(receipts);
   tracker_init(&receipts->completion, layer, peer, NEAP_EVENT_APPLIED);
   receipts->start = receipts->applied = receipts->highest = applied;
+  receipts->advanced_at = neap_now(layer);
   return receipts;
 }
 
@@ -242,6 +243,7 @@ void neap_completions_notify(struct neap_stack *stack)
         (struct neap_msg_consumed_event){tracker->peer, watch->tag, watch->seqno};
     } else if (tracker->event == NEAP_EVENT_APPLIED) {
       event.applied = (struct neap_applied_event){tracker->peer, (void *)tracker};
+      ((struct neap_receipts *)tracker)->advanced_at = neap_now(layer);
     } else {
       event.bytes_consumed = (struct neap_bytes_consumed_event){tracker->peer, (void *)tracker};
     }

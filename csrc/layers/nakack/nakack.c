@@ -518,12 +518,17 @@ static void describe_stream(
   neap_result_uint(result, "acked", own ? nakack_ackable(n, s) : s->remote.highest_acked);
   neap_result_bool(result, "unrecoverable", s->nak.unrecoverable);
   neap_result_bool(result, "full", s->backpressured);
+  uint64_t idle = neap_now(&n->layer) - s->receipts->advanced_at;
+  neap_result_duration(result, "idle_for", idle - idle % NEAP_MS(1));
   neap_pacer_describe(&n->pacer, &s->path, result);
   if (own && n->mode_change.seqno)
     neap_result_uint(result, "mode_change_seqno", n->mode_change.seqno);
   if (!own && s->remote.in_view && neap_seqno_after(n->own->win.high, s->remote.highest_acked)) {
-    uint64_t stalled =
-      neap_now(&n->layer) - neap_max(s->remote.acked_at, n->announce.unacked_since);
+    uint64_t since = neap_max(s->remote.acked_at, n->announce.unacked_since);
+    /* While another member lags, unacked_since is old even for one that has kept up. */
+    if (!neap_seqno_after(n->announce.before_burst, s->remote.highest_acked))
+      since = neap_max(since, n->announce.burst_start);
+    uint64_t stalled = neap_now(&n->layer) - since;
     neap_result_uint(result, "unacked", n->own->win.high - s->remote.highest_acked);
     neap_result_duration(result, "stalled_for", stalled - stalled % NEAP_MS(1));
   }
@@ -552,7 +557,8 @@ static const struct neap_op nakack_ops[] = {
     announce_now},
   {"windows",
     "Lists the window of every sender, or of the named one: member, low (highest purged seqno), "
-    "applied, received, missing, bytes, mode and epoch. The fields acked, unacked and stalled_for "
+    "applied, received, missing, bytes, mode, epoch and idle_for (time since applied advanced). "
+    "The fields acked, unacked and stalled_for "
     "show how far that member has acknowledged this member's multicasts. mode_change_seqno marks a "
     "local mode change that is not fully acknowledged. congestion has the window, in_flight and "
     "rtt "

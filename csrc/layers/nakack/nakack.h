@@ -302,6 +302,8 @@ struct nakack_announce {
   /* Start of the current period in which some sent multicast has been awaiting an ack; 0 if all are
    * acked. Used to report for how long a slow receiver has stalled. */
   uint64_t unacked_since;
+  /* When the latest burst of multicasts began, and the highest seqnos before and after. */
+  uint64_t burst_start, before_burst, last_seqno;
   /* Counts sent bytes. When the count reaches the resend_last_seqno_bytes parameter, the sender
    * announces its highest seqno and the count restarts. */
   uint64_t bytes_sent;

@@ -300,10 +300,14 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
 {
   struct nakack_announce *a = &n->announce;
   uint64_t now = neap_now(&n->layer), gap = now - a->last_send_time;
-  if (!a->last_send_time || gap > MAX_BURST_GAP)
+  if (!a->last_send_time || gap > MAX_BURST_GAP) {
     a->mean_send_gap = 0; /* A new burst starts; its send rate is unknown. */
-  else
+    a->burst_start = now;
+    a->before_burst = a->last_seqno;
+  } else {
     a->mean_send_gap = a->mean_send_gap ? (7 * a->mean_send_gap + gap) / 8 : gap;
+  }
+  a->last_seqno = n->own->win.high;
   a->last_send_time = now;
   a->count = 0;
   if (!nakack_announcement_needed(n)) return;

@@ -101,4 +101,9 @@ void neap_transport_address_status(const struct neap_transport *t, struct neap_r
   neap_result_bool(result, "multicast", !t->fan_out);
   if (t->observed_addr.kind == NEAP_ADDR_IP && (!t->layer.view || t->layer.view->count == 1))
     neap_result_string(result, "observed_address", neap_addr_text(&t->observed_addr, text));
+  if (!t->bad[NEAP_FAULT_CLUSTER]) return;
+  neap_result_list(result, "other_clusters");
+  for (size_t i = 0; i < sizeof t->other_clusters / sizeof *t->other_clusters; i++)
+    if (*t->other_clusters[i].name) neap_result_string(result, NULL, t->other_clusters[i].name);
+  neap_result_end(result);
 }

@@ -50,9 +50,29 @@ static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_a
   return t->sender;
 }
 
-static bool is_other_cluster(const struct neap_transport *t, struct neap_slice cluster)
+/* Records the name of another cluster, in place of the one that has been silent the longest. */
+static __attribute__((cold, noinline)) void remember_cluster(
+  struct neap_transport *t, struct neap_slice cluster)
 {
-  return cluster.len != t->cluster.len || memcmp(cluster.at, t->cluster.at, cluster.len) != 0;
+  struct neap_other_cluster heard = {.heard_at = neap_now(&t->layer)}, *entry = t->other_clusters;
+  for (size_t i = 0; i < cluster.len && i < sizeof heard.name - 1; i++)
+    heard.name[i] = cluster.at[i] >= ' ' && cluster.at[i] <= '~' ? (char)cluster.at[i] : '?';
+  for (size_t i = 0; i < sizeof t->other_clusters / sizeof heard; i++) {
+    struct neap_other_cluster *other = &t->other_clusters[i];
+    bool is_same = !strcmp(other->name, heard.name);
+    if (is_same || other->heard_at < entry->heard_at) entry = other;
+    if (is_same) break;
+  }
+  *entry = heard;
+}
+
+/* Tests whether a packet belongs to another cluster, and remembers its name if so. */
+static inline bool is_other_cluster(struct neap_transport *t, struct neap_slice cluster)
+{
+  if (cluster.len == t->cluster.len && !memcmp(cluster.at, t->cluster.at, cluster.len))
+    return false;
+  remember_cluster(t, cluster);
+  return true;
 }
 
 static bool is_other_target(const struct neap_transport *t, const struct neap_addr *dest)
@@ -63,7 +83,7 @@ static bool is_other_target(const struct neap_transport *t, const struct neap_ad
 
 /* Returns NEAP_FAULT_NONE if a decoded message is meant for this cluster and this member. Otherwise
  * returns the reason for dropping the message. */
-static enum neap_fault validate_msg(const struct neap_transport *t, const struct neap_packet *p,
+static enum neap_fault validate_msg(struct neap_transport *t, const struct neap_packet *p,
   const struct neap_msg *m, const struct neap_decode_info *arrival)
 {
   const struct neap_tp_hdr *hdr = neap_tp_hdr_get(m, &t->layer);

@@ -179,6 +179,12 @@ struct neap_transport {
   uint64_t bad[NEAP_FAULTS];
   uint64_t strays[NEAP_ROLES];
 
+  /* The clusters whose packets were dropped most recently, for diagnosis. */
+  struct neap_other_cluster {
+    char name[64]; /* Truncated, with '?' for unprintable bytes. Empty if the entry is unused. */
+    uint64_t heard_at;
+  } other_clusters[4];
+
   struct neap_rate_limit bad_logs[NEAP_FAULTS], peer_limit_warnings;
   const struct neap_addr *source; /* Borrowed; valid only while a packet is being decoded. */
 

@@ -329,7 +329,8 @@ static const struct neap_op udp_ops[] = {
     "Returns physical_address (as advertised), local_address, multicast (IP multicast is used), "
     "multicast_blocked (no multicast has ever arrived) and, while the network interface is "
     "unusable, the reason as outage. A lone member that others cannot reach also has "
-    "observed_address, the source address of its packets.",
+    "observed_address, the source address of its packets. other_clusters names up to four other "
+    "clusters whose packets have arrived.",
     op_status},
   {"list_addresses",
     "Lists the address cache: member, physical_address and non_member (not in the view). A "

@@ -94,6 +94,7 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   struct send_conn *out = &p->out;
   if (!out->open) neap_unicast_open_send(u, p);
   uint64_t seqno = out->window.high + 1;
+  if (!out->window.stored) out->unacked_since = neap_now(&u->layer);
   /* The window cannot overflow. The application's sends block before it is full. Sends from other
    * layers do not block, but reserve_window() resets the connection if they fill the window. */
   NEAP_ASSERT(neap_window_add(&out->window, seqno, m) == NEAP_ADDED);
@@ -275,7 +276,7 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
     out->rtt_seqno = out->timeouts = 0;
   }
   neap_unicast_purge(u, p, seqno);
-  out->last_progress = now;
+  out->last_progress = out->unacked_since = now;
   if (neap_unicast_has_unacked(out))
     neap_unicast_arm_tail_timer(u, p); /* The timeout may have become shorter. */
   else

@@ -441,8 +441,15 @@ static const char *mode_name(unsigned mode)
   return mode == NEAP_UNI_ACK_MODE ? "ack" : "nak";
 }
 
-static void describe_sender(struct neap_result *result, const struct send_conn *out)
+/* Returns the time since `then`, in whole milliseconds. */
+static uint64_t elapsed(const struct neap_layer *layer, uint64_t then)
 {
+  return (neap_now(layer) - then) / NEAP_MS(1) * NEAP_MS(1);
+}
+
+static void describe_sender(struct neap_result *result, const struct peer *p)
+{
+  const struct send_conn *out = &p->out;
   neap_result_record(result, "send");
   neap_result_uint(result, "conn_id", out->conn);
   neap_result_string(result, "mode", mode_name(out->mode));
@@ -452,6 +459,9 @@ static void describe_sender(struct neap_result *result, const struct send_conn *
   neap_result_uint(result, "bytes", out->window.bytes);
   neap_result_bool(result, "changing_mode", out->mode_seqno);
   neap_result_bool(result, "syncing", out->syncing);
+  if (p->pacer.queue.count) neap_result_uint(result, "queued", p->pacer.queue.count);
+  if (out->window.stored || p->pacer.queue.count)
+    neap_result_duration(result, "stalled_for", elapsed(p->pacer.layer, out->unacked_since));
   neap_result_end(result);
 }
 
@@ -467,6 +477,8 @@ static void describe_receiver(struct neap_result *result, const struct recv_conn
   neap_result_uint(result, "missing", in->highest_known - in->window.hd - in->window.waiting);
   neap_result_uint(result, "acked", in->highest_acked);
   neap_result_bool(result, "closing", in->closing);
+  neap_result_duration(
+    result, "idle_for", elapsed(in->receipts->completion.layer, in->receipts->advanced_at));
   neap_result_end(result);
 }
 
@@ -481,7 +493,7 @@ static int op_windows(struct neap_layer *layer, const char *argument, struct nea
     neap_result_record(result, NULL);
     neap_result_peer(result, "member", p->peer);
     neap_result_address(result, "member_address", p->peer);
-    if (p->out.open) describe_sender(result, &p->out);
+    if (p->out.open) describe_sender(result, p);
     if (in->open) describe_receiver(result, in);
     if (in->early.count) neap_result_uint(result, "early_messages", in->early.count);
     if (in->has_tombstone) {
@@ -595,8 +607,10 @@ static int op_trigger_xmit(
 
 static const struct neap_op unicast_ops[] = {
   {"windows",
-    "Lists the connections per peer: member, rtt, send (conn_id, mode, epoch, low, high, bytes) "
-    "and receive (conn_id, mode, epoch, applied, received, missing, acked). A closed direction is "
+    "Lists the connections per peer: member, rtt, send (conn_id, mode, epoch, low, high, bytes, "
+    "queued, and stalled_for, the time without an ack) and receive (conn_id, mode, epoch, applied, "
+    "received, missing, acked, and idle_for, the time since applied advanced). A closed direction "
+    "is "
     "absent. congestion has the window, in_flight, rtt and the number of messages waiting.",
     op_windows},
   {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack},

@@ -110,7 +110,8 @@ struct send_conn {
   /* Time from which the retransmission timeout is measured. It is updated when a message is sent,
    * when an ack frees messages, and when the last message is retransmitted. */
   uint64_t last_progress;
-  uint64_t backoff; /* Lower bound that backoff puts on the retransmission timeout, or 0. */
+  uint64_t unacked_since; /* When the window last became non-empty, or an ack freed messages. */
+  uint64_t backoff;       /* Lower bound that backoff puts on the retransmission timeout, or 0. */
   /* The round-trip time is measured on one message at a time, from its send to its ack. These are
    * the seqno of that message (0 if none) and the time at which it was sent. */
   uint64_t rtt_seqno, rtt_start;

@@ -1,6 +1,7 @@
 -- neap repl: starts a REPL for a simulated group, for a new member of a live group (--live), or
 -- for a running process (--attach).
 
+local Snapshot = require "neap.why.snapshot"
 local commands = require "neap.repl.commands"
 local core = require "neap.core"
 local reader = require "neap.repl.reader"
@@ -11,6 +12,7 @@ local repl = {}
 
 -- Piped input is not read until the member has joined or this many nanoseconds have passed.
 local JOIN_TIMEOUT = 10e9
+local HINT_INTERVAL = 200e6 -- Nanoseconds between checks for other groups.
 
 -- Returns channel handlers that print events above the line being edited.
 local function handlers(self, name)
@@ -41,7 +43,31 @@ local function run_simulated(options)
   return code
 end
 
+-- Without --group, the member founds a group of its own next to the one that the user probably
+-- meant. Says so while it is alone, and names each other group when it is first heard.
+local function hint_at_group(self, channel)
+  local world, said = self.world, {}
+  local function say(line)
+    if said[line] then return end
+    said[line] = true
+    if core.is_tty(0) then self.notify(line) else io.stderr:write(line, "\n") end
+  end
+  while channel:is_open() and #(channel:view() or { members = {} }).members < 2 do
+    if channel:view() and Snapshot.is_running(channel) then
+      say(("%s is alone in the default group '%s'; to join another, pass --group NAME")
+        :format(channel.name, channel.cluster))
+      for _, other in ipairs(Snapshot.of(world):transport_status(channel).other_clusters or {}) do
+        say(("group '%s' is running on this network; to join it, pass --group %s")
+          :format(other, other))
+      end
+    end
+    world:wait(world:waiter(), HINT_INTERVAL)
+  end
+end
+
 local function run_live(options)
+  local is_default_group = not options.group
+  options.group = options.group or "chat"
   local neap = require "neap"
   local world = require("neap.runtime.real").new()
   local self = new_session(world)
@@ -61,6 +87,7 @@ local function run_live(options)
       return channel:view() ~= nil or not channel:is_open()
     end)
   end
+  if is_default_group then world:start(hint_at_group, self, channel) end
   local watch = core.line_watch(world.handle)
   local interrupts = core.is_tty(0) and core.line_watch(world.handle, true)
   -- `watch` polls standard input. It is not set if the input is a regular file, which cannot be

@@ -74,7 +74,7 @@ repl:group("Simulated group",
 repl:group("Live group",
   repl:flag("--live", "Join a group on the real network as one member."),
   repl:option("--name", "Name of the member.", "me"),
-  repl:option("--group", "Name of the group.", "chat"))
+  repl:option("--group", "Name of the group. The default is chat."))
 repl:group("Running process",
   repl:flag("--attach", "Connect to a process that was started with `neap run --repl`."),
   repl:flag("--write", "Allow changes. Without this option the session is read-only."))

@@ -7,7 +7,7 @@
 -- it wants, to the RPC service "neap.look" of the other member. The request overtakes messages that
 -- wait behind a blocked callback, so a stuck member can still be inspected. The paths are:
 --
---     name address cluster view layers params metrics applied journal why
+--     name address cluster view layers params metrics applied journal why progress
 --     LAYER               the layer's attribute values, operation names and description
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
@@ -61,6 +61,7 @@ function handlers.metrics(channel) return channel.stack:metrics() end
 function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
 function handlers.why(channel) return tostring(require "neap.why"(channel)) end
+function handlers.progress(channel) return require("neap.why").report(channel) end
 
 -- Returns the values of all parameters as text, keyed by "layer.name".
 function handlers.params(channel)
@@ -317,6 +318,13 @@ function remote.member(channel, name, options)
   return setmetatable({ [QUERY] = query, stack = stack }, Member)
 end
 
-rpc.default_services[SERVICE] = remote.answer
+rpc.default_services[SERVICE] = function(channel, path)
+  if path == "why" or path == "progress" then
+    -- Let the channel free this request first, or it would count as a message in flight.
+    local world = channel[PRIVATE].world
+    world:wait(world:waiter(), 0)
+  end
+  return remote.answer(channel, path)
+end
 
 return remote

@@ -79,7 +79,7 @@ end
 
 -- Lists a layer's gauges and counters. Most counters are for rare events, so zeros are left out.
 local function format_layer(self, layer, class)
-  local rows, zeros, definition = {}, 0, reference.layer(class)
+  local rows, gauges, zeros, definition = {}, {}, 0, reference.layer(class)
   for _, attr in ipairs(definition and definition.attrs or {}) do
     local value, is_counter = layer[attr.name], attr.kind == "counter"
     local number = to_number(value)
@@ -87,11 +87,10 @@ local function format_layer(self, layer, class)
     if is_counter and number == 0 then
       zeros = zeros + 1
     elseif attr.kind ~= "param" then
-      table.insert(rows, is_counter and self.counter_rows + 1 or #rows + 1,
-        { attr.name, show.value(value), rate or "" })
-      if is_counter then self.counter_rows = self.counter_rows + 1 end
+      table.insert(is_counter and rows or gauges, { attr.name, show.value(value), rate or "" })
     end
   end
+  for _, row in ipairs(gauges) do rows[#rows + 1] = row end
   if not rows[1] and zeros == 0 then return tostring(layer) end
   local text = (format.columns(rows) .. "\n"):gsub(" +\n", "\n")
   return text .. (zeros > 0 and ("  (%d counters are 0)"):format(zeros) or "")
@@ -138,7 +137,7 @@ end
 ---@return string text
 function Rates:format(values, now)
   self.seconds, self.time = (now - (self.time or now)) / 1e9, now
-  self.previous, self.samples, self.budget, self.counter_rows = self.samples, {}, MAX_VALUES, 0
+  self.previous, self.samples, self.budget = self.samples, {}, MAX_VALUES
   local class = values.n == 1 and Rates.layer_class(values[1])
   if class then return format_layer(self, values[1], class) end
   local shown = { n = math.max(values.n, 1) }

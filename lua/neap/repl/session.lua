@@ -179,7 +179,7 @@ function session.new(options)
   if not self.readonly then self.wrap, self.unwrap = identity, identity end
   self.env = environment(self)
   self.drive = function(f) return drive(self, f) end
-  self.enter_foreground = function(command) enter_foreground(self, command) end
+  self.enter_foreground = function() return enter_foreground(self) end
   self.guarded = function(f) return type(f) == "function" and guarded(self, f) or f end
   self.guard_coroutine = function(co)
     if self.limit > 0 and self.world then guard_coroutine(self, co) end
@@ -403,15 +403,15 @@ function drive(self, f)
 end
 
 -- Makes the REPL wait for the running chunk instead of showing a prompt, until the chunk ends or
--- session.interrupt abandons it.
-function enter_foreground(self, command)
+-- session.interrupt abandons it. Returns false if the REPL has already shown its next prompt, or if
+-- the caller is another coroutine.
+function enter_foreground(self)
   local co = coroutine.running()
   local is_awaited = co == self.active_chunk or co == self.last_chunk and session.is_awaited(self)
-  if not is_awaited then
-    errors.raise("%s must be called at the prompt, not in a coroutine or after a wait", command)
-  end
+  if not is_awaited then return false end
   self.foreground = co
   if not self.sim then guard_coroutine(self, co) end
+  return true
 end
 
 -- The xpcall handler for REPL input. If the error is a plain table, shows its contents.
@@ -520,7 +520,7 @@ function session.is_suspended(self)
   return self.last_chunk ~= nil and coroutine.status(self.last_chunk) == "suspended"
 end
 
---- Tests whether the REPL waits for the most recent input: if it is piped, or a watch.
+--- Tests whether the REPL waits for the most recent input: if it is piped or in the foreground.
 ---@param self ReplSession
 ---@return boolean
 function session.is_awaited(self)
@@ -532,7 +532,8 @@ end
 ---@return boolean
 function session.is_busy(self) return session.is_awaited(self) and session.is_suspended(self) end
 
---- Ends a watch on a real network: its input is never resumed. Does nothing if there is none.
+--- Ends the input in the foreground, such as a watch: it is never resumed.
+--- Does nothing if there is none.
 ---@param self ReplSession
 function session.interrupt(self)
   local co = self.foreground

@@ -13,6 +13,7 @@ local aliases = require "neap.base.aliases"
 ---@class neap.Answer
 ---@field summary string one-line summary
 ---@field stuck boolean false if no problem was found
+---@field in_flight? boolean true if no problem was found, but messages are still on their way
 ---@field responsible string[] names of the members that are responsible
 ---@field evidence string[] observations that support the summary
 ---@field try string[] suggested commands or actions

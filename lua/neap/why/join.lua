@@ -67,6 +67,18 @@ local function add_other_clusters(answer, snapshot, channel)
   end
 end
 
+-- Reports the clusters of other processes whose packets arrive.
+local function add_heard_clusters(answer, snapshot, channel)
+  local is_local = {}
+  for _, other in ipairs(snapshot.channels) do is_local[other.cluster] = true end
+  for _, cluster in ipairs(snapshot:transport_status(channel).other_clusters or {}) do
+    if not is_local[cluster] then
+      answer:add("%s hears another group, %q", channel.name, cluster)
+      answer:suggest("join group %q instead; neap repl --live takes it as --group", cluster)
+    end
+  end
+end
+
 local function add_same_cluster(answer, snapshot, channel)
   for _, other in ipairs(snapshot.channels) do
     if other ~= channel and other.cluster == channel.cluster then
@@ -159,6 +171,15 @@ function join.is_complete(snapshot, channel)
     and not merge.is_pending(snapshot, channel)
 end
 
+--- Describes a member that is alone in its view, with the settings that may keep it so.
+---@return neap.Answer answer not `stuck`, because the member may be the first of its group
+function join.alone(snapshot, channel)
+  local answer = Answer.ok("%s is alone in group %q", channel.name, channel.cluster)
+  add_heard_clusters(answer, snapshot, channel)
+  add_loopback(answer, snapshot, channel)
+  return answer:suggest("why.not_joined(%s)", channel.name)
+end
+
 --- Explains why a member has no view, or a view that lacks other members (why.not_joined).
 ---@return neap.Answer answer
 function join.explain(snapshot, channel)
@@ -195,7 +216,9 @@ function join.explain(snapshot, channel)
   discovery.explain(answer, snapshot, channel)
   add_dropped_packets(answer, snapshot, channel)
   local has_cause = #answer.try > merge_hints or merge.is_pending(snapshot, channel)
+  add_heard_clusters(answer, snapshot, channel)
   if not snapshot.sim and not has_cause then add_network_hints(answer, snapshot, channel) end
+  if #member.view_members(channel) < 2 then add_loopback(answer, snapshot, channel) end
   return answer
 end
 

@@ -256,6 +256,30 @@ local function check_handler(findings, snapshot, channel)
     quantity.size(bytes))
 end
 
+--- Reports the channel's drop and delay layers that are interfering with its messages.
+---@return Finding[] findings only a message that is lost for good counts as a fault
+function member.injected_faults(snapshot, channel, findings)
+  findings = findings or {}
+  for _, layer in ipairs(snapshot:instances(channel, "drop")) do
+    local dropped = layer.read "dropped"
+    if dropped > 0 and (layer.read "rules" > 0 or not layer.is_repaired) then
+      add(findings, "rules() -- and clear() to remove them", "layer %s of %s has dropped %s%s",
+        layer.name, channel.name, text.count(dropped, "message"),
+        layer.is_repaired and "" or ", which no layer retransmits")
+      findings[#findings].is_fault = not layer.is_repaired
+    end
+  end
+  for _, layer in ipairs(snapshot:instances(channel, "delay")) do
+    local held = layer.read "buffered_up" + layer.read "buffered_down"
+    if held > 0 then
+      add(findings, "rules() -- and clear() to remove them", "layer %s of %s holds %s", layer.name,
+        channel.name, text.count(held, "message"))
+      findings[#findings].is_fault = false
+    end
+  end
+  return findings
+end
+
 local function check_layers(findings, snapshot, channel)
   if snapshot:read(channel, "barrier", "closed") then
     add(findings, ("%s.%s:open()"):format(channel.name, snapshot:layer_name(channel, "barrier")),
@@ -423,6 +447,10 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
     if not channel then return findings end -- There is no reason to inspect the remote member.
   end
   local is_jgroups = not channel and snapshot:is_jgroups(observer, address or name)
+  if channel ~= observer then
+    member.injected_faults(snapshot, observer, findings)
+    if channel then member.injected_faults(snapshot, channel, findings) end
+  end
   if channel then
     member.local_findings(snapshot, channel, findings)
     if expected_seqno then

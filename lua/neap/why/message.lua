@@ -10,6 +10,7 @@ local text = require "neap.why.text"
 local message = {}
 
 local MAX_PACKETS = 12 -- Most packets listed in a diagnosis, to leave room for other evidence.
+local KINDS = { msg = "sent", xmit_rsp = "retransmitted" } -- By the type of the nakack header.
 
 -- Checks whether member `name` has finished processing the sender's multicast `seqno`. If not, adds
 -- that member's progress and the likely causes to the diagnosis `answer`, and returns true.
@@ -37,12 +38,14 @@ end
 
 -- Returns "sent" or "retransmitted" if a logged packet carries the sender's multicast, else nil.
 local function transmission_kind(packet, sender, seqno)
-  for _, decoded in ipairs(dissect.packet(packet.bytes).messages) do
-    for _, header in ipairs(decoded.headers) do
-      if header.name == "nakack" and header.fields.seqno == seqno then
-        if header.type_name == "xmit_rsp" then return "retransmitted" end
-        if header.type_name == "msg" and packet.from == sender then return "sent" end
-      end
+  local bundle = dissect.packet(packet.plaintext or packet.bytes)
+  for _, decoded in ipairs(bundle.messages) do
+    -- A third member may retransmit the multicast, so the packet's sender does not identify it.
+    local is_own = (decoded.src or bundle.src) == sender.address
+    for _, header in ipairs(is_own and decoded.headers or {}) do
+      local kind = header.name == "nakack" and header.fields.seqno == seqno
+        and KINDS[header.type_name]
+      if kind then return kind end
     end
   end
 end
@@ -85,7 +88,7 @@ function message.explain(snapshot, channel, seqno)
     and "not been applied by " .. text.names(behind) or "been applied by all members")
   answer:add(seqno <= own.low and "%s has purged it because all members acknowledged it"
     or "%s retains it for retransmission", sender)
-  if snapshot.sim then add_packets(answer, snapshot.sim, sender, seqno) end
+  if snapshot.sim then add_packets(answer, snapshot.sim, channel, seqno) end
   return answer
 end
 

@@ -112,6 +112,24 @@ function Snapshot.read(_, channel, class, name)
   return attribute.read(layer, attr)
 end
 
+--- Lists all layers of a class, from top to bottom.
+---@return table[] layers each has `name`, `read(attribute)`, and `is_repaired`, which is true if
+---  the layer is below nakack
+function Snapshot.instances(_, channel, class)
+  local list, is_repaired = {}, false
+  for layer in layers(channel) do
+    local name = ffi.string(layer.class.name)
+    is_repaired = is_repaired or name == "nakack"
+    if name == class and not lua_layer.instance(layer) then
+      list[#list + 1] = { name = ffi.string(layer.name), is_repaired = is_repaired,
+        read = function(key)
+          return (attribute.read(layer, C.neap_bind_attr_find(layer.class, key)))
+        end }
+    end
+  end
+  return list
+end
+
 --- Returns a layer attribute as a plain number (nanoseconds, bytes or a count), or 0 if the stack
 --- has no layer of that class.
 function Snapshot:number(channel, class, name)

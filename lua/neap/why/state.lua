@@ -39,11 +39,14 @@ end
 ---@return neap.Answer|nil answer nil if no transfer is in progress
 function state.pending(snapshot, channel)
   local fetch = channel[PRIVATE].state.fetch
-  if not fetch then return nil end
   local status = snapshot:inspect(channel, "state_transfer", "status")
+  if not fetch and not status.provider then return nil end
+  -- Lua does not see the request of a C program, or the bytes that it has received.
+  local progress = fetch and (" (received so far: %s)"):format(quantity.size(fetch.bytes or 0))
+  fetch = fetch or {}
   local provider = status.provider or fetch.from
-  local answer = Answer.problem("%s is waiting for state from %s (received so far: %s)",
-    channel.name, provider or "another member", quantity.size(fetch.bytes or 0))
+  local answer = Answer.problem("%s is waiting for state from %s%s", channel.name,
+    provider or "another member", progress or "")
   if status.awaits_flush then
     check_flush(answer, snapshot, channel)
   elseif status.provider_is_behind then

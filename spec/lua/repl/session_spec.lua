@@ -9,7 +9,6 @@ local guide = require "neap.repl.guide"
 local has = require("support.expect").has
 local reference = require "neap.doc.reference"
 local repl_session = require "support.repl_session"
-local session = require "neap.repl.session"
 local commands = require "neap.repl.commands"
 
 local function completions(t, text)
@@ -34,20 +33,6 @@ describe("input", function()
     has(t:eval "assert(false)", "assertion failed!")
     t:close()
   end)
-end)
-
-describe("a fault command without its layer", function()
-  for stack, below in pairs { lan = "udp", tcp = "tcp", secure_tcp = "encrypt" } do
-    it("says where the layer goes on the stack " .. stack, function()
-      local t = repl_session.new({ "bob" }, { stack = stack })
-      -- Without `sim`, the session treats the members as real.
-      t.session = session.new { world = t.sim.world,
-        print = function(text) table.insert(t.out, text) end }
-      commands.register(t.session)
-      has(t:eval "drop {}", ('bob.stack:insert("drop", { above = "%s" })'):format(below))
-      t:close()
-    end)
-  end
 end)
 
 describe("ladder", function()

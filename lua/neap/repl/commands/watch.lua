@@ -120,7 +120,9 @@ function watch.register(session, define)
     local f, title = compile(session, subject)
     local interval, count = check_options(session, options)
     if not session.world then errors.raise "watch: this REPL has no event loop or simulation" end
-    session.enter_foreground "watch"
+    if not session.enter_foreground() then
+      errors.raise "watch must be called at the prompt, not in a coroutine or after a wait"
+    end
     local ok, err = pcall(show_frames, session, subject, f, title, interval, count)
     if session.redraw then session.redraw "" end
     if not ok then error(err, 0) end

@@ -1,6 +1,7 @@
 -- The REPL commands `why` and `puzzle`. They wrap neap.why, and accept a member's name wherever it
 -- expects a channel.
 
+local PRIVATE = require "neap.runtime.private"
 local puzzle = require "neap.repl.puzzle"
 local why = require "neap.why"
 
@@ -32,7 +33,15 @@ function group.register(session, define)
     if type(value) ~= "string" then return (session.unwrap(value)) end
     return session.member(value)
   end
-  define("why", function(value) return why(resolve(value), default_member()) end)
+  define("why", function(value)
+    local subject, channel = resolve(value), default_member()
+    local is_member = type(subject) == "table" and rawget(subject, PRIVATE) ~= nil
+    if session.sim or subject ~= nil and not is_member or not session.world:can_wait() then
+      return why(subject, channel)
+    end
+    session.enter_foreground()
+    return why.group(subject or channel, is_member)
+  end)
   if session.sim then
     define("puzzle", function(number) return puzzle.begin(session, number) end)
   end

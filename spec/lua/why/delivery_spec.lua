@@ -1,0 +1,226 @@
+-- why() and messages that have been sent but not delivered.
+
+local PRIVATE = require "neap.runtime.private"
+local Snapshot = require "neap.why.snapshot"
+local build = require "support.build"
+local group = require "support.group"
+local neap = require "neap"
+local pty = require "support.pty"
+local seeds = require "support.seeds"
+local why = require "neap.why"
+
+local function has(answer, ...)
+  for _, part in ipairs { ... } do require("support.expect").has(tostring(answer), part) end
+end
+
+local function is_quiet(answer) return tostring(answer):find "nothing is stuck" ~= nil end
+
+-- Returns the answer of `query` as ann would give it if the others ran in other processes.
+local function from_own_process(g, query)
+  local of = Snapshot.of
+  Snapshot.of = function(world)
+    local snapshot = of(world)
+    if not world:can_wait() or coroutine.running() ~= g.asker then return snapshot end
+    snapshot.sim, snapshot.channels = nil, { g.ann }
+    snapshot.by_name, snapshot.by_address = { ["chat\0ann"] = g.ann }, { [g.ann.address] = g.ann }
+    return snapshot
+  end
+  local ok, answer = pcall(g.call, g, function()
+    g.asker = coroutine.running()
+    return query(g.ann)
+  end)
+  Snapshot.of = of
+  return assert(ok and answer, answer)
+end
+
+local holder = neap.layer "why_holder" {
+  doc = "Holds every outgoing message for 3 s.",
+  each_down = function(self, m)
+    self:hold(m)
+    self:after("3s", function() self:pass_down(m) end)
+  end,
+}
+
+describe("why() with undelivered messages", function()
+  it("reports a lost last multicast or unicast", group.modes(function()
+    local g = group.new {}
+    g.sim:drop { from = "ann", to = "bob", layer = "nakack" }
+    g.sim:drop { from = "cho", to = "ann", layer = "unicast" }
+    g.ann:send "last"
+    g.cho:send("last", { to = "ann" })
+    g.sim:run "100ms"
+    local answer = why(nil, g.ann)
+    assert.same({ false, true }, { answer.stuck, answer.in_flight })
+    has(answer, "messages are in flight", "bob has not received ann#")
+    g.sim:run "2s"
+    answer = why(nil, g.ann)
+    assert.is_true(answer.stuck)
+    assert.matches("bob has not received ann#%d+, with no progress for 2.1 s", tostring(answer))
+    assert.matches("ann has not received unicast #%d+ from cho, with no", tostring(answer))
+    has(answer, "fault rule 1", "why.message(ann, ")
+    assert.is_true(why(g.bob).stuck)
+  end))
+
+  it("does not report steady traffic as stuck", group.modes(function()
+    local g = group.new { latency = "20ms", loss = 0.02 }
+    local seen = false
+    for n = 1, 150 do
+      g.ann:send(tostring(n))
+      g.bob:send(tostring(n), { to = "cho" })
+      g.sim:run(n % 50 == 0 and "5s" or "15ms")
+      local answer = n % 5 == 1 and why(nil, g.ann)
+      assert(not (answer and answer.stuck), tostring(answer))
+      seen = seen or answer and answer.in_flight
+    end
+    assert.is_true(seen)
+  end))
+
+  it("names a layer that has dropped messages for good, or a stack that cannot tell", function()
+    local g = group.new {}
+    assert(g.bob.stack:insert({ "drop", when = "times=1", declare_breaks = false },
+      { above = "rsvp" }))
+    g.ann:send "x"
+    g.sim:run "1s"
+    has(why(nil, g.ann), "layer drop of bob has dropped 1 message, which no layer retransmits")
+    local sim = neap.sim {}
+    local ann = sim:join("g", { stack = "bare", name = "ann", on = { message = function() end } })
+    ann:send "x"
+    sim:run "1s"
+    has(why(nil, ann), "lost messages would not show")
+  end)
+
+  local FAULTS = {
+    function(g, a, b) g.sim:drop { from = a, to = b, layer = "nakack", times = 6 } end,
+    function(g, a, b) g.sim:drop { from = a, to = b, layer = "unicast", times = 4 } end,
+    function(g, a, b) g.sim:drop { from = a, to = b, layer = "frag", times = 2 } end,
+    function(g, a, b) g.sim:delay { from = a, to = b, by = "1500ms", times = 3 } end,
+    function(g) g.sim:set { loss = 0.2 } end,
+    function(g) g.sim:set { loss = 0 } end,
+    function(g, a) g.blocks[a] = true end,
+    function(g, a) g[a].stack:insert(holder, { above = "rsvp" }) end,
+    function(g, a) g[a].stack:insert({ "delay", up = "700ms" }, { below = "ping" }) end,
+    function(g, a)
+      g[a].stack:insert({ "delay", as = "top", down = "2s", declare_breaks = false },
+        { above = "rsvp" })
+    end,
+    function(g, a) g.sim:spawn(function() pcall(g[a].flush, g[a]) end) end,
+  }
+
+  it("says that nothing is stuck only if every member has every message", function()
+    local quiet, lacking = 0, 0
+    seeds.each(24, function(seed)
+      local random = require("neap.sim.random").new(seed)
+      local function pick(list) return random:pick(list) end
+      local mode, missing = pick { "ack", "nak" }, 0
+      local g = group.new { seed = seed, stack = ({ "lan", "total", "tcp", "vsync" })[seed % 4 + 1],
+        with = { nakack = { retransmission = mode }, unicast = { retransmission = mode } },
+        message = function(self, name)
+          if self.blocks[name] then
+            self.blocks[name] = nil
+            neap.sleep "1200ms"
+          end
+          missing = missing - 1
+        end }
+      g.blocks = {}
+      for step = 1, 60 do
+        local from, to = pick(g.names), pick(g.names)
+        if step % 6 == 1 then pick(FAULTS)(g, from, to) end
+        if step % 3 == 1 then
+          local body, is_unicast = ("x"):rep(pick { 1, 1, 200000 }), pick { true, false }
+          g.sim:spawn(function()
+            assert(g[from]:send(body, { to = is_unicast and to or nil }))
+            missing = missing + (is_unicast and 1 or #g.names)
+          end)
+        end
+        g.sim:run(pick { 0, "500us", "3ms", "50ms", "600ms", "3s" })
+        local answer = why(nil, g.ann)
+        assert(missing == 0 or not is_quiet(answer), ("step %d: %d missing"):format(step, missing))
+        quiet, lacking = quiet + (is_quiet(answer) and 1 or 0), lacking + math.min(missing, 1)
+      end
+      g.sim:close()
+    end)
+    assert(quiet > 0 and lacking > 0)
+  end)
+end)
+
+describe("why with members in other processes", function()
+  it("says that nothing is stuck only after querying them", function()
+    local g = group.new {}
+    has(from_own_process(g, function(ann) return why(nil, ann) end),
+      "no stall is visible from here, but bob and cho could not be examined")
+    for _ = 1, 2 do assert.equal("nothing is stuck", tostring(from_own_process(g, why.group))) end
+    neap.serve(g.cho, "neap.look", nil)
+    has(from_own_process(g, why.group), "but cho could not be examined")
+  end)
+
+  it("finds a loss between two other members, and their own problems", function()
+    local g = group.new {}
+    assert(g.cho.stack:insert({ "drop", when = "from=bob layer=nakack" }, { above = "udp" }))
+    g.bob:send "lost"
+    g.sim:run "2s"
+    has(from_own_process(g, why.group), "cho has not received bob#", "layer drop of cho has")
+    g.bob:on("message", function() neap.sleep "1h" end)
+    g.ann:send "x"
+    g.sim:run "2s"
+    has(from_own_process(g, why.group), "bob has received but not applied ann#",
+      "bob's callback for ann#")
+  end)
+
+  it("uses acks without a query, and names a member that does not answer", function()
+    local g = group.new {}
+    g.sim:pause "bob"
+    local answer = from_own_process(g, why.group)
+    assert.same({ true, { "bob" } }, { answer.stuck, answer.responsible })
+    has(answer, "bob did not answer within 2s")
+    g.ann:send "x"
+    g.sim:run "2s"
+    answer = from_own_process(g, function(ann) return why(nil, ann) end)
+    assert.matches("^bob has not acknowledged ann#%d+, with no progress", answer.summary)
+  end)
+end)
+
+describe("why.message", function()
+  it("lists only the retransmissions of the given sender", function()
+    local g = group.new { log = 1000 }
+    repeat g.ann:send "a" until g.sim:run "10ms" and g.ann.nakack.current_seqno >= 9
+    repeat g.bob:send "b" until g.sim:run "10ms" and g.bob.nakack.current_seqno >= 8
+    g.sim:drop { from = "bob", to = "cho", layer = "nakack", seqno = 9, times = 1 }
+    g.bob:send "b"
+    g.sim:run "1s"
+    has(why.message(g.bob, 9), "retransmitted from bob to cho")
+    assert(not tostring(why.message(g.ann, 9)):find "retransmitted")
+  end)
+end)
+
+describe("why.no_state", function()
+  it("shows a request that Lua did not make, like that of a C program", function()
+    local g = group.new { stack = "state" }
+    g.bob:on("state", function() end)
+    g.sim:pause "ann"
+    g.sim:spawn(function() g.bob:get_state() end)
+    g.sim:run "1s"
+    g.bob[PRIVATE].state.fetch = nil
+    assert.equal("bob is waiting for state from ann", why.no_state(g.bob).summary)
+  end)
+end)
+
+describe("a lone live member #real", function()
+  it("mentions loopback and the group that it hears", function()
+    local name = "orders" .. os.time()
+    local service = pty.start(("%s run %s %s"):format(build.neap, build.write("why/service.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        local ann = neap.join(arg[1], { stack = "lan", on = { message = function() end } })
+        print "ready"
+        while true do ann:send "x"; neap.sleep "20ms" end
+      end)]]), name))
+    finally(function() service:close() end)
+    service:expect "ready"
+    for _, query in ipairs { "why()", "why.not_joined()" } do
+      local text = build.run(("echo '%s' | %s repl --live"):format(query, build.neap))
+      has(text, "me is alone in the default group 'chat'", "to join it, pass --group " .. name,
+        ("me hears another group, %q"):format(name), "me is bound to loopback")
+      assert.is_false(is_quiet(text))
+    end
+  end)
+end)
