@@ -339,8 +339,7 @@ function ladder.text(log, members, options)
     out[#out + 1] = ("%10s  %s"):format("", #log == 0 and "the packet log is empty"
       or ("no match among the last %d packets%s"):format(#log, hint))
   end
-  out[#out + 1] = user_headers.hint(unknown, "load the layer in this process, for example with "
-    .. 'dofile "NAME.lua"')
+  out[#out + 1] = user_headers.hint(unknown, true)
   return name_addresses(table.concat(out, "\n"), log)
 end
 

@@ -12,6 +12,7 @@ local kinds = require "neap.report.kinds"
 local packets = require "neap.report.packets"
 local sealed = require "neap.wire.sealed"
 local time_slice = require "neap.base.time_slice"
+local user_headers = require "neap.wire.user_headers"
 
 local observed = {}
 
@@ -125,6 +126,7 @@ local function scan_packet(self, index)
   if packet.fault then counts.malformed = counts.malformed + 1 end
   for _, message in ipairs(packet.messages) do
     local kind, header = kinds.classify(message)
+    user_headers.add_unknown(self.unknown_headers, message)
     for _, each in ipairs(message.headers) do
       if each.name == "gms" then scan_view(self, index, message, each) end
       if not member.has_layer[each.name] and each.name ~= "tp" then
@@ -150,7 +152,7 @@ end
 
 local function scan(run)
   local self = setmetatable({ run = run, members = {}, by_name = {}, views = {}, streams = {},
-    marks = {}, mark_counts = {}, marks_omitted = 0, times = {},
+    marks = {}, mark_counts = {}, marks_omitted = 0, times = {}, unknown_headers = {},
     counts = { sent = #run.packets, arrived = 0, unknown = 0, lost = { ["not received"] = 0 },
       encrypted = 0, malformed = 0 } }, Scan)
   for index, name in ipairs(run.members) do
@@ -225,6 +227,8 @@ function observed.source(run, about)
     table.insert(warnings, ("%d of %d packets cannot be decoded completely."):format(
       self.counts.malformed, #run.packets))
   end
+  local hint = user_headers.hint(self.unknown_headers, about.kind == "live")
+  if hint then table.insert(warnings, hint:gsub("^%l", string.upper) .. ".") end
   local observers = describe_observers(run, warnings)
   return {
     title = about.title or (about.kind == "live" and "Live group" or "Packet capture"),

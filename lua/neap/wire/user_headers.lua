@@ -56,15 +56,16 @@ local MAX_IDS_SHOWN = 8
 
 --- Returns a sentence that tells the user how to have unknown headers decoded.
 ---@param ids table<integer, true> filled by add_unknown()
----@param remedy? string default: the options of the commands that read a capture
+---@param in_process? boolean the user is at a REPL or in a script, rather than reading a capture
 ---@return string? hint nil if the set is empty
-function user_headers.hint(ids, remedy)
+function user_headers.hint(ids, in_process)
   local list = keys.sorted(ids)
   if #list == 0 then return nil end
   local shown = table.concat(list, ", ", 1, math.min(#list, MAX_IDS_SHOWN))
   return ("no matching declaration for header id %s%s; %s"):format(shown,
     #list > MAX_IDS_SHOWN and ", ..." or "",
-    remedy or "load the layer with --layer FILE or --stack FILE")
+    in_process and 'load the layer in this process, for example with dofile "NAME.lua"'
+      or "load the layer with --layer FILE or --stack FILE")
 end
 
 return user_headers

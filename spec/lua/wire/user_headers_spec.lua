@@ -70,6 +70,13 @@ describe("a user-defined header", function()
         dkjson.decode(line).packet.messages[1].headers[1].fields.seen)
     end)
 
+    it("is in a report, which warns if it is not declared", function()
+      local page = build.write("user_headers/capture.html", "")
+      has(command("report --out %q %q", page, capture), "No matching declaration for header id")
+      assert.is_nil(command("report --layer %q --out %q %q", layer_file, page, capture):find "3456")
+      has(require("neap.base.fs").read_file(page), "[ann:2/3]")
+    end)
+
     it("stays unknown if the declaration does not fit", function()
       local other = build.write("user_headers/other.lua", [[return require("neap").layer "other" {
         doc = "Has the same id.", headers = { id = 3457, { "a", "i64" } } }]])
