@@ -48,6 +48,12 @@ describe("examples", function()
     assert_matches(text, "below nakack: +bob received 1 2 3 4 5 6 7 8 9 ")
   end)
 
+  it("22 delivers the question before the answer only with the causal layer", function()
+    local text = example "22-causal/main.lua"
+    assert_matches(text, "with causal: cho received question, answer\n  no violations")
+    assert_matches(text, "without: cho received answer, question\n  cho check_causal: ann's")
+  end)
+
   it("05 switches from NAKs to acks and back without losing a message", function()
     assert_matches(example "05-reconfigure.lua",
       "6000 sent; bob received 6000, cho received 6000, in order and without duplicates")

@@ -208,6 +208,7 @@ static const struct layout layouts[] = {
   FIELD(neap_world, seed, "uint64_t seed")
   FIELD(neap_world, checking, "bool checking")
   FIELD(neap_world, direct, "bool direct")
+  FIELD(neap_world, hidden_layers, "const char *hidden_layers")
   FIELD(neap_world, slab_count, "uint32_t slab_count")
   FIELD(neap_world, slabs_in_use, "uint32_t slabs_in_use")
 

@@ -314,6 +314,9 @@ struct neap_world {
   /* A batch normally skips the layers that have no work for it. Tracing disables this optimization,
    * unless `direct` is true. */
   bool direct;
+  /* The layers whose input traces and breakpoints skip, as in " check_view check_order ". Borrowed;
+   * may be NULL. */
+  const char *hidden_layers;
   volatile bool halt;      /* Asks `step` to return as soon as possible. */
   struct neap_slab *slabs; /* Free list of slabs of NEAP_SLAB_BYTES. */
   uint32_t slab_count;     /* Number of slabs in the free list. */

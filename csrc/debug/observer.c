@@ -10,15 +10,31 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 /* Number of trace entries printed after a failed assertion: about one terminal screen. */
 enum { CRASH_TRACE_ENTRIES = 24 };
+
+static bool is_hidden(const struct neap_stack *stack, const struct neap_layer *layer)
+{
+  if (!stack->world->hidden_layers || !layer) return false;
+  char word[NEAP_NAME_MAX + 2];
+  snprintf(word, sizeof word, " %s ", layer->name);
+  return strstr(stack->world->hidden_layers, word) != NULL;
+}
+
+static void on_item(
+  struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
+{
+  if (!is_hidden(stack, layer)) neap_trace_item(stack, layer, item, up);
+}
 
 static bool should_break(
   struct neap_stack *stack, struct neap_layer *layer, struct neap_mailbox *box, bool up)
 {
   const struct neap_breakpoints *stops = stack->world->breakpoints;
-  return (stops->count || stops->items) && neap_breakpoints_before_item(stack, layer, box, up);
+  return (stops->count || stops->items) && !is_hidden(stack, layer) &&
+         neap_breakpoints_before_item(stack, layer, box, up);
 }
 
 static void on_dropped(const struct neap_layer *layer, struct neap_msg *m)
@@ -57,7 +73,7 @@ static void print_recent_trace(const struct neap_world *world)
 
 const struct neap_observer neap_debug_observer = {
   .should_break = should_break,
-  .item = neap_trace_item,
+  .item = on_item,
   .dropped = on_dropped,
   .delivered = neap_packet_buffer_delivered,
   .timer = on_timer,

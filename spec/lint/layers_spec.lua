@@ -15,6 +15,7 @@ local CHECKED_ELSEWHERE = {
   verification = "the swarm: no member is excluded that was always reachable",
   merge = "the swarm and partial_links_spec: no two final views could be combined",
   total = "check_total, which does not require it, so that a sequencer can be removed below it",
+  state = "check_state, which does not require it, for the same reason",
   flow = "the invariants and specs of mfc and ufc",
 }
 

@@ -305,7 +305,7 @@ static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *pe
 const struct neap_class neap_check_state = {
   .name = "check_state",
   .doc = "Checks that a transferred state is consistent with the multicasts around it.",
-  .requires = "state",
+  .requires = "view", /* Not "state", so that its provider can be removed at run time. */
   .size = sizeof(struct check_state),
   .peer_size = sizeof(struct peer),
   .peer_gone = check_state_peer_gone,

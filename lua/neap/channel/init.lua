@@ -154,6 +154,7 @@ function Channel.open(world, cluster, options)
       end
     end
   end
+  if prepared.description.hidden then world:hide_layers(prepared.description.hidden) end
   local name = options.name or world:default_name()
   local recorded = world.tracks_input
     and world:input { "join", name, cluster, prepared.description }

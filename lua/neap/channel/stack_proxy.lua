@@ -309,17 +309,19 @@ function methods:applied()
   return self[CHANNEL][PRIVATE].state:applied()
 end
 
---- Returns the names of the layers, from top to bottom.
+--- Returns the names of the layers, from top to bottom. The checkers that the simulated REPL adds
+--- are not listed.
 ---@api stack:layers
 ---@return string[] names empty if the channel is closed
 function methods:layers()
-  local pointer = self[CHANNEL][PRIVATE].pointer
-  local names = {}
-  if not pointer then return names end
-  while true do
-    local layer = C.neap_bind_layer_at(pointer, #names)
+  local private, names = self[CHANNEL][PRIVATE], {}
+  if not private.pointer then return names end
+  local hidden = private.description.hidden or {}
+  for index = 0, math.huge do
+    local layer = C.neap_bind_layer_at(private.pointer, index)
     if layer == nil then return names end
-    names[#names + 1] = ffi.string(layer.name)
+    local name = ffi.string(layer.name)
+    if not hidden[name] then names[#names + 1] = name end
   end
 end
 

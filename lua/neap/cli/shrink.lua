@@ -6,6 +6,7 @@
 local errors = require "neap.base.errors"
 local from_recording = require "neap.scenario.from_recording"
 local fs = require "neap.base.fs"
+local preserve = require "neap.scenario.preserve"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
 local scenario = require "neap.scenario"
@@ -25,7 +26,8 @@ local spec = assert(loadstring(%q, "=scenario"))()
 spec.report = false
 local failure = require("neap.scenario").try(spec)
 if failure then os.remove(failure.recording) end
-assert(require("neap.base.fs").write_file(%q, failure and failure.summary or ""))
+assert(require("neap.base.fs").write_file(%q, failure and failure.summary .. "\n"
+  .. (failure.detail or ""):match "^[^\n]*" or ""))
 ]]
 
 -- Runs a test case in a child process. Returns the failure message, or nil if it passes. If the
@@ -52,9 +54,6 @@ local function run_in_child(case, title)
   return verdict ~= "" and verdict or nil
 end
 
--- Two failures count as the same if their messages differ only in numbers.
-local function mask_numbers(text) return (text:gsub("%d+", "0")) end
-
 -- Minimizes a failing test case, running each attempt in a child process. Returns the smallest case
 -- and its failure message, or nil if the original case passes.
 local function shrink_in_children(case, title, tries)
@@ -65,7 +64,7 @@ local function shrink_in_children(case, title, tries)
   if not first then return nil end
   local small = shrink.case(case, function(other)
     local failure = run_in_child(other, title)
-    return failure ~= nil and mask_numbers(failure) == mask_numbers(first)
+    return failure ~= nil and preserve.mask(failure) == preserve.mask(first)
   end, tries)
   return small, first
 end
@@ -77,7 +76,7 @@ local function shrink_in_process(case, title, tries)
   spec.shrink = tries
   local failure = scenario.try(spec)
   if not failure then return nil end
-  for _, name in ipairs { "stacks", "delays", "direct" } do
+  for _, name in ipairs { "stacks", "delays", "direct", "definitions" } do
     failure.case[name] = case[name]
   end
   return failure.case, failure.diagnosis
@@ -119,6 +118,7 @@ function command.main(options)
   write(out, from_recording.script(small, title))
   io.write(("%s\nreduced to %d of %d steps in %d runs; to reproduce: neap run %s\n")
     :format(failure, #small.steps, small.original_steps, small.tries, out))
+  io.write(("to replay the original run: neap replay %s\n"):format(options.file))
   return 0
 end
 

@@ -70,7 +70,9 @@ repl:argument("target", "A stack name or file (default: lan). With --attach, a m
 repl:group("Simulated group",
   repl:option("--nodes", "Member names, separated by commas.", "ann,bob,cho"),
   add_number_option(repl, "--seed", "Random seed. The same seed reproduces a run."),
-  add_number_option(repl, "--loss", "Probability of losing a packet, from 0 to 1."))
+  add_number_option(repl, "--loss", "Probability of losing a packet, from 0 to 1."),
+  repl:flag("--no-checkers", "Do not insert the layers that verify the stack's guarantees. By "
+    .. "default, the simulation stops at a violation and prints it."))
 repl:group("Live group",
   repl:flag("--live", "Join a group on the real network as one member."),
   repl:option("--name", "Name of the member.", "me"),

@@ -15,7 +15,8 @@ local simulated = require "neap.repl.simulated"
 local script = {}
 
 --- Runs a saved REPL script in a new simulated session. Raises the errors of `f`.
----@param options table the options of the original session: stack, nodes, group, seed, loss
+---@param options table the options of the original session: stack, nodes, group, seed, loss and
+---  no_checkers
 ---@param f function The script. It sees the globals of the REPL and two more: `try(g)` runs an
 ---  input that raised an error in the original session, and `meanwhile(g)` one that was suspended.
 ---@return table session its simulation is still open

@@ -1,7 +1,9 @@
 -- Creates the default session of `neap repl`: a simulated group whose members have already joined.
 --
 -- The run and the user's input are recorded from the start, for the commands `record` and `save`.
+-- The stacks get the checkers of their guarantees, which the REPL does not list as layers.
 
+local checkers = require "neap.stack.checkers"
 local commands = require "neap.repl.commands"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
@@ -42,17 +44,26 @@ end
 -- Logs each REPL input and its outcome, such as "failed", in `self.script` for the `save` command.
 local function log_input(self, options)
   self.script = { chunks = {}, options = { stack = options.stack, nodes = options.nodes,
-    seed = options.seed, loss = options.loss, group = options.group } }
+    seed = options.seed, loss = options.loss, group = options.group,
+    no_checkers = options.no_checkers or nil } }
   self.before_run = function(text) self.world.recorder:add { "typed", text } end
   self.after_run = function(text, status)
     table.insert(self.script.chunks, { text = text, status = status })
   end
 end
 
-local function form_group(self, sim)
+-- Advances the simulation outside the commands that report breakpoints, and prints a violation.
+local function run_and_check(self, duration)
+  local seen = #self.sim:violations()
+  self.sim:run(duration)
+  local violation = self.sim:violations()[seen + 1]
+  if violation then self.notify("guarantee violated: " .. violation) end
+end
+
+local function form_group(self)
   for _ = 1, MAX_JOIN_STEPS do
     if all_joined(self) then break end
-    sim:run "100ms"
+    run_and_check(self, "100ms")
   end
   for _, name in ipairs(self.order) do
     self.members[name]:on("view", handlers(self, name).view)
@@ -61,7 +72,7 @@ end
 
 --- Creates a simulation and its session, and runs until all members have joined.
 ---@param options table `nodes` (such as "ann,bob") and optionally `stack`, `group`, `seed`, `loss`,
----  `print` and `colour`. Without `print`, output is discarded.
+---  `no_checkers`, `print` and `colour`. Without `print`, output is discarded.
 ---@return ReplSession|nil session the caller must close `session.sim`
 ---@return string? error
 local function new_session(options)
@@ -69,10 +80,12 @@ local function new_session(options)
     report = true, record = true }
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
     print = options.print or function() end }
-  self.run_due = function() sim:run(0) end
+  self.run_due = function() run_and_check(self, 0) end
   self.join = function(name)
-    return sim:join(options.group or "chat", { stack = options.stack or "lan", name = name,
-      on = handlers(self, name) })
+    local stack = options.stack or "lan"
+    if not options.no_checkers then stack = checkers.add_hidden(stack) end
+    return sim:join(options.group or "chat",
+      { stack = stack, name = name, on = handlers(self, name) })
   end
   self.env.sim = sim
   commands.register(self)
@@ -88,7 +101,7 @@ local function new_session(options)
     sim:close()
     return nil, "option '--nodes' requires member names, as in --nodes ann,bob"
   end
-  form_group(self, sim)
+  form_group(self)
   if options.loss then sim:set { loss = tonumber(options.loss) } end
   log_input(self, options)
   self.script.new_session = new_session -- `save` tests its script in a fresh session.

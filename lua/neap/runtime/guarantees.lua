@@ -10,7 +10,8 @@ local ffi = require "ffi"
 
 local guarantees = {}
 
---- The definitions `{ name, doc, checker }`, as a list in order of first definition and by name.
+--- The definitions `{ name, doc, checker, directory }`, as a list and by name. `directory` is that
+--- of the defining file.
 guarantees.defined = {}
 
 --- Returns the guarantees that a layer class names. Conditions are dropped, so "stable(mode=nak)"
@@ -34,9 +35,9 @@ end
 --- The argument of neap.guarantee.
 ---@class neap.GuaranteeDefinition
 ---@field doc string What holds above a layer that provides the guarantee.
----@field checker? table|string The layer that verifies it: a result of neap.layer, or the name of a
----  layer that is loaded by the time a stack is built. Scenarios and the simulated REPL insert it
----  directly above the topmost layer that provides the guarantee.
+---@field checker? table|string The layer that verifies it: a result of neap.layer, or a name, which
+---  is looked up as in a stack file, starting next to the file that defines the guarantee.
+---  Scenarios and the simulated REPL insert it directly above the topmost provider.
 
 --- Defines a guarantee, which layers in Lua and C can then provide, require, break or conflict
 --- with. Defining it again replaces the definition. With the name of a built-in guarantee, this
@@ -61,6 +62,7 @@ function guarantees.define(name)
     errors.raise("neap.guarantee: the name must be an identifier of at most %d characters, "
       .. "got '%s'", C.NEAP_NAME_MAX - 1, tostring(name))
   end
+  local directory = debug.getinfo(2, "S").source:match "^@(.*/)" or ""
   return function(definition)
     local operation = "guarantee " .. name
     definition = Options.check(operation, definition, { doc = "string", checker = "string|table" })
@@ -75,6 +77,7 @@ function guarantees.define(name)
       table.insert(defined, defined[name])
     end
     defined[name].doc, defined[name].checker = definition.doc, checker
+    defined[name].directory = directory
   end
 end
 

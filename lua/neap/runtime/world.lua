@@ -24,6 +24,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local heap = require "neap.base.heap"
+local keys = require "neap.base.keys"
 
 local World = {}
 World.__index = World
@@ -124,6 +125,13 @@ function World.new(handle, env, is_sim)
   env[2] = failure_collector(world.layer_failures)
   env[3] = function(name) return World.find_class(name) end
   return world
+end
+
+--- Makes traces and breakpoints skip the input of some layers, instead of those given before.
+---@param names table<string, true>
+function World:hide_layers(names)
+  self.hidden_layers = (" %s "):format(table.concat(keys.sorted(names), " ")) -- C borrows it.
+  self.pointer.hidden_layers = self.hidden_layers
 end
 
 --- Lists the channels in order of creation, including closed ones that have not been freed yet.

@@ -12,6 +12,7 @@ local C = require "neap.base.cdef"
 local aliases = require "neap.base.aliases"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
+local classes = require "neap.stack.classes"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local replay = require "neap.sim.replay"
@@ -86,6 +87,8 @@ function steps.state(player, entry)
 end
 
 function steps.op(_, entry)
+  local class = entry[4] == "check_complete" and classes.find(entry[3])
+  if class and class.factory then return nil end -- A scenario calls it at the end of the run.
   return { "op", member(entry[2]), entry[3], entry[4], unpack(entry[5]) }
 end
 
@@ -116,6 +119,18 @@ local function stack_source(entry)
   end
   lines[#lines + 1] = "}"
   return table.concat(lines, "\n")
+end
+
+-- Returns the statement that makes a recorded guarantee or layer known to a generated script. A
+-- layer need not be in a file of its own name, where a stack would look for it.
+local function definition_source(entry)
+  if entry[1] == "guarantee" then
+    return ("neap.guarantee %s %s\n"):format(Recorder.text(entry[2]),
+      Recorder.text { doc = entry.doc, checker = entry.checker })
+  elseif entry[1] == "layer" and entry.text then
+    return ("if not require(\"neap.stack.classes\").find(%s) then dofile(%s) end\n")
+      :format(Recorder.text(entry[2]), Recorder.text(entry.file))
+  end
 end
 
 -- Measures how long message callbacks stay suspended. A "waits" entry of the recording adds an item
@@ -150,14 +165,16 @@ end
 ---@param entries table[] result of replay.read
 ---@return table case `seed`, `direct`, `members`, `net`, `steps`, `stacks` (Lua source by member),
 ---  `delays` (one `{ member, body, nanoseconds }` per slow message callback), `omitted` (number of
----  debugger actions left out of the case) and `reloaded` (name of a reloaded layer, if any)
+---  debugger actions left out of the case), `definitions` (Lua source that loads guarantees and
+---  layers) and `reloaded` (name of a reloaded layer, if any)
 ---@return neap.Player player the caller closes its simulation
 function from_recording.read(entries)
   local case = { seed = entries[1].seed, direct = entries[1].direct, members = {}, stacks = {},
-    net = {}, steps = {}, delays = {}, omitted = 0 }
+    net = {}, steps = {}, delays = {}, omitted = 0, definitions = "" }
   local stacks, list, suspensions, player = {}, {}, {}, nil
   local function watch(entry, now, msg)
     track_suspension(suspensions, entry, now, msg)
+    case.definitions = case.definitions .. (definition_source(entry) or "")
     if entry[1] == "stack" then stacks[entry[2]] = stack_source(entry) end
     if entry[1] == "join" then case.stacks[entry.name] = stacks[entry.stack] end
     if entry[1] == "reload" then case.reloaded = entry[2] end
@@ -235,6 +252,7 @@ end
 -- "scenario" to run it, or "return" to return it.
 local function generate(prefix, case, title)
   local functions, options = stacks_of(case)
+  functions = (case.definitions or "") .. functions
   local delays = {}
   for index, delay in ipairs(case.delays) do delays[index] = "  " .. Recorder.text(delay) .. "," end
   if case.direct then options = options .. "  direct = true,\n" end

@@ -6,10 +6,12 @@
 --   1. The members join on a fault-free network.
 --   2. The network settings take effect and the schedule runs.
 --   3. The network heals, and the run continues until all `eventually` conditions are true.
---   4. The run continues for `holds_for`, to catch late violations.
+--   4. The run continues for `holds_for`, to catch late violations. If a Lua layer has the
+--      operation check_complete, the run then settles and that operation is called.
 --
 -- From phase 2 on, `always` and `never` are evaluated after every simulation step. The first case
--- that fails is minimized (shrink.lua) and then run once more to produce the diagnostics.
+-- that fails is minimized (shrink.lua, preserve.lua). The original and the minimized case are then
+-- run once more to produce the diagnostics.
 
 --- The definition of a scenario. Its first element is a title, which is required.
 --- `always`, `never` and `eventually` each take a condition, or a table of conditions whose string
@@ -32,9 +34,9 @@
 ---@field within? string time allowed for `eventually` (default "30s")
 ---@field holds_for? string time to keep checking `always` and `never` after that (default "1s")
 ---@field on? function called as `on(name, members)`; returns the handlers for that member
----@field checkers? boolean insert a checker layer for each guarantee of the stack (default true)
+---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field direct? boolean as for neap.sim
----@field shrink? integer maximum number of runs to spend on shrinking a failure (default 300)
+---@field shrink? integer maximum number of reduced cases to try after a failure (default 300)
 ---@field report? string|false path of the HTML report; false for none (default: a temporary file)
 
 --- The result of scenario.try for a scenario that failed.
@@ -48,6 +50,8 @@
 ---@field case table the minimized `members`, `net` and `steps`
 ---@field recording string path of a temporary file with the minimized run, for `neap replay`
 ---@field report? string path of the HTML report
+---@field original table The `case`, `recording` and `report` of the run before shrinking. If
+---  nothing was removed, these are the files above.
 ---@field diagnosis string the summary, minimized schedule, ladder diagram and paths
 ---@field text string the diagnosis, followed by the command that reproduces the failure
 
@@ -56,11 +60,14 @@ local Random = require "neap.sim.random"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
+local attribute = require "neap.runtime.attribute"
 local checkers = require "neap.stack.checkers"
 local compare = require "neap.scenario.compare"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
+local lua_layer = require "neap.layer"
+local preserve = require "neap.scenario.preserve"
 local quantity = require "neap.base.quantity"
 local schedule = require "neap.sim.schedule"
 local shrink = require "neap.scenario.shrink"
@@ -162,9 +169,21 @@ local SUMMARIES = {
   checker = "checker violation: %s",
 }
 
+-- `signature` is the same for failures that the shrinker may treat as the same bug.
 local function new_failure(kind, subject, detail)
-  return aliases.install(aliases.result_fields.scenario,
-    { kind = kind, subject = subject, detail = detail, summary = SUMMARIES[kind]:format(subject) })
+  local is_eventually = kind == "eventually"
+  return aliases.install(aliases.result_fields.scenario, {
+    kind = kind, subject = subject, detail = detail, summary = SUMMARIES[kind]:format(subject),
+    signature = kind .. " " .. (detail and preserve.mask(detail:match "^[^\n]*") or subject),
+    is_liveness = is_eventually, needs_control = is_eventually,
+  })
+end
+
+local function condition_error(kind, condition, problem)
+  local failure = new_failure("error", condition.name, problem)
+  failure.summary = ("error in '%s' condition: %s"):format(kind, condition.name)
+  failure.is_in_condition = true
+  return failure
 end
 
 -- Evaluates the scenario's "always", "never" or "eventually" conditions, according to `kind`.
@@ -173,7 +192,7 @@ local function check_conditions(run, kind)
   local expected = kind ~= "never"
   for _, condition in ipairs(run[kind]) do
     local ok, value = pcall(condition.test, run.channels, run.sim)
-    if not ok then return new_failure("error", condition.name, tostring(value)) end
+    if not ok then return condition_error(kind, condition, tostring(value)) end
     if (value and true or false) ~= expected then return new_failure(kind, condition.name) end
   end
 end
@@ -272,9 +291,41 @@ local function advance_measured(run, goal)
   return failure
 end
 
+-- Returns the Lua layers of the open members that have the operation check_complete.
+local function final_checkers(run)
+  local layers = {}
+  for _, name in ipairs(run.names) do
+    local channel = run.channels[name]
+    for _, layer in ipairs(channel:is_open() and channel.stack:layers() or {}) do
+      local instance = lua_layer.instance(attribute.layer(channel, layer))
+      if instance and instance.class.ops.check_complete then
+        layers[#layers + 1] = channel.stack[layer]
+      end
+    end
+  end
+  return layers
+end
+
+-- Waits until no message is in flight, for at most `within`, and runs the checkers' final checks.
+local function check_complete(run)
+  if not final_checkers(run)[1] then return end
+  local sim = run.sim
+  sim.world:drive(sim:now() + quantity.ns(run.spec.within or "30s"), true)
+  sim.world:raise_errors()
+  run.violations_before_end = #sim:violations()
+  for _, layer in ipairs(final_checkers(run)) do layer:check_complete() end
+end
+
 local function first_violation(run)
   local first = run.sim:violation_records()[1]
-  return first and new_failure("checker", first.member .. " " .. first.layer, first.text)
+  if not first then return nil end
+  local failure = new_failure("checker", first.member .. " " .. first.layer, first.text)
+  -- A step that calls check_complete is like `eventually`: it fails if it comes too early.
+  for _, step in ipairs(run.case.steps) do
+    if step[1] == "op" and step[4] == "check_complete" then failure.needs_control = true end
+  end
+  failure.is_liveness = failure.needs_control or run.violations_before_end == 0
+  return failure
 end
 
 -- Runs one test case in a new simulation. Returns the failure (nil if it passed) and a table with
@@ -301,19 +352,21 @@ local function run_case(spec, case, options)
     end
     failure = (run.meter and advance_measured or advance)(run, start + last)
       or await_eventually(run, run.sim:now())
+    if not failure then check_complete(run) end
   end, errors.traceback)
   failure = failure or first_violation(run)
   if not ok and not failure then
     failure = new_failure("error", problem:match "^[^\n]*", problem)
   end
-  if failure then failure.at = run.sim:now() end
+  if failure then failure.at, failure.outcome = run.sim:now(), preserve.outcome(run.channels) end
   return failure, run
 end
 
--- Compares failures, ignoring numbers and addresses, so that shrinking stays on the same bug.
-local function is_same_failure(a, b)
-  local function mask(text) return (tostring(text):gsub("%d+", "0"):gsub("%x+%-[%x-]+", "0")) end
-  return a and b and a.kind == b.kind and mask(a.subject) == mask(b.subject)
+-- Returns the failure of a case, or nil if it passes.
+local function try_case(spec, case)
+  local failure, run = run_case(spec, case, {})
+  run.sim:close()
+  return failure
 end
 
 -- ---- Diagnostics --------------------------------------------------------------------------------
@@ -345,35 +398,50 @@ local function explain_stall(run)
   end
 end
 
--- Reruns the minimized case with a packet log and a recording. Sets the fields `recording`,
--- `report`, `diagnosis` and `text` of the failure.
-local function add_diagnostics(spec, failure)
-  local base, case = os.tmpname(), failure.case
-  failure.recording = base .. ".run"
-  local minimized, run = run_case(spec, case,
-    { log = LOG_PACKETS, record = failure.recording, report = true })
+-- Reruns a case with a packet log, and writes its recording and report. Returns the table
+-- { case, recording, report }, the failure, and the lines that describe the end of the run.
+local function document(spec, case, suffix)
+  local base = os.tmpname()
+  local files = { case = case, recording = base .. ".run" }
+  local failure, run = run_case(spec, case,
+    { log = LOG_PACKETS, record = files.recording, report = true })
+  local lines = { draw_ladder(run), (explain_stall(run)) }
+  local path = type(spec.report) == "string" and spec.report or base .. ".html"
+  path = path:gsub("%.?%w*$", suffix .. "%0", 1)
+  if spec.report ~= false and run.sim:report(path) then files.report = path end
+  run.sim:close()
+  os.remove(base)
+  return files, failure, table.concat(lines, "\n")
+end
+
+-- Sets the fields of a failure that describe it. `reason` says why it was not shrunk.
+local function add_diagnostics(spec, failure, original_case, reason)
+  local case = failure.case
+  local files, minimized, ending = document(spec, case, "")
   minimized = minimized or failure
+  failure.recording, failure.report = files.recording, files.report
+  failure.original = case.is_reduced and document(spec, original_case, "-original") or files
   local lines = {
     ("%s: seed %d, at %s: %s"):format(spec[1], case.seed,
       quantity.short(quantity.time(minimized.at)), minimized.summary),
   }
-  if minimized.detail and minimized.detail ~= minimized.subject then
-    lines[#lines + 1] = errors.trimmed(minimized.detail)
+  local function add(label, value) lines[#lines + 1] = value and label .. value end
+  if minimized.detail ~= minimized.subject then
+    add("", minimized.detail and errors.trimmed(minimized.detail))
   end
-  lines[#lines + 1] = ("members %s; shrunk to %d of %d steps, in %d runs:"):format(
-    table.concat(case.members, " "), #case.steps, case.original_steps, case.tries)
-  lines[#lines + 1] = schedule.text(case.steps, "  ")
-  if next(case.net) then lines[#lines + 1] = "  net = " .. Recorder.text(case.net) end
-  lines[#lines + 1] = draw_ladder(run)
-  lines[#lines + 1] = explain_stall(run)
-  local path = type(spec.report) == "string" and spec.report or base .. ".html"
-  if spec.report ~= false and run.sim:report(path) then
-    failure.report = path
-    lines[#lines + 1] = "report: " .. path
+  add(("members %s; "):format(table.concat(case.members, " ")),
+    reason and ("not shrunk, because %s:"):format(reason)
+    or ("shrunk to %d of %d steps, in %d runs:"):format(#case.steps, case.original_steps,
+      case.tries))
+  add("", schedule.text(case.steps, "  "))
+  add("  net = ", next(case.net) and Recorder.text(case.net))
+  add("", ending)
+  add("report: ", files.report)
+  add("to replay: neap replay ", files.recording)
+  if case.is_reduced then
+    add("report before shrinking: ", failure.original.report)
+    add("to replay the run before shrinking: neap replay ", failure.original.recording)
   end
-  run.sim:close()
-  os.remove(base)
-  lines[#lines + 1] = "to replay: neap replay " .. failure.recording
   failure.diagnosis = table.concat(lines, "\n")
   failure.text = failure.diagnosis .. "\nto reproduce: " .. rerun_command(case.seed)
 end
@@ -427,16 +495,16 @@ function scenario.try(spec)
   spec = prepare(aliases.translate(aliases.options.scenario, spec))
   for _, seed in ipairs(seeds_of(spec.seeds)) do
     local case = new_case(spec, seed)
-    local failure, run = run_case(spec, case, {})
-    run.sim:close()
+    local failure = try_case(spec, case)
     if failure then
-      failure.seed = seed
-      failure.case = shrink.case(case, function(candidate)
-        local other, other_run = run_case(spec, candidate, {})
-        other_run.sim:close()
-        return is_same_failure(failure, other)
-      end, spec.shrink or DEFAULT_SHRINK_RUNS)
-      add_diagnostics(spec, failure)
+      local limit, fails, reason = spec.shrink or DEFAULT_SHRINK_RUNS, nil, "'shrink' is 0"
+      if limit > 0 then
+        fails, reason = preserve.judge(case, failure, function(other)
+          return try_case(spec, other)
+        end)
+      end
+      failure.seed, failure.case = seed, shrink.case(case, fails, fails and limit or 0)
+      add_diagnostics(spec, failure, case, reason)
       return failure
     end
   end
@@ -445,7 +513,8 @@ end
 --- Runs a schedule against a simulated group for many seeds and checks conditions.
 --- A run fails if a condition is not met, a checker reports a violation or an error is raised. The
 --- failing schedule is shrunk and raised as an error, with the seed, a ladder diagram, and the
---- paths of a report and a recording. Works in busted specs and in plain scripts.
+--- paths of a report and a recording of both the shrunk and the original run. Works in busted specs
+--- and in plain scripts.
 ---
 ---     local scenario = require "neap.scenario"
 ---     scenario {

@@ -5,7 +5,7 @@
 -- the gaps between steps and the message bodies. Rounds repeat until one makes no progress or the
 -- budget of runs is spent.
 --
--- Invariant: a change is accepted only if the case still fails in the same way.
+-- Invariant: a change is accepted only if the case still fails in the same way (preserve.lua).
 
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
@@ -144,7 +144,7 @@ end
 ---@param case table `steps`, `members` and `net`; other fields are copied. It is not modified.
 ---@param fails function runs a candidate case and returns true if it fails in the same way
 ---@param limit integer maximum number of calls of `fails`
----@return table case the smallest case found, with the counts `tries` and `original_steps`
+---@return table case the smallest case found, with `tries`, `original_steps` and `is_reduced`
 function shrink.case(case, fails, limit)
   local self = setmetatable({ case = case, fails = fails, limit = limit, tries = 0 }, Shrinker)
   local original_steps = #case.steps
@@ -159,6 +159,7 @@ function shrink.case(case, fails, limit)
   until not self.progressed or self.tries >= limit
   local result = keys.copy(self.case)
   result.tries, result.original_steps = self.tries, original_steps
+  result.is_reduced = self.case ~= case
   return result
 end
 

@@ -82,6 +82,14 @@ function schedule.member(step)
   return TAKES_MEMBER[step[1]] and step[2] or nil
 end
 
+local IS_FAULT = keys.set(MEMBER_FAULTS)
+for _, name in ipairs(NETWORK_FAULTS) do IS_FAULT[name] = true end
+
+--- Tests whether a step starts or ends a fault, as opposed to acting as the application.
+---@param step table
+---@return boolean
+function schedule.is_fault(step) return IS_FAULT[step[1]] == true end
+
 local function check_step(step, index)
   if type(step) == "function" then step = { step } end
   if type(step) ~= "table" then

@@ -12,6 +12,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
 local keys = require "neap.base.keys"
+local native = require "neap.stack.native"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 
@@ -23,11 +24,15 @@ local checkers = {}
 --   above      The guarantees that determine the position instead.
 --   at_top     The checker observes the application, and is added for any of these guarantees.
 --   unless     The checker is not added to a stack that provides this guarantee.
+--   fallback   The checker is added for either kind of FIFO order, if the stack lacks this other
+--              checker. It has a parameter for each guarantee that turns its check on.
 --   evidence   A counter of the checker. While it is 0, the checker has not verified anything.
 local BUILT_IN = {
   -- State transfer can redeliver multicasts, which check_fifo would report as duplicates.
   { name = "check_fifo", "mcast_fifo", "mcast_reliable", "ucast_fifo", "ucast_reliable",
     unless = "state" },
+  { name = "check_order", "mcast_fifo", "mcast_reliable", "ucast_fifo", "ucast_reliable",
+    unless = "state", fallback = "check_fifo" },
   { name = "check_frag", "frag" },
   { name = "check_rsvp", "rsvp" },
   { name = "check_sealed", "sealed" },
@@ -40,10 +45,14 @@ local BUILT_IN = {
   { name = "check_view", "view" },
 }
 
+-- Returns BUILT_IN and the checkers of neap.guarantee. Only the latter have a `directory`.
 local function all_checkers()
   local list = keys.copy(BUILT_IN)
   for _, guarantee in ipairs(guarantees.defined) do
-    if guarantee.checker then list[#list + 1] = { name = guarantee.checker, guarantee.name } end
+    if guarantee.checker then
+      list[#list + 1] = { name = guarantee.checker, guarantee.name,
+        directory = guarantee.directory }
+    end
   end
   return list
 end
@@ -70,6 +79,11 @@ local function insertion_index(checker, layers)
   for _, guarantee in ipairs(checker.at_top or {}) do
     if find_provider(layers, guarantee) then return 1 end
   end
+  if checker.fallback then
+    local top = math.min(find_provider(layers, "mcast_fifo") or math.huge,
+      find_provider(layers, "ucast_fifo") or math.huge)
+    return not find_class(layers, checker.fallback) and top < math.huge and top or nil
+  end
   local top = math.huge
   for _, guarantee in ipairs(checker.above or checker) do
     local index = find_provider(layers, guarantee)
@@ -87,37 +101,69 @@ function checkers.provides(source, guarantee)
   return find_provider(stacks.describe(source).layers, guarantee) ~= nil
 end
 
+-- Returns the parameters of a checker that goes above the layer at `index`.
+local function settings_of(checker, description, index)
+  if not checker.fallback then return {} end
+  local below = stacks.describe(function(s)
+    return s.stack "below" { "The layers below a checker.", unpack(description.layers, index) }
+  end)
+  local settings, spec, _, anchors = {}, native.build(below, function() end)
+  local provided = keys.set(core.guarantees(spec, anchors)) -- `spec` points into `anchors`.
+  for _, guarantee in ipairs(checker) do settings[guarantee] = provided[guarantee] or false end
+  return settings
+end
+
 -- Returns a copy of a stack with a checker at `index`, or nil if a built-in checker does not fit.
 local function insert(description, checker, index)
-  local class = classes.find(checker.name)
-    or errors.raise("guarantee %s: no layer called '%s' is loaded%s", checker[1], checker.name,
+  local class = classes.find(checker.name) or classes.find_file(checker.name, checker.directory)
+    or errors.raise("guarantee %s: no layer called '%s'%s", checker[1], checker.name,
       suggest.nearest(checker.name, classes.names()))
+  local layer = stacks.layer(class, settings_of(checker, description, index))
   local candidate = stacks.describe(function(s)
-    return s.extend(description,
-      { s.before(description.layers[index].name, stacks.layer(class, {})) })
+    return s.extend(description, { s.before(description.layers[index].name, layer) })
   end)
   local problem = stacks.problems(candidate)[1]
   if not problem then return candidate end
-  if (class.factory or class.file) and not stacks.problems(description)[1] then
+  if checker.directory then
     errors.raise("guarantee %s: cannot insert its checker: %s", checker[1], problem)
   end
 end
 
---- Returns a stack with all applicable checkers added. Checkers that are already present are
---- skipped, and so are built-in ones whose requirements the stack does not meet. Raises an error if
---- a checker of neap.guarantee cannot be inserted. The argument is not modified.
----@param source string|function|neap.StackDescription
----@return neap.StackDescription description
----@return table<string, true> added the names of the new layers
-function checkers.add_to(source)
-  local description, added = stacks.describe(source), {}
+-- Returns a stack with the applicable checkers for which `is_wanted` is true, and their names.
+local function add(description, is_wanted)
+  local added = {}
   for _, checker in ipairs(all_checkers()) do
     local layers = description.layers
     local index = not find_class(layers, checker.name) and insertion_index(checker, layers)
-    local checked = index and insert(description, checker, index)
+    local checked = index and is_wanted(checker) and insert(description, checker, index)
     if checked then description, added[checker.name] = checked, true end
   end
   return description, added
+end
+
+--- Returns a stack with all applicable checkers added. Checkers that are already present are
+--- skipped, and so are built-in ones whose requirements the stack does not meet. Raises an error if
+--- a checker of neap.guarantee cannot be inserted. The argument is not modified, and is returned
+--- as it is if it is invalid.
+---@param source string|function|neap.StackDescription
+---@return neap.StackDescription description
+function checkers.add_to(source)
+  local description = stacks.describe(source)
+  if stacks.problems(description)[1] then return description end
+  return (add(description, function() return true end))
+end
+
+--- Like checkers.add_to, for interactive use. It omits the built-in checkers that have a header, so
+--- that the packets stay the same, and stack:layers() and traces will not show the added layers.
+--- Raises an error that lists the problems of an invalid stack.
+---@param source string|function|neap.StackDescription
+---@return neap.StackDescription description
+function checkers.add_hidden(source)
+  local description, added = add(stacks.prepare(source).description, function(checker)
+    return checker.directory or classes.find(checker.name).class.headers == nil
+  end)
+  if next(added) then description.hidden = added end
+  return description
 end
 
 -- ---- Results ------------------------------------------------------------------------------------

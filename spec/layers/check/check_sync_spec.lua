@@ -9,7 +9,7 @@ local neap = require "neap"
 local function faulty_layer(name, body, act, event)
   neap.layer(name) {
     doc = "Mishandles incoming multicasts.",
-    attrs = { neap.param { "at", type = "text", default = "cho", doc = "The faulty members." } },
+    attrs = { neap.param { "at", default = "cho", doc = "The faulty members." } },
     each_up = function(self, m)
       local is_faulty = self.at:find(self:name_of(self:address()), 1, true)
       if is_faulty and m.body:find(body) then act(self, m) else self:pass_up(m) end

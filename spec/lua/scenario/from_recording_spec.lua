@@ -158,7 +158,8 @@ describe("a recording converted to a scenario", function()
     local path = write_recording(entries)
     local text, code = printed(function() return cli.main { "shrink", path, "--tries", "2" } end)
     assert.equal(0, code, text)
-    assert.matches("^checker violation: [^\n]+\nreduced to %d+ of %d+ steps in 2 runs", text)
+    assert.matches("^checker violation: [^\n]+\n[^\n]+after a gap[^\n]+\n"
+      .. "reduced to %d+ of %d+ steps in 2 runs", text)
   end)
 
   it("is not shrunk when nothing fails", function()

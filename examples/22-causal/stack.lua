@@ -1,0 +1,3 @@
+-- For the REPL, which inserts the checker: neap repl examples/22-causal/stack.lua
+
+return extend("lan", { "The lan stack with causal order.", before("rsvp", causal {}) })

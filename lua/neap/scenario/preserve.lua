@@ -1,0 +1,157 @@
+-- Decides whether a reduced case still shows the failure that the shrinker started from.
+--
+-- Failing the same condition is not enough. "bob receives two messages" also fails on a correct
+-- stack once a send is removed. The rules depend on the kind of failure:
+--
+--   all             The same condition fails, the same checker reports the same kind of violation,
+--                   or the same error is raised at the same line.
+--   always, never   Removing members must not make the condition fail before anything has happened.
+--   liveness        No fault lasts to the end of the run unless it did so in the original case.
+--   eventually      In addition, the remaining members end as they did in the original run, and the
+--                   case passes without its faults. That control run shows that the remaining steps
+--                   can make the condition true. If even the original case fails without its
+--                   faults, nothing tells which steps the condition needs, and none is removed.
+
+local keys = require "neap.base.keys"
+local schedule = require "neap.sim.schedule"
+
+local preserve = {}
+
+--- Masks the parts of a message that may change as a case shrinks: numbers and addresses, but not
+--- source lines.
+---@param text string
+---@return string
+function preserve.mask(text)
+  local lines = {}
+  for line in text:gmatch "%.%a+:(%d+)" do lines[#lines + 1] = line end
+  return text:gsub("%x+%-%x+%-[%x-]+", "0"):gsub("%d+", "0") .. " " .. table.concat(lines, " ")
+end
+
+-- ---- Faults -------------------------------------------------------------------------------------
+
+local RULES = keys.set { "drop", "delay", "duplicate" }
+
+-- Returns the steps, as a set of their original indices, whose fault no later step ends. The other
+-- faults end when the scenario heals the network.
+local function lasting_faults(case)
+  local active, rules, indices = {}, 0, {}
+  for _, step in ipairs(case.steps) do
+    local action = step[1]
+    if RULES[action] then
+      rules = rules + 1
+      active["rule " .. rules] = step.index
+    elseif action == "clear" then
+      active["rule " .. tostring(step[2])] = nil
+    elseif action == "pause" or action == "resume" then
+      active["pause " .. step[2]] = action == "pause" and step.index or nil
+    elseif action == "interface" then
+      active["interface " .. step[2]] = step.index
+    end
+  end
+  for _, key in ipairs(keys.sorted(active)) do indices[active[key]] = true end
+  return indices
+end
+
+local function with_steps(case, is_kept)
+  local copy = keys.copy(case)
+  copy.steps, copy.net = {}, { latency = case.net.latency, mtu = case.net.mtu }
+  for _, step in ipairs(case.steps) do
+    if is_kept(step) then table.insert(copy.steps, step) end
+  end
+  return copy
+end
+
+-- Tests whether a case passes without its faults. A condition may expect that a member is killed,
+-- so the case may also pass with only its kills.
+local function passes_without_faults(case, run)
+  local function is_workload(step) return not schedule.is_fault(step) end
+  local plain = with_steps(case, is_workload)
+  local killing = with_steps(case, function(step) return is_workload(step) or step[1] == "kill" end)
+  return not run(plain) or #killing.steps > #plain.steps and not run(killing)
+end
+
+-- ---- Outcomes -----------------------------------------------------------------------------------
+
+--- Describes how the members of a run have ended.
+---@param channels table<string, neap.Channel> each with the field `received`
+---@return table outcome for preserve.judge
+function preserve.outcome(channels)
+  local outcome = {}
+  for _, name in ipairs(keys.sorted(channels)) do
+    local channel = channels[name]
+    local view = channel:is_open() and channel:view()
+    outcome[name] = { received = keys.copy(channel.received), view = view and view.members }
+  end
+  return outcome
+end
+
+local function sent_bodies(case)
+  local bodies = {}
+  for _, step in ipairs(case.steps) do
+    if step[1] == "send" and step[3] then bodies[step[3]] = true end
+  end
+  return bodies
+end
+
+local function sorted_text(list, is_kept)
+  local kept = {}
+  for _, item in ipairs(list) do kept[#kept + 1] = is_kept(item) and ("%q"):format(item) or nil end
+  table.sort(kept)
+  return table.concat(kept)
+end
+
+-- Tests whether each member of a reduced case has the view and the messages that it had in the
+-- original run, apart from the members and sends that were removed.
+local function is_same_outcome(case, outcome, original_case, original)
+  local sent, sent_before = sent_bodies(case), sent_bodies(original_case)
+  local function is_still_sent(body) return sent[body] or not sent_before[body] end
+  local function describe(member)
+    return sorted_text(member.received, is_still_sent) .. " in "
+      .. (member.view and sorted_text(member.view, function(name) return outcome[name] end) or "-")
+  end
+  for _, name in ipairs(keys.sorted(outcome)) do
+    if not original[name] or describe(outcome[name]) ~= describe(original[name]) then
+      return false
+    end
+  end
+  return true
+end
+
+-- ---- Judging ------------------------------------------------------------------------------------
+
+--- Returns the test for shrink.case, or the reason why the case cannot be shrunk.
+---@param case table the original case
+---@param failure table Its failure. `signature` identifies it, and `outcome` is the result of
+---  preserve.outcome. `is_liveness` is true if something did not happen, and `needs_control` if
+---  the steps determine what should have happened.
+---@param run fun(case:table):table|nil runs a case and returns its failure
+---@return function|nil fails returns true if a reduced case fails in the same way
+---@return string? reason
+function preserve.judge(case, failure, run)
+  if failure.is_in_condition then return nil, "the error is in the condition" end
+  if failure.needs_control and not passes_without_faults(case, run) then
+    return nil, "the case also fails without faults, so any of its steps may be needed"
+  end
+  local function is_same(other) return other and other.signature == failure.signature end
+  local function fails_at_once(candidate)
+    return is_same(run(with_steps(candidate, function() return false end)))
+  end
+  local checks_members = (failure.kind == "always" or failure.kind == "never")
+    and not fails_at_once(case)
+  local lasting = lasting_faults(case)
+  return function(candidate)
+    if failure.is_liveness and keys.unknown(lasting_faults(candidate), lasting) then
+      return false
+    end
+    local other = run(candidate)
+    if not is_same(other) then return false end
+    if checks_members and #candidate.members < #case.members then
+      return not fails_at_once(candidate)
+    end
+    return not failure.needs_control
+      or is_same_outcome(candidate, other.outcome, case, failure.outcome)
+      and passes_without_faults(candidate, run)
+  end
+end
+
+return preserve
