@@ -27,6 +27,7 @@ local DEFAULT_HISTORY = 2 ^ 18 -- Bytes of records per member: about 2,000 packe
 local MAX_TOTAL_HISTORY = 2 ^ 24 -- For all members together, to bound the memory of the service.
 local MAX_ENTRIES = 50000 -- Of the merged log, which has one for each receiver of a packet.
 local MAX_LINKS_SHOWN = 8
+local MAX_LAG = 250e6 -- How long, in ns, a busy member may leave a packet in its socket. A guess.
 local SWITCH_ON = "packet_buffer(true) at a REPL, channel:packet_buffer(true, { all = true }), or "
   .. "NEAP_PACKET_BUFFER=1"
 
@@ -167,16 +168,16 @@ local function time_converter(run, index, records)
   end
 end
 
--- Updates `unacked`, the highest unacknowledged unicast seqno by link, for a message of `entry`.
+-- Updates `unacked`, the highest unacknowledged unicast seqno by link, for one message.
 -- Returns true if it is a control message of `unicast` although nothing is unacknowledged.
-local function is_idle_control(unacked, entry, message)
-  local link, reverse = entry.from .. ">" .. entry.to, entry.to .. ">" .. entry.from
+local function is_idle_control(unacked, from, to, message, has_arrived)
+  local link, reverse = from .. ">" .. to, to .. ">" .. from
   local is_control, is_idle = message.headers[1] ~= nil, not unacked[link] and not unacked[reverse]
   for _, header in ipairs(message.headers) do
     local kind, seqno = header.name == "unicast" and header.type_name, header.fields.seqno
     if kind == "data" then
       unacked[link] = math.max(seqno, unacked[link] or 0)
-    elseif kind == "ack" and seqno and not entry.lost and seqno >= (unacked[reverse] or 0) then
+    elseif kind == "ack" and seqno and has_arrived and seqno >= (unacked[reverse] or 0) then
       unacked[reverse] = nil
     end
     is_control = is_control and (header.name == "tp" or header.name == "unicast" and kind ~= "data")
@@ -185,19 +186,18 @@ local function is_idle_control(unacked, entry, message)
 end
 
 -- The buffers omit the messages of remote inspection, but cannot tell their acks and congestion
--- probes from others. This removes those that concern no unicast in the log.
-local function without_inspection_acks(log)
-  local kept, unacked = {}, {}
-  for _, entry in ipairs(log) do
-    time_slice.pause()
-    local messages = entry.multicast and {} or dissect.packet(entry.bytes).messages
+-- probes from others. Returns a filter for packet_log.merge that omits those which concern no
+-- unicast in the log.
+local function inspection_filter()
+  local unacked = {}
+  return function(from, to, bytes, has_arrived)
+    local messages = dissect.packet(bytes).messages
     local is_hidden = messages[1] ~= nil
     for _, message in ipairs(messages) do
-      is_hidden = is_idle_control(unacked, entry, message) and is_hidden
+      is_hidden = is_idle_control(unacked, from, to, message, has_arrived) and is_hidden
     end
-    if not is_hidden then kept[#kept + 1] = entry end
+    return not is_hidden
   end
-  return kept
 end
 
 local function describe_missing(off, problems)
@@ -240,8 +240,8 @@ local function collect(what, channel, fetch, lead, anchor)
   if inputs[1].truncated then notes[#notes + 1] = describe_period(inputs[1].part) end
   -- With a fixed origin, successive commands show a packet at the same time. A report starts at 0.
   local _, _, run = require("neap.debug.packet_log").merge(inputs,
-    { names = names, limit = MAX_ENTRIES, origin = what ~= "report" and inputs[1].start or nil })
-  run.log = without_inspection_acks(run.log)
+    { names = names, limit = MAX_ENTRIES, lag = MAX_LAG, keep = inspection_filter(),
+      origin = what ~= "report" and inputs[1].start or nil })
   run.notes, run.inputs, run.stack_events = notes, inputs, {}
   for index, input in ipairs(inputs) do
     input.convert = input.records[1] and time_converter(run, index, input.records)

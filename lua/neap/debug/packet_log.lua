@@ -379,7 +379,7 @@ local function why_unknown(run, packet, member)
     return "receiver not observed"
   elseif packet.time < span.first + run.timing.clock_error then
     return observer.truncated and "receiver's records overwritten" or "receiver not observed yet"
-  elseif packet.time > span.last - run.timing.transit
+  elseif packet.time > span.last - math.max(run.timing.transit, run.lag)
     and packet.time > (packet.path.last_received[member] or -math.huge) then
     return "receiver no longer observed"
   end
@@ -488,6 +488,17 @@ local function find_paths(packets)
   end
 end
 
+local function filter_packets(packets, keep)
+  local kept = {}
+  for _, packet in ipairs(packets) do
+    time_slice.pause()
+    if packet.to == ALL or keep(packet.from, packet.to, packet.record.bytes, packet[1] ~= nil) then
+      kept[#kept + 1] = packet
+    end
+  end
+  return kept
+end
+
 -- Lists the members, and finds the period in which each was observed. A capture can run for longer
 -- than a member, so it counts only between the member's first and last packet.
 local function find_members(run)
@@ -523,7 +534,9 @@ end
 ---@param options? table `names`: member names by address, which packets otherwise announce.
 ---  `wire`: a codec context for dissect.packet. `limit`: the approximate maximum number of entries;
 ---  the latest are kept. `stop`: the time at which the log ends, in nanoseconds. `origin`: the
----  time on the first observer's clock that becomes 0 (default: that of the first packet).
+---  time on the first observer's clock that becomes 0 (default: that of the first packet). `lag`:
+---  for how many nanoseconds a packet may have waited unread when an observation ended.
+---  `keep(from, to, bytes, has_arrived)`: called for each unicast in order; false omits it.
 ---@return neap.LoggedPacket[] log
 ---@return string[] members
 ---@return debug.Run run the same and more, for neap.report.observed
@@ -551,7 +564,8 @@ function packet_log.merge(inputs, options)
     if not observer.has_directions then infer_directions(observer) end
   end
   local run = setmetatable({ observers = observers, observer_of = find_receivers(observers),
-    names = names, wire = options.wire, members = {}, spans = {}, duration = 0 }, Run)
+    names = names, wire = options.wire, members = {}, spans = {}, duration = 0,
+    lag = options.lag or 0 }, Run)
   clocks.align(observers)
   time_slice.pause()
   for _, observer in ipairs(observers) do
@@ -563,6 +577,7 @@ function packet_log.merge(inputs, options)
   time_slice.pause()
   run.packets = list_packets(flows, run.timing.transit)
   find_paths(run.packets)
+  if options.keep then run.packets = filter_packets(run.packets, options.keep) end
   run.origin = options.origin and observers[1].events[1] and options.origin - observers[1].origin
     or run.packets[1] and run.packets[1].time or 0
   for _, observer in ipairs(observers) do
