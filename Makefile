@@ -326,8 +326,8 @@ bench: built
 	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "tracing off" || \
 	  $(SUBMAKE) BUILD=$(BUILD)/untraced OPT="$(OPT) -DNEAP_UNTRACED" $(BUILD)/untraced/neap-bench
 	+@! $(BUILD)/neap run spec/bench/main.lua --list $(ROWS) | grep -q "packet buffer off" || \
-	  $(SUBMAKE) BUILD=$(BUILD)/unbuffered OPT="$(OPT) -DNEAP_UNBUFFERED" built \
-	    $(BUILD)/unbuffered/bench/one_process
+	  $(SUBMAKE) BUILD=$(BUILD)/unbuffered OPT="$(OPT) -DNEAP_UNBUFFERED" \
+	    $(BUILD)/unbuffered/neap-bench
 	@$(BUILD)/neap run spec/bench/main.lua $(ROWS)
 
 # ---- Other ----

@@ -243,9 +243,9 @@ for index, max_mb in ipairs { 40, 64 } do
     function(idle) return { { "MB", idle:max "rss" / MILLION, program == "c" and 8 or nil } } end)
 end
 
-local function run_in_one_process(prefix, options, dir)
+local function run_in_one_process(prefix, options)
   local text, code = build.run(("timeout 300 %s '%s/bench/one_process' group=%s %s")
-    :format(prefix, dir or build.dir, group.name, options))
+    :format(prefix, build.dir, group.name, options))
   if code ~= 0 then error(text, 0) end
   local result = group.parse(text:match "result[^\n]*")
   result.instructions = tonumber(text:match "Collected : (%d+)")
@@ -257,11 +257,11 @@ local function valgrind_unavailable()
 end
 
 -- Subtracting a short run from a long one cancels the cost of starting and joining.
-local function under_callgrind(stack, count, size, dir)
+local function under_callgrind(stack, count)
   return { runs = 1, count = count, unavailable = valgrind_unavailable, measure = function()
     return run_in_one_process(("valgrind --tool=callgrind --callgrind-out-file='%s/callgrind.out'")
-      :format(build.dir), ("workload=multicast stack=%s members=2 size=%d count=%d")
-      :format(stack, size or 100, count), dir)
+      :format(build.dir), ("workload=multicast stack=%s members=2 size=100 count=%d")
+      :format(stack, count))
   end }
 end
 
@@ -284,16 +284,6 @@ for _, row in ipairs { { "", flood.c }, { ", MTU 1500", { program = "c", hosts =
     env = "NEAP_PACKET_BUFFER=1" }
   add_row("api buffer", "packet buffer on 1kB C" .. row[1], { on, off }, rate_ratio("vs_off", 0.9))
 end
-
--- Timing cannot resolve 1 %. The baseline is a build that has the buffer's hooks compiled out.
-local unbuffered = build.dir .. "/unbuffered"
-add_row("api buffer", "packet buffer off 1kB C", {
-  under_callgrind("lan", 64000, 1000), under_callgrind("lan", 256000, 1000),
-  under_callgrind("lan", 64000, 1000, unbuffered), under_callgrind("lan", 256000, 1000, unbuffered),
-}, function(short, long, base_short, base_long)
-  local function extra(a, b) return b:max "instructions" - a:max "instructions" end
-  return { { "instructions_vs_no_hooks", extra(short, long) / extra(base_short, base_long), 1.01 } }
-end)
 
 -- ---- Joins and state transfer -------------------------------------------------------------------
 

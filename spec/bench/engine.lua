@@ -100,6 +100,14 @@ add_row("tracing off", function()
     { "receive_ratio", received / untraced_received, 1.02 } }
 end, valgrind_unavailable)
 
+-- Neither timing nor counts on real sockets resolve 1 %. The baseline is a build without the
+-- buffer's hooks. These run once per packet or batch, so single messages are the worst case.
+add_row("packet buffer off 1kB", function()
+  local sent, received = count_path(build.dir, "packet-path")
+  local base_sent, base_received = count_path(build.dir .. "/unbuffered", "packet-path")
+  return { { "instructions_vs_no_hooks", (sent + received) / (base_sent + base_received), 1.01 } }
+end, valgrind_unavailable)
+
 -- Each message passes the layer twice, going down and going up. Subtracting a short run from a
 -- long one cancels the cost of startup and JIT compilation.
 add_row("instructions, Lua layer", function()

@@ -18,6 +18,12 @@ static void run_path(const struct bench_load *load)
   printf("%llu messages\n", (unsigned long long)bench_path(load, PATH_BATCH, PATH_ROUNDS));
 }
 
+/* Gives each message a packet of its own, as with 1 kB messages at MTU 1500. */
+static void run_packet_path(const struct bench_load *load)
+{
+  printf("%llu messages\n", (unsigned long long)bench_path(load, 1, PATH_ROUNDS));
+}
+
 static void run_traced_path(const struct bench_load *base)
 {
   struct bench_load load = *base;
@@ -84,6 +90,7 @@ static const struct {
   const char *set;
 } commands[] = {
   {"path", run_path, 100},
+  {"packet-path", run_packet_path, 1000},
   {"traced-path", run_traced_path, 100},
   {"flow", run_flow, 1000},
   {"loss", report_loss, 1000},

@@ -241,6 +241,7 @@ local function collect(what, channel, fetch, lead, anchor)
   -- With a fixed origin, successive commands show a packet at the same time. A report starts at 0.
   local _, _, run = require("neap.debug.packet_log").merge(inputs,
     { names = names, limit = MAX_ENTRIES, lag = MAX_LAG, keep = inspection_filter(),
+      members = member_names(channel),
       origin = what ~= "report" and inputs[1].start or nil })
   run.notes, run.inputs, run.stack_events = notes, inputs, {}
   for index, input in ipairs(inputs) do

@@ -501,7 +501,7 @@ end
 
 -- Lists the members, and finds the period in which each was observed. A capture can run for longer
 -- than a member, so it counts only between the member's first and last packet.
-local function find_members(run)
+local function find_members(run, others)
   local function extend(name, time)
     local span = run.spans[name]
     if not span then
@@ -520,6 +520,7 @@ local function find_members(run)
       extend(observer.member, observer.stop)
     end
   end
+  for _, name in ipairs(others) do extend(name) end
   for _, packet in ipairs(run.packets) do
     local observer = run.observer_of[packet.from]
     local is_own = observer == packet.observer and not observer.member
@@ -537,6 +538,7 @@ end
 ---  time on the first observer's clock that becomes 0 (default: that of the first packet). `lag`:
 ---  for how many nanoseconds a packet may have waited unread when an observation ended.
 ---  `keep(from, to, bytes, has_arrived)`: called for each unicast in order; false omits it.
+---  `members`: the names of members to include even if no packet is from them.
 ---@return neap.LoggedPacket[] log
 ---@return string[] members
 ---@return debug.Run run the same and more, for neap.report.observed
@@ -584,7 +586,7 @@ function packet_log.merge(inputs, options)
     local last = observer.events[#observer.events]
     if last then run.duration = math.max(run.duration, last.time - run.origin) end
   end
-  find_members(run)
+  find_members(run, options.members or {})
   build_log(run, options.limit or math.huge, options.stop or math.huge)
   return run.log, run.members, run
 end
