@@ -83,6 +83,17 @@ describe("the packet buffer #real", function()
     end)
   end
 
+  it("is on from the start with NEAP_PACKET_BUFFER, also at a live REPL", function()
+    local function run(value)
+      return build.run(("printf 'packet_buffer()\\nladder { background = true }\\n' | "
+        .. "NEAP_PACKET_BUFFER=%s timeout 60 %s repl --live --name ann --group buffer-%d")
+        :format(value, build.neap, PORT))
+    end
+    assert_has(run "1", "ann   16MiB.*ping")
+    assert_has(run "1MiB", "ann   1MiB")
+    assert_has(run "yes", "NEAP_PACKET_BUFFER: expected true, false or a size")
+  end)
+
   it("keeps only the beginning of a body", function()
     with_group("lan", "", function(ann)
       ann:packet_buffer(true)
@@ -126,11 +137,13 @@ describe("the packet buffer #real", function()
     with_group("lan", "udp { max_packet = '1400B' }", function(ann, bob)
       ann:packet_buffer(true, { all = true })
       for n = 1, 300 do send(bob, "message " .. n) end
+      local size = #read_buffer(bob).bytes
       ann:ladder()
+      assert.is_true(#read_buffer(bob).bytes < 1.5 * size) -- Acks and probes are recorded.
       assert.is_nil(read_buffer(bob).bytes:find "neap call")
       local ladder = ann:ladder { last = 2000, background = true }
       assert(not ladder:find "frag ", ladder)
-      assert_has(ann:ladder { last = 20 }, "msg seqno=300")
+      assert_has(ladder, "msg seqno=300")
     end)
   end)
 

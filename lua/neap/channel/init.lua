@@ -144,7 +144,7 @@ function Channel.open(world, cluster, options)
       C.NEAP_NAME_MAX - 1, type(cluster) == "string" and #cluster .. " bytes" or type(cluster))
   end
   check_options(options)
-  local buffer_bytes = world.is_sim and 0 or packet_buffer.size_from_environment()
+  local buffer_setting = not world.is_sim and packet_buffer.from_environment()
   local prepared = stacks.prepare(options.stack, options.with)
   for _, layer in ipairs(prepared.description.layers) do
     if layer.class.factory then
@@ -184,7 +184,7 @@ function Channel.open(world, cluster, options)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.is_sim then world.descriptions[id] = prepared.description end
   if world.collector then world.collector:on_open(channel) end
-  if buffer_bytes > 0 then packet_buffer.set(channel, buffer_bytes) end
+  if buffer_setting then packet_buffer.set(channel, buffer_setting) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
   if not world.is_sim and stacks.ignores_key_file(prepared.description) then
     channel[PRIVATE].dispatcher:warn { text = stacks.KEY_FILE_IGNORED }

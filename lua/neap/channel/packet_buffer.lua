@@ -31,7 +31,7 @@ local EVENTS = { [C.NEAP_BUFFER_DELIVERED] = "delivered", [C.NEAP_BUFFER_DROPPED
 
 --- Converts a setting to the size of a buffer in bytes, or 0 for none. Raises an error if invalid.
 ---@param what string the name of the setting, for the error message
----@param setting boolean|string|number|neap.Size
+---@param setting boolean|string|neap.Size
 ---@return number bytes
 function packet_buffer.size(what, setting)
   if type(setting) == "boolean" then return setting and DEFAULT_BYTES or 0 end
@@ -42,18 +42,19 @@ function packet_buffer.size(what, setting)
     tostring(setting))
 end
 
---- Returns the size that NEAP_PACKET_BUFFER asks for, or 0. Raises an error if it is invalid.
----@return number bytes
-function packet_buffer.size_from_environment()
+--- Returns the setting that NEAP_PACKET_BUFFER asks for. Raises an error if it is invalid.
+---@return boolean|string setting
+function packet_buffer.from_environment()
   local value = os.getenv "NEAP_PACKET_BUFFER" or ""
-  if value == "" or value == "0" then return 0 end
-  return packet_buffer.size("NEAP_PACKET_BUFFER", value == "1" or value)
+  if value == "" or value == "0" then return false end
+  packet_buffer.size("NEAP_PACKET_BUFFER", value == "1" or value)
+  return value == "1" or value
 end
 
 --- Switches the buffer of an open channel on or off. A buffer that is on keeps its records unless
 --- its size changes. Raises an error if `setting` is invalid or there is not enough memory.
 ---@param channel neap.Channel
----@param setting? boolean|string|number|neap.Size nil changes nothing; true keeps an existing size
+---@param setting? boolean|string|neap.Size nil changes nothing; true keeps an existing size
 ---@return number bytes the size of the buffer, or 0 if it is off
 function packet_buffer.set(channel, setting)
   local private = channel[PRIVATE]
