@@ -294,6 +294,11 @@ fuzz-live: built-with-sanitizers
 fuzz-streams: built-with-sanitizers
 	@$(WITH_SANITIZERS) luajit spec/fuzz/streams_main.lua $(subst .., ,$(or $(SEEDS),1..200))
 
+## fuzz-api: call the Lua API with hostile arguments and handles (SEEDS=1..1000, or one SEED)
+fuzz-api: built-with-sanitizers
+	@$(WITH_SANITIZERS) ASAN_OPTIONS=detect_leaks=0 \
+	  luajit spec/fuzz/api/main.lua $(or $(SEED),$(subst .., ,$(or $(SEEDS),1..1000)))
+
 ## fuzz-repl: feed 200 random lines per seed to the REPL (SEEDS=1..50)
 fuzz-repl: built-with-sanitizers
 	@$(WITH_SANITIZERS) ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1 \

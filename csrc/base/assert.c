@@ -10,6 +10,15 @@
 static _Thread_local neap_crash_hook *crash_hook;
 static _Thread_local void *crash_context;
 
+static _Thread_local struct neap_assert_trap *current_trap;
+
+struct neap_assert_trap *neap_assert_set_trap(struct neap_assert_trap *trap)
+{
+  struct neap_assert_trap *previous = current_trap;
+  current_trap = trap;
+  return previous;
+}
+
 void neap_set_crash_hook(neap_crash_hook *hook, void *context)
 {
   crash_hook = hook;
@@ -18,6 +27,12 @@ void neap_set_crash_hook(neap_crash_hook *hook, void *context)
 
 _Noreturn void neap_assert_failed(const char *condition, const char *file, int line)
 {
+  if (current_trap) {
+    current_trap->condition = condition;
+    current_trap->file = file;
+    current_trap->line = line;
+    longjmp(current_trap->jump, 1);
+  }
   neap_crash_hook *hook = crash_hook;
   crash_hook = NULL; /* Avoid recursion if an assertion fails in the hook. */
   fprintf(stderr, "neap: %s:%d: assertion failed: %s\n", file, line, condition);

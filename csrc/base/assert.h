@@ -7,6 +7,19 @@
 #ifndef NEAP_BASE_ASSERT_H
 #define NEAP_BASE_ASSERT_H
 
+#include <setjmp.h>
+
+/* Catches a failed assertion. Use it only around code that has no side effects. */
+struct neap_assert_trap {
+  jmp_buf jump;
+  const char *condition, *file; /* Set before the jump, as is `line`. */
+  int line;
+};
+
+/* Makes a failed assertion in this thread jump to `trap` (borrowed) instead of aborting; NULL ends
+ * that. Returns the previous trap. */
+struct neap_assert_trap *neap_assert_set_trap(struct neap_assert_trap *trap);
+
 /* Prints context for a failed assertion, such as the seed and the most recent trace events. */
 typedef void neap_crash_hook(void *context);
 

@@ -8,10 +8,19 @@
 
 #include <stdlib.h>
 
+int neap_bind_raise(lua_State *L, const char *message)
+{
+  lua_getfield(L, LUA_REGISTRYINDEX, "neap.raise");
+  lua_pushstring(L, "%s");
+  lua_pushstring(L, message);
+  lua_pcall(L, 2, 0, 0); /* Leaves the message, with the application's line, on the Lua stack. */
+  return lua_error(L);
+}
+
 struct neap_world *neap_bind_check_world(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  if (!bind->world) luaL_error(L, "cannot use a simulation or event loop after it is closed");
+  if (!bind->world) neap_bind_raise(L, "cannot use a simulation or event loop after it is closed");
   return bind->world;
 }
 
@@ -19,7 +28,7 @@ struct neap_bind *neap_bind_enter(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_check_world(L)->host;
   if (bind->L)
-    luaL_error(
+    neap_bind_raise(
       L, "cannot run or change a stack while layers are running, for example from a layer handler");
   lua_getfenv(L, 1);
   lua_insert(L, 2);

@@ -278,6 +278,7 @@ struct neap_bind_layer {
   X(void, neap_bind_msg_set_from, (struct neap_msg * m, struct neap_peer * from))                  \
   X(void, neap_bind_done_attach,                                                                   \
     (struct neap_layer * layer, struct neap_msg * m, uint64_t tag, uint64_t seqno))                \
+  X(bool, neap_bind_layer_floods, (const struct neap_bind_layer *l))                               \
   X(bool, neap_bind_field_present, (const struct neap_field *field, const void *hdr))              \
   X(const struct neap_header *, neap_bind_known_header,                                            \
     (int protocol, int class, const struct neap_field **fields, unsigned *count))                  \
@@ -372,6 +373,9 @@ int neap_bind_fail(lua_State *L, const char *message);
 
 /* Number of Lua layer handlers that are currently running on this thread. */
 extern _Thread_local int neap_bind_in_layer;
+
+/* Like luaL_error, but reports the application's line, as errors.raise does in Lua. */
+int neap_bind_raise(lua_State *L, const char *message);
 
 /* Called from a Lua debug hook to decide whether the running function `ar` may be interrupted.
  * Returns true for user code and Lua layers, and false for Neap's library code. */

@@ -145,10 +145,10 @@ static int sim_position(lua_State *L)
  * Runs a simulation until there is work for the application ("work") or virtual time reaches
  * `until` ns ("time"). With `settle`, returns "idle" when only periodic activity remains. Returns
  * "stop" at a breakpoint, after one step if `once` is true, or on reaching the position
- * (steps, items) that core.sim_position reported. */
+ * (steps, items) that core.sim_position reported. Returns "livelock" if the clock has stopped. */
 static int run(lua_State *L)
 {
-  static const char *const results[] = {"work", "time", "idle", "stop"};
+  static const char *const results[] = {"work", "time", "idle", "stop", "livelock"};
   lua_Number until = luaL_optnumber(L, 2, -1), steps = luaL_optnumber(L, 5, -1);
   uint32_t items = (uint32_t)luaL_optnumber(L, 6, 0);
   /* neap_bind_enter() inserts a table at Lua stack index 2, so later arguments move up by one. */

@@ -70,6 +70,7 @@ static const struct layout layouts[] = {
   FIELD(neap_msg, flags, "uint16_t flags")
   FIELD(neap_msg, marks, "uint16_t marks")
   FIELD(neap_msg, type, "uint8_t type")
+  FIELD(neap_msg, charge_count, "uint8_t charge_count")
 
   BEGIN(neap_box)
   FIELD(neap_box, m, "struct neap_msg *m")

@@ -40,31 +40,69 @@ static void flush(struct neap_bind_layer *l)
   neap_pass_down(&l->layer, &l->out_down);
 }
 
-/* Pops the Lua error on top of the Lua stack, reports it and pauses the protocol stack. */
-static void fail(struct neap_bind_layer *l, lua_State *L)
+/* Returns true if the layer's output could overflow the stack's mailboxes. Half of their capacity
+ * is left for what the other layers make of it. */
+bool neap_bind_layer_floods(const struct neap_bind_layer *l)
 {
-  struct neap_stack *stack = l->layer.stack;
+  return l->layer.stack->items_in_use + l->out_up.count + l->out_down.count > NEAP_ITEMS_MAX / 2;
+}
+
+/* Pops the Lua error on top of the Lua stack, reports it as a failure of the layer `name`, and
+ * pauses the protocol stack. `summary` is the first line of the error. */
+static void stop_stack(struct neap_stack *stack, const char *name, const char *summary)
+{
+  const struct neap_bind *bind = stack->world->host;
+  lua_State *L = bind->L;
   struct neap_event event = NEAP_EVENT(warning);
-  const char *text = lua_tostring(L, -1);
-  l->failed = true;
-  snprintf(
-    l->error, sizeof l->error, "%.*s", (int)strcspn(text ? text : "", "\n"), text ? text : "");
-  snprintf(event.warning.text, sizeof event.warning.text, "%s: %.250s", l->layer.name,
-    text ? l->error : "error");
-  /* A layer that fails to open is not inserted, and the stack continues without it. */
-  if (l->layer.inserted && !l->layer.open) {
-    lua_pop(L, 1);
-    return;
-  }
-  lua_rawgeti(L, l->bind->env, NEAP_ENV_LAYER_FAILED);
+  snprintf(event.warning.text, sizeof event.warning.text, "%s: %.250s", name, summary);
+  lua_rawgeti(L, bind->env, NEAP_ENV_LAYER_FAILED);
   lua_insert(L, -2);
   lua_pushinteger(L, (lua_Integer)(neap_channel_of(stack) ? neap_channel_of(stack)->id : 0));
   lua_insert(L, -2);
-  lua_pushstring(L, l->layer.name);
+  lua_pushstring(L, name);
   if (lua_pcall(L, 3, 0, 0)) lua_pop(L, 1);
   if (stack->closing || stack->closed || !neap_channel_of(stack)) return;
   neap_stack_pause(stack);
   neap_channel_handle_event(neap_channel_of(stack), &event);
+}
+
+/* Pops the Lua error on top of the Lua stack, and marks the layer as failed. */
+static void fail(struct neap_bind_layer *l, lua_State *L)
+{
+  const char *text = lua_tostring(L, -1);
+  if (!text) text = "error";
+  l->failed = true;
+  snprintf(l->error, sizeof l->error, "%.*s", (int)strcspn(text, "\n"), text);
+  /* A layer that fails to open is not inserted, and the stack continues without it. */
+  if (l->layer.inserted && !l->layer.open)
+    lua_pop(L, 1);
+  else
+    stop_stack(l->layer.stack, l->layer.name, l->error);
+}
+
+/* Checks the invariants of a stack that has, or has had, a Lua layer. That layer can break those of
+ * its neighbours by dropping or forging their events. The cause is then not a bug in Neap, so this
+ * stops the stack instead of aborting the process. */
+static void check_stack(const struct neap_stack *stack)
+{
+  static _Thread_local struct neap_assert_trap trap; /* Not automatic, because of longjmp. */
+  if (!setjmp(trap.jump)) {
+    neap_assert_set_trap(&trap);
+    neap_stack_check_invariants(stack);
+    neap_assert_set_trap(NULL);
+    return;
+  }
+  neap_assert_set_trap(NULL);
+  const struct neap_bind *bind = stack->world->host;
+  lua_checkstack(bind->L, 8);
+  const char *text = lua_pushfstring(bind->L,
+    "a Lua layer may have dropped, forged or changed a message or event of another layer; "
+    "%s:%d: assertion failed: %s",
+    trap.file, trap.line, trap.condition);
+  const char *name = "(removed)";
+  for (uint32_t i = 0; i < stack->count; i++)
+    if (stack->layers[i]->class->open == neap_bind_layer_open) name = stack->layers[i]->name;
+  stop_stack((struct neap_stack *)(uintptr_t)stack, name, text);
 }
 
 /* Calls a handler of a Lua layer; `function` is its luaL_ref reference. On success, leaves the
@@ -87,7 +125,12 @@ static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback
   neap_bind_in_layer--;
   l->running = false;
   lua_remove(L, -2);
-  if (!status) return true;
+  if (!status && callback != NEAP_CALLBACK_CLOSE && neap_bind_layer_floods(l)) {
+    lua_pop(L, 1);
+    lua_pushstring(L, "too many messages and events are queued in the stack");
+  } else if (!status) {
+    return true;
+  }
   fail(l, L);
   return false;
 }
@@ -116,6 +159,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
   struct neap_bind *bind = layer->stack->world->host;
   lua_State *L = bind->L;
   l->bind = bind;
+  layer->stack->check = check_stack;
   NEAP_ASSERT(L);
   lua_checkstack(L, 8);
   lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
@@ -260,7 +304,9 @@ void neap_bind_layer_changed(struct neap_layer *layer, const struct neap_attr *a
 void neap_bind_layer_check(const struct neap_layer *layer)
 {
   struct neap_bind_layer *l = lua_layer(layer);
+  struct neap_assert_trap *trap = neap_assert_set_trap(NULL); /* Never jump across Lua frames. */
   if (call(l, l->call, NEAP_CALLBACK_CHECK)) lua_pop(l->bind->L, 1);
+  neap_assert_set_trap(trap);
 }
 
 void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)

@@ -276,7 +276,8 @@ static int sim_view(lua_State *L)
   for (uint32_t i = 0; i < count; i++) {
     lua_rawgeti(L, 3, (int)(i + 1));
     if (lua_type(L, -1) != LUA_TSTRING)
-      return luaL_error(L, "inject_view: a name must be a string, got %s", luaL_typename(L, -1));
+      return neap_bind_raise(L,
+        lua_pushfstring(L, "inject_view: a name must be a string, got %s", luaL_typename(L, -1)));
     members[i] = lua_tostring(L, -1);
     lua_pop(L, 1);
   }

@@ -341,7 +341,7 @@ static int host(lua_State *L)
  * timeout aborts the enclosing core.guard_call. */
 static int world_step(lua_State *L)
 {
-  static const char *const results[] = {"work", "time", "idle", "stop"};
+  static const char *const results[] = {"work", "time", "idle", "stop", "livelock"};
   lua_Number until = luaL_optnumber(L, 2, -1);
   struct neap_bind *bind = neap_bind_enter(L);
   uint64_t at = until < 0 ? UINT64_MAX : (uint64_t)until;

@@ -251,7 +251,8 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
   if (stack->removed && !stack->pending) neap_stack_free_removed(stack);
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
    * have not flushed their output, and their invariants may not hold yet. */
-  if (world->checking && !work_left && !stack->closing) neap_stack_check_invariants(stack);
+  if (world->checking && !work_left && !stack->closing)
+    (stack->check ? stack->check : neap_stack_check_invariants)(stack);
   stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;
   world->background = false;
@@ -289,6 +290,7 @@ bool neap_stack_turn(struct neap_stack *stack)
     return stack->suspended = true;
   }
   if (stack->world->now >= stack->malformed_due) neap_log_malformed(stack);
+  stack->world->items += s->processed;
   return finish_turn(stack, work_left);
 }
 
@@ -340,12 +342,11 @@ void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event)
 void neap_stack_check_invariants(const struct neap_stack *stack)
 {
   uint32_t pending = stack->top.count;
-  for (uint32_t i = 0; i < stack->count; i++) {
-    const struct neap_layer *layer = stack->layers[i];
-    pending += layer->up_box->count + layer->down_box->count;
-    if (layer->class->check) layer->class->check(layer);
-  }
+  for (uint32_t i = 0; i < stack->count; i++)
+    pending += stack->layers[i]->up_box->count + stack->layers[i]->down_box->count;
   NEAP_ASSERT(pending == stack->pending && pending <= stack->items_in_use);
   NEAP_ASSERT(!stack->completions == !stack->completions_last);
+  for (uint32_t i = 0; i < stack->count; i++)
+    if (stack->layers[i]->class->check) stack->layers[i]->class->check(stack->layers[i]);
   if (stack->owner) stack->owner->ops->check(stack->owner);
 }

@@ -15,10 +15,6 @@
 /* Batches are merged up to this many messages. Larger batches do not improve throughput. */
 enum { BATCH_MAX = 64 };
 
-/* Limit on the batches and events queued in a stack. Backpressure on senders keeps their number far
- * below this, so reaching it indicates a bug. */
-enum { ITEMS_MAX = 1 << 20 };
-
 /* ---- Mailboxes ---- */
 
 /* Appends an empty item to a mailbox. The caller stores a batch or an event in it. */
@@ -40,7 +36,7 @@ static struct neap_item *append_item(struct neap_stack *stack, struct neap_mailb
   if (box != &stack->top) stack->nonempty_mask |= (uint64_t)1 << (box - stack->boxes);
   stack->pending++;
   stack->items_in_use++;
-  NEAP_ASSERT(stack->items_in_use < ITEMS_MAX);
+  NEAP_ASSERT(stack->items_in_use < NEAP_ITEMS_MAX);
   return item;
 }
 

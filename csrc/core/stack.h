@@ -51,6 +51,10 @@ struct neap_item {
   };
 };
 
+/* Limit on the batches and events queued in a stack. Backpressure on senders keeps their number far
+ * below this, so reaching it indicates a bug. */
+enum { NEAP_ITEMS_MAX = 1 << 20 };
+
 /* A FIFO queue of the batches and events that wait for a layer, or for the channel above the
  * stack. */
 struct neap_mailbox {
@@ -267,6 +271,9 @@ struct neap_stack {
   const struct neap_set *prepared;
   uint32_t holders; /* References, other than messages, that keep a closed stack allocated. */
   void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
+
+  /* If set, runs instead of neap_stack_check_invariants() at the end of a turn. */
+  void (*check)(const struct neap_stack *stack);
 };
 
 /* Creates a stack for the member `name` of `cluster`, with a new random address, and opens its

@@ -290,7 +290,8 @@ enum neap_step {
   /* Nothing can happen: the simulator has nothing scheduled, or the real event loop has nothing
    * open. */
   NEAP_STEP_IDLE,
-  NEAP_STEP_STOP, /* The simulator hit a breakpoint; see debug/breakpoint.h. */
+  NEAP_STEP_STOP,     /* The simulator hit a breakpoint; see debug/breakpoint.h. */
+  NEAP_STEP_LIVELOCK, /* The simulator keeps finding work without its clock advancing. */
 };
 
 /* Buffer size for the hash of a layer's source, as text. */
@@ -331,6 +332,7 @@ struct neap_world {
   /* Number of simulation steps so far; unused on a real network. A step is one run of a stack's
    * queued work, a packet arrival, a timer expiry or a return to the application. */
   uint64_t steps;
+  uint64_t items; /* Number of batches and events that the layers of all stacks have processed. */
   struct neap_oracle *oracle;
   struct neap_capture *capture;
   const struct neap_observer *observer; /* Optional; see core/observer.h. */

@@ -18,8 +18,9 @@
 enum {
   /* Maximum number of times that stacks run before the application gets a chance to run. */
   MAX_TURNS = 4096,
-  /* This many scheduler iterations without an advance of virtual time indicate a livelock. */
-  MAX_STALLED_ITERATIONS = 10000000,
+  /* This many steps, batches and events without an advance of virtual time indicate a livelock. A
+   * guess: they take several seconds, and a burst of a million messages needs far fewer. */
+  MAX_WORK_AT_ONCE = 10000000,
   /* Number of trace entries kept for printing after a failed assertion. Costs about 1% CPU. */
   TRACE_CAPACITY = 1024,
 };
@@ -113,6 +114,18 @@ static int finish_step(struct sim *sim, const struct neap_sim_run *options)
   return options->once || sim->world.halt ? NEAP_STEP_STOP : KEEP_RUNNING;
 }
 
+static uint64_t work_done(const struct sim *sim)
+{
+  return sim->world.steps + sim->world.items;
+}
+
+static void set_clock(struct sim *sim, uint64_t time)
+{
+  if (time <= sim->world.now) return;
+  sim->world.now = time;
+  sim->work_at_advance = work_done(sim);
+}
+
 static int run_turn(struct sim *sim, const struct neap_sim_run *options)
 {
   struct neap_world *world = &sim->world;
@@ -146,14 +159,10 @@ static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
   if (timer && timer->at < next) next = timer->at;
   if (next > options->until || next == UINT64_MAX) {
     if (options->until == UINT64_MAX) return NEAP_STEP_IDLE;
-    if (options->until > world->now) world->now = options->until;
+    set_clock(sim, options->until);
     return NEAP_STEP_TIME;
   }
-  NEAP_ASSERT(sim->stalled_iterations++ < MAX_STALLED_ITERATIONS);
-  if (next > world->now) {
-    world->now = next;
-    sim->stalled_iterations = 0;
-  }
+  set_clock(sim, next);
   /* Packets sent from now on wait for the next iteration of the scheduler. */
   sim->max_datagram_id = sim->last_datagram_id;
   sim->phase = PHASE_PACKETS;
@@ -198,6 +207,11 @@ int neap_sim_run(struct neap_world *world, const struct neap_sim_run *options)
   while (outcome == KEEP_RUNNING) {
     if (world->steps == breakpoints->steps && neap_breakpoints_at_position(world)) {
       outcome = NEAP_STEP_STOP;
+      break;
+    }
+    if (work_done(sim) - sim->work_at_advance > MAX_WORK_AT_ONCE) {
+      sim->work_at_advance = work_done(sim);
+      outcome = NEAP_STEP_LIVELOCK;
       break;
     }
     switch (sim->phase) {

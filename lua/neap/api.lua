@@ -116,8 +116,10 @@ end
 function neap.assert(ok, ...)
   if ok then return ok, ... end
   local code, detail = ...
-  if type(detail) == "table" and detail.missing and detail.missing[1] then
-    detail = "missing " .. table.concat(detail.missing, ", ")
+  if type(detail) == "table" and type(detail.missing) == "table" and detail.missing[1] then
+    local names = {}
+    for index, name in ipairs(detail.missing) do names[index] = tostring(name) end
+    detail = "missing " .. table.concat(names, ", ")
   elseif type(detail) == "table" and not (getmetatable(detail) or {}).__tostring then
     detail = nil
   end

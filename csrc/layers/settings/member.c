@@ -47,6 +47,9 @@ static bool reject_locally(struct settings *s, const struct neap_settings_reques
   int code = 0;
   if (!s->layer.view) {
     code = NEAP_NOT_JOINED;
+  } else if (!event->request_id) { /* The id 0 marks a free slot in s->requests. */
+    code = NEAP_REFUSED;
+    neap_text_add(&reason, "the request_id of a settings_request must not be 0");
   } else if (jgroups_member) {
     code = NEAP_REFUSED;
     neap_text_add(&reason, SETTINGS_NOT_NEAP_FORMAT, neap_peer_text(jgroups_member, name));

@@ -5,6 +5,7 @@
 
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 
 local argument = {}
 
@@ -82,6 +83,22 @@ end
 function argument.typed(operation, name, value, expected)
   if type(value) == expected then return value end
   argument.reject(operation, name, "a " .. expected, value)
+end
+
+--- Makes each function of a class raise a usage error unless it is called on an instance.
+---@param class table the metatable of the instances
+---@param name string what messages call an instance, such as "sim"
+---@param except? table<string, true> the functions that are not methods
+function argument.check_self(class, name, except)
+  for _, key in ipairs(keys.sorted(class)) do
+    local method = class[key]
+    if type(method) == "function" and not key:find "^__" and not (except and except[key]) then
+      class[key] = function(self, ...)
+        if getmetatable(self) == class then return method(self, ...) end
+        errors.raise("%s: must be called with a colon: %s:%s(...)", key, name, key)
+      end
+    end
+  end
 end
 
 return argument

@@ -51,6 +51,8 @@ function errors.raise(format, ...)
   error(("%s: " .. format):format(location_override or errors.where(), ...), 0)
 end
 
+debug.getregistry()["neap.raise"] = errors.raise -- For neap_bind_raise in csrc/bind/bind.c.
+
 --- Calls f(...) and reports its usage errors at `location`. This is needed when the application's
 --- frame is no longer on the call stack, for example after a tail call. f must not yield.
 ---@param location string "file:line"

@@ -13,6 +13,7 @@ local PRIVATE = require "neap.runtime.private"
 local Store = require "neap.blocks.map_store"
 local Sync = require "neap.blocks.map_sync"
 local World = require "neap.runtime.world"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 
@@ -158,6 +159,8 @@ function Map:leave(options)
   replica.sync:stop()
   return replica.channel:leave(options)
 end
+
+argument.check_self(Map, "map")
 
 -- ---- Construction -------------------------------------------------------------------------------
 

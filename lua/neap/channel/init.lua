@@ -421,10 +421,10 @@ end
 ---@return string? detail
 function methods:leave(options)
   local private = private_of(self, "leave")
+  options = Options.check("leave", options, { wait = "boolean" })
   if private.closed then return true end
   if private.layer_error then return self:close() end
-  local in_background = type(options) == "table" and options.wait == false
-  if in_background or private.dispatcher:in_ordered_callback() then
+  if options.wait == false or private.dispatcher:in_ordered_callback() then
     private.world:spawn(leave, nil, self)
     return true
   end
@@ -676,6 +676,7 @@ function Channel:on_layer_failure(text, layer)
   private.rpc:reset("closed", text)
   flush.reset(private, "closed", text)
   private.state:reset("closed", text)
+  reconfig.reset(self, "closed")
   wake_all(private.joiners, nil, "closed", text)
   wake_all(private.leavers, nil, "closed", text)
   private.dispatcher:report(text)

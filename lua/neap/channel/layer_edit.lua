@@ -56,7 +56,7 @@ local function layer_of(op, given)
     params[1] = nil
     return stacks.layer(find_class(op, given[1]), params)
   end
-  if type(given.class) ~= "table" then
+  if not classes.is_class(given.class) then
     errors.raise("%s: a table must start with the layer's name, as in { \"discard\", up = 0.1 }",
       op)
   end
@@ -102,6 +102,7 @@ end
 local function submit(channel, edit, options)
   local private = channel[PRIVATE]
   if not private.pointer then return nil, "closed" end
+  if private.layer_error and options.all then return nil, "closed", private.layer_error end
   if private.world.tracks_input then record(private, edit, options) end
   local class = edit.layer and edit.layer.class
   if class and class.factory then

@@ -23,7 +23,7 @@ local suggest = require "neap.base.suggest"
 
 local reconfig = {}
 
-local OPTIONS = { all = "any", timeout = "any", wait = "any" }
+local OPTIONS = { all = "boolean", timeout = "any", wait = "boolean" }
 
 local MODE_SWITCH_EFFECT = "applies per stream as receivers switch"
 
@@ -108,6 +108,7 @@ end
 -- at all members, the code on success is the request id.
 local function submit(channel, plans, options)
   local private = channel[PRIVATE]
+  if private.layer_error and options.all then return C.NEAP_CLOSED, private.layer_error end
   if private.world.tracks_input then record_change(private, plans, options) end
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
   for index, item in ipairs(plans) do

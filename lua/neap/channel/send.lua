@@ -138,6 +138,8 @@ end
 -- Returns a record of a send, or nil, code, detail. The record of an asynchronous send is reused by
 -- the next call, so it must be copied to be kept.
 function Sender:entry(body, options, is_rpc)
+  local callback = self.private.world.passive_callback
+  if callback then errors.raise("send: not allowed in the '%s' callback of a layer", callback) end
   local entry = options.rsvp and {} or self.shared_entry
   entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", is_rpc and true or false
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)

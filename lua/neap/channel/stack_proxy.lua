@@ -222,10 +222,7 @@ end
 ---@return any detail For "refused", one line per refusing member. For "timeout", `missing` lists
 ---  the members that did not answer, and `committed` is true if the change took effect anyway.
 function methods:set(values, options)
-  if not (self and self[CHANNEL]) then
-    errors.raise("set must be called with a colon: use stack:set {...}, not stack.set {...}")
-  end
-  return reconfig.set(self[CHANNEL], values, options)
+  return reconfig.set(channel_of(self, "set"), values, options)
 end
 
 --- Options of stack:insert, stack:remove and stack:replace.
@@ -291,13 +288,13 @@ end
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
 ---  nothing to undo or one of the parameters or layers has been changed again since.
 ---@return any detail
-function methods:undo() return reconfig.undo(self[CHANNEL], layer_edit.undo) end
+function methods:undo() return reconfig.undo(channel_of(self, "undo"), layer_edit.undo) end
 
 --- Returns the last 256 changes of parameters and layers, including those that other members made
 --- for the whole group.
 ---@api stack:journal
 ---@return neap.JournalEntry[] entries oldest first
-function methods:journal() return reconfig.journal(self[CHANNEL]) end
+function methods:journal() return reconfig.journal(channel_of(self, "journal")) end
 
 --- Returns the seqno up to which the application has processed each member's multicasts.
 ---@api stack:applied
@@ -306,7 +303,7 @@ function methods:journal() return reconfig.journal(self[CHANNEL]) end
 ---@return string? code "closed", or "refused" if no layer provides digests
 ---@return string? detail
 function methods:applied()
-  return self[CHANNEL][PRIVATE].state:applied()
+  return channel_of(self, "applied")[PRIVATE].state:applied()
 end
 
 --- Returns the names of the layers, from top to bottom. The checkers that the simulated REPL adds
@@ -314,7 +311,7 @@ end
 ---@api stack:layers
 ---@return string[] names empty if the channel is closed
 function methods:layers()
-  local private, names = self[CHANNEL][PRIVATE], {}
+  local private, names = channel_of(self, "layers")[PRIVATE], {}
   if not private.pointer then return names end
   local hidden = private.description.hidden or {}
   for index = 0, math.huge do
@@ -329,9 +326,9 @@ end
 ---@api stack:metrics
 ---@return table metrics by layer name and attribute name, as in `metrics.nakack.sent`
 function methods:metrics()
-  local all = {}
+  local all, channel = {}, channel_of(self, "metrics")
   for _, name in ipairs(self:layers()) do
-    local layer = live_layer(self[CHANNEL], name)
+    local layer = live_layer(channel, name)
     all[name] = aliases.install(aliases.attributes[ffi.string(layer.class.name)] or {}, {})
     for attr, attr_name in each_attribute(layer.class) do
       if attr.kind ~= C.NEAP_PARAM then all[name][attr_name] = read(layer, attr) end

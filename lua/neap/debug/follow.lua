@@ -17,6 +17,7 @@
 
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local time_slice = require "neap.base.time_slice"
 
@@ -57,6 +58,7 @@ function follow.parse_query(query)
     errors.raise("follow: expected 'seqno' (a number) or 'body' (a string) to select the message, "
       .. "got %s and %s", type(query.seqno), type(query.body))
   end
+  if query.seqno ~= nil then argument.integer("follow", "'seqno'", query.seqno, 0, 2 ^ 53) end
   return { from = name(query.from), to = name(query.to), seqno = query.seqno, body = query.body }
 end
 

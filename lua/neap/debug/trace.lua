@@ -60,6 +60,7 @@
 local Options = require "neap.base.options"
 local Rpc = require "neap.channel.rpc"
 local aliases = require "neap.base.aliases"
+local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
@@ -158,7 +159,7 @@ local function check_options(options)
   if type(options) == "function" then return { where = options } end
   options = Options.check("trace", options,
     { count = "number", where = "function", print = "function", ["*"] = "any" })
-  local count = options.count
+  local count = rawget(options, "count")
   if count and not (count >= 1 and count <= MAX_COUNT) then
     errors.raise("trace: option 'count' must be between 1 and %d, got %s", MAX_COUNT, count)
   end
@@ -261,6 +262,8 @@ function Trace:stop()
     if other == self then table.remove(world.traces, index) break end
   end
 end
+
+argument.check_self(Trace, "trace")
 
 function Trace:__tostring()
   local more = (self.more or 0) > 0 and (", %d more suppressed"):format(self.more) or ""

@@ -18,6 +18,7 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
 local Timers = require "neap.layer.timer"
+local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local build_class = require "neap.layer.class"
@@ -218,6 +219,15 @@ end
 -- fields of the layer's struct neap_bind_layer.
 local callbacks = {}
 
+-- Calls a callback that must not send events or application messages. Returns like pcall.
+local function call_passive(instance, name, ...)
+  local outer = World.passive_callback
+  World.passive_callback = name
+  local ok, result = xpcall(instance.class.definition[name], errors.traceback, instance.object, ...)
+  World.passive_callback = outer
+  return ok, result
+end
+
 callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
   local open = instance.class.definition.open
   if open then open(instance.object) end
@@ -253,8 +263,8 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   local close = instance.class.definition.close
   local ok, err = true, nil
   running.remove(instance)
-  instance.restricted, instance.in_batch = "close", false
-  if close then ok, err = xpcall(close, errors.traceback, instance.object) end
+  instance.in_batch = false
+  if close then ok, err = call_passive(instance, "close") end
   for index = #instance.held, 1, -1 do
     local box = instance.held[index]
     free(box.m)
@@ -287,10 +297,9 @@ callbacks[C.NEAP_CALLBACK_VALIDATE] = function(instance)
   local name, value = instance.class.attr_defs[instance.c.number + 1].name, instance.c.value
   local proposed = value.type == C.NEAP_REAL and value.real
     or value.text ~= nil and ffi.string(value.text) or quantity.exact(value.number)
-  instance.restricted = "validate"
-  local reason = instance.class.definition.validate(instance.object, name, proposed)
-  instance.restricted = false
-  return reason
+  local ok, result = call_passive(instance, "validate", name, proposed)
+  if not ok then error(result, 0) end
+  return result
 end
 
 callbacks[C.NEAP_CALLBACK_PEER_GONE] = function(instance)
@@ -312,9 +321,8 @@ callbacks[C.NEAP_CALLBACK_END_TURN] = function(instance)
 end
 
 callbacks[C.NEAP_CALLBACK_CHECK] = function(instance)
-  instance.restricted = "check"
-  instance.class.definition.check(instance.object)
-  instance.restricted = false
+  local ok, problem = call_passive(instance, "check")
+  if not ok then error(problem, 0) end
 end
 
 local function handle_event(instance, c, e)
@@ -409,7 +417,7 @@ local function new_factory(class)
       class = class, object = object, header = class.header, strict = strict,
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
       held = {}, has_new_held = false, direction = 1, arrivals = 0,
-      restricted = false, in_batch = false,
+      in_batch = false,
       states = {}, names = {}, peers = {}, max_slot = -1, trackers = {},
     }
     instances_created = instances_created + 1

@@ -35,7 +35,6 @@ local view_of = require "neap.runtime.view"
 ---@class LayerInstance
 ---@field c ffi.cdata* the struct neap_bind_layer; borrowed. Reading it after `close` raises.
 ---@field number integer unique in the process; box.owner of the layer's messages
----@field restricted string|false the running callback, if it must not send events
 ---@field in_batch boolean true while `up` or `down` runs
 ---@field class LayerClass
 ---@field object neap.Layer the layer's `self`
@@ -87,7 +86,7 @@ local Layer = {}
 Layer.__index = Layer
 
 local function instance_of(self)
-  return type(self) == "table" and self[INSTANCE]
+  return getmetatable(self) == Layer and self[INSTANCE]
     or errors.raise "layer methods must be called with a colon, for example self:pass_up(m)"
 end
 
@@ -585,9 +584,11 @@ end
 local function send_event(self, kind, fields, up)
   local instance = instance_of(self)
   local layer = instance.c -- Raises if the layer is closed, before the event takes any references.
-  if instance.restricted then
+  if World.passive_callback then
     errors.raise("%s: cannot send an event from the '%s' callback", instance.class.name,
-      instance.restricted)
+      World.passive_callback)
+  elseif C.neap_bind_layer_floods(layer) then
+    errors.raise("%s: too many messages and events are queued in the stack", instance.class.name)
   end
   if fields == nil then fields = {} end
   local c = event.write(kind, fields, function(member) return find_peer(instance, member) end,
@@ -694,7 +695,7 @@ end
 function Layer:warn(text, member)
   local name = ffi.string(instance_of(self).c.layer.name)
   argument.typed("warn", "the text", text, "string")
-  self:event_up("warning", { peer = member, text = name .. ": " .. text })
+  Layer.event_up(self, "warning", { peer = member, text = name .. ": " .. text })
 end
 
 --- Logs a record with the names of the member, the group and the layer. Unlike self:warn, it sends
@@ -936,7 +937,9 @@ end
 ---@return boolean admitted False if there is not enough space.
 function Layer:admit(box)
   local instance = instance_of(self)
-  return C.neap_bind_gate_admit(pointer(instance), unbox(instance, box))
+  local m = unbox(instance, box)
+  if m.charge_count ~= 0 then errors.raise "admit: the message has already been admitted" end
+  return C.neap_bind_gate_admit(pointer(instance), m)
 end
 
 --- Limits the total number of synchronous (RSVP) sends since the stack was opened. Further ones

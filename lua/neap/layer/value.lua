@@ -64,6 +64,17 @@ end
 
 local function list(item) return compound({}, item) end
 
+-- Extends the checker of a table with two seqnos. The second is sent as its distance from the
+-- first.
+local function ascending(check, low, high)
+  return function(value)
+    local problem, path = check(value)
+    if problem then return problem, path end
+    if ffi.cast("uint64_t", value[low]) <= ffi.cast("uint64_t", value[high]) then return end
+    return ("must have ascending seqnos, got %s and %s"):format(value[low], value[high])
+  end
+end
+
 local parsed = ffi.new "struct neap_addr"
 
 local function address(expected, only_ip)
@@ -80,7 +91,7 @@ for _, bits in ipairs { 8, 16, 32, 64 } do
 end
 checkers.cint, checkers.clong = checkers.u32, checkers.u64
 checkers.flag = of_type "boolean"
-checkers.seq2 = compound { checkers.clong, checkers.clong }
+checkers.seq2 = ascending(compound { checkers.clong, checkers.clong }, 1, 2)
 checkers.addr = address "a member's address, such as self:address() or m.from_address"
 checkers.ip = address("an IP address and port, such as '127.0.0.1:7800'", true)
 for _, name in ipairs { "str", "utf", "ascii", "bytes" } do checkers[name] = of_type "string" end
@@ -105,10 +116,11 @@ checkers.merge_view =
   compound { creator = creator, number = seqno, members = members, parts = checkers.subviews }
 checkers.delta_view = compound { creator = creator, number = seqno, old_creator = creator,
   old_number = seqno, left = optional(members), joined = optional(members) }
-checkers.seq2s = list(compound { delivered = seqno, received = seqno })
+checkers.seq2s =
+  list(ascending(compound { delivered = seqno, received = seqno }, "delivered", "received"))
 -- The rows of an event's digest also have a name, which is not sent.
-checkers.digest = list(compound { address = member, name = optional(checkers.str),
-  delivered = seqno, received = seqno })
+checkers.digest = list(ascending(compound { address = member, name = optional(checkers.str),
+  delivered = seqno, received = seqno }, "delivered", "received"))
 checkers.frames = list(compound { class = optional(checkers.str), method = optional(checkers.str),
   file = optional(checkers.str), line = integer(-2 ^ 31, 2 ^ 32) })
 

@@ -10,6 +10,7 @@ local real = {}
 --- Creates an event loop with real sockets and timers. The caller releases it with World:finish.
 ---@return table world
 function real.new()
+  World.check_not_in_stack_file()
   local handle, env = core.real()
   local world = World.new(handle, env)
   function world:default_name()

@@ -34,6 +34,8 @@ local NO_STEPPING = {}
 -- On a real network, how long (ns) coroutines that keep waking each other may delay sockets and
 -- timers. A guess: long compared to one poll, and short compared to the timers of the layers.
 local TIME_SLICE = 200e3
+-- In a simulation, how many coroutines may be woken before virtual time must advance. A guess.
+local MAX_WAKEUPS = 1000000
 local UNHANDLED_MAX = 16 -- Further unhandled errors are only counted.
 
 -- The world (event loop or simulation) that resumed the running coroutine, or nil.
@@ -78,6 +80,22 @@ end
 --- Looks up a layer class for C; see find_class in csrc/bind/world.c. stack/classes.lua sets it.
 ---@type fun(name:string):ffi.cdata*|nil,string,function|nil
 World.find_class = nil
+
+--- The name of the layer callback that is running, if that must have no side effects.
+---@type string|false
+World.passive_callback = false
+
+--- The stack file that is being loaded, if any.
+---@type string|nil
+World.stack_file = nil
+
+--- Raises a usage error if a stack file tries to create a world. The file is then an application
+--- that was named by mistake, as in `neap check app.lua`.
+function World.check_not_in_stack_file()
+  if not World.stack_file then return end
+  errors.raise("%s is a program, not a stack file: it starts an event loop or a simulation; "
+    .. "run it with `neap run`", World.stack_file)
+end
 
 --- Creates the Lua object for a C event loop or simulator, as returned by core.real or core.sim.
 ---@param handle userdata
@@ -253,11 +271,21 @@ local function run_queued(world)
   end
 end
 
+local function raise_livelock(world, cause)
+  errors.raise("livelock: virtual time has stopped at %.6fs (seed %d), because %s",
+    world:now() / 1e9,
+    world.seed, cause)
+end
+
 --- Runs queued coroutines and functions until the ready queue is empty. On a real network, those
 --- that are queued meanwhile run only for about TIME_SLICE, and the rest stay in the queue.
 function World:run_ready()
   local deadline
+  local max_last = self.last + MAX_WAKEUPS
   while self.first <= self.last do
+    if self.is_sim and self.first > max_last then
+      raise_livelock(self, "coroutines keep spawning or waking each other; use neap.sleep to wait")
+    end
     run_queued(self)
     if self.first <= self.last and not self.is_sim then
       local now = self:now()
@@ -509,6 +537,9 @@ local function run_engine(world, limit, settle, stepping)
     or core.step(world.handle, limit, settle)
   world.suspended = outcome == "stop"
   flush_output(world)
+  if outcome == "livelock" then
+    raise_livelock(world, "layers, timers or callbacks keep creating work without any delay")
+  end
   return outcome
 end
 

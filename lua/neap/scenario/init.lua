@@ -120,6 +120,7 @@ local function check_spec(spec)
       errors.raise("scenario: option 'members' must contain only strings, got %s", type(name))
     end
   end
+  for _, key in ipairs { "within", "holds_for" } do quantity.ns(spec[key] or 0) end
   check_seeds(spec.seeds)
 end
 

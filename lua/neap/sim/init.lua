@@ -13,6 +13,7 @@ local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
+local argument = require "neap.base.argument"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
@@ -33,15 +34,11 @@ Sim.__index = Sim
 
 local SETTLE_LIMIT_NS = 3600e9
 local MAX_LOG = 10000000 -- Maximum size of the packet log, in packets.
+local LINK_OPTIONS = { from = "any", to = "any" }
 local REPORT_LOG = 20000 -- Default size of the packet log when `report` is set.
 
 --- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
 Sim.default_seed = 1
-
-local function world_of(sim, method)
-  if type(sim) == "table" and sim.world then return sim.world end
-  errors.raise("%s: must be called with a colon: sim:%s(...)", method, method)
-end
 
 -- ---- Creation and settings ----------------------------------------------------------------------
 
@@ -96,6 +93,9 @@ function Sim:set(settings)
   settings = Recorder.plain(settings)
   if (settings.from == nil) ~= (settings.to == nil) then
     errors.raise("sim: options 'from' and 'to' must be given together")
+  elseif settings.from ~= nil then
+    argument.typed("sim", "option 'from'", settings.from, "string")
+    argument.typed("sim", "option 'to'", settings.to, "string")
   end
   for _, name in ipairs(keys.sorted(settings)) do
     if name ~= "from" and name ~= "to" then
@@ -144,11 +144,12 @@ end
 ---@param options? neap.SimOptions|neap.NetworkOptions
 ---@return neap.Sim sim
 function Sim.new(options)
+  World.check_not_in_stack_file()
   options = aliases.translate(aliases.options.sim, options)
   options = Options.check("sim", options, { ["*"] = "any" })
   local seed, settings = options.seed or Sim.default_seed, {}
   local log = options.log or options.report and REPORT_LOG or 0
-  if type(seed) ~= "number" or seed < 0 or seed ~= math.floor(seed) then
+  if type(seed) ~= "number" or not argument.is_integer(seed, 0, 2 ^ 63) then
     errors.raise("sim: option 'seed' must be a non-negative integer, got %s", tostring(seed))
   end
   if type(log) ~= "number" or not (log >= 0 and log <= MAX_LOG) or log ~= math.floor(log) then
@@ -204,7 +205,7 @@ end
 ---@return string? code
 ---@return string? detail
 function Sim:join(cluster, options)
-  local channel, code, detail = Channel.open(world_of(self, "join"), cluster, options)
+  local channel, code, detail = Channel.open(self.world, cluster, options)
   if channel then add_host(self, channel.name) end
   return channel, code, detail
 end
@@ -215,7 +216,8 @@ local function to_result(code)
 end
 
 local function member_name(member, method)
-  if type(member) == "table" and member.name then return member.name end
+  local name = type(member) == "table" and rawget(member, "name")
+  if type(name) == "string" then return name end
   if type(member) ~= "string" then
     errors.raise("%s: expected a member name or channel, got %s", method, type(member))
   end
@@ -443,7 +445,8 @@ end
 ---@return true ok
 ---@return string? warning if a named member has not joined yet
 function Sim:cut(options)
-  if type(options) ~= "table" or options.from == nil or options.to == nil then
+  options = Options.check("cut", options, LINK_OPTIONS)
+  if options.from == nil or options.to == nil then
     errors.raise("cut: options 'from' and 'to' are required")
   end
   local from, to = member_name(options.from, "cut"), member_name(options.to, "cut")
@@ -464,6 +467,9 @@ function Sim:dns(options)
   options = Options.check("dns", options,
     { name = "string", records = "table", delay = "any", answer = "boolean" })
   if not options.name then errors.raise("dns: option 'name' is required") end
+  for _, record in ipairs(options.records or {}) do
+    argument.typed("dns", "each record", record, "string")
+  end
   local records = table.concat(options.records or {}, " ")
   local delay = options.answer ~= false and quantity.ns(options.delay or 0) or nil
   if not core.sim_dns(self.handle, options.name, records, delay) then
@@ -480,6 +486,8 @@ end
 ---@param content? string nil removes the file
 ---@return true ok
 function Sim:write_file(path, content)
+  argument.typed("write_file", "the path", path, "string")
+  if content ~= nil then argument.typed("write_file", "the content", content, "string") end
   if not core.sim_write_file(self.handle, path, content) then
     errors.raise("write_file: the path '%s' is too long", path)
   end
@@ -490,7 +498,6 @@ end
 ---@api sim:files
 ---@return table<string, string> files the content of each file by its path
 function Sim:files()
-  world_of(self, "files")
   return core.sim_files(self.handle)
 end
 
@@ -500,7 +507,8 @@ end
 ---@param options table `from` and `to`, each a member name or channel
 ---@return integer count number of connections that were reset
 function Sim:reset(options)
-  if type(options) ~= "table" or options.from == nil or options.to == nil then
+  options = Options.check("reset", options, LINK_OPTIONS)
+  if options.from == nil or options.to == nil then
     errors.raise("reset: options 'from' and 'to' are required")
   end
   return core.sim_reset(self.handle, member_name(options.from, "reset"),
@@ -548,7 +556,7 @@ end
 ---@package
 ---@param method string name for the error message
 local function check_not_inside(sim, method)
-  if World.current() == world_of(sim, method) then
+  if World.current() == sim.world then
     errors.raise("%s: cannot be called from a coroutine or callback of the same simulation", method)
   end
 end
@@ -597,9 +605,8 @@ end
 ---@param f function
 ---@param ... any arguments for `f`
 function Sim:spawn(f, ...)
-  local world = world_of(self, "spawn")
   if type(f) ~= "function" then errors.raise("spawn: expected a function, got %s", type(f)) end
-  world:spawn(f, nil, ...)
+  self.world:spawn(f, nil, ...)
 end
 
 --- Returns the virtual time.
@@ -759,7 +766,7 @@ Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interfac
 for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = Sim[name]
   Sim[name] = function(sim, ...)
-    local world = world_of(sim, name)
+    local world = sim.world
     if world.tracks_input then world:input(Recorder.call(name, ...)) end
     if not world.collector then return f(sim, ...) end
     return world.collector:on_sim_call(name, { n = select("#", ...), ... }, f(sim, ...))
@@ -769,5 +776,7 @@ end
 function Sim:__tostring()
   return ("sim seed %d at %s"):format(self.seed, tostring(quantity.time(self.world:now())))
 end
+
+argument.check_self(Sim, "sim", { new = true })
 
 return Sim

@@ -16,6 +16,12 @@ local user_headers = require "neap.wire.user_headers"
 
 local classes = {}
 local by_name, names = {}, {}
+local defined = setmetatable({}, { __mode = "k" }) -- All classes, including replaced ones.
+
+--- Tests whether a value is a layer class.
+---@param value any
+---@return boolean
+function classes.is_class(value) return defined[value] == true end
 
 ---@class LayerClass
 ---@field name string
@@ -30,6 +36,7 @@ local by_name, names = {}, {}
 ---@param class LayerClass
 ---@return LayerClass class
 function classes.add(class)
+  defined[class] = true
   if not by_name[class.name] then names[#names + 1] = class.name end
   by_name[class.name] = class
   user_headers.declare(class)

@@ -9,6 +9,7 @@
 -- does not cause others. Throughout this file, `at` is a source location of the form "file:line".
 
 local C = require "neap.base.cdef"
+local World = require "neap.runtime.world"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
@@ -497,9 +498,10 @@ local function load_file(path, at, problems)
     problems[#problems + 1] = problem
     return nil
   end
-  loading[path] = true
+  local outer_file = World.stack_file
+  loading[path], World.stack_file = true, loader.short_path(path)
   local description = evaluate(chunk, loader.short_path(path), problems)
-  loading[path] = nil
+  loading[path], World.stack_file = nil, outer_file
   return description
 end
 

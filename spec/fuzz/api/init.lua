@@ -1,0 +1,55 @@
+-- Runs the rounds of the API fuzzer (round.lua) in child processes, because a failure may abort or
+-- hang the process. A child runs consecutive seeds; after it has died, another takes the rest.
+
+local api = {}
+
+local ROOT = debug.getinfo(1, "S").source:match "^@(.*)spec/fuzz/" or "./"
+local BATCH = 50 -- Seeds per child process.
+
+-- Runs one child. Returns the last seed that it has started.
+local function run_child(first, last, result)
+  local child = io.popen(("exec luajit %sspec/fuzz/api/main.lua --child %d %d 2>&1")
+    :format(ROOT, first, last))
+  local seed, output, finished = first, {}, false
+  for line in child:lines() do
+    local tag, text = line:match "^@(%a+) ?(.*)"
+    if tag == "seed" then
+      seed, output = tonumber(text), {}
+    elseif tag == "covered" then
+      result.covered[text] = true
+    elseif tag == "problem" then
+      table.insert(result.failures, { seed = seed, text = text })
+    elseif tag == "finished" then
+      finished = true
+    elseif #output < 12 then
+      output[#output + 1] = line
+    end
+  end
+  child:close()
+  if not finished then
+    table.insert(result.failures, { seed = seed,
+      text = output[1] and table.concat(output, "\n") or "the process crashed or hung" })
+  end
+  return seed
+end
+
+--- Runs the rounds `first` to `last`.
+---@param first integer
+---@param last integer
+---@return string|nil report each failure with the command that reproduces it; nil if there is none
+---@return table<string, true> covered the names of the functions and callbacks that were used
+function api.run(first, last)
+  local result = { failures = {}, covered = {} }
+  while first <= last do first = run_child(first, math.min(last, first + BATCH - 1), result) + 1 end
+  local lines, seen = {}, {}
+  for _, failure in ipairs(result.failures) do
+    if not seen[failure.text] then
+      lines[#lines + 1] = ("%s\nreproduce with: make fuzz-api SEED=%d"):format(failure.text,
+        failure.seed)
+    end
+    seen[failure.text] = true
+  end
+  return lines[1] and table.concat(lines, "\n"), result.covered
+end
+
+return api

@@ -1,0 +1,145 @@
+-- Misuse of the Lua API that used to corrupt data, abort the process or hang it. spec/fuzz/api
+-- looks for more.
+
+local build = require "support.build"
+local expect = require "support.expect"
+local neap = require "neap"
+local stacks = require "neap.stack"
+
+local function nothing() end
+
+describe("misuse of the Lua API", function()
+  local sim, ann, layer, problems
+
+  -- Starts one member with a layer above `below`. Its operation `run` calls f(self).
+  local function start(definition, below)
+    definition.doc, problems = "Misuses the API.", {}
+    definition.open = function(self) layer = self end
+    definition.ops = { run = { doc = "Calls f.", run = function(self, f) f(self) end } }
+    local misuse = neap.layer "misuse"(definition)
+    local stack = neap.stack(function(s)
+      return s.extend("lan", { "Test.", s.before(below or "rsvp", misuse {}) })
+    end)
+    ann = sim:join("g", { name = "ann", stack = stack,
+      on = { message = nothing, error = function(text) problems[#problems + 1] = text end } })
+    sim:run "2s"
+  end
+
+  before_each(function() sim = neap.sim {} end)
+  after_each(function() sim:close() end)
+
+  it("rejects header values that would not arrive unchanged", function()
+    start { headers = { id = 3400, { "small", "u8" }, { "pair", "seq2" }, { "clock", "digest" } } }
+    local m, me = layer:put(layer:new(), { small = 7, clock = {} }), layer:address()
+    local function rejects(text, fields) expect.fails(text, layer.put, layer, m, fields) end
+    rejects("field 'small' must be an integer from 0 to 255, got 300", { small = 300 })
+    rejects("field 'small' must be an integer from 0 to 255, got 1.5", { small = 1.5 })
+    rejects("field 'pair' must have ascending seqnos", { pair = { 2, 1 } })
+    rejects("field 'clock' is required", { small = 1 })
+    rejects("field 'clock[1]' has the unknown key 'member'",
+      { clock = { { member = me, delivered = 1, received = 1 } } })
+    local header = layer:get(m)
+    layer:free(m)
+    layer:put(layer:new(), { small = 8, clock = {} })
+    assert.equal(7, header.small)
+  end)
+
+  it("rejects bad options and numbers without leaking the message", function()
+    start {}
+    local m = layer:new { body = "x" }
+    expect.fails("unknown option 'relaible'", layer.new, layer, { relaible = false })
+    expect.fails("unknown member 'nobody'", layer.clone, layer, m, { to = "nobody" })
+    expect.fails("the bound must be an integer from 1", layer.random, layer, 0)
+    expect.fails("the tag must be an integer", layer.done, layer, m, 0 / 0)
+  end)
+
+  it("rejects stale and foreign handles", function()
+    local kept
+    start { down = function(_, batch) kept = batch end }
+    ann:send "x"
+    sim:run "1ms"
+    expect.fails("this batch is no longer valid", kept.each, kept)
+    local receipts, counter = layer:receipts "ann", layer:byte_counter "ann"
+    receipts:close()
+    counter:close()
+    expect.fails("the tracker is closed", receipts.mark, receipts, 1)
+    expect.fails("the tracker is closed", counter.bytes, counter)
+    local first = layer
+    start {}
+    expect.fails("belongs to the application, to another layer", layer.free, layer, first:new())
+    ann:close()
+    expect.fails("layer misuse is closed", layer.now, layer)
+  end)
+
+  it("gives validate the value of a real-valued parameter", function()
+    start { attrs = { neap.param { "rate", default = 0.5, live = "now", doc = "A rate." } },
+      validate = function(_, _, value) return "got " .. value end }
+    expect.has(select(3, ann.stack:set { misuse = { rate = 0.25 } }), "got 0.25")
+  end)
+
+  it("survives a settings request without an id", function()
+    start {}
+    ann.misuse:run(function(self)
+      self:event_down("settings_request", { msg = self:new { body = "stable.interval=5s\n" } })
+    end)
+    sim:run "1s"
+    assert.same({}, problems)
+  end)
+
+  it("stops the stack if a Lua layer breaks the invariants of a C layer", function()
+    start({ each_down = function(self, m)
+      if m.to then self:admit(m) end -- It is already in unicast's window, without a charge.
+      self:pass_down(m)
+    end }, "nakack")
+    sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:run "2s"
+    expect.has(problems[1], "a Lua layer may have dropped, forged or changed")
+  end)
+
+  it("stops a layer that floods its stack", function()
+    start { each_down = function(self)
+      for _ = 1, 2 ^ 19 + 1 do self:pass_up(self:new()) end
+    end }
+    ann:send "x"
+    sim:run "1ms"
+    expect.has(problems[1], "too many messages and events are queued")
+  end)
+
+  it("wakes a group-wide change when a layer fails", function()
+    start { event = function(_, e) assert(e.kind ~= "settings_request") end }
+    sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:run "2s"
+    local codes = {}
+    sim:spawn(function()
+      for n = 1, 2 do
+        codes[n] = select(2, ann.stack:set({ stable = { interval = "5s" } }, { all = true }))
+      end
+    end)
+    sim:run "1s"
+    assert.same({ "closed", "closed" }, codes)
+  end)
+
+  it("rejects a table that only resembles a layer", function()
+    start {}
+    expect.fails("a table must start with the layer's name", ann.stack.insert, ann.stack,
+      { class = {} }, { above = "udp" })
+  end)
+
+  it("#slow reports an endless chain of coroutines", function()
+    local function again() neap.spawn(again) end
+    sim:spawn(again)
+    expect.fails("livelock: virtual time has stopped", sim.run, sim, "1s")
+  end)
+
+  it("#slow reports a timer that never lets time advance", function()
+    start {}
+    local timer
+    timer = layer:after(0, function() timer:start(0) end)
+    expect.fails("livelock: virtual time has stopped", sim.run, sim, "1s")
+  end)
+
+  it("does not run an application that is given as a stack file", function()
+    local path = build.write("app.lua", 'require "neap".run(function() error "it ran" end)')
+    expect.has(stacks.problems(path)[1], "is a program, not a stack file")
+  end)
+end)
