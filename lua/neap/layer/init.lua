@@ -326,7 +326,9 @@ callbacks[C.NEAP_CALLBACK_CHECK] = function(instance)
 end
 
 local function handle_event(instance, c, e)
+  instance.has_passed_event = false
   local verdict = instance.class.definition.event(instance.object, e, instance.c.event_up)
+  if verdict == nil and instance.has_passed_event then return "stop" end
   if verdict == "answer" then
     event.answer(c, e, function(member) return find_peer(instance, member) end,
       function(box) return layer_api.unbox(instance, box) end)

@@ -612,12 +612,13 @@ function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
 function Layer:event_down(kind, fields) send_event(self, kind, fields, false) end
 
 --- Forwards the current event now, ahead of anything that the handler sends afterwards. Allowed
---- only in the `event` callback, which must then return "stop" to avoid forwarding it twice.
+--- only in the `event` callback, whose default result then is "stop" instead of "pass".
 ---@api self:pass_event
 function Layer:pass_event()
   local c = instance_of(self).c
   if c.event == nil then errors.raise("pass_event: must be called from the 'event' callback") end
   C.neap_bind_event_pass(c)
+  instance_of(self).has_passed_event = true
 end
 
 -- ---- Members ----

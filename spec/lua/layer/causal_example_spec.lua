@@ -53,6 +53,15 @@ describe("the causal broadcast example", function()
     }
   end)
 
+  it("passes each view on once", function()
+    local views = {}
+    scenario {
+      "ann is alone", stack = STACK, members = { "ann" }, seeds = 1,
+      on = function() return { view = function(view) table.insert(views, view.id) end } end,
+    }
+    assert.same({ "ann|0" }, views)
+  end)
+
   it("has a checker that catches a stack without the ordering", function()
     local checker = dofile "examples/22-causal/check_causal.lua"
     local spec = busy(function(s)
