@@ -3,7 +3,7 @@
 #include "debug/capture.h"
 
 #include "base/assert.h"
-#include "wire/packet.h"
+#include "wire/sealed.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -179,11 +179,11 @@ void neap_capture_received(
   struct neap_port *port, const struct neap_addr *from, const uint8_t *data, uint32_t len)
 {
   const struct neap_capture *c = port->world->capture;
-  bool is_multicast =
-    len > 2 && data[2] & NEAP_PACKET_MULTICAST && port->spec.group.kind == NEAP_ADDR_IP;
-  if (c && c->arrivals)
-    put_frame(
-      port->world, FLAG_INBOUND, from, is_multicast ? &port->spec.group : &port->local, data, len);
+  if (!c || !c->arrivals) return;
+  bool is_multicast = port->spec.group.kind == NEAP_ADDR_IP &&
+                      neap_is_multicast_packet((struct neap_slice){data, len});
+  put_frame(
+    port->world, FLAG_INBOUND, from, is_multicast ? &port->spec.group : &port->local, data, len);
 }
 
 /* ---- Starting and stopping ---- */

@@ -143,8 +143,10 @@ void neap_real_read(struct udp_socket *sock)
         counts->receive_errors++;
       break;
     }
-    /* A packet buffer must not date a packet before it was sent, as the cached time could. */
-    if (NEAP_BUFFERED(sock->port->port.layer->stack)) real->world.now = neap_real_clock();
+    /* A packet buffer or capture must not date a packet before it was sent, as the cached time
+     * could. */
+    if (NEAP_BUFFERED(sock->port->port.layer->stack) || real->world.capture)
+      real->world.now = neap_real_clock();
     real->saw_traffic = true;
     real->last_active = sock;
     for (int i = 0; i < received; i++) {

@@ -132,8 +132,10 @@ static void read_stream(struct real_stream *s)
   uint32_t size = sizeof buffer;
   uint8_t *bytes = s->stream.get_buffer ? s->stream.get_buffer(&s->stream, &size) : buffer;
   ssize_t len = recv(s->fd, bytes, size, 0);
-  /* A packet buffer must not date a packet before it was sent, as the cached time could. */
-  if (NEAP_BUFFERED(s->stream.layer->stack)) s->real->world.now = neap_real_clock();
+  /* A packet buffer or capture must not date a packet before it was sent, as the cached time
+   * could. */
+  if (NEAP_BUFFERED(s->stream.layer->stack) || s->real->world.capture)
+    s->real->world.now = neap_real_clock();
   s->real->saw_traffic |= len > 0;
   if (len > 0)
     s->stream.callback(&s->stream, NEAP_STREAM_DATA, (struct neap_slice){bytes, (uint32_t)len});

@@ -3,6 +3,7 @@
 #include "wire/sealed.h"
 
 #include "core/peer.h"
+#include "wire/packet.h"
 
 #include <sodium.h>
 
@@ -75,4 +76,12 @@ void neap_sealed_peek(struct neap_slice packet, uint32_t key_id, uint8_t *out)
   /* Block 0 of the key stream is the key of the tag. */
   crypto_stream_xchacha20_xor_ic(out, packet.at + NEAP_SEALED_HEADER_BYTES,
     packet.len - NEAP_SEAL_OVERHEAD, packet.at + NONCE_OFFSET, 1, key);
+}
+
+bool neap_is_multicast_packet(struct neap_slice packet)
+{
+  struct neap_sealed_header sealed;
+  if (neap_sealed_read(packet, &sealed)) return sealed.counter & NEAP_SEALED_MULTICAST;
+  /* The packet flags follow the two bytes of the version. */
+  return packet.len > 2 && packet.at[2] & NEAP_PACKET_MULTICAST;
 }

@@ -37,6 +37,9 @@ struct neap_sealed_header {
  * is shorter than NEAP_SEAL_OVERHEAD. */
 bool neap_sealed_read(struct neap_slice packet, struct neap_sealed_header *header);
 
+/* Tests whether a packet, sealed or not, is marked as a multicast. Nothing is verified. */
+bool neap_is_multicast_packet(struct neap_slice packet);
+
 /* Writes the sealed form of `plain` to `out`, which has space for NEAP_SEAL_OVERHEAD more bytes. */
 void neap_sealed_write(const struct neap_sealed_header *header, const uint8_t key[NEAP_KEY_BYTES],
   const char *cluster, struct neap_slice plain, uint8_t *out);

@@ -203,20 +203,12 @@ static void flush_port(struct neap_transport *t)
   t->urgent = false;
 }
 
-static bool is_multicast_packet(struct neap_slice packet)
-{
-  struct neap_sealed_header sealed;
-  if (neap_sealed_read(packet, &sealed)) return sealed.counter & NEAP_SEALED_MULTICAST;
-  /* The packet flags follow the two bytes of the version. */
-  return packet.len > 2 && packet.at[2] & NEAP_PACKET_MULTICAST;
-}
-
 static void on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
   struct udp *u = (struct udp *)layer;
   if (neap_world_of(layer)->capture) neap_capture_received(u->port, from, at, len);
-  if (!u->multicast_received && is_multicast_packet((struct neap_slice){at, len})) {
+  if (!u->multicast_received && neap_is_multicast_packet((struct neap_slice){at, len})) {
     u->multicast_received = true;
     u->multicast_blocked = false;
     neap_timer_stop(&u->loopback_timer);

@@ -59,7 +59,7 @@ local function add_warnings(state, path, counts)
   if counts.damage then
     warn("%s after %s; the rest is ignored.", counts.damage, count_of(counts.frames, "frame"))
   end
-  if counts.cut > 0 then
+  if counts.cut > (counts.damage and 1 or 0) then -- A truncated file ends in a partial frame.
     warn("%s captured only in part; capture with a larger snapshot length.",
       count_of(counts.cut, "datagram") .. (counts.cut == 1 and " was" or " were"))
   end

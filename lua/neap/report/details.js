@@ -66,10 +66,11 @@ function showPacket(packet) {
   addRow(table, "from", run.lanes[packet.from]);
   addRow(table, packet.flags & ESTIMATED ? "first seen" : "sent", timeText(packet.sent, NS.us));
   addRow(table, "size", bytesText(packet.size));
+  ctx.font = getComputedStyle(details).font; // For elideMiddle.
   for (const copy of packet.copies) {
     const text = receiverText(packet, copy);
-    addRow(table, `to ${copy.to >= 0 ? run.lanes[copy.to] : "unknown host"}`,
-      copy.lost ? badge(text, true) : text, run.lanes[copy.to]);
+    const name = run.lanes[copy.to] ?? "unknown host";
+    addRow(table, `to ${elideMiddle(name, 100)}`, copy.lost ? badge(text, true) : text, name);
   }
   details.append(table);
 }

@@ -374,7 +374,8 @@ end
 local function first_to_decode(entries)
   local bytes = 0
   for index = #entries, 1, -1 do
-    bytes = bytes + #entries[index].bytes
+    local entry, later = entries[index], entries[index + 1]
+    if not (later and packets.is_same_multicast(entry, later)) then bytes = bytes + #entry.bytes end
     if bytes > MAX_LOG_BYTES then return index + 1 end
   end
   return 1

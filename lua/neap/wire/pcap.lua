@@ -104,7 +104,8 @@ local function pcapng_frames(text, status)
 
   local blocks = {
     [INTERFACE] = function(first, last)
-      interfaces[#interfaces + 1] = { link = number(text, first, 2, little), id = #interfaces,
+      local id = #interfaces + 1
+      interfaces[id] = { link = number(text, first, 2, little), id = id,
         hz = resolution(text, first + 8, last, little) }
     end,
     [ENHANCED] = function(first, last)

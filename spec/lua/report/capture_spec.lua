@@ -177,6 +177,49 @@ describe("neap report", function()
     end
   end)
 
+  it("matches the packets in the encrypted captures of two processes #real #once", function()
+    if netns.unavailable() then return pending(netns.unavailable()) end
+    local script = build.write("capturing_member.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        local count = 0
+        assert(neap.capture(arg[1]))
+        local channel = neap.assert(neap.join("orders",
+          { stack = "secure", on = { message = function() count = count + 1 end } }))
+        while #channel:view().members < 2 do neap.sleep "10ms" end
+        for _ = 1, 10 do
+          channel:send "hello"
+          neap.sleep "20ms"
+        end
+        while count < 20 do neap.sleep "10ms" end
+        neap.capture(false)
+        channel:close()
+      end)
+    ]])
+    netns.with({ "host" }, function(net)
+      local paths, members, key = {}, {}, net.dir .. "/key"
+      build.run(("%s keygen %s"):format(build.neap, key))
+      for index = 1, 2 do
+        paths[index] = ("%s/%d.pcapng"):format(net.dir, index)
+        members[index] = net:spawn("host",
+          ("env NEAP_KEY_FILE=%s %s run %s %s"):format(key, build.neap, script, paths[index]))
+      end
+      net:await(60, function()
+        return not members[1]:is_running() and not members[2]:is_running()
+      end, "the members did not finish")
+      local run, multicasts, unicasts = assert(capture_log.read(paths, {})), 0, 0
+      for _, entry in ipairs(run.log) do
+        assert.is_nil(entry.lost)
+        -- A transit time of 1 ns means that the arrival was dated before the send.
+        if entry.arrives and entry.arrives > entry.sent + 1 then
+          multicasts = multicasts + (entry.multicast and 1 or 0)
+          unicasts = unicasts + (entry.multicast and 0 or 1)
+        end
+      end
+      assert(multicasts >= 18 and unicasts > 0, multicasts)
+    end)
+  end)
+
   it("finds the lossy link in captures of real hosts #real #once", function()
     if netns.unavailable() then return pending(netns.unavailable()) end
     if select(2, build.run "command -v dumpcap") ~= 0 then return pending "dumpcap is missing" end
