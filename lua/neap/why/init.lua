@@ -209,7 +209,7 @@ end
 
 -- What why.group has learned about other processes. The other queries use an empty survey.
 --
---     reports    the results of why.report
+--     reports    the results of report_progress
 --     failures   `{ channel, name, address, code, detail }` for each member without a report
 --     earlier    see delivery.compare
 local NO_SURVEY = { reports = {}, failures = {} }
@@ -329,11 +329,10 @@ local function explain_world(snapshot, survey)
   return answer
 end
 
---- Returns a member's reply to why.group: its windows and its own problems.
----@param channel neap.Channel
----@return DeliveryReport report also has `problem` (optional), `in_flight` and `faults`
-function why.report(channel)
-  local snapshot = take_snapshot("why.report", channel)
+-- Returns a member's reply to why.group: a DeliveryReport with the additional fields `problem`
+-- (optional), `in_flight` and `faults`.
+local function report_progress(channel)
+  local snapshot = Snapshot.of(channel[PRIVATE].world)
   local report = delivery.report(snapshot, channel)
   report.in_flight, report.faults = {}, member.injected_faults(snapshot, channel)
   local problem = diagnose_member(snapshot, channel, report.in_flight)
@@ -398,4 +397,5 @@ local function explain(_, subject, channel)
   return send.explain_handle(Snapshot.of(subject.world), subject)
 end
 
-return setmetatable(why, { __call = explain })
+-- debug/remote.lua needs report_progress, which is not part of the API.
+return setmetatable(why, { __call = explain, report_progress = report_progress })
