@@ -313,9 +313,12 @@ void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_eve
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
 {
   struct request *req = find_by_request_id(r, m->request_id);
-  /* The channel announces each synchronous send with an rsvp_request event before it sends the
-   * message, so the request must exist. */
-  NEAP_ASSERT(req && !req->in_flight);
+  /* The channel announces each synchronous send with an rsvp_request event. A layer above may have
+   * duplicated the message, or held it until the request ended. It is then sent asynchronously. */
+  if (!req || req->in_flight) {
+    m->flags &= (uint16_t)~NEAP_RSVP;
+    return;
+  }
   set_targets(req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
   if (!allocate_id(r, req)) {
     m->flags &= (uint16_t)~NEAP_RSVP; /* The message is still sent, but asynchronously. */

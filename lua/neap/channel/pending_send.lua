@@ -128,6 +128,9 @@ end
 ---@return neap.SendResult|string result or an error code, as for a synchronous channel:send
 ---@return neap.SendResult|string|nil detail
 function PendingSend:wait(limit)
+  if getmetatable(self) ~= PendingSend then
+    errors.raise "wait: must be called with a colon: handle:wait(...)"
+  end
   limit = limit ~= nil and quantity.ns(limit) or nil
   if not self.result then
     self.world:check_can_wait "wait"

@@ -19,6 +19,8 @@ local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local new_box = require("neap.runtime.message").box
 local time_slice = require "neap.base.time_slice"
 
 local follow = {}
@@ -42,7 +44,7 @@ function follow.prepare(sim) core.trace_ring(sim.handle, RING_SIZE) end
 ---@param query table|neap.Message
 ---@return table target `from` and `to` as names, and `seqno` or `body`
 function follow.parse_query(query)
-  if type(query) == "cdata" then -- a neap.Message
+  if ffi.istype(new_box, query) then -- a neap.Message
     return { from = query.from, to = query.to, seqno = query.seqno }
   end
   if type(query) ~= "table" or type(query.from) ~= "string" and type(query.from) ~= "table" then

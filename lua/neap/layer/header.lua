@@ -87,6 +87,8 @@ local function check_field(layer, index, field)
     errors.raise("%s: header field %d must be a table that starts with an identifier, "
       .. 'for example { "seq", "clong" }', layer, index)
   end
+  argument.typed(layer, ("the description of header field '%s'"):format(field[1]), field[3] or "",
+    "string")
   if not TYPES[field[2]] then
     errors.raise("%s: header field '%s' has unknown type '%s'%s", layer, field[1],
       tostring(field[2]), suggest.nearest(tostring(field[2]), TYPE_NAMES))

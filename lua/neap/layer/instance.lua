@@ -525,8 +525,8 @@ end
 function Layer:peers()
   local instance, slot = instance_of(self), -1
   return function()
-    local state
-    slot, state = next_state(instance, slot)
+    local found, state = next_state(instance, slot)
+    slot = found or slot
     if state then return state, instance.names[slot] end
   end
 end
@@ -1001,7 +1001,7 @@ end
 ---@api self:shared
 ---@return table shared
 function Layer:shared()
-  local instance = self[INSTANCE]
+  local instance = instance_of(self)
   local world, name = World.of(instance.c.layer.stack.world), instance.class.name
   local shared = world and world.shared or {}
   shared[name] = shared[name] or {}

@@ -61,6 +61,7 @@ local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
+local argument = require "neap.base.argument"
 local checkers = require "neap.stack.checkers"
 local compare = require "neap.scenario.compare"
 local errors = require "neap.base.errors"
@@ -78,7 +79,7 @@ local scenario = { at = schedule.at }
 local OPTIONS = { "string", members = "table", stack = "any", stacks = "table", with = "table",
   seeds = "any", net = "table", schedule = "any", always = "function|table",
   never = "function|table", eventually = "function|table", direct = "any", within = "any",
-  holds_for = "any", checkers = "any", on = "any", shrink = "any", report = "any" }
+  holds_for = "any", checkers = "any", on = "any", shrink = "number", report = "any" }
 local DEFAULT_MEMBERS, DEFAULT_SEEDS, DEFAULT_SHRINK_RUNS = { "ann", "bob", "cho" }, 20, 300
 local JOIN_POLLS, JOIN_POLL_INTERVAL = 300, "100ms" -- Wait up to 30 s for the group to form.
 local EVENTUALLY_POLL_NS = 50e6
@@ -93,7 +94,7 @@ local NO_FAULTS =
 -- At least one seed is required; otherwise the scenario would pass without running.
 local function check_seeds(seeds)
   if type(seeds) == "table" and #seeds > 0 or seeds == nil then return end
-  if type(seeds) ~= "number" or seeds < 1 or seeds ~= seeds then
+  if type(seeds) ~= "number" or not argument.is_integer(seeds, 1, 2 ^ 24) then
     errors.raise("scenario: option 'seeds' must be a positive count or a non-empty list, got %s",
       Recorder.text(seeds))
   end

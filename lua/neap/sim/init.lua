@@ -86,11 +86,11 @@ end
 ---@param settings neap.NetworkOptions
 ---@return true ok
 function Sim:set(settings)
+  settings = Recorder.plain(settings)
   if type(settings) ~= "table" then
     errors.raise("sim:set: expected a table such as { loss = 0.1 }, got %s", type(settings))
   end
   local names = core.sim_setting_names()
-  settings = Recorder.plain(settings)
   if (settings.from == nil) ~= (settings.to == nil) then
     errors.raise("sim: options 'from' and 'to' must be given together")
   elseif settings.from ~= nil then

@@ -229,7 +229,7 @@ function Snapshot:fault_rules(from, to)
     local match = rule.match
     local applies = (match.from or from) == from and (match.to or to) == to
     local hits = applies and core.sim_hits(self.world.handle, id) or 0
-    if hits > 0 and hits < (match.times or math.huge) and not rule.cleared then
+    if hits > 0 and hits < (tonumber(match.times) or math.huge) and not rule.cleared then
       list[#list + 1] = { id = id, action = rule.action, match = match, hits = hits }
     end
   end

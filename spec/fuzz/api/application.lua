@@ -33,7 +33,7 @@ local function join_options(f)
 end
 
 local function new_layer(f)
-  return f.random:pick { "drop", { "discard", up = 0.1 }, { "delay", as = "slow" }, f.spare {},
+  return f.random:pick { "drop", { "discard", up = 0.1 }, { "delay", as = "slow" }, f.spare,
     "sequencer" }
 end
 
@@ -224,6 +224,11 @@ application.wrappers = {
     end)
     sim_of_layer:close()
     if not ok then error(problem, 0) end
+  end,
+  ["scenario.try"] = function(spec)
+    local seeds = type(spec) == "table" and rawget(spec, "seeds")
+    if type(seeds) == "number" and seeds > 3 and seeds <= 65536 then return end -- Valid, but slow.
+    scenario.try(spec)
   end,
   ["neap.sim"] = function(options) neap.sim(options):close() end,
 }

@@ -151,7 +151,8 @@ layer.calls = {
   ["self:byte_counter"] = with_member,
   ["self:clone"] = function(f, self)
     return self, message(f, self), flags(f, { to = f.random:pick { false, member(f, self) },
-      from = f.random:chance(0.3) and member(f, self) or nil })
+      from = f.random:chance(0.3) and member(f, self) or nil,
+      body = f.random:chance(0.3) and f.random:pick(PAYLOADS) or nil })
   end,
   ["self:done"] = function(f, self)
     return self, message(f, self), number(f.random), number(f.random)
@@ -170,6 +171,7 @@ layer.calls = {
   ["self:new"] = function(f, self) return self, flags(f, { to = member(f, self), body = "b" }) end,
   ["self:now"] = plain,
   ["self:others"] = plain,
+  ["self:pack"] = with_message,
   ["self:pass_down"] = with_message,
   ["self:pass_event"] = plain,
   ["self:pass_up"] = with_message,
@@ -183,15 +185,22 @@ layer.calls = {
   ["self:release_member"] = with_member,
   ["self:rx_space"] = plain,
   ["self:send_space"] = with_member,
+  ["self:set_body"] = function(f, self) return self, message(f, self), f.random:pick(PAYLOADS) end,
   ["self:set_rsvp_limit"] = function(f, self) return self, number(f.random) end,
   ["self:set_send_limit"] = function(f, self)
     return self, number(f.random), number(f.random), f.random:pick { false, member(f, self) }
   end,
+  ["self:shared"] = plain,
   ["self:state_of"] = function(f, self) return self, member(f, self), f.random:chance(0.5) end,
   ["self:timer"] = function(f, self) return self, on_timer, timer_options(f) end,
+  ["self:unpack"] = function(f, self)
+    return self, f:recall "packed" or "", flags(f, { from = member(f, self) })
+  end,
+  ["self:unwrap"] = with_message,
   ["self:view"] = plain,
   ["self:violation"] = function(_, self) return self, "%s %d", "text", 1 end,
   ["self:warn"] = function(f, self) return self, "text", member(f, self) end,
+  ["self:wrap"] = with_message,
   ["timer:cancel"] = recalled "timer",
   ["timer:due"] = recalled "timer",
   ["timer:no_later_than"] = timer_delay,
@@ -214,6 +223,7 @@ layer.calls = {
 layer.results = { ["self:clone"] = "message", ["self:new"] = "message", ["self:hold"] = "message",
   ["self:put"] = "message", ["self:mark"] = "message", ["self:get"] = "header",
   ["self:receipts"] = "receipts", ["self:byte_counter"] = "byte_counter",
+  ["self:pack"] = "packed", ["self:unpack"] = "message", ["self:wrap"] = "message",
   ["self:after"] = "timer", ["self:timer"] = "timer",
   ["self:peers"] = "iterator", ["self:others"] = "iterator", ["batch:each"] = "iterator" }
 
@@ -232,6 +242,9 @@ local function mistreat(f, self, m, up)
     function() onward(self, self:clone(m)) end,
     function() onward(self, self:clone(m, { to = f.random:pick { false, member(f, self) } })) end,
     function() onward(self, self:clone(m, { from = member(f, self) })) end,
+    function() onward(self, self:set_body(m, f.random:pick(PAYLOADS))) end,
+    function() onward(self, self:unwrap(m) or self:wrap(m)) end,
+    function() onward(self, self:mark(m, { to = f.random:pick { false, member(f, self) } })) end,
     function() onward(self, self:mark(m, flags(f, {}))) end,
     function()
       self:hold(m)

@@ -86,6 +86,17 @@ describe("misuse of the Lua API", function()
     assert.same({}, problems)
   end)
 
+  it("survives a layer that duplicates a synchronous send", function()
+    start { each_down = function(self, m)
+      self:pass_down(self:clone(m))
+      self:pass_down(m)
+    end }
+    local ok
+    sim:spawn(function() ok = ann:send("x", { rsvp = true }) end)
+    sim:run "1s"
+    assert.is_true(ok)
+  end)
+
   it("stops the stack if a Lua layer breaks the invariants of a C layer", function()
     start({ each_down = function(self, m)
       if m.to then self:admit(m) end -- It is already in unicast's window, without a charge.
