@@ -296,7 +296,7 @@ function layer.definition(f, index)
   end
   local definition = {
     doc = "Calls the layer API at random.",
-    headers = headers,
+    headers = index ~= 3 and headers or nil, -- Without headers, one member can insert a layer.
     attrs = {
       neap.param { "size", unit = "bytes", default = "1kB", max = "1MB", live = "now", doc = "." },
       neap.param { "rate", default = 0.5, live = "now", doc = "." },

@@ -165,7 +165,8 @@ local ACTIVITIES = {
   function(channel) channel:flush() end,
   function(channel) channel.stack.fuzz1:act() end,
   function(channel) channel.stack:set({ fuzz1 = { rate = 0.25 } }, { all = true }) end,
-  function(channel, self) channel.stack:insert(self.spare {}, { above = "fuzz1", all = true }) end,
+  function(channel, self) channel.stack:insert(self.spare {}, { above = "rsvp" }) end,
+  function(channel) channel.stack:remove "fuzz3" end,
   function(channel) channel.stack:remove("fuzz2", { all = true }) end,
 }
 
