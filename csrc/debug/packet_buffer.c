@@ -14,6 +14,8 @@ enum {
   RECORD_HEADER = 1 + 4 + 8 + 1,
   ADDR_MAX = 32, /* An encoded member address or physical address. */
   PIECE_HEADER = 2 + 4,
+  SMALL_PACKET_BYTES = 2048,
+  PREFETCH_BYTES = 1024, /* About eight records of single messages. */
   DATA_MAX = NEAP_BUFFER_BLOCK_BYTES - RECORD_HEADER - ADDR_MAX,
   /* A block ends early once its packets had this many bytes, because a reader restores them to
    * their original size. */
@@ -73,24 +75,44 @@ struct neap_slice neap_packet_buffer_block(const struct neap_packet_buffer *b, u
   return (struct neap_slice){block->at, block->used};
 }
 
+/* Begins a record with room for `size` bytes of data, and returns where they go. Returns NULL if
+ * the address is too long, which only that of a JGroups relay or application can be. */
+static uint8_t *begin_record(
+  struct neap_packet_buffer *b, const struct neap_addr *addr, uint32_t size)
+{
+  if (b->current->used + size > DATA_MAX || b->current->packet_bytes > BLOCK_PACKET_BYTES)
+    start_block(b);
+  uint8_t *addr_at = b->current->at + b->current->used + RECORD_HEADER;
+  struct neap_writer w = {addr_at, addr_at + ADDR_MAX, false};
+  /* The ring is larger than the CPU cache, so each short record would wait for main memory. */
+  for (uintptr_t offset = 0; offset < 3 * NEAP_CACHE_LINE; offset += NEAP_CACHE_LINE)
+    __builtin_prefetch((const void *)((uintptr_t)addr_at + PREFETCH_BYTES + offset), 1);
+  neap_write_addr(&w, addr);
+  return w.full ? NULL : w.at;
+}
+
+/* Completes the record whose `len` bytes of data have been written to `data`. */
+static void end_record(
+  struct neap_stack *stack, enum neap_buffer_record kind, const uint8_t *data, uint32_t len)
+{
+  struct block *block = stack->owner->packet_buffer->current;
+  uint8_t *begin = block->at + block->used;
+  uint32_t addr_len = (uint32_t)(data - begin) - RECORD_HEADER;
+  struct neap_writer w = {begin, begin + RECORD_HEADER, false};
+  neap_write_u8(&w, (uint8_t)kind);
+  neap_write_u32(&w, 8 + 1 + addr_len + len);
+  neap_write_u64(&w, stack->world->now);
+  neap_write_u8(&w, (uint8_t)addr_len);
+  block->used += RECORD_HEADER + addr_len + len;
+}
+
 static void append(struct neap_stack *stack, enum neap_buffer_record kind,
   const struct neap_addr *addr, struct neap_slice data)
 {
-  struct neap_packet_buffer *b = stack->owner->packet_buffer;
-  if (b->current->used + data.len > DATA_MAX || b->current->packet_bytes > BLOCK_PACKET_BYTES)
-    start_block(b);
-  uint8_t *begin = b->current->at + b->current->used, *addr_at = begin + RECORD_HEADER;
-  struct neap_writer w = {addr_at, addr_at + ADDR_MAX, false};
-  neap_write_addr(&w, addr);
-  if (w.full) return; /* Only the address of a JGroups relay or application is that long. */
-  uint32_t addr_len = (uint32_t)(w.at - addr_at);
-  memcpy(w.at, data.at, data.len);
-  w = (struct neap_writer){begin, addr_at, false};
-  neap_write_u8(&w, (uint8_t)kind);
-  neap_write_u32(&w, 8 + 1 + addr_len + data.len);
-  neap_write_u64(&w, stack->world->now);
-  neap_write_u8(&w, (uint8_t)addr_len);
-  b->current->used += RECORD_HEADER + addr_len + data.len;
+  uint8_t *at = begin_record(stack->owner->packet_buffer, addr, data.len);
+  if (!at) return;
+  memcpy(at, data.at, data.len);
+  end_record(stack, kind, at, data.len);
 }
 
 /* ---- Packets ---- */
@@ -142,12 +164,12 @@ static inline bool write_piece(
   return true;
 }
 
-/* Writes the pieces of `packet` to b->abridged and returns their length, or 0 if no message is
+/* Writes the pieces of `packet` to `out` and returns their length, or 0 if no message is
  * left. Messages that cannot be decoded or do not fit end the packet. */
-static uint32_t abridge(
-  struct neap_packet_buffer *b, struct neap_stack *stack, struct neap_slice packet)
+static uint32_t abridge(struct neap_packet_buffer *b, struct neap_stack *stack,
+  struct neap_slice packet, uint8_t *out, uint32_t size)
 {
-  struct neap_writer w = {b->abridged, b->abridged + DATA_MAX, false};
+  struct neap_writer w = {out, out + size, false};
   struct neap_packet p;
   struct neap_decode_info info;
   uint16_t version = (uint16_t)(packet.at[0] << 8 | packet.at[1]);
@@ -165,7 +187,7 @@ static uint32_t abridge(
   }
   neap_msg_free(m);
   if (p.bits & NEAP_PACKET_LIST) neap_packet_end_list(first - sizeof count, count);
-  return count ? (uint32_t)(w.at - b->abridged) : 0;
+  return count ? (uint32_t)(w.at - out) : 0;
 }
 
 void neap_packet_buffer_add(struct neap_stack *stack, enum neap_buffer_record kind,
@@ -173,9 +195,19 @@ void neap_packet_buffer_add(struct neap_stack *stack, enum neap_buffer_record ki
 {
   struct neap_packet_buffer *b = stack->owner->packet_buffer;
   follow_registry(b, stack);
-  struct neap_slice pieces = {b->abridged, abridge(b, stack, packet)};
-  if (!pieces.len) return;
-  for (uint32_t i = 0; i < count; i++) append(stack, kind, &addrs[i], pieces);
+  if (count == 1 && packet.len <= SMALL_PACKET_BYTES) {
+    /* Write in place: copying bytes that were just written costs as much as all the rest. A piece's
+     * header is shorter than any message, so twice the size is enough. */
+    uint32_t size = 2 * packet.len + PIECE_HEADER;
+    uint8_t *at = begin_record(b, addrs, size);
+    uint32_t len = at ? abridge(b, stack, packet, at, size) : 0;
+    if (!len) return;
+    end_record(stack, kind, at, len);
+  } else {
+    struct neap_slice pieces = {b->abridged, abridge(b, stack, packet, b->abridged, DATA_MAX)};
+    if (!pieces.len) return;
+    for (uint32_t i = 0; i < count; i++) append(stack, kind, &addrs[i], pieces);
+  }
   b->current->packet_bytes += packet.len;
 }
 
