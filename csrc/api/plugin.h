@@ -31,6 +31,7 @@
 #include "base/text.h"
 #include "core/layer.h"
 #include "debug/oracle.h"
+#include "wire/nested.h"
 #include "wire/payload.h"
 #include "core/window.h"
 

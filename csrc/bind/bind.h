@@ -156,6 +156,10 @@ struct neap_bind_layer {
   struct neap_peer *peer;
   const struct neap_value *value;
 
+  /* The layers that provide mcast_reliable and ucast_reliable, or NULL. Found on first use. */
+  const struct neap_layer *reliable[2];
+  bool knows_reliable;
+
   /* Owned, like its elements. Lua assigns the numbers, which are indexes, to its running timers. */
   struct neap_bind_timer **timers;
   uint32_t timer_count, timers_capacity;
@@ -276,6 +280,18 @@ struct neap_bind_layer {
   X(void, neap_bind_msg_redirect,                                                                  \
     (struct neap_layer * layer, struct neap_msg * m, struct neap_peer * to))                       \
   X(void, neap_bind_msg_set_from, (struct neap_msg * m, struct neap_peer * from))                  \
+  X(void, neap_bind_msg_set_to,                                                                    \
+    (struct neap_bind_layer * layer, struct neap_msg * m, struct neap_peer * to))                  \
+  X(struct neap_msg *, neap_bind_msg_unshare, (struct neap_msg * m))                               \
+  X(void, neap_bind_msg_replace_body, (struct neap_msg * m, const char *bytes, int len))           \
+  X(void, neap_bind_msg_wrap, (struct neap_layer * layer, struct neap_msg * m))                    \
+  X(bool, neap_bind_msg_unwrap, (struct neap_layer * layer, struct neap_msg * m))                  \
+  X(struct neap_msg *, neap_bind_msg_unpack,                                                       \
+    (struct neap_layer * layer, const char *bytes, int len))                                       \
+  X(void, neap_bind_msg_release, (struct neap_bind_layer * layer, struct neap_msg * m))            \
+  X(const char *, neap_bind_numbered_by,                                                           \
+    (struct neap_bind_layer * layer, const struct neap_msg *m))                                    \
+  X(struct neap_peer *, neap_bind_peer_intern, (struct neap_layer * layer, const char *text))      \
   X(void, neap_bind_done_attach,                                                                   \
     (struct neap_layer * layer, struct neap_msg * m, uint64_t tag, uint64_t seqno))                \
   X(bool, neap_bind_layer_floods, (const struct neap_bind_layer *l))                               \

@@ -15,6 +15,7 @@
 
 #include "bind/bind.h"
 #include "base/array.h"
+#include "core/guarantee.h"
 #include "real/real.h"
 
 #include <stdio.h>
@@ -33,9 +34,63 @@ static struct neap_bind_layer *lua_layer(const struct neap_layer *layer)
   return (struct neap_bind_layer *)(uintptr_t)layer;
 }
 
+/* Returns the C layer that makes messages like `m` reliable, or NULL. Such a layer numbers them,
+ * releases their charge at the gate, and stops delivering while the application's queue is full. */
+static const struct neap_layer *reliable_layer(struct neap_bind_layer *l, const struct neap_msg *m)
+{
+  const struct neap_stack *stack = l->layer.stack;
+  for (unsigned i = 0; i < 2 && !l->knows_reliable; i++) {
+    int at =
+      neap_find_provider(stack->layers, stack->count, i ? "ucast_reliable" : "mcast_reliable");
+    if (at >= 0 && stack->layers[at]->class->open != neap_bind_layer_open)
+      l->reliable[i] = stack->layers[at];
+  }
+  l->knows_reliable = true;
+  return l->reliable[m->to != NULL];
+}
+
+/* Returns the name of the layer below `l` that gives messages like `m` a seqno, or NULL. */
+const char *neap_bind_numbered_by(struct neap_bind_layer *l, const struct neap_msg *m)
+{
+  const struct neap_layer *reliable = reliable_layer(l, m);
+  bool is_below = reliable && reliable->position > l->layer.position;
+  return is_below && !(m->flags & NEAP_NO_RELIABILITY) ? reliable->name : NULL;
+}
+
+/* Returns the send window that `m` has reserved, because the layer does not pass it down as it is.
+ * Otherwise the application would eventually block for good. A layer that sets a send limit does
+ * its own accounting, and so does a reliable layer that has already seen the message. */
+static void refund(struct neap_bind_layer *l, struct neap_msg *m)
+{
+  if ((!m->charge && !m->charge_count) || l->layer.gate_owner || m->stack->closing) return;
+  const struct neap_layer *reliable = reliable_layer(l, m);
+  if (reliable && reliable->position > l->layer.position) neap_gate_refund(m);
+}
+
+/* Frees a message that a Lua layer owns. */
+void neap_bind_msg_release(struct neap_bind_layer *l, struct neap_msg *m)
+{
+  refund(l, m);
+  neap_msg_free(m);
+}
+
+/* Changes the destination of a message that a Lua layer owns. */
+void neap_bind_msg_set_to(struct neap_bind_layer *l, struct neap_msg *m, struct neap_peer *to)
+{
+  if (to == m->to) return;
+  refund(l, m);
+  m->charge = m->charge_count = 0; /* The charge was for the previous destination. */
+  neap_msg_set_to(m, to);
+}
+
 /* Passes the queued output to the neighbouring layers. */
 static void flush(struct neap_bind_layer *l)
 {
+  for (struct neap_msg *m = l->out_up.first; m; m = m->next) {
+    if (m->receipts) continue;
+    refund(l, m);
+    if (neap_bind_numbered_by(l, m)) m->marks |= NEAP_SUBSTITUTE;
+  }
   neap_pass_up(&l->layer, &l->out_up);
   neap_pass_down(&l->layer, &l->out_down);
 }
@@ -217,6 +272,7 @@ static void discard(struct neap_bind_layer *l, struct neap_batch *batch)
 {
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
+    refund(l, m);
     if (m->present & l->layer.hdr_mask)
       neap_msg_free(m);
     else

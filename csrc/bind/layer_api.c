@@ -8,6 +8,7 @@
 
 #include "schema/protocols.h"
 #include "debug/oracle.h"
+#include "wire/nested.h"
 
 #include <string.h>
 
@@ -45,6 +46,31 @@ void neap_bind_msg_set_from(struct neap_msg *m, struct neap_peer *from)
   neap_msg_set_from(m, from);
 }
 
+struct neap_msg *neap_bind_msg_unshare(struct neap_msg *m)
+{
+  return neap_msg_unshare(m);
+}
+
+void neap_bind_msg_replace_body(struct neap_msg *m, const char *bytes, int len)
+{
+  neap_msg_replace_body(m, bytes, (uint32_t)len);
+}
+
+void neap_bind_msg_wrap(struct neap_layer *layer, struct neap_msg *m)
+{
+  neap_nested_wrap(layer, m);
+}
+
+bool neap_bind_msg_unwrap(struct neap_layer *layer, struct neap_msg *m)
+{
+  return neap_nested_unwrap(layer, m);
+}
+
+struct neap_msg *neap_bind_msg_unpack(struct neap_layer *layer, const char *bytes, int len)
+{
+  return neap_nested_unpack(layer, (struct neap_slice){(const uint8_t *)bytes, (uint32_t)len});
+}
+
 /* Asks for a msg_consumed event to be sent to `layer` when the application or another layer has
  * finished with `m`. The event carries `tag` and `seqno`. */
 void neap_bind_done_attach(
@@ -78,6 +104,13 @@ struct neap_peer *neap_bind_peer_find(struct neap_layer *layer, const char *text
 {
   struct neap_addr addr;
   return neap_addr_parse(text, &addr) ? neap_peer_find(layer->stack, &addr) : NULL;
+}
+
+/* Like neap_bind_peer_find(), but creates an unknown peer if there is space for it. */
+struct neap_peer *neap_bind_peer_intern(struct neap_layer *layer, const char *text)
+{
+  struct neap_addr addr;
+  return neap_addr_parse(text, &addr) ? neap_peer_intern(layer->stack, &addr) : NULL;
 }
 
 bool neap_bind_addr_parse(const char *text, struct neap_addr *addr)

@@ -251,7 +251,8 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
     /* Drop unreliable messages while the application's queue exceeds rx_limit. Reliable messages,
      * recognizable by m->receipts, must be kept because they would not be retransmitted.
      * Reassembled messages are kept too, because their fragments may have been reliable. */
-    if (!m->receipts && !m->fragments && channel->rx_bytes > channel->rx_limit) {
+    if (!m->receipts && !m->fragments && channel->rx_bytes > channel->rx_limit &&
+        !(m->marks & NEAP_SUBSTITUTE)) {
       channel->rx_dropped++;
       neap_msg_free(m);
       continue;

@@ -157,11 +157,13 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
   return true;
 }
 
-void neap_gate_refund(const struct neap_msg *m)
+void neap_gate_refund(struct neap_msg *m)
 {
   struct neap_gate_class *class = class_of(m->stack, m->to);
   class->admitted.bytes -= m->charge;
   class->admitted.messages -= m->charge_count;
+  m->charge = m->charge_count = 0;
+  wake_sender(m->stack, class, m->to);
 }
 
 bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to)

@@ -115,8 +115,8 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
 /* Undoes neap_gate_admit() for a message that is dropped before it reaches a layer that limits
- * sends. Does not wake a blocked sender. */
-void neap_gate_refund(const struct neap_msg *m);
+ * sends. Clears the message's charge, and wakes a blocked sender if there is enough space. */
+void neap_gate_refund(struct neap_msg *m);
 
 /* Call this if stack->backlog has reached NEAP_GATE_BACKLOG_MAX. Returns true if a send to `to`
  * must block, because no layer limits its class. neap_gate_clear_backlog() then wakes the

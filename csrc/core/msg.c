@@ -231,6 +231,61 @@ struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m)
   return m;
 }
 
+struct neap_msg *neap_msg_unshare(struct neap_msg *m)
+{
+  /* A message with a receipt or fragments is on its way up. Only events share it, and its trackers
+   * must stay with the message that the application gets. */
+  if (m->refs == 1 || m->receipts || m->fragments) return m;
+  struct neap_msg *copy = neap_msg_clone(m);
+  neap_msg_free(m);
+  return copy;
+}
+
+/* Returns the bytes that a header field refers to, or NULL if its value is self-contained. */
+static struct neap_slice *slice_of(const struct neap_field *field, void *hdr)
+{
+  void *at = (char *)hdr + field->at;
+  if (!neap_field_present(field, hdr)) return NULL;
+  if (field->type >= NEAP_FIELD_str) return at;
+  if (field->type != NEAP_FIELD_addr) return NULL;
+  struct neap_addr *addr = at;
+  bool is_raw = !neap_addr_none(addr) && addr->kind != NEAP_ADDR_UUID && addr->kind != NEAP_ADDR_IP;
+  return is_raw ? &addr->raw : NULL;
+}
+
+/* Moves the bytes of the variable-length header fields of `m` to `to`, and returns their total
+ * size. If `to` is NULL, only returns the size. */
+static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
+{
+  uint32_t size = 0;
+  for (uint64_t mask = m->present; mask; mask &= mask - 1) {
+    const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(mask)];
+    for (unsigned f = 0; f < slot->field_count; f++) {
+      struct neap_slice *slice = slice_of(&slot->fields[f], neap_slot_at(slot, m));
+      if (!slice || !slice->at) continue;
+      if (to) slice->at = memcpy(to + size, slice->at, slice->len);
+      size += slice->len;
+    }
+  }
+  return size;
+}
+
+void neap_msg_replace_body(struct neap_msg *m, const void *bytes, uint32_t len)
+{
+  /* The old slab also keeps the data of the headers alive, so that moves to the new one. */
+  struct neap_slab *slab = neap_slab_new_exact(m->stack->world, move_header_slices(m, NULL) + len);
+  uint8_t *body = slab->at + move_header_slices(m, slab->at);
+  if (len) memcpy(body, bytes, len);
+  slab->used = slab->size;
+  if (m->slab) neap_slab_free(m->stack->world, m->slab);
+  m->slab = slab;
+  m->body = body;
+  m->len = len;
+  if (m->type != NEAP_TYPE_NIO && m->type != NEAP_TYPE_FRAGMENT) m->type = NEAP_TYPE_BYTES;
+  m->flags &= (uint16_t)~NEAP_SERIALIZED;
+  m->marks &= (uint16_t)~NEAP_NULL_BODY;
+}
+
 static inline void set_slice(
   struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)
 {

@@ -62,6 +62,9 @@ enum neap_mark {
   /* The multicast is meant for members outside the view too. Without IP multicast, the transport
    * sends it to every address that it knows; see the add_seed event. */
   NEAP_TO_SEEDS = 256,
+  /* A layer above the reliable layer created this message in place of a reliable one. It has no
+   * receipt, but the channel must not drop it. */
+  NEAP_SUBSTITUTE = 512,
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -127,6 +130,7 @@ struct neap_msg {
    * the application has finished. */
   struct neap_msg *fragments;
   uint32_t refs;
+  uint32_t counted;    /* While `byte_counter` is set: the body length when it was attached. */
   uint32_t request_id; /* Identifies an RSVP send of the local application; otherwise 0. */
   uint16_t flags;      /* Bitwise OR of enum neap_flag. */
   uint16_t marks;      /* Bitwise OR of enum neap_mark. */
@@ -216,7 +220,18 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m);
  * clone, because a message can be linked into only one batch at a time. */
 struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
 
-/* Replaces the body with a copy of `bytes` and sets the type to NEAP_TYPE_BYTES. */
+/* Takes ownership of `m` and returns a message whose body and addresses the caller may change. That
+ * is `m`, unless a send window above the caller also holds it; then it is a clone. `m` must not be
+ * in a batch. */
+struct neap_msg *neap_msg_unshare(struct neap_msg *m);
+
+/* Replaces the body of a passing message with a copy of `bytes`, for example to compress it. Keeps
+ * the headers, the flags and all accounting, which continues to use the original length. A Java
+ * object becomes plain bytes. `m` must come from neap_msg_unshare(). */
+void neap_msg_replace_body(struct neap_msg *m, const void *bytes, uint32_t len);
+
+/* Sets the body of a new message to a copy of `bytes`, and the type to NEAP_TYPE_BYTES. The data of
+ * variable-length header fields may be freed with the old body. */
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Shortens the body to `len` bytes and returns the rest, which stays valid until the body is freed

@@ -189,7 +189,7 @@ void neap_byte_counter_close(struct neap_byte_counter *counter)
 void neap_byte_counter_detach(struct neap_msg *m)
 {
   if (!m->byte_counter) return;
-  m->byte_counter->bytes += m->len;
+  m->byte_counter->bytes += m->counted;
   tracker_detach(m->stack, &m->byte_counter->completion, true);
   m->byte_counter = NULL;
 }

@@ -132,15 +132,17 @@ struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct
  * attached to it are freed. */
 void neap_byte_counter_close(struct neap_byte_counter *counter);
 
-/* Arranges for m->len to be counted when `m` is freed. `m` must not already have a counter. */
+/* Arranges for the current m->len to be counted when `m` is freed. `m` must not already have a
+ * counter. */
 static inline void neap_byte_counter_attach(struct neap_byte_counter *counter, struct neap_msg *m)
 {
   NEAP_ASSERT(!m->byte_counter && !counter->completion.closed);
   m->byte_counter = counter;
+  m->counted = m->len;
   counter->completion.outstanding++;
 }
 
-/* Counts m->len now instead of when `m` is freed. Does nothing if `m` has no counter. */
+/* Counts `m` now instead of when `m` is freed. Does nothing if `m` has no counter. */
 void neap_byte_counter_detach(struct neap_msg *m);
 
 /* ---- Watches ---- */

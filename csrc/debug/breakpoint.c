@@ -403,41 +403,12 @@ static struct neap_msg *unshare(struct neap_msg **link)
   return copy;
 }
 
-/* Moves the bytes of the variable-length header fields of `m` to `to`, and returns their total
- * size. If `to` is NULL, only returns the size. These fields share a buffer with the payload, so
- * replacing the payload requires moving them. */
-static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
-{
-  uint32_t size = 0;
-  for (uint64_t mask = m->present; mask; mask &= mask - 1) {
-    const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(mask)];
-    for (unsigned f = 0; f < slot->field_count; f++) {
-      struct neap_slice *slice = (void *)((char *)neap_slot_at(slot, m) + slot->fields[f].at);
-      if (slot->fields[f].type < NEAP_FIELD_str || !slice->at || !slice->len) continue;
-      if (to) slice->at = memcpy(to + size, slice->at, slice->len);
-      size += (uint32_t)slice->len;
-    }
-  }
-  return size;
-}
-
 int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, uint32_t len,
   char *reason, size_t size)
 {
   struct neap_msg **link = find_held(world, index, reason, size);
   if (!link) return NEAP_REFUSED;
-  struct neap_msg *m = unshare(link);
-  uint32_t total = move_header_slices(m, NULL) + len;
-  struct neap_slab *slab = neap_slab_new(world, total ? total : 1);
-  uint32_t at = move_header_slices(m, slab->at);
-  if (len) memcpy(slab->at + at, bytes, len);
-  slab->used = total;
-  if (m->slab) neap_slab_free(world, m->slab);
-  m->slab = slab;
-  m->body = slab->at + at;
-  m->len = len;
-  if (m->type != NEAP_TYPE_NIO && m->type != NEAP_TYPE_FRAGMENT) m->type = NEAP_TYPE_BYTES;
-  m->marks &= (uint16_t)~NEAP_NULL_BODY;
+  neap_msg_replace_body(unshare(link), bytes, len);
   recount(neap_held(world));
   return 0;
 }

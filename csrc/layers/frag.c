@@ -619,6 +619,8 @@ static struct neap_msg *concatenate(struct frag *f, const struct partial *t)
     whole = decode(f, t, slab);
   } else {
     whole = neap_msg_clone(t->first_frag);
+    /* The headers point into the first fragment's packet, and a clone can outlive the fragments. */
+    if (whole->slab) slab->parent = neap_slab_ref(whole->slab);
     neap_msg_set_slice(whole, slab, slab->at, slab->used);
     if (hdr.type == NEAP_TYPE_NIO) whole->type = NEAP_TYPE_NIO;
     neap_frag_hdr_drop(whole, &f->layer);

@@ -147,7 +147,11 @@ local function finish_call(instance, discarded)
         -- wrapper is thus still in use, so put a new wrapper in the pool.
         boxes[index] = new_box()
       elseif box.m ~= nil then
-        if discarded then C.neap_bind_batch_push(discarded, box.m) else free(box.m) end
+        if discarded then
+          C.neap_bind_batch_push(discarded, box.m)
+        else
+          C.neap_bind_msg_release(instance.c, box.m)
+        end
         box.m = nil
       end
     end

@@ -72,7 +72,7 @@ local FLAGS = {
 }
 local IN_BATCH, IN_EVENT = -1, event.IN_EVENT
 
-local new_box, push, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_free
+local new_box, push, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_release
 
 local INSTANCE = {} -- A unique key, which cannot collide with the layer's own fields.
 
@@ -169,18 +169,30 @@ function Layer:pass_up(box)
     c.up_run = c.up_run + 1
   else
     local m = take_message(instance, box)
+    -- The channel would discard a message of the layer's own, here but not at other members.
+    if box.arrival == 0 then m.marks = bit.band(m.marks, bit.bnot(C.NEAP_INTERNAL)) end
     move_runs(c)
     push(instance.out_up, m)
   end
 end
 
---- Passes a message to the layer below. The message must not be used afterwards.
+-- Receivers would take the seqno that a reliable layer assigns here for one of the original sender.
+local function check_foreign_sender(instance, m)
+  local reliable = C.neap_bind_numbered_by(instance.c, m)
+  if reliable == nil then return end
+  errors.raise("pass_down: the message is from %s, but %s sends only the local member's messages; "
+    .. "send a clone with the option 'to', and put the original sender in a header",
+    message.name(m.from), ffi.string(reliable))
+end
+
+--- Passes a message to the layer below. The message must not be used afterwards. Above a reliable
+--- layer, raises an error if a reliable message has another member as its sender.
 ---@api self:pass_down
 ---@param m neap.Message
 function Layer:pass_down(box)
   local instance = instance_of(self)
-  unbox(instance, box)
   local c = instance.c
+  if unbox(instance, box).from ~= c.layer.stack.self then check_foreign_sender(instance, box.m) end
   if box.index == IN_BATCH then
     if c.up_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.index = nil, 0
@@ -200,7 +212,7 @@ function Layer:free(box)
   local instance = instance_of(self)
   local in_batch = unbox(instance, box) and box.index == IN_BATCH
   local m = take_message(instance, box)
-  if in_batch then push(instance.discarded, m) else free(m) end
+  if in_batch then push(instance.discarded, m) else free(instance.c, m) end
 end
 
 --- Retains a message after the callback returns. It stays valid until the layer passes it on or
@@ -312,11 +324,12 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 
 -- ---- Creating messages ----
 
---- Options of self:new, self:clone and self:mark. An omitted flag keeps its value.
+--- Options of self:new, self:clone, self:mark and self:unpack. An omitted option keeps its value.
 ---@class neap.LayerMessageOptions
----@field to? string|neap.Message|false The destination member; see self:new and self:clone.
----@field from? string|neap.Message The member to record as the sender (self:clone only).
----@field body? string The payload (self:new only).
+---@field to? string|neap.Message|false The destination member, or false for a multicast.
+---@field from? string|neap.Message The member to record as the sender. An address need not belong
+---  to a known member.
+---@field body? string The payload (self:new and self:clone only).
 ---@field oob? boolean Out of band: the message may be delivered out of order.
 ---@field bundle? boolean False sends the message without waiting to bundle it with others.
 ---@field flow? boolean False exempts the message from flow control.
@@ -325,7 +338,8 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 ---@field relay? boolean False sets the JGroups flag NO_RELAY.
 ---@field rsvp? boolean Marks the message as a synchronous send.
 ---@field barrier? boolean False lets the message pass a closed barrier.
----@field loopback? boolean False does not deliver a multicast to its sender.
+---@field loopback? boolean Whether a multicast is also delivered to its sender. True also makes a
+---  message from self:new reach the sender's application like that of any other member.
 ---@field background? boolean True marks periodic traffic, which sim:settle does not wait for.
 ---@field type? integer The JGroups message type.
 ---@field request_id? integer The id of the synchronous send that the message belongs to.
@@ -333,17 +347,19 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 local function message_options(schema)
   for _, flag in ipairs(FLAGS) do schema[flag[1]] = "boolean" end
   schema.loopback, schema.background = "boolean", "boolean"
+  schema.to, schema.from = "any", "any"
   schema.type, schema.request_id = "number", "number"
   return schema
 end
 
 local MESSAGE_OPTIONS = {
-  new = message_options { to = "any", body = "string" },
-  clone = message_options { to = "any", from = "any" },
+  new = message_options { body = "string" },
+  clone = message_options { body = "string" },
   mark = message_options {},
+  unpack = message_options {},
 }
 
--- Validates the options of self:new, self:clone or self:mark. Returns them with current names.
+-- Validates neap.LayerMessageOptions. Returns them with current names.
 local function check_message_options(operation, options)
   if type(options) == "table" and options.ticket then
     options = aliases.translate(aliases.layer_keys, options)
@@ -371,7 +387,7 @@ local function apply_options(m, options)
     end
   end
   if options.loopback ~= nil then
-    marks = options.loopback and bit.band(marks, bit.bnot(C.NEAP_NO_LOOPBACK)) or
+    marks = options.loopback and bit.band(marks, bit.bnot(C.NEAP_NO_LOOPBACK + C.NEAP_INTERNAL)) or
       bit.bor(marks, C.NEAP_NO_LOOPBACK)
   end
   if options.background ~= nil then
@@ -383,20 +399,49 @@ local function apply_options(m, options)
   if options.request_id then m.request_id = options.request_id end
 end
 
---- Changes the flags of a message.
+-- Returns the peers for the options `to` and `from`. The original sender of a forwarded message may
+-- have left the group, or not have been heard of yet.
+local function find_addresses(instance, options)
+  local to, from = find_destination(instance, options.to), options.from
+  if from == nil then return to end
+  local sender = type(from) == "string" and C.neap_bind_peer_intern(pointer(instance), from) or nil
+  return to, sender ~= nil and sender or find_peer(instance, from)
+end
+
+-- Returns the C message in `box`, ready for a change of its body or addresses. A batch keeps totals
+-- of its messages, and a send window must keep the original.
+local function edit_message(instance, box, operation)
+  unbox(instance, box)
+  if box.index == IN_EVENT then
+    errors.raise("%s: cannot change a message that belongs to an event; use self:clone(m)",
+      operation)
+  end
+  if box.index == IN_BATCH then detach_current(instance, box) end
+  box.m = C.neap_bind_msg_unshare(box.m)
+  return box.m
+end
+
+--- Changes the flags, the sender or the destination of a message. Unlike a clone, the message is
+--- still tracked by the lower layers, which acknowledge it when the application has processed it.
 ---@api self:mark
 ---@param m neap.Message
----@param options neap.LayerMessageOptions All except `to`, `from` and `body`.
+---@param options neap.LayerMessageOptions All except `body`.
 ---@return neap.Message m The same message.
 function Layer:mark(box, options)
   local instance = instance_of(self)
-  apply_options(unbox(instance, box), check_message_options("mark", options))
+  local m = unbox(instance, box)
+  options = check_message_options("mark", options)
+  local to, from = find_addresses(instance, options)
+  if from or options.to ~= nil then m = edit_message(instance, box, "mark") end
+  if options.to ~= nil then C.neap_bind_msg_set_to(instance.c, m, to) end
+  if from then C.neap_bind_msg_set_from(m, from) end
+  apply_options(m, options)
   -- A batch is either all OOB or all regular, unless it is marked as mixed.
   if box.index == IN_BATCH then instance.c.batch.mixed = true end
   return box
 end
 
---- Copies a message and its headers. The body is shared.
+--- Copies a message and its headers. The body is shared, unless the option `body` replaces it.
 ---
 --- The option `to` (a member, or false for a multicast) prepares the copy for sending: the headers
 --- of lower layers are removed, and the local member becomes the sender unless `from` is given.
@@ -409,17 +454,19 @@ function Layer:clone(box, options)
   local original = unbox(instance, box)
   if options == nil then return wrap_message(instance, C.neap_bind_msg_clone(original)) end
   options = check_message_options("clone", options)
-  local to = find_destination(instance, options.to)
-  local from = options.from ~= nil and find_peer(instance, options.from)
+  local to, from = find_addresses(instance, options)
   local m = C.neap_bind_msg_clone(original)
   if options.to ~= nil then C.neap_bind_msg_redirect(pointer(instance), m, to) end
   if from then C.neap_bind_msg_set_from(m, from) end
+  if options.body then C.neap_bind_msg_replace_body(m, options.body, #options.body) end
   apply_options(m, options)
   return wrap_message(instance, m)
 end
 
---- Creates a message for the layer's own protocol. Send limits do not apply to it, and it is not
---- delivered to the application. It is a multicast unless the option `to` is given.
+--- Creates a message for the layer's own protocol. It is a multicast unless the option `to` is
+--- given, and send limits do not apply to it. At another member it travels up like any message, so
+--- it reaches the application unless a layer consumes it. Its sender gets it only with the option
+--- `loopback = true`.
 ---
 ---     self:pass_down(self:put(self:new { to = m, oob = true }, { ack = seqno }))
 ---@api self:new
@@ -428,11 +475,82 @@ end
 function Layer:new(options)
   local instance = instance_of(self)
   options = check_message_options("new", options)
-  local to = find_destination(instance, options.to)
+  local to, from = find_addresses(instance, options)
   local m = C.neap_bind_msg_new_internal(pointer(instance), to, 0)
+  if from then C.neap_bind_msg_set_from(m, from) end
   if options.body then C.neap_bind_msg_set_body(m, options.body, #options.body) end
   apply_options(m, options)
   return wrap_message(instance, m)
+end
+
+-- ---- Bodies and nested messages ----
+
+--- Replaces the body of a message. It keeps its headers and flags, and retransmission, flow control
+--- and synchronous sends are not affected. A Java object becomes plain bytes.
+---@api self:set_body
+---@param m neap.Message
+---@param body string
+---@return neap.Message m The same message.
+function Layer:set_body(box, body)
+  local instance = instance_of(self)
+  argument.typed("set_body", "the body", body, "string")
+  C.neap_bind_msg_replace_body(edit_message(instance, box, "set_body"), body, #body)
+  return box
+end
+
+--- Serializes a message: its type, flags and body, and the headers of the layers above. The sender
+--- and the destination are not included. The result is the same at the sender and the receivers.
+---@api self:pack
+---@param m neap.Message Not changed.
+---@return string bytes
+function Layer:pack(box)
+  local instance = instance_of(self)
+  local layer, copy = pointer(instance), C.neap_bind_msg_clone(unbox(instance, box))
+  C.neap_bind_msg_wrap(layer, copy)
+  local bytes = ffi.string(copy.body, copy.len)
+  C.neap_bind_msg_free(copy)
+  return bytes
+end
+
+--- Creates a message from the result of self:pack. It is a multicast from the local member, unless
+--- the options `to` and `from` say otherwise.
+---@api self:unpack
+---@param bytes string May come from the network.
+---@param options? neap.LayerMessageOptions All except `body`.
+---@return neap.Message|nil m nil unless `bytes` is exactly one message. Freed when the callback
+---  returns, unless it is passed on or held.
+function Layer:unpack(bytes, options)
+  local instance = instance_of(self)
+  argument.typed("unpack", "the bytes", bytes, "string")
+  options = check_message_options("unpack", options)
+  local to, from = find_addresses(instance, options)
+  local m = C.neap_bind_msg_unpack(pointer(instance), bytes, #bytes)
+  if m == nil then return nil end
+  C.neap_bind_msg_set_to(instance.c, m, to)
+  if from then C.neap_bind_msg_set_from(m, from) end
+  apply_options(m, options)
+  return wrap_message(instance, m)
+end
+
+--- Moves the headers of the layers above into the body, which becomes self:pack(m). Otherwise like
+--- self:set_body.
+---@api self:wrap
+---@param m neap.Message
+---@return neap.Message m The same message.
+function Layer:wrap(box)
+  local instance = instance_of(self)
+  C.neap_bind_msg_wrap(pointer(instance), edit_message(instance, box, "wrap"))
+  return box
+end
+
+--- Undoes self:wrap: takes the type, flags, upper headers and body of a message from its body.
+---@api self:unwrap
+---@param m neap.Message
+---@return neap.Message|nil m The same message; nil, and no change, if the body is malformed.
+function Layer:unwrap(box)
+  local instance = instance_of(self)
+  local m = edit_message(instance, box, "unwrap")
+  return C.neap_bind_msg_unwrap(pointer(instance), m) and box or nil
 end
 
 -- ---- Headers ----

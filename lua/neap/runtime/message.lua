@@ -85,7 +85,7 @@ function fields.type(m) return m.type end
 function fields.request_id(m) return m.request_id end
 aliases.install(aliases.message_fields, fields)
 function fields.reliable(m) return bit.band(m.flags, C.NEAP_NO_RELIABILITY) == 0 end
-function fields.loopback(m) return bit.band(m.marks, C.NEAP_NO_LOOPBACK) == 0 end
+function fields.loopback(m) return bit.band(m.marks, C.NEAP_NO_LOOPBACK + C.NEAP_INTERNAL) == 0 end
 function fields.background(m) return bit.band(m.marks, C.NEAP_BACKGROUND) ~= 0 end
 function fields.to_address(m) if m.to ~= nil then return address(m.to) end end
 

@@ -1,0 +1,99 @@
+-- The SWIM failure detector: A. Das, I. Gupta and A. Motivala, "SWIM: Scalable Weakly-consistent
+-- Infection-style Process Group Membership Protocol", DSN 2002.
+--
+-- In each period a member pings one other, in shuffled round-robin order (section 4.3). Without an
+-- ack, it asks some helpers to ping that member too (3.1), and suspects it if those fail as well.
+-- Suspicions spread on the probes (4.1). verify_suspect and gms replace the paper's suspicion
+-- subprotocol and membership lists.
+local neap = require "neap"
+
+local PING, PING_REQ, ACK = 1, 2, 3
+
+-- Returns the other members in random order.
+local function shuffled_others(self, except)
+  local list = {}
+  for _, address in ipairs(self:view() and self:view().addresses or {}) do
+    if address ~= self:address() and address ~= except then
+      table.insert(list, 1 + self:random(#list + 1), address)
+    end
+  end
+  return list
+end
+
+-- `probe` has the fields `origin`, `target` and `seq`, which every message of a probe repeats.
+local function send(self, to, kind, probe)
+  if not self:rank(to) then return end
+  local m = self:new { to = to, oob = true, background = true }
+  self:pass_down(self:put(m, { kind = kind, origin = probe.origin, target = probe.target,
+    seq = probe.seq, suspects = self.suspects }))
+end
+
+local function suspect(self, address, periods, reason)
+  if periods < 1 or address == self:address() or not self:rank(address) then return end
+  local known = self.suspects[address]
+  self.suspects[address] = math.max(periods, known or 0)
+  if not known then self:event_up("suspect", { peer = address, reason = reason }) end
+end
+
+local function start_probe(self, target)
+  self.probes = self.probes + 1
+  local probe = { origin = self:address(), target = target, seq = self.probes }
+  send(self, target, PING, probe)
+  self.pending[probe.seq] = self:after(self.ack_timeout, function()
+    self.indirect = self.indirect + 1
+    for n, helper in ipairs(shuffled_others(self, target)) do
+      if n <= self.helpers then send(self, helper, PING_REQ, probe) end
+    end
+    self.pending[probe.seq] = self:after(self.indirect_timeout, function()
+      self.pending[probe.seq], self.failed = nil, self.failed + 1
+      -- An infection reaches all n members within a small multiple of log(n) periods.
+      suspect(self, target, math.ceil(3 * math.log(#self:view().members + 1)), "no ack to a probe")
+    end)
+  end)
+end
+
+local function tick(self)
+  self:after(self.period, tick, { background = true })
+  local suspects = {}
+  for _, address in ipairs(self:view() and self:view().addresses or {}) do
+    if (self.suspects[address] or 0) > 1 then suspects[address] = self.suspects[address] - 1 end
+  end
+  self.suspects = suspects
+  if #self.targets == 0 then self.targets = shuffled_others(self) end
+  local target = table.remove(self.targets)
+  if self:rank(target) then start_probe(self, target) end
+end
+
+return neap.layer "swim" {
+  doc = "Failure detection by direct and indirect probes.",
+  requires = "unicast", requires_above = "view", provides = "suspicion",
+  headers = { id = 2223, { "kind", "u8", "1 for a ping, 2 for a request to ping, 3 for an ack." },
+    { "origin", "addr", "The member that probes." }, { "target", "addr", "The probed member." },
+    { "seq", "clong", "Number of the probe at its origin." },
+    { "suspects", "map", "Periods left to spread each suspicion.", key = "addr", value = "u8" } },
+  attrs = {
+    neap.param { "period", unit = "ns", default = "1s", min = "1ms", doc = "Time between probes." },
+    neap.param { "ack_timeout", unit = "ns", default = "200ms", doc = "Wait for a direct ack." },
+    neap.param { "indirect_timeout", unit = "ns", default = "600ms", doc = "Wait for helpers." },
+    neap.param { "helpers", default = 3, live = "now", doc = "Members asked to probe indirectly." },
+    neap.counter { "probes", doc = "Probes started." },
+    neap.counter { "indirect", doc = "Probes that needed helpers." },
+    neap.counter { "failed", doc = "Probes that got no ack." } },
+  open = function(self)
+    self.pending, self.targets, self.suspects = {}, {}, {} -- `pending` has each probe's timer.
+    tick(self)
+  end,
+  each_up = function(self, m)
+    local h = self:get(m)
+    if not h then return self:pass_up(m) end
+    if not self:rank(m) then return end
+    for _, address in ipairs(self:view().addresses) do
+      suspect(self, address, (h.suspects[address] or 0) - 1, "reported by " .. m.from)
+    end
+    if h.kind == PING then return send(self, m, ACK, h) end
+    if h.kind == PING_REQ then return send(self, h.target, PING, h) end
+    if h.origin ~= self:address() then return send(self, h.origin, ACK, h) end
+    if self.pending[h.seq] then self.pending[h.seq]:cancel() end
+    self.pending[h.seq] = nil
+  end,
+}
