@@ -194,6 +194,41 @@ describe("examples", function()
     os.remove(text:match "neap replay (%S+)")
   end)
 
+  it("23 suspects nobody across a broken link, and excludes a member that hangs", function()
+    require("support.seeds").each(10, function(seed)
+      local text = example("23-swim/main.lua", seed)
+      assert_matches(text, "healthy: %d+ probes, 0 indirect, 0 failed; 8 members")
+      assert_matches(text, "m3 cannot reach m4: %d+ probes, [1-9]%d* indirect, 0 failed; 8 members")
+      assert_matches(text, "m8 hangs: %d+ probes, %d+ indirect, [1-9]%d* failed; 7 members")
+    end)
+  end)
+
+  it("24 delivers the same messages with a fraction of the traffic", function()
+    local text = example "24-compress/main.lua"
+    local plain = text:match "plain: 180 of 180 delivered intact, (%d+) bytes"
+    local compressed = text:match "compressed: 180 of 180 delivered intact, (%d+) bytes"
+    assert(plain and compressed and compressed * 4 < tonumber(plain), text)
+  end)
+
+  it("24 drops a message whose length is forged or whose data is corrupt", function()
+    local neap = require "neap"
+    local compress = dofile "examples/24-compress/compress.lua"
+    local sim, m = require("support.members").new({ "ann", "bob" }, { seed = 1, log = 10 },
+      neap.stack(function(s) return s.stack "t" { "S.", compress {}, s.udp {} } end))
+    local body = ("x"):rep(0x1000)
+    m.ann:send(body)
+    sim:settle()
+    local packet = sim:log()[#sim:log()].bytes
+    local function inject(bytes) sim:inject { from = "eve", to = "bob", bytes = bytes } end
+    for _, length in ipairs { "\0\0\0\0", "\0\0\15\255", "\0\0\16\1", "\255\255\255\255" } do
+      inject((packet:gsub("(%z\4)%z%z\16%z", "%1" .. length, 1)))
+    end
+    inject(packet:sub(1, -5) .. "junk")
+    sim:settle()
+    assert.same({ { body }, 5 }, { m.bob.received, m.bob.compress.malformed })
+    sim:close()
+  end)
+
   it("25 says which retransmission mode and STABLE interval the figures favour #slow", function()
     local output = build.write("compare.csv", ""):gsub("%.csv$", "")
     local text = example("25-compare.lua", "0.01 3 " .. output)

@@ -16,17 +16,9 @@ enum { BUILTIN_GATE_OWNERS = 5 }; /* nakack, unicast, mfc, ufc and flush. */
 
 /* ---- Messages ---- */
 
-/* Returns a copy of `bytes` that lives as long as the message, for use in its header fields. */
 const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int len)
 {
-  struct neap_slab *slab = neap_slab_new_exact(m->stack->world, (uint32_t)len);
-  memcpy(slab->at, bytes, (size_t)len);
-  slab->used = (uint32_t)len;
-  /* The payload may still point into the message's old buffer. Making that buffer the parent of the
-   * new one keeps both alive until the message is freed. */
-  slab->parent = m->slab;
-  m->slab = slab;
-  return (const char *)slab->at;
+  return (const char *)neap_msg_store(m, bytes, (uint32_t)len).at;
 }
 
 /* Prepares a received message for sending: removes the headers of all lower layers, and addresses

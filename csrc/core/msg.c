@@ -286,6 +286,16 @@ void neap_msg_replace_body(struct neap_msg *m, const void *bytes, uint32_t len)
   m->marks &= (uint16_t)~NEAP_NULL_BODY;
 }
 
+struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len)
+{
+  struct neap_slab *slab = neap_slab_new_exact(m->stack->world, len);
+  if (len) memcpy(slab->at, bytes, len);
+  slab->used = len;
+  slab->parent = m->slab; /* The body and other headers still point into the old slab. */
+  m->slab = slab;
+  return (struct neap_slice){slab->at, len};
+}
+
 static inline void set_slice(
   struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len)
 {

@@ -234,6 +234,9 @@ void neap_msg_replace_body(struct neap_msg *m, const void *bytes, uint32_t len);
  * variable-length header fields may be freed with the old body. */
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
+/* Returns a copy of `bytes` that lives as long as the body of `m`, for use in a header field. */
+struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len);
+
 /* Shortens the body to `len` bytes and returns the rest, which stays valid until the body is freed
  * or replaced. Headers do not own the data of their variable-length fields, so a layer appends that
  * data to the body and then splits it off. */

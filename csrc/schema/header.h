@@ -17,7 +17,7 @@
  *
  *     static const struct neap_header fifo_headers[] = {
  *       NEAP_HEADER_DEF("fifo", 1101, 1101, fifo_hdr, "seqno of a multicast"), {0}};
- *     NEAP_HEADER_ACCESSORS(fifo_hdr, 0)
+ *     NEAP_HEADER_ACCESSORS(fifo_hdr, 0);
  *
  * Strings and compound types decode to slices of the packet, whose structure the decoder has
  * validated. An `*_opt` type is a flag, followed by the value if the flag is 1.

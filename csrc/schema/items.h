@@ -9,8 +9,9 @@
  *
  * The types from i8 to bytes in header.h are allowed. A value can be null only in a record. The
  * decoded field is a slice of the whole encoding, so a layer reads it with neap_read_u16() and the
- * functions for its types, and writes it likewise. A null slice is sent as an empty list. To keep
- * runs reproducible, write a map in an order that does not depend on pointers or hashes. */
+ * functions for its types, and writes it likewise; see neap_msg_store(). A null slice is sent as an
+ * empty list. To keep runs reproducible, write a map in an order that does not depend on pointers
+ * or hashes. */
 
 #ifndef NEAP_SCHEMA_ITEMS_H
 #define NEAP_SCHEMA_ITEMS_H

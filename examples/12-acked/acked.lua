@@ -22,8 +22,7 @@ return neap.layer "acked" {
   each_down = function(self, m, p)
     if not p then return self:pass_down(m) end -- A multicast has no destination peer.
     p.sent = p.sent + 1
-    self:put(m, { seq = p.sent })
-    p.unacked[p.sent] = self:hold(self:clone(m))
+    p.unacked[p.sent] = self:hold(self:clone(self:put(m, { seq = p.sent })))
     self:pass_down(m)
     self.resend:no_later_than(self.interval)
   end,

@@ -37,5 +37,5 @@ local paused_at = sim:now()
 sim:pause "m8" -- Its sockets stay open, so only swim can notice.
 assert(sim:run_until(function() return #members[1]:view().members == 7 end, "30s"))
 show "m8 hangs"
-print("excluded after " .. tostring(sim:now() - paused_at))
+print(("excluded after %.1f s"):format((sim:now() - paused_at) / 1e9))
 sim:close()

@@ -14,7 +14,8 @@ local function shuffled_others(self, except)
   local list = {}
   for _, address in ipairs(self:view() and self:view().addresses or {}) do
     if address ~= self:address() and address ~= except then
-      table.insert(list, 1 + self:random(#list + 1), address)
+      local position = 1 + self:random(#list + 1)
+      table.insert(list, position, address)
     end
   end
   return list

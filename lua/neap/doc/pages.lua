@@ -114,11 +114,35 @@ neap_event_down(layer, &NEAP_EVENT(release, .hold_id = 7));
 ```
 
 In Lua this is `self:event_down("release", { hold_id = 7 })`. A Lua layer declares additional events
-in the `events` table of its definition; a C layer calls `neap_event_register` (see `event.h`).]]
+in the `events` table of its definition; a C layer calls `neap_event_register` (see `event.h`).
+
+A Lua handler gets a table with `kind`, the event's name, and the fields listed below. An optional
+field that is absent is nil. The types have these forms:]]
+
+local EVENT_TYPES = {
+  boolean = "A boolean.",
+  int = "An integer.",
+  u32 = "A non-negative integer.",
+  u64 = "A non-negative integer; a `uint64_t` from 2^53.",
+  duration = 'Read as a number of nanoseconds. Sent as a duration, such as `"50ms"`.',
+  text = "A string; nil if it is empty.",
+  address = 'An address as a string, such as `"127.0.0.1:7800"`.',
+  peer = "Read as the member's name, with its address in `address` for the field `peer`, and in "
+    .. "`NAME_address` for another. Sent as a name, an address or a message from the member.",
+  view = "A table with `number`, `members` (names), `addresses`, `coordinator`, `joined` and "
+    .. "`left`, as from `self:view()`. Read-only.",
+  digest = "A list of `{ name, address, delivered, received }`.",
+  members = "A list of `{ name, address, physical_addr, has_joined, is_coordinator, left, split, "
+    .. "ignored_ack_on, is_exact, view_size, seqno, stalled_for }`.",
+  message = "A message that belongs to the event; clone it to keep it or pass it on.",
+  receipts = "The result of `self:receipts`. Read-only.",
+  counter = "The result of `self:byte_counter`. Read-only.",
+}
 
 local function add_event(out, event)
   local rows = {}
   for index, field in ipairs(event.fields) do
+    assert(EVENT_TYPES[field.type], field.type)
     local role = field.result and ", result" or field.optional and ", optional" or ""
     rows[index] = { code(field.name), field.type .. role, field.doc }
   end
@@ -129,7 +153,11 @@ local function add_event(out, event)
 end
 
 local function event_reference()
-  local out = { EVENT_INTRODUCTION }
+  local out, rows = { EVENT_INTRODUCTION }, {}
+  for index, name in ipairs(keys.sorted(EVENT_TYPES)) do
+    rows[index] = { name, EVENT_TYPES[name] }
+  end
+  add_table(out, { "Type", "Lua value" }, rows)
   for _, event in ipairs(events.list()) do
     if event.builtin then add_event(out, event) end
   end

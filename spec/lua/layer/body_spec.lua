@@ -49,7 +49,8 @@ local function exercise(sim, m)
   for _, body in ipairs(m.bob.received) do
     if body:find "^u" then unicasts[#unicasts + 1] = body end
   end
-  for _, pair in ipairs { { all, m.ann.received }, { all, m.cho.received }, { to_bob, unicasts } } do
+  local expectations = { { all, m.ann.received }, { all, m.cho.received }, { to_bob, unicasts } }
+  for _, pair in ipairs(expectations) do
     assert.equal(#pair[1], #pair[2])
     assert(table.concat(pair[1]) == table.concat(pair[2]), "a body was changed")
   end
@@ -198,7 +199,9 @@ describe("a Lua layer", function()
   it("delivers as a member that it has never heard of", function()
     local stranger = "01020304-0506-0708-1112-131415161718"
     local sim, m = start { rsvp = layer {
-      each_up = function(self, msg) self:pass_up(self:mark(msg, { from = stranger, to = false })) end,
+      each_up = function(self, msg)
+        self:pass_up(self:mark(msg, { from = stranger, to = false }))
+      end,
     } }
     local seen
     m.bob:on("message", function(msg) seen = { msg.from_address, msg.to } end)
