@@ -153,8 +153,8 @@ describe("examples", function()
     assert(lines <= 40, lines)
     local report = build.scratch .. "/acked.html"
     local text = example("12-acked/main.lua", report)
-    assert_matches(text, "x%-+o +acked ack=1 seq=2") -- An ack is lost.
-    assert_matches(text, "15020.0 .* acked ack=0 seq=2") -- The message is retransmitted.
+    assert_matches(text, "x%-+o +acked ack=true seq=2") -- An ack is lost.
+    assert_matches(text, "15020.0 .* acked ack=false seq=2") -- The message is retransmitted.
     assert_matches(text, "4 of 4 delivered, in a view of 3") -- The duplicate is not delivered.
     assert_matches(text, "no violations")
     assert_matches(assert(fs.read_file(report)), "acked")
@@ -173,7 +173,7 @@ describe("examples", function()
   it("13 reaches all members with fanout 3 but not with fanout 1", function()
     local text = example "13-gossip/main.lua"
     assert_matches(text, "fanout 3: reached 12 of 12 members")
-    assert_matches(text, "gossip seq=1 hops=4")
+    assert_matches(text, "gossip origin=m01 seq=1 hops=4")
     assert_matches(text, "fanout 1: reached %d of 12 members")
     assert_matches(text, "check_reach: multicast #2 reached only %d of 12 members")
   end)
