@@ -551,6 +551,7 @@ end
 
 -- Keeps the result of a failed confirmation for channel:leave.
 local function on_leave_unconfirmed(channel, members)
+  if members == nil then return end -- The field is optional.
   local missing = {}
   for index = 0, members.count - 1 do
     local entry = members.entries[index]

@@ -77,10 +77,11 @@ describe("misuse of the Lua API", function()
     expect.has(select(3, ann.stack:set { misuse = { rate = 0.25 } }), "got 0.25")
   end)
 
-  it("survives a settings request without an id", function()
+  it("survives events whose request id is 0", function()
     start {}
     ann.misuse:run(function(self)
       self:event_down("settings_request", { msg = self:new { body = "stable.interval=5s\n" } })
+      self:event_up("rsvp_done", { code = -5 })
     end)
     sim:run "1s"
     assert.same({}, problems)
