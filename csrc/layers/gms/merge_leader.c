@@ -76,7 +76,7 @@ void gms_send_merge_reqs(struct gms *g, bool repeat)
 static bool is_outdated(const struct gms *g, const struct neap_member_list *reports)
 {
   for (uint32_t i = 0; i < reports->count; i++)
-    if (reports->entries[i].peer->self)
+    if (reports->entries[i].peer->self && reports->entries[i].view) /* Lua layers give no view. */
       return !neap_view_same_id(reports->entries[i].view, gms_view(g));
   return false;
 }

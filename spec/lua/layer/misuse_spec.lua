@@ -87,6 +87,13 @@ describe("misuse of the Lua API", function()
     assert.same({}, problems)
   end)
 
+  it("survives a merge event whose members have no views", function()
+    start({}, "merge")
+    ann.misuse:run(function(self) self:event_up("merge", { members = { { name = "ann" } } }) end)
+    sim:run "1s"
+    assert.same({}, problems)
+  end)
+
   it("survives a layer that duplicates a synchronous send", function()
     start { each_down = function(self, m)
       self:pass_down(self:clone(m))
