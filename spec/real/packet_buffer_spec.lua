@@ -24,12 +24,13 @@ end
 local function with_group(base, edits, f)
   groups = groups + 1
   local stack = build.write("packet_buffer_stack.lua",
-    ('return extend(%q, { gms { join_timeout = "100ms" }, %s })'):format(base, edits))
+    ('return extend(%q, { %s })'):format(base, edits))
   neap.run(function()
     local members = {}
     for index, name in ipairs(NAMES) do
       members[index] = neap.assert(neap.join(("buffer-%d-%d"):format(PORT, groups),
-        { stack = stack, name = name, on = { message = function() end } }))
+        { stack = stack, name = name, on = { message = function() end },
+          with = { gms = { join_timeout = index == 1 and "100ms" or "5s" } } }))
       await(function() return #members[1]:view().members == index end)
     end
     await(function() return #members[2]:view().members == 3 and #members[3]:view().members == 3 end)
@@ -71,7 +72,8 @@ describe("the packet buffer #real", function()
         send(bob, "for cho", "cho")
         local ladder = ann:ladder { last = 100 }
         assert_has(ladder, "<%-+o[^\n]*nakack msg seqno=%d+[^\n]*, 1000 B")
-        assert(not ladder:find "lost", ladder)
+        -- Others can be lost: encrypt drops packets until it has confirmed their sender's session.
+        assert(not ladder:find "1000 B[^\n]*not received", ladder)
         local timeline = ann:follow { from = "bob", body = body }
         assert_has(timeline, '^bob#%d+, to all, 1000 B: "0123456789')
         for _, name in ipairs { "ann", "cho" } do
