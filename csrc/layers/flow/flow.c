@@ -446,6 +446,7 @@ static struct neap_msg *count_received(struct neap_flow *f, struct neap_msg *m)
   for (; m && !neap_fc_hdr_get(m, layer); m = m->next) {
     if (!is_controlled || !costs_credits(m)) continue;
     if (!c->applied) c->applied = neap_byte_counter_new(layer, c->peer);
+    if (m->byte_counter) neap_byte_counter_detach(m); /* From a layer below, or an earlier pass. */
     neap_byte_counter_attach(c->applied, m);
     c->arrived += m->len;
     f->unapplied_bytes += m->len;

@@ -340,6 +340,9 @@ function event.write(name, fields, find_peer, unbox)
   elseif definition.query and given.query ~= true then
     errors.raise("event '%s' is a query: send it with { query = true }", definition.name)
   end
+  if definition.name == "send_filler" and given.bytes then -- gms allocates all of it at once.
+    argument.integer("event 'send_filler'", "field 'bytes'", given.bytes, 0, 2 ^ 24)
+  end
   local c = ffi.new "struct neap_event"
   c.kind, c.query = definition.kind, given.query == true
   store_fields(c, given, false, find_peer, unbox)

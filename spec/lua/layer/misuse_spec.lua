@@ -50,6 +50,8 @@ describe("misuse of the Lua API", function()
     expect.fails("unknown option 'relaible'", layer.new, layer, { relaible = false })
     expect.fails("unknown member 'nobody'", layer.clone, layer, m, { to = "nobody" })
     expect.fails("the bound must be an integer from 1", layer.random, layer, 0)
+    expect.fails("'bytes' must be an integer from 0", layer.event_up, layer, "send_filler",
+      { bytes = 2 ^ 31 })
     expect.fails("the tag must be an integer", layer.done, layer, m, 0 / 0)
   end)
 
@@ -90,6 +92,19 @@ describe("misuse of the Lua API", function()
   it("survives a merge event whose members have no views", function()
     start({}, "merge")
     ann.misuse:run(function(self) self:event_up("merge", { members = { { name = "ann" } } }) end)
+    sim:run "1s"
+    assert.same({}, problems)
+  end)
+
+  it("survives a byte counter below flow control", function()
+    start({ each_up = function(self, m, sender)
+      sender.counter = sender.counter or self:byte_counter(m)
+      sender.counter:attach(m)
+      self:pass_up(m)
+    end }, "settings")
+    local bob = sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:run "2s"
+    bob:send "x"
     sim:run "1s"
     assert.same({}, problems)
   end)
