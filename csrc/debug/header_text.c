@@ -114,7 +114,9 @@ static void add_record(
   const struct printer *p, struct neap_reader *r, const char *of, const uint8_t *types)
 {
   for (const char *separator = "("; *of; separator = " ") {
-    neap_text_add(p->text, "%s%.*s=", separator, (int)strcspn(of, ":"), of);
+    int name_len = 0;
+    while (of[name_len] != ':') name_len++;
+    neap_text_add(p->text, "%s%.*s=", separator, name_len, of);
     add_next(p, r, *types++);
     of += strcspn(of, ",");
     of += *of == ',';
