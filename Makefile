@@ -296,7 +296,7 @@ fuzz-streams: built-with-sanitizers
 
 ## fuzz-api: call the Lua API with hostile arguments and handles (SEEDS=1..1000, or one SEED)
 fuzz-api: built-with-sanitizers
-	@$(WITH_SANITIZERS) ASAN_OPTIONS=detect_leaks=0 \
+	@$(WITH_SANITIZERS) \
 	  luajit spec/fuzz/api/main.lua $(or $(SEED),$(subst .., ,$(or $(SEEDS),1..1000)))
 
 ## fuzz-repl: feed 200 random lines per seed to the REPL (SEEDS=1..50)

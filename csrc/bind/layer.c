@@ -34,9 +34,8 @@ static struct neap_bind_layer *lua_layer(const struct neap_layer *layer)
   return (struct neap_bind_layer *)(uintptr_t)layer;
 }
 
-/* Returns the C layer that makes messages like `m` reliable, or NULL. Such a layer numbers them,
- * releases their charge at the gate, and stops delivering while the application's queue is full. */
-static const struct neap_layer *reliable_layer(struct neap_bind_layer *l, const struct neap_msg *m)
+/* Fills in l->reliable on first use. */
+static void find_reliable_layers(struct neap_bind_layer *l)
 {
   const struct neap_stack *stack = l->layer.stack;
   for (unsigned i = 0; i < 2 && !l->knows_reliable; i++) {
@@ -46,6 +45,13 @@ static const struct neap_layer *reliable_layer(struct neap_bind_layer *l, const 
       l->reliable[i] = stack->layers[at];
   }
   l->knows_reliable = true;
+}
+
+/* Returns the C layer that makes messages like `m` reliable, or NULL. Such a layer numbers them,
+ * releases their charge at the gate, and stops delivering while the application's queue is full. */
+static const struct neap_layer *reliable_layer(struct neap_bind_layer *l, const struct neap_msg *m)
+{
+  find_reliable_layers(l);
   return l->reliable[m->to != NULL];
 }
 
@@ -83,9 +89,46 @@ void neap_bind_msg_set_to(struct neap_bind_layer *l, struct neap_msg *m, struct 
   neap_msg_set_to(m, to);
 }
 
+/* Returns true if `m` is in a state in which no C layer would pass it on in this direction. The C
+ * layers rely on these rules, which a Lua layer breaks by turning a message around:
+ *
+ *   - only a message on its way up has a receipt or fragments;
+ *   - it gets its receipt from the reliable layer whose header it has;
+ *   - only a message on its way down is shared with a send window. */
+static bool needs_copy(const struct neap_bind_layer *l, const struct neap_msg *m, bool up)
+{
+  if (!up) return m->receipts || m->fragments;
+  if (!m->receipts) return m->refs > 1 && !m->fragments;
+  for (unsigned i = 0; i < 2; i++) {
+    const struct neap_layer *reliable = l->reliable[i];
+    if (reliable && reliable->position < l->layer.position && m->present & reliable->hdr_mask)
+      return true;
+  }
+  return false;
+}
+
+/* Replaces the messages that needs_copy() selects by clones, which are neither shared nor tracked.
+ * The originals count as processed. */
+static void copy_irregular(struct neap_bind_layer *l, struct neap_batch *batch, bool up)
+{
+  struct neap_msg *m = batch->first;
+  while (m && !needs_copy(l, m, up)) m = m->next;
+  if (!m) return;
+  struct neap_batch copied = {0};
+  while ((m = neap_batch_pop(batch))) {
+    bool copy = needs_copy(l, m, up);
+    neap_batch_push(&copied, copy ? neap_msg_clone(m) : m);
+    if (copy) neap_bind_msg_release(l, m);
+  }
+  *batch = copied;
+}
+
 /* Passes the queued output to the neighbouring layers. */
 static void flush(struct neap_bind_layer *l)
 {
+  if (l->out_up.first) find_reliable_layers(l);
+  copy_irregular(l, &l->out_up, true);
+  copy_irregular(l, &l->out_down, false);
   for (struct neap_msg *m = l->out_up.first; m; m = m->next) {
     if (m->receipts) continue;
     refund(l, m);

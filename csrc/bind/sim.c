@@ -154,8 +154,11 @@ static int sim_inject(lua_State *L)
   const char *bytes = luaL_checklstring(L, 4, &len);
   if (len > NEAP_SLAB_BYTES)
     return neap_bind_fail(L, "cannot inject a packet of more than 65536 bytes");
-  const struct neap_addr *source = neap_sim_inject(neap_bind_check_world(L), luaL_checkstring(L, 2),
-    luaL_optstring(L, 3, NULL), (const uint8_t *)bytes, (uint32_t)len);
+  const char *from = luaL_checkstring(L, 2), *to = luaL_optstring(L, 3, NULL);
+  struct neap_bind *bind = neap_bind_enter(L); /* The packet may reach a breakpoint's condition. */
+  const struct neap_addr *source =
+    neap_sim_inject(bind->world, from, to, (const uint8_t *)bytes, (uint32_t)len);
+  neap_bind_leave(bind);
   lua_pushstring(L, neap_addr_text(source, text));
   return 1;
 }

@@ -38,6 +38,18 @@ function argument.is_integer(value, min, limit)
   return ffi.istype(signed, value) and value >= min and (limit >= 2 ^ 63 or value < limit)
 end
 
+--- Tests whether a value is a table whose items from 1 to its length all pass a test.
+---@param value any
+---@param is_item fun(item: any): any
+---@return boolean
+function argument.is_list(value, is_item)
+  if type(value) ~= "table" then return false end
+  for index = 1, #value do
+    if not is_item(value[index]) then return false end
+  end
+  return true
+end
+
 local function bound_text(bound, offset)
   if math.abs(bound) <= 2 ^ 32 then return ("%.0f"):format(bound + offset) end
   return ("%s2^%.0f%s"):format(bound < 0 and "-" or "", math.log(math.abs(bound), 2),

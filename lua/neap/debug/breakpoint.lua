@@ -515,7 +515,7 @@ local function edit_header(sim, index, header, fields)
     local value = fields[name]
     if type(value) == "boolean" then value = value and 1 or 0 end
     if type(value) ~= "number" then value = tostring(name_of(value)) end
-    change_held(sim, "edit", index, header, name, value)
+    change_held(sim, "edit", index, tostring(header), tostring(name), value)
   end
 end
 

@@ -15,6 +15,7 @@
 -- live group. All are bounded, so the timeline of an old message may be incomplete. For a
 -- fragmented message, all fragments are followed.
 
+local Options = require "neap.base.options"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local argument = require "neap.base.argument"
@@ -28,6 +29,7 @@ local follow = {}
 -- Number of trace events to retain: enough for about a thousand batches through a typical stack.
 local RING_SIZE = 16384
 local MAX_BODY_SHOWN = 40
+local QUERY_KEYS = { from = "any", to = "any", seqno = "any", body = "any" }
 
 -- Sort order of timeline entries that have the same time, so that causes precede their effects.
 local ORDER = { sent = 1, packet = 2, control = 3, received = 4, delivered = 5, stable = 6 }
@@ -36,7 +38,12 @@ local ORDER = { sent = 1, packet = 2, control = 3, received = 4, delivered = 5, 
 --- The module is "neap.debug.follow". The REPL calls this function automatically.
 ---@api follow.prepare
 ---@param sim neap.Sim
-function follow.prepare(sim) core.trace_ring(sim.handle, RING_SIZE) end
+function follow.prepare(sim)
+  if type(sim) ~= "table" or type(rawget(sim, "handle")) ~= "userdata" then
+    argument.reject("follow.prepare", "the argument", "a simulation", sim)
+  end
+  core.trace_ring(sim.handle, RING_SIZE)
+end
 
 -- ---- Input --------------------------------------------------------------------------------------
 
@@ -51,6 +58,7 @@ function follow.parse_query(query)
     errors.raise("follow: expected a message or a table such as { from = \"ann\", seqno = 5 }, "
       .. "got %s", type(query) == "table" and "from = " .. tostring(query.from) or type(query))
   end
+  Options.check("follow", query, QUERY_KEYS)
   local function name(value)
     local found = type(value) == "table" and value.name or value
     if found == nil or type(found) == "string" then return found end

@@ -15,6 +15,7 @@
 -- share one lane, which is labelled with their number, such as "+193".
 
 local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
 local dissect = require "neap.wire.dissect"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
@@ -35,7 +36,7 @@ local LATE_FACTOR = 2 -- A packet is late if its delay exceeds the median by thi
 local MIN_LATE = 5e5 -- Nanoseconds. Real networks and hosts vary by this much in any case.
 
 local OPTIONS = { last = "number", layer = "string", member = "string", lost = "boolean",
-  ["*"] = "any" }
+  background = "boolean" }
 
 -- A merge is background work, because periodic messages start it, but it is always drawn.
 local MERGE_TYPES = { merge_req = true, merge_rsp = true, install_merge = true,
@@ -294,6 +295,9 @@ local function name_addresses(text, log)
   return (text:gsub(wire_format.ADDRESS, find_names(log, addresses)))
 end
 
+local function is_packet(value) return type(value) == "table" and type(value.sent) == "number" end
+local function is_name(value) return type(value) == "string" end
+
 --- Selects the packets of a ladder diagram.
 ---@class neap.LadderOptions
 ---@field last? integer number of most recent packets to draw (default 30)
@@ -313,8 +317,14 @@ end
 ---@return string diagram
 function ladder.text(log, members, options)
   options = Options.check("ladder", options, OPTIONS)
+  if not argument.is_list(log, is_packet) then
+    argument.reject("ladder", "the log", "a list of packets from sim:log", log)
+  elseif not argument.is_list(members, is_name) then
+    argument.reject("ladder", "the members", "a list of names", members)
+  end
   local groups, median = group_packets(log, options), median_delay(log)
   local last = options.last or DEFAULT_PACKETS
+  if last ~= math.huge then argument.integer("ladder", "option 'last'", last, 0, 2 ^ 53) end
   local first = math.max(1, #groups - last + 1)
   local has_lane = #members > MAX_LANES and choose_lane_members(groups, first, options.member)
   local names, lanes = layout_lanes(members, has_lane)

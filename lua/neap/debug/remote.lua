@@ -21,6 +21,7 @@
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
 -- but its packet buffer.
 
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
@@ -316,7 +317,13 @@ end
 ---@param options? table `timeout`: deadline for all uses of the proxy, from now (default "2s")
 ---@return table proxy
 function remote.member(channel, name, options)
-  local query = new_query(channel, name, options and options.timeout or DEFAULT_TIMEOUT)
+  if type(channel) ~= "table" or not rawget(channel, PRIVATE) then
+    errors.raise("remote.member: expected a channel, got %s", type(channel))
+  elseif type(name) ~= "string" then
+    errors.raise("remote.member: expected a member name, got %s", type(name))
+  end
+  options = Options.check("remote.member", options, { timeout = "any" })
+  local query = new_query(channel, name, options.timeout or DEFAULT_TIMEOUT)
   local stack = setmetatable({ [QUERY] = query, [CACHE] = {} }, Stack)
   return setmetatable({ [QUERY] = query, stack = stack }, Member)
 end

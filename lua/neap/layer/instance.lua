@@ -884,11 +884,14 @@ end
 
 --- Arranges for `seqno` to count as processed when the message is freed, normally after delivery.
 --- Raises an error if the message is already attached to a tracker or the seqno is invalid.
+--- A message has one receipt at a time, so it counts as processed earlier if it is passed down, or
+--- passed up with the header of `nakack` or `unicast` from below that layer.
 ---@api receipts:attach
 ---@param m neap.Message
 ---@param seqno integer Not used before, and from 1 to 1,000,000 above receipts:applied().
 function Receipts:attach(box, seqno)
-  local c, m = tracker_pointer(self, Receipts, "receipts:attach"), unbox(self.instance, box)
+  local c = tracker_pointer(self, Receipts, "receipts:attach")
+  local m = edit_message(self.instance, box, "receipts:attach")
   claim_seqno(self, seqno)
   if not C.neap_bind_receipt_attach(c, m, seqno) then
     self.claimed[tonumber(seqno)] = nil

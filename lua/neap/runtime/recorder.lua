@@ -31,6 +31,8 @@ Recorder.__index = Recorder
 
 Recorder.VERSION = 1
 
+local MAX_DEPTH = 100 -- Of nested tables. Lua cannot load a constructor with twice as many levels.
+
 local recorders = setmetatable({}, { __mode = "k" }) -- the set of active recorders
 
 -- ---- Serialization ------------------------------------------------------------------------------
@@ -50,10 +52,19 @@ local function number_text(number)
   return tonumber(text) == number and text or ("%.17g"):format(number)
 end
 
+-- Returns the nesting depth of a table's values, given that of the table.
+local function descend(depth)
+  if depth == MAX_DEPTH then
+    errors.raise("expected plain data, got a table that contains itself or is nested too deeply")
+  end
+  return (depth or 0) + 1
+end
+
 --- Formats a value as a Lua expression, with table keys in sorted order.
 ---@param value any
+---@param depth? integer for recursive calls
 ---@return string text
-local function literal(value)
+local function literal(value, depth)
   local kind = type(value)
   if kind == "string" then return quoted(value) end
   if kind == "number" then return number_text(value) end
@@ -62,30 +73,32 @@ local function literal(value)
   -- argument, so write "{}", which the replayed call rejects too.
   if kind ~= "table" then return tostring(value):match "^%-?%d+U?LL$" or "{}" end
   local parts, count = {}, #value
-  for index = 1, count do parts[index] = literal(value[index]) end
+  depth = descend(depth)
+  for index = 1, count do parts[index] = literal(value[index], depth) end
   for _, key in ipairs(keys.sorted(value)) do
     if keys.is_name(key) then
-      parts[#parts + 1] = key .. " = " .. literal(value[key])
+      parts[#parts + 1] = key .. " = " .. literal(value[key], depth)
     elseif type(key) ~= "number" or key < 1 or key > count then
-      parts[#parts + 1] = "[" .. literal(key) .. "] = " .. literal(value[key])
+      parts[#parts + 1] = "[" .. literal(key, depth) .. "] = " .. literal(value[key], depth)
     end
   end
   return #parts > 0 and "{ " .. table.concat(parts, ", ") .. " }" or "{}"
 end
-Recorder.text = literal
+function Recorder.text(value) return literal(value) end
 
 --- Deep-copies an argument, replacing channels by their names, and durations and sizes by text.
 ---@param value any
+---@param depth? integer for recursive calls
 ---@return any copy
-local function plain(value)
+local function plain(value, depth)
   if quantity.is(value) then return tostring(value) end
   if type(value) ~= "table" then return value end
   if value.name and value.stack then return value.name end
   local copy = {}
-  for _, key in ipairs(keys.sorted(value)) do copy[key] = plain(value[key]) end
+  for _, key in ipairs(keys.sorted(value)) do copy[key] = plain(value[key], descend(depth)) end
   return copy
 end
-Recorder.plain = plain
+function Recorder.plain(value) return plain(value) end
 
 -- ---- Stacks and layers --------------------------------------------------------------------------
 

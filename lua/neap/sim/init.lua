@@ -326,10 +326,10 @@ local function endpoints(options)
 end
 
 local function add_rule(sim, action, method, options)
+  options = Recorder.plain(options)
   if type(options) ~= "table" then
     errors.raise("%s: options must be a table, got %s", method, type(options))
   end
-  options = Recorder.plain(options)
   local terms = {}
   for _, name in ipairs(keys.sorted(options)) do
     terms[#terms + 1] = tostring(name)

@@ -4,6 +4,7 @@
 -- location of each entry is retained, so that errors during a replay can name its file and line.
 
 local Recorder = require "neap.runtime.recorder"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 
@@ -49,6 +50,13 @@ local function validate(entry)
   end
 end
 
+--- Tests whether a value has the form of a recording entry.
+---@param entry any
+---@return boolean
+function recording.is_entry(entry)
+  return type(entry) == "table" and type(entry[1]) == "string" and not validate(entry)
+end
+
 local function parse_entry(line, location)
   local chunk = is_plain(line) and loadstring("return " .. line, "=" .. location)
   local ok, entry = pcall(chunk and setfenv(chunk, {}) or error)
@@ -69,7 +77,8 @@ end
 ---@return table[] entries for replay.open
 function recording.parse(text, path)
   local entries, number = {}, 0
-  path = path or "(recording)"
+  argument.typed("replay.parse", "the recording", text, "string")
+  path = argument.typed("replay.parse", "the path", path or "(recording)", "string")
   for line, ending in text:gmatch "([^\n]*)(\n?)" do
     number = number + 1
     if ending == "" and line:find "^{" and not loadstring("return " .. line) then
@@ -92,7 +101,7 @@ end
 ---@param path string
 ---@return table[] entries for replay.open
 function recording.read(path)
-  local text, problem = fs.read_file(path)
+  local text, problem = fs.read_file(argument.typed("replay.read", "the path", path, "string"))
   if not text then errors.raise("cannot read the recording: %s", problem) end
   return recording.parse(text, path)
 end
@@ -105,14 +114,14 @@ function recording.format_entry(entry)
   return #text <= MAX_ENTRY_SHOWN and text or text:sub(1, MAX_ENTRY_SHOWN - #"...") .. "..."
 end
 
---- Raises an error caused by a recording entry, prefixed with the entry's file and line if known.
+--- Raises an error caused by a recording entry, prefixed with the entry's file and line, or else
+--- with the caller's.
 ---@param entry table
 ---@param problem any the original error
 function recording.raise_at(entry, problem)
-  local location = locations[entry]
-  if not location then error(problem, 0) end
+  local location = locations[entry] or errors.where()
   local text = tostring(problem)
-  local path = location:match "^(.*:)%d+$"
+  local path = location:match "^(.*:)%d+$" or location
   if text:sub(1, #path) == path then error(text, 0) end
   text = text:gsub("^[^\n]-%.lua:%d+: ", ""):gsub("^%?: ", "")
   -- Entries are not fully validated, so a field of the wrong type surfaces as a Lua run-time error.

@@ -15,10 +15,12 @@
 -- REPL, ends the replay and discards the remaining entries.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
 local aliases = require "neap.base.aliases"
+local argument = require "neap.base.argument"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -31,6 +33,8 @@ local stacks = require "neap.stack"
 local replay = {}
 
 local FOREVER = math.huge
+local OPTIONS = { handlers = "table", log = "any", report = "any", record = "any", now = "boolean",
+  watch = "function", stop = "boolean" }
 
 --- A replay in progress, created by replay.open.
 ---@class neap.Player
@@ -418,8 +422,10 @@ end
 ---@param options? neap.ReplayOptions
 ---@return neap.Player player
 function replay.open(entries, options)
-  options = aliases.translate(aliases.options.sim, options)
-  options = options or {}
+  options = Options.check("replay.open", aliases.translate(aliases.options.sim, options), OPTIONS)
+  if not argument.is_list(entries, recording.is_entry) or not entries[1] then
+    argument.reject("replay.open", "the entries", "a parsed recording", entries)
+  end
   local header = entries[1]
   local ok, sim = pcall(Sim.new, { seed = header.seed, checking = header.checking,
     direct = header.direct, log = options.log, report = options.report, record = options.record })

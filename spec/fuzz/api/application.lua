@@ -1,8 +1,12 @@
 -- Generators of calls to the application API, in the format of layer.lua. Functions that end or
 -- block the process by design, such as neap.run, neap.repl and neap.read_line, are left out.
 
+local follow = require "neap.debug.follow"
+local ladder = require "neap.debug.ladder"
 local layer = require "fuzz.api.layer"
 local neap = require "neap"
+local remote = require "neap.debug.remote"
+local replay = require "neap.sim.replay"
 local scenario = require "neap.scenario"
 local why = require "neap.why"
 
@@ -42,6 +46,43 @@ local function rule(f)
     times = maybe(f, 3) }
 end
 
+local function query(f)
+  return f.random:pick { { from = name(f), to = maybe(f, name(f)), seqno = f.random:below(4) },
+    { from = name(f), body = "multicast" }, f:recall "message" }
+end
+
+local function fetch_options(f)
+  return { history = maybe(f, "16kB"), ago = maybe(f, "1ms"), timeout = maybe(f, "100ms") }
+end
+
+local function ladder_options(f, options)
+  options.last, options.member, options.layer = 5, maybe(f, name(f)), maybe(f, layer_name(f))
+  options.lost, options.background = maybe(f, true), maybe(f, true)
+  return options
+end
+
+local function forged_packet(f)
+  local options = { from = name(f), to = maybe(f, name(f)), body = maybe(f, "x") }
+  local fields, header = layer.header(f, f:recall "self")
+  fields.type = header
+  local key, value = unpack(f.random:pick { { "fuzz1", fields }, { "fuzz2", fields },
+    { "nakack", { type = f.random:between(1, 4), seqno = f.random:below(9) } },
+    { "unicast", { type = f.random:below(4), seqno = f.random:below(9) } },
+    { "gms", { type = f.random:between(1, 15) } } })
+  options[key] = value
+  return f.random:chance(0.2) and { from = "eve", to = name(f), bytes = "junk" } or options
+end
+
+-- Returns the text of a short recording.
+local function recording()
+  local recorded = neap.sim { record = true }
+  recorded:join("g", { name = "ann", stack = "lan", on = { message = nothing } })
+  recorded:run "10ms"
+  recorded:record "recording"
+  recorded:close()
+  return assert(require "neap.base.fs".read_file "recording")
+end
+
 application.calls = {
   ["neap.assert"] = function() return nil, "timeout", { missing = { "ann" } } end,
   ["neap.await"] = function() return function(resume) resume(1) end end,
@@ -50,6 +91,10 @@ application.calls = {
   end,
   ["neap.counter"] = function() return { "count", unit = "messages", doc = "." } end,
   ["neap.gauge"] = function() return { "level", unit = "messages", doc = "." } end,
+  ["neap.guarantee"] = function(f)
+    return f.random:pick { "fuzzed", "fuzzed_too" },
+      { doc = ".", checker = maybe(f, f.random:pick { f.spare, "check_view" }) }
+  end,
   ["neap.join"] = function(f) return "g", join_options(f) end,
   ["neap.log.debug"] = log_record,
   ["neap.log.error"] = log_record,
@@ -82,14 +127,21 @@ application.calls = {
   ["channel:flush_sent"] = function(f)
     return channel(f), { to = maybe(f, name(f)), timeout = "1s" }
   end,
+  ["channel:follow"] = function(f) return channel(f), query(f), fetch_options(f) end,
   ["channel:get_state"] = function(f)
     return channel(f), { from = maybe(f, name(f)), progress = f.callback }
   end,
   ["channel:is_open"] = channel,
+  ["channel:ladder"] = function(f) return channel(f), ladder_options(f, fetch_options(f)) end,
   ["channel:leave"] = function(f) return channel(f), { wait = maybe(f, false) } end,
   ["channel:on"] = function(f)
     return channel(f), f.random:pick { "message", "view", "warning", "block" }, f.callback
   end,
+  ["channel:packet_buffer"] = function(f)
+    return channel(f), f.random:pick { "128KiB", "200KiB", true, false },
+      f.random:pick { {}, { all = true }, { member = name(f) } }
+  end,
+  ["channel:report"] = function(f) return channel(f), "report", fetch_options(f) end,
   ["channel:send"] = function(f) return channel(f), "body", send_options(f) end,
   ["channel:send_batch"] = function(f)
     return channel(f), { "a", "b" }, { to = maybe(f, name(f)) }
@@ -124,6 +176,7 @@ application.calls = {
   ["map:size"] = map,
   ["map:watch"] = function(f) return map(f), f.callback end,
 
+  ["sim:capture"] = function(f) return f.sim, f.random:chance(0.7) and "cap", { bytes = "9kB" } end,
   ["sim:clear"] = sim_id,
   ["sim:close"] = sim,
   ["sim:counts"] = sim,
@@ -135,7 +188,7 @@ application.calls = {
   ["sim:drop"] = rule,
   ["sim:duplicate"] = rule,
   ["sim:files"] = sim,
-  ["sim:follow"] = function(f) return f.sim, { from = name(f), seqno = 1 } end,
+  ["sim:follow"] = function(f) return f.sim, query(f) end,
   ["sim:hash"] = sim,
   ["sim:heal"] = sim,
   ["sim:held"] = sim,
@@ -146,7 +199,7 @@ application.calls = {
     return f.sim, 1, { body = "x", nakack = maybe(f, { seqno = 9 }) }
   end,
   ["sim:hits"] = sim_id,
-  ["sim:inject"] = function(f) return f.sim, { from = "eve", to = name(f), bytes = "junk" } end,
+  ["sim:inject"] = function(f) return f.sim, forged_packet(f) end,
   ["sim:inject_view"] = function(f) return f.sim, name(f), { name(f), name(f) } end,
   ["sim:interface"] = function(f)
     return f.sim, name(f), { up = maybe(f, false), address = maybe(f, "10.9.9.9") }
@@ -158,9 +211,12 @@ application.calls = {
   ["sim:partition"] = function(f) return f.sim, { name(f) }, { name(f), name(f) } end,
   ["sim:pause"] = sim_member,
   ["sim:position"] = sim,
+  ["sim:record"] = function(f) return f.sim, "run" end,
+  ["sim:report"] = function(f) return f.sim, "report", { title = "title", events = 50 } end,
   ["sim:reset"] = sim_link,
   ["sim:resume"] = sim_member,
   ["sim:run"] = function(f) return f.sim, "10ms" end,
+  ["sim:run_to"] = function(f) return f.sim, f:recall "position" end,
   ["sim:run_until"] = function(f) return f.sim, nothing, "10ms" end,
   ["sim:set"] = function(f)
     local settings = f.random:pick { { loss = 0.1 }, { latency = "2ms" }, { jitter = "1ms" },
@@ -183,17 +239,36 @@ application.calls = {
   ["sim:violations"] = sim,
   ["sim:write_file"] = function(f) return f.sim, "path", "content" end,
   ["trace:stop"] = function(f) return f:recall "trace" end,
+  ["ladder.text"] = function(f)
+    return f:recall "log" or {}, { "ann", "bob" }, ladder_options(f, {})
+  end,
+  ["follow.prepare"] = sim,
 
   ["scenario.at"] = function() return "1s" end,
+  ["scenario.compare"] = function(f)
+    return { "title", stack = "lan", members = 2, seeds = 1, progress = false, drain = "10ms",
+      workload = { rate = 100, size = "10B", duration = "20ms", senders = 1, unicast = false },
+      grid = { f.random:pick { { "net.loss", { 0.1 } }, { "stable.interval", { "1s" } },
+        { "kind", { { "label", stack = "lan" } } } } },
+      measures = { sent = "nakack.sent", own = f.callback }, csv = "csv", html = maybe(f, "html") }
+  end,
   ["scenario.try"] = function(f)
     return { "title", stack = "lan", members = { "ann", "bob" }, seeds = 1, report = false,
       shrink = 0, net = { loss = 0.1 },
       schedule = { scenario.at "1ms" { f.random:pick { "send", "kill", "pause" }, "ann", "x" } },
       eventually = function() return true end, never = nothing, within = "1s" }
   end,
+  ["replay.open"] = function()
+    return replay.parse(recording()), { log = 10, handlers = { ann = { message = nothing } } }
+  end,
+  ["replay.parse"] = function() return recording(), "path" end,
+  ["replay.play"] = recording,
+  ["replay.read"] = function() return "run" end,
 
+  ["remote.member"] = function(f) return channel(f), name(f), { timeout = "1s" } end,
   ["why.blocked"] = channel,
   ["why.flush"] = channel,
+  ["why.group"] = function(f) return channel(f), maybe(f, true) end,
   ["why.message"] = why_number,
   ["why.no_state"] = channel,
   ["why.not_joined"] = channel,
@@ -203,14 +278,23 @@ application.calls = {
 }
 
 application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel", ["neap.map"] = "map",
-  ["channel:send"] = "handle", ["sim:trace"] = "trace", ["map:each"] = "iterator" }
+  ["channel:send"] = "handle", ["sim:trace"] = "trace", ["map:each"] = "iterator",
+  ["sim:position"] = "position", ["sim:log"] = "log" }
 
---- The probability with which a function is called when it is picked. These end most activity.
+--- The probability with which a function is called when it is picked. These end most activity,
+--- or are slow.
 application.rarely = { ["sim:close"] = 0.05, ["channel:close"] = 0.3, ["channel:leave"] = 0.3,
-  ["sim:kill"] = 0.3, ["sim:pause"] = 0.3, ["map:leave"] = 0.3 }
+  ["sim:kill"] = 0.3, ["sim:pause"] = 0.3, ["map:leave"] = 0.3, ["scenario.compare"] = 0.5 }
 
 --- Where to find the functions that are not methods, by the first part of their name.
-application.modules = { neap = neap, why = why, scenario = scenario }
+application.modules = { neap = neap, why = why, scenario = scenario, replay = replay,
+  remote = remote, ladder = ladder, follow = follow }
+
+-- Tests whether an option may be valid, but would make a call slow.
+local function is_large(options, key, limit)
+  local value = type(options) == "table" and rawget(options, key)
+  return type(value) == "number" and value > limit and value <= 65536
+end
 
 --- Functions that replace a documented one, to finish what it starts.
 application.wrappers = {
@@ -226,10 +310,21 @@ application.wrappers = {
     if not ok then error(problem, 0) end
   end,
   ["scenario.try"] = function(spec)
-    local seeds = type(spec) == "table" and rawget(spec, "seeds")
-    if type(seeds) == "number" and seeds > 3 and seeds <= 65536 then return end -- Valid, but slow.
-    scenario.try(spec)
+    if not is_large(spec, "seeds", 3) then scenario.try(spec) end
   end,
+  ["scenario.compare"] = function(spec)
+    if is_large(spec, "seeds", 3) or is_large(spec, "members", 7) then return end
+    scenario.compare(spec):text()
+  end,
+  ["neap.guarantee"] = function(guarantee, definition) neap.guarantee(guarantee)(definition) end,
+  ["replay.open"] = function(entries, options)
+    local player = replay.open(entries, options)
+    local ok, problem = pcall(player.play, player)
+    player.sim:close()
+    if not ok then error(problem, 0) end
+  end,
+  ["replay.play"] = function(text) replay.play(text).sim:close() end,
+  ["remote.member"] = function(...) tostring(remote.member(...).fuzz1) end,
   ["neap.sim"] = function(options) neap.sim(options):close() end,
 }
 

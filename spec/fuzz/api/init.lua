@@ -20,13 +20,13 @@ local function run_child(first, last, result)
     elseif tag == "problem" then
       table.insert(result.failures, { seed = seed, text = text })
     elseif tag == "finished" then
-      finished = true
+      finished, output = true, {}
     elseif #output < 12 then
       output[#output + 1] = line
     end
   end
   child:close()
-  if not finished then
+  if not finished or output[1] then -- After the last round, only a sanitizer prints anything.
     table.insert(result.failures, { seed = seed,
       text = output[1] and table.concat(output, "\n") or "the process crashed or hung" })
   end
@@ -43,11 +43,12 @@ function api.run(first, last)
   while first <= last do first = run_child(first, math.min(last, first + BATCH - 1), result) + 1 end
   local lines, seen = {}, {}
   for _, failure in ipairs(result.failures) do
-    if not seen[failure.text] then
+    local first_line = failure.text:match "[^\n]*"
+    if not seen[first_line] then
       lines[#lines + 1] = ("%s\nreproduce with: make fuzz-api SEED=%d"):format(failure.text,
         failure.seed)
     end
-    seen[failure.text] = true
+    seen[first_line] = true
   end
   return lines[1] and table.concat(lines, "\n"), result.covered
 end

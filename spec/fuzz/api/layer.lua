@@ -80,6 +80,8 @@ local function header(f, self)
   })[name], name
 end
 
+layer.header = header
+
 local function header_name(f) return f.random:pick(HEADERS)[1] end
 
 -- ---- Events ----
@@ -246,6 +248,15 @@ local function mistreat(f, self, m, up)
     function() onward(self, self:unwrap(m) or self:wrap(m)) end,
     function() onward(self, self:mark(m, { to = f.random:pick { false, member(f, self) } })) end,
     function() onward(self, self:mark(m, flags(f, {}))) end,
+    function()
+      self:receipts(m):attach(m, 1)
+      f.random:pick { onward, onward, back }(self, m)
+    end,
+    function()
+      self:byte_counter(m):attach(m)
+      f.random:pick { onward, onward, back }(self, m)
+    end,
+    function() self:admit(m) onward(self, m) end,
     function()
       self:hold(m)
       self:after(f.random:pick { "1ms", "3s" }, function() pcall(onward, self, m) end)

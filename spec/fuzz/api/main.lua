@@ -4,10 +4,14 @@
 --   main.lua SEED                  runs one round in this process, and prints each call
 --   main.lua --child FIRST LAST    is such a child; init.lua reads its output
 
-local root = debug.getinfo(1, "S").source:match "^@(.*)spec/fuzz/" or "./"
+local lfs = require "lfs"
+
+-- The rounds run in a scratch directory, because any string may be taken as a file to write.
+local function absolute(path) return path:find "^/" and path or lfs.currentdir() .. "/" .. path end
+local root = absolute(debug.getinfo(1, "S").source:match "^@(.*)spec/fuzz/" or "")
 package.path = ("@lua/?.lua;@lua/?/init.lua;@spec/?.lua;@spec/?/init.lua;"):gsub("@", root)
   .. package.path
-package.cpath = (os.getenv "NEAP_LIB" or root .. "build/lib") .. "/?.so;" .. package.cpath
+package.cpath = absolute(os.getenv "NEAP_LIB" or root .. "build/lib") .. "/?.so;" .. package.cpath
 
 local is_child = arg[1] == "--child" and table.remove(arg, 1)
 local first, last = tonumber(arg[1]), tonumber(arg[2])
@@ -28,6 +32,8 @@ ffi.cdef "int setitimer(int which, const long *interval_and_value, void *previou
 
 require("neap").log.configure { level = "off" }
 io.stdout:setvbuf "no"
+local directory = absolute(require "support.build".scratch) .. "/fuzz-api"
+assert(require "neap.base.fs".make_directory(directory) and lfs.chdir(directory))
 local covered, failed = {}, false
 for seed = first, last or first do
   print("@seed " .. seed)
@@ -40,4 +46,4 @@ for seed = first, last or first do
 end
 for _, name in ipairs(is_child and keys.sorted(covered) or {}) do print("@covered " .. name) end
 print "@finished"
-os.exit(failed and 1 or 0)
+os.exit(failed and 1 or 0, true) -- Closing the Lua state lets LeakSanitizer find real leaks.

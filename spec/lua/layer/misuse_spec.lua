@@ -109,6 +109,56 @@ describe("misuse of the Lua API", function()
     assert.same({}, problems)
   end)
 
+  it("counts a message as processed when a reliable layer above attaches its receipt", function()
+    local receipts, count = nil, 0
+    start({ each_up = function(self, m)
+      receipts, count = receipts or self:receipts(m), count + 1
+      receipts:attach(m, count)
+      self:pass_up(m)
+    end }, "verify_suspect")
+    local received = {}
+    ann:on("message", function(m) received[#received + 1] = m.body end)
+    local bob = sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:run "2s"
+    bob:send "multicast"
+    bob:send("unicast", { to = "ann" })
+    sim:run "1s"
+    assert.same({}, problems)
+    assert.same({ "multicast", "unicast" }, received)
+    assert.equal(count, receipts:applied())
+  end)
+
+  it("leaves the copy in a send window unchanged when it tracks and changes a message", function()
+    start({ each_down = function(self, m)
+      if m.body == "original" then
+        self:receipts(m):attach(m, 1)
+        self:set_body(m, "changed, and longer")
+      end
+      self:pass_down(m)
+    end }, "verify_suspect")
+    sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:run "2s"
+    ann:send("original", { to = "bob" })
+    sim:run "1s"
+    assert.same({}, problems)
+  end)
+
+  it("refuses to inject a packet from a layer's handler", function()
+    start { each_down = function() sim:inject { from = "eve", to = "ann", bytes = "x" } end }
+    sim:interface("ann", { up = false })
+    sim:stop_when(nothing) -- The loss of the packet would call this from within the handler.
+    ann:send "x"
+    sim:run "1ms"
+    expect.has(problems[1], "cannot run or change a stack while layers are running")
+  end)
+
+  it("rejects options that contain themselves", function()
+    local options = {}
+    options.to = options
+    expect.fails("a table that contains itself", sim.drop, sim, options)
+    expect.fails("a table that contains itself", sim.set, sim, options)
+  end)
+
   it("survives a layer that duplicates a synchronous send", function()
     start { each_down = function(self, m)
       self:pass_down(self:clone(m))
