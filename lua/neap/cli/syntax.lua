@@ -152,7 +152,7 @@ The report has the views, NAKs, traffic and a space-time diagram of one Neap or 
 Given one capture per host, it also shows transit times and losses; the clocks need not agree.
 A truncated or corrupt file gives a warning, and a report of the part that is readable.]])
 report:argument("file", "A pcap or pcapng file."):args "+":target "files"
-report:option("-o --out", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"
+report:option("--out -o", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"
 report:option("--group", "Name of the group (default: the one with the most packets).")
 report:option("--title", "Title of the page.")
 add_number_option(report, "--events", "Number of arrows in the diagram, which shows the latest "

@@ -52,6 +52,16 @@ local function public_tables()
   return tables
 end
 
+-- Returns the method inside the wrappers that check `self` or record the call.
+local function unwrap(method)
+  local info = debug.getinfo(method, "u")
+  for n = 1, info.isvararg and info.nups or 0 do
+    local name, value = debug.getupvalue(method, n)
+    if name == "f" or name == "method" then return unwrap(value) end
+  end
+  return method
+end
+
 local function is_internal(f)
   local info, lines = debug.getinfo(f, "S"), {}
   for line in io.lines(info.source:sub(2)) do lines[#lines + 1] = line end
@@ -81,6 +91,7 @@ describe("the API documentation #once", function()
         -- Metamethods and constructors share the table with the methods.
         local is_constructor = name == "new" and prefix ~= "self:"
         if type(f) == "function" and not name:find "^__" and not is_constructor then
+          f = unwrap(f)
           local entry = documented[prefix .. name]
           local count = debug.getinfo(f, "u").nparams - (prefix:find ":" and 1 or 0)
           if not entry and not is_internal(f) then
