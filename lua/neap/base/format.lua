@@ -72,6 +72,50 @@ local function escape(char)
   return ("\\x%02x"):format(char:byte())
 end
 
+-- Well-formed UTF-8 sequences (RFC 3629), without the C1 controls U+0080 to U+009F.
+local MULTIBYTE = {
+  "^\194[\160-\191]",
+  "^[\195-\223][\128-\191]",
+  "^\224[\160-\191][\128-\191]",
+  "^\237[\128-\159][\128-\191]",
+  "^[\225-\236\238\239][\128-\191][\128-\191]",
+  "^\240[\144-\191][\128-\191][\128-\191]",
+  "^[\241-\243][\128-\191][\128-\191][\128-\191]",
+  "^\244[\128-\143][\128-\191][\128-\191]",
+}
+
+-- Returns the printable multibyte character at a position, or nil. Excludes U+2028 to U+202E and
+-- U+2066 to U+2069, which break a line or change the direction of the text.
+local function multibyte_at(text, at)
+  if text:find("^\226\128[\168-\174]", at) or text:find("^\226\129[\166-\169]", at) then
+    return nil
+  end
+  for _, pattern in ipairs(MULTIBYTE) do
+    local character = text:match(pattern, at)
+    if character then return character end
+  end
+end
+
+local function escape_run(run)
+  local parts, at = {}, 1
+  while at <= #run do
+    local character = multibyte_at(run, at)
+    parts[#parts + 1] = character or escape(run:sub(at, at))
+    at = at + (character and #character or 1)
+  end
+  return table.concat(parts)
+end
+
+--- Makes untrusted text safe to print on one line of a terminal. Control characters, including
+--- newlines, and bytes that are not valid UTF-8 are written as "\x1b". Other text is unchanged.
+---@param text string for example a name from the network
+---@param max_bytes? integer longer text is cut to this length first, and ends in "..."
+---@return string
+function format.printable(text, max_bytes)
+  if max_bytes and #text > max_bytes then text = text:sub(1, max_bytes) .. "..." end
+  return (text:gsub("[^ -~]+", escape_run))
+end
+
 local function format_value(name, value)
   if type(value) == "boolean" then return tostring(value) end
   if type(value) == "number" then return ("%.17g"):format(value) end
