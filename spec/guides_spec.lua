@@ -17,7 +17,9 @@ local GUIDES = {
   { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },
   { path = "lua/SERVICE.md", lua_blocks = 5, sessions = 0, real = true },
   { path = "lua/neap/layer/README.md", lua_blocks = 6, sessions = 2 },
-  { path = "lua/neap/repl/README.md", lua_blocks = 3, sessions = 8, real = true },
+  { path = "lua/neap/repl/README.md", lua_blocks = 4, sessions = 9 },
+  { path = "lua/neap/debug/README.md", lua_blocks = 2, sessions = 4, real = true },
+  { path = "lua/neap/report/README.md", lua_blocks = 0, sessions = 3 },
 }
 
 local function read(path) return (assert(fs.read_file(path))) end
@@ -31,7 +33,7 @@ end
 
 local function check_links(path)
   for file, anchor in read(path):gmatch "%]%(([^)#]*)#?([^)]*)%)" do
-    local target = file == "" and path or path:match "^.*/" .. file
+    local target = file == "" and path or (path:match "^.*/" or "") .. file
     assert(fs.type(target), ("%s links to the missing file %s"):format(path, target))
     assert(anchor == "" or has_anchor(target, anchor),
       ("%s links to the missing section %s#%s"):format(path, target, anchor))
@@ -49,6 +51,7 @@ describe("the guides #once", function()
   end
 
   it("link only to files and sections that exist", function()
+    check_links "README.md"
     check_links "examples/README.md"
     for _, page in ipairs(GUIDES) do check_links(page.path) end
     check_links "examples/19-kv/README.md"
