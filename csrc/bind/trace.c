@@ -245,10 +245,10 @@ bool neap_bind_filter(lua_State *L, struct neap_world *world, int index, struct 
 
 /* ---- Taps ---- */
 
-/* core.tap_open(world, terms, max_entries, duration, hidden_prefixes?) -> id | nil, error
+/* core.tap_open(world, terms, max_entries, duration, hides_inspection?) -> id | nil, error
  * Subscribes to the trace entries that match the filter `terms`; core.tap_take reads them. At most
- * `max_entries` are recorded, for `duration` ns (negative: no time limit). Messages are omitted if
- * their payload starts with one of the strings in `hidden_prefixes`. */
+ * `max_entries` are recorded, for `duration` ns (negative: no time limit). With `hides_inspection`,
+ * the messages of remote inspection are omitted. */
 static int tap_open(lua_State *L)
 {
   struct neap_filter filter;
@@ -262,14 +262,7 @@ static int tap_open(lua_State *L)
     neap_filter_free(&filter);
     return neap_bind_fail(L, "too many active traces; stop one first");
   }
-  for (int h = 1; lua_istable(L, 5) && h <= (int)lua_objlen(L, 5); h++) {
-    size_t len;
-    lua_rawgeti(L, 5, h);
-    const char *bytes = lua_tolstring(L, -1, &len);
-    if (bytes && h <= NEAP_TAP_MAX_PREFIXES && len <= NEAP_TAP_PREFIX_SIZE)
-      neap_tap_hide(neap_tap_find(world, id), bytes, len);
-    lua_pop(L, 1);
-  }
+  neap_tap_find(world, id)->hides_inspection = lua_toboolean(L, 5);
   lua_pushinteger(L, (lua_Integer)id);
   return 1;
 }

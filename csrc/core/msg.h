@@ -40,11 +40,10 @@ enum neap_flag {
   NEAP_RSVP_NB = 256,       /* Like NEAP_RSVP, but the sender does not wait. */
   NEAP_SKIP_BARRIER = 1024, /* Passes a closed barrier. */
   NEAP_SERIALIZED = 2048,   /* The body is a Java value; see wire/object.h. */
+  /* Not a flag of JGroups. The message belongs to remote inspection (lua/neap/debug/remote.lua),
+   * which traces and packet buffers omit. */
+  NEAP_INSPECTION = 16384,
 };
-
-/* The messages of remote inspection (lua/neap/debug/remote.lua) have all of these flags, by which a
- * packet buffer recognizes even their fragments. */
-enum { NEAP_INSPECTION_FLAGS = NEAP_NO_TOTAL_ORDER | NEAP_NO_RELAY };
 
 /* Local flags, which are not part of the flags field on the wire. */
 enum neap_mark {

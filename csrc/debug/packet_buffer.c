@@ -7,13 +7,13 @@
 #include "schema/protocols.h"
 #include "wire/packet.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 enum {
-  RECORD_HEADER = 1 + 4 + 8 + 1,
+  RECORD_HEADER = NEAP_BUFFER_RECORD_HEADER,
   ADDR_MAX = 32, /* An encoded member address or physical address. */
-  PIECE_HEADER = 2 + 4,
+  PIECE_HEADER = NEAP_BUFFER_PIECE_HEADER,
+  DROP_NAMES = 5,
   SMALL_PACKET_BYTES = 2048,
   PREFETCH_BYTES = 1024, /* About eight records of single messages. */
   DATA_MAX = NEAP_BUFFER_BLOCK_BYTES - RECORD_HEADER - ADDR_MAX,
@@ -126,7 +126,7 @@ static bool has_protocol_payload(const struct neap_header *header)
 }
 
 /* Discards what `b` has cached about the headers, if the stack or its layers have changed. */
-static void follow_registry(struct neap_packet_buffer *b, const struct neap_stack *stack)
+static void refresh_header_cache(struct neap_packet_buffer *b, const struct neap_stack *stack)
 {
   const struct neap_registry *registry = &stack->registry;
   if (b->header_count == registry->count && neap_addr_equal(&b->self, &stack->self->addr)) return;
@@ -147,9 +147,9 @@ static uint32_t omitted_bytes(const struct neap_packet_buffer *b, const struct n
   return m->len > NEAP_BUFFER_BODY_BYTES ? m->len - NEAP_BUFFER_BODY_BYTES : 0;
 }
 
-static bool is_inspection(const struct neap_msg *m, const struct neap_addr *src)
+static bool is_inspection(const struct neap_msg *m)
 {
-  return (m->flags & NEAP_INSPECTION_FLAGS) == NEAP_INSPECTION_FLAGS && neap_addr_generation(src);
+  return m->flags & NEAP_INSPECTION;
 }
 
 /* Writes the bytes from `begin` to `end` but for the last `omitted`, or returns false. */
@@ -181,7 +181,7 @@ static uint32_t abridge(struct neap_packet_buffer *b, struct neap_stack *stack,
   neap_fastpath_begin_packet(p.fastpath);
   struct neap_msg *m = neap_msg_new(stack);
   for (const uint8_t *begin = p.r.at; neap_packet_next(&p, m, &info); begin = p.r.at) {
-    if (is_inspection(m, &info.src)) continue;
+    if (is_inspection(m)) continue;
     if (!write_piece(&w, begin, p.r.at, omitted_bytes(b, m))) break;
     count++;
   }
@@ -194,7 +194,7 @@ void neap_packet_buffer_add(struct neap_stack *stack, enum neap_buffer_record ki
   const struct neap_addr *addrs, uint32_t count, struct neap_slice packet)
 {
   struct neap_packet_buffer *b = stack->owner->packet_buffer;
-  follow_registry(b, stack);
+  refresh_header_cache(b, stack);
   if (count == 1 && packet.len <= SMALL_PACKET_BYTES) {
     /* Write in place: copying bytes that were just written costs as much as all the rest. A piece's
      * header is shorter than any message, so twice the size is enough. */
@@ -203,31 +203,38 @@ void neap_packet_buffer_add(struct neap_stack *stack, enum neap_buffer_record ki
     uint32_t len = at ? abridge(b, stack, packet, at, size) : 0;
     if (!len) return;
     end_record(stack, kind, at, len);
+    b->current->packet_bytes += packet.len;
   } else {
     struct neap_slice pieces = {b->abridged, abridge(b, stack, packet, b->abridged, DATA_MAX)};
     if (!pieces.len) return;
-    for (uint32_t i = 0; i < count; i++) append(stack, kind, &addrs[i], pieces);
+    for (uint32_t i = 0; i < count; i++) {
+      append(stack, kind, &addrs[i], pieces);
+      b->current->packet_bytes += packet.len;
+    }
   }
-  b->current->packet_bytes += packet.len;
 }
 
 /* ---- Deliveries and drops ---- */
 
-static void add_seqnos(enum neap_buffer_record kind, const struct neap_msg *m, uint64_t first,
-  uint64_t last, const char *text)
+static void write_seqnos(
+  struct neap_writer *w, const struct neap_msg *m, uint64_t first, uint64_t last)
 {
-  uint8_t data[1 + 8 + 8 + 128];
-  struct neap_writer w = {data, data + sizeof data, false};
-  neap_write_u8(&w, m->to != NULL);
-  neap_write_u64(&w, first);
-  neap_write_u64(&w, last);
-  neap_write_bytes(&w, text, strlen(text));
-  append(m->stack, kind, &m->from->addr, (struct neap_slice){data, (uint32_t)(w.at - data)});
+  unsigned flags = m->to ? NEAP_BUFFER_UNICAST : 0;
+  if (m->marks & NEAP_BACKGROUND) flags |= NEAP_BUFFER_BACKGROUND;
+  neap_write_u8(w, (uint8_t)flags);
+  neap_write_u64(w, first);
+  neap_write_u64(w, last);
+}
+
+static void write_name(struct neap_writer *w, const char *name)
+{
+  neap_write_bytes(w, name, strnlen(name, NEAP_NAME_MAX - 1));
+  neap_write_u8(w, 0);
 }
 
 static bool is_numbered_delivery(const struct neap_msg *m)
 {
-  return m->seqno && !(m->marks & NEAP_INTERNAL) && !is_inspection(m, &m->from->addr);
+  return m->seqno && !(m->marks & NEAP_INTERNAL) && !is_inspection(m);
 }
 
 void neap_packet_buffer_delivered(const struct neap_batch *batch)
@@ -236,17 +243,28 @@ void neap_packet_buffer_delivered(const struct neap_batch *batch)
     if (!is_numbered_delivery(m)) continue;
     uint64_t first = m->seqno;
     while (m->next && m->next->seqno == m->seqno + 1 && is_numbered_delivery(m->next)) m = m->next;
-    add_seqnos(NEAP_BUFFER_DELIVERED, m, first, m->seqno, "");
+    uint8_t data[NEAP_BUFFER_SEQNOS_BYTES];
+    struct neap_writer w = {data, data + sizeof data, false};
+    write_seqnos(&w, m, first, m->seqno);
+    append(m->stack, NEAP_BUFFER_DELIVERED, &m->from->addr, (struct neap_slice){data, sizeof data});
   }
 }
 
 void neap_packet_buffer_dropped(const struct neap_layer *layer, struct neap_msg *m)
 {
-  if (is_inspection(m, &m->from->addr)) return;
+  if (is_inspection(m)) return;
   struct neap_item item = {.batch = {.first = m, .last = m, .count = 1, .bytes = m->len}};
   struct neap_trace_entry entry;
-  char label[80], text[128];
   neap_trace_entry(layer->stack, layer, &item, true, &entry);
-  snprintf(text, sizeof text, "%s %s", entry.layer, neap_trace_label(&entry, label, sizeof label));
-  add_seqnos(NEAP_BUFFER_DROPPED, m, entry.first, entry.last, text);
+  const char *type = entry.header ? neap_header_type_name(entry.header, entry.type) : NULL;
+  uint8_t data[NEAP_BUFFER_SEQNOS_BYTES + DROP_NAMES * NEAP_NAME_MAX];
+  struct neap_writer w = {data, data + sizeof data, false};
+  write_seqnos(&w, m, entry.first, entry.last);
+  write_name(&w, layer->name);
+  write_name(&w, layer->class->name);
+  write_name(&w, entry.header ? entry.header->name : "");
+  write_name(&w, type ? type : "");
+  write_name(&w, m->to ? m->to->name : "");
+  append(m->stack, NEAP_BUFFER_DROPPED, &m->from->addr,
+    (struct neap_slice){data, (uint32_t)(w.at - data)});
 }

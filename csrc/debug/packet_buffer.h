@@ -2,9 +2,10 @@
  * which lua/neap/debug/live.lua draws ladder diagrams, message histories and reports.
  *
  * A capture (capture.h) has the bytes on the wire. This buffer has the plaintext, abridged so that
- * it can stay on under load: it keeps all headers and the payloads of the protocols, but only the
- * first NEAP_BUFFER_BODY_BYTES of any other body. It omits the messages of remote inspection. The
- * sender and the receivers abridge a packet alike, so their records can be matched by content.
+ * it can stay on under load: it keeps all headers, the payloads of the protocols and structured
+ * payloads such as Java objects, which could not be decoded in part. Of any other body it keeps the
+ * first NEAP_BUFFER_BODY_BYTES. It omits the messages of remote inspection. The sender and the
+ * receivers abridge a packet alike, so their records can be matched by content.
  *
  * The buffer is a ring of blocks, and the oldest block is overwritten as a whole. Blocks are sent
  * to other members as they are, so all numbers are big-endian:
@@ -16,8 +17,10 @@
  *     SENT       destination, or null for     pieces
  *                an IP multicast
  *     RECEIVED   source                       pieces
- *     DELIVERED  the sender's member address  u8 is unicast, u64 first seqno, u64 last seqno
- *     DROPPED    the sender's member address  the same, then the text "LAYER HEADER TYPE"
+ *     DELIVERED  the sender's member address  u8 flags, u64 first seqno, u64 last seqno
+ *     DROPPED    the sender's member address  the same, then five names, each ending in NUL: the
+ *                                             layer, its class, the message's header, its type in
+ *                                             that header, and its destination
  *
  *     piece    u16 length, u32 number of omitted bytes that follow, bytes
  *
@@ -32,7 +35,13 @@
 enum {
   NEAP_BUFFER_BODY_BYTES = 48, /* As much as a report shows of a body. */
   NEAP_BUFFER_BLOCK_BYTES = 65536,
+  NEAP_BUFFER_RECORD_HEADER = 1 + 4 + 8 + 1,
+  NEAP_BUFFER_PIECE_HEADER = 2 + 4,
+  NEAP_BUFFER_SEQNOS_BYTES = 1 + 8 + 8, /* The data of a delivery. */
 };
+
+/* The flags of a delivery or drop. */
+enum { NEAP_BUFFER_UNICAST = 1, NEAP_BUFFER_BACKGROUND = 2 };
 
 enum neap_buffer_record {
   NEAP_BUFFER_SENT = 1,

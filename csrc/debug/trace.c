@@ -190,27 +190,12 @@ static void enqueue(struct neap_tap *tap, const struct neap_trace_entry *entry)
   tap->seen++;
 }
 
-static bool is_msg_hidden(const struct neap_tap *tap, const struct neap_msg *m)
-{
-  for (uint32_t h = 0; h < tap->hide_count; h++)
-    if (m->len >= tap->hides[h].len && !memcmp(m->body, tap->hides[h].at, tap->hides[h].len))
-      return true;
-  return false;
-}
-
 static bool is_batch_hidden(const struct neap_tap *tap, const struct neap_batch *batch)
 {
-  if (!batch || !tap->hide_count) return false;
+  if (!batch || !tap->hides_inspection) return false;
   for (const struct neap_msg *m = batch->first; m; m = m->next)
-    if (!is_msg_hidden(tap, m)) return false;
+    if (!(m->flags & NEAP_INSPECTION)) return false;
   return true;
-}
-
-void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len)
-{
-  NEAP_ASSERT(tap->hide_count < NEAP_TAP_MAX_PREFIXES && len <= NEAP_TAP_PREFIX_SIZE);
-  memcpy(tap->hides[tap->hide_count].at, bytes, len);
-  tap->hides[tap->hide_count++].len = (uint32_t)len;
 }
 
 /* Returns true if the trace subscription `tap` should record the batch, event, timer or packet in

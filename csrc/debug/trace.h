@@ -113,8 +113,6 @@ char *neap_trace_text(const struct neap_world *world, uint32_t max_entries);
 
 /* ---- Trace subscriptions (taps) ---- */
 
-enum { NEAP_TAP_MAX_PREFIXES = 4, NEAP_TAP_PREFIX_SIZE = 24 };
-
 struct neap_tap {
   uint32_t id;
   struct neap_filter filter;
@@ -130,11 +128,7 @@ struct neap_tap {
   /* Number of trace entries that matched the filter but were discarded, because the subscription
    * had reached `max_entries` or its queue was full. */
   uint64_t suppressed;
-  struct {
-    uint32_t len;
-    char at[NEAP_TAP_PREFIX_SIZE];
-  } hides[NEAP_TAP_MAX_PREFIXES]; /* Payload prefixes of messages to omit from the trace. */
-  uint32_t hide_count;
+  bool hides_inspection; /* Omit a batch if all its messages have the flag NEAP_INSPECTION. */
 };
 
 /* Opens a tap: a subscription, for `duration` ns, to the trace entries that match `filter`. Matches
@@ -143,11 +137,6 @@ struct neap_tap {
  * caller keeps `filter`. */
 uint32_t neap_tap_open(
   struct neap_world *world, struct neap_filter *filter, uint32_t max_entries, uint64_t duration);
-/* Hides messages whose payload starts with `bytes` from a trace subscription, for example the
- * traffic of remote inspection. A batch is omitted only if all its messages are hidden. Asserts
- * that there are at most NEAP_TAP_MAX_PREFIXES prefixes, of up to NEAP_TAP_PREFIX_SIZE bytes
- * each. */
-void neap_tap_hide(struct neap_tap *tap, const char *bytes, size_t len);
 /* Returns the trace subscription with this id, or NULL. Valid until any subscription is closed. */
 struct neap_tap *neap_tap_find(const struct neap_world *world, uint32_t id);
 /* Closes a trace subscription and discards its queued entries. Ignores an unknown id. */

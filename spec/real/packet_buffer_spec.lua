@@ -127,11 +127,24 @@ describe("the packet buffer #real", function()
       ann:packet_buffer(true, { all = true })
       cho.discard.up = 1
       bob:send "hello"
-      await(function() return read_buffer(cho).bytes:find "discard nakack msg" end)
+      await(function() return read_buffer(cho).bytes:find "discard%znakack%zmsg" end)
       cho.discard.up = 0
       send(bob, "next")
       assert_has(ann:follow { from = "bob", body = "hello" },
         "cho  dropped by layer discard.*repair to cho.*cho  delivered")
+    end)
+  end)
+
+  it("keeps messages that are exempt from total order and from relaying", function()
+    build.write("marker.lua", [[return require("neap").layer "marker" { doc = "Sets flags.",
+      each_down = function(self, m)
+        self:mark(m, { order = false, relay = false })
+        self:pass_down(m)
+      end }]])
+    with_group("lan", 'before("rsvp", marker {})', function(ann, bob)
+      ann:packet_buffer(true, { all = true })
+      send(bob, "marked")
+      assert_has(ann:follow { from = "bob", body = "marked" }, "cho  delivered")
     end)
   end)
 

@@ -20,7 +20,8 @@ local BLOCK_BYTES = C.NEAP_BUFFER_BLOCK_BYTES
 local DEFAULT_BYTES = 16 * 2 ^ 20 -- About 100,000 packets.
 -- The upper limit keeps the time for a copy far below the timeouts of the failure detectors.
 local MIN_BYTES, MAX_BYTES = 2 * BLOCK_BYTES, 256 * 2 ^ 20
-local RECORD_HEADER, PIECE_HEADER, SEQNOS_BYTES = 14, 6, 17
+local RECORD_HEADER, PIECE_HEADER = C.NEAP_BUFFER_RECORD_HEADER, C.NEAP_BUFFER_PIECE_HEADER
+local SEQNOS_BYTES = C.NEAP_BUFFER_SEQNOS_BYTES
 -- Limit on the omitted bytes that are restored per byte of records, which may come from any member.
 local MAX_EXPANSION = 64
 
@@ -102,12 +103,14 @@ end
 local function read_event(bytes, at, data, last, address_of)
   local kind = EVENTS[bytes:byte(at)]
   if not kind or data + SEQNOS_BYTES - 1 > last then return nil end
+  local flags = bytes:byte(data)
   local event = { kind = kind, time = time_of(bytes, at), from = address_of(bytes, at, data),
-    unicast = bytes:byte(data) == 1, first = number_at(bytes, data + 1, 8),
+    unicast = bit.band(flags, C.NEAP_BUFFER_UNICAST) ~= 0, first = number_at(bytes, data + 1, 8),
     last = number_at(bytes, data + 9, 8) }
   if kind == "delivered" then return event end
-  event.layer, event.header, event.type = bytes:sub(data + SEQNOS_BYTES, last)
-    :match "^([%w_]+) ([%w_]+) ?([%w_]*)$"
+  event.background = bit.band(flags, C.NEAP_BUFFER_BACKGROUND) ~= 0
+  event.layer, event.class, event.header, event.type, event.to =
+    bytes:sub(data + SEQNOS_BYTES, last):match "^(%Z*)%z(%Z*)%z(%Z*)%z(%Z*)%z(%Z*)%z$"
   return event.layer and event
 end
 

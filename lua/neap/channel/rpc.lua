@@ -44,11 +44,6 @@ local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT
 
---- Prefixes that identify the message bodies of remote inspection (debug/remote.lua). "@" marks an
---- inspection request. Other requests ("?") and replies ("!") belong to inspection if their call id
---- is negative, in which case its serialized form starts with "d-".
-Rpc.INSPECTION_PREFIXES = { PREFIX .. "@", PREFIX .. "?d-", PREFIX .. "!d-" }
-
 --- Options of neap.call.
 ---@class neap.CallOptions
 ---@field timeout? string Time to wait for replies (default "5s"); 0 waits indefinitely.
@@ -146,6 +141,8 @@ local function check(name, options)
   Options.check("call", options, OPTIONS)
 end
 
+local function flags_of(id) return id < 0 and C.NEAP_INSPECTION or 0 end
+
 -- Sends from a separate coroutine, so that the call can time out while the send is blocked.
 local function send_request(self, call, to, text, loopback)
   self.world:spawn(function()
@@ -154,7 +151,7 @@ local function send_request(self, call, to, text, loopback)
       self.not_for_self[call.id], loopback = true, nil
     end
     local ok, code, detail = self.private.sender:send(text, { to = to, loopback = loopback,
-      oob = call.inspects }, call.inspects and "inspection" or true)
+      oob = call.inspects }, flags_of(call.id))
     if not ok then self.not_for_self[call.id] = nil end
     call.sent_to = to
     if not ok then fail_call(self, call, code, detail) end
@@ -204,7 +201,7 @@ function Rpc:call(to, name, args, options)
   if reason then return nil, "refused", reason end
   if #results == 0 then return outcome(to, results) end
   self.last_id, self.count = self.last_id + 1, self.count + 1
-  -- Remote inspection calls get negative ids, so that traces can tell them from application calls.
+  -- Remote inspection calls get negative ids, so that the server flags its reply as such too.
   local call = { id = name == INSPECT and -self.last_id or self.last_id, results = results,
     by_address = by_address, outstanding = #results, waiter = self.world:waiter(),
     inspects = name == INSPECT and to ~= nil }
@@ -241,7 +238,7 @@ end
 
 local function reply(self, to, id, text)
   local body = ("%s!%s%s"):format(PREFIX, serialize.write(id), text)
-  local ok, code = self.private.sender:send(body, { to = to }, id < 0 and "inspection" or true)
+  local ok, code = self.private.sender:send(body, { to = to }, flags_of(id))
   if ok then remember_reply(self, to, id) end
   if code == "not a member" then
     table.insert(self.early_replies, { to = to, id = id, text = text })

@@ -137,13 +137,13 @@ end
 
 -- Returns a record of a send, or nil, code, detail. The record of an asynchronous send is reused by
 -- the next call, so it must be copied to be kept.
-function Sender:entry(body, options, is_rpc)
+function Sender:entry(body, options, rpc_flags)
   local callback = self.private.world.passive_callback
   if callback then errors.raise("send: not allowed in the '%s' callback of a layer", callback) end
   local entry = options.rsvp and {} or self.shared_entry
-  entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", is_rpc and true or false
+  entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", rpc_flags ~= nil
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
-    + (is_rpc == "inspection" and C.NEAP_INSPECTION_FLAGS or 0)
+    + (rpc_flags or 0)
   entry.no_loopback = options.loopback == false
   if options == NONE then return entry end
   -- A channel can be without a protocol stack, for example between attempts to rejoin.
@@ -474,11 +474,11 @@ local function send_synchronously(self, entry, options)
 end
 
 --- Implements channel:send, which documents the parameters and results.
----@param is_rpc? boolean|"inspection" allows the prefix that is reserved for remote calls;
----  "inspection" also keeps the message out of packet buffers
-function Sender:send(body, options, is_rpc)
+---@param rpc_flags? integer further message flags. Only remote calls pass this argument, which
+---  also allows the prefix that is reserved for them.
+function Sender:send(body, options, rpc_flags)
   options = options and Options.check("send", options, SEND_OPTIONS) or NONE
-  local entry, code, detail = self:entry(text_of(body), options, is_rpc)
+  local entry, code, detail = self:entry(text_of(body), options, rpc_flags)
   if not entry then return nil, code, detail end
   if entry.rsvp then return send_synchronously(self, entry, options) end
   return self:push(entry, options.block ~= false)

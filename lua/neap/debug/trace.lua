@@ -58,7 +58,6 @@
 ---@field text string the formatted line
 
 local Options = require "neap.base.options"
-local Rpc = require "neap.channel.rpc"
 local aliases = require "neap.base.aliases"
 local argument = require "neap.base.argument"
 local core = require "neap.core"
@@ -181,7 +180,7 @@ function trace.new(world, options)
   -- that pass the predicate are counted.
   local max_events = options.where and MAX_COUNT or count
   local tap, problem = core.tap_open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
-    max_events, quantity.ns(time), not options.internal and Rpc.INSPECTION_PREFIXES or nil)
+    max_events, quantity.ns(time), not options.internal)
   if not tap then errors.raise("trace: %s", problem) end
   world.last_trace = (world.last_trace or 0) + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,

@@ -225,7 +225,7 @@ describe("neap.call", function()
   it("counts malformed RPC messages and keeps serving", function()
     for _, text in ipairs { "?", "!", "?d1;", "?d1;s4:name", "?nnn", "?d1;d2;n", "!d1;t",
       "x", "?T1:tt" } do
-      m.ann[PRIVATE].sender:send("\0neap call " .. text, { to = "bob" }, true)
+      m.ann[PRIVATE].sender:send("\0neap call " .. text, { to = "bob" }, 0)
     end
     sim:run "1s"
     assert.equal(8, m.bob[PRIVATE].rpc.malformed)
