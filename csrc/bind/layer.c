@@ -489,6 +489,8 @@ void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, b
  * original, or the next layer receives the event twice. */
 void neap_bind_event_pass(struct neap_bind_layer *l)
 {
+  /* A local event is for this layer only. Its neighbours would take the tracker for their own. */
+  if (neap_event_describe(l->event->kind)->flags & NEAP_EVF_LOCAL) return;
   struct neap_event copy = neap_event_copy(l->event);
   flush(l);
   (l->event_up ? neap_event_up : neap_event_down)(&l->layer, &copy);

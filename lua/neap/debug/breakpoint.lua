@@ -34,6 +34,7 @@ local NON_FILTER_OPTIONS = keys.set { "above", "below", "violation", "counter", 
 local MAX_STEP_EVENTS = 10000 -- sim:step omits further trace events from its result.
 -- sim:step(member) waits for that member to run, but gives up after this many simulator steps.
 local MAX_STEPS_UNTIL_TURN = 1000000
+local MAX_NS_UNTIL_TURN = 600e9 -- Far longer than the interval of any built-in timer.
 local TIME_LIMIT = "1h"
 
 -- ---- Breakpoints --------------------------------------------------------------------------------
@@ -344,16 +345,21 @@ local function step_member(sim, name, events)
   local before = core.turns(sim.handle, name)
   if not before then errors.raise("step: unknown member '%s' (%s)", name, code) end
   -- The member is not paused, so step the whole simulation until the member's stack has run.
-  local remaining = MAX_STEPS_UNTIL_TURN
+  local remaining, deadline = MAX_STEPS_UNTIL_TURN, sim:now() + MAX_NS_UNTIL_TURN
   run_steps(sim, nil, function()
-    remaining = remaining - 1
-    return remaining > 0 and core.turns(sim.handle, name) == before
+    if core.turns(sim.handle, name) ~= before then return false end
+    remaining = sim:now() < deadline and remaining - 1 or 0
+    return remaining > 0
   end)
+  if remaining == 0 then
+    errors.raise("step: gave up waiting for a turn of %s; its stack is idle or has stopped", name)
+  end
 end
 
 --- Advances the simulation by one step. A step is a packet, a timer, the pending application
 --- callbacks, or a turn (one stack processing its queued messages). With `member`, runs until that
 --- member has had a turn. If the member is paused, it alone takes a step (see sim:step_paused).
+--- Raises an error if the member gets no turn within ten virtual minutes while the others run.
 ---@api sim:step
 ---@param member? string|neap.Channel
 ---@return neap.TraceEvent[] events what happened; `tostring` gives one line per event
@@ -411,8 +417,9 @@ end
 ---@return string? detail
 function Sim:run_to(position)
   self:check_not_inside "run_to"
-  if type(position) ~= "table" or type(position.steps) ~= "number"
-    or type(position.time) ~= "number" then
+  local function is_count(n) return type(n) == "number" and n >= 0 and n < 2 ^ 63 end
+  if type(position) ~= "table" or not is_count(position.steps) or not is_count(position.time)
+    or not is_count(position.items or 0) then
     errors.raise("run_to: expected a position returned by sim:position(), got %s",
       type(position) == "table" and "a different table" or type(position))
   end

@@ -730,7 +730,8 @@ function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
 function Layer:event_down(kind, fields) send_event(self, kind, fields, false) end
 
 --- Forwards the current event now, ahead of anything that the handler sends afterwards. Allowed
---- only in the `event` callback, whose default result then is "stop" instead of "pass".
+--- only in the `event` callback, whose default result then is "stop" instead of "pass". An
+--- event of the layer's own trackers, such as "applied", is never forwarded.
 ---@api self:pass_event
 function Layer:pass_event()
   local c = instance_of(self).c

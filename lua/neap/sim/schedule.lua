@@ -8,6 +8,7 @@
 -- Steps are plain data where possible, so that a failing schedule can be shrunk and printed.
 
 local Recorder = require "neap.runtime.recorder"
+local argument = require "neap.base.argument"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
@@ -103,6 +104,9 @@ local function check_step(step, index)
   if TAKES_MEMBER[action] and type(step[2]) ~= "string" then
     errors.raise("schedule step %d: '%s' must be followed by a member name, got %s", index, action,
       type(step[2]))
+  end
+  if step.at and not (type(step.at) == "number" and step.at >= 0 and step.at < 2 ^ 62) then
+    argument.reject("schedule step " .. index, "its time", "set with scenario.at", step.at)
   end
   return step
 end

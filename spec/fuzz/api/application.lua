@@ -13,7 +13,7 @@ local why = require "neap.why"
 local application = {}
 
 local function nothing() end
-local function name(f) return f.random:pick { "ann", "bob", "cho" } end
+local function name(f) return f.is_live and "ann" or f.random:pick { "ann", "bob", "cho" } end
 local function maybe(f, value) if f.random:chance(0.5) then return value end end
 local function channel(f) return f:recall "channel" end
 local function stack(f) return channel(f).stack end
@@ -281,6 +281,10 @@ application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel", ["n
   ["channel:send"] = "handle", ["sim:trace"] = "trace", ["map:each"] = "iterator",
   ["sim:position"] = "position", ["sim:log"] = "log" }
 
+--- The functions to call on a real network too.
+application.live = { "channel:follow", "channel:ladder", "channel:packet_buffer", "channel:report",
+  "remote.member", "why.group" }
+
 --- The probability with which a function is called when it is picked. These end most activity,
 --- or are slow.
 application.rarely = { ["sim:close"] = 0.05, ["channel:close"] = 0.3, ["channel:leave"] = 0.3,
@@ -322,6 +326,10 @@ application.wrappers = {
     local ok, problem = pcall(player.play, player)
     player.sim:close()
     if not ok then error(problem, 0) end
+  end,
+  ["sim:run_to"] = function(object, position)
+    local is_far = type(position) == "table" and rawget(position, "time") == 2 ^ 53
+    if not is_far then require "neap.sim".run_to(object, position) end
   end,
   ["replay.play"] = function(text) replay.play(text).sim:close() end,
   ["remote.member"] = function(...) tostring(remote.member(...).fuzz1) end,

@@ -20,6 +20,7 @@ local values = require "fuzz.api.values"
 local KINDS = { "layer", "messages", "events", "application" }
 local STACKS = { "lan", "state", "total", "tcp" }
 local BUDGET = 500 -- Hostile actions per round. Without a limit, they would feed each other.
+local LIVE_INTERVAL = 32 -- One in this many rounds also uses a real network.
 local MAX_HANDLES = 8 -- Of each kind.
 local MAX_DEPTH = 3 -- Of calls that run the fuzzer's callbacks, which make calls.
 
@@ -59,10 +60,11 @@ end
 
 local function find_function(name, object)
   local module, path = name:match "^(%w+)%.(.*)"
+  if application.wrappers[name] then return application.wrappers[name] end
   if not module then return object and object[name:match ":(.*)"] end
   local found = application.modules[module]
   for part in path:gmatch "[^.]+" do found = found[part] end
-  return application.wrappers[name] or found
+  return found
 end
 
 -- Not a tail call, so that usage errors find a frame of the caller.
@@ -200,6 +202,21 @@ local function step(self)
   attempt(self, "run", sim.run, sim, random:pick { "100us", "5ms", "100ms", "2s" })
 end
 
+-- Calls the functions that a simulation refuses, on a lone member with loopback sockets. Their
+-- timing is not reproducible, so the first rounds, which `make test` runs, leave this out.
+local function call_live(self, seed)
+  local channel = assert(neap.join(("fuzz-api-%d"):format(seed), { name = "ann", stack = "lan",
+    with = { gms = { join_timeout = "10ms" } }, on = { message = function() end } }))
+  self.handles, self.budget, self.is_live = { channel = { channel } }, 0, true
+  channel:packet_buffer "128KiB"
+  channel:send "multicast"
+  for _ = 1, 40 do
+    local name = self.random:pick(application.live)
+    self:call(name, application, application.calls[name](self))
+  end
+  channel:close()
+end
+
 --- Runs one round.
 ---@param seed integer
 ---@param covered table<string, true> receives the names of the functions and callbacks used
@@ -233,5 +250,6 @@ return function(seed, covered, verbose)
     self.rate, self.budget = 1, 1
     self:act()
   end
+  if (seed + 1) % LIVE_INTERVAL == 0 then neap.run(function() call_live(self, seed) end) end
   return self.problems
 end

@@ -121,7 +121,7 @@ describe("an unknown option", function()
   end
 
   for _, name in ipairs(keys.sorted(REAL_CALLS)) do
-    it("is rejected by " .. name, function()
+    it("#real is rejected by " .. name, function()
       local ok, problem
       neap.run(function()
         local stack = neap.stack(function(s) return s.stack "bare" { "Only UDP.", s.udp {} } end)

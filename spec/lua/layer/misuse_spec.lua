@@ -109,6 +109,25 @@ describe("misuse of the Lua API", function()
     assert.same({}, problems)
   end)
 
+  it("does not forward the event of a byte counter to flow control", function()
+    start({ event = function(self) self:pass_event() end }, "settings")
+    ann.misuse:run(function(self)
+      local m = self:new { body = "x" }
+      self:byte_counter "ann":attach(m)
+      self:free(m)
+    end)
+    sim:run "1s"
+    assert.same({}, problems)
+  end)
+
+  it("names a stopped member for which a step waits in vain", function()
+    start { each_down = function() error "deliberate" end }
+    ann:send "x"
+    sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
+    sim:run "5s"
+    expect.fails("gave up waiting for a turn of ann", sim.step, sim, "ann")
+  end)
+
   it("counts a message as processed when a reliable layer above attaches its receipt", function()
     local receipts, count = nil, 0
     start({ each_up = function(self, m)
@@ -150,6 +169,12 @@ describe("misuse of the Lua API", function()
     ann:send "x"
     sim:run "1ms"
     expect.has(problems[1], "cannot run or change a stack while layers are running")
+  end)
+
+  it("rejects a position or a step with an invalid time", function()
+    expect.fails("expected a position", sim.run_to, sim, { steps = 1, time = -1 })
+    expect.fails("step 1: its time must be set with scenario.at", require "neap.scenario".try,
+      { "title", stack = "lan", members = { "ann" }, schedule = { { "heal", at = "1s" } } })
   end)
 
   it("rejects options that contain themselves", function()
