@@ -4,6 +4,9 @@
 -- of its own directly above the transport and encrypt, where messages are as on the network: they
 -- have all their headers, and the reliable layers repair what happens to them. Such a layer has no
 -- header, so other members do not notice it. Its rule is a parameter, which survives a rejoin.
+--
+-- A name does not identify a layer: another one can take it, even through a change by another
+-- member. A rule therefore ends as soon as the journal shows an edit of its layer.
 
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
@@ -26,11 +29,13 @@ local HITS = {
   dupl = function(layer) return layer.copies_up + layer.copies_down end,
 }
 
-local function has_layer(member, name)
-  return member:is_open() and keys.set(member.stack:layers())[name]
-end
+local function has_layer(member, name) return keys.set(member.stack:layers())[name] end
 
-local function check(action, ok, code, detail)
+-- Returns true between two attempts of an open member to rejoin.
+local function lacks_stack(member) return member[PRIVATE].pointer.stack == nil end
+
+-- Takes the results of a stack method or layer operation, and raises an error if it failed.
+local function raise_if_failed(action, ok, code, detail)
   if not ok then errors.raise("%s: %s", action, tostring(detail or code)) end
   return ok, code
 end
@@ -48,26 +53,50 @@ end
 
 -- ---- Installing a rule at one member ------------------------------------------------------------
 
--- The functions below return a "part" of a rule: `member`, `layer` (a name), and the functions
--- `hits` and `remove`.
+--- What a rule has installed at one member.
+---@class RuleSite
+---@field member neap.Channel
+---@field layer string the name of the layer
+---@field when string its parameter `when`
+---@field change? integer the number of the journal entry that installed the rule, if any
+---@field last_change integer the number of the newest journal entry after the installation
+---@field address? string if set, the rule ends with a rejoin, which changes this address
+---@field is_inserted? boolean the layer exists only for this rule
+---@field above? string the layer above which it was inserted
+---@field hits fun(): integer
+---@field remove fun()
+
+-- Completes a RuleSite.
+local function new_site(member, layer, site)
+  local journal = member.stack:journal()
+  site.member, site.layer, site.when = member, layer, member.stack[layer].when
+  site.last_change = journal[1] and journal[#journal].set or 0
+  return site
+end
 
 local function add_drop_rule(member, match)
-  local id = check("drop", member.drop:rule(match))
-  return { member = member, layer = "drop", hits = function()
+  local id = raise_if_failed("drop", member.drop:rule(match))
+  local function hits()
     for _, rule in ipairs(member.drop:list()) do
       if rule.id == id then return rule.hits end
     end
     return 0
-  end, remove = function() member.drop:clear(id) end }
+  end
+  return new_site(member, "drop",
+    { address = member.address, hits = hits, remove = function() member.drop:clear(id) end })
 end
 
 local function configure_layer(member, action, match)
   local before, values, saved = HITS[action](member[action]), parameters(action, match), {}
+  local address = member.address
   for _, name in ipairs(keys.sorted(values)) do saved[name] = member[action][name] end
-  check(action, member.stack:set { [action] = values })
-  return { member = member, layer = action,
-    hits = function() return HITS[action](member[action]) - before end,
-    remove = function() check("clear", member.stack:set { [action] = saved }) end }
+  local _, entry = raise_if_failed(action, member.stack:set { [action] = values })
+  return new_site(member, action, { change = entry.set,
+    -- A rejoin resets the counters.
+    hits = function()
+      return HITS[action](member[action]) - (member.address == address and before or 0)
+    end,
+    remove = function() raise_if_failed("clear", member.stack:set { [action] = saved }) end })
 end
 
 local function insert_layer(member, action, match)
@@ -84,25 +113,26 @@ local function insert_layer(member, action, match)
   if not below or stack_proxy.class_of(member.stack[below]) ~= "encrypt" then
     below = names[#names]
   end
-  local _, entry = check(action, member.stack:insert(layer, { above = below }))
-  return { member = member, layer = name, above = below,
+  local _, entry = raise_if_failed(action, member.stack:insert(layer, { above = below }))
+  return new_site(member, name, { change = entry.set, is_inserted = true, above = below,
     hits = function() return HITS[action](member.stack[name]) end,
     -- Removing the layer as an undo keeps a later undo() from bringing the fault back.
-    remove = function() check("clear", layer_edit.undo(member, entry)) end }
+    remove = function() raise_if_failed("clear", layer_edit.undo(member, entry)) end })
 end
 
--- Returns the id of an active rule that uses the member's layer `name`, and that part of it.
-local function find_user(rules, member, name)
+-- Returns the id of a rule that uses the member's layer `name`, and its site there.
+local function find_rule_using(rules, member, name)
   for id, rule in ipairs(rules) do
-    for _, part in ipairs(rule.is_active() and rule.parts or {}) do
-      if part.member == member and part.layer == name then return id, part end
+    for _, site in ipairs(rule.sites) do
+      if site.member == member and site.layer == name then return id, site end
     end
   end
 end
 
 local function install(rules, member, action, match)
-  local id, part = find_user(rules, member, action)
-  if not has_layer(member, action) or part and part.above then
+  if lacks_stack(member) then errors.raise("%s: %s is rejoining; try again", action, member.name) end
+  local id, site = find_rule_using(rules, member, action)
+  if not has_layer(member, action) or site and site.is_inserted then
     return insert_layer(member, action, match)
   end
   if action == "drop" then return add_drop_rule(member, match) end
@@ -112,9 +142,48 @@ local function install(rules, member, action, match)
   return configure_layer(member, action, match)
 end
 
+-- ---- Noticing that a rule has ended -------------------------------------------------------------
+
+-- Tests whether a journal entry inserts, removes or replaces a layer called `name`.
+local function edits_layer(entry, name)
+  for _, line in ipairs(entry) do
+    if line.op and line.layer == name then return true end
+    if line.op == "replace" and line.inverse.target == name then return true end
+  end
+  return false
+end
+
+-- Tests whether the rule is still in effect at a site, in the layer in which it was installed.
+local function is_in_effect(site, action)
+  local member = site.member
+  if not member:is_open() or site.address and site.address ~= member.address then return false end
+  local journal = member.stack:journal()
+  for _, entry in ipairs(journal) do
+    if entry.set == site.change and entry.undone then return false end
+    if entry.set > site.last_change and edits_layer(entry, site.layer) then return false end
+  end
+  if lacks_stack(member) or not journal[1] or journal[1].set <= site.last_change then return true end
+  -- The journal has discarded entries that may matter, so judge by the layer's looks.
+  return has_layer(member, site.layer) and stack_proxy.class_of(member.stack[site.layer]) == action
+    and member.stack[site.layer].when == site.when
+end
+
+--- Forgets the sites at which a rule is no longer in effect, for example after undo(), and marks
+--- the rules without any as `cleared`.
+---@param rules LiveRule[]
+function live_rules.prune(rules)
+  for _, rule in ipairs(rules) do
+    for index = #rule.sites, 1, -1 do
+      if not is_in_effect(rule.sites[index], rule.action) then table.remove(rule.sites, index) end
+    end
+    rule.cleared = #rule.sites == 0
+  end
+end
+
 -- ---- Choosing the members -----------------------------------------------------------------------
 
-local function named(members, name)
+-- Returns the members with a name or address, or nil if there are none.
+local function members_called(members, name)
   local found = {}
   for _, member in ipairs(members) do
     if member.name == name or member.address == name then found[#found + 1] = member end
@@ -124,15 +193,15 @@ end
 
 -- Returns the members at which a rule takes effect, and the rule for them. A message between two
 -- local members passes both stacks, but the rule should apply to it only once.
-local function place(action, members, match)
-  local receivers = match.direction ~= "down" and named(members, match.to)
+local function choose_members(action, members, match)
+  local receivers = match.direction ~= "down" and members_called(members, match.to)
   if receivers then
     match = keys.copy(match)
     match.direction = "up"
     return receivers, match
   end
-  local senders = named(members, match.from)
-  if match.from and match.to and not senders and not named(members, match.to) then
+  local senders = members_called(members, match.from)
+  if match.from and match.to and not senders and not members_called(members, match.to) then
     errors.raise("%s: neither %s nor %s is in this process; add the rule at one of them", action,
       tostring(match.from), tostring(match.to))
   end
@@ -154,7 +223,7 @@ local function remarks(members, match)
         suggest.nearest(tostring(name), names))
     end
   end
-  if known[match.to] and not named(members, match.to) then
+  if known[match.to] and not members_called(members, match.to) then
     list[#list + 1] = ("%s is in another process, so this matches only unicasts from here; for "
       .. "multicasts, add the rule at %s"):format(match.to, match.to)
   end
@@ -163,38 +232,41 @@ end
 
 -- ---- Rules --------------------------------------------------------------------------------------
 
-local function new_rule(action, match)
-  local rule = { action = action, match = match, parts = {} }
-  -- Forgets the parts whose member has closed, or whose layer was removed, for example by undo().
-  function rule.is_active()
-    for index = #rule.parts, 1, -1 do
-      local part = rule.parts[index]
-      local is_rejoining = part.member:is_open() and part.member[PRIVATE].pointer.stack == nil
-      if not is_rejoining and not has_layer(part.member, part.layer) then
-        table.remove(rule.parts, index)
-      end
-    end
-    return rule.parts[1] ~= nil
+--- A rule in a live process. Those of a simulation have the first three fields too.
+---@class LiveRule
+---@field action "drop"|"delay"|"dupl"
+---@field match neap.RuleOptions
+---@field cleared? boolean as of the latest live_rules.prune
+---@field sites RuleSite[]
+
+--- Returns the number of messages that a rule has affected in its members' current stacks.
+---@param rule LiveRule
+---@return integer
+function live_rules.hits(rule)
+  local hits = 0
+  for _, site in ipairs(rule.sites) do
+    if not lacks_stack(site.member) then hits = hits + site.hits() end
   end
-  function rule.hits()
-    local hits = 0
-    for _, part in ipairs(rule.parts) do hits = hits + part.hits() end
-    return hits
+  return hits
+end
+
+--- Removes a rule. If that raises an error, the rule remains at the sites not yet reached.
+---@param rule LiveRule
+function live_rules.clear(rule)
+  while rule.sites[1] do
+    local member = rule.sites[1].member
+    if lacks_stack(member) then errors.raise("clear: %s is rejoining; try again", member.name) end
+    rule.sites[1].remove()
+    table.remove(rule.sites, 1)
   end
-  function rule.clear()
-    while rule.parts[1] do
-      rule.parts[1].remove()
-      table.remove(rule.parts, 1)
-    end
-  end
-  return rule
 end
 
 local function describe_insertions(rule, id)
   local places = {}
-  for _, part in ipairs(rule.parts) do
-    places[#places + 1] = part.above
-      and ("%s above %s at %s"):format(part.layer, part.above, part.member.name)
+  for _, site in ipairs(rule.sites) do
+    if site.is_inserted then
+      places[#places + 1] = ("%s above %s at %s"):format(site.layer, site.above, site.member.name)
+    end
   end
   return places[1]
     and ("inserted layer %s; clear(%d) removes it"):format(table.concat(places, ", "), id)
@@ -202,8 +274,7 @@ end
 
 --- Installs a rule at the local members that it concerns, or raises an error and changes nothing.
 ---@param session ReplSession
----@param rules table[] the rules so far, to which the new one is appended. Each has `action`,
----  `match` and the functions `is_active`, `hits` and `clear`.
+---@param rules LiveRule[] the pruned rules so far, to which the new one is appended
 ---@param action "drop"|"delay"|"dupl"
 ---@param options neap.RuleOptions
 ---@return integer id the rule's index in `rules`
@@ -211,19 +282,20 @@ function live_rules.add(session, rules, action, options)
   if type(options) ~= "table" then
     errors.raise("%s: expected a table, as in %s { layer = \"nakack\", times = 1 }", action, action)
   end
-  local rule, members = new_rule(action, Recorder.plain(options)), {}
+  local rule, members = { action = action, match = Recorder.plain(options), sites = {} }, {}
   for _, member in ipairs(session.world and session.world:list_channels() or {}) do
     if member:is_open() then members[#members + 1] = member end
   end
   if not members[1] then errors.raise("%s: this process has no open channel", action) end
-  local targets, match = place(action, members, rule.match)
+  local targets, match = choose_members(action, members, rule.match)
   local ok, err = pcall(function()
     for index, member in ipairs(targets) do
-      rule.parts[index] = install(rules, member, action, match)
+      rule.sites[index] = install(rules, member, action, match)
     end
   end)
   if not ok then
-    rule.clear()
+    -- If the rollback fails too, keep what remains, so that rules() shows it.
+    if not pcall(live_rules.clear, rule) then table.insert(rules, rule) end
     error(err, 0)
   end
   table.insert(rules, rule)
@@ -237,8 +309,9 @@ end
 ---@param world table
 ---@return string|nil text
 function live_rules.reminder(world)
-  local count = 0
-  for _, rule in ipairs(world.rules or {}) do count = count + (rule.is_active() and 1 or 0) end
+  local rules, count = world.rules or {}, 0
+  live_rules.prune(rules)
+  for _, rule in ipairs(rules) do count = count + (rule.cleared and 0 or 1) end
   if count == 0 then return nil end
   return ("%d fault rule%s active in this process; see rules(), and clear() with --write")
     :format(count, count == 1 and " is" or "s are")

@@ -1,6 +1,7 @@
 -- drop, delay and dupl on members whose stacks lack these layers. The session is told nothing of
 -- the simulation, so it treats the members as those of a live process.
 
+local PRIVATE = require "neap.runtime.private"
 local commands = require "neap.repl.commands"
 local group = require "support.group"
 local has = require("support.expect").has
@@ -111,5 +112,60 @@ describe("a fault rule at a live REPL", function()
     eval "drop { times = 1 }; undo()"
     assert.equal("no rules", eval "rules()")
     assert.is_nil(live_rules.reminder(g.sim.world))
+  end)
+
+  it("ends when a group-wide layer of the same name displaces its own", function()
+    local g, eval = start("vsync", "cho")
+    eval "delay { by = '2ms' }"
+    assert(g:call(function()
+      return g.ann.stack:insert({ "delay", up = "1ms" }, { above = "frag", all = true })
+    end))
+    g.sim:run "1s"
+    assert.equal("no rules", eval "rules()")
+    eval "clear()"
+    assert.equal(layers(g.ann), layers(g.cho))
+  end)
+
+  it("leaves a later layer of the same name alone", function()
+    for _, overflows_journal in ipairs { false, true } do
+      local g, eval = start("lan", "ann")
+      eval "dupl { body = 'x' }; ann.stack:remove 'dupl'"
+      assert(g.ann.stack:insert({ "dupl", up = 1 }, { above = "udp" }))
+      for n = 1, overflows_journal and 300 or 0 do g.ann.stable.interval = n .. "s" end
+      assert.equal("true", eval "clear()")
+      has(layers(g.ann), "dupl udp")
+    end
+  end)
+
+  it("outlasts the journal's record of it", function()
+    local g, eval = start("lan", "ann")
+    local before = layers(g.ann)
+    eval "dupl { body = 'x' }"
+    for n = 1, 300 do g.ann.stable.interval = n .. "s" end
+    assert.same({ "true", before }, { eval "clear(1)", layers(g.ann) })
+  end)
+
+  it("ends when the stack's own layer is replaced, or its parameters are reverted", function()
+    local g, eval = start("lan", "ann")
+    assert(g.ann.stack:insert({ "delay", up = "1ms" }, { above = "udp" }))
+    assert.equal("no rules", eval "delay { by = '5ms' }; undo(); return rules()")
+    eval "delay { by = '5ms' }"
+    assert(g.ann.stack:replace("delay", { "delay", up = "7ms" }))
+    eval "clear()"
+    assert.equal("7ms", tostring(g.ann.delay.up))
+  end)
+
+  it("is listed while its member has no stack, and can be cleared afterwards", function()
+    local g, eval = start("lan", "ann")
+    eval "drop { body = 'x' }"
+    -- This is the state between two attempts to rejoin, which cannot fail in a simulation.
+    local pointer = g.ann[PRIVATE].pointer
+    local stack = pointer.stack
+    pointer.stack = nil
+    local listed, refusal = eval "rules()", eval "clear()"
+    pointer.stack = stack
+    has(listed, 'body="x"')
+    has(refusal, "ann is rejoining")
+    assert.equal("true", eval "clear(1)")
   end)
 end)

@@ -46,29 +46,25 @@ faults.usage = {
 local function rules_of(session)
   local owner = session.sim or session.world or session
   owner.rules = owner.rules or {}
+  if not session.sim then live_rules.prune(owner.rules) end
   return owner.rules
-end
-
-local function is_active(rule)
-  if rule.is_active then return rule.is_active() end
-  return not rule.cleared
 end
 
 local function each_rule(session, f)
   local all = rules_of(session)
   for _, id in ipairs(keys.sorted(all)) do
-    if is_active(all[id]) then f(all[id], id) end
+    if not all[id].cleared then f(all[id], id) end
   end
 end
 
 local function rule_of(session, id)
   local rule = rules_of(session)[id]
-  if rule and is_active(rule) then return rule end
+  if rule and not rule.cleared then return rule end
   errors.raise("no fault rule has id %s; see rules()", tostring(id))
 end
 
 local function hits_of(session, id)
-  return session.sim and session.sim:hits(id) or rule_of(session, id).hits()
+  return session.sim and session.sim:hits(id) or live_rules.hits(rule_of(session, id))
 end
 
 local function list(session)
@@ -96,7 +92,7 @@ local function clear(session, id)
   end
   local rule = rule_of(session, id)
   if session.sim then return session.sim:clear(id) end
-  rule.clear()
+  live_rules.clear(rule)
   return true
 end
 
