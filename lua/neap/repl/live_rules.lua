@@ -34,6 +34,10 @@ local function has_layer(member, name) return keys.set(member.stack:layers())[na
 -- Returns true between two attempts of an open member to rejoin.
 local function lacks_stack(member) return member[PRIVATE].pointer.stack == nil end
 
+local function require_stack(what, member)
+  if lacks_stack(member) then errors.raise("%s: %s is rejoining; try again", what, member.name) end
+end
+
 -- Takes the results of a stack method or layer operation, and raises an error if it failed.
 local function raise_if_failed(action, ok, code, detail)
   if not ok then errors.raise("%s: %s", action, tostring(detail or code)) end
@@ -130,7 +134,7 @@ local function find_rule_using(rules, member, name)
 end
 
 local function install(rules, member, action, match)
-  if lacks_stack(member) then errors.raise("%s: %s is rejoining; try again", action, member.name) end
+  require_stack(action, member)
   local id, site = find_rule_using(rules, member, action)
   if not has_layer(member, action) or site and site.is_inserted then
     return insert_layer(member, action, match)
@@ -162,8 +166,9 @@ local function is_in_effect(site, action)
     if entry.set == site.change and entry.undone then return false end
     if entry.set > site.last_change and edits_layer(entry, site.layer) then return false end
   end
-  if lacks_stack(member) or not journal[1] or journal[1].set <= site.last_change then return true end
-  -- The journal has discarded entries that may matter, so judge by the layer's looks.
+  local is_journal_complete = not journal[1] or journal[1].set <= site.last_change
+  if is_journal_complete or lacks_stack(member) then return true end
+  -- The journal has discarded entries that may matter, so compare the class and the rule instead.
   return has_layer(member, site.layer) and stack_proxy.class_of(member.stack[site.layer]) == action
     and member.stack[site.layer].when == site.when
 end
@@ -254,8 +259,7 @@ end
 ---@param rule LiveRule
 function live_rules.clear(rule)
   while rule.sites[1] do
-    local member = rule.sites[1].member
-    if lacks_stack(member) then errors.raise("clear: %s is rejoining; try again", member.name) end
+    require_stack("clear", rule.sites[1].member)
     rule.sites[1].remove()
     table.remove(rule.sites, 1)
   end
