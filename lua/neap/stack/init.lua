@@ -559,14 +559,22 @@ end
 
 -- ---- Validation ----
 
--- Reports an error if a layer is listed below the transport, where no message would reach it.
-local function check_bottom(layers, problems)
+local function is_transport(layer) return layer.class.name == "udp" or layer.class.name == "tcp" end
+
+-- Reports an error if a layer is listed below the transport, where no message would reach it, or
+-- if a complete stack has no transport. A plug-in may be one.
+local function check_bottom(layers, problems, partial)
   for index = 2, #layers do
     local above, layer = layers[index - 1], layers[index]
-    if above.class.name == "udp" or above.class.name == "tcp" then
+    if is_transport(above) then
       report(problems, layer.at, "%s is below the transport %s and would get no messages; "
         .. "insert it with before(%q, ...)", layer.name, above.name, above.name)
     end
+  end
+  local last = layers[#layers]
+  if last and not (partial or problems[1] or is_transport(last) or last.class.file) then
+    report(problems, last.at, "%s is the last layer, but is not a transport; add udp {} or tcp {} "
+      .. "below it", last.name)
   end
 end
 
@@ -585,7 +593,7 @@ local function validate(description, problems, partial)
     problem = problem:gsub(LOCATION_MARK .. ":(%d+)", function(n) return locations[tonumber(n)] end)
     problems[#problems + 1] = problem:gsub(LOCATION_MARK, description.at)
   end
-  if #problems == 0 then check_bottom(description.layers, problems) end
+  if #problems == 0 then check_bottom(description.layers, problems, partial) end
   return spec, anchors
 end
 

@@ -177,6 +177,16 @@ describe("misuse of the Lua API", function()
       { "title", stack = "lan", members = { "ann" }, schedule = { { "heal", at = "1s" } } })
   end)
 
+  it("rejects a stack without a transport", function()
+    neap.layer "lonely" { doc = "Does nothing." }
+    for _, last in ipairs { "lonely", "drop" } do
+      expect.fails("is the last layer, but is not a transport", function()
+        sim:join("g", { name = "ann",
+          stack = neap.stack(function(s) return s.stack "s" { ".", s[last] {} } end) })
+      end)
+    end
+  end)
+
   it("rejects options that contain themselves", function()
     local options = {}
     options.to = options
