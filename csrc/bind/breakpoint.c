@@ -18,7 +18,7 @@ static bool call_condition(struct neap_world *world, const struct neap_breakpoin
 {
   struct neap_bind *bind = world->host;
   lua_State *L = bind->L;
-  /* A function that a Lua layer calls can cause a trace entry, but Lua cannot be re-entered there. */
+  /* A call from a Lua layer can cause a trace entry, but Lua cannot be re-entered there. */
   if (!L || neap_bind_in_layer) return false;
   luaL_checkstack(L, 24, "cannot call the breakpoint condition");
   lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
