@@ -134,7 +134,7 @@ end
 ---@param paths string[] pcap or pcapng files, for example one for each host
 ---@param options table `group`: the name of the group (default: the one with the most packets).
 ---  `limit` and `stop` are as for packet_log.merge.
----@return debug.Run? run
+---@return debug.MergedLog? run
 ---@return { group: string, warnings: string[] }|string details or an error message
 function capture_log.read(paths, options)
   local state = { aliases = {}, sessions = {}, group_at = {}, sizes = {}, warnings = {},

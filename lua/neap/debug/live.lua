@@ -153,21 +153,6 @@ local function to_observer(name, part)
     start = part.since, stop = part.ends, part = part }
 end
 
--- Returns a function that converts a time on the clock of the observer at `index` to the time of
--- the log. The result keeps its place between the observer's packets.
-local function time_converter(run, index, records)
-  local events = run.observers[index].events
-  return function(time)
-    local low, high = 1, #records -- Finds the last packet that is not later, or else the first.
-    while low < high do
-      local middle = math.ceil((low + high) / 2)
-      if records[middle].time <= time then low = middle else high = middle - 1 end
-    end
-    local converted = events[low].time + time - records[low].time
-    return math.min(converted, events[low + 1] and events[low + 1].time or converted) - run.origin
-  end
-end
-
 -- Updates `unacked`, the highest unacknowledged unicast seqno by link, for one message.
 -- Returns true if it is a control message of `unicast` although nothing is unacknowledged.
 local function is_idle_control(unacked, from, to, message, has_arrived)
@@ -245,7 +230,7 @@ local function collect(what, channel, fetch, lead, anchor)
       origin = what ~= "report" and inputs[1].start or nil })
   run.notes, run.inputs, run.stack_events = notes, inputs, {}
   for index, input in ipairs(inputs) do
-    input.convert = input.records[1] and time_converter(run, index, input.records)
+    input.convert = input.records[1] and function(time) return run:convert_time(index, time) end
     for _, event in ipairs(input.convert and input.events or {}) do
       event.member, event.time = input.name, input.convert(event.time)
       run.stack_events[#run.stack_events + 1] = event

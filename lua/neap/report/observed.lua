@@ -16,15 +16,14 @@ local user_headers = require "neap.wire.user_headers"
 
 local observed = {}
 
+local NOT_RECEIVED = packets.NOT_RECEIVED
 local SAMPLES = 1000 -- Number of equal intervals at which the counters are sampled.
+local MAX_TOTAL_SAMPLES = 64 * SAMPLES -- For all members together; bounds the size of the page.
 local MAX_MARKS = 4096 -- For views, and again for NAKs.
 local MAX_TEXT_BYTES = 240
 local METRICS = { "packets", "bytes", "sent", "retransmissions", "xmit_requests" }
 
-local Scan = {}
-Scan.__index = Scan
-
-local function name_of(self, address) return self.run.names[address] or address:sub(-8) end
+local function name_of(self, address) return self.merged.names[address] or address:sub(-8) end
 
 local function add_mark(self, kind, time, member, text, label)
   self.mark_counts[kind] = (self.mark_counts[kind] or 0) + 1
@@ -67,7 +66,7 @@ end
 local function scan_view(self, index, message, header)
   local id, addresses = read_view(self, message, header)
   if not id then return end
-  local from, sent = self.run:packet(index)
+  local from, sent = self.merged:packet(index)
   local names = {}
   for n, address in ipairs(addresses or {}) do names[n] = name_of(self, address) end
   local text = addresses and id .. ": " .. table.concat(names, " ") or id
@@ -79,7 +78,7 @@ local function scan_view(self, index, message, header)
     add_mark(self, "view", time, name, text, id)
   end
   install(from, sent)
-  self.run:each_copy(index, function(to, arrives, unknown)
+  self.merged:each_copy(index, function(to, arrives, unknown)
     if arrives or unknown then install(to, arrives or sent) end
   end)
 end
@@ -103,7 +102,7 @@ local function scan_data(self, member, index, kind, message, packet, header)
   local totals, is_first = member.totals, true
   if stream then
     local seen = self.streams[stream] or {}
-    local to = self.run:destination(index)
+    local to = self.merged:destination(index)
     local first = seen[seqno]
     self.streams[stream], seen[seqno] = seen, first or to
     if first and kind == "data" and packets.is_fan_out(first, to, header) then return end
@@ -114,7 +113,7 @@ local function scan_data(self, member, index, kind, message, packet, header)
 end
 
 local function scan_packet(self, index)
-  local from, sent, bytes = self.run:packet(index)
+  local from, sent, bytes = self.merged:packet(index)
   local member, counts = self.by_name[from], self.counts
   member.totals.packets = member.totals.packets + 1
   member.totals.bytes = member.totals.bytes + #bytes
@@ -122,7 +121,7 @@ local function scan_packet(self, index)
     counts.encrypted = counts.encrypted + 1
     return
   end
-  local packet = dissect.packet(bytes, nil, self.run.wire)
+  local packet = dissect.packet(bytes)
   if packet.fault then counts.malformed = counts.malformed + 1 end
   for _, message in ipairs(packet.messages) do
     local kind, header = kinds.classify(message)
@@ -150,38 +149,39 @@ local function take_sample(self, time)
   end
 end
 
-local function scan(run)
-  local self = setmetatable({ run = run, members = {}, by_name = {}, views = {}, streams = {},
+local function scan(merged)
+  local self = { merged = merged, members = {}, by_name = {}, views = {}, streams = {},
     marks = {}, mark_counts = {}, marks_omitted = 0, times = {}, unknown_headers = {},
-    counts = { sent = #run.packets, arrived = 0, unknown = 0, lost = { ["not received"] = 0 },
-      encrypted = 0, malformed = 0 } }, Scan)
-  for index, name in ipairs(run.members) do
+    counts = { sent = #merged.packets, arrived = 0, unknown = 0, lost = { [NOT_RECEIVED] = 0 },
+      encrypted = 0, malformed = 0 } }
+  for index, name in ipairs(merged.members) do
     local member = { name = name, totals = {}, series = {}, views = {}, layers = {},
       has_layer = {} }
     for n, metric in ipairs(METRICS) do member.totals[metric], member.series[n] = 0, {} end
     self.members[index], self.by_name[name] = member, member
   end
-  local counts, step, due = self.counts, math.max(1, math.ceil(run.duration / SAMPLES)), 0
+  local samples = math.min(SAMPLES, MAX_TOTAL_SAMPLES / #merged.members)
+  local counts, step, due = self.counts, math.max(1, math.ceil(merged.duration / samples)), 0
   local function count_copy(_, arrives, unknown)
     if arrives then
       counts.arrived = counts.arrived + 1
     elseif unknown then
       counts.unknown = counts.unknown + 1
     else
-      counts.lost["not received"] = counts.lost["not received"] + 1
+      counts.lost[NOT_RECEIVED] = counts.lost[NOT_RECEIVED] + 1
     end
   end
-  for index = 1, #run.packets do
+  for index = 1, #merged.packets do
     time_slice.pause()
-    local _, sent = run:packet(index)
+    local _, sent = merged:packet(index)
     while due <= sent do
       take_sample(self, due)
       due = due + step
     end
-    run:each_copy(index, count_copy)
+    merged:each_copy(index, count_copy)
     scan_packet(self, index)
   end
-  take_sample(self, math.max(due, run.duration))
+  take_sample(self, math.max(due, merged.duration))
   table.sort(self.marks, function(a, b)
     if a.time ~= b.time then return a.time < b.time end
     return a.number < b.number
@@ -189,54 +189,50 @@ local function scan(run)
   return self
 end
 
-local function describe_observers(run, warnings)
+local function describe_vantages(vantages)
   local list = {}
-  for index, observer in ipairs(run.observers) do
-    list[index] = { name = observer.name, members = observer.members, packets = #observer.events,
-      truncated = observer.truncated or false, ahead = observer.ahead, error = observer.error }
-    if observer.is_guess and observer.events[1] then
-      table.insert(warnings, ("%s shares no unique packet with the others, so its clock offset is "
-        .. "a guess."):format(observer.name))
-    end
+  for index, vantage in ipairs(vantages) do
+    list[index] = { name = vantage.name, members = vantage.members, packets = #vantage.observations,
+      truncated = vantage.truncated or false, ahead = vantage.ahead, error = vantage.error }
   end
   return list
 end
 
 --- Returns the source of a report of packets that were observed on a real network.
----@param run debug.Run the third result of packet_log.merge
+---@param merged debug.MergedLog the third result of packet_log.merge
 ---@param about table `kind` is "live" or "capture". Optional: `title`; `warnings`, a list of
 ---  sentences for the top of the page; and `members`, which maps a name to what is known of that
 ---  member: `stack` (a name), `layers` (a list of names) and `view` (an id).
 ---@return report.Source source
-function observed.source(run, about)
-  local self, members, samples, metrics = scan(run), {}, {}, {}
+function observed.source(merged, about)
+  local self, members, samples, metrics = scan(merged), {}, {}, {}
   local warnings = { unpack(about.warnings or {}) }
   for index, member in ipairs(self.members) do
     local known = about.members and about.members[member.name] or {}
     members[index] = { name = member.name, stack = known.stack or "headers seen",
       layers = known.layers or member.layers, view = known.view or member.view or "",
-      observed = run.observer_of[member.name] ~= nil }
+      observed = merged.vantage_of[member.name] ~= nil }
     samples[index] = { name = member.name, series = member.series }
   end
   for index, name in ipairs(METRICS) do metrics[index] = { name = name, counter = true } end
   if self.counts.encrypted > 0 then
     table.insert(warnings, ("%d of %d packets are encrypted. Only their senders, times and sizes "
-      .. "are shown."):format(self.counts.encrypted, #run.packets))
+      .. "are shown."):format(self.counts.encrypted, #merged.packets))
   end
   if self.counts.malformed > 0 then
     table.insert(warnings, ("%d of %d packets cannot be decoded completely."):format(
-      self.counts.malformed, #run.packets))
+      self.counts.malformed, #merged.packets))
   end
   local hint = user_headers.hint(self.unknown_headers, about.kind == "live")
   if hint then table.insert(warnings, hint:gsub("^%l", string.upper) .. ".") end
-  local observers = describe_observers(run, warnings)
+  for _, warning in ipairs(merged.warnings) do table.insert(warnings, warning) end
   return {
     title = about.title or (about.kind == "live" and "Live group" or "Packet capture"),
-    log = run.log, skipped = run.omitted, lanes = run.members, names = run.names, wire = run.wire,
+    log = merged.log, skipped = merged.omitted, lanes = merged.members, names = merged.names,
     marks = self.marks,
-    page = { source = about.kind, now = run.duration, members = members, counts = self.counts,
-      observers = observers, warnings = warnings, marks_omitted = self.marks_omitted,
-      ends_early = run.ends_early,
+    page = { source = about.kind, now = merged.duration, members = members, counts = self.counts,
+      observers = describe_vantages(merged.vantages), warnings = warnings,
+      marks_omitted = self.marks_omitted, ends_early = merged.ends_early,
       samples = { times = self.times, metrics = metrics, members = samples } },
   }
 end

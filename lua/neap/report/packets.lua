@@ -25,6 +25,9 @@ local wire_payload = require "neap.wire.payload"
 
 local packets = {}
 
+--- The value of `lost` in a log entry from a real network, which does not tell the cause.
+packets.NOT_RECEIVED = "not received"
+
 local MAX_LOG_BYTES = 16 * 1024 * 1024 -- Only the newest packets up to this total are decoded.
 
 -- Limits on the messages encoded per packet and in total, to bound the page size. The first message

@@ -124,6 +124,24 @@ describe("packet_log.merge", function()
     assert.same({ 5, 0, 0 }, { #log, count(log, "lost"), count(log, "duplicate") })
   end)
 
+  it("finds no loss however long the receiver was stopped", function()
+    local beats, arrivals = {}, {}
+    for n = 1, 900 do beats[n], arrivals[n] = "beat", math.max(8000, (n + 2) * 10 + 1) end
+    local log = merge_stream(beats, arrivals, 10000 * MS)
+    assert.same({ 902, 0, 0 }, { #log, count(log, "lost"), count(log, "duplicate") })
+    assert.near(8000 * MS - 30 * MS, log[3].arrives - log[3].sent, MS)
+  end)
+
+  it("does not let a duplicate hide an old loss at a receiver that kept running", function()
+    local beats, arrivals = {}, {}
+    for n = 1, 900 do beats[n], arrivals[n] = "beat", (n + 2) * 10 + 1 end
+    table.remove(arrivals, 5)
+    arrivals[900] = arrivals[899]
+    local log = merge_stream(beats, arrivals, 10000 * MS)
+    assert.same({ 1, 1 }, { count(log, "lost"), count(log, "duplicate") })
+    assert.is_string(log[7].lost)
+  end)
+
   it("knows that one of the last packets is lost if a later one has arrived", function()
     local log = merge_stream({ "slow", "lost", "next" }, { 49, false, 51 })
     assert.equal("not received", log[4].lost)
@@ -132,8 +150,8 @@ describe("packet_log.merge", function()
   it("estimates the offset of a clock", function()
     local run = select(3, packet_log.merge(observe.members(observe.run {},
       CLOCKS["offsets of hours"])))
-    assert.near(5 * HOUR, run.observers[2].ahead, 0.1 * MS)
-    assert.near(-2 * HOUR, run.observers[3].ahead, 0.1 * MS)
+    assert.near(5 * HOUR, run.vantages[2].ahead, 0.1 * MS)
+    assert.near(-2 * HOUR, run.vantages[3].ahead, 0.1 * MS)
   end)
 
   it("describes packets as the simulator does", function()
@@ -192,7 +210,7 @@ describe("packet_log.merge", function()
         for _, record in ipairs(observer.records) do record.direction = nil end
       end
       local log, _, run = packet_log.merge(observers)
-      for index, name in ipairs(names) do assert.same({ name }, run.observers[index].members) end
+      for index, name in ipairs(names) do assert.same({ name }, run.vantages[index].members) end
       assert(compare(truth, log).lost > 5)
     end
   end)

@@ -242,7 +242,7 @@ describe("neap report", function()
         net:await(30, function() return not capture:is_running() end, "dumpcap did not stop")
       end
       local run, lost = assert(capture_log.read(paths, {})), {}
-      for index, name in ipairs(names) do assert.same({ name }, run.observers[index].members) end
+      for index, name in ipairs(names) do assert.same({ name }, run.vantages[index].members) end
       for _, entry in ipairs(run.log) do
         if entry.lost then lost[entry.from .. ">" .. entry.to] = true end
       end
