@@ -49,6 +49,16 @@ bool neap_archive_take(struct neap_archive *archive, const struct neap_peer *pee
   return false;
 }
 
+const void *neap_archive_at(
+  const struct neap_archive *archive, unsigned age, struct neap_addr *addr)
+{
+  const struct neap_archive_record *record = archive->newest;
+  for (; record && age; age--) record = record->older;
+  if (!record) return NULL;
+  *addr = record->addr;
+  return record->data;
+}
+
 void neap_archive_clear(struct neap_archive *archive)
 {
   while (archive->newest) remove_record(&archive->newest);

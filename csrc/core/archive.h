@@ -25,6 +25,11 @@ void neap_archive_put(
  * and leaves `data` unchanged, if there is no record. */
 bool neap_archive_take(struct neap_archive *archive, const struct neap_peer *peer, void *data);
 
+/* Returns the data of the record that is `age` places from the newest, and stores its address in
+ * `addr`. Returns NULL if there are not that many. The data is borrowed and may be unaligned. */
+const void *neap_archive_at(
+  const struct neap_archive *archive, unsigned age, struct neap_addr *addr);
+
 /* Frees all records. */
 void neap_archive_clear(struct neap_archive *archive);
 

@@ -858,7 +858,7 @@ return {
       from = "entry->delivered); notify_skipped(n, s);",
       to = "entry->delivered + 1); notify_skipped(n, s);" },
     { id = 3302, specs = { "layers/nakack/digest_spec" },
-      from = "neap_max(at, position)",
+      from = "neap_max(at, departure.highest)",
       to = "at" },
   },
   ["csrc/layers/nakack/nak.c"] = {

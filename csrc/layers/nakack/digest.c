@@ -322,18 +322,62 @@ struct neap_digest *nakack_prepare_merge(
   return digest;
 }
 
-void nakack_archive_stream(struct nakack *n, struct stream *s)
+/* The record of a former member in n->departed. A merge needs only `highest`. */
+struct departure {
+  uint64_t highest;    /* The highest seqno that was passed up. */
+  uint64_t contiguous; /* All seqnos up to this one were passed up. */
+  /* The id of the view that removed the member. */
+  uint64_t view_number;
+  struct neap_addr view_creator;
+  char name[NEAP_NAME_MAX]; /* Empty if it was unknown. */
+};
+
+/* The number of former members that the operation `departed` lists, which bounds its result. */
+enum { MAX_LISTED_DEPARTURES = 32 };
+
+void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap_view *view)
 {
-  uint64_t position = highest_passed_up(n, s);
-  neap_archive_put(&n->departed, s->peer, &position, sizeof position);
+  struct departure departure = {
+    .highest = highest_passed_up(n, s),
+    .contiguous = s->win.hd,
+    .view_number = view->number,
+    .view_creator = view->creator,
+  };
+  memcpy(departure.name, s->peer->name, sizeof departure.name);
+  neap_archive_put(&n->departed, s->peer, &departure, sizeof departure);
   nakack_stream_close(n, s);
 }
 
 void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at)
 {
-  uint64_t position = 0;
-  neap_archive_take(&n->departed, peer, &position);
-  nakack_stream_open(n, s, peer, neap_max(at, position));
+  struct departure departure = {0};
+  neap_archive_take(&n->departed, peer, &departure);
+  nakack_stream_open(n, s, peer, neap_max(at, departure.highest));
+}
+
+int nakack_list_departed(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  const struct nakack *n = (const struct nakack *)layer;
+  (void)argument;
+  neap_result_list(result, NULL);
+  for (unsigned age = 0; age < MAX_LISTED_DEPARTURES; age++) {
+    char text[NEAP_ADDR_TEXT];
+    struct neap_addr addr;
+    struct departure departure;
+    const void *data = neap_archive_at(&n->departed, age, &addr);
+    if (!data) break;
+    memcpy(&departure, data, sizeof departure);
+    neap_result_record(result, NULL);
+    neap_result_string(
+      result, "member", departure.name[0] ? departure.name : neap_addr_text(&addr, text));
+    neap_result_string(result, "member_address", neap_addr_text(&addr, text));
+    neap_result_uint(result, "contiguous", departure.contiguous);
+    neap_result_uint(result, "highest", departure.highest);
+    neap_result_uint(result, "view_number", departure.view_number);
+    neap_result_string(result, "view_creator", neap_addr_text(&departure.view_creator, text));
+    neap_result_end(result);
+  }
+  return 0;
 }
 
 static void notify_skipped(struct nakack *n, const struct stream *s)

@@ -438,7 +438,8 @@ static void close_departed_streams(struct nakack *n, const struct neap_view *vie
 {
   struct stream *s;
   neap_each_peer (&n->layer, s)
-    if (s->is_open && s != n->own && !neap_in_view(view, s->peer)) nakack_archive_stream(n, s);
+    if (s->is_open && s != n->own && !neap_in_view(view, s->peer))
+      nakack_archive_stream(n, s, view);
 }
 
 /* Registers a member of the new view. Returns true if it is another member that has just joined or
@@ -564,6 +565,11 @@ static const struct neap_op nakack_ops[] = {
     "rtt "
     "towards that member, and the number of messages waiting if it is the slowest.",
     list_windows},
+  {"departed",
+    "Lists the latest 32 former members, newest first: member, contiguous (all its multicasts up "
+    "to this seqno were passed up), highest (the highest one that was), and view_number and "
+    "view_creator of the view that removed it.",
+    nakack_list_departed},
   {0},
 };
 
@@ -874,7 +880,7 @@ const struct neap_class neap_nakack = {
   .headers = nakack_headers,
   .attrs = nakack_attrs,
   .ops = nakack_ops,
-  .readonly = "windows",
+  .readonly = "windows departed",
   .open = nakack_open,
   .down = nakack_down,
   .up = nakack_up,

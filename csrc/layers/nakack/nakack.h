@@ -396,7 +396,7 @@ struct nakack {
    * array is owned and grows on demand. */
   struct hold *holds;
   uint32_t hold_capacity;
-  struct neap_archive departed; /* The highest seqno passed up from each former member. */
+  struct neap_archive departed; /* How far the stream of each former member got. */
   struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
 
@@ -455,6 +455,10 @@ static inline uint64_t nakack_stagger(const struct nakack *n, uint64_t step)
 
 /* Initializes the zeroed stream `s` for messages from `peer`, expecting seqno at + 1 next. */
 void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
+
+/* Implements the operation `departed`. */
+int nakack_list_departed(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 /* Frees the stream's messages, stops its timers and zeroes it. Does nothing if it is not open. */
 void nakack_stream_close(struct nakack *n, struct stream *s);
@@ -668,10 +672,14 @@ void nakack_merge_digest(
   struct nakack *n, const struct neap_digest *digest, const struct neap_view *view);
 
 /* Closes the stream of a member that has left, and remembers how far it was delivered. */
-void nakack_archive_stream(struct nakack *n, struct stream *s);
+void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap_view *view);
 
 /* Like nakack_stream_open(), but never starts before the position of an archived stream. */
 void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
+
+/* Implements the operation `departed`. */
+int nakack_list_departed(
+  struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 /* Skips the missing messages up to `low`, with a warning, if all were sent before a merge. */
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);

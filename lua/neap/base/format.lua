@@ -116,6 +116,11 @@ function format.printable(text, max_bytes)
   return (text:gsub("[^ -~]+", escape_run))
 end
 
+--- Like format.printable, but keeps newlines and tabs.
+---@param text string
+---@return string
+function format.printable_lines(text) return (text:gsub("[^\n\t]+", format.printable)) end
+
 local function format_value(name, value)
   if type(value) == "boolean" then return tostring(value) end
   if type(value) == "number" then return ("%.17g"):format(value) end

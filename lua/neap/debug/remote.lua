@@ -62,10 +62,7 @@ function handlers.metrics(channel) return channel.stack:metrics() end
 function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
 function handlers.why(channel) return tostring(require "neap.why"(channel)) end
-
-function handlers.progress(channel)
-  return getmetatable(require "neap.why").report_progress(channel)
-end
+function handlers.progress(channel) return require("neap.why.group").report(channel) end
 
 -- Returns the values of all parameters as text, keyed by "layer.name".
 function handlers.params(channel)

@@ -1,10 +1,15 @@
 -- Layer constructors for the REPL, so that a layer is written as in a stack file:
 --
 --     ann.stack:insert(discard { up = 0.1 }, { above = "udp" })
+--
+-- It also tells which class a running layer has.
 
 local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
 local keys = require "neap.base.keys"
+local readonly = require "neap.repl.readonly"
+local remote = require "neap.debug.remote"
+local stack_proxy = require "neap.channel.stack_proxy"
 local stacks = require "neap.stack"
 
 local layers = {}
@@ -40,6 +45,14 @@ function layers.from_command(name, params)
     if key ~= "as" and C.neap_bind_attr_find(class, tostring(key)) == nil then return nil end
   end
   return layers.constructor(name)(params)
+end
+
+--- Returns the class name of a running layer, local or remote, or nil for any other value.
+---@param value any
+---@return string|nil class
+function layers.class_of(value)
+  value = readonly.unwrap(value)
+  return stack_proxy.class_of(value) or remote.class_of(value)
 end
 
 return layers

@@ -6,13 +6,11 @@
 
 local attribute = require "neap.runtime.attribute"
 local format = require "neap.base.format"
-local inspector = require "neap.debug.remote"
 local keys = require "neap.base.keys"
-local readonly = require "neap.repl.readonly"
+local layers = require "neap.repl.layers"
 local reference = require "neap.doc.reference"
 local result = require "neap.runtime.result"
 local show = require "neap.repl.show"
-local stack_proxy = require "neap.channel.stack_proxy"
 
 local Rates = {}
 Rates.__index = Rates
@@ -20,21 +18,28 @@ Rates.__index = Rates
 -- Larger or deeper values are shown without rates; show.lua truncates them anyway.
 local MAX_DEPTH, MAX_VALUES = 4, 5000
 
--- Maps "layer.attribute" and "attribute" to true for a counter and to false for other attributes.
--- Leaves out a name that is a counter in only some layers.
-local function known_counters(session)
-  local known, ambiguous = {}, {}
+-- Returns the classes of the local members' layers, by layer name.
+local function layer_classes(session)
+  local classes = {}
   for _, member in ipairs(session.names()) do
     local channel = session.members[member]
     local is_running, names = pcall(channel.stack.layers, channel.stack)
-    for _, layer in ipairs(is_running and names or {}) do
-      local class = not known[layer .. "."] and attribute.layer(channel, layer).class
-      known[layer .. "."] = true
-      for _, attr in ipairs(class and reference.attributes(class) or {}) do
-        local is_counter = attr.kind == "counter"
-        if known[attr.name] == not is_counter then ambiguous[#ambiguous + 1] = attr.name end
-        known[layer .. "." .. attr.name], known[attr.name] = is_counter, is_counter
-      end
+    if is_running then
+      for _, name in ipairs(names) do classes[name] = attribute.layer(channel, name).class end
+    end
+  end
+  return classes
+end
+
+-- Maps "layer.attribute" and "attribute" to true for a counter and to false for other attributes.
+-- Leaves out a name that is a counter in only some layers.
+local function known_counters(session)
+  local known, ambiguous, classes = {}, {}, layer_classes(session)
+  for _, layer in ipairs(keys.sorted(classes)) do
+    for _, attr in ipairs(reference.attributes(classes[layer])) do
+      local is_counter = attr.kind == "counter"
+      if known[attr.name] == not is_counter then ambiguous[#ambiguous + 1] = attr.name end
+      known[layer .. "." .. attr.name], known[attr.name] = is_counter, is_counter
     end
   end
   for _, name in ipairs(ambiguous) do known[name] = nil end
@@ -48,14 +53,6 @@ end
 function Rates.new(session, source)
   local name = (source or ""):match "([%w_]+%.[%w_]+)[\"')%s]*$"
   return setmetatable({ counters = known_counters(session), samples = {}, name = name }, Rates)
-end
-
---- Returns the class name of a local or remote layer, or nil for any other value.
----@param value any
----@return string|nil class
-function Rates.layer_class(value)
-  value = readonly.unwrap(value)
-  return stack_proxy.class_of(value) or inspector.class_of(value)
 end
 
 -- Stores a sample of the number at `path`. Returns its rate, such as "+12.5/s", or nil.
@@ -138,7 +135,7 @@ end
 function Rates:format(values, now)
   self.seconds, self.time = (now - (self.time or now)) / 1e9, now
   self.previous, self.samples, self.budget = self.samples, {}, MAX_VALUES
-  local class = values.n == 1 and Rates.layer_class(values[1])
+  local class = values.n == 1 and layers.class_of(values[1])
   if class then return format_layer(self, values[1], class) end
   local shown = { n = math.max(values.n, 1) }
   for index = 1, values.n do

@@ -20,6 +20,7 @@ local aliases = require "neap.base.aliases"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local layers = require "neap.repl.layers"
 local readonly = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
@@ -270,6 +271,7 @@ end
 local function is_name(text) return text:match "^%s*[%a_][%w_]*%s*$" end
 
 -- Prints the results or the error of one REPL input. `outcome` holds the results of xpcall.
+--- Either may have text from another member, so control characters are escaped.
 local function print_outcome(self, text, outcome)
   self.flush()
   -- Report a breakpoint even if the chunk discarded the result of run() or step().
@@ -281,7 +283,7 @@ local function print_outcome(self, text, outcome)
     return -- Ctrl-C or a timeout, which the caller of core.guard_call reports.
   elseif not outcome[1] then
     self.printed = 0
-    self.print(self.paint("error", format_error(self, text, outcome[2])))
+    self.print(self.paint("error", format.printable_lines(format_error(self, text, outcome[2]))))
   elseif outcome.n == 2 and outcome[2] == nil and is_name(text) and not text:find "%f[%w]nil%f[%W]"
     then
     local name = text:match "[%w_]+"
@@ -297,7 +299,7 @@ local function print_outcome(self, text, outcome)
       values.n = values.n - 1
     end
     for index = 1, values.n do values[index] = outcome[index + 1] end
-    self.print(show.results(values))
+    self.print(format.printable_lines(show.results(values)))
   end
 end
 

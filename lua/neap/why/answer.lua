@@ -7,6 +7,7 @@
 -- The lists of an answer keep their insertion order and contain no duplicates.
 
 local aliases = require "neap.base.aliases"
+local printable_lines = require("neap.base.format").printable_lines
 
 --- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
 --- between releases, so programs should test `stuck` and `responsible`.
@@ -116,7 +117,8 @@ function meta:__tostring()
   for index, line in ipairs(self.try) do
     lines[#lines + 1] = (index == 1 and "Try: " or "     ") .. line
   end
-  return table.concat(lines, "\n")
+  -- Member names and message bodies come from the network.
+  return printable_lines(table.concat(lines, "\n"))
 end
 
 return Answer

@@ -10,6 +10,7 @@
 
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
+local departed = require "neap.why.departed"
 local flush = require "neap.why.flush"
 local member = require "neap.why.member"
 local text = require "neap.why.text"
@@ -20,7 +21,8 @@ local delivery = {}
 -- longer. It allows for two retransmissions with the default settings.
 local STALL_NS, STALL_RTTS = 1e9, 4
 
--- The gauges in which layers count the messages that they will pass on later.
+-- The gauges in which layers count the messages that they will pass on later. Lua layers need
+-- no entry, because member.findings lists the messages that they hold.
 local QUEUES = {
   { "delay", "buffered_up" }, { "delay", "buffered_down" }, { "shuffle", "buffered_up" },
   { "shuffle", "buffered_down" }, { "fifo", "buffered" }, { "frag", "partials" },
@@ -28,6 +30,7 @@ local QUEUES = {
 }
 
 --- The windows of one member. Members send this to each other, so it has only plain data.
+--- survey.lua lists the fields that may be used of another process's report.
 ---@class DeliveryReport
 ---@field name string
 ---@field address string
@@ -35,6 +38,7 @@ local QUEUES = {
 ---@field names string[] the corresponding names
 ---@field nakack table<string, table> records of nakack:windows() by address
 ---@field unicast table<string, table> records of unicast:windows() by address
+---@field departed table[] the result of departed.positions
 ---@field is_pacing? boolean its multicasts wait for congestion control, and the queue is draining
 ---@field blocked_by? string the silent member for which they wait otherwise
 
@@ -43,7 +47,8 @@ local QUEUES = {
 function delivery.report(snapshot, channel)
   local view = channel:view() or { members = {}, addresses = {} }
   local report = { name = channel.name, address = channel.address, members = view.addresses,
-    names = view.members, nakack = {}, unicast = {} }
+    names = view.members, nakack = {}, unicast = {},
+    departed = departed.positions(snapshot, channel) }
   for _, class in ipairs { "nakack", "unicast" } do
     for _, window in ipairs(snapshot:inspect(channel, class, "windows")) do
       report[class][window.member_address] = window
@@ -78,8 +83,10 @@ local function multicast_lag(sender, address, receiver)
     return lag
   end
   if window then
+    -- Both ends are visible, and progress at either one counts.
     lag.age = math.min(ns(window.idle_for), ns(acks.stalled_for) or math.huge)
   elseif own.mode == "ack" or (lag.path or {}).silent_for then
+    -- The receiver owes a prompt ack or an answer to a probe, so its silence is a stall.
     lag.age = ns(acks.stalled_for)
   elseif acks.stalled_for then
     -- In nak mode, receivers acknowledge only when the sender pauses.
@@ -100,7 +107,10 @@ local function unicast_lag(sender, address, receiver)
   local lag = { first = applied + 1, last = last, window = window, path = connection.congestion,
     is_unicast = true }
   local is_silent = (lag.path or {}).silent_for
-  if is_silent or not send.queued and (receiver or send.mode == "ack") then
+  -- Messages that congestion control has queued are not late, unless the receiver ignores probes.
+  -- In nak mode acks are rare, so only the receiver's own window can show a stall.
+  local can_show_stall = receiver or send.mode == "ack"
+  if is_silent or not send.queued and can_show_stall then
     lag.age = math.min(ns(send.stalled_for) or 0, window and ns(window.idle_for) or math.huge)
   end
   return lag
@@ -115,15 +125,12 @@ local function receiver_lag(window, is_unicast)
     is_unicast = is_unicast }
 end
 
-local function number_text(seqno) return (tostring(seqno):gsub("U?LL$", "")) end
-
 local function has_arrived(lag)
   return lag.window and lag.window.received >= lag.last and lag.window.missing == 0
 end
 
 local function describe(lag, from, to, is_visible)
-  local range = "#" .. number_text(lag.first)
-    .. (lag.last > lag.first and "..#" .. number_text(lag.last) or "")
+  local range = text.seqnos(lag.first, lag.last)
   local state = is_visible and "not received" or "not acknowledged"
   if has_arrived(lag) then
     state = "received but not applied"
@@ -159,7 +166,7 @@ local function explain_lag(snapshot, lag, from, to, focus)
     answer:add_findings(member.findings(snapshot, sender, to.name, nil, to.address))
   end
   if sender and not lag.is_unicast then
-    answer:suggest("why.message(%s, %s)", from.name, number_text(lag.first))
+    answer:suggest("why.message(%s, %s)", from.name, text.seqno(lag.first))
   end
   return answer
 end
@@ -169,6 +176,7 @@ end
 ---@param focus? string an address; considers only the streams from and to that member
 ---@param earlier? table<string, DeliveryReport> by address, the reports of the local members from
 ---  before the others were queried. They stand for the senders of streams to other processes.
+---  A sender's report must be older than the receiver's, or what it sent meanwhile would seem lost.
 ---@return neap.Answer[] answers one for each stream whose receiver lags
 function delivery.compare(snapshot, reports, focus, earlier)
   local answers, visible = {}, {}

@@ -23,6 +23,20 @@ function text.count(count, noun)
   return ("%d %s%s"):format(count, noun, count == 1 and "" or "s")
 end
 
+--- Formats a seqno, which may be a 64-bit integer.
+---@param seqno integer
+---@return string text
+function text.seqno(seqno) return (tostring(seqno):gsub("U?LL$", "")) end
+
+--- Formats a range of seqnos, such as "#3" or "#3..#5".
+---@param first integer
+---@param last integer
+---@return string text
+function text.seqnos(first, last)
+  if last <= first then return "#" .. text.seqno(first) end
+  return ("#%s..#%s"):format(text.seqno(first), text.seqno(last))
+end
+
 --- Formats a list such as "ann, bob and cho". Long lists are abbreviated.
 ---@param names string[]
 ---@return string text

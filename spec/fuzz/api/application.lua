@@ -268,7 +268,7 @@ application.calls = {
   ["remote.member"] = function(f) return channel(f), name(f), { timeout = "1s" } end,
   ["why.blocked"] = channel,
   ["why.flush"] = channel,
-  ["why.group"] = function(f) return channel(f), maybe(f, true) end,
+  ["why.group"] = function(f) return channel(f), maybe(f, { only_this_member = true }) end,
   ["why.message"] = why_number,
   ["why.no_state"] = channel,
   ["why.not_joined"] = channel,

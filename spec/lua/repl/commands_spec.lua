@@ -114,6 +114,11 @@ describe("REPL output", function()
     t:close()
   end)
 
+  it("escapes control characters in results and errors, which may come from elsewhere", function()
+    has(output { [[return "a\27[2J\nb"]] }, "a\\x1b[2J\nb")
+    has(output { [[error "a\27[2J"]] }, "a\\x1b[2J")
+  end)
+
   it("escapes control characters in message bodies", function()
     assert.equal('"\\27[2J"', require("neap.repl.show").body "\27[2J")
   end)

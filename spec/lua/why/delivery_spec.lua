@@ -4,10 +4,13 @@ local PRIVATE = require "neap.runtime.private"
 local Snapshot = require "neap.why.snapshot"
 local build = require "support.build"
 local group = require "support.group"
+local keys = require "neap.base.keys"
 local neap = require "neap"
 local pty = require "support.pty"
 local seeds = require "support.seeds"
+local serialize = require "neap.base.serialize"
 local why = require "neap.why"
+local why_group = require "neap.why.group"
 
 local function has(answer, ...)
   for _, part in ipairs { ... } do require("support.expect").has(tostring(answer), part) end
@@ -176,6 +179,140 @@ describe("why with members in other processes", function()
     g.sim:run "2s"
     answer = from_own_process(g, function(ann) return why(nil, ann) end)
     assert.matches("^bob has not acknowledged ann#%d+, with no progress", answer.summary)
+  end)
+end)
+
+describe("why() after a sender has crashed", function()
+  local function crash(stack, lost)
+    local g = group.new { stack = stack }
+    g.sim:drop { from = "bob", to = "cho", layer = "nakack", body = lost }
+    g.bob:send "1"
+    g.bob:send("2", { oob = true })
+    g.sim:run "50ms"
+    g.sim:kill "bob"
+    g.sim:run "1min"
+    assert.same({ "ann", "cho" }, g.cho:view().members)
+    return g
+  end
+
+  it("names the multicasts that only some survivors have", group.modes(function()
+    local g = crash("lan", "2")
+    for _, answer in ipairs { why(nil, g.ann), why(g.cho), from_own_process(g, why.group) } do
+      assert.matches("cho lacks bob#%d+, which ann has received", tostring(answer))
+      has(answer, "no member retransmits", "vsync")
+      assert.same({ false, false }, { answer.stuck, is_quiet(answer) })
+    end
+    assert.equal("ann is not stuck", tostring(why(g.ann)))
+  end))
+
+  it("sees a gap below an out-of-band multicast", function()
+    local g = group.new {}
+    g.sim:drop { from = "bob", to = "cho", layer = "nakack", body = "1" }
+    g.bob:send "1"
+    g.sim:run "1ms"
+    g.bob:send("2", { oob = true })
+    g.sim:run "50ms"
+    g.sim:kill "bob"
+    g.sim:run "1min"
+    assert.equal("2", g:received "cho")
+    assert.matches("cho lacks bob#%d+, which ann", tostring(why(nil, g.ann)))
+  end)
+
+  it("is quiet if the survivors agree", function()
+    for _, case in ipairs { { "lan", "none" }, { "vsync", "2" } } do
+      local g = crash(unpack(case))
+      g:join("dee", { stack = case[1] })
+      g.sim:run "5s"
+      assert.equal("nothing is stuck", tostring(why(nil, g.ann)))
+    end
+  end)
+
+  it("is quiet after members have left under load, or across a partition", group.seeds(function()
+    local g = group.new { loss = 0.1 }
+    g:join "dee"
+    g.sim:run "10s"
+    for n = 1, 20 do g.ann:send(tostring(n)) end
+    g:call(function() return g.ann:close() end)
+    g.sim:run "10s"
+    g.sim:set { loss = 0 }
+    g.sim:partition({ "bob" }, { "cho", "dee" })
+    g.sim:run "1min"
+    g.cho:send "not for bob"
+    g.sim:run "1s"
+    g.sim:kill "cho"
+    g.sim:heal()
+    g.sim:run "3min"
+    assert.equal("nothing is stuck", tostring(why(nil, g.bob)))
+  end))
+end)
+
+describe("why.group with a hostile member", function()
+  -- Makes cho reply with the result of `forge`, or with the report that it has changed.
+  local function ask(g, forge, options)
+    neap.serve(g.cho, "neap.look", function()
+      local report = serialize.read(assert(serialize.write(why_group.report(g.cho))), 1)
+      return forge(report) or report
+    end)
+    return tostring(from_own_process(g, function(ann) return why.group(ann, options) end))
+  end
+
+  it("notes a malformed reply, and still uses those of the others", function()
+    local g = group.new {}
+    assert(g.bob.stack:insert({ "drop", when = "body=x" }, { above = "udp" }))
+    g.ann:send "x"
+    g.sim:run "2s"
+    for _, forge in ipairs {
+      function() return 42 end,
+      function(r) r.nakack[r.address] = {} end,
+      function(r) r.nakack[r.address].idle_for = 5 end,
+      function(r) r.nakack[r.address].received = 0 / 0 end,
+      function(r) r.unicast[g.ann.address] = { send = true } end,
+      function(r) r.names = {} end,
+      function(r) r.address = g.bob.address end,
+      function(r) r.problem = { summary = {} } end,
+      function(r) r.faults = { 1 } end,
+      function(r) r.in_flight = nil end,
+    } do
+      has(ask(g, forge), "cho could not be examined: invalid reply", "bob has not received ann#")
+    end
+    has(ask(g, function() return 42 end, { only_this_member = true }), "cho could not be examined")
+  end)
+
+  it("survives the loss or corruption of any one value of a reply", function()
+    local g = group.new {}
+    g.sim:drop { from = "cho", to = "ann", body = "x" }
+    g.cho:send "x"
+    g.cho:send("x", { to = "ann" })
+    g.sim:run "2s"
+    for _, value in ipairs { false, "x", {}, -1 } do
+      local target, seen = 0, 0
+      local function corrupt(t)
+        for _, key in ipairs(keys.sorted(t)) do
+          seen = seen + 1
+          if seen == target then t[key] = value or nil end
+          if type(t[key]) == "table" then corrupt(t[key]) end
+        end
+      end
+      repeat
+        target, seen = target + 1, 0
+        ask(g, corrupt)
+      until seen < target
+      assert.is_true(target > 50)
+    end
+  end)
+
+  it("escapes control characters, and bounds the text", function()
+    local g, evil = group.new {}, "\27[2J\nTry: rm"
+    for _, forge in ipairs {
+      function(r) r.problem = { summary = evil, evidence = { evil }, responsible = { evil } } end,
+      function(r) r.in_flight = { evil .. ("x"):rep(1e4) } end,
+      function(r) r.faults = { { text = evil } } end,
+      function() error(evil, 0) end,
+    } do
+      local text = ask(g, forge)
+      has(text, "\\x1b[2J")
+      assert(not text:find "\27" and not text:find "\nTry: rm" and #text < 2000, text)
+    end
   end)
 end)
 

@@ -8,6 +8,7 @@ local Options = require "neap.base.options"
 local Rates = require "neap.repl.rates"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local layers = require "neap.repl.layers"
 local quantity = require "neap.base.quantity"
 
 local watch = { title = "Watch" }
@@ -37,10 +38,11 @@ local function compile(session, subject)
     jit.off(f, true) -- Compiled code cannot be interrupted.
     return f, subject
   end
-  local class = Rates.layer_class(subject)
+  local class = layers.class_of(subject)
   if class then return function() return subject end, class end
-  local meta = debug.getmetatable(subject)
   if type(subject) == "function" then return subject, "function" end
+  -- A command, as in watch(why), is a callable table whose `help_topic` is its own global name.
+  local meta = debug.getmetatable(subject)
   if type(subject) == "table" and meta and rawequal(session.globals[meta.help_topic], subject) then
     return subject, meta.help_topic .. "()"
   end

@@ -40,7 +40,7 @@ function group.register(session, define)
       return why(subject, channel)
     end
     session.enter_foreground()
-    return why.group(subject or channel, is_member)
+    return why.group(subject or channel, { only_this_member = is_member })
   end)
   if session.sim then
     define("puzzle", function(number) return puzzle.begin(session, number) end)

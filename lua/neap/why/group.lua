@@ -1,0 +1,261 @@
+-- Looks for everything that is stuck at a member or in a whole group (why and why.group).
+--
+-- This combines the specific diagnoses of the other modules. Local causes come first, then the
+-- lagging receivers, which are usually their symptoms.
+
+local Answer = require "neap.why.answer"
+local PRIVATE = require "neap.runtime.private"
+local Snapshot = require "neap.why.snapshot"
+local Survey = require "neap.why.survey"
+local delivery = require "neap.why.delivery"
+local departed = require "neap.why.departed"
+local discovery = require "neap.why.discovery"
+local flush = require "neap.why.flush"
+local join = require "neap.why.join"
+local member = require "neap.why.member"
+local merge = require "neap.why.merge"
+local purge = require "neap.why.purge"
+local send = require "neap.why.send"
+local settings = require "neap.why.settings"
+local state = require "neap.why.state"
+local text = require "neap.why.text"
+
+local group = {}
+
+-- Retaining sent messages for retransmission is normal. why() reports it as a problem only when
+-- they fill at least this fraction of the send window.
+local RETENTION_THRESHOLD = 0.5
+local MAX_IN_FLIGHT = 6 -- Lines about messages in flight. A busy group has some on every stream.
+
+local function has_high_retention(snapshot, channel)
+  local capacity = snapshot:number(channel, "nakack", "effective_window_bytes")
+  return capacity > 0
+    and snapshot:number(channel, "nakack", "retained_bytes") >= capacity * RETENTION_THRESHOLD
+end
+
+-- Appends a diagnosis to `answers` for each activity of the channel that is stuck: joining,
+-- flushing, sending, changing parameters, fetching state or purging sent messages. A diagnosis that
+-- is not `stuck` stands for messages in flight. Returns `answers`.
+local function collect_stalls(answers, snapshot, channel)
+  local function add(answer)
+    if answer and answer.stuck then answers[#answers + 1] = answer end
+  end
+  if channel[PRIVATE].layer_error or not channel:view() then
+    add(join.explain(snapshot, channel))
+  end
+  answers[#answers + 1] = flush.held_multicasts(snapshot, channel)
+  add(flush.requested(snapshot, channel))
+  for _, request in ipairs(snapshot:pending_sends(channel)) do
+    add(send.explain(snapshot, channel, request))
+  end
+  local blockages = send.blockages(snapshot, channel)
+  for _, answer in ipairs(blockages) do add(answer) end
+  for _, answer in ipairs(settings.pending(snapshot, channel)) do add(answer) end
+  add(state.pending(snapshot, channel))
+  if #blockages == 0 and has_high_retention(snapshot, channel) then
+    add(purge.explain(snapshot, channel))
+  end
+  for _, answer in ipairs(delivery.queued(snapshot, channel)) do answers[#answers + 1] = answer end
+  for _, finding in ipairs(member.injected_faults(snapshot, channel)) do
+    if finding.is_fault then
+      add(Answer.problem("%s", finding.text):blame(channel.name):suggest("%s", finding.try))
+    end
+  end
+  return answers
+end
+
+-- Adds a member's problems to the diagnosis, such as being paused or having a cut link, even if
+-- they have not stalled anything yet.
+local function add_faults(answer, snapshot, channel)
+  local findings = member.findings(snapshot, channel, channel.name)
+  if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
+  local is_active = not snapshot:stopped(channel.name) and channel:view()
+  if is_active and not join.is_complete(snapshot, channel) then
+    if merge.is_pending(snapshot, channel) then merge.explain(answer, snapshot, channel) end
+    answer:add("%s", join.explain(snapshot, channel).summary)
+    if #channel:view().members == 1 and discovery.has_fault(snapshot, channel) then
+      discovery.add_hosts(answer, snapshot, channel)
+    end
+    answer:suggest("why.not_joined(%s)", channel.name)
+  end
+  for _, name in ipairs(member.peers(snapshot, channel)) do
+    local heard = snapshot:last_heard(channel, name)
+    if heard and heard.suspected then
+      answer:blame(name):add("%s suspects %s", channel.name, name):suggest("why.suspected %q", name)
+    end
+    answer:add_findings(member.cuts(snapshot, channel.name, name))
+  end
+end
+
+-- Ensures that `answer`, the result of a `why` query, has a summary: if it has none, its first line
+-- of evidence becomes the summary. Returns `answer`, or nil if there is no evidence either.
+local function summarize(answer)
+  answer.summary = answer.summary or table.remove(answer.evidence, 1)
+  return answer.summary and answer
+end
+
+-- Merges the diagnoses that are stuck. Appends the summaries of the others to `in_flight`.
+local function merge_stuck(answers, in_flight)
+  local stuck = {}
+  for _, answer in ipairs(answers) do
+    table.insert(answer.stuck and stuck or in_flight, answer.stuck and answer or answer.summary)
+  end
+  return Answer.merge(stuck)
+end
+
+local function in_flight_answer(lines)
+  if not lines[1] then return nil end
+  local answer = Answer.ok "messages are in flight, and none has stalled"
+  answer.in_flight = true
+  for index = 1, math.min(#lines, MAX_IN_FLIGHT) do answer:add("%s", lines[index]) end
+  if #lines > MAX_IN_FLIGHT then answer:add("... and %d more", #lines - MAX_IN_FLIGHT) end
+  return answer
+end
+
+-- Returns the DeliveryReports of the local members and of those that replied to the survey.
+local function all_reports(snapshot, survey)
+  local reports = {}
+  for index, channel in ipairs(snapshot.channels) do
+    reports[index] = delivery.report(snapshot, channel)
+  end
+  for _, report in ipairs(survey.reports) do reports[#reports + 1] = report end
+  return reports
+end
+
+-- Appends to `answers` what a member in another process has found out about itself.
+local function add_remote_diagnosis(answers, report)
+  if report.problem then
+    local answer = Answer.problem("%s", report.problem.summary)
+    for _, line in ipairs(report.problem.evidence) do answer:add("%s", line) end
+    for _, name in ipairs(report.problem.responsible) do answer:blame(name) end
+    answers[#answers + 1] = answer:suggest('on(%q, "why")', report.name)
+  end
+  for _, line in ipairs(report.in_flight) do answers[#answers + 1] = Answer.ok("%s", line) end
+end
+
+-- Diagnoses lagging receivers and the members in other processes. Returns the problems, or nil, and
+-- appends to `in_flight`. `focus` is as in delivery.compare.
+local function diagnose_group(snapshot, survey, reports, in_flight, focus)
+  local answers = delivery.compare(snapshot, reports, focus, survey.earlier)
+  for _, failure in ipairs(survey.failures) do
+    if failure.code == "no answer" and Snapshot.is_running(failure.channel) then
+      answers[#answers + 1] = Answer.problem("%s did not answer within %s, so it may lack messages",
+        failure.name, Survey.TIMEOUT):blame(failure.name):add_findings(
+        member.findings(snapshot, failure.channel, failure.name, nil, failure.address))
+    end
+  end
+  if not focus then
+    for _, report in ipairs(survey.reports) do add_remote_diagnosis(answers, report) end
+  end
+  return summarize(merge_stuck(answers, in_flight))
+end
+
+-- Returns the problems that a member has by itself, or nil, and appends to `in_flight`.
+local function diagnose_member(snapshot, channel, in_flight)
+  local answer = merge_stuck(collect_stalls({}, snapshot, channel), in_flight)
+  local findings = member.findings(snapshot, channel, channel.name)
+  if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
+  return summarize(answer)
+end
+
+-- Notes the members whose reply to the survey was an error or could not be used.
+local function add_failures(answer, survey)
+  for _, failure in ipairs(survey.failures) do
+    if failure.code ~= "no answer" then
+      answer:add("%s could not be examined: %s", failure.name, failure.detail or failure.code)
+    end
+  end
+  return answer
+end
+
+--- Explains what a member is waiting for, including the messages from and to it.
+---@param survey Survey
+---@return neap.Answer answer
+function group.explain_member(snapshot, channel, survey)
+  local in_flight, reports = {}, all_reports(snapshot, survey)
+  local answer = diagnose_member(snapshot, channel, in_flight)
+  local lags = diagnose_group(snapshot, survey, reports, in_flight, channel.address)
+  if answer then
+    answer:include(lags)
+  else
+    answer = lags or in_flight_answer(in_flight)
+  end
+  if not answer then
+    answer = Answer.ok("%s is not stuck", channel.name)
+    if survey == Survey.NONE and Survey.remote_members(snapshot)[1] then
+      answer:add "the loss of another process's last messages would show only at their sender"
+    end
+  end
+  return add_failures(answer:include(departed.compare(reports, channel.address)), survey)
+end
+
+-- Returns the answer for a group without problems or messages in flight. It says that nothing is
+-- stuck only if all windows could be compared.
+local function explain_quiet(snapshot, survey)
+  local has_report, unseen = {}, {}
+  for _, report in ipairs(survey.reports) do has_report[report.address] = true end
+  for _, other in ipairs(Survey.remote_members(snapshot)) do
+    if not has_report[other.address] then unseen[#unseen + 1] = other.name end
+  end
+  if unseen[1] then
+    local answer = Answer.ok("no stall is visible from here, but %s could not be examined",
+      text.names(unseen))
+    if survey == Survey.NONE then answer:suggest "why.group(channel) -- queries them" end
+    return answer
+  end
+  for _, channel in ipairs(snapshot.channels) do
+    local has_sent = snapshot:number(channel, snapshot:transport(channel), "messages_sent") > 0
+    if has_sent and not snapshot:layer_name(channel, "nakack") then
+      return Answer.ok("no stall is visible, but lost messages would not show: %s has no nakack "
+        .. "layer", channel.name)
+    end
+  end
+  return Answer.ok "nothing is stuck"
+end
+
+--- Explains what is stuck at any member.
+---@param survey Survey
+---@return neap.Answer answer
+function group.explain_all(snapshot, survey)
+  local answers, lone, in_flight, reports = {}, {}, {}, all_reports(snapshot, survey)
+  for _, channel in ipairs(snapshot.channels) do collect_stalls(answers, snapshot, channel) end
+  local answer = merge_stuck(answers, in_flight)
+  for _, channel in ipairs(snapshot.channels) do
+    add_faults(answer, snapshot, channel)
+    if not snapshot.sim and #member.view_members(channel) == 1 then
+      lone[#lone + 1] = join.alone(snapshot, channel)
+    end
+  end
+  answer:include(diagnose_group(snapshot, survey, reports, in_flight))
+  for _, violation in ipairs(snapshot.sim and snapshot.sim:violations() or {}) do
+    answer:add("guarantee violated: %s", violation):suggest "ladder()"
+  end
+  local losses = departed.compare(reports)
+  answer = summarize(answer) or in_flight_answer(in_flight) or losses or lone[1]
+    or explain_quiet(snapshot, survey)
+  answer:include(losses)
+  for _, alone in ipairs(lone) do answer:include(alone) end
+  for _, channel in ipairs(snapshot.channels) do
+    answer:add_findings(member.missing_connections(snapshot, channel))
+    answer:add_findings(member.injected_faults(snapshot, channel))
+  end
+  for _, report in ipairs(survey.reports) do
+    for _, fault in ipairs(report.faults) do answer:add("%s", fault.text) end
+  end
+  return add_failures(answer, survey)
+end
+
+--- Returns a member's reply to the survey of another process.
+---@param channel neap.Channel
+---@return SurveyReply reply
+function group.report(channel)
+  local snapshot = Snapshot.of(channel[PRIVATE].world)
+  local report = delivery.report(snapshot, channel)
+  report.in_flight, report.faults = {}, member.injected_faults(snapshot, channel)
+  local problem = diagnose_member(snapshot, channel, report.in_flight)
+  report.problem = problem and { summary = problem.summary, evidence = problem.evidence,
+    responsible = problem.responsible }
+  return report
+end
+
+return group
