@@ -21,7 +21,7 @@ function group_edit.request(channel, edit, options)
   local private = channel[PRIVATE]
   local timeout = options.timeout and quantity.ns(options.timeout) or 0
   return reconfig.track_request(channel, options,
-    core.edit_group(private.world.handle, private.id, edit.native, options.undo, timeout))
+    core.edit_group(private.world.handle, private.id, edit.native, options.undo, timeout, edit))
 end
 
 return group_edit

@@ -109,7 +109,8 @@ local function submit(channel, edit, options)
     core.set_layer_factory(private.world.handle, class.class, class.factory)
   end
   if options.all then return require("neap.channel.group_edit").request(channel, edit, options) end
-  local code, problem = core.edit(private.world.handle, private.id, edit.native, options.undo)
+  -- Passing `edit` keeps the memory that edit.native points to alive.
+  local code, problem = core.edit(private.world.handle, private.id, edit.native, options.undo, edit)
   if code < 0 then return nil, errors.code_name(code), problem ~= "" and problem or nil end
   return true, reconfig.finish_local(channel, options)
 end

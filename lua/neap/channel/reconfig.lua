@@ -119,7 +119,8 @@ local function submit(channel, plans, options)
   end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.timeout = options.timeout and quantity.ns(options.timeout) or 0
-  return core.set(private.world.handle, private.id, set, options.all or false)
+  -- The last arguments keep the memory that `set` points to alive while Lua layers run.
+  return core.set(private.world.handle, private.id, set, options.all or false, list, plans)
 end
 
 -- ---- Journal ------------------------------------------------------------------------------------

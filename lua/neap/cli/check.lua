@@ -26,7 +26,8 @@ end
 
 local function print_summary(name, description)
   io.write(("%s: valid: %s\n"):format(name, description.summary or ""))
-  io.write("  provides: ", table.concat(core.guarantees(stack.prepare(name).spec), " "), "\n")
+  local prepared = stack.prepare(name) -- Passed along, because its `spec` points into it.
+  io.write("  provides: ", table.concat(core.guarantees(prepared.spec, prepared), " "), "\n")
   local incompatible = {}
   for _, layer in ipairs(description.layers) do
     if reference.has_guarantee(reference.layer(layer.class.name).breaks, "jgroups5") then

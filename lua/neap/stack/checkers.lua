@@ -182,7 +182,7 @@ end
 -- Returns the guarantees that a member's stack provided when it joined, or provides now.
 local function provided_by(description, layers)
   local prepared = stacks.prepare(description)
-  local provided = keys.set(core.guarantees(prepared.spec))
+  local provided = keys.set(core.guarantees(prepared.spec, prepared))
   for _, layer in ipairs(layers or {}) do
     for _, name in ipairs(keys.sorted(guarantees.of(layer.class, "provides"))) do
       if C.neap_bind_provides(layer.pointer, name) then provided[name] = true end

@@ -3,6 +3,7 @@
 
 local build = require "support.build"
 local expect = require "support.expect"
+local ffi = require "ffi"
 local neap = require "neap"
 local stacks = require "neap.stack"
 
@@ -77,6 +78,16 @@ describe("misuse of the Lua API", function()
     start { attrs = { neap.param { "rate", default = 0.5, live = "now", doc = "A rate." } },
       validate = function(_, _, value) return "got " .. value end }
     expect.has(select(3, ann.stack:set { misuse = { rate = 0.25 } }), "got 0.25")
+  end)
+
+  it("keeps the values of a change alive while validate collects garbage", function()
+    start { attrs = { neap.param { "level", default = 1, live = "now", doc = "A level." } },
+      validate = function()
+        collectgarbage()
+        for size = 1, 2000 do ffi.fill(ffi.new("char[?]", size % 200), size % 200, 255) end
+      end }
+    assert(ann.stack:set { misuse = { level = 2 } })
+    assert.equal(2, ann.misuse.level)
   end)
 
   it("survives events whose request id is 0", function()
