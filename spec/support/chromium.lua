@@ -105,6 +105,7 @@ function Page:errors()
   return lines
 end
 
+-- Checks text in the DOM. fixtures/label_check.js checks the text that is drawn on the canvas.
 local LABEL_PROBLEMS = [[(() => {
   const labels = [], problems = [];
   const walker = document.createTreeWalker(document.querySelector(%q), NodeFilter.SHOW_TEXT);

@@ -81,6 +81,11 @@ local function block(kind, body)
   return little(kind, 4) .. len .. body .. len
 end
 
+--- Returns a pcapng block which says that the first interface has dropped `count` frames so far.
+function frames.dropped(count)
+  return block(5, ("\0"):rep(12) .. little(5, 2) .. little(8, 2) .. little(count, 8))
+end
+
 --- Returns a pcapng file with one interface and nanosecond timestamps.
 function frames.pcapng(link, packets)
   local file = {

@@ -18,6 +18,14 @@ function format.names(names)
     #names - ABBREVIATED_NAMES)
 end
 
+--- Formats a count with a regular noun, such as "1 message" or "2 messages".
+---@param count integer
+---@param noun string singular
+---@return string text
+function format.count(count, noun)
+  return ("%d %s%s"):format(count, noun, count == 1 and "" or "s")
+end
+
 --- Breaks long lines at spaces. A word that is longer than a line is not split.
 ---@param text string
 ---@param width integer maximum line length in bytes

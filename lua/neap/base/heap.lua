@@ -1,4 +1,4 @@
--- A binary min-heap of timers.
+-- A binary min-heap, for example of timers.
 --
 -- Entries are the caller's tables, ordered by their field `at`. Ties are broken by insertion
 -- order, which keeps simulations deterministic. heap[1] is the earliest entry. The heap sets two

@@ -3,13 +3,13 @@
 local Field = require "neap.wire.field"
 local capture_log = require "neap.debug.capture_log"
 local capture_reader = require "neap.wire.capture_reader"
-local count_of = require("neap.why.text").count
+local count_of = require("neap.base.format").count
 local declarations = require "neap.cli.declarations"
 local dissect = require "neap.wire.dissect"
-local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
+local printable = require("neap.base.format").printable
 local sealed = require "neap.wire.sealed"
 local user_headers = require "neap.wire.user_headers"
 local wire_format = require "neap.wire.format"
@@ -18,6 +18,7 @@ local decode = {}
 
 local INDENT = (" "):rep(7) -- Indents message lines past the column of frame numbers.
 local JSON_DIGITS = 14 -- Significant digits in JSON: enough for timestamps with microseconds.
+local MAX_LADDER_ENTRIES = 400000 -- Copies of packets; each takes about 500 bytes of memory.
 
 local function add_messages(lines, names, messages, indent)
   for _, message in ipairs(messages) do
@@ -47,6 +48,7 @@ function decode.lines(item, names)
     item.transport, item.from, item.to, #item.bytes, summary) }
   add_messages(lines, names, packet and packet.messages or { item.message }, INDENT)
   if item.fault then lines[#lines + 1] = INDENT .. "CANNOT BE DECODED: " .. item.fault end
+  for index, line in ipairs(lines) do lines[index] = printable(line) end
   return lines
 end
 
@@ -107,7 +109,9 @@ local function item_json(item)
     record.packet = { version = packet.version, list = packet.list, multicast = packet.multicast,
       dest = packet.dest, src = packet.src, cluster = packet.cluster, messages = messages }
   end
-  return json.encode(to_json_value(record), JSON_DIGITS)
+  local text = json.encode(to_json_value(record), JSON_DIGITS)
+  -- JSON allows the C1 controls in strings, but a terminal would interpret them.
+  return (text:gsub("\194([\128-\159])", function(c) return ("\\u%04x"):format(c:byte()) end))
 end
 
 local function format_totals(counts)
@@ -119,14 +123,21 @@ local function format_totals(counts)
   add(counts.foreign, "unrelated TCP stream", "skipped")
   add(counts.lost, "TCP byte", "missing from the capture")
   add(counts.cut, "datagram", "truncated by the capture")
+  add(counts.dropped or 0, "frame", "dropped by the capturing program")
   return text
 end
 
 local function print_ladder(path)
-  local run, details = capture_log.read({ path }, {})
-  if not run then return 2, details end
-  io.write(ladder.text(run.log, run.members, { last = #run.packets }), "\n")
-  return 0, details.warnings[1] and "warning: " .. table.concat(details.warnings, " ")
+  local merged, details = capture_log.read({ path }, { limit = MAX_LADDER_ENTRIES })
+  if not merged then return 2, details end
+  io.write(ladder.text(merged.log, merged.members, { last = math.huge }), "\n")
+  local warnings = details.warnings
+  for _, warning in ipairs(merged.warnings) do table.insert(warnings, warning) end
+  if merged.omitted > 0 then
+    table.insert(warnings, ("The ladder omits the first %s."):format(
+      count_of(merged.omitted, "packet")))
+  end
+  return 0, warnings[1] and "warning: " .. table.concat(warnings, " ")
 end
 
 --- Runs `neap decode`, which prints the packets of a capture file.
@@ -137,16 +148,14 @@ function decode.main(args)
   local loaded, load_error = declarations.load(args)
   if not loaded then return 2, load_error end
   if args.ladder then return print_ladder(args.file) end
-  local contents, read_error = fs.read_file(args.file)
-  if not contents then return 2, read_error end
   local names, unknown = {}, {}
-  local counts, format_error = capture_reader.read(contents, function(item)
+  local counts, read_error = capture_reader.read_file(args.file, function(item)
     for _, message in ipairs(item.packet and item.packet.messages or { item.message }) do
       user_headers.add_unknown(unknown, message)
     end
     io.write(args.json and item_json(item) or table.concat(decode.lines(item, names), "\n"), "\n")
   end)
-  if not counts then return 2, ("%s: %s"):format(args.file, format_error) end
+  if not counts then return 2, read_error end
   local status, hint = counts.broken > 0 and 1 or 0, user_headers.hint(unknown)
   local warning = counts.damage and ("warning: %s: %s"):format(args.file, counts.damage)
   if args.json then

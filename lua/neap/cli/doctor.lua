@@ -1,6 +1,6 @@
 -- neap doctor: checks that this host can run a stack, and lists the groups that it hears.
 
-local count_of = require("neap.why.text").count
+local count_of = require("neap.base.format").count
 local examine = require("neap.doctor").examine
 local format = require "neap.base.format"
 local stack = require "neap.stack"

@@ -1,9 +1,11 @@
 -- neap report: draws the HTML report from capture files.
 
 local capture_log = require "neap.debug.capture_log"
-local count_of = require("neap.why.text").count
+local count_of = require("neap.base.format").count
 local declarations = require "neap.cli.declarations"
+local fs = require "neap.base.fs"
 local observed = require "neap.report.observed"
+local pcap = require "neap.wire.pcap"
 local report = require "neap.report"
 
 local command = {}
@@ -11,6 +13,15 @@ local command = {}
 -- Nearly all of the heap is packets that stay alive. With the default of 200, it would double
 -- between collections.
 local GC_PAUSE = 130
+
+-- Looks at the contents, because a file can have many names. Reading a pipe would block.
+local function is_capture(path)
+  local file = fs.type(path) == "file" and io.open(path, "rb")
+  if not file then return false end
+  local frames = pcap.frames(file)
+  file:close()
+  return frames ~= nil
+end
 
 --- Runs `neap report`. Prints warnings to standard error.
 ---@param args table `files`, `out`, `group`, `title`, `events`, `until`, `stacks` and `layers`
@@ -23,24 +34,22 @@ function command.main(args)
       :format(report.MAX_EVENTS, events)
   end
   local path = args.out or args.files[1]:gsub("%.[^./]*$", "") .. ".html"
-  for _, file in ipairs(args.files) do
-    if file == path then return 2, ("the report would overwrite the capture %s"):format(file) end
-  end
+  if is_capture(path) then return 2, ("the report would overwrite the capture %s"):format(path) end
   local ok, problem = declarations.load(args)
   if not ok then return 2, problem end
   collectgarbage("setpause", GC_PAUSE)
-  local run, details = capture_log.read(args.files,
+  local merged, details = capture_log.read(args.files,
     { group = args.group, limit = events, stop = args["until"] })
-  if not run then return 2, details end
-  local source = observed.source(run, { kind = "capture", warnings = details.warnings,
+  if not merged then return 2, details end
+  local source = observed.source(merged, { kind = "capture", warnings = details.warnings,
     title = args.title or ("Capture of group %s"):format(details.group) })
   for _, warning in ipairs(source.page.warnings) do
     io.stderr:write("neap report: warning: ", warning, "\n")
   end
   local is_written, _, detail = report.write(source, path, { events = events })
   if not is_written then return 2, detail end
-  io.write(("wrote %s: %s of %s\n"):format(path, count_of(#run.packets, "packet"),
-    count_of(#run.members, "member")))
+  io.write(("wrote %s: %s of %s\n"):format(path, count_of(#merged.packets, "packet"),
+    count_of(#merged.members, "member")))
   return 0
 end
 

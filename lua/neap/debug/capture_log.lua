@@ -1,13 +1,13 @@
--- Reads capture files into a packet log (see packet_log.lua). Each file is one observer.
+-- Reads capture files into a packet log (see packet_log/init.lua). Each file is one vantage.
 --
 -- The log has the packets that the transports of one group have sent. It leaves out other groups,
 -- unrelated traffic, and the separate connections of fd_sock and mping.
 
 local capture_reader = require "neap.wire.capture_reader"
-local count_of = require("neap.why.text").count
-local fs = require "neap.base.fs"
+local count_of = require("neap.base.format").count
 local keys = require "neap.base.keys"
 local packet_log = require "neap.debug.packet_log"
+local printable = require("neap.base.format").printable
 
 local capture_log = {}
 
@@ -24,35 +24,83 @@ local function group_of(item)
   if item.sealed then return ENCRYPTED end
   local packet = item.packet
   local message = packet.messages[1]
-  for _, header in ipairs(not packet.cluster and message and message.headers or {}) do
+  if packet.cluster or not message then return packet.cluster end
+  for _, header in ipairs(message.headers) do
     if header.name == "tp" then return header.fields.cluster end
   end
-  return packet.cluster
+end
+
+-- Tests whether an item is the packet of `first` again, on an interface that has not shown it yet.
+local function is_on_other_interface(item, first)
+  if item.is_interface_unknown then return item.time - first.time <= UNNAMED_COPY_WINDOW end
+  return item.time - first.time <= COPY_WINDOW and not first.seen_on[item.interface]
 end
 
 -- Returns a function that tests whether an item repeats a recent record on another interface.
 local function new_copy_filter()
   local recent, older, since = {}, {}, 0
   return function(item, record)
+    if not item.interface and not item.is_interface_unknown then return false end
     if math.abs(item.time - since) > COPY_WINDOW then
       recent, older, since = {}, recent, item.time
     end
     local key, bytes = item.to .. item.from, record.bytes
     local first = recent[key] and recent[key][bytes] or older[key] and older[key][bytes]
-    local is_unnamed = item.interface == true
-    if first and item.time - first.time <= (is_unnamed and UNNAMED_COPY_WINDOW or COPY_WINDOW)
-      and (is_unnamed or not first[item.interface]) then
-      first[item.interface] = true
-      if item.direction == "sent" and first.record.direction == "received" then
-        first.record.direction = nil -- The host has only forwarded the packet.
-      end
-      return true
+    local is_copy = first and is_on_other_interface(item, first)
+    if not is_copy then
+      first, recent[key] = { record = record, time = item.time, seen_on = {} }, recent[key] or {}
+      recent[key][bytes] = first
+    elseif item.direction == "sent" and first.record.direction == "received" then
+      first.record.direction = nil -- The host has only forwarded the packet.
     end
-    recent[key] = recent[key] or {}
-    recent[key][record.bytes] = { record = record, time = item.time, [item.interface] = true }
-    return false
+    if item.interface then first.seen_on[item.interface] = true end
+    return is_copy
   end
 end
+
+-- ---- TCP connections ----------------------------------------------------------------------------
+
+-- The port from which a member opens a TCP connection is not the one at which it listens, and
+-- another member may use it later. A socket is therefore one end of one connection. Its `endpoint`
+-- stands for the member, and comes from its greeting or its session of `encrypt`.
+
+-- Returns the current socket at `endpoint` that is connected to `remote`.
+local function find_socket(file, endpoint, remote)
+  local key = endpoint .. " " .. remote
+  file.sockets[key] = file.sockets[key] or { key = key }
+  return file.sockets[key]
+end
+
+-- Notes which member has sent a TCP item, if the item tells.
+local function identify_sender(state, file, item)
+  local endpoint = item.kind == "greeting" and item.peer
+  if item.sealed then -- There is no greeting, so the session's first endpoint has to do.
+    endpoint = state.sessions[item.sealed.session] or item.from
+    state.sessions[item.sealed.session] = endpoint
+  end
+  if not endpoint then return end
+  local socket = find_socket(file, item.from, item.to)
+  if socket.endpoint == endpoint then return end
+  if socket.endpoint or socket.has_sent then -- That was an earlier connection.
+    socket = { key = socket.key }
+    file.sockets[socket.key] = socket
+  end
+  socket.endpoint = endpoint
+  file.first_endpoints[socket.key] = file.first_endpoints[socket.key] or endpoint
+end
+
+-- Returns the endpoint that stands for a socket's member, or nil. If its own file lacks the start
+-- of the connection, another file may have that.
+local function resolve_socket(socket, file, files)
+  if socket.endpoint then return socket.endpoint end
+  for _, other in ipairs(files) do
+    if other ~= file and other.first_endpoints[socket.key] then
+      return other.first_endpoints[socket.key]
+    end
+  end
+end
+
+-- ---- Files --------------------------------------------------------------------------------------
 
 local function add_warnings(state, path, counts)
   local function warn(text, ...) table.insert(state.warnings, path .. ": " .. text:format(...)) end
@@ -70,39 +118,43 @@ local function add_warnings(state, path, counts)
   if counts.lost > 0 then warn("the capture lacks %s.", count_of(counts.lost, "TCP byte")) end
 end
 
--- Returns the observer of one file, with the records of all groups, or nil and an error message.
+-- Tests whether an item is a packet between transports.
+local function is_transport_packet(item)
+  if item.transport == "fd_sock2" then return false end
+  return item.packet ~= nil or item.sealed ~= nil and item.sealed.kind ~= "bare"
+end
+
+-- Returns nil and an error message, or a table with the `records` of all groups in a file. For TCP,
+-- it also has the current `sockets` and the `first_endpoints` of any, both by key.
 local function read_file(state, path)
-  local contents, read_error = fs.read_file(path)
-  if not contents then return nil, read_error end
-  collectgarbage() -- Reading has left a buffer as large as the file.
   local records, is_copy, time = {}, new_copy_filter(), 0
-  local counts, format_error = capture_reader.read(contents, function(item)
-    if item.kind == "greeting" then state.aliases[item.from] = item.peer end
-    if not item.packet and not item.sealed or item.transport == "fd_sock2"
-      or item.sealed and item.sealed.kind == "bare" then
-      return
-    end
-    if item.sealed and item.transport == "tcp" then -- Only its session identifies the sender.
-      state.sessions[item.sealed.session] = state.sessions[item.sealed.session] or item.from
-      state.aliases[item.from] = state.aliases[item.from] or state.sessions[item.sealed.session]
-    end
+  local file = { records = records, sockets = {}, first_endpoints = {} }
+  local counts, problem = capture_reader.read_file(path, function(item)
+    if item.transport == "tcp" then identify_sender(state, file, item) end
+    if not is_transport_packet(item) then return end
     -- A packet that cannot be decoded belongs to the group of its sender, if that has one.
     local group = group_of(item) or state.group_at[item.from]
     if not group then return end
     state.group_at[item.from], time = group, item.time or time
     local record = { time = time, direction = item.direction, from = item.from, to = item.to,
       bytes = item.bytes:sub(-item.len), group = group }
-    if item.transport == "udp" and item.interface and is_copy(item, record) then return end
+    if item.transport == "tcp" then
+      record.from_socket = find_socket(file, item.from, item.to)
+      record.to_socket = find_socket(file, item.to, item.from)
+      record.from_socket.has_sent = true
+    elseif is_copy(item, record) then
+      return
+    end
     records[#records + 1] = record
     state.sizes[group] = (state.sizes[group] or 0) + 1
   end)
-  if not counts then return nil, ("%s: %s"):format(path, format_error) end
+  if not counts then return nil, problem end
   add_warnings(state, path, counts)
   state.frames, state.start = state.frames + counts.frames, state.start or counts.start
   for _, record in ipairs(records) do
     record.time = math.floor((counts.start - state.start + record.time) * 1e9 + 0.5)
   end
-  return { name = path, records = records, is_capture = true }
+  return file
 end
 
 -- Returns the group to show: the one that was asked for, or else the one with the most packets.
@@ -117,7 +169,7 @@ local function choose_group(state, wanted, paths)
       count_of(state.frames, "frame"), state.warnings[1] and "\n" .. state.warnings[1] or "")
   end
   for index = 1, math.min(#groups, MAX_GROUPS_LISTED) do
-    listed[index] = ("'%s' (%s)"):format(groups[index]:gsub("%c", "?"),
+    listed[index] = ("'%s' (%s)"):format(printable(groups[index]),
       count_of(state.sizes[groups[index]], "packet"))
   end
   local list = table.concat(listed, ", ") .. (#groups > #listed and ", ..." or "")
@@ -134,32 +186,31 @@ end
 ---@param paths string[] pcap or pcapng files, for example one for each host
 ---@param options table `group`: the name of the group (default: the one with the most packets).
 ---  `limit` and `stop` are as for packet_log.merge.
----@return debug.MergedLog? run
+---@return debug.MergedLog? merged
 ---@return { group: string, warnings: string[] }|string details or an error message
 function capture_log.read(paths, options)
-  local state = { aliases = {}, sessions = {}, group_at = {}, sizes = {}, warnings = {},
-    frames = 0 }
-  local observers = {}
+  local state = { sessions = {}, group_at = {}, sizes = {}, warnings = {}, frames = 0 }
+  local files, inputs = {}, {}
   for index, path in ipairs(paths) do
-    local observer, problem = read_file(state, path)
-    if not observer then return nil, problem end
-    observers[index] = observer
-    collectgarbage() -- Releases the contents of the file before the heap grows further.
+    local file, problem = read_file(state, path)
+    if not file then return nil, problem end
+    files[index] = file
   end
   local group, problem = choose_group(state, options.group, paths)
   if not group then return nil, problem end
-  for _, observer in ipairs(observers) do
+  for index, file in ipairs(files) do
     local records = {}
-    for _, record in ipairs(observer.records) do
-      -- The port from which a member opens a TCP connection is not the one at which it listens.
-      record.from = state.aliases[record.from] or record.from
-      record.to = state.aliases[record.to] or record.to
+    for _, record in ipairs(file.records) do
+      if record.from_socket then
+        record.from = resolve_socket(record.from_socket, file, files) or record.from
+        record.to = resolve_socket(record.to_socket, file, files) or record.to
+      end
       if record.group == group then records[#records + 1] = record end
     end
-    observer.records = records
+    inputs[index] = { name = paths[index], records = records, is_capture = true }
   end
-  local _, _, run = packet_log.merge(observers, { limit = options.limit, stop = options.stop })
-  return run, { group = group, warnings = state.warnings }
+  local _, _, merged = packet_log.merge(inputs, { limit = options.limit, stop = options.stop })
+  return merged, { group = group, warnings = state.warnings }
 end
 
 return capture_log

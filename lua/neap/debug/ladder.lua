@@ -117,6 +117,26 @@ local function layout_lanes(members, has_lane)
   return names, lanes
 end
 
+-- Returns the lines of the heading. Names are cut to the width of a lane. If two would then look
+-- the same, as IP addresses do, each name gets a line of its own.
+local function heading(names)
+  local labels, is_used, is_ambiguous = {}, {}, false
+  for index, name in ipairs(names) do
+    local label = format.printable(name):sub(1, LANE_WIDTH - 1)
+    is_ambiguous, is_used[label] = is_ambiguous or is_used[label], true
+    labels[index] = label .. (" "):rep(LANE_WIDTH - #label)
+  end
+  local rows = { (table.concat(labels):gsub("%s+$", "")) }
+  if is_ambiguous then
+    local lane = "|" .. (" "):rep(LANE_WIDTH - 1)
+    for index, name in ipairs(names) do rows[index] = lane:rep(index - 1) .. name end
+  end
+  for index, row in ipairs(rows) do
+    rows[index] = ("%10s  "):format(index == #rows and "ms" or "") .. row
+  end
+  return rows
+end
+
 -- Returns "sender -> destination: " if either has no lane of its own in the diagram, otherwise "".
 local function endpoints(packet, has_lane)
   if not has_lane then return "" end
@@ -288,11 +308,18 @@ local function remarks(group, median, log)
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end
 
--- Replaces the addresses in header fields by the names of the hosts that sent from them.
-local function name_addresses(text, log)
-  local addresses = {}
-  for address in text:gmatch(wire_format.ADDRESS) do addresses[#addresses + 1] = address end
-  return (text:gsub(wire_format.ADDRESS, find_names(log, addresses)))
+-- Joins the lines of the diagram. Replaces the addresses in header fields by the names of the hosts
+-- that sent from them. Names and fields come from the network, so the result is made printable.
+local function join_lines(lines, log)
+  local addresses, printable = {}, {}
+  for _, line in ipairs(lines) do
+    for address in line:gmatch(wire_format.ADDRESS) do addresses[#addresses + 1] = address end
+  end
+  local names = find_names(log, addresses)
+  for index, line in ipairs(lines) do
+    printable[index] = format.printable((line:gsub(wire_format.ADDRESS, names)))
+  end
+  return table.concat(printable, "\n")
 end
 
 local function is_packet(value) return type(value) == "table" and type(value.sent) == "number" end
@@ -328,13 +355,8 @@ function ladder.text(log, members, options)
   local first = math.max(1, #groups - last + 1)
   local has_lane = #members > MAX_LANES and choose_lane_members(groups, first, options.member)
   local names, lanes = layout_lanes(members, has_lane)
-  local labels = {}
-  for _, name in ipairs(names) do
-    local label = name:sub(1, LANE_WIDTH - 1)
-    labels[#labels + 1] = label .. (" "):rep(LANE_WIDTH - #label)
-  end
-  local out = { ("%10s  %s"):format("ms", table.concat(labels):gsub("%s+$", "")) }
-  if #groups > last then out[2] = ("%10s  (%d earlier)"):format("", #groups - last) end
+  local out = heading(names)
+  if #groups > last then out[#out + 1] = ("%10s  (%d earlier)"):format("", #groups - last) end
   local unknown = {}
   for index = first, #groups do
     local group = groups[index]
@@ -350,7 +372,7 @@ function ladder.text(log, members, options)
       or ("no match among the last %d packets%s"):format(#log, hint))
   end
   out[#out + 1] = user_headers.hint(unknown, true)
-  return name_addresses(table.concat(out, "\n"), log)
+  return join_lines(out, log)
 end
 
 return ladder

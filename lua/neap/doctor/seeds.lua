@@ -2,7 +2,7 @@
 
 local C = require "neap.base.cdef"
 local core = require "neap.core"
-local count_of = require("neap.why.text").count
+local count_of = require("neap.base.format").count
 local fs = require "neap.base.fs"
 local list_of = require("neap.why.text").names
 local neap = require "neap"

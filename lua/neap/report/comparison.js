@@ -7,6 +7,11 @@
 const { title, axes, seeds, measures, cells } = JSON.parse(byId("comparison").textContent);
 const MAX_INTERVALS = 4; // Between the ticks of an axis; their labels then fit on a phone.
 const LOG_RATIO = 50; // An axis is logarithmic if its values differ by more than this factor.
+// The colour of a row stands for what is being compared, such as the protocol, rather than for the
+// conditions. That is the first axis with several values that is not about those.
+const COLOUR_AXIS = Math.max(0, axes.findIndex((axis, i) =>
+  !/^(net\.|workload\.|members$)/.test(axis)
+  && cells.some((cell) => cell.labels[i] !== cells[0].labels[i])));
 
 // ---- Values -------------------------------------------------------------------------------------
 
@@ -33,11 +38,13 @@ function pointsOf(cell, measure) {
 
 // ---- Table --------------------------------------------------------------------------------------
 
+const unbroken = (text) => text.replaceAll(" ", "\u00a0");
+
 function measureCell(cell, measure) {
   const box = element("td", "", valueText(medianOf(cell, measure), measure.unit));
   const texts = pointsOf(cell, measure).map(({ value }) => valueText(value, measure.unit));
   const min = texts[0], max = texts.at(-1);
-  if (min !== max) box.append(element("span", "range", `${min} to ${max}`));
+  if (min !== max) box.append(element("span", "range", `${unbroken(min)} to\u00a0${unbroken(max)}`));
   return box;
 }
 
@@ -47,7 +54,8 @@ function showTable() {
   const table = element("table", "list"), headings = table.insertRow();
   headings.append(...axes.map((axis) => element("th", "setting", axis)));
   if (hasProblems) headings.append(element("th", "setting", "problems"));
-  headings.append(...shown.map((measure) => element("th", "", measure.name)));
+  headings.append(...shown.map((measure) =>
+    element("th", "measure", measure.name.replaceAll("_", " "))));
   for (const cell of cells) {
     const row = table.insertRow();
     row.classList.toggle("flagged", cell.problems !== "");
@@ -131,10 +139,9 @@ function plot(measure) {
     addToTrack(ticks, "tick", axis.percent(tick), text);
   }
   top.append(element("div", "label", axes.join(" \u00b7 ")), ticks, element("div"));
-  // The colour of a row stands for its value on the first axis.
-  const groups = [...new Set(cells.map((cell) => cell.labels[0]))];
+  const groups = [...new Set(cells.map((cell) => cell.labels[COLOUR_AXIS]))];
   rows.append(top, ...cells.map((cell) => plotRow(cell, measure, axis,
-    MEMBER_COLOURS[groups.indexOf(cell.labels[0]) % MEMBER_COLOURS.length])));
+    MEMBER_COLOURS[groups.indexOf(cell.labels[COLOUR_AXIS]) % MEMBER_COLOURS.length])));
   const box = element("section", "card plot");
   box.append(heading, rows);
   return box;

@@ -28,7 +28,10 @@ function showObservedTiles() {
     addTile("Lost in transit", "Unknown", "no receiver was observed");
   }
   if (encrypted === sent) return;
-  addTile("Messages sent", countText(finalValue("sent")), "without control traffic");
+  const custom = Object.entries(run.counts.custom)
+    .map(([header, messages]) => `${countText(messages)}\u00a0${header}`);
+  addTile("Messages sent", countText(finalValue("sent")),
+    custom.length ? `including ${custom.join(", ")}` : "without control traffic");
   addTile("Retransmissions", countText(finalValue("retransmissions")),
     `${plural(finalValue("xmit_requests"), "NAK")} sent`);
   const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();

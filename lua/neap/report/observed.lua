@@ -6,6 +6,7 @@
 --
 -- Totals, charts and the timeline cover all packets, including those that the diagram omits.
 
+local C = require "neap.base.cdef"
 local dissect = require "neap.wire.dissect"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
@@ -96,6 +97,18 @@ local function scan_request(self, member, time, message, packet, header)
     ranges)
 end
 
+-- Packets do not tell whether the application or a user-defined layer has made a message with a
+-- body. Such messages are therefore also counted by their topmost user-defined header.
+local function count_custom_header(self, message)
+  for _, header in ipairs(message.headers) do
+    if header.protocol >= C.NEAP_USER_HEADERS and not header.unknown then
+      local name = header.label and header.name .. " " .. header.label or header.name
+      self.counts.custom[name] = (self.counts.custom[name] or 0) + 1
+      return
+    end
+  end
+end
+
 -- Counts a message as sent or retransmitted. Over tcp, a multicast is sent once to each receiver.
 local function scan_data(self, member, index, kind, message, packet, header)
   local stream, seqno = packets.stream_position(message, packet, header)
@@ -110,6 +123,7 @@ local function scan_data(self, member, index, kind, message, packet, header)
   end
   local metric = is_first and kind == "data" and "sent" or "retransmissions"
   totals[metric] = totals[metric] + 1
+  if metric == "sent" then count_custom_header(self, message) end
 end
 
 local function scan_packet(self, index)
@@ -153,7 +167,7 @@ local function scan(merged)
   local self = { merged = merged, members = {}, by_name = {}, views = {}, streams = {},
     marks = {}, mark_counts = {}, marks_omitted = 0, times = {}, unknown_headers = {},
     counts = { sent = #merged.packets, arrived = 0, unknown = 0, lost = { [NOT_RECEIVED] = 0 },
-      encrypted = 0, malformed = 0 } }
+      encrypted = 0, malformed = 0, custom = {} } }
   for index, name in ipairs(merged.members) do
     local member = { name = name, totals = {}, series = {}, views = {}, layers = {},
       has_layer = {} }

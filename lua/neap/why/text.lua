@@ -15,13 +15,7 @@ function text.elapsed(duration)
   return ("%.1f ms"):format(ns / 1e6)
 end
 
---- Formats a count with a regular noun, such as "1 message" or "2 messages".
----@param count integer
----@param noun string singular
----@return string text
-function text.count(count, noun)
-  return ("%d %s%s"):format(count, noun, count == 1 and "" or "s")
-end
+text.count = require("neap.base.format").count
 
 --- Formats a seqno, which may be a 64-bit integer.
 ---@param seqno integer

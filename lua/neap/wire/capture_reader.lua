@@ -25,7 +25,8 @@ local sealed = require "neap.wire.sealed"
 ---@field frame? integer number of the captured frame that completed the item
 ---@field time? number seconds since the first frame
 ---@field direction? "sent"|"received" as in wire.Frame
----@field interface? integer|true as in wire.Frame
+---@field interface? integer as in wire.Frame
+---@field is_interface_unknown? true as in wire.Frame
 ---@field from string source address and port
 ---@field to string destination address and port
 ---@field transport "udp"|"tcp"|"fd_sock2"
@@ -67,12 +68,9 @@ local function looks_like_frame(bytes)
 end
 
 local function decode_greeting(bytes)
-  if #bytes < 8 then return nil end
-  local len = u16(bytes, 7)
-  if #bytes < 8 + len then return nil end
-  local address, reason = Field.read("ip", bytes:sub(9, 8 + len))
+  local address, reason = Field.read("ip", bytes:sub(9))
   return { kind = address and "greeting" or "broken", version = u16(bytes, 5), peer = address,
-    fault = not address and reason or nil }, 8 + len
+    fault = not address and reason or nil }
 end
 
 local function decode_bare(bytes)
@@ -87,26 +85,30 @@ local function packet(bytes)
   return { kind = "packet", packet = decoded, fault = decoded.fault }
 end
 
--- Decodes the handshake, frame or close marker at the start of a TCP stream's buffer. Returns a
--- wire.Item and its length in bytes, or nil if more data is needed.
-local function next_item(stream, bytes)
-  if #bytes < 4 then return nil end
+-- Returns the length of the greeting, frame or close marker that follows the first `used` bytes of
+-- a TCP stream's buffer. If its header is incomplete, returns the length of that. Returns nil if
+-- the length is invalid.
+local function item_length(buffer, used)
+  if #buffer < used + 4 then return 4 end
+  local start = buffer:sub(used + 1, used + 4)
+  if start == CLOSE then return 4 end
+  if start == COOKIE then return #buffer < used + 8 and 8 or 8 + u16(buffer, used + 7) end
+  local len = u32(start, 1)
+  return len <= FRAME_MAX and 4 + len or nil
+end
+
+-- Returns the wire.Item for a complete greeting, frame or close marker.
+local function decode_item(stream, bytes)
   if bytes:sub(1, 4) == COOKIE then return decode_greeting(bytes) end
-  if bytes:sub(1, 4) == CLOSE then return { kind = "close" }, 4 end
-  local len = u32(bytes, 1)
-  if len > FRAME_MAX then
-    stream.state = "resync"
-    return { kind = "broken", fault = "length" }, #bytes
-  end
-  if #bytes < 4 + len then return nil end
-  local body = bytes:sub(5, 4 + len)
+  if bytes == CLOSE then return { kind = "close" } end
+  local body, len = bytes:sub(5), #bytes - 4
   local is_bare = len > 0 and body:byte() <= BARE_FIRST_BYTE_MAX
   if sealed.kind(body) ~= "handshake" then -- Both kinds of connection carry these.
     stream.kind = (is_bare or sealed.kind(body) == "bare") and "fd_sock2" or "tcp"
   end
   local item = is_bare and decode_bare(body) or packet(body)
   item.len = len
-  return item, 4 + len
+  return item
 end
 
 -- Decides whether a TCP stream carries JGroups traffic. Updates and returns its state:
@@ -136,6 +138,7 @@ local function new_decoder(on_item)
   local function item(found, flow, frame, bytes)
     found.frame, found.time = frame and frame.number, frame and frame.time - counts.start
     found.direction, found.interface = frame and frame.direction, frame and frame.interface
+    found.is_interface_unknown = frame and frame.is_interface_unknown
     found.from, found.to, found.bytes = flow.from, flow.to, bytes
     found.transport = found.transport or flow.kind or "tcp"
     if found.fault then counts.broken = counts.broken + 1 end
@@ -159,20 +162,36 @@ local function new_decoder(on_item)
     end
   end
 
+  local function read_items(stream, frame)
+    local buffer, used = stream.buffer, 0
+    local len = item_length(buffer, used)
+    while len and used + len <= #buffer do
+      local bytes = buffer:sub(used + 1, used + len)
+      item(decode_item(stream, bytes), stream, frame, bytes)
+      used = used + len
+      len = item_length(buffer, used)
+    end
+    stream.buffer = buffer:sub(used + 1)
+    if len then
+      stream.missing = len - #stream.buffer
+    else
+      item({ kind = "broken", fault = "length" }, stream, frame, stream.buffer)
+      stream.buffer, stream.state = "", "resync"
+    end
+  end
+
   local function tcp(stream, bytes, frame, after_gap)
     if after_gap and stream.state ~= "foreign" then
-      stream.buffer = ""
+      stream.buffer, stream.chunks, stream.missing = "", {}, 0
       stream.state = stream.from_start and not stream.state and "new" or "resync"
     end
     if stream.state == "foreign" then return end
-    stream.buffer = stream.buffer .. bytes
-    if update_state(stream, greeted, counts) ~= "jgroups" then return end
-    local found, used = next_item(stream, stream.buffer)
-    while found do
-      item(found, stream, frame, stream.buffer:sub(1, used))
-      stream.buffer = stream.buffer:sub(used + 1)
-      found, used = next_item(stream, stream.buffer)
-    end
+    -- Appending each segment of a long frame to the buffer would take quadratic time.
+    table.insert(stream.chunks, bytes)
+    stream.missing = stream.missing - #bytes
+    if stream.missing > 0 then return end
+    stream.buffer, stream.chunks = stream.buffer .. table.concat(stream.chunks), {}
+    if update_state(stream, greeted, counts) == "jgroups" then read_items(stream, frame) end
   end
 
   local function lost(stream, count)
@@ -192,19 +211,34 @@ local function new_decoder(on_item)
 end
 
 --- Decodes a capture file.
----@param text string contents of a pcap or pcapng file
+---@param source string|file* the contents of a pcap or pcapng file, or the open file
 ---@param on_item fun(item: wire.Item) called for each item in order
 ---@return table? counts `frames`, `packets` (all items), `broken` (items with a fault), `foreign`
 ---  (skipped TCP streams), `lost` (missing TCP bytes) and `cut` (truncated datagrams). Also
 ---  `start`, the time of the first frame, and `damage` and `dropped` as for pcap.frames.
----@return string? error if `text` is not a capture file
-function capture_reader.read(text, on_item)
+---@return string? error if `source` is not a capture file or cannot be read
+function capture_reader.read(source, on_item)
   local decoder = new_decoder(on_item)
-  local frames, reason = pcap.frames(text, decoder.counts)
+  local frames, reason = pcap.frames(source, decoder.counts)
   if not frames then return nil, reason end
   for frame in frames do decoder.frame(frame) end
+  if decoder.counts.read_error then return nil, decoder.counts.read_error end
   decoder.finish()
   return decoder.counts
+end
+
+--- Like capture_reader.read, for the file at `path`. Holds one frame in memory at a time.
+---@param path string
+---@param on_item fun(item: wire.Item)
+---@return table? counts
+---@return string? error includes the path
+function capture_reader.read_file(path, on_item)
+  local file, open_error = io.open(path, "rb")
+  if not file then return nil, open_error end
+  local counts, problem = capture_reader.read(file, on_item)
+  file:close()
+  if not counts then return nil, ("%s: %s"):format(path, problem) end
+  return counts
 end
 
 return capture_reader

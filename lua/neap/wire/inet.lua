@@ -6,10 +6,13 @@
 -- Buffering is limited. Beyond FRAGMENTS_MAX incomplete datagrams, the oldest is discarded. Beyond
 -- PENDING_MAX out-of-order bytes in a TCP stream, its first gap is skipped.
 
+local Heap = require "neap.base.heap"
+
 local inet = {}
 inet.__index = inet
 
 local FRAGMENTS_MAX, PENDING_MAX = 256, 4 * 1024 * 1024
+local DATAGRAM_MAX = 65535
 
 local function u16(text, at)
   local high, low = text:byte(at, at + 1)
@@ -81,39 +84,33 @@ local function distance(from, to)
   return d >= 2 ^ 31 and d - 2 ^ 32 or d
 end
 
--- Delivers buffered segments until the next gap, trimming bytes that were already delivered.
+-- Removes the first of the `pending` pieces if no gap is before it. Returns it, and its bytes from
+-- the position `next` on. A piece is a TCP segment or an IP fragment, with `at` and `bytes`.
+local function take_next(pending, next)
+  local piece = pending[1]
+  if not piece or piece.at > next then return nil end
+  pending:remove(piece)
+  return piece, piece.at + #piece.bytes > next and piece.bytes:sub(next - piece.at + 1) or ""
+end
+
+-- Delivers buffered segments until the next gap. Positions in a stream do not wrap around.
 local function advance(self, stream, frame)
-  local moved = true
-  while moved do
-    moved = false
-    for n, segment in ipairs(stream.pending) do
-      local ahead = distance(stream.next, segment.seq)
-      if ahead <= 0 then
-        table.remove(stream.pending, n)
-        stream.pending_bytes = stream.pending_bytes - #segment.bytes
-        local bytes = segment.bytes:sub(1 - ahead)
-        if #bytes > 0 then
-          stream.next = (stream.next + #bytes) % 2 ^ 32
-          self.callbacks.tcp(stream, bytes, frame, stream.after_gap)
-          stream.after_gap = false
-        end
-        moved = true
-        break
-      end
+  while true do
+    local segment, bytes = take_next(stream.pending, stream.next)
+    if not segment then return end
+    stream.pending_bytes = stream.pending_bytes - #segment.bytes
+    if #bytes > 0 then
+      stream.next = stream.next + #bytes
+      self.callbacks.tcp(stream, bytes, frame, stream.after_gap)
+      stream.after_gap = false
     end
   end
 end
 
 -- Reports the first gap as lost and resumes at the buffered segment after it.
 local function skip_gap(self, stream, frame)
-  local gap
-  for _, segment in ipairs(stream.pending) do
-    local ahead = distance(stream.next, segment.seq)
-    if not gap or ahead < gap then gap = ahead end
-  end
-  if not gap then return end
-  self.callbacks.lost(stream, gap)
-  stream.next, stream.after_gap = (stream.next + gap) % 2 ^ 32, true
+  self.callbacks.lost(stream, stream.pending[1].at - stream.next)
+  stream.next, stream.after_gap = stream.pending[1].at, true
   advance(self, stream, frame)
 end
 
@@ -126,14 +123,14 @@ local function tcp(self, from, to, bytes, frame)
   local key = from .. " " .. to
   local stream = self.streams[key]
   if syn or not stream then
-    stream = { from = from, to = to, key = key, pending = {}, pending_bytes = 0,
-      next = (seq + (syn and 1 or 0)) % 2 ^ 32, after_gap = true, from_start = syn }
+    stream = { from = from, to = to, key = key, pending = Heap(), pending_bytes = 0,
+      next = seq + (syn and 1 or 0), after_gap = true, from_start = syn }
     self.streams[key] = stream
     self.streams[#self.streams + 1] = stream
   end
   local data = bytes:sub(offset + 1)
   if #data == 0 then return end
-  stream.pending[#stream.pending + 1] = { seq = seq, bytes = data }
+  stream.pending:add { at = stream.next + distance(stream.next, seq), bytes = data }
   stream.pending_bytes = stream.pending_bytes + #data
   advance(self, stream, frame)
   while stream.pending_bytes > PENDING_MAX do skip_gap(self, stream, frame) end
@@ -154,35 +151,34 @@ local function transport(self, protocol, from, to, bytes, frame)
   if protocol == 6 then tcp(self, from, to, bytes, frame) end
 end
 
--- Joins IP fragments, which may overlap. Returns nil if one is still missing.
-local function reassemble(parts)
-  table.sort(parts, function(a, b) return a.at < b.at end)
-  local bytes, at = {}, 0
-  for _, part in ipairs(parts) do
-    if part.at > at then return nil end
-    bytes[#bytes + 1] = part.bytes:sub(at - part.at + 1)
-    at = math.max(at, part.at + #part.bytes)
-    if part.last then return table.concat(bytes) end
+-- Adds a fragment to a datagram; fragments may overlap. Returns true if the datagram is complete.
+local function reassemble(datagram, fragment)
+  datagram.pending:add(fragment)
+  while true do
+    local piece, bytes = take_next(datagram.pending, datagram.len)
+    if not piece then return false end
+    if #bytes > 0 then table.insert(datagram.chunks, bytes) end
+    datagram.len = datagram.len + #bytes
+    if piece.last then return true end
   end
 end
 
 -- Stores a fragment. Returns the datagram if it is now complete.
-local function add_fragment(self, key, part)
-  local parts = self.fragments[key]
-  if not parts then
-    parts = {}
-    self.fragments[key] = parts
+local function add_fragment(self, key, fragment)
+  if fragment.at + #fragment.bytes > DATAGRAM_MAX then return nil end
+  local datagram = self.fragments[key]
+  if not datagram then
+    datagram = { pending = Heap(), chunks = {}, len = 0 }
+    self.fragments[key] = datagram
     self.order[#self.order + 1] = key
     if #self.order > FRAGMENTS_MAX then self.fragments[table.remove(self.order, 1)] = nil end
   end
-  parts[#parts + 1] = part
-  local bytes = reassemble(parts)
-  if not bytes then return nil end
+  if not reassemble(datagram, fragment) then return nil end
   self.fragments[key] = nil
   for n, other in ipairs(self.order) do
     if other == key then table.remove(self.order, n) end
   end
-  return bytes
+  return table.concat(datagram.chunks)
 end
 
 local function ip4(self, bytes, frame)
@@ -239,7 +235,7 @@ end
 --- `tcp` callback. The callback's `frame` argument is nil for this data.
 function inet:finish()
   for _, stream in ipairs(self.streams) do
-    while #stream.pending > 0 do skip_gap(self, stream, nil) end
+    while stream.pending[1] do skip_gap(self, stream, nil) end
   end
 end
 

@@ -1,5 +1,8 @@
 -- Reader for capture files in the pcap and pcapng formats, in either byte order.
 --
+-- It reads one frame at a time, through a function read(count) that returns the next bytes, and
+-- fewer at the end of the file.
+--
 -- Sources: the IETF drafts draft-ietf-opsawg-pcap and draft-ietf-opsawg-pcapng.
 
 ---@class wire.Frame
@@ -9,16 +12,20 @@
 ---@field bytes string
 ---@field cut boolean whether the frame was truncated when it was captured
 ---@field direction? "sent"|"received" by the capturing host, if the file says so
----@field interface? integer|true set if the capture covers several interfaces; true if it does not
----  say which of them this frame is from
+---@field interface? integer set if the capture covers several interfaces
+---@field is_interface_unknown? true it covers several, but does not say which this frame is from
 
 local pcap = {}
 
 -- pcapng block types, and the options if_tsresol, epb_flags and isb_ifdrop.
-local SECTION, INTERFACE, SIMPLE, STATISTICS, ENHANCED = 0x0a0d0d0a, 1, 3, 5, 6
+local INTERFACE, SIMPLE, STATISTICS, ENHANCED = 1, 3, 5, 6
 local RESOLUTION, FLAGS, DROPS = 9, 2, 5
+local MIN_CONTENTS = { [INTERFACE] = 8, [SIMPLE] = 4, [STATISTICS] = 12, [ENHANCED] = 20 } -- Bytes.
 local FLAG_DIRECTIONS = { "received", "sent" } -- By the lowest two bits of epb_flags.
 local FRAME_MAX = 1024 * 1024 -- More than any snapshot length that libpcap accepts.
+local BLOCK_MAX = 16 * FRAME_MAX -- Blocks of other types, such as lists of names, can be longer.
+local PCAPNG_MAGIC, PCAP_HEADER_BYTES, RECORD_HEADER_BYTES = "\10\13\13\10", 24, 16
+local EMPTY_BLOCK_BYTES = 12 -- The type, and the length before and after the contents.
 local TRUNCATED, CORRUPT = "the file is truncated", "the file is corrupt"
 
 -- Linux cooked captures (`-i any`), and their packet types: host, broadcast, multicast, outgoing.
@@ -38,7 +45,7 @@ end
 local function read_cooked_header(frame)
   local bytes, device, kind = frame.bytes, nil, nil
   if frame.link == SLL and #bytes >= 16 then
-    device, kind, frame.interface = number(bytes, 3, 2), number(bytes, 1, 2), true
+    device, kind, frame.is_interface_unknown = number(bytes, 3, 2), number(bytes, 1, 2), true
   elseif frame.link == SLL2 and #bytes >= 20 then
     device, kind, frame.interface = number(bytes, 9, 2), bytes:byte(11), number(bytes, 5, 4)
   end
@@ -54,22 +61,23 @@ local magics = {
   ["\077\060\178\161"] = { true, 1e9 },
 }
 
-local function pcap_frames(text, status, little, hz)
-  local link = number(text, 21, 4, little) % 0x10000000
-  local at, count = 25, 0
+local function pcap_frames(read, file_header, status, little, hz)
+  local link, count = number(file_header, 21, 4, little) % 0x10000000, 0
   return function()
-    if at + 16 > #text + 1 then
-      status.damage = at ~= #text + 1 and TRUNCATED or nil
+    local header = read(RECORD_HEADER_BYTES)
+    if #header < RECORD_HEADER_BYTES then
+      if #header > 0 then status.damage = TRUNCATED end
       return nil
     end
-    local captured, original = number(text, at + 8, 4, little), number(text, at + 12, 4, little)
+    local captured, original = number(header, 9, 4, little), number(header, 13, 4, little)
     if captured > FRAME_MAX or original == 0 then
       status.damage = CORRUPT
       return nil
     end
-    local bytes = text:sub(at + 16, at + 15 + captured)
-    local time = number(text, at, 4, little) + number(text, at + 4, 4, little) / hz
-    at, count = at + 16 + captured, count + 1
+    local bytes = read(captured)
+    if #bytes < captured then status.damage = TRUNCATED end
+    local time = number(header, 1, 4, little) + number(header, 5, 4, little) / hz
+    count = count + 1
     return read_cooked_header { number = count, time = time, link = link, bytes = bytes,
       cut = #bytes < original }
   end
@@ -93,8 +101,21 @@ local function resolution(text, at, last, little)
   return power < 128 and 10 ^ power or 2 ^ (power - 128)
 end
 
-local function pcapng_frames(text, status)
-  local at, count, little, interfaces = 1, 0, false, {}
+-- Reads the rest of the pcapng block that begins with `start`. Returns the block, or nil and a
+-- description of the damage.
+local function read_block(read, start, little)
+  if #start < EMPTY_BLOCK_BYTES then return nil, TRUNCATED end
+  local len = number(start, 5, 4, little)
+  if len < #start or len > BLOCK_MAX then return nil, CORRUPT end
+  local block = start .. read(len - #start)
+  if #block < len then return nil, len <= FRAME_MAX and TRUNCATED or CORRUPT end
+  if number(block, len - 3, 4, little) ~= len then return nil, CORRUPT end
+  return block
+end
+
+-- `start` is the beginning of the first block, which has been read already.
+local function pcapng_frames(read, start, status)
+  local count, little, interfaces = 0, false, {}
 
   local function frame(interface, time, bytes, original, direction)
     count = count + 1
@@ -102,70 +123,90 @@ local function pcapng_frames(text, status)
       cut = #bytes < original, direction = direction, interface = interfaces[2] and interface.id }
   end
 
-  local blocks = {
-    [INTERFACE] = function(first, last)
+  -- Each function gets a block and the range of its contents. It returns a frame if there is one.
+  local readers = {
+    [INTERFACE] = function(block, first, last)
       local id = #interfaces + 1
-      interfaces[id] = { link = number(text, first, 2, little), id = id,
-        hz = resolution(text, first + 8, last, little) }
+      interfaces[id] = { link = number(block, first, 2, little), id = id, dropped = 0,
+        hz = resolution(block, first + 8, last, little) }
     end,
-    [ENHANCED] = function(first, last)
-      local interface = interfaces[number(text, first, 4, little) + 1]
+    [ENHANCED] = function(block, first, last)
+      local interface = interfaces[number(block, first, 4, little) + 1]
       if not interface then return nil end
-      local ticks = number(text, first + 4, 4, little) * 2 ^ 32
-        + number(text, first + 8, 4, little)
-      local captured = number(text, first + 12, 4, little)
-      local bytes = text:sub(first + 20, math.min(last, first + 19 + captured))
+      local ticks = number(block, first + 4, 4, little) * 2 ^ 32
+        + number(block, first + 8, 4, little)
+      local captured = number(block, first + 12, 4, little)
+      local bytes = block:sub(first + 20, math.min(last, first + 19 + captured))
       local options = first + 20 + math.ceil(captured / 4) * 4
-      local flags = find_option(text, options, last, little, FLAGS, 4)
-      return frame(interface, ticks / interface.hz, bytes, number(text, first + 16, 4, little),
-        flags and FLAG_DIRECTIONS[number(text, flags, 4, little) % 4])
+      local flags = find_option(block, options, last, little, FLAGS, 4)
+      return frame(interface, ticks / interface.hz, bytes, number(block, first + 16, 4, little),
+        flags and FLAG_DIRECTIONS[number(block, flags, 4, little) % 4])
     end,
-    [STATISTICS] = function(first, last)
-      local found = find_option(text, first + 12, last, little, DROPS, 8)
-      local drops = found and number(text, found, 8, little) or 0
-      if drops > 0 then status.dropped = math.max(status.dropped or 0, drops) end
+    [STATISTICS] = function(block, first, last) -- Its counts are totals for one interface.
+      local interface = interfaces[number(block, first, 4, little) + 1]
+      local found = find_option(block, first + 12, last, little, DROPS, 8)
+      local dropped = found and number(block, found, 8, little) or 0
+      if not interface or dropped <= interface.dropped then return end
+      status.dropped = (status.dropped or 0) + dropped - interface.dropped
+      interface.dropped = dropped
     end,
-    [SIMPLE] = function(first, last)
-      local original = number(text, first, 4, little)
-      local bytes = text:sub(first + 4, math.min(last, first + 3 + original))
+    [SIMPLE] = function(block, first, last)
+      local original = number(block, first, 4, little)
+      local bytes = block:sub(first + 4, math.min(last, first + 3 + original))
       return interfaces[1] and frame(interfaces[1], 0, bytes, original)
     end,
   }
 
   return function()
-    while at + 12 <= #text + 1 do
-      local kind = number(text, at, 4, little)
-      if kind == SECTION then
-        little, interfaces = text:byte(at + 8) == 0x4d, {}
-      end
-      local len = number(text, at + 4, 4, little)
-      if len < 12 or at + len > #text + 1 or number(text, at + len - 4, 4, little) ~= len then
-        status.damage = len >= 12 and len <= FRAME_MAX and at + len > #text + 1 and TRUNCATED
-          or CORRUPT
+    while #start > 0 do
+      if start:sub(1, 4) == PCAPNG_MAGIC then little, interfaces = start:byte(9) == 0x4d, {} end
+      local block, damage = read_block(read, start, little)
+      if not block then
+        status.damage = damage
         return nil
       end
-      local first, last = at + 8, at + len - 5
-      at = at + len
-      local min_len = kind == ENHANCED and 20 or kind == INTERFACE and 8 or 4
-      local found = blocks[kind] and last - first + 1 >= min_len and blocks[kind](first, last)
-      if found then return found end
+      start = read(EMPTY_BLOCK_BYTES)
+      local kind = number(block, 1, 4, little)
+      if readers[kind] and #block - EMPTY_BLOCK_BYTES >= MIN_CONTENTS[kind] then
+        local found = readers[kind](block, 9, #block - 4)
+        if found then return found end
+      end
     end
-    status.damage = at <= #text and TRUNCATED or nil
+  end
+end
+
+local function new_reader(source, status)
+  if type(source) ~= "string" then
+    return function(count)
+      local bytes, read_error = source:read(count)
+      status.read_error = status.read_error or read_error
+      return bytes or ""
+    end
+  end
+  local used = 0
+  return function(count)
+    used = used + count
+    return source:sub(used - count + 1, used)
   end
 end
 
 --- Returns an iterator over the frames of a capture. A damaged file ends the iteration early.
----@param text string contents of the file
+---@param source string|file* the contents of the file, or the open file
 ---@param status? table its field `damage` is then set to a description. `dropped` is set to the
----  number of frames that the capturing program has missed, if the file reports any.
+---  number of frames that the capturing program has missed, if the file reports any. `read_error`
+---  is set if the file cannot be read.
 ---@return (fun(): wire.Frame?)? iterator
 ---@return string? error if the format is not recognized
-function pcap.frames(text, status)
+function pcap.frames(source, status)
   status = status or {}
-  local magic = magics[text:sub(1, 4)]
-  if magic and #text >= 24 then return pcap_frames(text, status, magic[1], magic[2]) end
-  if text:sub(1, 4) == "\10\13\13\10" and #text >= 28 then return pcapng_frames(text, status) end
-  return nil, "not a capture file (pcap or pcapng)"
+  local read = new_reader(source, status)
+  local header = read(PCAP_HEADER_BYTES)
+  if #header == PCAP_HEADER_BYTES then
+    local magic = magics[header:sub(1, 4)]
+    if magic then return pcap_frames(read, header, status, magic[1], magic[2]) end
+    if header:sub(1, 4) == PCAPNG_MAGIC then return pcapng_frames(read, header, status) end
+  end
+  return nil, status.read_error or "not a capture file (pcap or pcapng)"
 end
 
 return pcap

@@ -244,6 +244,65 @@ describe("neap decode", function()
   end)
 end)
 
+describe("hostile captures #once", function()
+  -- Each of these took time that grew with the square of the number of frames.
+  local function timed(read, packets)
+    local capture, start = frames.pcap(101, packets), os.clock()
+    local result = read(capture)
+    assert(os.clock() - start < 3, "decoding took too long")
+    return result
+  end
+
+  local function segment(seq, data, flags)
+    return frames.ip4(6, frames.tcp(1, 2, seq, data, flags))
+  end
+
+  it("have many TCP segments behind a gap", function()
+    local packets = { segment(0, "", 2), segment(1, GREETING) }
+    for n = 1, 40000 do packets[n + 2] = segment(100 + n, "\255") end
+    packets[#packets + 1] = segment(50000, frame_of(packet "end"))
+    assert.same({ "greeting", "end" }, timed(bodies, packets))
+  end)
+
+  it("have a long TCP frame in many segments", function()
+    local packets = { segment(0, "", 2) }
+    local stream = GREETING .. frame_of("\41" .. ("x"):rep(4e6)) .. frame_of(packet "end")
+    for at = 1, #stream, 200 do packets[#packets + 1] = segment(at, stream:sub(at, at + 199)) end
+    local decoded = timed(items, packets)
+    assert.same({ 3, 4e6 + 1, "end" },
+      { #decoded, decoded[2].len, decoded[3].packet.messages[1].body })
+  end)
+
+  it("have many IP fragments of one datagram", function()
+    local datagram, packets = frames.udp(1, 2, packet "whole"), {}
+    for n = 1, 15000 do
+      packets[n] = frames.ip4(17, "12345678", { offset = 800 + n % 4000 * 8, more = true })
+    end
+    packets[#packets + 1] = frames.ip4(17, datagram:sub(17), { offset = 16 })
+    packets[#packets + 1] = frames.ip4(17, datagram:sub(1, 16), { more = true })
+    assert.same({ "whole" }, timed(bodies, packets))
+  end)
+
+  it("have terminal sequences in the names of members and groups", function()
+    local merge
+    for _, header in ipairs(dissect.headers()) do
+      if header.name == "merge" then merge = merge or header end
+    end
+    local function announcement(name)
+      return frames.ip4(17, frames.udp(1, 2, (dissect.encode { version = 0x2946, list = true,
+        src = ANN, cluster = name, messages = { { type = "empty", flags = 0, headers = {
+          { protocol = merge.protocol, class = merge.class,
+            fields = { type = 0, name = name } } } } } })))
+    end
+    local path = build.write("escape.pcap", frames.pcap(101, { announcement "\27[2J\n\194\155" }))
+    for _, option in ipairs { "", "--json", "--ladder" } do
+      local text = build.run(("%s decode %s %s"):format(build.neap, option, path))
+      assert.matches("[2J", text, 1, true)
+      assert.is_nil(text:find "[\27\155]", option)
+    end
+  end)
+end)
+
 describe("sealed packets", function()
   it("are shown with their key id, session and counter", function()
     local decoded, counts = items(frames.pcap(1, require("support.sealing").sample_frames()))

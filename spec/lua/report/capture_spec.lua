@@ -3,8 +3,11 @@
 local build = require "support.build"
 local capture_log = require "neap.debug.capture_log"
 local deployment = require "support.deployment"
+local dissect = require "neap.wire.dissect"
 local dkjson = require "dkjson"
+local frames = require "support.frames"
 local fs = require "neap.base.fs"
+local keys = require "neap.base.keys"
 local neap = require "neap"
 local netns = require "support.netns"
 local observe = require "fixtures.observers"
@@ -56,6 +59,13 @@ local function capture_sim(stack, groups)
   sim:capture(false)
   sim:close()
   return path
+end
+
+-- Returns a multicast of the member with this number.
+local function multicast(number, body)
+  return (dissect.encode { version = 0x2946, messages = { { type = "bytes", flags = 0, body = body,
+    src = ("4a470000-0000-0001-8000-%012x"):format(number),
+    headers = { { protocol = 57, class = 60, fields = { cluster = "gold", flag = 0 } } } } } })
 end
 
 describe("neap report", function()
@@ -123,6 +133,94 @@ describe("neap report", function()
     local run = run_report(capture_sim("secure", { "orders" }))
     assert.equal(3, #run.lanes)
     assert.matches("^(%d+) of %1 packets are encrypted", run.warnings[1])
+  end)
+
+  it("gives a member one lane over encrypted TCP", function()
+    local stack = build.write("tcp_secure.lua",
+      'return extend("tcp", { before("tcp", encrypt {}) })')
+    local path = capture_sim(stack, { "orders" })
+    local run = run_report(path)
+    assert.equal(3, #run.lanes)
+    assert.matches("^(%d+) of %1 packets are encrypted", run.warnings[1])
+    local links = {}
+    for _, entry in ipairs(capture_log.read({ path }, {}).log) do
+      assert.not_equal(entry.from, entry.to)
+      if entry.to ~= "" then links[entry.from .. ">" .. entry.to] = true end
+    end
+    assert.equal(6, #keys.sorted(links))
+  end)
+
+  it("tells apart two members that connect from the same TCP port", function()
+    local packets = {}
+    local function add(from, to, seq, data, flags)
+      table.insert(packets, frames.ip4(6, frames.tcp(from, to, seq, data, flags)))
+    end
+    local function frame(bytes) return frames.big(#bytes, 4) .. bytes end
+    for number = 1, 2 do
+      local greeting = "bela\41\70\0\7\4\127\0\0\1" .. frames.big(7800 + number, 2)
+      add(40000, 7800, 0, "", 2)
+      add(7800, 40000, 0, "", 2)
+      add(40000, 7800, 1, greeting .. frame(multicast(number, "request")))
+      add(7800, 40000, 1, frame(multicast(3, "reply")))
+    end
+    local links = {}
+    local merged = capture_log.read({ build.write("reuse.pcap", frames.pcap(101, packets)) }, {})
+    for index, entry in ipairs(merged.log) do
+      links[index] = (entry.from .. ">" .. entry.to):gsub("127.0.0.1:", "")
+    end
+    assert.same({ "7801>7800", "7800>7801", "7802>7800", "7800>7802" }, links)
+  end)
+
+  it("warns of the frames that the capturing program has dropped", function()
+    local section = frames.pcapng(101, { frames.ip4(17, frames.udp(1, 2, multicast(1, "x"))) })
+    assert.same({}, run_report(build.write("whole.pcapng", section .. frames.dropped(0))).warnings)
+    local path = build.write("dropped.pcapng",
+      section .. frames.dropped(3) .. frames.dropped(5) .. section .. frames.dropped(2))
+    local run, text = run_report(path)
+    assert.matches("the capturing program dropped 7 frames", run.warnings[1])
+    assert.matches("warning: .*dropped 7 frames", text)
+    assert.matches("7 frames dropped by the capturing", build.run(build.neap .. " decode " .. path))
+  end)
+
+  it("shows the quietest of very many senders as one, and keeps their packets", function()
+    local records = {}
+    for n = 1, 1001 do
+      local number = math.min(n, 1000)
+      records[n] = { time = n * 1e6, from = "10.0.0.1:" .. number, to = "239.1.1.1:7600",
+        bytes = multicast(number, "x") }
+    end
+    local run = run_report(build.write("senders.pcap", observe.pcap(records)))
+    assert.same({ 257, 1001 }, { #run.lanes, run.counts.sent })
+    assert(keys.set(run.lanes)["10.0.0.1:1000"])
+    assert.matches("744 more are shown as '(others)'", run.warnings[1], 1, true)
+  end)
+
+  it("says how many of the messages have each header of a user-defined layer", function()
+    local layer = build.write("parity.lua", [[
+      return require("neap").layer "parity" {
+        doc = "Follows each multicast with a message of its own.",
+        headers = { { "data", id = 3210, { "n", "u8", "Unused." } },
+          { "check", id = 3211, { "n", "u8", "Unused." } } },
+        each_down = function(self, m)
+          self:pass_down(self:put(m, { n = 0 }, "data"))
+          self:pass_down(self:put(self:new { body = "xor" }, { n = 0 }, "check"))
+        end,
+        each_up = function(self, m) self:free(m) end,
+      }]])
+    local stack = build.write("parity_stack.lua",
+      'return extend("bare", { before("udp", parity {}) })')
+    local run = run_report(capture_sim(stack, { "orders" }) .. " --layer " .. layer)
+    assert.same({ ["parity data"] = 5, ["parity check"] = 5 }, run.counts.custom)
+  end)
+
+  it("does not overwrite a capture, under any of its names", function()
+    local bytes = fs.read_file(DROPS)
+    local path = build.write("precious.pcap", bytes)
+    local text, status = build.run(("%s report %s -o %s"):format(build.neap, path,
+      (path:gsub("precious", "./%0"))))
+    assert.equal(2, status)
+    assert.matches("would overwrite the capture", text)
+    assert(fs.read_file(path) == bytes)
   end)
 
   it("limits the diagram, but not the totals", function()
@@ -252,6 +350,17 @@ describe("neap report", function()
 end)
 
 describe("neap decode --ladder", function()
+  it("shows the whole names of lanes that would look the same", function()
+    local records = {}
+    for n = 1, 2 do
+      records[n] = { time = n, from = ("10.0.0.%d:7800"):format(n), to = "239.1.1.1:7600",
+        bytes = multicast(n, "x") }
+    end
+    local path = build.write("unnamed.pcap", observe.pcap(records))
+    assert.matches("            10.0.0.1:7800\n        ms  |       10.0.0.2:7800\n",
+      build.run(("%s decode --ladder %s"):format(build.neap, path)), 1, true)
+  end)
+
   it("draws a capture, with question marks for arrivals that it does not show", function()
     local text, status = build.run(("%s decode --ladder %s"):format(build.neap, DROPS))
     assert.equal(0, status, text)

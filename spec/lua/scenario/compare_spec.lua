@@ -345,4 +345,22 @@ describe("the page of a comparison #real", function()
     end
     assert.same({}, page:errors())
   end)
+
+  it("colours by protocol, and fits a user's measures into a window of 1200 pixels", function()
+    if chromium.missing() then pending(chromium.missing()) end
+    local path = build.write("protocols.html", "")
+    local function varying(_, sim) return sim.seed * 12345 end
+    compare { seeds = 2, html = path, drain = "2s",
+      grid = { { "net.loss", { 0.1, 0.3 } }, { "stack", { "lan", "bare" } } },
+      measures = { rebuilt = varying, parities_sent = varying } }
+    local page = chromium.start { width = 1200, height = 900 }
+    finally(function() page:close() end)
+    page:visit(path)
+    assert.equal(0, page:value [[document.getElementById("table").scrollWidth
+      - document.getElementById("table").clientWidth]])
+    local colours = page:value [[Array.from(document.querySelector(".plot")
+      .querySelectorAll(".row:not(.axis) .track"), (track) => track.style.color)]]
+    assert.same({ colours[1], colours[2] }, { colours[3], colours[4] })
+    assert.not_equal(colours[1], colours[2])
+  end)
 end)
