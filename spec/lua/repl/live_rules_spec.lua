@@ -155,6 +155,19 @@ describe("a fault rule at a live REPL", function()
     assert.equal("7ms", tostring(g.ann.delay.up))
   end)
 
+  it("survives a rejoin in its own layer, but not as an entry of the stack's layer", function()
+    local g, eval = start("lan", "bob")
+    assert(g.bob.stack:insert(require("neap").layer "rules_kick" { doc = "Makes the member rejoin.",
+      ops = { now = { doc = "Rejoins.", run = function(self) self:event_up "rejoin" end } } },
+      { above = "rsvp" }))
+    assert(g.bob.stack:insert("drop", { above = "udp" }))
+    eval "drop { body = 'x' }; dupl { body = 'y' }"
+    g.bob.rules_kick:now()
+    g.sim:run "10s"
+    assert.same({ 0, "true" }, { #g.bob.drop:list(), eval "clear(2)" })
+    assert.equal("no rules", eval "rules()")
+  end)
+
   it("is listed while its member has no stack, and can be cleared afterwards", function()
     local g, eval = start("lan", "ann")
     eval "drop { body = 'x' }"
