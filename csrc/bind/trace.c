@@ -321,7 +321,8 @@ static bool entry_matches(const struct neap_trace_entry *entry, const char *from
 
 /* core.trace_find(world, from, header, first, last) -> entries
  * Searches the trace ring buffer for messages from member `from` that a layer passed up or dropped.
- * Returns, oldest first, the entries whose seqno in `header` is in the range first..last. */
+ * Returns, oldest first, the entries whose seqno in `header` is in the range first..last. The
+ * field `after` of an entry names the layer that ran before it in the same turn, if any. */
 static int trace_find(lua_State *L)
 {
   const struct neap_trace *trace = neap_bind_check_world(L)->trace;
@@ -335,6 +336,31 @@ static int trace_find(lua_State *L)
     const struct neap_trace_entry *entry = &trace->entries[i & (trace->size - 1)];
     if (!entry_matches(entry, from, header, first, last)) continue;
     neap_bind_push_trace_entry(L, entry);
+    const struct neap_trace_entry *before = &trace->entries[(i - 1) & (trace->size - 1)];
+    if (i > trace->written - available && before->turn == entry->turn)
+      neap_bind_put_text(L, "after", before->layer);
+    lua_rawseti(L, -2, ++n);
+  }
+  return 1;
+}
+
+/* core.trace_outgoing(world, member, time) -> entries
+ * Returns, oldest first, the entries of the trace ring buffer for the outgoing batches that entered
+ * a layer of `member` at `time`. */
+static int trace_outgoing(lua_State *L)
+{
+  const struct neap_trace *trace = neap_bind_check_world(L)->trace;
+  const char *member = luaL_checkstring(L, 2);
+  uint64_t time = (uint64_t)luaL_checknumber(L, 3);
+  int n = 0;
+  lua_newtable(L);
+  if (!trace) return 1;
+  uint64_t oldest = trace->written > trace->size ? trace->written - trace->size : 0;
+  for (uint64_t i = oldest; i < trace->written; i++) {
+    const struct neap_trace_entry *entry = &trace->entries[i & (trace->size - 1)];
+    if (entry->kind != NEAP_TRACE_DOWN || entry->time != time) continue;
+    if (strncmp(entry->member, member, sizeof entry->member - 1) != 0) continue;
+    neap_bind_push_trace_entry(L, entry);
     lua_rawseti(L, -2, ++n);
   }
   return 1;
@@ -343,6 +369,7 @@ static int trace_find(lua_State *L)
 const luaL_Reg neap_bind_trace_functions[] = {
   {"trace_ring", trace_ring},
   {"trace_find", trace_find},
+  {"trace_outgoing", trace_outgoing},
   {"tap_open", tap_open},
   {"tap_take", tap_take},
   {"tap_close", tap_close},

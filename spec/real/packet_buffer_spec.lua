@@ -5,6 +5,8 @@ local build = require "support.build"
 local ffi = require "ffi"
 local neap = require "neap"
 local packet_buffer = require "neap.channel.packet_buffer"
+local remote = require "neap.debug.remote"
+local session = require "neap.repl.session"
 
 ffi.cdef [[int buffer_spec_getpid(void) asm("getpid");]]
 
@@ -47,7 +49,7 @@ local function assert_has(text, pattern)
 end
 
 local function read_buffer(channel)
-  return packet_buffer.select(channel, { history = 2 ^ 22 })
+  return packet_buffer.excerpt(channel, { history = 2 ^ 22 })
 end
 
 describe("the packet buffer #real", function()
@@ -197,15 +199,140 @@ describe("the packet buffer #real", function()
     end)
   end)
 
+  it("draws the messages that a fault layer has dropped", function()
+    with_group("lan", 'before("udp", drop {})', function(ann, bob, cho)
+      ann:packet_buffer(true, { all = true })
+      send(bob, "first")
+      bob.drop:rule { layer = "nakack", type = "msg", times = 1 }
+      send(bob, "dropped at the sender")
+      cho.drop:rule { from = "bob", layer = "nakack", type = "msg", times = 1 }
+      send(bob, "dropped at a receiver")
+      local ladder = ann:ladder { lost = true }
+      assert_has(ladder, "x%-+o%-+x +nakack msg seqno=2 +%[ann cho: dropped by a rule%]")
+      assert_has(ladder, "<%-+o%-+x [^\n]*nakack msg seqno=3[^\n]*cho: dropped by a rule")
+      assert(not ladder:find "seqno=1" and not ladder:find "xmit_rsp", ladder)
+    end)
+  end)
+
+  it("keeps the newest records if large messages exceed the reader's memory", function()
+    with_group("tcp", TCP, function(ann, bob)
+      ann:packet_buffer(true, { all = true })
+      for _ = 1, 1000 do neap.assert(bob:send(("x"):rep(40000))) end
+      send(bob, "last")
+      local ladder = ann:ladder { history = "4MiB", last = 10 ^ 6 }
+      assert_has(ladder, "nakack msg seqno=1001")
+      assert_has(ladder, "this covers the time")
+      assert.is_nil(ladder:match "[^\n]*40000 B[^\n]*not received")
+    end)
+  end)
+
+  it("finds a fragmented message by its body", function()
+    with_group("lan", "udp { max_packet = '1400B' }", function(ann, bob)
+      ann:packet_buffer(true, { all = true })
+      local body = ("0123456789"):rep(500)
+      send(bob, body)
+      for n = 1, 6000 do neap.assert(bob:send(("%06d"):format(n):rep(10))) end
+      send(bob, "last")
+      assert_has(ann:follow({ from = "bob", body = body }, { history = "64KiB" }),
+        "^bob#1, to all, in %d fragments.*cho  delivered")
+    end)
+  end)
+
+  it("names a member whose answers are malformed, and shows the others", function()
+    with_group("lan", "", function(ann, bob, cho)
+      ann:packet_buffer(true, { all = true })
+      send(bob, "hello")
+      local function change(field, value)
+        return function(request, answer)
+          if request[1] == "select" then answer[field] = value end
+          return answer
+        end
+      end
+      for _, case in ipairs {
+        { "malformed %(not a table%)", function() return 42 end },
+        { "malformed %(names%)", change("names", 7) },
+        { "malformed %(ends%)", change("ends", 0 / 0) },
+        { "malformed %(size%)", change("size", 8e6) },
+        { "malformed %(length of a chunk%)", function(request, answer)
+          return request[1] == "read" and "x" or answer
+        end },
+        { "\\x1b%[2J", function() error("\27[2J", 0) end },
+      } do
+        neap.serve(cho, "neap.look", function(request)
+          return case[2](request, remote.answer(cho, request))
+        end)
+        local ladder = ann:ladder()
+        assert_has(ladder, "nakack msg seqno=1.*no packets from cho: [^\n]*" .. case[1])
+        assert.is_nil(ladder:find "\27")
+      end
+      neap.serve(cho, "neap.look", function() return {} end)
+      assert_has(ann:packet_buffer(nil, { all = true })[3].buffer, "malformed")
+    end)
+  end)
+
+  it("gives up on a member that answers each request just in time", function()
+    with_group("lan", "", function(ann, _, cho)
+      ann:packet_buffer(true, { all = true })
+      neap.serve(cho, "neap.look", function(request)
+        if request[1] == "select" then
+          local excerpt = remote.answer(cho, request)
+          excerpt.size = 32000 * 64
+          return excerpt
+        end
+        neap.sleep "30ms"
+        return ("\0"):rep(32000)
+      end)
+      assert_has(ann:ladder { history = "4MiB", timeout = "200ms" },
+        "no packets from cho: its answers took more than 1s")
+    end)
+  end)
+
+  it("frees the copies for its clients when it is switched off", function()
+    with_group("lan", "", function(ann)
+      ann:packet_buffer(true)
+      send(ann, "secret")
+      local excerpt = remote.answer(ann, { "select", { history = 1 } })
+      ann:packet_buffer(false)
+      assert.error_matches(function() remote.answer(ann, { "read", excerpt.id, 0 }) end, "expired")
+    end)
+  end)
+
+  it("runs one command at a time, and abandons one that is interrupted", function()
+    with_group("lan", "", function(ann, _, cho)
+      ann:packet_buffer(true, { all = true })
+      local requests, is_stuck = 0, true
+      neap.serve(cho, "neap.look", function(request)
+        requests = requests + 1
+        local is_first = requests == 1
+        await(function() return not (is_first and is_stuck) end)
+        return remote.answer(cho, request)
+      end)
+      local repl = session.new { world = ann[PRIVATE].world, print = function() end }
+      require("neap.repl.commands").register(repl)
+      ann[PRIVATE].world:defer(function() session.run(repl, 'ladder { timeout = "60s" }') end)
+      await(function() return requests == 1 end)
+      local second
+      neap.spawn(function() second = ann:ladder() end)
+      neap.sleep "100ms" -- Nothing must happen.
+      assert.equal(1, requests)
+      session.interrupt(repl)
+      await(function() return second end)
+      local before = requests
+      is_stuck = false
+      neap.sleep "100ms"
+      assert.equal(before, requests)
+    end)
+  end)
+
   it("decodes arbitrary records without an error", function()
     with_group("lan", "", function(ann, bob)
       ann:packet_buffer(true)
       send(bob, ("x"):rep(100))
       local bytes = read_buffer(ann).bytes
-      assert.is_true(#packet_buffer.decode(bytes) > 0)
+      assert.is_true(#packet_buffer.decode(bytes, 2 ^ 20) > 0)
       for at = 1, #bytes do
-        packet_buffer.decode(bytes:sub(1, at))
-        packet_buffer.decode(bytes:sub(1, at - 1) .. "\255" .. bytes:sub(at + 1))
+        packet_buffer.decode(bytes:sub(1, at), 2 ^ 20)
+        packet_buffer.decode(bytes:sub(1, at - 1) .. "\255" .. bytes:sub(at + 1), 2 ^ 20)
       end
     end)
   end)

@@ -3,14 +3,20 @@
 --
 -- A busy member overwrites its buffer in a fraction of a second, and the buffer holds more than the
 -- tools can show. A reader therefore copies the buffer at once and keeps a few blocks of it. So
--- that all members keep the same part of the history without comparing clocks, that part is given
+-- that all members keep the same excerpt of the history without comparing clocks, it is given
 -- by an anchor: a message, which each member looks up in its own records.
+--
+--              |<------------------ the buffer ------------------>|
+--                          |<-- excerpt -->|<-------- ago ------->|
+--     ---+-----+-----------+---------------+----------------------+---> time
+--      since oldest      begins           ends                   now
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
 local time_slice = require "neap.base.time_slice"
 
@@ -22,8 +28,7 @@ local DEFAULT_BYTES = 16 * 2 ^ 20 -- About 100,000 packets.
 local MIN_BYTES, MAX_BYTES = 2 * BLOCK_BYTES, 256 * 2 ^ 20
 local RECORD_HEADER, PIECE_HEADER = C.NEAP_BUFFER_RECORD_HEADER, C.NEAP_BUFFER_PIECE_HEADER
 local SEQNOS_BYTES = C.NEAP_BUFFER_SEQNOS_BYTES
--- Limit on the omitted bytes that are restored per byte of records, which may come from any member.
-local MAX_EXPANSION = 64
+local MAX_NAME_BYTES = 64
 
 local DIRECTIONS = { [C.NEAP_BUFFER_SENT] = "sent", [C.NEAP_BUFFER_RECEIVED] = "received" }
 local EVENTS = { [C.NEAP_BUFFER_DELIVERED] = "delivered", [C.NEAP_BUFFER_DROPPED] = "dropped" }
@@ -109,57 +114,87 @@ local function read_event(bytes, at, data, last, address_of)
     last = number_at(bytes, data + 9, 8) }
   if kind == "delivered" then return event end
   event.background = bit.band(flags, C.NEAP_BUFFER_BACKGROUND) ~= 0
-  event.layer, event.class, event.header, event.type, event.to =
-    bytes:sub(data + SEQNOS_BYTES, last):match "^(%Z*)%z(%Z*)%z(%Z*)%z(%Z*)%z(%Z*)%z$"
-  return event.layer and event
+  local text = bytes:sub(data + SEQNOS_BYTES, last)
+  local names = { text:match "^(%Z*)%z(%Z*)%z(%Z*)%z(%Z*)%z(%Z*)%z$" }
+  if not names[1] then return nil end
+  for index, field in ipairs { "layer", "class", "header", "type", "to" } do
+    event[field] = format.printable(names[index], MAX_NAME_BYTES)
+  end
+  return event
+end
+
+-- Returns the number of bytes that were omitted from the packet with these pieces.
+local function omitted_bytes(bytes, at, last)
+  local total = 0
+  while at + PIECE_HEADER - 1 <= last do
+    total = total + number_at(bytes, at + 2, 4)
+    at = at + PIECE_HEADER + number_at(bytes, at, 2)
+  end
+  return total
 end
 
 -- Joins the pieces of a packet. Omitted bytes become zeros, so that all lengths are as they were.
--- Returns the packet and the rest of `budget`, or nil if more bytes than that were omitted.
-local function restore_packet(bytes, at, last, budget)
+local function restore_packet(bytes, at, last)
   local parts = {}
   while at + PIECE_HEADER - 1 <= last do
     local kept, omitted = number_at(bytes, at, 2), number_at(bytes, at + 2, 4)
-    if omitted > budget then return nil, budget end
-    at, budget = at + PIECE_HEADER + kept, budget - omitted
+    at = at + PIECE_HEADER + kept
     parts[#parts + 1] = bytes:sub(at - kept, math.min(at - 1, last))
     parts[#parts + 1] = ("\0"):rep(omitted)
   end
-  return table.concat(parts), budget
+  return table.concat(parts)
+end
+
+-- Returns the number of leading bytes to skip so that the other records omit at most `budget`.
+local function bytes_to_skip(bytes, budget)
+  local excess = -budget
+  for last, _, data, kind in next_record, bytes, 0 do
+    time_slice.pause()
+    if DIRECTIONS[kind] then excess = excess + omitted_bytes(bytes, data, last) end
+  end
+  if excess <= 0 then return 0 end
+  for last, _, data, kind in next_record, bytes, 0 do
+    if DIRECTIONS[kind] then excess = excess - omitted_bytes(bytes, data, last) end
+    if excess <= 0 then return last end
+  end
+  return #bytes -- The sum was too large to be exact.
 end
 
 --- Decodes records, skipping malformed ones. May yield; see base/time_slice.lua.
 ---@param bytes string any bytes
+---@param budget number how many omitted bytes to restore; the oldest records beyond it are left out
 ---@return table[] packets `{ time, direction, peer, bytes }`; `peer` is a physical address, or nil
 ---  for a packet that was sent by IP multicast
 ---@return table[] events `{ kind, time, from, unicast, first, last }`; `kind` is "delivered" or
----  "dropped", and a drop also has `layer`, `header` and `type`
-function packet_buffer.decode(bytes)
+---  "dropped", and a drop also has `layer`, `class`, `header`, `type`, `to` and `background`
+---@return boolean is_cut true if records were left out
+function packet_buffer.decode(bytes, budget)
   local packets, events, address_of = {}, {}, address_reader()
-  local budget = math.max(#bytes, 16 * BLOCK_BYTES) * MAX_EXPANSION
-  for last, at, data, kind in next_record, bytes, 0 do
+  local skipped = bytes_to_skip(bytes, budget)
+  for last, at, data, kind in next_record, bytes, skipped do
     time_slice.pause()
     if DIRECTIONS[kind] then
-      local packet
-      packet, budget = restore_packet(bytes, data, last, budget)
-      packets[#packets + 1] = packet and { time = time_of(bytes, at), direction = DIRECTIONS[kind],
-        peer = address_of(bytes, at, data), bytes = packet }
+      packets[#packets + 1] = { time = time_of(bytes, at), direction = DIRECTIONS[kind],
+        peer = address_of(bytes, at, data), bytes = restore_packet(bytes, data, last) }
     else
       events[#events + 1] = read_event(bytes, at, data, last, address_of)
     end
   end
-  return packets, events
+  return packets, events, skipped > 0
 end
 
 -- ---- Selecting ----------------------------------------------------------------------------------
 
---- Returns the bytes by which an anchor finds a body in a buffer: its length and its beginning.
+--- Returns the anchor for the message with this body. It has the patterns to search for, in order:
+--- the length and beginning of the body, and only the beginning, as in the first of its fragments.
 ---@param body string
----@return string
-function packet_buffer.body_pattern(body)
-  local length = {}
+---@return table anchor
+function packet_buffer.body_anchor(body)
+  local length, beginning = {}, body:sub(1, C.NEAP_BUFFER_BODY_BYTES)
   for index = 1, 4 do length[index] = math.floor(#body / 256 ^ (4 - index)) % 256 end
-  return string.char(unpack(length)) .. body:sub(1, C.NEAP_BUFFER_BODY_BYTES)
+  local patterns = { string.char(unpack(length)) .. beginning }
+  if #body > #beginning then patterns[2] = beginning end
+  return { patterns = patterns }
 end
 
 -- Returns the first delivery in a block that is from the stream of `anchor`, or of any multicast.
@@ -175,11 +210,17 @@ end
 
 -- Returns the index of the block with the message `anchor`, or nil if it is not found.
 local function find_anchor(blocks, anchor)
-  local address_of, body = address_reader(), anchor.body
+  for _, pattern in ipairs(anchor.patterns or {}) do
+    for index, block in ipairs(blocks) do
+      time_slice.pause()
+      if block:find(pattern, 1, true) then return index end
+    end
+  end
+  if not anchor.seqno then return nil end
+  local address_of = address_reader()
   for index, block in ipairs(blocks) do
     time_slice.pause()
-    if body and block:find(body, 1, true) then return index end
-    local event = anchor.seqno and first_delivery(block, anchor, address_of)
+    local event = first_delivery(block, anchor, address_of)
     if event and event.first <= anchor.seqno then return index end
   end
 end
@@ -191,37 +232,56 @@ local function find_time(blocks, time)
   return #blocks
 end
 
---- Copies a part of a channel's buffer. May yield; see base/time_slice.lua.
+-- Returns the indexes of the newest and the oldest block of an excerpt, and of one between them.
+-- `blocks` has the newest first, so a larger index is further in the past.
+local function choose_blocks(blocks, request, now)
+  local count = math.ceil(request.history / BLOCK_BYTES) + 1
+  local half = math.floor(count / 2)
+  local found = request.anchor and #blocks > count and find_anchor(blocks, request.anchor)
+  local newest = 1
+  if found then
+    newest = math.max(found - count, 1) -- More after the anchor, because its repair is there.
+  elseif request.ago then
+    newest = find_time(blocks, now - request.ago)
+  end
+  local oldest = math.min(math.max(newest + count - 1, (found or 0) + half), #blocks)
+  return newest, oldest, math.min(newest + half, oldest)
+end
+
+--- Consecutive records of one buffer. Times are in nanoseconds on the member's monotonic clock.
+---@class debug.Excerpt
+---@field bytes string the records, which are complete from `begins` to `ends`
+---@field begins number
+---@field ends number
+---@field since number when the buffer was switched on
+---@field oldest number the time of the buffer's oldest record
+---@field now number when the excerpt was taken
+---@field truncated boolean there were earlier records than those taken
+---@field anchor? table with `ago`, selects the same excerpt at other members
+---@field ago number `now` minus `ends`
+
+--- Copies an excerpt of a channel's buffer. May yield; see base/time_slice.lua.
 ---@param channel neap.Channel
 ---@param request table `history`: about how many bytes of records to take. `anchor`: the message
----  around which to take them, as `{ from = address, unicast, seqno }` or `{ body = pattern }`.
+---  around which to take them, as `{ from = address, unicast, seqno }` or from body_anchor.
 ---  `ago`: the age in ns of the newest record to take if the anchor is absent or not found.
----@return table? part nil if the buffer is off. `bytes` has the records, which are complete from
----  the time `begins` to `ends`. The buffer was switched on at `since`, had its `oldest` record and
----  was copied `now`. `truncated` is true if there were earlier records than those taken. `anchor`
----  and `ago` select the same part at other members.
-function packet_buffer.select(channel, request)
+---@return debug.Excerpt? excerpt nil if the buffer is off
+function packet_buffer.excerpt(channel, request)
   local private = channel[PRIVATE]
   local blocks, overwritten = core.packet_blocks(private.world.handle, private.id)
   if not blocks then return nil end
-  local now, count = private.world:now(), math.ceil(request.history / BLOCK_BYTES) + 1
-  local half = math.floor(count / 2)
-  local found = request.anchor and #blocks > count and find_anchor(blocks, request.anchor)
-  -- Take more after an anchor than before it: that is where its repair is.
-  local newest = found and math.max(found - count, 1)
-    or request.ago and find_time(blocks, now - request.ago) or 1
-  local oldest = math.min(math.max(newest + count - 1, (found or 0) + half), #blocks)
-  local parts = {}
-  for index = oldest, newest, -1 do parts[#parts + 1] = blocks[index] end
+  local now = private.world:now()
+  local newest, oldest, middle = choose_blocks(blocks, request, now)
+  local chosen = {}
+  for index = oldest, newest, -1 do chosen[#chosen + 1] = blocks[index] end
   local function start_of(block) return block and #block > 0 and time_of(block, 1) or now end
-  local part = { bytes = table.concat(parts), now = now, since = private.packet_buffer_since,
+  local excerpt = { bytes = table.concat(chosen), now = now, since = private.packet_buffer_since,
     begins = start_of(blocks[oldest]), ends = start_of(blocks[newest - 1]),
     oldest = start_of(blocks[#blocks]), truncated = overwritten or oldest < #blocks }
-  part.ago = now - part.ends
-  local middle = part.truncated and first_delivery(blocks[math.min(newest + half, oldest)], {},
-    address_reader())
-  part.anchor = middle and { from = middle.from, seqno = middle.first } or nil
-  return part
+  excerpt.ago = now - excerpt.ends
+  local delivery = excerpt.truncated and first_delivery(blocks[middle], {}, address_reader())
+  if delivery then excerpt.anchor = { from = delivery.from, seqno = delivery.first } end
+  return excerpt
 end
 
 return packet_buffer

@@ -253,6 +253,9 @@ function Sender:try(entry)
   if code >= 0 and self.world.collector then
     self.world.collector:on_send(self.channel, send.len)
   end
+  if code >= 0 and self.world.on_send then -- See debug/follow.lua.
+    self.world.on_send(self.channel, entry.to and message.name(entry.to), entry.body or "")
+  end
   return code
 end
 

@@ -13,7 +13,8 @@
 -- Transmissions, NAKs, acks and stability come from the packet log. Arrival, delivery and drops
 -- inside a stack come from the trace ring (csrc/debug/trace.h), or from the packet buffers of a
 -- live group. All are bounded, so the timeline of an old message may be incomplete. For a
--- fragmented message, all fragments are followed.
+-- fragmented message, all fragments are followed. A member that restarts has the same name and the
+-- same seqnos again, so the latest matching message is chosen, and then identified by addresses.
 
 local Options = require "neap.base.options"
 local core = require "neap.core"
@@ -21,6 +22,7 @@ local dissect = require "neap.wire.dissect"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local new_box = require("neap.runtime.message").box
 local time_slice = require "neap.base.time_slice"
 
@@ -28,13 +30,31 @@ local follow = {}
 
 -- Number of trace events to retain: enough for about a thousand batches through a typical stack.
 local RING_SIZE = 16384
+local MAX_SENDS = 1024 -- The latest sends of the applications that are remembered.
+local SEND_KEY_BYTES = 256 -- Of the body of each.
 local MAX_BODY_SHOWN = 40
+local ROUNDING = 1000 -- Nanoseconds by which the times of one arrival may differ in a live group.
 local QUERY_KEYS = { from = "any", to = "any", seqno = "any", body = "any" }
 
 -- Sort order of timeline entries that have the same time, so that causes precede their effects.
 local ORDER = { sent = 1, packet = 2, control = 3, received = 4, delivered = 5, stable = 6 }
 
---- Starts retaining trace events, so that sim:follow can show arrivals, drops and deliveries.
+local sends_of = setmetatable({}, { __mode = "k" }) -- By world, a ring of `{ time, key }`.
+
+local function send_key(from, to, body)
+  return ("%s>%s %d "):format(from, to or "", #body) .. body:sub(1, SEND_KEY_BYTES)
+end
+
+local function remember_sends(world)
+  local sends, count = {}, 0
+  sends_of[world] = sends
+  function world.on_send(channel, to, body)
+    sends[count % MAX_SENDS + 1] = { time = world:now(), key = send_key(channel.name, to, body) }
+    count = count + 1
+  end
+end
+
+--- Starts retaining trace events, so that sim:follow can show what happened inside the stacks.
 --- The module is "neap.debug.follow". The REPL calls this function automatically.
 ---@api follow.prepare
 ---@param sim neap.Sim
@@ -43,6 +63,7 @@ function follow.prepare(sim)
     argument.reject("follow.prepare", "the argument", "a simulation", sim)
   end
   core.trace_ring(sim.handle, RING_SIZE)
+  remember_sends(sim.world)
 end
 
 -- ---- Input --------------------------------------------------------------------------------------
@@ -90,9 +111,11 @@ local function decode_log(log)
   local list = {}
   for index, packet in ipairs(log) do
     time_slice.pause()
-    packet.messages = dissect.packet(packet.plaintext).messages
+    local decoded = dissect.packet(packet.plaintext)
+    packet.messages = decoded.messages
     for _, message in ipairs(packet.messages) do
       message.by_name = {}
+      message.src, message.dest = message.src or decoded.src, message.dest or decoded.dest
       for _, header in ipairs(message.headers) do
         message.by_name[header.name] = message.by_name[header.name] or header
       end
@@ -106,7 +129,8 @@ end
 
 -- The result of sim:follow: a list of what happened to the message `target`. `first` and `last` are
 -- its seqnos, which differ if it is fragmented. `destinations` maps each transmission of the
--- message to the set of members that it was sent to.
+-- message to the set of members that it was sent to. `src` and `dest` are its addresses, and
+-- `arrivals` has the time at which a packet first brought it to each member, or infinity.
 local Timeline = {}
 Timeline.__index = Timeline
 
@@ -133,6 +157,9 @@ local function seqno_in(self, packet, message)
   if self.target.to and not (packet.from == self.target.from and packet.to == self.target.to) then
     return
   end
+  if self.src and (message.src ~= self.src or self.target.to and message.dest ~= self.dest) then
+    return
+  end
   local from = self.names[message.src] or packet.from
   if from == self.target.from then return header.fields.seqno end
 end
@@ -142,23 +169,81 @@ local function format_notes(self)
   return notes[1] and "\n" .. table.concat(notes, "\n") or ""
 end
 
-local function has_body(self, message)
-  local body, wanted, kept = message.body, self.target.body, self.source.body_bytes or -1
+local function quote(body)
+  if #body > MAX_BODY_SHOWN then body = body:sub(1, MAX_BODY_SHOWN - #"...") .. "..." end
+  return ('"%s"'):format(format.printable((body:gsub('["\\]', "\\%0"))))
+end
+
+local function is_same_body(self, body, wanted)
+  local kept = self.source.body_bytes or -1
   return body and #body == #wanted and body:sub(1, kept) == wanted:sub(1, kept)
 end
 
--- Finds the message to follow when the user gave a body instead of a seqno. Sets self.target.seqno
--- from the last message with that body in the packet log.
-local function find_body(self, packets)
+-- Calls visit(message, seqno) for each data message from the sender to the destination.
+local function each_data_message(self, packets, visit)
   for _, packet in ipairs(packets) do
     for _, message in ipairs(packet.messages) do
-      local seqno = has_body(self, message) and seqno_in(self, packet, message)
-      if seqno then self.target.seqno = seqno end
+      local seqno = seqno_in(self, packet, message)
+      if seqno then visit(message, seqno) end
     end
   end
-  if self.target.seqno then return end
-  errors.raise("follow: the packet log has no message from %s with the body %q%s",
-    self.target.from, self.target.body, format_notes(self))
+end
+
+-- Returns the last message in the log that has the wanted body or is its first fragment, and its
+-- seqno. The fragments of a message have the same size, except for the last.
+local function find_body(self, packets)
+  local wanted, candidates, by_id = self.target.body, {}, {}
+  each_data_message(self, packets, function(message, seqno)
+    local frag, body = message.by_name.frag and message.by_name.frag.fields, message.body or ""
+    local candidate = { message = message, seqno = seqno }
+    if not frag then
+      if is_same_body(self, message.body, wanted) then table.insert(candidates, candidate) end
+      return
+    end
+    local id = tostring(message.src) .. " " .. tostring(frag.id)
+    if frag.index == 0 and not by_id[id] and math.ceil(#wanted / #body) == frag.count then
+      by_id[id], candidate.size = candidate, #body
+      table.insert(candidates, candidate)
+    end
+    local first = by_id[id]
+    if not first then return end
+    local offset = tonumber(frag.index) * first.size
+    if not is_same_body(self, body, wanted:sub(offset + 1, offset + first.size)) then
+      first.differs = true
+    end
+  end)
+  for index = #candidates, 1, -1 do
+    local candidate = candidates[index]
+    if not candidate.differs then return candidate.message, candidate.seqno end
+  end
+end
+
+-- Finds the message to follow, and sets its seqno and addresses. Returns false if there is none.
+local function identify(self, packets)
+  local found
+  if self.target.seqno then
+    each_data_message(self, packets, function(message, seqno)
+      if seqno == self.target.seqno then found = message end
+    end)
+  else
+    found, self.target.seqno = find_body(self, packets)
+  end
+  if found then self.src, self.dest = found.src, self.target.to and found.dest end
+  return found ~= nil
+end
+
+-- Returns the period in which the name `name` stood for `address`. Trace entries have only names.
+local function period_of(self, packets, name, address)
+  local begins, is_seen, is_successor = -math.huge, false, false
+  for _, packet in ipairs(packets) do
+    local src = packet.from == name and packet.messages[1] and packet.messages[1].src
+    if src and (self.names[src] or name) == name then -- Not a repair on behalf of another member.
+      if src ~= address and is_seen then return begins, packet.sent end
+      if src == address and not is_seen and is_successor then begins = packet.sent end
+      is_seen, is_successor = is_seen or src == address, src ~= address
+    end
+  end
+  return begins, math.huge
 end
 
 -- Sets self.first and self.last to the seqno range of the message being followed. If that message
@@ -166,25 +251,26 @@ end
 local function find_fragments(self, packets)
   local id, count
   self.first, self.last = self.target.seqno, self.target.seqno
-  for _, packet in ipairs(packets) do
-    for _, message in ipairs(packet.messages) do
-      local seqno, frag = seqno_in(self, packet, message), message.by_name.frag
-      if seqno == self.target.seqno then
-        self.sample = self.sample or message
-        if frag then id, count = frag.fields.id, frag.fields.count end
-      end
-    end
-  end
+  each_data_message(self, packets, function(message, seqno)
+    if seqno ~= self.target.seqno then return end
+    local frag = message.by_name.frag
+    self.sample = self.sample or message
+    if frag then id, count = frag.fields.id, frag.fields.count end
+  end)
   if not id then return end
   self.fragments = count
-  for _, packet in ipairs(packets) do
-    for _, message in ipairs(packet.messages) do
-      local seqno, frag = seqno_in(self, packet, message), message.by_name.frag
-      if seqno and frag and frag.fields.id == id then
-        self.first, self.last = math.min(self.first, seqno), math.max(self.last, seqno)
-      end
+  each_data_message(self, packets, function(message, seqno)
+    local frag = message.by_name.frag
+    if frag and frag.fields.id == id then
+      self.first, self.last = math.min(self.first, seqno), math.max(self.last, seqno)
     end
-  end
+  end)
+end
+
+-- Tests whether `address` is that of the message's sender. If it is nil, it may be.
+local function is_sender(self, address)
+  if address and self.src then return address == self.src end
+  return not address or self.names[address] == self.target.from
 end
 
 local function in_range(self, seqno) return seqno and seqno >= self.first and seqno <= self.last end
@@ -214,7 +300,10 @@ local function add_transmission(self, packet, message, seqno)
   local key = transmission_key(packet, seqno)
   self.destinations[key] = self.destinations[key] or {}
   self.destinations[key][packet.to] = true
+  self.sent = math.min(self.sent or math.huge, packet.sent)
   if packet.from == packet.to then return end
+  local arrives = packet.arrives or packet.lost and math.huge or packet.sent
+  self.arrivals[packet.to] = math.min(self.arrivals[packet.to] or math.huge, arrives)
   local kind = is_repair and "repair" or packet.duplicate and "duplicate" or "packet"
   add(self, packet.sent, packet.from,
     ("%s%s to %s, %s"):format(label, kind, packet.to, outcome(packet)), ORDER.packet)
@@ -232,6 +321,7 @@ local function add_rule_drops(self, packet)
     local destinations = self.destinations[transmission_key(packet, seqno)]
     if destinations and not destinations[packet.to] then
       destinations[packet.to] = true
+      self.arrivals[packet.to] = self.arrivals[packet.to] or math.huge
       self.seen["sent " .. seqno .. " " .. packet.to] = true
       add(self, packet.sent, packet.from, ("%spacket to %s, a rule dropped it"):format(
         fragment_label(self, seqno), packet.to), ORDER.packet)
@@ -242,7 +332,7 @@ end
 local function add_naks(self, packet, message)
   local header, list = message.by_name[self.stream.header], message.payload
   if not header or header.type_name ~= "xmit_req" or packet.to ~= self.target.from then return end
-  if header.fields.sender and self.names[header.fields.sender] ~= self.target.from then return end
+  if not is_sender(self, header.fields.sender or message.dest) then return end
   for _, seqno in ipairs(type(list) == "table" and list.value or {}) do
     if in_range(self, seqno) then
       local fragment = self.fragments and " for " .. fragment_label(self, seqno):sub(1, -2) or ""
@@ -258,11 +348,12 @@ local function add_ack_or_announcement(self, packet, message)
   if not seqno or not self.seen["sent " .. self.last] then return end
   if self.target.to and packet.from ~= self.target.to then return end
   if header.type_name == "highest" and packet.from == self.target.from and seqno >= self.last
-    and packet.from ~= packet.to then
+    and packet.from ~= packet.to and is_sender(self, message.src) then
     add_once(self, "announced " .. packet.to, packet.sent, packet.from,
       ("announced to %s: up to #%s, %s"):format(packet.to, tostring(seqno), outcome(packet)))
   elseif header.type_name == "ack" and packet.to == self.target.from and seqno >= self.last then
     if packet.from == packet.to or not packet.arrives then return end
+    if not is_sender(self, message.dest) or self.dest and message.src ~= self.dest then return end
     add_once(self, "acked " .. packet.from, packet.arrives, packet.to,
       ("received an ack from %s (up to #%s)"):format(packet.from, tostring(seqno)))
   end
@@ -273,7 +364,7 @@ local function add_stability(self, packet, message)
   if self.target.to or not header or header.type_name ~= "stability" then return end
   if not packet.arrives or not self.seen["sent " .. self.last] then return end
   for _, entry in ipairs(type(list) == "table" and list.value or {}) do
-    if self.names[entry.address] == self.target.from and entry.delivered >= self.last then
+    if is_sender(self, entry.address) and entry.delivered >= self.last then
       add_once(self, "stable " .. packet.to, packet.arrives, packet.to,
         "stable: delivered by all members", ORDER.stable)
     end
@@ -313,11 +404,41 @@ local function add_holders(self, events)
   end
 end
 
+-- Adds a step for each member that had the message before any packet brought it, as with forward
+-- error correction.
+local function add_recoveries(self, events)
+  local has_message = {}
+  for _, event in ipairs(events) do
+    local member = event.member
+    if not has_message[member] and event.kind ~= "dropped" then
+      has_message[member] = true
+      if event.time < (self.arrivals[member] or 0) - ROUNDING then
+        local text = event.after and "recovered by layer " .. event.after or "recovered"
+        add(self, event.time, member, text .. ", without its packet", ORDER.control)
+      end
+    end
+  end
+end
+
+-- Returns the trace events of the message, without those of another member of the same name.
+local function find_events(self, packets)
+  local target, events = self.target, {}
+  local begins, ends = -math.huge, math.huge
+  if self.src then begins, ends = period_of(self, packets, target.from, self.src) end
+  if self.dest then
+    local dest_begins, dest_ends = period_of(self, packets, target.to, self.dest)
+    begins, ends = math.max(begins, dest_begins), math.min(ends, dest_ends)
+  end
+  for _, event in ipairs(self.source.find_events(target.from, self.stream.header, self.first,
+    self.last)) do
+    if event.time >= begins and event.time < ends then events[#events + 1] = event end
+  end
+  return events
+end
+
 -- Adds the message's arrival, reassembly, delivery or drop at each member to the timeline.
-local function add_trace_events(self)
-  local to = self.target.to
-  local events = self.source.find_events(self.target.from, self.stream.header, self.first,
-    self.last)
+local function add_trace_events(self, packets)
+  local to, events = self.target.to, find_events(self, packets)
   -- The turn (one run of a stack) in which a layer dropped the message. Later trace events of that
   -- turn are ignored. They record only the first and last seqno of a batch, so the dropped message
   -- could appear to be still in the batch.
@@ -344,7 +465,25 @@ local function add_trace_events(self)
         stage == "delivered" and ORDER.delivered or ORDER.received)
     end
   end
+  add_recoveries(self, passages)
   add_holders(self, passages)
+end
+
+-- Adds the time for which the sender's stack has held the message, if that is known. Returns true
+-- if it has added something.
+local function add_sender_hold(self)
+  local body = self.target.body or not self.fragments and self.sample and self.sample.body
+  if not body or not self.source.find_send then return false end
+  local time, layer = self.source.find_send(self.target.from, self.target.to, body)
+  if not time or self.sent and time >= self.sent then return false end
+  local holder = layer and "layer " .. layer or "the stack"
+  local text = "not seen in any packet; last seen in " .. holder
+  if self.sent then
+    text = ("held by %s for %s ms"):format(holder, milliseconds(self.sent - time))
+  end
+  add(self, time, self.target.from, "sent by the application", ORDER.sent)
+  add(self, time, self.target.from, text, ORDER.packet)
+  return true
 end
 
 -- ---- Output -------------------------------------------------------------------------------------
@@ -358,8 +497,19 @@ local function title(self)
       tostring(self.last))
   end
   if not body then return text end
-  local shown = #body > MAX_BODY_SHOWN and body:sub(1, MAX_BODY_SHOWN - #"...") .. "..." or body
-  return ("%s, %d B: %q"):format(text, #body, shown)
+  return ("%s, %d B: %s"):format(text, #body, quote(body))
+end
+
+-- Completes the timeline of a body that is in no packet, or raises an error if it was not sent.
+local function describe_unsent(self)
+  local target = self.target
+  if not add_sender_hold(self) then
+    errors.raise("follow: the packet log has no message from %s with the body %s%s", target.from,
+      quote(target.body), format_notes(self))
+  end
+  self.title = ("%s, to %s, %d B: %s"):format(target.from, target.to or "all", #target.body,
+    quote(target.body))
+  return self
 end
 
 function Timeline:__tostring()
@@ -378,14 +528,15 @@ end
 ---@param source table `log`: the packet log. `names`: member names by address. `find_events(from,
 ---  header, first, last)`: returns trace entries like core.trace_find. Optional: `notes`, lines to
 ---  print below; `body_bytes`, how much of a body the log has; `logs_arrivals`, true if arrivals
----  are to be taken from the log.
+---  are to be taken from the log; `find_send(from, to, body)`, which returns when the application
+---  sent the message and the layer that kept it, if they are known.
 ---@return table[] timeline entries with `time`, `member` and `text`, sorted by time
 function follow.timeline(target, source)
-  local self = setmetatable({ source = source, target = target, seen = {}, destinations = {} },
-    Timeline)
+  local self = setmetatable({ source = source, target = target, seen = {}, destinations = {},
+    arrivals = {} }, Timeline)
   self.names, self.stream = source.names, target.to and UNICAST or MULTICAST
   local packets = decode_log(source.log)
-  if not self.target.seqno then find_body(self, packets) end
+  if not identify(self, packets) and not target.seqno then return describe_unsent(self) end
   find_fragments(self, packets)
   for _, packet in ipairs(packets) do
     for _, message in ipairs(packet.messages) do
@@ -401,7 +552,8 @@ function follow.timeline(target, source)
       add_stability(self, packet, message)
     end
   end
-  add_trace_events(self)
+  add_trace_events(self, packets)
+  add_sender_hold(self)
   table.sort(self, function(a, b)
     if a.time ~= b.time then return a.time < b.time end
     if a.order ~= b.order then return a.order < b.order end
@@ -411,12 +563,35 @@ function follow.timeline(target, source)
   return self
 end
 
+-- Returns the time of the only remembered send of this body, and the last layer that it entered at
+-- that time. Trace entries do not identify a message that has no seqno yet, so the layer is nil if
+-- the member was sending anything else.
+local function find_send(sim, from, to, body)
+  local key, time = send_key(from, to, body), nil
+  for _, send in ipairs(sends_of[sim.world] or {}) do
+    if send.key == key then
+      if time then return nil end
+      time = send.time
+    end
+  end
+  if not time then return nil end
+  local last
+  for _, entry in ipairs(core.trace_outgoing(sim.handle, from, time)) do
+    if entry.bytes > 0 then
+      if last and entry.bytes ~= last.bytes then return time end
+      last = entry
+    end
+  end
+  return time, last and last.layer
+end
+
 --- Implements sim:follow. Raises an error if the query is invalid or its `body` is not in the log.
 ---@param sim neap.Sim
 ---@param query table|neap.Message
 ---@return table[] timeline
 function follow.message(sim, query)
   return follow.timeline(follow.parse_query(query), { log = sim:log(), names = member_names(sim),
+    find_send = function(...) return find_send(sim, ...) end,
     find_events = function(...) return core.trace_find(sim.handle, ...) end })
 end
 

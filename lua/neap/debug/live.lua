@@ -1,16 +1,18 @@
 -- Ladder diagrams, message histories and reports of a live group, and the channel methods for them.
 --
---     packet buffers --remote.lua--> observers --packet_log.merge--> log --> ladder, follow, report
+--     packet buffers --buffer_transfer--> observers --packet_log.merge--> log --> the tools
 --
--- The local member fetches a part of each member's packet buffer (channel/packet_buffer.lua). The
--- merged log has the form of a simulation's, so the tools of the simulator draw it. The work is
--- done in time slices, so the member keeps running meanwhile. A member that does not answer, or
--- whose buffer is off, is named in a note, and the packets of the others are still shown.
+-- The local member fetches an excerpt of each member's packet buffer (channel/packet_buffer.lua).
+-- The merged log has the form of a simulation's, so the tools of the simulator draw it. The work is
+-- done in time slices, so the member keeps running meanwhile, and for one command at a time, which
+-- bounds its memory. A member that does not answer properly, or whose buffer is off, is named in a
+-- note, and the packets of the others are still shown.
 
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local buffer_transfer = require "neap.debug.buffer_transfer"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
@@ -24,7 +26,14 @@ local time_slice = require "neap.base.time_slice"
 local live = {}
 
 local DEFAULT_HISTORY = 2 ^ 18 -- Bytes of records per member: about 2,000 packets.
-local MAX_TOTAL_HISTORY = 2 ^ 24 -- For all members together, to bound the memory of the service.
+-- For all members together. Merging takes about 20 times as much of the service's memory.
+local MAX_TOTAL_HISTORY = 2 ^ 22
+-- Limit on the omitted bytes that are restored for all members together, and the least that each
+-- member gets: enough for the default history, as a block stands for about 1 MiB at most.
+local MAX_TOTAL_RESTORED, MIN_RESTORED = 32 * 2 ^ 20, 12 * 2 ^ 20
+local DEFAULT_TIMEOUT = "2s"
+local TIMEOUTS_PER_MEMBER = 5 -- Limit on the time for all answers of one member together.
+local POLL_INTERVAL = 10e6 -- For waiting until another command has finished, in ns.
 local MAX_ENTRIES = 50000 -- Of the merged log, which has one for each receiver of a packet.
 local MAX_LINKS_SHOWN = 8
 local MAX_LAG = 250e6 -- How long, in ns, a busy member may leave a packet in its socket. A guess.
@@ -34,9 +43,11 @@ local SWITCH_ON = "packet_buffer(true) at a REPL, channel:packet_buffer(true, { 
 --- Options of channel:ladder, channel:follow and channel:report that select what is fetched.
 ---@class neap.FetchOptions
 ---@field history? string|neap.Size How much of each member's packet buffer to use. The default,
----  256 KiB, holds about 2,000 packets. The maximum is 4 MiB, and 16 MiB for all members together.
+---  256 KiB, holds about 2,000 packets. The maximum is 4 MiB, which is also the limit for all
+---  members together.
 ---@field ago? string|neap.Duration Use the packets up to this long ago, instead of the latest.
 ---@field timeout? string|neap.Duration Time to wait for each answer of a member (default "2s").
+---  All its answers together may take five times as long.
 local FETCH_OPTIONS = { "history", "ago", "timeout" }
 
 -- ---- Asking the members -------------------------------------------------------------------------
@@ -66,7 +77,7 @@ local function attempt(f, name)
   local ok, value = pcall(f, name)
   if ok then return { name = name, value = value } end
   local text = tostring(value):gsub("^[^\n]-:%d+: ", ""):gsub("^%?: ", "")
-  return { name = name, problem = text:match "^[^\n]*" }
+  return { name = name, problem = format.printable(text:match "^[^\n]*") }
 end
 
 -- Calls f(name) for all names concurrently. Returns `{ name, value }` or `{ name, problem }` each.
@@ -78,7 +89,7 @@ local function for_each_member(world, names, f)
       if pending == 0 then done.wake() end
     end)
   end
-  if pending > 0 then world:wait(done) end
+  if pending > 0 then time_slice.wait(world, done) end
   return results
 end
 
@@ -90,67 +101,75 @@ local function split_options(what, options)
   local rest, fetch = keys.copy(options or {}), {}
   for _, name in ipairs(FETCH_OPTIONS) do fetch[name], rest[name] = rest[name], nil end
   fetch.history = fetch.history and tonumber(quantity.bytes(fetch.history)) or DEFAULT_HISTORY
-  if not (fetch.history >= 1 and fetch.history <= remote.MAX_HISTORY) then
+  if not (fetch.history >= 1 and fetch.history <= buffer_transfer.MAX_HISTORY) then
     errors.raise("%s: option 'history' must be a size of at most 4MiB, got %s", what,
       tostring(options.history))
   end
   fetch.ago = fetch.ago and tonumber(quantity.ns(fetch.ago))
-  if fetch.timeout then quantity.ns(fetch.timeout) end -- Raises an error if it is invalid.
+  fetch.timeout = fetch.timeout or DEFAULT_TIMEOUT
+  quantity.ns(fetch.timeout) -- Raises an error if it is invalid.
   return fetch, rest
 end
 
--- Reads the copy that a member has made of its buffer into part.bytes.
-local function read_part(ask, name, part)
-  local chunks, size = {}, 0
-  if part.size > 2 * remote.MAX_HISTORY then error("its answer is too large", 0) end
-  while size < part.size do
-    local chunk = ask(name, { "read", part.id, size })
-    if #chunk == 0 then error("its answer is incomplete", 0) end
-    chunks[#chunks + 1], size = chunk, size + #chunk
+-- Returns the `ask` of buffer_transfer for one member. Its calls share a deadline.
+local function new_ask(channel, name, fetch)
+  local world = channel[PRIVATE].world
+  local limit = tonumber(quantity.ns(fetch.timeout)) * TIMEOUTS_PER_MEMBER
+  local deadline = world:now() + limit
+  return function(request)
+    if fetch.is_over then error("cancelled", 0) end
+    if name ~= channel.name and world:now() > deadline then
+      error(("its answers took more than %s"):format(tostring(quantity.time(limit))), 0)
+    end
+    return remote.ask(channel, name, request, fetch.timeout)
   end
-  part.bytes = table.concat(chunks)
-  return part
 end
 
--- Fetches the same part of the history from all members. The member `lead` chooses it, around
+-- Fetches the same excerpt of the history from all members. The member `lead` chooses it, around
 -- `anchor` if that is given. Returns the results of for_each_member, the local member's first.
-local function fetch_parts(channel, fetch, lead, anchor)
-  local function ask(name, request) return remote.ask(channel, name, request, fetch.timeout) end
-  local names = { channel.name }
+local function fetch_excerpts(channel, fetch, lead, anchor)
+  local world, names = channel[PRIVATE].world, { channel.name }
   for _, name in ipairs(member_names(channel)) do
     if name ~= channel.name then names[#names + 1] = name end
   end
   local request = { history = math.min(fetch.history, MAX_TOTAL_HISTORY / #names), ago = fetch.ago,
     anchor = anchor }
-  local function select(name) return ask(name, { "select", request }) end
-  local first = attempt(select, lead)
+  local first = for_each_member(world, { lead }, function()
+    return buffer_transfer.select(new_ask(channel, lead, fetch), request)
+  end)[1]
   if anchor and anchor.unicast then request.anchor = nil end -- Only its receiver can find it.
   if first.value then
     request.anchor, request.ago = request.anchor or first.value.anchor, first.value.ago
   end
-  return for_each_member(channel[PRIVATE].world, names, function(name)
+  return for_each_member(world, names, function(name)
     if name == lead and first.problem then error(first.problem, 0) end
-    local part = first.value
-    if name ~= lead then part = select(name) end
-    return part and read_part(ask, name, part)
+    local ask, excerpt = new_ask(channel, name, fetch), first.value
+    if name ~= lead then excerpt = buffer_transfer.select(ask, request) end
+    if excerpt then buffer_transfer.read(ask, excerpt) end
+    return excerpt
   end)
 end
 
 -- ---- Merging ------------------------------------------------------------------------------------
 
--- Converts a member's part to the input of packet_log.merge, with the further field `events`.
-local function to_observer(name, part)
-  local records, events = packet_buffer.decode(part.bytes)
+-- Converts a member's excerpt to the input of packet_log.merge, with the further fields `excerpt`
+-- and `stack_events`, its deliveries and drops. `budget` is that of packet_buffer.decode.
+local function to_observer(name, excerpt, budget)
+  local records, events, is_cut = packet_buffer.decode(excerpt.bytes, budget)
+  excerpt.bytes = nil
+  if is_cut then
+    excerpt.truncated, excerpt.begins = true, records[1] and records[1].time or excerpt.ends
+  end
   for _, record in ipairs(records) do
     local is_multicast = bit.band(record.bytes:byte(3) or 0, C.NEAP_PACKET_MULTICAST) ~= 0
     if record.direction == "sent" then
-      record.from, record.to = part.address, record.peer or part.group or ""
+      record.from, record.to = excerpt.address, record.peer or excerpt.group or ""
     else
-      record.from, record.to = record.peer or "", is_multicast and part.group or part.address
+      record.from, record.to = record.peer or "", is_multicast and excerpt.group or excerpt.address
     end
   end
-  return { name = name, records = records, events = events, truncated = part.truncated,
-    start = part.since, stop = part.ends, part = part }
+  return { name = name, records = records, stack_events = events, truncated = excerpt.truncated,
+    start = excerpt.since, stop = excerpt.ends, excerpt = excerpt }
 end
 
 -- Updates `unacked`, the highest unacknowledged unicast seqno by link, for one message.
@@ -170,10 +189,9 @@ local function is_idle_control(unacked, from, to, message, has_arrived)
   return is_control and is_idle
 end
 
--- The buffers omit the messages of remote inspection, but cannot tell their acks and congestion
--- probes from others. Returns a filter for packet_log.merge that omits those which concern no
--- unicast in the log.
-local function inspection_filter()
+-- Returns a filter for packet_log.merge that omits the acks and congestion probes which concern no
+-- unicast in the log, such as those caused by fetching the buffers.
+local function idle_control_filter()
   local unacked = {}
   return function(from, to, bytes, has_arrived)
     local messages = dissect.packet(bytes).messages
@@ -197,24 +215,31 @@ local function describe_missing(off, problems)
   return notes
 end
 
-local function describe_period(part)
-  local function age(time) return ("%.3g s"):format((part.now - time) / 1e9) end
+local function describe_period(excerpt)
+  local function age(time) return ("%.3g s"):format((excerpt.now - time) / 1e9) end
   return ("this covers the time from %s to %s ago; the buffer goes back %s (options: history, ago)")
-    :format(age(part.begins), age(part.ends), age(part.oldest))
+    :format(age(excerpt.begins), age(excerpt.ends), age(excerpt.oldest))
 end
 
 -- Fetches and merges the buffers. Returns the run of packet_log.merge with further fields: `notes`
 -- for the user, `inputs` (the observers), and the deliveries and drops in `stack_events`.
-local function collect(what, channel, fetch, lead, anchor)
+-- `options` has the `lead` and `anchor` of fetch_excerpts. With `starts_at_zero`, times count from
+-- the first packet. Otherwise successive commands show a packet at the same time.
+local function collect(what, channel, fetch, options)
   local inputs, names, off, problems = {}, {}, {}, {}
-  for _, result in ipairs(fetch_parts(channel, fetch, lead or channel.name, anchor)) do
+  local ok, results = pcall(fetch_excerpts, channel, fetch, options.lead or channel.name,
+    options.anchor)
+  fetch.is_over = true -- After a cancellation, this ends the transfers that are still running.
+  if not ok then error(results, 0) end
+  local budget = math.max(MAX_TOTAL_RESTORED / #results, MIN_RESTORED)
+  for _, result in ipairs(results) do
     if result.problem then
       problems[result.problem] = problems[result.problem] or {}
       table.insert(problems[result.problem], result.name)
     elseif not result.value then
       off[#off + 1] = result.name
     else
-      inputs[#inputs + 1] = to_observer(result.name, result.value)
+      inputs[#inputs + 1] = to_observer(result.name, result.value, budget)
       for address, name in keys.each(result.value.names) do -- any order: independent entries
         names[address] = names[address] or name
       end
@@ -222,18 +247,19 @@ local function collect(what, channel, fetch, lead, anchor)
   end
   local notes = describe_missing(off, problems)
   if not inputs[1] then errors.raise("%s: %s", what, table.concat(notes, "; ")) end
-  if inputs[1].truncated then notes[#notes + 1] = describe_period(inputs[1].part) end
-  -- With a fixed origin, successive commands show a packet at the same time. A report starts at 0.
+  if inputs[1].truncated then notes[#notes + 1] = describe_period(inputs[1].excerpt) end
   local _, _, run = require("neap.debug.packet_log").merge(inputs,
-    { names = names, limit = MAX_ENTRIES, lag = MAX_LAG, keep = inspection_filter(),
+    { names = names, limit = MAX_ENTRIES, lag = MAX_LAG, keep = idle_control_filter(),
       members = member_names(channel),
-      origin = what ~= "report" and inputs[1].start or nil })
+      origin = not options.starts_at_zero and inputs[1].start or nil })
   run.notes, run.inputs, run.stack_events = notes, inputs, {}
   for index, input in ipairs(inputs) do
-    input.convert = input.records[1] and function(time) return run:convert_time(index, time) end
-    for _, event in ipairs(input.convert and input.events or {}) do
-      event.member, event.time = input.name, input.convert(event.time)
-      run.stack_events[#run.stack_events + 1] = event
+    if input.records[1] then
+      for _, event in ipairs(input.stack_events) do
+        event.member, event.sender = input.name, run.names[event.from]
+        event.time = run:convert_time(index, event.time)
+        run.stack_events[#run.stack_events + 1] = event
+      end
     end
   end
   return run
@@ -275,11 +301,12 @@ local function draw_ladder(channel, options)
   local ladder = require "neap.debug.ladder"
   local fetch, rest = split_options("ladder", options)
   ladder.text({}, {}, rest) -- Reports invalid options before any work is done.
-  local run = collect("ladder", channel, fetch)
+  local run = collect("ladder", channel, fetch, {})
   local names = lanes(channel, run)
   if rest.member then check_member("ladder", names, rest.member) end
   local lines = describe_losses(run.log)
-  table.insert(lines, 1, ladder.text(run.log, names, rest))
+  local log = require("neap.debug.rule_drops").add(run.log, run.stack_events, member_names(channel))
+  table.insert(lines, 1, ladder.text(log, names, rest))
   for _, note in ipairs(run.notes) do lines[#lines + 1] = note end
   return table.concat(lines, "\n")
 end
@@ -307,18 +334,22 @@ local function follow_message(channel, query, options)
     if name == target.from then address = view.addresses[index] end
     if name == target.to then lead = name end
   end
-  local anchor = target.seqno
-    and { from = address, seqno = target.seqno, unicast = target.to ~= nil }
-    or { body = packet_buffer.body_pattern(target.body) }
-  local run = collect("follow", channel, fetch, lead, (address or anchor.body) and anchor or nil)
+  local anchor
+  if not target.seqno then
+    anchor = packet_buffer.body_anchor(target.body)
+  elseif address then
+    anchor = { from = address, seqno = target.seqno, unicast = target.to ~= nil }
+  end
+  local run = collect("follow", channel, fetch, { lead = lead, anchor = anchor })
   check_member("follow", lanes(channel, run), target.from)
   return follow.timeline(target, { log = run.log, names = run.names, notes = run.notes,
     body_bytes = C.NEAP_BUFFER_BODY_BYTES, logs_arrivals = true,
     find_events = function(from, header, first, last)
       local found = {}
       for _, event in ipairs(run.stack_events) do
-        found[#found + 1] = run.names[event.from] == from
-          and to_trace_entry(event, header, first, last) or nil
+        if event.sender == from then
+          found[#found + 1] = to_trace_entry(event, header, first, last)
+        end
       end
       return found
     end })
@@ -327,8 +358,9 @@ end
 local function render_report(channel, options)
   local fetch, rest = split_options("report", options)
   Options.check("report", rest, { title = "string" })
-  local run, members, warnings = collect("report", channel, fetch), {}, {}
-  for _, input in ipairs(run.inputs) do members[input.name] = input.part end
+  local run = collect("report", channel, fetch, { starts_at_zero = true })
+  local members, warnings = {}, {}
+  for _, input in ipairs(run.inputs) do members[input.name] = input.excerpt end
   for index, note in ipairs(run.notes) do
     warnings[index] = note:gsub("^%l", string.upper) .. "."
   end
@@ -336,10 +368,21 @@ local function render_report(channel, options)
     title = rest.title or "Group " .. channel.cluster, members = members, warnings = warnings }))
 end
 
+local is_busy = setmetatable({}, { __mode = "k" }) -- The worlds in which a command is running.
+
+local function run_exclusively(world, f, ...)
+  while is_busy[world] do time_slice.wait(world, world:waiter(), POLL_INTERVAL) end
+  is_busy[world] = true
+  local ok, result = pcall(f, ...)
+  is_busy[world] = nil
+  if not ok then error(result, 0) end
+  return result
+end
+
 local function run_tool(what, f, channel, ...)
   local world = check_channel(what, channel)
   world:check_can_wait(what)
-  return time_slice.run(world, f, channel, ...)
+  return time_slice.run(world, run_exclusively, world, f, channel, ...)
 end
 
 --- Switches the packet buffer on or off. It records a member's latest packets, deliveries and drops
@@ -358,12 +401,19 @@ function live.packet_buffer(channel, setting, options)
   if options.member then check_member("packet_buffer", member_names(channel), options.member) end
   local names = options.all and not options.member and member_names(channel)
     or { options.member or channel.name }
-  local function switch(name) return remote.ask(channel, name, { "switch", setting }) end
-  local is_local = not names[2] and names[1] == channel.name
-  if not is_local then world:check_can_wait "packet_buffer" end
+  local function switch(name)
+    return buffer_transfer.switch(function(request) return remote.ask(channel, name, request) end,
+      setting)
+  end
+  local results
+  if not names[2] and names[1] == channel.name then
+    results = { { name = channel.name, value = switch(channel.name) } }
+  else
+    world:check_can_wait "packet_buffer"
+    results = for_each_member(world, names, switch)
+  end
   local rows = {}
-  for index, result in ipairs(is_local and { { name = channel.name, value = switch(channel.name) } }
-    or for_each_member(world, names, switch)) do
+  for index, result in ipairs(results) do
     rows[index] = { name = result.name, buffer = result.problem or result.value == 0 and "off"
       or quantity.size(result.value) }
   end

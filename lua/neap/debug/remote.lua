@@ -1,4 +1,4 @@
--- Read-only inspection of other members of a group, over RPC.
+-- Inspection of other members of a group, over RPC.
 --
 --     local bob = require("neap.debug.remote").member(ann, "bob", { timeout = "2s" })
 --     bob.nakack.sent, bob:view(), bob.nakack:windows(), bob.stack:layers()
@@ -12,11 +12,7 @@
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
--- A request may also be a table, which concerns the packet buffer (see live.lua):
---
---     { "switch", setting }    switches it on or off, and returns its size
---     { "select", request }    copies a part of it, and returns a description and the copy's id
---     { "read", id, offset }   returns the next chunk of that copy
+-- A request may also be a table, which concerns the packet buffer; see buffer_transfer.lua.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
 -- but its packet buffer.
@@ -25,29 +21,25 @@ local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
+local buffer_transfer = require "neap.debug.buffer_transfer"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
-local packet_buffer = require "neap.channel.packet_buffer"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.doc.reference"
 local result = require "neap.runtime.result"
 local rpc = require "neap.channel.rpc"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
-local time_slice = require "neap.base.time_slice"
 
 local remote = {}
 
 local SERVICE = rpc.INSPECT_SERVICE
 local DEFAULT_TIMEOUT = "2s"
-local CHUNK_BYTES = 32000 -- Fits in a message even on a stack without fragmentation.
-local MAX_COPIES = 4 -- Copies of a packet buffer that are kept for clients; older ones are freed.
-
---- The largest `history` of a request for a part of a packet buffer, in bytes.
-remote.MAX_HISTORY = 2 ^ 22
+local MAX_ERROR_BYTES = 1000
 
 -- ---- Server -------------------------------------------------------------------------------------
 
@@ -123,52 +115,12 @@ local function copy_state(channel, name, part)
   return layer_state.copy(instance, part, layer_state.REMOTE)
 end
 
-local buffer_handlers = { switch = packet_buffer.set }
-
--- Returns the member's physical address, the names that it knows by address of either kind, and the
--- group's address if it uses IP multicast.
-local function describe_addresses(channel)
-  local layers, view, names = channel.stack:layers(), channel[PRIVATE].view, {}
-  for index, address in ipairs(view and view.addresses or {}) do
-    names[address] = view.members[index]
-  end
-  local transport = channel.stack[layers[#layers]]
-  for _, entry in ipairs(transport:list_addresses()) do
-    names[entry.physical_address] = tostring(entry.member)
-  end
-  local status = transport:status()
-  names[status.physical_address], names[status.local_address] = channel.name, channel.name
-  return status.physical_address, names, status.multicast and transport.group or nil
-end
-
-function buffer_handlers.select(channel, request)
-  local private = channel[PRIVATE]
-  request.history = math.max(1, math.min(request.history, remote.MAX_HISTORY))
-  local part = time_slice.run(private.world, packet_buffer.select, channel, request)
-  if not part then return false end
-  private.last_copy, private.copies = (private.last_copy or 0) + 1, private.copies or {}
-  private.copies[private.last_copy] = part.bytes
-  private.copies[private.last_copy - MAX_COPIES] = nil
-  part.id, part.size, part.bytes = private.last_copy, #part.bytes, nil
-  part.address, part.names, part.group = describe_addresses(channel)
-  part.stack, part.layers = private.description.name, channel.stack:layers()
-  part.view = private.view and private.view.id
-  return part
-end
-
-function buffer_handlers.read(channel, id, offset)
-  local copies = channel[PRIVATE].copies or {}
-  local bytes = copies[id] or errors.raise "too many clients are reading its packet buffer"
-  if offset + CHUNK_BYTES >= #bytes then copies[id] = nil end
-  return bytes:sub(offset + 1, offset + CHUNK_BYTES)
-end
-
 --- Answers an inspection request about a local member. Raises an error if the request is invalid.
 ---@param channel neap.Channel
 ---@param path string|table the requested data, such as "view", "nakack" or "nakack:windows"
 ---@return any value
 function remote.answer(channel, path)
-  local buffer_handler = type(path) == "table" and buffer_handlers[path[1]]
+  local buffer_handler = type(path) == "table" and buffer_transfer.handlers[path[1]]
   if buffer_handler then return buffer_handler(channel, path[2], path[3]) end
   if type(path) ~= "string" then
     errors.raise("remote inspection: expected a path such as \"nakack\", got %s", type(path))
@@ -199,7 +151,7 @@ local function new_query(channel, name, limit)
     if code == "no answer" or code == "timeout" then
       errors.raise("no answer in %s", tostring(quantity.time(quantity.ns(limit))))
     end
-    errors.raise("%s", detail and tostring(detail) or code)
+    errors.raise("%s", format.printable(tostring(detail or code), MAX_ERROR_BYTES))
   end
 end
 

@@ -39,6 +39,7 @@ local suggest = require "neap.base.suggest"
 ---@field redraw? function replaces the frame on a terminal by a text; "" ends the frame
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
+---@field on_interrupt? function stops the work for which the chunk in the foreground waits
 ---@field before_run? function called with the text of each chunk before it runs
 ---@field after_run? function called with the text and "done", "suspended", "failed" or "stopped"
 local session = {}
@@ -480,7 +481,7 @@ end
 ---@param text string
 ---@return "done"|"more" status "more" if the text is incomplete and was not run
 function session.run(self, text)
-  self.printed, self.foreground = 0, nil
+  self.printed, self.foreground, self.on_interrupt = 0, nil, nil
   refresh_members(self)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
@@ -542,6 +543,7 @@ function session.interrupt(self)
   self.foreground = nil
   if not co or coroutine.status(co) == "dead" then return end
   self.world.guards[co] = function() return true end
+  if self.on_interrupt then self.on_interrupt() end
   self.last_chunk = nil
   if self.redraw then self.redraw "" end
   self.print(self.paint("error", STOPPED.interrupted))

@@ -1,10 +1,12 @@
 -- Runs the work of a REPL command in a coroutine of its own, on a real network.
 --
 -- That coroutine runs no user code, so it is exempt from the session's time limit and may use the
--- JIT compiler. It must yield often enough; see base/time_slice.lua.
+-- JIT compiler. It must yield often enough; see base/time_slice.lua. It is cancelled if the user
+-- interrupts the command or the client disconnects.
 
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local time_slice = require "neap.base.time_slice"
 
 local task = {}
 
@@ -36,12 +38,13 @@ function task.run(session, what, f, ...)
   local world, outcome = session.world, nil
   if world.driving then world:check_can_wait(what) end
   -- At the prompt, the REPL waits for the result. Elsewhere only the caller does.
-  pcall(session.enter_foreground, what)
+  local is_foreground = session.enter_foreground()
   local done = world:waiter()
-  world:spawn(function(...)
+  local co = world:spawn(function(...)
     outcome = { pcall(f, ...) }
     done.wake()
   end, nil, ...)
+  if is_foreground then session.on_interrupt = function() time_slice.cancel(co) end end
   if world.driving then
     world:wait(done)
   else

@@ -14,11 +14,11 @@ local function has(timeline, ...)
 end
 
 -- Creates a group of ann, bob and cho. `first` is the seqno of ann's next multicast.
-local function group(with)
+local function group(with, stack)
   local sim = neap.sim { seed = 3, latency = "1ms", log = 1000 }
   local m = { sim = sim }
   for _, name in ipairs { "ann", "bob", "cho" } do
-    m[name] = sim:join("g", { stack = "lan", name = name, with = with })
+    m[name] = sim:join("g", { stack = stack or "lan", name = name, with = with })
     m[name]:on("message", function(msg) m.last = m.hook and m.hook(name, msg) or m.last end)
   end
   sim:run "3s"
@@ -85,6 +85,82 @@ describe("follow", function()
       "repair to cho", "cho  delivered")
     -- m.last is a timeline that was requested from inside a message callback.
     has(m.last, "in 3 fragments", "cho  arrived")
+  end)
+
+  it("finds a fragmented message by its body", function()
+    local m = group { frag = { frag_size = "1000B" } }
+    local start = ("x"):rep(2400)
+    for _, ending in ipairs { "one", "two", "three" } do m.ann:send(start .. ending) end
+    m.sim:run "1s"
+    has(m.sim:follow { from = "ann", body = start .. "one" },
+      ("in 3 fragments (#%d..%d)"):format(m.first, m.first + 2), "cho  delivered")
+    local _, problem = pcall(m.sim.follow, m.sim, { from = "ann", body = start .. "six" })
+    assert(problem:find "has no message" and #problem < 200, problem)
+  end)
+
+  it("does not mix up the messages of a member and its successor of the same name", function()
+    local m = group()
+    m.cho:send "old"
+    m.sim:run "1s"
+    m.cho:close()
+    m.sim:run "1s"
+    local cho = m.sim:join("g", { stack = "lan", name = "cho", on = { message = function() end } })
+    m.sim:run "1s"
+    local restarted = m.sim:now()
+    cho:send "filler" -- The predecessor has used its first seqno for a view.
+    cho:send "new one"
+    m.sim:run "1s"
+    for _, query in ipairs { { seqno = 2 }, { body = "new one" }, { body = "old" } } do
+      query.from = "cho"
+      local timeline = m.sim:follow(query)
+      has(timeline, "cho#2", query.body or "new one", "cho  sent", "ann  delivered")
+      assert(not tostring(timeline):find "repair", tostring(timeline))
+      for _, entry in ipairs(timeline) do
+        assert(entry.time >= restarted == (query.body ~= "old"), tostring(timeline))
+      end
+    end
+  end)
+
+  it("shows that a layer of the sender holds a message, or has held it", function()
+    local held = neap.layer "holder" { doc = "Keeps a message for 3 ms.",
+      open = function(self) self.release = self:timer(function() self:pass_down(self.m) end) end,
+      each_down = function(self, m)
+        if m.body ~= "slow" then return self:pass_down(m) end
+        self.m = self:hold(m)
+        self.release:start "3ms"
+      end }
+    local m = group(nil, neap.stack(function(s)
+      return s.extend("lan", { "lan with a hold.", s.before("nakack", held {}) })
+    end))
+    m.ann:send "slow"
+    m.sim:run "1ms"
+    has(m.sim:follow { from = "ann", body = "slow" }, "3000.0  ann  sent by the application",
+      "not seen in any packet; last seen in layer holder")
+    m.sim:run "1s"
+    has(m.sim:follow { from = "ann", seqno = m.first }, "3000.0  ann  sent by the application",
+      "3000.0  ann  held by layer holder for 3.0 ms", "3003.0  ann  sent", "bob  delivered")
+  end)
+
+  it("shows that a layer has recovered a message whose packet was lost", function()
+    local redundant = neap.layer "redundant" { doc = "Sends each multicast again, wrapped.",
+      headers = { id = 3000, { "copy", "flag", "The body is a wrapped multicast." } },
+      each_down = function(self, m)
+        if m.body ~= "twice" then return self:pass_down(m) end
+        local copy = self:wrap(self:clone(m))
+        self:put(copy, { copy = true })
+        self:pass_down(m)
+        self:pass_down(copy)
+      end,
+      each_up = function(self, m) self:pass_up(self:get(m) and self:unwrap(m) or m) end }
+    local m = group(nil, neap.stack(function(s)
+      return s.extend("lan", { "lan with redundancy.", s.after("nakack", redundant {}) })
+    end))
+    m.sim:drop { to = "bob", layer = "nakack", type = "msg", times = 1 }
+    m.ann:send "twice"
+    m.sim:run "1s"
+    local timeline = m.sim:follow { from = "ann", body = "twice" }
+    has(timeline, "bob  recovered by layer redundant, without its packet", "bob  delivered")
+    assert(not tostring(timeline):find "cho  recovered", tostring(timeline))
   end)
 
   it("reports unknown messages and invalid arguments", function()

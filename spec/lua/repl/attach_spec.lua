@@ -115,8 +115,11 @@ describe("an attached REPL #real", function()
     assert.equal(1, code)
     has(text, "refusing to write")
     assert.is_nil(lfs.attributes(path))
-    has(attach("bob", "packet_buffer '1MB'\nladder { history = {} }\npacket_buffer(false)\n"),
-      "attach with --write", "invalid option 'history'", "bob   off")
+    has(attach("bob", "packet_buffer '1MB'\nladder { history = {} }\n"),
+      "attach with --write", "invalid option 'history'")
+    has(attach("bob", "packet_buffer(false)\npacket_buffer()\n"), "attach with --write",
+      "bob   16MiB")
+    has(attach("bob --write", "packet_buffer(false)\n"), "bob   off")
   end)
 
   it("aborts endless loops and leaves the member running", function()

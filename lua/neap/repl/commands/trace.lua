@@ -128,10 +128,12 @@ local function register_trace(session, define)
   command.stop = function() session.end_traces(not session.readonly) end
 end
 
--- Like a trace, the buffer only observes, so a read-only session may switch it. It may not choose
--- how much memory the members use.
+-- Like a trace, the buffer only observes, so a read-only session may switch it on. It may not
+-- erase the records, or choose how much memory the members use.
 local function switch_buffers(session, setting, options)
-  if session.readonly and setting ~= nil and type(setting) ~= "boolean" then
+  if session.readonly and setting == false then
+    readonly.refuse "switching the packet buffer off"
+  elseif session.readonly and setting ~= nil and setting ~= true then
     readonly.refuse "choosing the size of the packet buffer"
   end
   local member = Options.check("packet_buffer", options, { member = "any" }).member
