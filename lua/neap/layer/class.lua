@@ -243,7 +243,7 @@ local function build_attrs(layer, defs, methods)
   end
   local list, metrics = ffi.new("struct neap_attr[?]", #defs + 1), {}
   for index, def in ipairs(defs) do
-    if type(def) ~= "table" or not KINDS[def.kind] then
+    if type(def) ~= "table" or not KINDS[def.kind] or type(def.name) ~= "string" then
       errors.raise("%s: attrs[%d] must be created by neap.param, neap.gauge or neap.counter, "
         .. "got a plain %s", layer, index, type(def))
     end

@@ -84,9 +84,14 @@ describe("misuse of the Lua API", function()
     start { attrs = { neap.param { "level", default = 1, live = "now", doc = "A level." } },
       validate = function()
         collectgarbage()
-        for size = 1, 2000 do ffi.fill(ffi.new("char[?]", size % 200), size % 200, 255) end
+        local reused = {}
+        for n = 1, 20000 do
+          reused[n] = ffi.new("struct neap_change[?]", 1)
+          ffi.fill(reused[n], ffi.sizeof(reused[n]), 255)
+        end
       end }
-    assert(ann.stack:set { misuse = { level = 2 } })
+    assert(ann.stack:set({ misuse = { level = 2 } }, { all = true }))
+    sim:run "1s"
     assert.equal(2, ann.misuse.level)
   end)
 
@@ -247,6 +252,12 @@ describe("misuse of the Lua API", function()
     end)
     sim:run "1s"
     assert.same({ "closed", "closed" }, codes)
+  end)
+
+  it("rejects an attribute whose name was overwritten", function()
+    local gauge = neap.gauge { "level", doc = "A level." }
+    gauge.name = 7
+    expect.fails("attrs[1] must be created by", start, { attrs = { gauge } })
   end)
 
   it("rejects a table that only resembles a layer", function()
