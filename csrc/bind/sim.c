@@ -311,7 +311,7 @@ static int sim_pending(lua_State *L)
   return 1;
 }
 
-/* core.sim_violations(world) -> { { member, layer, text }, ... }
+/* core.sim_violations(world) -> { { member, layer, text, time }, ... }
  * Lists the violations of guarantees, such as FIFO order, that checker layers have detected. */
 static int sim_violations(lua_State *L)
 {
@@ -326,6 +326,8 @@ static int sim_violations(lua_State *L)
     lua_setfield(L, -2, "layer");
     lua_pushstring(L, violation->text);
     lua_setfield(L, -2, "text");
+    lua_pushnumber(L, (lua_Number)violation->time);
+    lua_setfield(L, -2, "time");
     lua_rawseti(L, -2, (int)i + 1);
   }
   return 1;

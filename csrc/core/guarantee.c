@@ -30,7 +30,7 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"frag", "messages larger than a packet are fragmented and reassembled"},
   {"total", "all members deliver multicasts in the same order"},
   {"sync", "virtual synchrony: surviving members deliver the same messages in each view"},
-  {"causal", "a multicast is delivered after those that its sender had delivered before"},
+  {"causal", "a multicast is delivered after those that its sender had sent or delivered before"},
   {"ordered", "callbacks run one at a time, in the order in which the stack delivers"},
   {"state", "a joining member can fetch the application state"},
   {"settings", "parameters can be changed atomically on all members"},

@@ -59,6 +59,7 @@ bool neap_checker_record_view(const struct neap_layer *layer, const struct neap_
 struct neap_violation {
   char member[64], layer[64];
   char text[448]; /* The member, layer, message and time, for display. */
+  uint64_t time;  /* In nanoseconds. */
 };
 
 /* Returns report number `index` (0 is the oldest) of a violated guarantee, such as FIFO order. Only

@@ -15,6 +15,7 @@
 
 local neap = require "neap"
 
+-- "causal" is a built-in name, so this only adds a checker. A new name is defined in the same way.
 neap.guarantee "causal" { checker = "check_causal",
   doc = "a multicast is delivered after those that its sender had sent or delivered before" }
 
@@ -66,7 +67,7 @@ end
 return neap.layer "causal" {
   doc = "Delivers each multicast after those that its sender had sent or delivered before.",
   requires = "mcast_reliable mcast_fifo view",
-  provides = "causal",
+  provides = "causal ordered", -- `ordered` keeps the order when callbacks yield.
   headers = { id = 2220,
     { "is_marker", "flag", "The message only announces its number." },
     { "view", "clong", "Number of the view in which it was sent." },

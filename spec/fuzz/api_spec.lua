@@ -8,8 +8,11 @@ describe("the Lua API under fuzzing", function()
     local report, covered = api.run(1, 24)
     assert(not report, report)
     local section = assert(fs.read_file "lua/API.md"):match "\n## Writing a layer\n(.-)\n## "
+    local count = 0
     for name in section:gmatch "\n### `([%w_.:]+)%(" do
       assert(covered[name], name .. " was not called; add it to spec/fuzz/api/layer.lua")
+      count = count + 1
     end
+    assert(count >= 20, "too few functions were found in lua/API.md")
   end)
 end)

@@ -18,12 +18,18 @@
 #include "core/guarantee.h"
 #include "debug/oracle.h"
 
+#include <stdio.h>
+
 enum {
   /* Size of the table of recent deliveries. A collision replaces the older entry, which only means
    * that one multicast is not compared. */
   DELIVERIES_MAX = 1 << 14,
   /* Recent views that are remembered. Multicasts of older ones are not compared. */
   VIEWS_MAX = 32,
+  /* Recent multicasts whose first bytes are kept, so that a violation can name them. */
+  EXCERPTS_MAX = 1 << 10,
+  EXCERPT_BYTES = 24,
+  DESCRIPTION_TEXT = NEAP_ADDR_TEXT + EXCERPT_BYTES + 64,
 };
 
 /* A hash of a view id. 0 stands for no view. */
@@ -36,11 +42,19 @@ struct delivery {
   bool is_ending;
 };
 
+/* The start of a multicast. */
+struct excerpt {
+  struct neap_addr sender;
+  uint64_t seqno;
+  uint32_t len; /* Of the whole body. */
+  uint8_t bytes[EXCERPT_BYTES];
+};
+
 /* Two multicasts that this member and a peer delivered in opposite orders. */
 struct conflict {
   view_key view; /* 0 if there is no conflict. */
-  struct neap_addr sender;
-  uint64_t seqno;
+  /* The ids of the two, in the order of delivery at this member. */
+  uint64_t first, second;
 };
 
 struct peer {
@@ -65,6 +79,7 @@ struct check_total {
   uint32_t views;
   view_key view_keys[VIEWS_MAX]; /* Indexed by `views` modulo VIEWS_MAX. */
   struct delivery deliveries[DELIVERIES_MAX];
+  struct excerpt excerpts[EXCERPTS_MAX]; /* Indexed by id modulo EXCERPTS_MAX. */
 };
 
 #define AT(member) offsetof(struct check_total, member)
@@ -105,14 +120,36 @@ static struct peer *peer_of(struct check_total *c, const struct check_total *oth
   return p;
 }
 
+static void save_excerpt(struct check_total *c, const struct neap_msg *m)
+{
+  struct excerpt *e = &c->excerpts[(hash_of(&m->from->addr) + m->seqno) % EXCERPTS_MAX];
+  *e = (struct excerpt){.sender = m->from->addr, .seqno = m->seqno, .len = m->len};
+  if (m->len) memcpy(e->bytes, m->body, m->len < EXCERPT_BYTES ? m->len : EXCERPT_BYTES);
+}
+
+/* Names a multicast by its sender, body and seqno. `text` has room for DESCRIPTION_TEXT bytes. */
+static const char *describe(const struct check_total *c, uint64_t id, char *text)
+{
+  const struct excerpt *e = &c->excerpts[id % EXCERPTS_MAX];
+  if (hash_of(&e->sender) + e->seqno != id) return "an older multicast";
+  char name[NEAP_ADDR_TEXT], body[EXCERPT_BYTES + 1] = {0};
+  for (uint32_t i = 0; i < e->len && i < EXCERPT_BYTES; i++) {
+    uint8_t byte = e->bytes[i];
+    body[i] = byte >= ' ' && byte <= '~' && byte != '"' ? (char)byte : '.';
+  }
+  const struct neap_peer *sender = neap_peer_find(c->layer.stack, &e->sender);
+  snprintf(text, DESCRIPTION_TEXT, "%s's multicast \"%s%s\" (seqno %llu)",
+    sender ? neap_peer_text(sender, name) : neap_addr_text(&e->sender, name), body,
+    e->len > EXCERPT_BYTES ? "..." : "", (unsigned long long)e->seqno);
+  return text;
+}
+
 static void report(struct check_total *c, const struct peer *p, const struct conflict *conflict)
 {
-  char name[NEAP_ADDR_TEXT], sender_name[NEAP_ADDR_TEXT];
-  const struct neap_peer *sender = neap_peer_find(c->layer.stack, &conflict->sender);
-  neap_checker_violation(&c->layer,
-    "%s's multicast #%llu was delivered after one that it precedes at %s",
-    sender ? neap_peer_text(sender, sender_name) : neap_addr_text(&conflict->sender, sender_name),
-    (unsigned long long)conflict->seqno, neap_peer_text(p->peer, name));
+  char name[NEAP_ADDR_TEXT], first[DESCRIPTION_TEXT], second[DESCRIPTION_TEXT];
+  neap_checker_violation(&c->layer, "%s was delivered after %s, but before it at %s",
+    describe(c, conflict->second, second), describe(c, conflict->first, first),
+    neap_peer_text(p->peer, name));
 }
 
 /* Decides the conflicts of `c` for which both members have installed the next view. */
@@ -131,21 +168,22 @@ static void resolve_conflicts(struct check_total *c)
   }
 }
 
-static void compare(struct check_total *c, struct check_total *other, const struct delivery *mine,
-  const struct conflict *conflict)
+static void compare(
+  struct check_total *c, struct check_total *other, const struct delivery *mine, view_key view)
 {
   const struct delivery *theirs = &other->deliveries[mine->id % DELIVERIES_MAX];
-  if (theirs->id != mine->id || key_at(other, theirs->view) != conflict->view) return;
+  if (theirs->id != mine->id || key_at(other, theirs->view) != view) return;
   struct peer *p = peer_of(c, other), *remote = peer_of(other, c);
   if (!p || !remote) return;
   c->compared++;
   remote->common = *mine;
+  struct conflict conflict = {view, p->common.id, mine->id};
   if (theirs->position > p->common.position) {
     p->common = *theirs;
   } else if (!mine->is_ending && !p->common.is_ending) {
-    report(c, p, conflict);
-  } else if (p->conflict.view != conflict->view) {
-    p->conflict = *conflict;
+    report(c, p, &conflict);
+  } else if (p->conflict.view != view) {
+    p->conflict = conflict;
     resolve_conflicts(c);
   }
 }
@@ -157,10 +195,10 @@ static void on_consumed(struct check_total *c, const struct neap_msg_consumed_ev
   struct delivery *mine = &c->deliveries[id % DELIVERIES_MAX];
   c->delivered++;
   *mine = (struct delivery){id, ++*c->clock, (uint32_t)(event->tag / 2), event->tag % 2};
-  struct conflict conflict = {key_at(c, mine->view), event->peer->addr, event->seqno};
-  if (!conflict.view) return;
+  view_key view = key_at(c, mine->view);
+  if (!view) return;
   for (struct neap_checker *j = NULL; (j = neap_checker_next(&c->layer, j));)
-    if (j != &c->checker) compare(c, (struct check_total *)j->layer, mine, &conflict);
+    if (j != &c->checker) compare(c, (struct check_total *)j->layer, mine, view);
 }
 
 /* The application starts again from a transferred state, and may repeat deliveries. */
@@ -214,6 +252,7 @@ static void check_total_up(struct neap_layer *layer, struct neap_batch *batch)
     if (m->to || !m->seqno || m->flags & (NEAP_NO_RELIABILITY | NEAP_OOB) ||
         m->marks & NEAP_INTERNAL)
       continue;
+    save_excerpt(c, m);
     neap_msg_watch(layer, m, (uint64_t)c->views * 2 + c->is_blocked, m->seqno);
   }
   neap_pass_up(layer, batch);

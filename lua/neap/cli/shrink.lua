@@ -6,9 +6,9 @@
 local errors = require "neap.base.errors"
 local from_recording = require "neap.scenario.from_recording"
 local fs = require "neap.base.fs"
-local preserve = require "neap.scenario.preserve"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
+local same_failure = require "neap.scenario.same_failure"
 local scenario = require "neap.scenario"
 local shrink = require "neap.scenario.shrink"
 
@@ -64,7 +64,7 @@ local function shrink_in_children(case, title, tries)
   if not first then return nil end
   local small = shrink.case(case, function(other)
     local failure = run_in_child(other, title)
-    return failure ~= nil and preserve.mask(failure) == preserve.mask(first)
+    return failure ~= nil and same_failure.mask(failure) == same_failure.mask(first)
   end, tries)
   return small, first
 end

@@ -14,7 +14,7 @@ local function escape_html(text)
 end
 
 --- Fills in a template.
----@param template string name of an HTML file
+---@param template string name of an HTML file, which continues header.html
 ---@param scripts string[] names of JavaScript files, which are concatenated and share one scope
 ---@param title string
 ---@param data table embedded as JSON
@@ -22,7 +22,7 @@ end
 function assets.page(template, scripts, title, data)
   local sources = {}
   for index, name in ipairs(scripts) do sources[index] = read(name) end
-  return (read(template):gsub("{{(%w+)}}", {
+  return ((read "header.html" .. read(template)):gsub("{{(%w+)}}", {
     title = escape_html(title),
     style = read "style.css",
     script = "(() => {\n\"use strict\";\n" .. table.concat(sources, "\n") .. "})();",

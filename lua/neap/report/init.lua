@@ -17,7 +17,6 @@
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local assets = require "neap.report.assets"
-local checkers = require "neap.stack.checkers"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local delays = require "neap.report.delays"
@@ -27,6 +26,7 @@ local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local packets = require "neap.report.packets"
+local verified = require "neap.stack.verified"
 
 local report = {}
 
@@ -113,7 +113,7 @@ local function check_results(sim, members)
       end
     end
   end
-  return { guarantees = checkers.results(sim.world, violations), checkers = layers,
+  return { guarantees = verified.results(sim.world, violations), checkers = layers,
     violations = violations, checked = sim.world.pointer.checking and true or false }
 end
 

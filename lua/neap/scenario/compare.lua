@@ -4,7 +4,7 @@
 -- result. Everything is validated before the first run. Only a few numbers of each run are kept.
 
 --- The definition of a comparison. Its first element is a title, which is required. It also takes
---- the options of neap.ScenarioOptions, except for `shrink` and `report`.
+--- the options of neap.ScenarioOptions, except for `shrink`, `report` and `check_delivery`.
 ---
 --- An axis of the grid is a name and a list of values, as in `{ "net.loss", { 0, 0.1 } }`. The name
 --- is a setting: "LAYER.PARAMETER", "net.SETTING", "workload.OPTION", "stack" or "members". An axis
@@ -57,7 +57,10 @@
 local Comparison = require "neap.report.comparison"
 local Meter = require "neap.scenario.meter"
 local Options = require "neap.base.options"
+local Random = require "neap.sim.random"
 local Sim = require "neap.sim"
+local argument = require "neap.base.argument"
+local checkers = require "neap.stack.checkers"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local grid = require "neap.scenario.grid"
@@ -65,9 +68,11 @@ local keys = require "neap.base.keys"
 local new_progress = require "neap.scenario.progress"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.doc.reference"
+local runner = require "neap.scenario.runner"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
+local workload = require "neap.scenario.workload"
 
 local OWN_OPTIONS = { grid = "table", workload = "table", drain = "any", measures = "table",
   csv = "string", html = "string", progress = "boolean|function" }
@@ -76,13 +81,14 @@ local FORMATS = { "csv", "html" }
 
 -- ---- Validation ---------------------------------------------------------------------------------
 
-local function check_options(options, runner)
+local function check_options(options)
   if type(options) ~= "table" or type(options[1]) ~= "string" then
     errors.raise("compare: expected a table that starts with a title string")
   end
   local schema = keys.copy(runner.OPTIONS)
   for name, types in keys.each(OWN_OPTIONS) do schema[name] = types end -- any order
-  schema.members, schema.shrink, schema.report = "number|table", nil, nil
+  schema.members = "number|table"
+  schema.shrink, schema.report, schema.check_delivery = nil, nil, nil
   Options.check("compare", options, schema)
   for _, name in ipairs { "drain", "within", "holds_for" } do
     local _, problem = quantity.read(options[name] or 0, "ns")
@@ -99,15 +105,15 @@ local function check_options(options, runner)
   end
 end
 
-local function read_seeds(given, runner)
+local function read_seeds(given)
   local count = type(given) == "table" and #given or given or DEFAULT_SEEDS
-  if type(count) ~= "number" or not (count >= 1 and count <= MAX_SEEDS) or count % 1 ~= 0 then
+  if type(count) ~= "number" or not argument.is_integer(count, 1, MAX_SEEDS + 1) then
     errors.raise("compare: option 'seeds' must be a count or list of 1 to %d seeds, got %s",
       MAX_SEEDS, tostring(count))
   end
   local seeds, seen = keys.copy(runner.seeds_of(given or count)), {}
   for _, seed in ipairs(seeds) do
-    if type(seed) ~= "number" or seed < 0 or seed % 1 ~= 0 or seen[seed] then
+    if type(seed) ~= "number" or not argument.is_integer(seed, 0, math.huge) or seen[seed] then
       errors.raise("compare: seeds must be distinct non-negative integers, got %s", tostring(seed))
     end
     seen[seed] = true
@@ -115,36 +121,45 @@ local function read_seeds(given, runner)
   return seeds
 end
 
+-- Only a simulation can validate network settings.
+local function check_net(net)
+  local sim = Sim.new {}
+  local ok, problem = pcall(sim.set, sim, net)
+  sim:close()
+  if not ok then error(problem, 0) end
+end
+
+-- Returns the validated steps of the option `schedule` for one cell and seed.
+local function read_schedule(given, random, cell)
+  if type(given) == "function" then given = given(random, cell.settings) end
+  return schedule.read(given or {})
+end
+
 -- Returns the definition of the scenario for one cell. Raises an error if it is invalid.
-local function cell_spec(options, cell, seed, runner)
+local function cell_spec(options, cell, seed)
   local spec = grid.apply(options, cell.changes)
-  local given, workload = spec.schedule, spec.workload
-  if not given and not workload then errors.raise "expected a 'workload' or a 'schedule'" end
+  local given, load = spec.schedule, spec.workload
+  if not given and not load then errors.raise "expected a 'workload' or a 'schedule'" end
   for name in keys.each(OWN_OPTIONS) do spec[name] = nil end -- any order
   spec.checkers, spec.members = spec.checkers or false, spec.members or runner.DEFAULT_MEMBERS
   spec = runner.prepare(spec)
-  local add_workload = workload and grid.workload(workload, spec.members)
-  local function own_steps(random)
-    return schedule.read(type(given) == "function" and given(random, cell.settings) or given or {})
-  end
+  local add_workload = load and workload.read(load, spec.members)
   function spec.schedule(random)
-    local steps = own_steps(random)
+    local steps = read_schedule(given, random, cell)
     if add_workload then add_workload(steps) end
     return steps
   end
-  runner.new_case({ schedule = own_steps }, seed)
-  local sim = Sim.new {}
-  local ok, problem = pcall(sim.set, sim, spec.net or {})
-  sim:close()
-  if not ok then error(problem, 0) end
+  read_schedule(given, Random.new(seed), cell) -- Report an invalid step before the first run.
+  check_net(spec.net or {})
   return spec
 end
 
-local function cell_specs(options, cells, seed, runner)
+local function cell_specs(options, cells, seed)
   local specs = {}
   for index, cell in ipairs(cells) do
-    local ok, spec = pcall(cell_spec, options, cell, seed, runner)
+    local ok, spec = pcall(cell_spec, options, cell, seed)
     if not ok then
+      -- errors.raise adds the caller's position, which the inner error may already have.
       local problem, where = errors.text(spec), errors.where() .. ": "
       if problem:sub(1, #where) == where then problem = problem:sub(#where + 1) end
       errors.raise("compare: for %s: %s", cell.label, problem)
@@ -201,13 +216,10 @@ end
 
 -- ---- Running ------------------------------------------------------------------------------------
 
--- Calls the user's function for a measure. A duration or size also determines the measure's unit.
+-- Calls the user's function for a measure. Returns a number or nil, and the unit if known.
 local function evaluate(measure, f, members, sim)
   local value = f(members, sim)
-  if quantity.is(value) then
-    measure.unit = quantity.unit(value)
-    return tonumber(value.number)
-  end
+  if quantity.is(value) then return tonumber(value.number), quantity.unit(value) end
   if value ~= nil and (type(value) ~= "number" or value ~= value) then
     errors.raise("measure '%s' must return a number, duration, size or nil, got %s", measure.name,
       tostring(value))
@@ -216,19 +228,32 @@ local function evaluate(measure, f, members, sim)
 end
 
 -- Runs one cell with one seed. Returns { seed, values, failure }.
-local function measure_run(spec, seed, measures, sources, drain, runner)
+local function measure_run(spec, seed, measures, sources, drain)
   local counters, values = {}, {}
   for _, measure in ipairs(measures) do
     local source = sources[measure.name]
     if type(source) == "string" then table.insert(counters, source) end
   end
-  local meter = Meter.new(drain, function(members, sim)
-    for _, measure in ipairs(measures) do
-      local f = sources[measure.name]
-      if type(f) == "function" then values[measure.name] = evaluate(measure, f, members, sim) end
+  local meter = Meter.new(counters)
+  -- The schedule is the measured period. Its faults continue while the last messages are delivered.
+  local function run_schedule(run, goal)
+    if checkers.provides(spec.stack, "view") and not runner.is_group_formed(run) then
+      return runner.new_failure("error", "the members did not form one group")
     end
-  end, counters)
-  local failure, run = runner.run_case(spec, runner.new_case(spec, seed), { meter = meter })
+    meter:start_period(run.sim)
+    local failure = runner.advance(run, goal)
+      or runner.advance(run, goal + drain, function() return meter:is_drained() end)
+    if failure then return failure end
+    meter:end_period()
+    for _, measure in ipairs(measures) do
+      if type(sources[measure.name]) == "function" then
+        local value, unit = evaluate(measure, sources[measure.name], run.channels, run.sim)
+        values[measure.name], measure.unit = value, unit or measure.unit
+      end
+    end
+  end
+  local failure, run = runner.run_case(spec, runner.new_case(spec, seed),
+    { observer = meter, run_schedule = run_schedule })
   run.sim:close()
   local metered = meter.start and meter:values() or {}
   for _, measure in ipairs(measures) do
@@ -258,13 +283,12 @@ local function summarize(cell, measures)
 end
 
 --- Implements scenario.compare, which documents the options and results.
----@param runner table the functions of init.lua that prepare and run a scenario
-return function(options, runner)
-  check_options(options, runner)
-  local seeds = read_seeds(options.seeds, runner)
+return function(options)
+  check_options(options)
+  local seeds = read_seeds(options.seeds)
   local drain = quantity.ns(options.drain or DEFAULT_DRAIN)
   local cells, axes = grid.cells(options.grid)
-  local specs, sources = cell_specs(options, cells, seeds[1], runner), options.measures or {}
+  local specs, sources = cell_specs(options, cells, seeds[1]), options.measures or {}
   local measures = list_measures(sources, axes, specs)
   local progress = type(options.progress) == "function" and options.progress
     or options.progress ~= false and new_progress() or function() end
@@ -275,7 +299,7 @@ return function(options, runner)
   -- Cells differ in cost and seeds do not, so this order gives the best estimate of the time left.
   for round, seed in ipairs(seeds) do
     for index, cell in ipairs(cells) do
-      cell.runs[round] = measure_run(specs[index], seed, measures, sources, drain, runner)
+      cell.runs[round] = measure_run(specs[index], seed, measures, sources, drain)
       progress((round - 1) * #cells + index, total)
     end
   end

@@ -1,9 +1,9 @@
--- Expands the grid of scenario.compare into cells, and a declared workload into a schedule.
+-- Expands the grid of scenario.compare into cells.
 --
 -- A grid is a list of axes, and a cell is one combination of their values. Each cell gets a copy
 -- of the scenario's definition in which its settings have replaced the common ones.
 
-local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -12,8 +12,6 @@ local grid = {}
 
 local MAX_CELLS = 1000
 local MAX_MEMBERS = 1000
--- A run keeps a coroutine and a body per message, and a latency per delivery.
-local MAX_MESSAGES, MAX_WORKLOAD_BYTES, MAX_DELIVERIES = 200000, 256e6, 5e6
 
 -- ---- Axes ---------------------------------------------------------------------------------------
 
@@ -121,13 +119,6 @@ end
 
 -- ---- Settings -----------------------------------------------------------------------------------
 
-local function check_count(name, value, max)
-  if type(value) ~= "number" or not (value >= 1 and value <= max) or value % 1 ~= 0 then
-    errors.raise("%s must be an integer from 1 to %d, got %s", name, max, tostring(value))
-  end
-  return value
-end
-
 local function with_field(t, key, value)
   local copy = keys.copy(t or {})
   copy[key] = value
@@ -151,57 +142,14 @@ function grid.apply(options, changes)
     end
   end
   if copy.members ~= nil and type(copy.members) ~= "table" then
-    local count = check_count("members", copy.members, MAX_MEMBERS)
+    local count = copy.members
+    if not argument.is_integer(count, 1, MAX_MEMBERS + 1) then
+      errors.raise("members must be an integer from 1 to %d, got %s", MAX_MEMBERS, tostring(count))
+    end
     copy.members = {}
-    for index = 1, count do copy.members[index] = "m" .. index end
+    for index = 1, tonumber(count) do copy.members[index] = "m" .. index end
   end
   return copy
-end
-
--- ---- Workloads ----------------------------------------------------------------------------------
-
---- Messages that are sent at a constant rate. The senders take turns at equal intervals, and do not
---- slow down if the stack blocks.
----@class neap.Workload
----@field senders? integer how many members send, counted from the first (default: all)
----@field rate? number messages per second from each sender (default 100)
----@field size? string|neap.Size size of a message body, at least "8B" (default "1KB")
----@field duration? string|neap.Duration how long to send (default "2s")
----@field unicast? boolean send to the next member instead of multicasting
-
-local WORKLOAD_OPTIONS = { senders = "number", rate = "number", size = "any", duration = "any",
-  unicast = "boolean" }
-local ID_BYTES = 8 -- A body starts with the number of the message, which makes it unique.
-
---- Validates a workload. Raises an error if it is invalid or too large.
----@param given neap.Workload
----@param members string[]
----@return function add_steps appends the workload's steps to a schedule
-function grid.workload(given, members)
-  Options.check("workload", given, WORKLOAD_OPTIONS)
-  local senders = check_count("workload.senders", given.senders or #members, #members)
-  local rate, size = given.rate or 100, tonumber(quantity.bytes(given.size or "1KB"))
-  local duration = quantity.ns(given.duration or "2s")
-  if size < ID_BYTES then
-    errors.raise("workload.size must be at least %dB, got %s", ID_BYTES, tostring(given.size))
-  end
-  local count = senders * math.floor(duration * rate / 1e9 + 0.5)
-  local max = math.min(MAX_MESSAGES, math.floor(MAX_WORKLOAD_BYTES / size),
-    math.floor(MAX_DELIVERIES / #members))
-  if not (count >= 1 and count <= max) then
-    errors.raise("workload: senders * rate * duration must be from 1 to %d messages for this size "
-      .. "and group, got %s", max, tostring(count))
-  end
-  return function(steps)
-    local padding = ("."):rep(size - ID_BYTES)
-    for n = 0, count - 1 do
-      local sender = n % senders + 1
-      table.insert(steps, { "send", members[sender], ("%08d"):format(n) .. padding,
-        given.unicast and { to = members[sender % #members + 1] } or nil,
-        at = math.floor(n * 1e9 / (rate * senders)) })
-    end
-    table.insert(steps, { function() end, at = duration }) -- The schedule ends with its last step.
-  end
 end
 
 return grid

@@ -60,13 +60,11 @@ local TRANSPORT_TOTALS = { packets_sent = "packets", bytes_sent = "bytes",
 
 local UINT64, BYTES = ffi.typeof "const uint64_t *", ffi.typeof "const char *"
 
---- Creates a meter, which is an observer for one run of a scenario.
----@param drain number nanoseconds to wait for deliveries after the schedule
----@param on_end function called as `on_end(members, sim)` at the end of the measured period
+--- Creates a meter, which is a scenario.Observer for one run.
 ---@param counters string[] further counters to total, as "layer.attribute"
-function Meter.new(drain, on_end, counters)
+function Meter.new(counters)
   return setmetatable({
-    drain = drain, on_end = on_end, counters = keys.set(counters),
+    counters = keys.set(counters),
     members = {}, latest = {}, -- records of all channels; the newest record by member name
     totals = setmetatable({}, { __index = function() return 0 end }),
     latencies = {}, pending = 0, sent = 0, payload = 0, failed_sends = 0,
@@ -76,45 +74,56 @@ end
 
 -- ---- Attributes ---------------------------------------------------------------------------------
 
--- Lists the layers of a channel that have attributes to read, with the offsets of those.
-local function find_sources(meter, channel)
-  local sources, layers = {}, channel[PRIVATE].description.layers
-  for position, layer in ipairs(layers) do
-    local class = layer.class.class
-    local source, index = { layer = layer.name, class = class }, 0
-    local function add(attr, total)
-      if total then table.insert(source, { at = attr.at, total = total, last = 0 }) end
-    end
-    while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
-      local attr = class.attrs[index]
-      local name = ffi.string(attr.name)
-      if attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER then
-        add(attr, TOTALS[name] or position == #layers and TRANSPORT_TOTALS[name])
-        add(attr, meter.counters[layer.name .. "." .. name] and layer.name .. "." .. name)
-      end
-      index = index + 1
-    end
-    if source[1] then table.insert(sources, source) end
+-- Lists the offsets of the attributes to read from a layer. Reading them through runtime/attribute
+-- would convert each value at every simulation step, which is too slow.
+local function new_source(meter, layer_name, class, is_transport)
+  local source, index = { class = class }, 0
+  local function add(attr, total)
+    if total then table.insert(source, { at = attr.at, total = total, last = 0 }) end
   end
-  return sources
+  while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
+    local attr = class.attrs[index]
+    local name = ffi.string(attr.name)
+    if attr.kind ~= C.NEAP_PARAM and attr.type == C.NEAP_NUMBER then
+      local path = layer_name .. "." .. name
+      add(attr, TOTALS[name] or is_transport and TRANSPORT_TOTALS[name])
+      add(attr, meter.counters[path] and path)
+    end
+    index = index + 1
+  end
+  return source
 end
 
--- Adds the increase of a member's counters to `totals`. Returns the bytes that it retains.
-local function read_member(member, totals)
-  local pointer, retained = member.channel[PRIVATE].pointer, 0
-  for _, source in ipairs(member.sources) do
-    -- The layer may have been removed or replaced, and a member that rejoins has a new stack.
-    local layer = C.neap_bind_layer_of(pointer, source.layer)
-    for i = 1, layer ~= nil and layer.class == source.class and #source or 0 do
-      local attr = source[i]
-      local value = tonumber(ffi.cast(UINT64, ffi.cast(BYTES, layer) + attr.at)[0])
-      if attr.total == "retained" then
-        retained = retained + value
-      elseif value ~= attr.last then
-        totals[attr.total] = totals[attr.total] + value - (value > attr.last and attr.last or 0)
-        attr.last = value
-      end
+-- Adds the increase of a layer's counters to `totals`. Returns the bytes that it retains.
+local function read_layer(layer, source, totals)
+  local retained = 0
+  for _, attr in ipairs(source) do
+    local value = tonumber(ffi.cast(UINT64, ffi.cast(BYTES, layer) + attr.at)[0])
+    if attr.total == "retained" then
+      retained = retained + value
+    elseif value ~= attr.last then
+      -- A counter that has decreased has started again from 0, as it does when a member rejoins.
+      if value < attr.last then attr.last = 0 end
+      totals[attr.total], attr.last = totals[attr.total] + value - attr.last, value
     end
+  end
+  return retained
+end
+
+-- Reads the layers that a member has now, because a schedule can insert, replace and remove them.
+-- Returns the bytes that the member retains.
+local function read_member(meter, member)
+  local pointer, retained, index = member.channel[PRIVATE].pointer, 0, 0
+  local layer = C.neap_bind_layer_at(pointer, 0)
+  while layer ~= nil do
+    local name, below = ffi.string(layer.name), C.neap_bind_layer_at(pointer, index + 1)
+    local source = member.sources[name]
+    if not source or source.class ~= layer.class then
+      source = new_source(meter, name, layer.class, below == nil)
+      member.sources[name] = source
+    end
+    retained = retained + read_layer(layer, source, meter.totals)
+    layer, index = below, index + 1
   end
   return retained
 end
@@ -215,36 +224,18 @@ local function observe_sends(meter, member)
   end
 end
 
-local function on_delivery(meter, name, msg)
-  local member, key = meter.latest[name], key_of(msg.from_address, msg.to_address, msg.body)
-  if not (meter.is_running and member.queues[key]) then return end
-  table.insert(meter.latencies, meter.sim:now() - dequeue(meter, member, key, 1).time)
-end
-
---- Returns a copy of a member's handlers that also reports deliveries to the meter.
----@param name string the member
----@param given table
-function Meter:handlers(name, given)
-  local on = keys.copy(given)
-  if given.batch then
-    function on.batch(list)
-      for _, msg in ipairs(list) do on_delivery(self, name, msg) end
-      return given.batch(list)
-    end
-  else
-    function on.message(msg)
-      on_delivery(self, name, msg)
-      if given.message then return given.message(msg) end
-    end
-  end
-  return on
+--- Records the latency of a message that the member `name` has received.
+function Meter:on_delivery(name, msg)
+  local member, key = self.latest[name], key_of(msg.from_address, msg.to_address, msg.body)
+  if not (self.is_running and member.queues[key]) then return end
+  table.insert(self.latencies, self.sim:now() - dequeue(self, member, key, 1).time)
 end
 
 -- ---- Observing a run ----------------------------------------------------------------------------
 
 --- Starts observing a channel that has just been opened.
 function Meter:on_join(channel)
-  local member = { channel = channel, sources = find_sources(self, channel), queues = {},
+  local member = { channel = channel, sources = {}, queues = {},
     pending = 0, is_initial = not self.sim }
   table.insert(self.members, member)
   self.latest[channel.name] = member
@@ -253,7 +244,7 @@ end
 
 --- Starts the measured period.
 ---@param sim neap.Sim
-function Meter:on_start(sim)
+function Meter:start_period(sim)
   self.sim, self.is_running, self.start, self.time = sim, true, sim:now(), sim:now()
   self:on_step()
   for _, name in ipairs(keys.sorted(self.totals)) do self.totals[name] = nil end
@@ -266,7 +257,7 @@ function Meter:on_step()
   for _, member in ipairs(self.members) do
     if not member.is_closed and member.channel:is_open() then
       if turn ~= member.turn then -- Attributes change only when a stack runs.
-        member.turn, member.retained = turn, read_member(member, self.totals)
+        member.turn, member.retained = turn, read_member(self, member)
       end
       retained = retained + member.retained
     elseif not member.is_closed then -- Nothing is owed to a member that has left or crashed.
@@ -283,11 +274,9 @@ end
 function Meter:is_drained() return self.pending == 0 end
 
 --- Ends the measured period.
----@param members table<string, neap.Channel>
-function Meter:on_stop(members)
+function Meter:end_period()
   self:on_step()
   self.is_running = false
-  self.on_end(members, self.sim)
 end
 
 --- Returns the value of each measure and counter by name. A latency is nil if there was nothing to

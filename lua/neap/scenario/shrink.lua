@@ -5,7 +5,7 @@
 -- the gaps between steps and the message bodies. Rounds repeat until one makes no progress or the
 -- budget of runs is spent.
 --
--- Invariant: a change is accepted only if the case still fails in the same way (preserve.lua).
+-- Invariant: a change is accepted only if the case still fails in the same way (same_failure.lua).
 
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"

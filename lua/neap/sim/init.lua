@@ -632,7 +632,8 @@ end
 
 --- Returns the violations that the checker layers have reported, each with its member and layer.
 ---@package
----@return { member: string, layer: string, text: string }[] violations
+---@return { member: string, layer: string, text: string, time: number }[] violations the time is
+---  in nanoseconds
 function Sim:violation_records() return core.sim_violations(self.handle) end
 
 --- Returns the packet counters of the network.

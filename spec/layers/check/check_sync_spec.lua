@@ -235,7 +235,8 @@ describe("check_sync", function()
 end)
 
 describe("check_total", function()
-  local CONFLICT = "check_total: %a+'s multicast #%d+ was delivered after one that it precedes at"
+  local CONFLICT = [[check_total: %a+'s multicast "swap %d" %(seqno %d+%) was delivered after ]]
+    .. [[%a+'s multicast "swap %d" %(seqno %d+%), but before it at]]
 
   it("detects different orders, also between itself and the application", group.seeds(function()
     for _, above in ipairs { "state_transfer", "check_total" } do

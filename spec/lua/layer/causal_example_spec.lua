@@ -26,7 +26,7 @@ local function busy(stack, steps)
     end,
     eventually = { ["nothing is held"] = function(members)
       for _, member in pairs(members) do
-        if member:is_open() and member.causal and member.causal.held > 0 then return false end
+        if member:is_open() and member.causal.held > 0 then return false end
       end
       return true
     end },

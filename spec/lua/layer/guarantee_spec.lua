@@ -4,6 +4,7 @@ local build = require "support.build"
 local checkers = require "neap.stack.checkers"
 local neap = require "neap"
 local scenario = require "neap.scenario"
+local verified = require "neap.stack.verified"
 local stacks = require "neap.stack"
 
 local at = scenario.at
@@ -99,7 +100,7 @@ describe("a user-defined guarantee", function()
     sim:run "1s"
     bob.counts_deliveries:check_complete()
     local statuses = {}
-    for _, item in ipairs(checkers.results(sim.world, sim:violation_records())) do
+    for _, item in ipairs(verified.results(sim.world, sim:violation_records())) do
       statuses[item.name] = item.status
     end
     assert.same({ "violated", "held" }, { statuses.everywhere, statuses.view })

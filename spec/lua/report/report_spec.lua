@@ -389,7 +389,8 @@ describe("a violation", function()
     sim:run "1ms"
     local text = "ann strict: unlike check_fifo:\nsecond line, at 0.000000 s"
     assert.same({ text }, sim:violations())
-    assert.same({ { member = "ann", layer = "strict", text = text } }, sim:violation_records())
+    assert.same({ { member = "ann", time = 0, layer = "strict", text = text } },
+      sim:violation_records())
     sim:close()
   end)
 end)

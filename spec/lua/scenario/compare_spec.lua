@@ -197,6 +197,19 @@ describe("the measurements of a comparison", function()
 end)
 
 describe("a comparison", function()
+  it("reads the layers that a schedule inserts", function()
+    local keeps = neap.layer "keeps_bytes" { doc = "Claims to retain bytes.",
+      attrs = { neap.gauge { "retained_bytes", unit = "bytes", doc = "Always 100." } },
+      open = function(self) self.retained_bytes = 100 end }
+    local values = measure { grid = BARE,
+      schedule = { at "10ms" { "insert", "ann", keeps {}, { above = "udp" } } } }
+    assert.equal(100, values.retained_peak)
+  end)
+
+  it("accepts a schedule function that returns nothing for a cell", function()
+    assert.equal(10, measure { schedule = function() end }.sent)
+  end)
+
   it("runs every combination with the same seeds, reproducibly", function()
     local options = { seeds = { 4, 9 }, net = { loss = 0.2 }, grid = {
       { "members", { 2, 3 } },

@@ -1,5 +1,6 @@
 -- Scenarios: conditions, checkers, shrinking and the diagnostics of a failure.
 
+local build = require "support.build"
 local neap = require "neap"
 local replay = require "neap.sim.replay"
 local scenario = require "neap.scenario"
@@ -110,6 +111,17 @@ describe("a scenario", function()
     player:play()
     assert.is_true(player.same)
     player.sim:close()
+  end)
+
+  it("repeats the arguments of a script in the command that reproduces a failure", function()
+    local path = build.write("failing_scenario.lua", [[
+      local failure = require "neap.scenario".try { "t", report = false, shrink = 0,
+        never = function() return true end }
+      os.remove(failure.recording)
+      print(failure.text)]])
+    local command = ("neap run %s 1 'it'\\''s two'"):format(path)
+    assert.equal("NEAP_SEED=1 " .. command,
+      build.run("env -u NEAP_SEED build/" .. command):match "to reproduce: ([^\n]*)")
   end)
 
   it("supports per-member stacks and adds checkers to them", function()

@@ -8,23 +8,39 @@
 --   always, never   Removing members must not make the condition fail before anything has happened.
 --   liveness        No fault lasts to the end of the run unless it did so in the original case.
 --   eventually      In addition, the remaining members end as they did in the original run, and the
---                   case passes without its faults. That control run shows that the remaining steps
+--                   case passes without its faults. That run shows that the remaining steps
 --                   can make the condition true. If even the original case fails without its
 --                   faults, nothing tells which steps the condition needs, and none is removed.
 
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
 
-local preserve = {}
+local same_failure = {}
 
 --- Masks the parts of a message that may change as a case shrinks: numbers and addresses, but not
 --- source lines.
 ---@param text string
 ---@return string
-function preserve.mask(text)
+function same_failure.mask(text)
   local lines = {}
   for line in text:gmatch "%.%a+:(%d+)" do lines[#lines + 1] = line end
   return text:gsub("%x+%-%x+%-[%x-]+", "0"):gsub("%d+", "0") .. " " .. table.concat(lines, " ")
+end
+
+--- Returns a text that is the same for failures that count as the same bug. In the report of a
+--- checker, the members and the quoted bodies may differ too.
+---@param failure table `kind`, `subject` and `detail`
+---@param names string[] the members of the run
+---@return string
+function same_failure.signature(failure, names)
+  if not failure.detail then return failure.kind .. " " .. failure.subject end
+  if failure.kind == "delivery" then return "delivery " .. failure.subject end
+  local text = failure.detail:match "^[^\n]*"
+  if failure.kind == "checker" then
+    local is_member = keys.set(names)
+    text = text:gsub('%b""', '""'):gsub("[%w_]+", function(word) return is_member[word] and "M" end)
+  end
+  return failure.kind .. " " .. same_failure.mask(text)
 end
 
 -- ---- Faults -------------------------------------------------------------------------------------
@@ -45,6 +61,7 @@ local function lasting_faults(case)
     elseif action == "pause" or action == "resume" then
       active["pause " .. step[2]] = action == "pause" and step.index or nil
     elseif action == "interface" then
+      -- Healing does not reset an interface, so a member's last such step remains in effect.
       active["interface " .. step[2]] = step.index
     end
   end
@@ -52,9 +69,14 @@ local function lasting_faults(case)
   return indices
 end
 
+-- The network settings that describe the network itself. All others are faults.
+local NOT_FAULTS = { "latency", "mtu", "buffer" }
+
+-- Returns a copy of a case with only some of its steps, on a network without faults.
 local function with_steps(case, is_kept)
   local copy = keys.copy(case)
-  copy.steps, copy.net = {}, { latency = case.net.latency, mtu = case.net.mtu }
+  copy.steps, copy.net = {}, {}
+  for _, name in ipairs(NOT_FAULTS) do copy.net[name] = case.net[name] end
   for _, step in ipairs(case.steps) do
     if is_kept(step) then table.insert(copy.steps, step) end
   end
@@ -74,8 +96,8 @@ end
 
 --- Describes how the members of a run have ended.
 ---@param channels table<string, neap.Channel> each with the field `received`
----@return table outcome for preserve.judge
-function preserve.outcome(channels)
+---@return table outcome for same_failure.new_predicate
+function same_failure.outcome(channels)
   local outcome = {}
   for _, name in ipairs(keys.sorted(channels)) do
     local channel = channels[name]
@@ -117,27 +139,27 @@ local function is_same_outcome(case, outcome, original_case, original)
   return true
 end
 
--- ---- Judging ------------------------------------------------------------------------------------
+-- ---- The predicate ------------------------------------------------------------------------------
 
 --- Returns the test for shrink.case, or the reason why the case cannot be shrunk.
 ---@param case table the original case
 ---@param failure table Its failure. `signature` identifies it, and `outcome` is the result of
----  preserve.outcome. `is_liveness` is true if something did not happen, and `needs_control` if
----  the steps determine what should have happened.
+---  same_failure.outcome. `is_liveness` is true if something did not happen, and
+---  `needs_fault_free_run` if the steps determine what should have happened.
 ---@param run fun(case:table):table|nil runs a case and returns its failure
 ---@return function|nil fails returns true if a reduced case fails in the same way
 ---@return string? reason
-function preserve.judge(case, failure, run)
+function same_failure.new_predicate(case, failure, run)
   if failure.is_in_condition then return nil, "the error is in the condition" end
-  if failure.needs_control and not passes_without_faults(case, run) then
+  if failure.needs_fault_free_run and not passes_without_faults(case, run) then
     return nil, "the case also fails without faults, so any of its steps may be needed"
   end
   local function is_same(other) return other and other.signature == failure.signature end
-  local function fails_at_once(candidate)
+  local function fails_without_steps(candidate)
     return is_same(run(with_steps(candidate, function() return false end)))
   end
   local checks_members = (failure.kind == "always" or failure.kind == "never")
-    and not fails_at_once(case)
+    and not fails_without_steps(case)
   local lasting = lasting_faults(case)
   return function(candidate)
     if failure.is_liveness and keys.unknown(lasting_faults(candidate), lasting) then
@@ -146,12 +168,12 @@ function preserve.judge(case, failure, run)
     local other = run(candidate)
     if not is_same(other) then return false end
     if checks_members and #candidate.members < #case.members then
-      return not fails_at_once(candidate)
+      return not fails_without_steps(candidate)
     end
-    return not failure.needs_control
+    return not failure.needs_fault_free_run
       or is_same_outcome(candidate, other.outcome, case, failure.outcome)
       and passes_without_faults(candidate, run)
   end
 end
 
-return preserve
+return same_failure

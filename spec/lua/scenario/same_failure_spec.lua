@@ -1,8 +1,8 @@
 -- Shrinking keeps the failure that it started from, and the original run.
 
 local neap = require "neap"
-local preserve = require "neap.scenario.preserve"
 local replay = require "neap.sim.replay"
+local same_failure = require "neap.scenario.same_failure"
 local scenario = require "neap.scenario"
 
 local at = scenario.at
@@ -49,7 +49,7 @@ describe("shrinking a scenario", function()
     local failure = fails { stack = losing, schedule = TWO_SENDS,
       eventually = function(members) return #members.bob.no_such_field == 2 end }
     assert.same({ "error", "1 2" }, { failure.kind, actions(failure) })
-    assert.matches("error in 'eventually' condition: [^\n]*\n[^\n]*preserve_spec.lua:" .. line,
+    assert.matches("error in 'eventually' condition: [^\n]*\n[^\n]*same_failure_spec.lua:" .. line,
       failure.text)
   end)
 
@@ -86,8 +86,55 @@ describe("shrinking a scenario", function()
     assert.equal("1 2", actions(failure))
   end)
 
+  it("shrinks a violation although an eventually condition counts the messages", function()
+    local steps = {}
+    for n = 1, 20 do steps[n] = at(n .. "ms") { "send", "ann", tostring(n) } end
+    local failure = fails { schedule = steps,
+      stack = function(s) return s.extend("lan", { s.before("nakack", faulty {}) }) end,
+      eventually = function(members) return members.bob and #members.bob.received == 20 end }
+    assert.equal("checker", failure.kind)
+    assert.is_true(#failure.case.steps <= 3, failure.text)
+  end)
+
+  it("ends the diagnosis at the time of a violation", function()
+    local failure = fails { shrink = 0,
+      stack = function(s) return s.extend("lan", { s.before("nakack", faulty {}) }) end,
+      schedule = { { "send", "ann", "1" }, { "send", "ann", "2" }, { "send", "ann", "3" },
+        at "2s" { "send", "bob", "late" } } }
+    local seconds = tonumber(failure.detail:match "at ([%d.]+) s$")
+    assert.near(seconds * 1e9, failure.at, 1e3)
+    local value, unit = failure.text:match "seed 1, at ([%d.]+)(m?s)"
+    assert.near(seconds, value / (unit == "ms" and 1000 or 1), 0.001)
+    for ms in failure.text:gmatch "\n +(%d+%.%d)  " do
+      assert.is_true(ms / 1000 <= seconds, failure.text)
+    end
+  end)
+
+  it("names the original report after a path without an extension", function()
+    local path = os.tmpname()
+    local failure = fails { stack = losing, schedule = TWO_SENDS, report = path }
+    assert.equal(path .. "-original", failure.original.report)
+  end)
+
+  it("keeps the size of the socket buffers in the run without faults", function()
+    local case, buffers = { members = {}, steps = {}, net = { buffer = "4KB", loss = 0.1 } }, {}
+    same_failure.new_predicate(case, { needs_fault_free_run = true }, function(other)
+      table.insert(buffers, other.net)
+    end)
+    assert.same({ { buffer = "4KB" } }, buffers)
+  end)
+
+  it("tells violations apart by their kind, but not by members or bodies", function()
+    local function signature(detail)
+      return same_failure.signature({ kind = "checker", detail = detail }, { "ann", "bob" })
+    end
+    assert.equal(signature 'ann c: "x" is late', signature 'bob c: "yz" is late')
+    assert.not_equal(signature 'ann c: "x" is late', signature 'ann c: "x" is early')
+  end)
+
   it("tells errors apart by their line, but not by other numbers", function()
-    assert.equal(preserve.mask "x.lua:3: bad seqno 17", preserve.mask "x.lua:3: bad seqno 2")
-    assert.not_equal(preserve.mask "x.c:3: failed", preserve.mask "x.c:4: failed")
+    assert.equal(same_failure.mask "x.lua:3: bad seqno 17",
+      same_failure.mask "x.lua:3: bad seqno 2")
+    assert.not_equal(same_failure.mask "x.c:3: failed", same_failure.mask "x.c:4: failed")
   end)
 end)

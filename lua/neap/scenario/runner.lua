@@ -1,0 +1,392 @@
+-- Validates the definition of a scenario, and runs it for one seed.
+--
+-- The user's table is the "spec". Each seed turns it into a "case": concrete members, network
+-- settings and steps. A case runs in four phases:
+--
+--   1. The members join on a fault-free network.
+--   2. The network settings take effect and the schedule runs.
+--   3. The network heals, and the run continues until all `eventually` conditions are true, and
+--      then until the reliable messages have been delivered (deliveries.lua).
+--   4. The run continues for `holds_for`, to catch late violations. If a Lua layer has the
+--      operation check_complete, the run then settles and that operation is called.
+--
+-- From phase 2 on, `always` and `never` are evaluated after every simulation step. A checker's
+-- violation takes precedence over any failure that follows it, which may be only its consequence.
+
+--- Watches one run. `on_view` and `on_step` are optional.
+---@class scenario.Observer
+---@field on_join fun(self, channel: neap.Channel, handlers: table) a channel has been opened
+---@field on_delivery fun(self, name: string, msg: table)
+---@field on_view? fun(self, name: string, view: table)
+---@field on_step? fun(self) called after every simulation step
+
+local Deliveries = require "neap.scenario.deliveries"
+local Options = require "neap.base.options"
+local Random = require "neap.sim.random"
+local Recorder = require "neap.runtime.recorder"
+local Sim = require "neap.sim"
+local aliases = require "neap.base.aliases"
+local argument = require "neap.base.argument"
+local attribute = require "neap.runtime.attribute"
+local checkers = require "neap.stack.checkers"
+local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
+local lua_layer = require "neap.layer"
+local quantity = require "neap.base.quantity"
+local same_failure = require "neap.scenario.same_failure"
+local schedule = require "neap.sim.schedule"
+local stacks = require "neap.stack"
+
+local runner = {}
+
+--- The schema of neap.ScenarioOptions.
+runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table", with = "table",
+  seeds = "any", net = "table", schedule = "any", always = "function|table",
+  never = "function|table", eventually = "function|table", direct = "any", within = "any",
+  holds_for = "any", checkers = "any", on = "any", shrink = "number", report = "any",
+  check_delivery = "boolean" }
+runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
+
+local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
+local JOIN_POLLS, JOIN_POLL_INTERVAL = 300, "100ms" -- Wait up to 30 s for the group to form.
+local EVENTUALLY_POLL_NS = 50e6
+local NO_FAULTS =
+  { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0, black_hole = 0,
+    multicast_black_hole = 0 }
+
+-- ---- Reading the definition ---------------------------------------------------------------------
+
+-- At least one seed is required; otherwise the scenario would pass without running.
+local function check_seeds(seeds)
+  if type(seeds) == "table" and #seeds > 0 or seeds == nil then return end
+  if type(seeds) ~= "number" or not argument.is_integer(seeds, 1, 2 ^ 24) then
+    errors.raise("scenario: option 'seeds' must be a positive count or a non-empty list, got %s",
+      Recorder.text(seeds))
+  end
+end
+
+local function check_spec(spec)
+  if type(spec) ~= "table" then
+    errors.raise("scenario: expected a table, got %s", type(spec))
+  end
+  if type(spec[1]) ~= "string" then
+    errors.raise("scenario: the first element must be a title string, got %s", type(spec[1]))
+  end
+  Options.check("scenario", spec, runner.OPTIONS)
+  for _, key in ipairs { "always", "never", "eventually" } do
+    local functions = type(spec[key]) == "table" and spec[key] or {}
+    for _, f in keys.each(functions) do -- any order: the loop only checks types
+      if type(f) ~= "function" then
+        errors.raise("scenario: option '%s' must contain only functions, got %s", key, type(f))
+      end
+    end
+  end
+  for _, name in ipairs(spec.members or {}) do
+    if type(name) ~= "string" then
+      errors.raise("scenario: option 'members' must contain only strings, got %s", type(name))
+    end
+  end
+  for _, key in ipairs { "within", "holds_for" } do quantity.ns(spec[key] or 0) end
+  check_seeds(spec.seeds)
+end
+
+--- Validates a definition, and returns a copy whose stacks have their checkers.
+---@param spec neap.ScenarioOptions
+---@return table spec for the other functions of this module
+function runner.prepare(spec)
+  check_spec(spec)
+  local copy = keys.copy(spec)
+  local function prepare(stack)
+    if spec.checkers ~= false then stack = checkers.add_to(stack) end
+    -- Validate the stack now, so that a configuration error is not reported as a failing seed.
+    stacks.prepare(stack, spec.with)
+    return stack
+  end
+  copy.stack, copy.stacks = prepare(spec.stack or "lan"), {}
+  for _, name in ipairs(keys.sorted(spec.stacks or {})) do
+    copy.stacks[name] = prepare(spec.stacks[name])
+  end
+  if spec.check_delivery == nil then copy.check_delivery = spec.checkers ~= false end
+  return copy
+end
+
+-- Converts an `always`, `never` or `eventually` option to a list of { name, test }. The option is
+-- one function or a table of functions.
+local function conditions(given)
+  if type(given) == "function" then given = { given } end
+  local list = {}
+  for _, key in ipairs(keys.sorted(given or {})) do
+    local info = debug.getinfo(given[key], "S")
+    local name = type(key) == "string" and key
+      or ("the condition at %s:%d"):format(info.short_src, info.linedefined)
+    list[#list + 1] = { name = name, test = given[key] }
+  end
+  return list
+end
+
+--- Returns the seeds to run. The environment variable NEAP_SEED overrides the option.
+---@param given? integer|integer[] the option `seeds`
+---@return integer[]
+function runner.seeds_of(given)
+  local only = os.getenv "NEAP_SEED"
+  if only then
+    return { tonumber(only) or errors.raise("NEAP_SEED must be a number, got '%s'", only) }
+  end
+  if type(given) == "table" then return given end
+  local list = {}
+  for seed = 1, given or DEFAULT_SEEDS do list[seed] = seed end
+  return list
+end
+
+--- Builds the test case for one seed.
+---@return table case `seed`, `members`, `net` and `steps`
+function runner.new_case(spec, seed)
+  local given = spec.schedule or {}
+  if type(given) == "function" then given = given(Random.new(seed)) end
+  local case = { seed = seed, members = {}, net = {}, steps = schedule.read(given) }
+  for index, name in ipairs(spec.members or runner.DEFAULT_MEMBERS) do
+    case.members[index] = name
+  end
+  for _, key in ipairs(keys.sorted(spec.net or {})) do case.net[key] = spec.net[key] end
+  return case
+end
+
+-- ---- Running a case -----------------------------------------------------------------------------
+
+local SUMMARIES = {
+  always = "'always' condition became false: %s",
+  never = "'never' condition became true: %s",
+  eventually = "'eventually' condition timed out: %s",
+  error = "error: %s",
+  checker = "checker violation: %s",
+  delivery = "a reliable %s was not delivered",
+}
+
+--- Creates a failure. same_failure.new_predicate describes the fields that the shrinker uses.
+---@param kind string as in neap.ScenarioFailure, like the other parameters
+---@return table failure
+function runner.new_failure(kind, subject, detail)
+  return aliases.install(aliases.result_fields.scenario, {
+    kind = kind, subject = subject, detail = detail, summary = SUMMARIES[kind]:format(subject),
+    is_liveness = kind == "eventually" or kind == "delivery",
+    needs_fault_free_run = kind == "eventually",
+  })
+end
+
+local function condition_error(kind, condition, problem)
+  local failure = runner.new_failure("error", condition.name, problem)
+  failure.summary = ("error in '%s' condition: %s"):format(kind, condition.name)
+  failure.is_in_condition = true
+  return failure
+end
+
+-- Evaluates the scenario's "always", "never" or "eventually" conditions, according to `kind`.
+-- Returns a failure for the first that is not met, or nil.
+local function check_conditions(run, kind)
+  local expected = kind ~= "never"
+  for _, condition in ipairs(run[kind]) do
+    local ok, value = pcall(condition.test, run.channels, run.sim)
+    if not ok then return condition_error(kind, condition, tostring(value)) end
+    if (value and true or false) ~= expected then
+      return runner.new_failure(kind, condition.name)
+    end
+  end
+end
+
+-- Returns a failure for the first violation that a checker has reported, or nil.
+local function first_violation(run)
+  local first = run.sim:violation_records()[1]
+  if not first then return nil end
+  local failure = runner.new_failure("checker", first.member .. " " .. first.layer, first.text)
+  failure.at = first.time
+  -- A step that calls check_complete is like `eventually`: it fails if it comes too early.
+  for _, step in ipairs(run.case.steps) do
+    if step[1] == "op" and step[4] == "check_complete" then failure.needs_fault_free_run = true end
+  end
+  failure.is_liveness = failure.needs_fault_free_run or run.is_in_final_check
+  return failure
+end
+
+-- Returns a member's handlers, and the list to which they append the delivered bodies.
+local function handlers(run, name)
+  local observer, received = run.observer, {}
+  local given = run.spec.on and run.spec.on(name, run.channels) or {}
+  local on = keys.copy(given)
+  if not given.batch then
+    function on.message(msg)
+      if observer then observer:on_delivery(name, msg) end
+      received[#received + 1] = msg.body
+      if given.message then given.message(msg) end
+    end
+  elseif observer then
+    function on.batch(list)
+      for _, msg in ipairs(list) do observer:on_delivery(name, msg) end
+      return given.batch(list)
+    end
+  end
+  if observer and observer.on_view then
+    function on.view(view)
+      observer:on_view(name, view)
+      if given.view then return given.view(view) end
+    end
+  end
+  return on, received
+end
+
+--- Runs until time `goal`, or until a checker or an `always` or `never` condition fails.
+---@param run table as returned by runner.run_case
+---@param goal number
+---@param is_done? function ends the run earlier by returning true
+---@return table|nil failure
+function runner.advance(run, goal, is_done)
+  local world, failure = run.sim.world, nil
+  local on_step = run.observer and run.observer.on_step
+  local function holds()
+    if on_step then on_step(run.observer) end
+    failure = first_violation(run) or check_conditions(run, "always")
+      or check_conditions(run, "never")
+    return not failure
+  end
+  local is_stepwise = run.is_stepwise or on_step or #run.always + #run.never > 0
+  world:drive(goal, false, is_done, is_stepwise and { once = true, again = holds })
+  world:raise_errors()
+  -- Check once more, because world:drive does not call holds() if it had nothing to execute.
+  if not failure then holds() end
+  return failure
+end
+
+--- Tests whether every initial member has a view of the full size.
+---@param run table
+---@return boolean
+function runner.is_group_formed(run)
+  for _, name in ipairs(run.case.members) do
+    local view = run.channels[name]:view()
+    if not view or #view.members ~= #run.case.members then return false end
+  end
+  return true
+end
+
+local function join_members(run)
+  local case, spec = run.case, run.spec
+  function run.join(name)
+    local on, received = handlers(run, name)
+    local stack = spec.stacks[name] or spec.stack
+    local channel, code, detail = run.sim:join("scenario", { stack = stack, with = spec.with,
+      name = name, on = on })
+    if not channel then
+      errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
+    end
+    if not run.channels[name] then table.insert(run.names, name) end
+    run.channels[name], channel.received = channel, received
+    if run.observer then run.observer:on_join(channel, on) end
+    return channel
+  end
+  for _, name in ipairs(case.members) do run.join(name) end
+  for _ = 1, checkers.provides(spec.stack, "view") and JOIN_POLLS or 1 do
+    if runner.is_group_formed(run) then break end
+    run.sim:run(JOIN_POLL_INTERVAL)
+  end
+  run.sim:set(case.net)
+end
+
+-- Runs until `check` returns no failure, for at most `within`. Returns a failure or nil.
+local function await(run, check)
+  local now = run.sim:now()
+  local goal = now + quantity.ns(run.spec.within or DEFAULT_WITHIN)
+  while true do
+    local failure = check()
+    if not failure or failure.kind == "error" or now >= goal then return failure end
+    now = math.min(now + EVENTUALLY_POLL_NS, goal)
+    failure = runner.advance(run, now)
+    if failure then return failure end
+  end
+end
+
+local function check_deliveries(run)
+  if not run.deliveries then return nil end
+  local kind, text = run.deliveries:first_missing()
+  return kind and runner.new_failure("delivery", kind, text)
+end
+
+-- Heals the network and waits for everything that must happen. Returns a failure or nil.
+local function await_liveness(run)
+  run.sim:heal()
+  run.sim:set(NO_FAULTS)
+  return await(run, function() return check_conditions(run, "eventually") end)
+    or await(run, function() return check_deliveries(run) end)
+    or runner.advance(run, run.sim:now() + quantity.ns(run.spec.holds_for or "1s"))
+end
+
+-- Returns the Lua layers of the open members that have the operation check_complete.
+local function final_checkers(run)
+  local layers = {}
+  for _, name in ipairs(run.names) do
+    local channel = run.channels[name]
+    for _, layer in ipairs(channel:is_open() and channel.stack:layers() or {}) do
+      local instance = lua_layer.instance(attribute.layer(channel, layer))
+      if instance and instance.class.ops.check_complete then
+        layers[#layers + 1] = channel.stack[layer]
+      end
+    end
+  end
+  return layers
+end
+
+-- Waits until no message is in flight, for at most `within`, and runs the checkers' final checks.
+local function check_complete(run)
+  if not final_checkers(run)[1] then return end
+  local sim = run.sim
+  sim.world:drive(sim:now() + quantity.ns(run.spec.within or DEFAULT_WITHIN), true)
+  sim.world:raise_errors()
+  if first_violation(run) then return end
+  run.is_in_final_check = true -- A violation now means that something did not happen.
+  for _, layer in ipairs(final_checkers(run)) do layer:check_complete() end
+end
+
+--- Runs one test case in a new simulation.
+---@param spec table result of runner.prepare
+---@param case table
+---@param options table `log`, `record` and `report` are as for neap.sim. With `is_stepwise`, which
+---  is slower, the run ends at the very step of a violation. `observer` is a scenario.Observer that
+---  replaces the delivery check. `run_schedule` replaces runner.advance in phase 2.
+---@return table|nil failure nil if the case passed
+---@return table run with the simulation `sim`, which the caller must close, and its `channels`
+function runner.run_case(spec, case, options)
+  local latency = case.net.latency or "1ms"
+  local run = { spec = spec, case = case, channels = {}, names = {},
+    always = conditions(spec.always), never = conditions(spec.never),
+    eventually = conditions(spec.eventually), is_stepwise = options.is_stepwise }
+  run.deliveries = spec.check_delivery and not options.observer and Deliveries.new()
+  run.observer = options.observer or run.deliveries
+  run.sim = Sim.new { seed = case.seed, latency = latency, direct = spec.direct,
+    mtu = case.net.mtu, buffer = case.net.buffer, -- Members read these two when they join.
+    log = options.log, record = options.record, report = options.report }
+  local failure
+  local ok, problem = xpcall(function()
+    join_members(run)
+    local start, last = run.sim:now(), 0
+    run.start = start
+    for _, step in ipairs(case.steps) do
+      last = math.max(last, step.at)
+      run.sim:spawn(function()
+        run.sim.world:wait(run.sim.world:waiter(), step.at)
+        schedule.perform(step, run)
+      end)
+    end
+    failure = (options.run_schedule or runner.advance)(run, start + last) or await_liveness(run)
+    -- The user's own checker can say more about a missing message than the general check.
+    if not failure or failure.kind == "delivery" then check_complete(run) end
+  end, errors.traceback)
+  failure = first_violation(run) or failure
+  if not ok and not failure then
+    failure = runner.new_failure("error", problem:match "^[^\n]*", problem)
+  end
+  if failure then
+    failure.at = failure.at or run.sim:now()
+    failure.signature = same_failure.signature(failure, run.names)
+    failure.outcome = same_failure.outcome(run.channels)
+  end
+  return failure, run
+end
+
+return runner

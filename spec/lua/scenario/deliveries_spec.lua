@@ -1,0 +1,77 @@
+-- A scenario checks at the end that reliable messages have reached the application.
+
+local neap = require "neap"
+local scenario = require "neap.scenario"
+
+local at = scenario.at
+
+local stalls = neap.layer "stalls_at_stop" {
+  doc = "Delivers nothing from the message 'stop' on.",
+  each_up = function(self, m)
+    self.is_stalled = self.is_stalled or m.body == "stop"
+    if not self.is_stalled then self:pass_up(m) end
+  end,
+}
+local function stalling(s) return s.extend("lan", { s.before("rsvp", stalls {}) }) end
+
+local function try(spec)
+  spec[1], spec.seeds, spec.report = "test", spec.seeds or 1, false
+  local failure = scenario.try(spec)
+  if failure then
+    os.remove(failure.recording)
+    os.remove(failure.original.recording)
+  end
+  return failure
+end
+
+describe("the delivery check of a scenario", function()
+  local STEPS = { { "send", "ann", "a" }, at "1ms" { "send", "ann", "stop" } }
+
+  it("catches a layer that stops delivering, and shrinks the case", function()
+    local failure = assert(try { stack = stalling, schedule = STEPS, within = "2s" })
+    assert.same({ "delivery", 1, 2 }, { failure.kind, #failure.case.steps, #failure.case.members })
+    assert.matches("bob has not received ann's multicast 'stop'", failure.text, 1, true)
+  end)
+
+  it("covers unicasts, batch handlers and messages from before a view change", function()
+    local failure = assert(try { stack = stalling, shrink = 0, within = "2s",
+      on = function() return { batch = function() end } end,
+      schedule = { { "send", "ann", "stop", { to = "bob" } }, at "5ms" { "leave", "cho" } } })
+    assert.equal("a reliable unicast was not delivered", failure.summary)
+  end)
+
+  it("can be turned off", function()
+    assert.is_nil(try { stack = stalling, schedule = STEPS, check_delivery = false })
+    assert.is_nil(try { stack = stalling, schedule = STEPS, checkers = false })
+  end)
+
+  it("expects nothing of unreliable messages and stacks", function()
+    local cut = { "cut", { from = "ann", to = "bob" } }
+    assert.is_nil(try { stack = "bare", schedule = { cut, STEPS[2], at "5ms" { "heal" } } })
+    assert.is_nil(try { stack = stalling,
+      schedule = { { "send", "ann", "stop", { reliable = false } } } })
+  end)
+
+  it("skips a member whose handler has been replaced", function()
+    assert.is_nil(try { schedule = {
+      function(members) members.bob:on("message", function() end) end, STEPS[2] } })
+  end)
+
+  it("accepts the standard stacks under crashes, joins and partitions", function()
+    for _, stack in ipairs { "lan", "total" } do
+      local failure = try { stack = stack, seeds = tonumber(os.getenv "NEAP_SEEDS" or 3),
+        members = { "ann", "bob", "cho", "dee" }, net = { loss = 0.1, jitter = "2ms" }, shrink = 0,
+        schedule = function(random)
+          local steps = { at "1s" { "kill", "dee" }, at "2s" { "join", "eve" },
+            at "5s" { "partition", { "ann", "eve" }, { "bob", "cho" } }, at "25s" { "heal" } }
+          for n = 1, 60 do
+            local from, to = random:pick { "ann", "bob", "dee" }, n % 3 == 0 and "cho" or nil
+            table.insert(steps,
+              at(random:below(40000) .. "ms") { "send", from, "m" .. n % 7, { to = to } })
+          end
+          return steps
+        end }
+      assert.is_nil(failure and failure.text)
+    end
+  end)
+end)
