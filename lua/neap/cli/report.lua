@@ -10,9 +10,10 @@ local report = require "neap.report"
 
 local command = {}
 
--- Nearly all of the heap is packets that stay alive. With the default of 200, it would double
--- between collections.
-local GC_PAUSE = 130
+-- The size, in percent, to which the heap grows between collections. Nearly all of it is packets
+-- that stay alive, so the slack is reduced once they have all been read. The collector then also
+-- works faster than by default, so that little is allocated during a collection.
+local GC_PAUSE_READING, GC_PAUSE, GC_STEP_MULTIPLIER = 170, 130, 1000
 
 -- Looks at the contents, because a file can have many names. Reading a pipe would block.
 local function is_capture(path)
@@ -37,10 +38,13 @@ function command.main(args)
   if is_capture(path) then return 2, ("the report would overwrite the capture %s"):format(path) end
   local ok, problem = declarations.load(args)
   if not ok then return 2, problem end
-  collectgarbage("setpause", GC_PAUSE)
+  collectgarbage("setpause", GC_PAUSE_READING)
+  collectgarbage("setstepmul", GC_STEP_MULTIPLIER)
   local merged, details = capture_log.read(args.files,
     { group = args.group, limit = events, stop = args["until"] })
   if not merged then return 2, details end
+  collectgarbage("setpause", GC_PAUSE)
+  collectgarbage()
   local source = observed.source(merged, { kind = "capture", warnings = details.warnings,
     title = args.title or ("Capture of group %s"):format(details.group) })
   for _, warning in ipairs(source.page.warnings) do
