@@ -567,7 +567,9 @@ function Sim:trace(options) return trace.new(self.world, options) end
 
 --- Returns the timeline of one message across all members.
 --- It covers fragmentation, loss, retransmission, delivery, acks and stability. The simulation
---- needs the option `log`. To see arrivals and deliveries, call follow.prepare before sending.
+--- needs the option `log`. To see arrivals, deliveries and the layers that hold or recover the
+--- message, call follow.prepare before sending. If the sender has restarted, a seqno selects the
+--- latest message that has it.
 ---@api sim:follow
 ---@param message table|neap.Message `{ from = "ann", seqno = 5 }`, with `to` for a unicast. `body`
 ---  in place of `seqno` selects the last message with that body.
