@@ -188,7 +188,7 @@ struct neap_bind_layer {
   X(struct neap_msg *, neap_bind_msg_clone, (struct neap_msg * m))                                 \
   X(struct neap_msg *, neap_bind_msg_new_internal,                                                 \
     (struct neap_layer * layer, struct neap_peer * to, int flags))                                 \
-  X(void, neap_bind_msg_set_body, (struct neap_msg * m, const char *bytes, int len))               \
+  X(void, neap_bind_msg_init_body, (struct neap_msg * m, const char *bytes, int len))              \
   X(void, neap_bind_batch_push, (struct neap_batch * batch, struct neap_msg * m))                  \
   X(struct neap_channel *, neap_bind_next_delivery,                                                \
     (struct neap_world * world, struct neap_delivery * delivery))                                  \
@@ -283,7 +283,7 @@ struct neap_bind_layer {
   X(void, neap_bind_msg_set_to,                                                                    \
     (struct neap_bind_layer * layer, struct neap_msg * m, struct neap_peer * to))                  \
   X(struct neap_msg *, neap_bind_msg_unshare, (struct neap_msg * m))                               \
-  X(void, neap_bind_msg_replace_body, (struct neap_msg * m, const char *bytes, int len))           \
+  X(void, neap_bind_msg_set_body, (struct neap_msg * m, const char *bytes, int len))               \
   X(void, neap_bind_msg_wrap, (struct neap_layer * layer, struct neap_msg * m))                    \
   X(bool, neap_bind_msg_unwrap, (struct neap_layer * layer, struct neap_msg * m))                  \
   X(struct neap_msg *, neap_bind_msg_unpack,                                                       \

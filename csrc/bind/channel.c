@@ -215,9 +215,9 @@ struct neap_msg *neap_bind_msg_new_internal(
   return neap_msg_new_internal(layer, to, (unsigned)flags);
 }
 
-void neap_bind_msg_set_body(struct neap_msg *m, const char *bytes, int len)
+void neap_bind_msg_init_body(struct neap_msg *m, const char *bytes, int len)
 {
-  neap_msg_set_body(m, bytes, (uint32_t)len);
+  neap_msg_init_body(m, bytes, (uint32_t)len);
 }
 
 void neap_bind_batch_push(struct neap_batch *batch, struct neap_msg *m)

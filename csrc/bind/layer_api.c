@@ -43,9 +43,9 @@ struct neap_msg *neap_bind_msg_unshare(struct neap_msg *m)
   return neap_msg_unshare(m);
 }
 
-void neap_bind_msg_replace_body(struct neap_msg *m, const char *bytes, int len)
+void neap_bind_msg_set_body(struct neap_msg *m, const char *bytes, int len)
 {
-  neap_msg_replace_body(m, bytes, (uint32_t)len);
+  neap_msg_set_body(m, bytes, (uint32_t)len);
 }
 
 void neap_bind_msg_wrap(struct neap_layer *layer, struct neap_msg *m)

@@ -270,7 +270,7 @@ static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
   return size;
 }
 
-void neap_msg_replace_body(struct neap_msg *m, const void *bytes, uint32_t len)
+void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
   /* The old slab also keeps the data of the headers alive, so that moves to the new one. */
   struct neap_slab *slab = neap_slab_new_exact(m->stack->world, move_header_slices(m, NULL) + len);
@@ -339,7 +339,7 @@ static __attribute__((noinline)) void copy_body_to_new_slab(
   copy_body(m, stack->body_slab, bytes, len);
 }
 
-void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
+void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
   struct neap_slab *slab = m->stack->body_slab;
   if (!slab || slab->size - slab->used < len)

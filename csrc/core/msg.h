@@ -227,11 +227,11 @@ struct neap_msg *neap_msg_unshare(struct neap_msg *m);
 /* Replaces the body of a passing message with a copy of `bytes`, for example to compress it. Keeps
  * the headers, the flags and all accounting, which continues to use the original length. A Java
  * object becomes plain bytes. `m` must come from neap_msg_unshare(). */
-void neap_msg_replace_body(struct neap_msg *m, const void *bytes, uint32_t len);
+void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Sets the body of a new message to a copy of `bytes`, and the type to NEAP_TYPE_BYTES. The data of
  * variable-length header fields may be freed with the old body. */
-void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
+void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Returns a copy of `bytes` that lives as long as the body of `m`, for use in a header field. */
 struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len);

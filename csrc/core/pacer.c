@@ -179,7 +179,7 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
   neap_write_u64(&w, probe->common);
   neap_write_u64(&w, probe->rtt);
   neap_write_u64(&w, probe->received);
-  neap_msg_set_body(m, body, sizeof body);
+  neap_msg_init_body(m, body, sizeof body);
 }
 
 static uint64_t probe_timeout(const struct neap_pacer *p)

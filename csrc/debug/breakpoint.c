@@ -408,7 +408,7 @@ int neap_held_body(struct neap_world *world, uint32_t index, const void *bytes, 
 {
   struct neap_msg **link = find_held(world, index, reason, size);
   if (!link) return NEAP_REFUSED;
-  neap_msg_replace_body(unshare(link), bytes, len);
+  neap_msg_set_body(unshare(link), bytes, len);
   recount(neap_held(world));
   return 0;
 }

@@ -376,7 +376,7 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
     for (uint32_t i = 0; i < members->count; i++)
       neap_write_addr(&w, &members->entries[i].peer->addr);
     NEAP_ASSERT(!w.full);
-    neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+    neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
     hdr.members = neap_msg_split_body(m, 0);
   }
   neap_heartbeat_hdr_put(m, &f->layer);

@@ -103,7 +103,7 @@ static void send_order(struct sequencer *q)
   q->new_run_count = 0;
   /* Flow control must not delay ORDER: the credits may be tied up in multicasts that await it. */
   struct neap_msg *m = neap_msg_new_internal(&q->layer, NULL, NEAP_NO_FC);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   *neap_sequencer_ext_hdr_put(m, &q->layer) =
     (struct neap_sequencer_ext_hdr){.type = NEAP_SEQUENCER_ORDER};
   neap_pass_down_msg(&q->layer, m);

@@ -354,7 +354,7 @@ static struct neap_msg *new_message(struct stable *s, struct neap_peer *to, unsi
       neap_write_seq2(&w, entries[i].applied, entries[i].received);
   }
   NEAP_ASSERT(!w.full);
-  neap_msg_set_body(m, s->scratch, (uint32_t)(w.at - s->scratch));
+  neap_msg_init_body(m, s->scratch, (uint32_t)(w.at - s->scratch));
   *view = (struct neap_slice){m->body, id};
   m->body += id;
   m->len -= id;

@@ -73,7 +73,7 @@ void neap_nested_wrap(const struct neap_layer *layer, struct neap_msg *m)
   m->present &= ~upper_headers(layer);
   m->type = NEAP_TYPE_BYTES;
   m->marks &= (uint16_t)~NEAP_DIRECT_BODY;
-  neap_msg_replace_body(m, slab->at, slab->used);
+  neap_msg_set_body(m, slab->at, slab->used);
   neap_slab_free(layer->stack->world, slab);
 }
 

@@ -29,7 +29,7 @@ uint64_t neap_seqnos_write_missing(
   neap_write_u32(&out, bits);
   neap_write_u64(&out, first);
   for (uint32_t i = 0; i < (bits + 63) / 64; i++) neap_write_u64(&out, words[i]);
-  neap_msg_set_body(m, bytes, (uint32_t)(out.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(out.at - bytes));
   m->type = NEAP_TYPE_OBJECT;
   return to;
 }

@@ -23,7 +23,7 @@ static struct neap_msg *msg(struct fixture *p, uint64_t len)
 {
   static const uint8_t body[128];
   struct neap_msg *m = neap_msg_new(p->stack);
-  neap_msg_set_body(m, body, (uint32_t)len);
+  neap_msg_init_body(m, body, (uint32_t)len);
   return m;
 }
 

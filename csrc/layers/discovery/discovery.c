@@ -47,7 +47,7 @@ static struct neap_msg *new_message(
   neap_write_record(&w, &record);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&d->layer, to, NEAP_OOB | NEAP_DONT_BUNDLE);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   return m;
 }
 

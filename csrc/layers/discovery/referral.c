@@ -49,7 +49,7 @@ static void flush(struct referral *r)
   if (!r->count) return;
   neap_write_u32(&(struct neap_writer){r->bytes, r->bytes + sizeof r->count, false}, r->count);
   struct neap_msg *m = neap_msg_new_internal(layer, r->to, NEAP_OOB | NEAP_DONT_BUNDLE);
-  neap_msg_set_body(m, r->bytes, r->len);
+  neap_msg_init_body(m, r->bytes, r->len);
   *neap_ping_hdr_put(m, layer) = (struct neap_ping_hdr){.type = NEAP_PING_RESPONSE};
   neap_pass_down_msg(layer, m);
   begin(r, r->d, r->to);

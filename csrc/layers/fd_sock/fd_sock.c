@@ -109,7 +109,7 @@ static void multicast(struct fd_sock *f, int8_t type, const struct neap_peer *me
   struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
   neap_write_u32(&w, 1);
   neap_write_addr(&w, &member->addr);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   fd_sock_put_header(f, m, type)->members = neap_msg_split_body(m, 0);
   m->type = NEAP_TYPE_EMPTY;
   neap_pass_down_msg(&f->layer, m);

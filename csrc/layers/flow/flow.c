@@ -131,7 +131,7 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
   /* JGroups passes a message with NO_FC to the application without looking for this header. */
   struct neap_msg *m = neap_msg_new_internal(&f->layer, c->peer, NEAP_OOB | NEAP_DONT_BUNDLE);
   neap_write_clong(&w, bytes);
-  neap_msg_set_body(m, number, (uint32_t)(w.at - number));
+  neap_msg_init_body(m, number, (uint32_t)(w.at - number));
   m->type = NEAP_TYPE_LONG;
   *neap_fc_hdr_put(m, &f->layer) = (struct neap_fc_hdr){.type = (int8_t)type};
   if (type == NEAP_FC_REPLENISH)

@@ -117,7 +117,7 @@ uint64_t flush_stream_purge(struct flush *f, struct flush_stream *s, uint64_t po
 void flush_copy_encode(const struct flush_copy *copy, struct neap_msg *carrier)
 {
   if (copy->is_nested) {
-    neap_msg_set_body(carrier, copy->body, copy->len);
+    neap_msg_init_body(carrier, copy->body, copy->len);
     return;
   }
   struct neap_msg *m = neap_msg_new(carrier->stack);
@@ -127,7 +127,7 @@ void flush_copy_encode(const struct flush_copy *copy, struct neap_msg *carrier)
   m->type = copy->type;
   m->marks = copy->marks;
   struct neap_slab *slab = neap_nested_encode(m);
-  neap_msg_set_body(carrier, slab->at, slab->used);
+  neap_msg_init_body(carrier, slab->at, slab->used);
   neap_slab_free(carrier->stack->world, slab);
   neap_msg_free(m);
 }

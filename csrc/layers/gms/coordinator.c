@@ -278,7 +278,7 @@ static void reject_join(struct gms *g, struct neap_peer *to, const char *reason)
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_join_refused(&w, reason);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB, NEAP_GMS_JOIN_RSP, NULL);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 
@@ -512,7 +512,7 @@ static void send_join_rsp(
   NEAP_ASSERT(!w.full);
   uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
   struct neap_msg *m = gms_msg_new(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   m->len = len;
   /* For a Neap joiner, add the extension header. Its fields point into m's buffer, after the
    * payload, so they live as long as m. */
@@ -551,7 +551,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_msg_new(g, NULL, NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_VIEW, NULL);
   m->marks |= NEAP_NO_LOOPBACK;
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   if (!previous) gms_put_lineage(g, m);
   g->views_sent++;
   gms_send(g, m);

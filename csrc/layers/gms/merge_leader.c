@@ -57,7 +57,7 @@ static void send_merge_req(struct gms *g, struct neap_peer *to)
   neap_write_peers(&w, members, count);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_merge_msg_new(g, to, NEAP_GMS_MERGE_REQ, g->merge.id);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 

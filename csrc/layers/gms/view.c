@@ -92,7 +92,7 @@ void gms_send_view(struct gms *g, struct neap_peer *to)
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW, NULL);
   gms_put_lineage(g, m);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 
@@ -119,7 +119,7 @@ void gms_request_view(struct gms *g, struct neap_peer *to)
   neap_write_view_id(&w, &gms_view(g)->creator, gms_view(g)->number);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_GET_VIEW, NULL);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
 }
 
@@ -135,7 +135,7 @@ void gms_send_filler(struct gms *g, uint64_t total)
   for (uint64_t sent = 0; sent < total; sent += len) {
     struct neap_msg *m = gms_msg_new(
       g, NULL, NEAP_NO_RELIABILITY | NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_GET_VIEW, NULL);
-    neap_msg_set_body(m, bytes, len);
+    neap_msg_init_body(m, bytes, len);
     gms_send(g, m);
   }
 }
@@ -164,7 +164,7 @@ void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_
   neap_write_peers(&w, view->members, view->count);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&g->layer, peer, NEAP_OOB | NEAP_NO_RELIABILITY);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){.type = NEAP_GMS_EXCLUDED,
     .number = view->number,
     .creator = view->creator,

@@ -163,7 +163,7 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   neap_write_view_id(&w, &mg->layer.view->creator, mg->layer.view->number);
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
     .type = NEAP_MERGE_INFO,
     .view = neap_msg_split_body(m, 0),
@@ -294,7 +294,7 @@ static void send_view_rsp(struct merge *mg, struct neap_peer *to)
   NEAP_ASSERT(!w.full);
 
   struct neap_msg *m = new_message(mg, to, NEAP_MERGE_VIEW_RSP);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   struct neap_slice encoded_acks = neap_msg_split_body(m, len);
   if (neap_peer_is_neap(to))
     *neap_merge_ext_hdr_put(m, &mg->layer) =

@@ -165,7 +165,7 @@ void settings_send(struct settings *s, struct neap_peer *to,
   struct neap_settings_ext_hdr *copy = neap_settings_ext_hdr_put(m, &s->layer);
   *copy = *hdr;
   copy->view = s->layer.view->number;
-  if (body.len) neap_msg_set_body(m, body.at, (uint32_t)neap_min(body.len, s->max_payload));
+  if (body.len) neap_msg_init_body(m, body.at, (uint32_t)neap_min(body.len, s->max_payload));
   neap_pass_down_msg(&s->layer, m);
 }
 

@@ -71,7 +71,7 @@ void state_jgroups_send_exception(
   NEAP_ASSERT(!w.full);
   struct neap_msg *m =
     new_message(s, to, NEAP_NO_FC, (struct neap_state_hdr){.type = NEAP_STATE_JGROUPS_EX});
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   neap_pass_down_msg(&s->layer, m);
 }
 

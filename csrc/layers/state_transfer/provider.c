@@ -102,7 +102,7 @@ static void send_refusal(
   struct neap_msg *m = state_msg_new(s, peer,
     (struct neap_state_ext_hdr){
       .type = NEAP_STATE_REFUSE, .number = number, .code = (uint8_t)-code});
-  neap_msg_set_body(m, reason, (uint32_t)strlen(reason));
+  neap_msg_init_body(m, reason, (uint32_t)strlen(reason));
   neap_pass_down_msg(&s->layer, m);
 }
 

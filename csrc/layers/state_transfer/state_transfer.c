@@ -246,7 +246,7 @@ void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
     neap_write_u8(&w, digest->entries[i].mode);
   }
   NEAP_ASSERT(!w.full);
-  neap_msg_set_body(m, bytes, (uint32_t)(w.at - bytes));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
 }
 
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m)

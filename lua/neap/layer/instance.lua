@@ -458,7 +458,7 @@ function Layer:clone(box, options)
   local m = C.neap_bind_msg_clone(original)
   if options.to ~= nil then C.neap_bind_msg_redirect(pointer(instance), m, to) end
   if from then C.neap_bind_msg_set_from(m, from) end
-  if options.body then C.neap_bind_msg_replace_body(m, options.body, #options.body) end
+  if options.body then C.neap_bind_msg_set_body(m, options.body, #options.body) end
   apply_options(m, options)
   return wrap_message(instance, m)
 end
@@ -478,7 +478,7 @@ function Layer:new(options)
   local to, from = find_addresses(instance, options)
   local m = C.neap_bind_msg_new_internal(pointer(instance), to, 0)
   if from then C.neap_bind_msg_set_from(m, from) end
-  if options.body then C.neap_bind_msg_set_body(m, options.body, #options.body) end
+  if options.body then C.neap_bind_msg_init_body(m, options.body, #options.body) end
   apply_options(m, options)
   return wrap_message(instance, m)
 end
@@ -494,7 +494,7 @@ end
 function Layer:set_body(box, body)
   local instance = instance_of(self)
   argument.typed("set_body", "the body", body, "string")
-  C.neap_bind_msg_replace_body(edit_message(instance, box, "set_body"), body, #body)
+  C.neap_bind_msg_set_body(edit_message(instance, box, "set_body"), body, #body)
   return box
 end
 

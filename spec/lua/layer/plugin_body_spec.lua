@@ -20,7 +20,7 @@ static void down(struct neap_layer *layer, struct neap_batch *batch)
     neap_nested_wrap(layer, m);
     uint8_t list[] = {0, 1, m->body[m->len - 1]};
     *hdr_put(m, layer) = (struct hdr){neap_msg_store(m, list, sizeof list)};
-    neap_msg_replace_body(m, m->body, m->len - 1);
+    neap_msg_set_body(m, m->body, m->len - 1);
     neap_pass_down_msg(layer, m);
   }
 }
@@ -32,7 +32,7 @@ static void up(struct neap_layer *layer, struct neap_batch *batch)
     m = neap_msg_unshare(m);
     memcpy(whole, m->body, m->len);
     whole[m->len] = hdr_get(m, layer)->moved.at[2];
-    neap_msg_replace_body(m, whole, m->len + 1);
+    neap_msg_set_body(m, whole, m->len + 1);
     if (neap_nested_unwrap(layer, m)) neap_pass_up_msg(layer, m);
   }
 }
