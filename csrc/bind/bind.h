@@ -133,6 +133,7 @@ struct neap_bind_layer {
    * `up` and `down`. */
   int up, down, call;
   bool running, failed;
+  bool is_builtin; /* The layer is part of Neap. Set by the factory function. */
   char error[256]; /* First line of the error that made the layer fail. */
 
   /* Tells the Lua handler which of the layer's timers, attributes or operations it is called for,
@@ -157,7 +158,7 @@ struct neap_bind_layer {
   const struct neap_value *value;
 
   /* The layers that provide mcast_reliable and ucast_reliable, or NULL. Found on first use. */
-  const struct neap_layer *reliable[2];
+  const struct neap_layer *mcast_reliable, *ucast_reliable;
   bool knows_reliable;
 
   /* Owned, like its elements. Lua assigns the numbers, which are indexes, to its running timers. */
@@ -300,6 +301,7 @@ struct neap_bind_layer {
     (int protocol, int class, const struct neap_field **fields, unsigned *count))                  \
   X(struct neap_peer *, neap_bind_peer_find, (struct neap_layer * layer, const char *text))        \
   X(bool, neap_bind_addr_parse, (const char *text, struct neap_addr *addr))                        \
+  X(bool, neap_bind_field_addr_parse, (const char *text, struct neap_addr *addr))                  \
   X(int, neap_bind_rank, (const struct neap_layer *layer, const struct neap_peer *peer))           \
   X(const struct neap_event_def *, neap_bind_event_describe, (int kind))                           \
   X(int, neap_bind_event_find, (const char *name))                                                 \

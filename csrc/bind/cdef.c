@@ -402,6 +402,7 @@ static const struct layout layouts[] = {
   FIELD(neap_bind_layer, down, "int down")
   FIELD(neap_bind_layer, call, "int call")
   FIELD(neap_bind_layer, failed, "bool failed")
+  FIELD(neap_bind_layer, is_builtin, "bool is_builtin")
   FIELD(neap_bind_layer, number, "uint32_t number")
   FIELD(neap_bind_layer, in, "struct neap_batch batch")
   FIELD(neap_bind_layer, at, "struct neap_msg *at")

@@ -1,5 +1,6 @@
 /* FFI functions that decode and encode header fields, payload records and objects. See wire.h. */
 
+#include "bind/bind.h"
 #include "bind/wire.h"
 
 #include "core/layer.h"
@@ -28,7 +29,7 @@ bool neap_wire_import_addr(const struct neap_wire_value *value, struct neap_addr
   *addr = (struct neap_addr){.kind = (uint8_t)value->kind};
   if (value->kind == NEAP_ADDR_NONE) return true;
   if (value->kind == NEAP_ADDR_UUID || value->kind == NEAP_ADDR_IP)
-    return neap_addr_parse(value->text, addr) && addr->kind == value->kind;
+    return neap_bind_field_addr_parse(value->text, addr) && addr->kind == value->kind;
   addr->raw = (struct neap_slice){value->at, (uint32_t)value->len};
   return value->at != NULL;
 }

@@ -15,9 +15,12 @@
 
 #include "bind/bind.h"
 #include "base/array.h"
+#include "base/text.h"
 #include "core/guarantee.h"
+#include "debug/trace.h"
 #include "real/real.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -34,16 +37,25 @@ static struct neap_bind_layer *lua_layer(const struct neap_layer *layer)
   return (struct neap_bind_layer *)(uintptr_t)layer;
 }
 
-/* Fills in l->reliable on first use. */
+static bool is_lua_layer(const struct neap_layer *layer)
+{
+  return layer->class->open == neap_bind_layer_open;
+}
+
+/* Returns the layer that provides `guarantee` if it is written in C, and otherwise NULL. */
+static const struct neap_layer *find_c_provider(
+  const struct neap_stack *stack, const char *guarantee)
+{
+  int at = neap_find_provider(stack->layers, stack->count, guarantee);
+  return at >= 0 && !is_lua_layer(stack->layers[at]) ? stack->layers[at] : NULL;
+}
+
+/* Fills in l->mcast_reliable and l->ucast_reliable on first use. */
 static void find_reliable_layers(struct neap_bind_layer *l)
 {
-  const struct neap_stack *stack = l->layer.stack;
-  for (unsigned i = 0; i < 2 && !l->knows_reliable; i++) {
-    int at =
-      neap_find_provider(stack->layers, stack->count, i ? "ucast_reliable" : "mcast_reliable");
-    if (at >= 0 && stack->layers[at]->class->open != neap_bind_layer_open)
-      l->reliable[i] = stack->layers[at];
-  }
+  if (l->knows_reliable) return;
+  l->mcast_reliable = find_c_provider(l->layer.stack, "mcast_reliable");
+  l->ucast_reliable = find_c_provider(l->layer.stack, "ucast_reliable");
   l->knows_reliable = true;
 }
 
@@ -52,7 +64,7 @@ static void find_reliable_layers(struct neap_bind_layer *l)
 static const struct neap_layer *reliable_layer(struct neap_bind_layer *l, const struct neap_msg *m)
 {
   find_reliable_layers(l);
-  return l->reliable[m->to != NULL];
+  return m->to ? l->ucast_reliable : l->mcast_reliable;
 }
 
 /* Returns the name of the layer below `l` that gives messages like `m` a seqno, or NULL. */
@@ -63,8 +75,8 @@ const char *neap_bind_numbered_by(struct neap_bind_layer *l, const struct neap_m
   return is_below && !(m->flags & NEAP_NO_RELIABILITY) ? reliable->name : NULL;
 }
 
-/* Returns the send window that `m` has reserved, because the layer does not pass it down as it is.
- * Otherwise the application would eventually block for good. A layer that sets a send limit does
+/* Gives back the send window that `m` has reserved, because the layer does not pass it down as it
+ * is. Otherwise the application would eventually block for good. A layer that sets a send limit does
  * its own accounting, and so does a reliable layer that has already seen the message. */
 static void refund(struct neap_bind_layer *l, struct neap_msg *m)
 {
@@ -89,6 +101,13 @@ void neap_bind_msg_set_to(struct neap_bind_layer *l, struct neap_msg *m, struct 
   neap_msg_set_to(m, to);
 }
 
+/* Returns true if `reliable`, which may be NULL, is above `l` and `m` has its header. */
+static bool will_get_receipt(
+  const struct neap_bind_layer *l, const struct neap_msg *m, const struct neap_layer *reliable)
+{
+  return reliable && reliable->position < l->layer.position && m->present & reliable->hdr_mask;
+}
+
 /* Returns true if `m` is in a state in which no C layer would pass it on in this direction. The C
  * layers rely on these rules, which a Lua layer breaks by turning a message around:
  *
@@ -99,12 +118,7 @@ static bool needs_copy(const struct neap_bind_layer *l, const struct neap_msg *m
 {
   if (!up) return m->receipts || m->fragments;
   if (!m->receipts) return m->refs > 1 && !m->fragments;
-  for (unsigned i = 0; i < 2; i++) {
-    const struct neap_layer *reliable = l->reliable[i];
-    if (reliable && reliable->position < l->layer.position && m->present & reliable->hdr_mask)
-      return true;
-  }
-  return false;
+  return will_get_receipt(l, m, l->mcast_reliable) || will_get_receipt(l, m, l->ucast_reliable);
 }
 
 /* Replaces the messages that needs_copy() selects by clones, which are neither shared nor tracked.
@@ -123,17 +137,25 @@ static void copy_irregular(struct neap_bind_layer *l, struct neap_batch *batch, 
   *batch = copied;
 }
 
-/* Passes the queued output to the neighbouring layers. */
-static void flush(struct neap_bind_layer *l)
+/* A message that goes up without a receipt did not come through a reliable layer: the Lua layer
+ * created it or turned it around. It no longer needs a send window, and since no layer would
+ * retransmit it, the channel must not drop it when the application's queue is full. */
+static void account_for_substitutes(struct neap_bind_layer *l)
 {
-  if (l->out_up.first) find_reliable_layers(l);
-  copy_irregular(l, &l->out_up, true);
-  copy_irregular(l, &l->out_down, false);
   for (struct neap_msg *m = l->out_up.first; m; m = m->next) {
     if (m->receipts) continue;
     refund(l, m);
     if (neap_bind_numbered_by(l, m)) m->marks |= NEAP_SUBSTITUTE;
   }
+}
+
+/* Passes the queued output to the neighbouring layers, in the state that C layers expect. */
+static void flush(struct neap_bind_layer *l)
+{
+  if (l->out_up.first) find_reliable_layers(l);
+  copy_irregular(l, &l->out_up, true);
+  copy_irregular(l, &l->out_down, false);
+  account_for_substitutes(l);
   neap_pass_up(&l->layer, &l->out_up);
   neap_pass_down(&l->layer, &l->out_down);
 }
@@ -146,13 +168,15 @@ bool neap_bind_layer_floods(const struct neap_bind_layer *l)
 }
 
 /* Pops the Lua error on top of the Lua stack, reports it as a failure of the layer `name`, and
- * pauses the protocol stack. `summary` is the first line of the error. */
+ * pauses the protocol stack. `name` is NULL for a failed invariant. `summary` is the first line of
+ * the error. */
 static void stop_stack(struct neap_stack *stack, const char *name, const char *summary)
 {
   const struct neap_bind *bind = stack->world->host;
   lua_State *L = bind->L;
   struct neap_event event = NEAP_EVENT(warning);
-  snprintf(event.warning.text, sizeof event.warning.text, "%s: %.250s", name, summary);
+  snprintf(event.warning.text, sizeof event.warning.text, "%s: %.250s", name ? name : "invariant",
+    summary);
   lua_rawgeti(L, bind->env, NEAP_ENV_LAYER_FAILED);
   lua_insert(L, -2);
   lua_pushinteger(L, (lua_Integer)(neap_channel_of(stack) ? neap_channel_of(stack)->id : 0));
@@ -178,9 +202,41 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
     stop_stack(l->layer.stack, l->layer.name, l->error);
 }
 
-/* Checks the invariants of a stack that has, or has had, a Lua layer. That layer can break those of
- * its neighbours by dropping or forging their events. The cause is then not a bug in Neap, so this
- * stops the stack instead of aborting the process. */
+/* Appends the names of the user-defined Lua layers of a stack. */
+static void add_user_layers(struct neap_text *text, const struct neap_stack *stack)
+{
+  const char *separator = "";
+  for (uint32_t i = 0; i < stack->count; i++) {
+    if (!is_lua_layer(stack->layers[i]) || lua_layer(stack->layers[i])->is_builtin) continue;
+    neap_text_add(text, "%s%s", separator, stack->layers[i]->name);
+    separator = ", ";
+  }
+  if (!*separator) neap_text_add(text, "since removed");
+}
+
+/* Stops a stack after a failed invariant, with the context that a crash would print. */
+static void report_invariant(struct neap_stack *stack, const struct neap_assert_trap *trap)
+{
+  const struct neap_world *world = stack->world;
+  const struct neap_bind *bind = world->host;
+  char buffer[1024], *trace = neap_trace_text(world, NEAP_CRASH_TRACE_ENTRIES);
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  neap_text_add(&text, "%s:%d: assertion failed: %s\n", trap->file, trap->line, trap->condition);
+  neap_text_add(&text, "This is a bug in a C layer, unless a Lua layer (");
+  add_user_layers(&text, stack);
+  neap_text_add(&text, ") has dropped, forged or changed a message or event of another layer.\n");
+  neap_text_add(&text, "seed %" PRIu64 ", turn %" PRIu64 ", %.6f s", world->seed, world->turn,
+    (double)world->now / 1e9);
+  lua_checkstack(bind->L, 8);
+  lua_pushfstring(bind->L, "%s\n%s", buffer, trace);
+  free(trace);
+  buffer[strcspn(buffer, "\n")] = 0;
+  stop_stack(stack, NULL, buffer);
+}
+
+/* Checks the invariants of a stack that has, or has had, a user-defined Lua layer. That layer can
+ * break those of its neighbours by dropping or forging their events. The cause need not be a bug in
+ * Neap, so this stops the stack instead of aborting the process. */
 static void check_stack(const struct neap_stack *stack)
 {
   static _Thread_local struct neap_assert_trap trap; /* Not automatic, because of longjmp. */
@@ -191,16 +247,7 @@ static void check_stack(const struct neap_stack *stack)
     return;
   }
   neap_assert_set_trap(NULL);
-  const struct neap_bind *bind = stack->world->host;
-  lua_checkstack(bind->L, 8);
-  const char *text = lua_pushfstring(bind->L,
-    "a Lua layer may have dropped, forged or changed a message or event of another layer; "
-    "%s:%d: assertion failed: %s",
-    trap.file, trap.line, trap.condition);
-  const char *name = "(removed)";
-  for (uint32_t i = 0; i < stack->count; i++)
-    if (stack->layers[i]->class->open == neap_bind_layer_open) name = stack->layers[i]->name;
-  stop_stack((struct neap_stack *)(uintptr_t)stack, name, text);
+  report_invariant((struct neap_stack *)(uintptr_t)stack, &trap);
 }
 
 /* Calls a handler of a Lua layer; `function` is its luaL_ref reference. On success, leaves the
@@ -257,7 +304,6 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
   struct neap_bind *bind = layer->stack->world->host;
   lua_State *L = bind->L;
   l->bind = bind;
-  layer->stack->check = check_stack;
   NEAP_ASSERT(L);
   lua_checkstack(L, 8);
   lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
@@ -270,6 +316,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
     l->failed = true;
     return NEAP_CONFIG;
   }
+  if (!l->is_builtin) layer->stack->check = check_stack;
   l->call = luaL_ref(L, bind->env);
   l->down = luaL_ref(L, bind->env);
   l->up = luaL_ref(L, bind->env);

@@ -10,12 +10,12 @@
 #include "debug/oracle.h"
 #include "wire/nested.h"
 
+#include <stdio.h>
 #include <string.h>
-
-enum { BUILTIN_GATE_OWNERS = 5 }; /* nakack, unicast, mfc, ufc and flush. */
 
 /* ---- Messages ---- */
 
+/* Returns a copy of `bytes` that lives as long as `m`; see neap_msg_store(). */
 const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int len)
 {
   return (const char *)neap_msg_store(m, bytes, (uint32_t)len).at;
@@ -108,6 +108,18 @@ struct neap_peer *neap_bind_peer_intern(struct neap_layer *layer, const char *te
 bool neap_bind_addr_parse(const char *text, struct neap_addr *addr)
 {
   return neap_addr_parse(text, addr);
+}
+
+/* Like neap_addr_parse(), but also accepts "*:PORT", the text of an IP address without a host. A
+ * header field can have that value, although nothing can be sent to it. */
+bool neap_bind_field_addr_parse(const char *text, struct neap_addr *addr)
+{
+  if (text[0] != '*') return neap_addr_parse(text, addr);
+  char any[NEAP_ADDR_TEXT];
+  snprintf(any, sizeof any, "0.0.0.0%s", text + 1);
+  if (text[1] != ':' || !neap_addr_parse(any, addr)) return false;
+  addr->size = 0;
+  return true;
 }
 
 /* Returns the 0-based rank of `peer` in the layer's view, or -1 if it is not a member. */
@@ -242,7 +254,7 @@ bool neap_bind_gate_set_limit(
     const struct neap_layer *owner = layer->stack->gate_owners[i];
     lua_owners += owner && owner->class->open == layer->class->open;
   }
-  if (!layer->gate_owner && lua_owners >= NEAP_GATE_OWNERS - BUILTIN_GATE_OWNERS) return false;
+  if (!layer->gate_owner && lua_owners >= NEAP_GATE_OWNERS - NEAP_GATE_BUILTIN_OWNERS) return false;
   neap_gate_set_limit(layer, peer, bytes, messages);
   return true;
 }

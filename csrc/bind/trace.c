@@ -92,9 +92,9 @@ static bool push_field(
     lua_pushboolean(L, *(const bool *)at);
   } else if (neap_field_is_number(field->type)) {
     push_number(L, neap_field_number(field, hdr));
-  } else if (field->type >= NEAP_FIELD_addr && field->type <= NEAP_FIELD_ip_opt) {
+  } else if (neap_field_is_address(field->type)) {
     push_address(L, stack, at);
-  } else if (field->type >= NEAP_FIELD_str && field->type <= NEAP_FIELD_bytes) {
+  } else if (neap_field_is_slice(field->type) && neap_field_is_simple(field->type)) {
     const struct neap_slice *slice = at;
     lua_pushlstring(L, slice->at ? (const char *)slice->at : "", slice->len);
   } else {

@@ -39,6 +39,9 @@ struct neap_msg;
 
 /* Maximum number of layers in a stack that can set limits on application sends. */
 enum { NEAP_GATE_OWNERS = 8 };
+/* How many of those places are kept for the built-in layers that set limits: nakack, unicast, mfc,
+ * ufc and flush. */
+enum { NEAP_GATE_BUILTIN_OWNERS = 5 };
 
 /* The limit of stack->backlog in bytes, and the amount that each message adds besides its length.
  * A guess: larger than any reasonable burst, and sent within milliseconds. */

@@ -234,6 +234,7 @@ void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   if (batch->stray) drop_strays(layer, batch);
   if (!batch->first) return;
+  if (NEAP_TRACED(layer->stack->world)) layer->stack->world->observer->output(layer, batch, true);
   push_runs(layer->stack, route_up(layer, batch), batch);
 }
 
@@ -241,6 +242,7 @@ void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   if (layer->cork) neap_cork_filter(layer, batch);
   if (!batch->first) return;
+  if (NEAP_TRACED(layer->stack->world)) layer->stack->world->observer->output(layer, batch, false);
   struct neap_mailbox *box = route_down(layer, batch);
   NEAP_ASSERT(box); /* The bottom layer must transmit messages instead of passing them down. */
   push_runs(layer->stack, box, batch);

@@ -246,7 +246,7 @@ static struct neap_slice *slice_of(const struct neap_field *field, void *hdr)
 {
   void *at = (char *)hdr + field->at;
   if (!neap_field_present(field, hdr)) return NULL;
-  if (field->type >= NEAP_FIELD_str) return at;
+  if (neap_field_is_slice(field->type)) return at;
   if (field->type != NEAP_FIELD_addr) return NULL;
   struct neap_addr *addr = at;
   bool is_raw = !neap_addr_none(addr) && addr->kind != NEAP_ADDR_UUID && addr->kind != NEAP_ADDR_IP;

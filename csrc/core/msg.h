@@ -64,6 +64,8 @@ enum neap_mark {
   /* A layer above the reliable layer created this message in place of a reliable one. It has no
    * receipt, but the channel must not drop it. */
   NEAP_SUBSTITUTE = 512,
+  /* The transport puts no other message in the same packet. NEAP_DONT_BUNDLE only ends a packet. */
+  NEAP_OWN_PACKET = 1024,
 };
 
 /* Payload types, numbered as on the JGroups wire. */

@@ -28,6 +28,8 @@ struct neap_observer {
   /* Called, if tracing is on, before `layer` handles the batch or event in `item`. */
   void (*item)(struct neap_stack *stack, const struct neap_layer *layer,
     const struct neap_item *item, bool up);
+  /* Called, if tracing is on, when `layer` passes on a batch, which is not empty. */
+  void (*output)(const struct neap_layer *layer, const struct neap_batch *batch, bool up);
   /* Called, if tracing or the packet buffer is on, when `layer` drops `m` with neap_drop_msg(). */
   void (*dropped)(const struct neap_layer *layer, struct neap_msg *m);
   /* Called, if the packet buffer is on, when a batch reaches the channel. */

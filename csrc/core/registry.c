@@ -66,7 +66,7 @@ static bool has_valid_items(const struct neap_header *def)
   unsigned count;
   struct neap_item_type item;
   for (const struct neap_field *field = neap_header_fields(def, &count); count--; field++)
-    if ((field->of || field->type >= NEAP_FIELD_list) && !neap_item_type_of(field, &item))
+    if ((field->of || neap_field_has_items(field->type)) && !neap_item_type_of(field, &item))
       return false;
   return true;
 }

@@ -63,7 +63,7 @@ static void add_simple(const struct printer *p, uint8_t type, const void *at)
   } else if (type == NEAP_FIELD_seq2) {
     const struct neap_seq2 *pair = at;
     neap_text_add(p->text, "%" PRIu64 "/%" PRIu64, pair->a, pair->b);
-  } else if (type <= NEAP_FIELD_ip_opt) {
+  } else if (neap_field_is_address(type)) {
     add_address(p, at);
   } else {
     add_string(p->text, *(const struct neap_slice *)at);
@@ -109,17 +109,15 @@ static void add_digest(const struct printer *p, struct neap_reader *r)
   neap_text_add(p->text, "]");
 }
 
-/* Appends a record. `of` is its declaration, such as "member:addr,state:u8". */
+/* Appends a record, whose fields are the values of `item` from index `first` on. */
 static void add_record(
-  const struct printer *p, struct neap_reader *r, const char *of, const uint8_t *types)
+  const struct printer *p, struct neap_reader *r, const struct neap_item_type *item, unsigned first)
 {
-  for (const char *separator = "("; *of; separator = " ") {
-    int name_len = 0;
-    while (of[name_len] != ':') name_len++;
-    neap_text_add(p->text, "%s%.*s=", separator, name_len, of);
-    add_next(p, r, *types++);
-    of += strcspn(of, ",");
-    of += *of == ',';
+  for (unsigned i = first; i < item->count; i++) {
+    const struct neap_slice *name = &item->names[i];
+    neap_text_add(
+      p->text, "%s%.*s=", i == first ? "(" : " ", (int)name->len, (const char *)name->at);
+    add_next(p, r, item->types[i]);
   }
   neap_text_add(p->text, ")");
 }
@@ -128,7 +126,6 @@ static void add_items(const struct printer *p, struct neap_reader *r,
   const struct neap_field *field, const struct neap_item_type *item)
 {
   bool is_map = field->type == NEAP_FIELD_map;
-  const char *of = is_map ? strchr(field->of, '=') + 1 : field->of;
   uint32_t count = neap_read_u16(r);
   neap_text_add(p->text, "%s", is_map ? "{" : "[");
   for (uint32_t i = 0; begin_item(p, i, count); i++) {
@@ -136,8 +133,8 @@ static void add_items(const struct printer *p, struct neap_reader *r,
       add_next(p, r, item->types[0]);
       neap_text_add(p->text, ":");
     }
-    if (strchr(of, ':'))
-      add_record(p, r, of, item->types + is_map);
+    if (item->names[is_map].len)
+      add_record(p, r, item, is_map);
     else
       add_next(p, r, item->types[is_map]);
   }
@@ -174,11 +171,10 @@ void neap_field_text(
   const struct neap_slice *slice = at;
   struct neap_item_type item;
   bool has_items = neap_item_type_of(field, &item);
-  if (field->type >= NEAP_FIELD_str && !has_items && !slice->at) return;
-  if (field->type >= NEAP_FIELD_addr && field->type <= NEAP_FIELD_ip_opt && neap_addr_none(at))
-    return;
+  if (neap_field_is_slice(field->type) && !has_items && !slice->at) return;
+  if (neap_field_is_address(field->type) && neap_addr_none(at)) return;
   neap_text_add(text, " %s=", field->name);
-  if (field->type <= NEAP_FIELD_bytes) {
+  if (neap_field_is_simple(field->type)) {
     add_simple(&p, field->type, at);
     return;
   }

@@ -12,9 +12,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Number of trace entries printed after a failed assertion: about one terminal screen. */
-enum { CRASH_TRACE_ENTRIES = 24 };
-
 static bool is_hidden(const struct neap_stack *stack, const struct neap_layer *layer)
 {
   if (!stack->world->hidden_layers || !layer) return false;
@@ -66,7 +63,7 @@ static void on_world_closing(struct neap_world *world)
 
 static void print_recent_trace(const struct neap_world *world)
 {
-  char *text = neap_trace_text(world, CRASH_TRACE_ENTRIES);
+  char *text = neap_trace_text(world, NEAP_CRASH_TRACE_ENTRIES);
   if (text) fputs(text, stderr);
   free(text);
 }
@@ -74,6 +71,7 @@ static void print_recent_trace(const struct neap_world *world)
 const struct neap_observer neap_debug_observer = {
   .should_break = should_break,
   .item = on_item,
+  .output = neap_trace_output,
   .dropped = on_dropped,
   .delivered = neap_packet_buffer_delivered,
   .timer = on_timer,

@@ -26,8 +26,8 @@ struct neap_taps {
 
 const char *neap_trace_kind_name(unsigned kind)
 {
-  static const char *const names[] = {
-    "up", "down", "event up", "event down", "timer", "sent", "arrived", "lost", "dropped", "note"};
+  static const char *const names[] = {"up", "down", "event up", "event down", "timer", "sent",
+    "arrived", "lost", "dropped", "note", "pass up", "pass down"};
   return kind < NEAP_TRACE_KINDS ? names[kind] : "?";
 }
 
@@ -106,21 +106,46 @@ static void format_fields(
   if (text.len) memmove(entry->fields, entry->fields + 1, text.len); /* Drops the first space. */
 }
 
+/* The header that a trace entry shows for a message. */
+struct shown_header {
+  const struct neap_slot *slot; /* NULL if the message has no headers. */
+  const struct neap_header *header;
+  int32_t type; /* The value of its type field, or -1. */
+};
+
 /* Chooses which header of `m` a trace entry shows. In order of preference: the header of `layer`, a
  * header with a seqno, the header of the lowest layer above the transport. */
-static void select_header(const struct neap_registry *registry, const struct neap_layer *layer,
-  const struct neap_msg *m, struct neap_trace_entry *entry)
+static struct shown_header select_header(const struct neap_layer *layer, const struct neap_msg *m)
 {
+  const struct neap_registry *registry = &m->stack->registry;
   uint64_t candidates = layer ? m->present & layer->hdr_mask : 0;
   if (!candidates) candidates = seqno_headers(registry, m);
   if (!candidates) candidates = m->present & ~transport_mask(registry);
   if (!candidates) candidates = m->present;
-  if (!candidates) return;
+  if (!candidates) return (struct shown_header){.type = -1};
   const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(candidates)];
-  entry->header = slot->variants[*neap_slot_variant(slot, m)];
-  if (entry->header->protocol >= NEAP_USER_HEADERS) format_fields(slot, m, entry);
+  struct shown_header shown = {slot, slot->variants[*neap_slot_variant(slot, m)], -1};
   if (slot->type)
-    entry->type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
+    shown.type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
+  return shown;
+}
+
+/* Returns the messages from `first` on that one trace entry can describe: those with the same
+ * sender, destination and kind of header. The result borrows them; its last message is still linked
+ * to the rest. */
+static struct neap_batch similar_messages(const struct neap_layer *layer, struct neap_msg *first)
+{
+  struct neap_batch run = {.first = first, .last = first, .count = 1, .bytes = first->len};
+  struct shown_header shown = select_header(layer, first);
+  for (struct neap_msg *m = first->next; m; m = m->next) {
+    struct shown_header other = select_header(layer, m);
+    if (m->from != first->from || m->to != first->to) break;
+    if (other.header != shown.header || other.type != shown.type) break;
+    run.last = m;
+    run.count++;
+    run.bytes += m->len;
+  }
+  return run;
 }
 
 static const char app[NEAP_LAYER_NAME] = "app", no_layer[NEAP_LAYER_NAME];
@@ -172,7 +197,11 @@ void neap_trace_entry(struct neap_stack *stack, const struct neap_layer *layer,
   entry->is_unicast = batch->first->to != NULL;
   copy_name(entry->from, batch->first->from);
   if (entry->is_unicast) copy_name(entry->to, batch->first->to);
-  select_header(registry, layer, batch->first, entry);
+  struct shown_header shown = select_header(layer, batch->first);
+  entry->header = shown.header;
+  entry->type = shown.type;
+  if (shown.header && shown.header->protocol >= NEAP_USER_HEADERS)
+    format_fields(shown.slot, batch->first, entry);
   entry->first = seqno_of(registry, batch->first);
   entry->last = batch->first == batch->last ? entry->first : seqno_of(registry, batch->last);
 }
@@ -225,14 +254,37 @@ static void offer_to_taps(struct neap_world *world, const struct neap_trace_poin
     if (accepts(world, &taps->taps[t], point)) enqueue(&taps->taps[t], entry);
 }
 
-/* Queues a trace entry for a batch or event at each subscription (tap) whose filter matches. To
- * save time, the entry is built only if there is a match. */
+/* Queues the entries for a batch at a subscription (tap), one for each run of similar messages that
+ * matches its filter. `kind` is the kind of the entries. */
+static void offer_batch(struct neap_tap *tap, const struct neap_layer *layer,
+  struct neap_trace_point point, enum neap_trace_kind kind)
+{
+  struct neap_msg *rest = point.batch->first;
+  struct neap_stack *stack = rest->stack;
+  uint32_t at;
+  /* Most batches do not match, and need not be split. accepts() also notices the expiry. */
+  if (stack->world->now <= tap->until && !neap_filter_matches(&tap->filter, &point, &at)) return;
+  while (rest) {
+    struct neap_item run = {.batch = similar_messages(layer, rest)};
+    rest = run.batch.last->next;
+    run.batch.last->next = NULL; /* Filters follow the links. */
+    point.batch = &run.batch;
+    if (accepts(stack->world, tap, &point)) {
+      struct neap_trace_entry entry;
+      neap_trace_entry(stack, layer, &run, point.kind == NEAP_TRACE_UP, &entry);
+      entry.kind = (uint8_t)kind;
+      enqueue(tap, &entry);
+    }
+    run.batch.last->next = rest;
+  }
+}
+
+/* Queues the trace entries for a batch or event at each subscription whose filter matches. To save
+ * time, an entry is built only if there is a match. */
 static void offer_item_to_taps(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
 {
   struct neap_world *world = stack->world;
-  struct neap_trace_entry entry;
-  bool is_built = false;
   struct neap_trace_point point = {.member = stack->self->name, .layer = layer ? layer->name : app};
   if (item->is_event) {
     point.kind = up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN;
@@ -244,11 +296,27 @@ static void offer_item_to_taps(
   }
   for (uint32_t t = 0; t < world->taps->count; t++) {
     struct neap_tap *tap = &world->taps->taps[t];
-    if (!accepts(world, tap, &point)) continue;
-    if (!is_built) neap_trace_entry(stack, layer, item, up, &entry);
-    is_built = true;
-    enqueue(tap, &entry);
+    if (!item->is_event) {
+      offer_batch(tap, layer, point, point.kind);
+    } else if (accepts(world, tap, &point)) {
+      struct neap_trace_entry entry;
+      neap_trace_entry(stack, layer, item, up, &entry);
+      enqueue(tap, &entry);
+    }
   }
+}
+
+void neap_trace_output(const struct neap_layer *layer, const struct neap_batch *batch, bool up)
+{
+  struct neap_taps *taps = layer->stack->world->taps;
+  if (!taps) return;
+  struct neap_trace_point point = {.kind = up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN,
+    .member = layer->stack->self->name,
+    .layer = layer->name,
+    .batch = batch};
+  for (uint32_t t = 0; t < taps->count; t++)
+    if (taps->taps[t].filter.layer)
+      offer_batch(&taps->taps[t], layer, point, up ? NEAP_TRACE_PASS_UP : NEAP_TRACE_PASS_DOWN);
 }
 
 static struct neap_trace_entry *next_entry(struct neap_trace *trace)
@@ -381,7 +449,8 @@ void neap_taps_free(struct neap_world *world)
 const char *neap_trace_label(const struct neap_trace_entry *entry, char *out, size_t size)
 {
   struct neap_text text = neap_text_of(out, size);
-  if (entry->kind > NEAP_TRACE_DOWN && entry->kind != NEAP_TRACE_DROPPED) {
+  bool is_output = entry->kind == NEAP_TRACE_PASS_UP || entry->kind == NEAP_TRACE_PASS_DOWN;
+  if (entry->kind > NEAP_TRACE_DOWN && entry->kind != NEAP_TRACE_DROPPED && !is_output) {
     neap_text_add(&text, "%s", entry->detail);
     return out;
   }

@@ -68,6 +68,10 @@ struct neap_item;
 void neap_trace_item(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up);
 
+/* Passes the output of `layer`, a non-empty batch, to the subscriptions whose filter names that
+ * layer. The others see it when it enters the next layer. */
+void neap_trace_output(const struct neap_layer *layer, const struct neap_batch *batch, bool up);
+
 /* Adds a trace entry saying that `layer` drops `m`, and tests the entry against the breakpoints.
  * The caller still has to free `m`. The message must not be linked into a batch. Call this only
  * while tracing is on. */
@@ -107,6 +111,9 @@ const char *neap_trace_line(const struct neap_trace_entry *entry, char *text, si
 const char *neap_trace_kind_name(unsigned kind);
 /* Writes a short label, such as "nakack msg" or an event name, to `text` and returns `text`. */
 const char *neap_trace_label(const struct neap_trace_entry *entry, char *text, size_t size);
+
+/* Number of trace entries shown after a failed assertion: about one terminal screen. */
+enum { NEAP_CRASH_TRACE_ENTRIES = 24 };
 
 /* Formats the latest `max_entries` trace entries, oldest first. The caller frees the result. */
 char *neap_trace_text(const struct neap_world *world, uint32_t max_entries);

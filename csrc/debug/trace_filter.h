@@ -33,6 +33,9 @@ enum neap_trace_kind {
   NEAP_TRACE_LOST,
   NEAP_TRACE_DROPPED, /* A layer discards a message. */
   NEAP_TRACE_NOTE,
+  /* A layer passes a batch on. A filter tests it as NEAP_TRACE_UP or NEAP_TRACE_DOWN. */
+  NEAP_TRACE_PASS_UP,
+  NEAP_TRACE_PASS_DOWN,
   NEAP_TRACE_KINDS
 };
 

@@ -56,7 +56,8 @@ struct neap_seq2 {
   uint64_t a, b;
 };
 
-/* The field types, as X(name, C type of the decoded value). */
+/* The field types, as X(name, C type of the decoded value). The predicates below rely on their
+ * order. */
 #define NEAP_FIELD_TYPES(X)                                                                        \
   X(i8, int8_t)                                                                                    \
   X(u8, uint8_t)                                                                                   \
@@ -99,6 +100,30 @@ enum neap_field_type {
 #undef X
     NEAP_FIELD_TYPE_COUNT
 };
+
+/* Returns true for the types that decode to a struct neap_addr. */
+static inline bool neap_field_is_address(unsigned type)
+{
+  return type >= NEAP_FIELD_addr && type <= NEAP_FIELD_ip_opt;
+}
+
+/* Returns true for the types that decode to a struct neap_slice: strings and compound types. */
+static inline bool neap_field_is_slice(unsigned type)
+{
+  return type >= NEAP_FIELD_str;
+}
+
+/* Returns true for numbers, flag, seq2, addresses and strings, which lists and maps can contain. */
+static inline bool neap_field_is_simple(unsigned type)
+{
+  return type <= NEAP_FIELD_bytes;
+}
+
+/* Returns true for list and map. */
+static inline bool neap_field_has_items(unsigned type)
+{
+  return type == NEAP_FIELD_list || type == NEAP_FIELD_map;
+}
 
 #define X(name, type) typedef type neap_ctype_##name;
 NEAP_FIELD_TYPES(X)

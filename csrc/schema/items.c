@@ -10,38 +10,63 @@ static int find_type(const char *name, size_t len)
 #define X(name, type) #name,
   static const char *const names[] = {NEAP_FIELD_TYPES(X)};
 #undef X
-  for (int type = 0; type <= NEAP_FIELD_bytes; type++)
+  for (int type = 0; neap_field_is_simple((unsigned)type); type++)
     if (!strncmp(names[type], name, len) && !names[type][len]) return type;
   return -1;
 }
 
+/* Skips the character `c` if it is next. */
+static bool skip(const char **at, char c)
+{
+  if (**at != c) return false;
+  ++*at;
+  return true;
+}
+
+/* Parses a type name, and appends a value of that type to `item`. */
+static bool parse_value(const char **at, struct neap_slice name, struct neap_item_type *item)
+{
+  size_t len = strcspn(*at, ":=,");
+  int type = find_type(*at, len);
+  if (type < 0 || item->count == NEAP_ITEM_VALUES_MAX) return false;
+  *at += len;
+  item->types[item->count] = (uint8_t)type;
+  item->names[item->count++] = name;
+  return true;
+}
+
+/* Parses "TYPE=". */
+static bool parse_key(const char **at, struct neap_item_type *item)
+{
+  if (!parse_value(at, (struct neap_slice){0}, item)) return false;
+  return item->types[0] != NEAP_FIELD_seq2 && skip(at, '=');
+}
+
+/* Parses "NAME:TYPE,NAME:TYPE...". */
+static bool parse_record(const char **at, struct neap_item_type *item)
+{
+  do {
+    struct neap_slice name = {(const uint8_t *)*at, (uint32_t)strcspn(*at, ":=,")};
+    *at += name.len;
+    if (!name.len || !skip(at, ':') || !parse_value(at, name, item)) return false;
+  } while (skip(at, ','));
+  return true;
+}
+
 bool neap_item_type_of(const struct neap_field *field, struct neap_item_type *item)
 {
-  bool is_map = field->type == NEAP_FIELD_map;
-  if (!field->of || (!is_map && field->type != NEAP_FIELD_list)) return false;
+  const char *at = field->of;
+  if (!at || !neap_field_has_items(field->type)) return false;
   item->count = 0;
-  for (const char *at = field->of; item->count < NEAP_ITEM_VALUES_MAX; at++) {
-    size_t len = strcspn(at, ":=,");
-    bool is_key = is_map && !item->count, in_record = !is_key && len && at[len] == ':';
-    if (in_record) {
-      at += len + 1;
-      len = strcspn(at, ":=,");
-    }
-    int type = find_type(at, len);
-    if (type < 0 || (is_key && type == NEAP_FIELD_seq2)) return false;
-    item->types[item->count] = (uint8_t)type;
-    item->nullable[item->count++] = in_record;
-    at += len;
-    if (!*at) return !is_key && (in_record || item->count == 1u + is_map);
-    if (is_key ? *at != '=' : *at != ',' || !in_record) return false;
-  }
-  return false;
+  if (field->type == NEAP_FIELD_map && !parse_key(&at, item)) return false;
+  if (strchr(at, ':')) return parse_record(&at, item) && !*at;
+  return parse_value(&at, (struct neap_slice){0}, item) && !*at;
 }
 
 static bool is_null(unsigned type, const union neap_field_value *value)
 {
-  if (type >= NEAP_FIELD_str) return !value->slice.at;
-  return type >= NEAP_FIELD_addr && neap_addr_none(&value->addr);
+  if (neap_field_is_slice(type)) return !value->slice.at;
+  return neap_field_is_address(type) && neap_addr_none(&value->addr);
 }
 
 struct neap_slice neap_items_read(struct neap_reader *r, const struct neap_field *field)
@@ -57,7 +82,8 @@ struct neap_slice neap_items_read(struct neap_reader *r, const struct neap_field
     union neap_field_value value;
     unsigned column = n % item.count;
     neap_field_read(r, item.types[column], &value);
-    if (!r->fault && !item.nullable[column] && is_null(item.types[column], &value))
+    bool is_nullable = item.names[column].len != 0;
+    if (!r->fault && !is_nullable && is_null(item.types[column], &value))
       neap_fault(r, NEAP_FAULT_VALUE);
   }
   return r->fault ? (struct neap_slice){0} : (struct neap_slice){start, (uint32_t)(r->at - start)};

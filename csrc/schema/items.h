@@ -7,7 +7,7 @@
  *     FIELD(list, updates, "...", .of = "member:addr,state:u8")    a list of records
  *     FIELD(map, clock, "...", .of = "addr=clong")                 a key, then a value or record
  *
- * The types from i8 to bytes in header.h are allowed. A value can be null only in a record. The
+ * The types must satisfy neap_field_is_simple(). A value can be null only in a record. The
  * decoded field is a slice of the whole encoding, so a layer reads it with neap_read_u16() and the
  * functions for its types, and writes it likewise; see neap_msg_store(). A null slice is sent as an
  * empty list. To keep runs reproducible, write a map in an order that does not depend on pointers
@@ -24,7 +24,8 @@ enum { NEAP_ITEM_VALUES_MAX = 17 }; /* A key and a record of 16 fields. */
 struct neap_item_type {
   unsigned count;
   uint8_t types[NEAP_ITEM_VALUES_MAX]; /* enum neap_field_type */
-  bool nullable[NEAP_ITEM_VALUES_MAX];
+  /* The names of the fields of a record, borrowed from `of`. Empty for other values. */
+  struct neap_slice names[NEAP_ITEM_VALUES_MAX];
 };
 
 /* Parses field->of. Returns false if it is malformed, or if the field is not a list or a map. */

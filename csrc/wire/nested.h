@@ -17,10 +17,10 @@ struct neap_msg *neap_nested_decode(
 /* The following functions are for layers. They nest only the headers of the layers above `layer`,
  * so a message has the same encoding at its sender and at its receivers. */
 
-/* Like neap_nested_encode(). */
+/* Like neap_nested_encode(). The caller owns the slab, and still owns `m`. */
 struct neap_slab *neap_nested_pack(const struct neap_layer *layer, struct neap_msg *m);
 
-/* Like neap_nested_decode(), but copies `bytes`. */
+/* Like neap_nested_decode(), but copies `bytes`. The caller owns the message. */
 struct neap_msg *neap_nested_unpack(const struct neap_layer *layer, struct neap_slice bytes);
 
 /* Moves the headers into the body, which becomes the encoding of `m`. The addresses, the flags and

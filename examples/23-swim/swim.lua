@@ -93,6 +93,7 @@ return neap.layer "swim" {
     end
     if h.kind == PING then return send(self, m, ACK, h) end
     if h.kind == PING_REQ then return send(self, h.target, PING, h) end
+    if h.kind ~= ACK then return end
     if h.origin ~= self:address() then return send(self, h.origin, ACK, h) end
     if self.pending[h.seq] then self.pending[h.seq]:cancel() end
     self.pending[h.seq] = nil

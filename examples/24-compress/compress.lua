@@ -13,7 +13,8 @@ ffi.cdef [[
   int uncompress(uint8_t *out, unsigned long *out_len, const uint8_t *in, unsigned long len);
 ]]
 local zlib = ffi.load "libz.so.1"
-local Z_OK, TYPE_BYTES = 0, 0
+local Z_OK = 0
+local HEADER_BYTES = 10 -- On the wire: two ids, a length and the field.
 
 -- Applies a zlib function to the body of `m`. Returns nil if it fails or needs more than `capacity`
 -- bytes of output.
@@ -39,9 +40,9 @@ return neap.layer "compress" {
 
   each_down = function(self, m)
     local length = m.len
-    if m.type == TYPE_BYTES and length >= self.min_size.bytes and length <= self.max_size.bytes then
-      -- The header takes 10 bytes, so a smaller gain is not worth having.
-      local body = convert(zlib.compress2, m, length - 11, self.level)
+    if m.has_plain_body and length >= self.min_size.bytes and length <= self.max_size.bytes then
+      -- Together with the header, the result must be smaller than the original.
+      local body = convert(zlib.compress2, m, length - HEADER_BYTES - 1, self.level)
       if body then
         self:put(self:set_body(m, body), { length = length })
         self.saved = self.saved + length - #body

@@ -2,7 +2,8 @@
  *
  * A packet is sent when the next message does not fit, after a message flagged DONT_BUNDLE, and
  * when the stack has no more work queued. Each open packet occupies one of a fixed number of
- * bundles, so a packet is also sent when another destination needs its bundle.
+ * bundles, so a packet is also sent when another destination needs its bundle. A message marked
+ * NEAP_OWN_PACKET shares its packet with no other.
  *
  *   slab   | earlier packet | version bits dest src cluster | count | message | message | free |
  *                           ^begin                  count_at^       ^first              ^w.at
@@ -283,8 +284,8 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
     t->dropped_no_address++;
     return;
   }
-  /* Other multicasts must not go to the seeds with it. */
-  bool alone = t->fan_out && m->marks & NEAP_TO_SEEDS;
+  /* Other multicasts must not go to the seeds with one that is meant for them. */
+  bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS);
   if (alone && b->slab) packet_send(t, b);
   if (!b->slab) packet_open(t, b, false);
   if (!encode_fast(t, b, m) && !encode(t, b, m)) {

@@ -137,6 +137,7 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   out->nonce = out->unacked_modes = 0;
   out->last_used = neap_now(&u->layer);
   neap_window_init(&out->window, u->first_seqno - 1, NEAP_UNI_SEQNOS);
+  out->last_foreground = out->window.low;
   u->send_connections++;
   if (!p->peer->self) hold_peer(u, p);
 }
@@ -211,6 +212,7 @@ static void open_recv(struct unicast *u, struct peer *p, const struct window_sta
   in->base = start->base;
   in->open = true;
   in->highest_known = in->highest_dropped = in->highest_requested = in->highest_acked = low;
+  in->last_foreground = low;
   in->bytes_since_ack = in->backoff = in->rtt_seqno = in->ack_at_seqno = 0;
   in->last_used = neap_now(&u->layer);
   neap_window_init(&in->window, low, NEAP_UNI_SEQNOS);
@@ -231,7 +233,7 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   /* Stop tracking the messages that are still being processed; they have been acked already. */
   neap_receipts_close(in->receipts);
   in->receipts = neap_receipts_new(&u->layer, p->peer, low);
-  in->highest_acked = low;
+  in->highest_acked = in->last_foreground = low;
   if (in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, low)) in->ack_at_seqno = low + 1;
   if (neap_seqno_after(low, in->highest_known)) in->highest_known = low;
   if (neap_seqno_after(low, in->highest_requested)) in->highest_requested = low;

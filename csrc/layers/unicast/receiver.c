@@ -47,6 +47,8 @@ static void deliver(struct unicast *u, struct recv_conn *in, struct neap_msg *m,
 {
   in->bytes_since_ack += m->len;
   u->bytes_this_turn += m->len;
+  if (!(m->marks & NEAP_BACKGROUND) && neap_seqno_after(seqno, in->last_foreground))
+    in->last_foreground = seqno;
   neap_receipt_attach(in->receipts, m, seqno);
   neap_batch_push(up, m);
 }
@@ -228,8 +230,10 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   uint64_t seqno = in->window.hd;
   if (!is_fast_path_batch(u, in, batch)) return false;
   p->variant = neap_uni_hdr_variant(batch->first, &u->layer);
-  for (struct neap_msg *m = batch->first; m; m = m->next)
+  for (struct neap_msg *m = batch->first; m; m = m->next) {
     neap_receipt_attach(in->receipts, m, ++seqno);
+    if (!(m->marks & NEAP_BACKGROUND)) in->last_foreground = seqno;
+  }
   neap_window_purge(&in->window, seqno, true); /* The window is empty; this only advances it. */
   in->highest_known = in->highest_requested = seqno;
   in->last_used = neap_now(&u->layer);
@@ -401,10 +405,12 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p)
   struct recv_conn *in = &p->in;
   bool urgent = in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, in->receipts->applied);
   if (in->receipts->applied != in->highest_acked) {
+    bool was_background = enter_background_if_acked(u, in->last_foreground, in->highest_acked);
     if (urgent || reached_ack_threshold(u, in))
       send_ack(u, p);
     else
       arm_timer(&u->layer, &in->ack_timer, u->ack_delay);
+    neap_world_of(&u->layer)->background = was_background;
   }
   if (in->closing) neap_unicast_close_recv(u, p);
 }

@@ -98,6 +98,7 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   /* The window cannot overflow. The application's sends block before it is full. Sends from other
    * layers do not block, but reserve_window() resets the connection if they fill the window. */
   NEAP_ASSERT(neap_window_add(&out->window, seqno, m) == NEAP_ADDED);
+  if (!(m->marks & NEAP_BACKGROUND)) out->last_foreground = seqno;
   out->charged.bytes += m->charge;
   out->charged.messages += m->charge_count;
   u->unacked++;
@@ -378,11 +379,21 @@ static bool needs_tail_timer(const struct unicast *u, const struct peer *p)
   return p->is_member || neap_now(&u->layer) < p->out.xmit_deadline;
 }
 
+/* Starts or shortens the tail timer. It is background work if only background messages need it. */
+static void arm_tail_timer(struct unicast *u, struct send_conn *out, uint64_t delay)
+{
+  struct neap_world *world = neap_world_of(&u->layer);
+  bool was_background = world->background;
+  if (!out->syncing) enter_background_if_acked(u, out->last_foreground, out->window.low);
+  arm_timer(&u->layer, &out->tail_timer, delay);
+  world->background = was_background;
+}
+
 void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
   if (!needs_tail_timer(u, p) || p->peer->self) return;
-  arm_timer(&u->layer, &out->tail_timer, tail_timeout(u, p));
+  arm_tail_timer(u, out, tail_timeout(u, p));
 }
 
 void neap_unicast_resend_tail(struct unicast *u, struct peer *p)
@@ -423,7 +434,7 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   /* If a message was sent or acked since the timer started, the timeout counts from then. Wait for
    * the remainder. */
   if (idle < timeout) {
-    neap_timer_start(layer, timer, timeout - idle);
+    arm_tail_timer(u, out, timeout - idle);
     return;
   }
   if (out->syncing)
@@ -433,7 +444,7 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   if (++out->timeouts % TIMEOUTS_PER_PROBE == 0) neap_pacer_probe(&p->pacer);
   out->backoff = 2 * timeout;
   out->last_progress = now;
-  neap_timer_start(layer, timer, tail_timeout(u, p));
+  arm_tail_timer(u, out, tail_timeout(u, p));
 }
 
 /* ---- Requests from the receiver ---- */

@@ -119,6 +119,7 @@ struct send_conn {
   /* pacer.sent after the last tail retransmission of a large message. Until a report shows that
    * this copy has left the network, timeouts send probes instead of further copies. */
   uint64_t large_tail_end;
+  uint64_t last_foreground; /* Seqno of the latest message that is not background traffic. */
   /* True while this sender waits for the peer to confirm SYNC_OK, the reply to the peer's
    * resynchronization request. SYNC_OK is retransmitted meanwhile. */
   bool syncing;
@@ -178,7 +179,8 @@ struct recv_conn {
   /* Missing messages up to this seqno are requested again by nak_retry_timer. Missing messages
    * above it still await their first NAK, which nak_timer sends. */
   uint64_t highest_requested;
-  uint64_t highest_acked; /* Seqno in the last ack sent. */
+  uint64_t highest_acked;   /* Seqno in the last ack sent. */
+  uint64_t last_foreground; /* Highest seqno delivered that is not background traffic. */
   /* When the message with this seqno has been processed, an ack is sent without the usual delay.
    * The value 0 means that no such ack is needed. */
   uint64_t ack_at_seqno;
@@ -328,6 +330,20 @@ static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer,
     neap_timer_start(layer, timer, left < delay ? left : delay);
   }
   neap_timer_reduce(layer, timer, delay);
+}
+
+/* Makes the timers and messages that follow count as background work if all foreground messages of
+ * a connection are acked. Returns the previous value of world->background, to be restored.
+ *
+ * They would otherwise inherit the class of the whole turn. A foreground ack that arrives together
+ * with a periodic message would then cause another foreground ack, and so on for ever. */
+static inline bool enter_background_if_acked(
+  struct unicast *u, uint64_t last_foreground, uint64_t acked)
+{
+  struct neap_world *world = neap_world_of(&u->layer);
+  bool previous = world->background;
+  if (!neap_seqno_after(last_foreground, acked)) world->background = true;
+  return previous;
 }
 
 /* Returns the peer's smoothed RTT, or 3 ms (a generous guess for a LAN) before the first sample. */

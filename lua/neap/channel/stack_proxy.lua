@@ -105,10 +105,9 @@ function LayerProxy.__index(self, name)
       return Stack.run_operation(layer_self[CHANNEL], layer_self[LAYER_NAME], name, argument)
     end
   end
-  local value = layer_state.copy(instance, name, layer_state.LOCAL)
-  if value ~= nil then return value end
+  -- The state of a Lua layer is not declared, so any other name may be a field that is now nil.
+  if instance then return layer_state.copy(instance, name, layer_state.LOCAL) end
   local known = attribute_names(layer.class)
-  for _, other in ipairs(layer_state.names(instance)) do known[#known + 1] = other end
   for _, other in ipairs(reference.operations(layer.class)) do known[#known + 1] = other.name end
   errors.raise("%s has no attribute '%s'%s", self[LAYER_NAME], tostring(name),
     suggest.nearest(name, known))

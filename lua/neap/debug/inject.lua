@@ -2,17 +2,17 @@
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
-local checkers = require "neap.layer.value"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
+local validators = require "neap.layer.validators"
 
 local inject = {}
 
-local MAX_HEADER_BYTES = 30000 -- As for self:put.
+local MAX_HEADER_BYTES = require("neap.layer.header").MAX_BYTES
 local NOT_HEADERS = keys.set { "from", "to", "body" }
 local SIMPLE_TEXT = keys.set { "str", "utf", "ascii", "bytes" }
 
@@ -84,7 +84,7 @@ local function build_header(layer, given, addresses)
   for _, field in ipairs(declaration.fields) do
     local value = resolve(addresses, field.type, fields[field.name])
     if value ~= nil then
-      local problem, path = checkers[field.type](value)
+      local problem, path = validators[field.type](value)
       if problem then errors.raise("inject: %s.%s%s %s", layer, field.name, path or "", problem) end
       if SIMPLE_TEXT[field.type] or type(value) == "table" and field.type ~= "seq2" then
         size = size + #Field.content(field.type, value)

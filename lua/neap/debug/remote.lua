@@ -106,7 +106,8 @@ local function snapshot_layer(channel, name)
   local values = {}
   for _, attr in ipairs(reference.attributes(class)) do values[attr.name] = object[attr.name] end
   return { values = values, ops = operation_names(class), text = tostring(object),
-    class = ffi.string(class.name), state = stack_proxy.state_names(object) }
+    class = ffi.string(class.name), state = stack_proxy.state_names(object),
+    is_lua = require("neap.layer").instance(attribute.layer(channel, name)) ~= nil }
 end
 
 local function copy_state(channel, name, part)
@@ -189,8 +190,8 @@ function Layer.__index(self, key)
     end
   end
   if keys.set(cache.state)[key] then return cache.query(cache.name .. "." .. key) end
+  if cache.is_lua then return nil end -- A field of its state that is now nil.
   local names = keys.sorted(cache.values)
-  for _, part in ipairs(cache.state) do names[#names + 1] = part end
   for _, op in ipairs(cache.ops) do names[#names + 1] = op end
   errors.raise("%s has no attribute '%s'%s", cache.name, tostring(key), suggest.nearest(key, names))
 end
@@ -211,7 +212,7 @@ local function layer_proxy(self, name)
     local snapshot = query(name)
     layers[name] = setmetatable({ [CACHE] = { name = name, query = query, values = snapshot.values,
       ops = snapshot.ops, text = snapshot.text, class = snapshot.class,
-      state = snapshot.state or {} } }, Layer)
+      state = snapshot.state or {}, is_lua = snapshot.is_lua } }, Layer)
   end
   return layers[name]
 end

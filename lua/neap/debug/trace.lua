@@ -15,7 +15,8 @@
 --- written "5..9" or `{ 5, 9 }`.
 ---@class neap.TraceFilter
 ---@field member? string|neap.Channel member at which the event occurs
----@field layer? string layer at which the event occurs; "app" is the application
+---@field layer? string layer at which the event occurs; "app" is the application. A trace then
+---  also shows the messages that the layer passes on.
 ---@field direction? string "up" or "down"
 ---@field from? string sender of the message
 ---@field to? string destination of the message
@@ -36,14 +37,15 @@
 ---  `event` is nil for status lines.
 ---@field internal? boolean include the requests and replies of remote inspection
 
---- One traced occurrence: a batch or event entering a layer, a timer, a packet or a drop.
+--- One traced occurrence: messages entering or leaving a layer, an event, a timer, a packet or a
+--- drop. A batch with different kinds of message gives several.
 ---@class neap.TraceEvent
 ---@field time number nanoseconds
 ---@field turn number identifies the turn (one uninterrupted run of a stack) in which it occurred
 ---@field member string
 ---@field layer string
----@field kind string the kind of occurrence: "up", "down", "event up", "event down", "timer",
----  "sent", "arrived", "lost" or "dropped"
+---@field kind string the kind of occurrence: "up", "down", "pass up", "pass down", "event up",
+---  "event down", "timer", "sent", "arrived", "lost" or "dropped"
 ---@field label string short description, such as "nakack msg" or the kind of a layer event
 ---@field header? string name of the header that `type` and `seqno` come from
 ---@field type? string

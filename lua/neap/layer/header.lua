@@ -5,14 +5,15 @@
 -- fields are slices; their bytes are stored with the message and live as long as it does.
 
 local C = require "neap.base.cdef"
+local Field = require "neap.wire.field"
 local argument = require "neap.base.argument"
-local checkers = require "neap.layer.value"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local items = require "neap.layer.items"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
+local validators = require "neap.layer.validators"
 
 --- The declaration of a layer's header. The list part contains the fields in wire order, each as
 --- `{ name, type, description }`. If a layer has several headers, each starts with its name.
@@ -33,6 +34,7 @@ local header = {}
 -- Limit on the total size of a header's variable-length fields. It keeps an `ascii` field below
 -- its maximum of 32767 bytes, and the encoded header below 65535.
 local MAX_BYTES = 30000
+header.MAX_BYTES = MAX_BYTES
 local MAX_ID = 32767 -- Ids are signed 16-bit integers on the wire.
 local SLICE, ADDR, SEQ2 = "struct neap_slice", "struct neap_addr", "struct neap_seq2"
 local NOT_NULLABLE = keys.set { "ip", "view_id", "view", "merge_view", "subviews", "delta_view",
@@ -66,10 +68,10 @@ end
 
 -- Declares the C struct for a list of fields and returns its name. FFI types cannot be redefined
 -- or freed, so the name encodes the fields and identical headers share one type.
-local function declare_struct(layer, fields)
+local function declare_struct(fields)
   local parts, lines = { "struct neap_hdr_" .. #fields }, {}
   for index, field in ipairs(fields) do
-    parts[index + 1] = field[2] .. "_" .. field[1] .. (items.describe(layer, field) or "")
+    parts[index + 1] = field[2] .. "_" .. field[1] .. (field.item_type or "")
       :gsub("%W", { [":"] = "_is_", [","] = "_and_", ["="] = "_to_" })
     lines[index] = ("%s f_%s;"):format(TYPES[field[2]].ctype, field[1])
   end
@@ -103,7 +105,7 @@ local function build_fields(layer, fields, struct)
     field.at = ffi.offsetof(ffi.typeof(struct), "f_" .. field[1])
     field[3] = field[3] or ""
     c.name, c.doc, c.at, c.type = field[1], field[3], field.at, TYPES[field[2]].code
-    c.of = items.describe(layer, field)
+    c.of = field.item_type
     set_condition(layer, field, fields, c)
   end
   return c_fields
@@ -112,27 +114,36 @@ end
 -- ---- Accessors ----
 
 -- Returns the name by which neap.wire.field knows a field's type, such as "u8" or "list(u8)".
-local function type_name_of(layer, field)
-  local of = items.describe(layer, field)
-  if not of then return field[2] end
-  local name = ("%s(%s)"):format(field[2], of)
-  TYPES[name] = TYPES[field[2]]
-  return name
+local function type_name_of(field)
+  return field.item_type and ("%s(%s)"):format(field[2], field.item_type) or field[2]
 end
+
+-- Returns the bytes of an address that is neither a UUID nor an IP address; see struct neap_addr.
+local function raw_slice(addr) return ffi.cast("struct neap_slice *", addr.words) end
 
 local addr_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 
+-- Returns an address as neap.wire.field does, in a form that self:put accepts.
+local function address_to_lua(addr)
+  if addr.kind == C.NEAP_ADDR_NONE then return nil end
+  if addr.kind == C.NEAP_ADDR_UUID or addr.kind == C.NEAP_ADDR_IP then
+    C.neap_bind_addr_text(addr, addr_buffer)
+    return ffi.string(addr_buffer)
+  end
+  local raw = raw_slice(addr)
+  if raw.at == nil then return nil end -- An omitted field is zeroed.
+  return Field.addr { kind = addr.kind, at = raw.at, len = raw.len }
+end
+
 -- Converts a header field to a Lua value. A 64-bit integer becomes a Lua number if that loses no
 -- precision, and otherwise stays cdata.
-local function to_lua(type_name, value)
-  local ctype = TYPES[type_name].ctype
+local function to_lua(field, value)
+  local ctype = TYPES[field[2]].ctype
   if ctype == SLICE then
-    if value.at == nil then return type_name:find "%(" and {} or nil end -- A list is never null.
-    return require("neap.wire.field").content_of(type_name, value.at, value.len)
+    if value.at == nil then return field.item_type and {} or nil end -- A list is never null.
+    return Field.content_of(type_name_of(field), value.at, value.len)
   elseif ctype == ADDR then
-    if value.kind == C.NEAP_ADDR_NONE then return nil end
-    C.neap_bind_addr_text(value, addr_buffer)
-    return ffi.string(addr_buffer)
+    return address_to_lua(value)
   elseif ctype == SEQ2 then
     return { quantity.exact(value.a), quantity.exact(value.b) }
   end
@@ -150,7 +161,7 @@ local function check_values(layer, names, types, values)
   for index = 1, #names do
     local name = names[index]
     if values[name] ~= nil then
-      local problem, path = checkers[types[name]](values[name])
+      local problem, path = validators[types[name]](values[name])
       if problem then errors.raise("put: header field '%s%s' %s", name, path or "", problem) end
     end
   end
@@ -158,12 +169,16 @@ end
 
 -- Writes a valid value to a zeroed field. Returns the bytes of a variable-length value instead of
 -- storing them.
-local function write_field(hdr, member, type_name, value)
-  local ctype = TYPES[type_name].ctype
+local function write_field(hdr, member, field, value)
+  local ctype = TYPES[field[2]].ctype
   if ctype == SLICE then
-    return require("neap.wire.field").content(type_name, value)
+    return Field.content(type_name_of(field), value)
+  elseif ctype == ADDR and value:find "^raw:" then
+    local encoding = Field.write("addr", value)
+    hdr[member].kind = encoding:byte()
+    return encoding:sub(2)
   elseif ctype == ADDR then
-    C.neap_bind_addr_parse(value, hdr[member])
+    C.neap_bind_field_addr_parse(value, hdr[member])
   elseif ctype == SEQ2 then
     hdr[member].a, hdr[member].b = value[1], value[2]
   else
@@ -177,9 +192,9 @@ local function build_accessors(layer, fields, struct, c_fields)
   local ctype, pointer = ffi.typeof(struct), ffi.typeof(struct .. " *")
   local names, members, types, all_scalar = {}, {}, {}, true
   for index, field in ipairs(fields) do
-    local name, type_name = field[1], type_name_of(layer, field)
+    local name, type_name = field[1], type_name_of(field)
     names[index], members[name], types[name] = name, "f_" .. name, type_name
-    all_scalar = all_scalar and not TYPES[type_name].ctype:find "^struct"
+    all_scalar = all_scalar and not TYPES[field[2]].ctype:find "^struct"
   end
   local function member_of(name)
     return members[name] or errors.raise("the header has no field '%s'", tostring(name))
@@ -199,7 +214,7 @@ local function build_accessors(layer, fields, struct, c_fields)
     local hdr, contents, total = ctype(), {}, 0
     for index, name in ipairs(names) do
       if values[name] ~= nil then
-        contents[name] = write_field(hdr, members[name], types[name], values[name])
+        contents[name] = write_field(hdr, members[name], fields[index], values[name])
         total = total + #(contents[name] or "")
       elseif NOT_NULLABLE[types[name]] and C.neap_bind_field_present(c_fields + index - 1, hdr) then
         errors.raise("put: header field '%s' is required, because a %s cannot be null", name,
@@ -212,7 +227,10 @@ local function build_accessors(layer, fields, struct, c_fields)
     end
     for _, name in ipairs(names) do
       local slice, bytes = hdr[members[name]], contents[name]
-      if bytes then slice.at, slice.len = C.neap_bind_msg_store_bytes(m, bytes, #bytes), #bytes end
+      if bytes then
+        if types[name] == "addr" then slice = raw_slice(slice) end
+        slice.at, slice.len = C.neap_bind_msg_store_bytes(m, bytes, #bytes), #bytes
+      end
     end
     return hdr
   end
@@ -238,7 +256,9 @@ local function build_accessors(layer, fields, struct, c_fields)
     local hdr = ffi.cast(pointer, ffi.cast("char *", m) + at)
     if all_scalar then return ctype(hdr[0]) end
     local decoded = {}
-    for _, name in ipairs(names) do decoded[name] = to_lua(types[name], hdr[members[name]]) end
+    for index, name in ipairs(names) do
+      decoded[name] = to_lua(fields[index], hdr[members[name]])
+    end
     return setmetatable(decoded, Decoded)
   end
   return put, get, names
@@ -268,7 +288,9 @@ local function build_header(layer, definition, doc, c)
   local fields = {}
   for index = name and 2 or 1, #definition do
     check_field(layer, index - (name and 1 or 0), definition[index])
-    fields[#fields + 1] = definition[index]
+    local field = definition[index]
+    field.item_type = items.type_text(layer, field)
+    fields[#fields + 1] = field
   end
   local c_fields, count = ffi.new "const struct neap_field *[1]", ffi.new "unsigned[1]"
   local known = C.neap_bind_known_header(id, class, c_fields, count)
@@ -280,7 +302,7 @@ local function build_header(layer, definition, doc, c)
     errors.raise("%s: header id %d is reserved; custom headers start at %d", layer,
       id, C.NEAP_USER_HEADERS)
   end
-  local struct = declare_struct(layer, fields)
+  local struct = declare_struct(fields)
   if known == nil or c.name == nil then
     custom_fields = build_fields(layer, fields, struct)
     c.name, c.protocol, c.class = layer, id, class

@@ -416,6 +416,7 @@ end
 local function new_factory(class)
   return function(userdata)
     local c = ffi.cast(layer_pointer, userdata)
+    c.is_builtin = class.source:sub(1, #errors.source_prefix) == errors.source_prefix
     local object = setmetatable({}, layer_api.Layer)
     local strict = c.layer.stack.world.checking
     local instance = {

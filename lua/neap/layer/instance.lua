@@ -9,6 +9,10 @@
 --     0          the layer, until the callback returns
 --     n > 0      the layer, until it passes or frees the message; the box is instance.held[n]
 --
+-- box.owner is the number of the instance that may use the box. box.arrival is CREATED_HERE for a
+-- message that the layer made. For one that it took out of a batch, it counts up from 1 in the
+-- order of arrival, and is negative if the message came from above.
+--
 -- Most layers pass most messages straight on, so that case needs no FFI call: the message stays in
 -- the input batch and is only counted, in c.up_run or c.down_run. C later moves these consecutive
 -- messages to the output in one operation.
@@ -71,6 +75,7 @@ local FLAGS = {
   { "barrier", C.NEAP_SKIP_BARRIER, true },
 }
 local IN_BATCH, IN_EVENT = -1, event.IN_EVENT
+local CREATED_HERE = 0
 
 local new_box, push, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_release
 
@@ -170,7 +175,7 @@ function Layer:pass_up(box)
   else
     local m = take_message(instance, box)
     -- The channel would discard a message of the layer's own, here but not at other members.
-    if box.arrival == 0 then m.marks = bit.band(m.marks, bit.bnot(C.NEAP_INTERNAL)) end
+    if box.arrival == CREATED_HERE then m.marks = bit.band(m.marks, bit.bnot(C.NEAP_INTERNAL)) end
     move_runs(c)
     push(instance.out_up, m)
   end
@@ -245,7 +250,7 @@ local function wrap_message(instance, m)
     box = new_box()
     instance.boxes[count] = box
   end
-  box.m, box.arrival, box.owner = m, 0, instance.number
+  box.m, box.arrival, box.owner = m, CREATED_HERE, instance.number
   return box
 end
 
@@ -331,7 +336,8 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 ---  to a known member.
 ---@field body? string The payload (self:new and self:clone only).
 ---@field oob? boolean Out of band: the message may be delivered out of order.
----@field bundle? boolean False sends the message without waiting to bundle it with others.
+---@field bundle? boolean False sends the message in a packet of its own, so that it is not lost
+---  together with others. It also sets the JGroups flag DONT_BUNDLE.
 ---@field flow? boolean False exempts the message from flow control.
 ---@field reliable? boolean False sends the message without a seqno or retransmission.
 ---@field order? boolean False sets the JGroups flag NO_TOTAL_ORDER.
@@ -390,6 +396,10 @@ local function apply_options(m, options)
     marks = options.loopback and bit.band(marks, bit.bnot(C.NEAP_NO_LOOPBACK + C.NEAP_INTERNAL)) or
       bit.bor(marks, C.NEAP_NO_LOOPBACK)
   end
+  if options.bundle ~= nil then
+    marks = options.bundle and bit.band(marks, bit.bnot(C.NEAP_OWN_PACKET)) or
+      bit.bor(marks, C.NEAP_OWN_PACKET)
+  end
   if options.background ~= nil then
     marks = options.background and bit.bor(marks, C.NEAP_BACKGROUND) or
       bit.band(marks, bit.bnot(C.NEAP_BACKGROUND))
@@ -408,8 +418,8 @@ local function find_addresses(instance, options)
   return to, sender ~= nil and sender or find_peer(instance, from)
 end
 
--- Returns the C message in `box`, ready for a change of its body or addresses. A batch keeps totals
--- of its messages, and a send window must keep the original.
+-- Returns the C message in `box`, ready for a change of its body, flags or addresses. A batch keeps
+-- totals of its messages, and a send window must keep the original.
 local function edit_message(instance, box, operation)
   unbox(instance, box)
   if box.index == IN_EVENT then
@@ -423,21 +433,20 @@ end
 
 --- Changes the flags, the sender or the destination of a message. Unlike a clone, the message is
 --- still tracked by the lower layers, which acknowledge it when the application has processed it.
+--- A reliable layer above still retransmits the message unchanged.
 ---@api self:mark
 ---@param m neap.Message
 ---@param options neap.LayerMessageOptions All except `body`.
 ---@return neap.Message m The same message.
 function Layer:mark(box, options)
   local instance = instance_of(self)
-  local m = unbox(instance, box)
+  unbox(instance, box)
   options = check_message_options("mark", options)
   local to, from = find_addresses(instance, options)
-  if from or options.to ~= nil then m = edit_message(instance, box, "mark") end
+  local m = edit_message(instance, box, "mark")
   if options.to ~= nil then C.neap_bind_msg_set_to(instance.c, m, to) end
   if from then C.neap_bind_msg_set_from(m, from) end
   apply_options(m, options)
-  -- A batch is either all OOB or all regular, unless it is marked as mixed.
-  if box.index == IN_BATCH then instance.c.batch.mixed = true end
   return box
 end
 
@@ -701,17 +710,17 @@ end
 
 local function send_event(self, kind, fields, up)
   local instance = instance_of(self)
-  local layer = instance.c -- Raises if the layer is closed, before the event takes any references.
+  local c = instance.c -- Raises if the layer is closed, before the event takes any references.
   if World.passive_callback then
     errors.raise("%s: cannot send an event from the '%s' callback", instance.class.name,
       World.passive_callback)
-  elseif C.neap_bind_layer_floods(layer) then
+  elseif C.neap_bind_layer_floods(c) then
     errors.raise("%s: too many messages and events are queued in the stack", instance.class.name)
   end
   if fields == nil then fields = {} end
-  local c = event.write(kind, fields, function(member) return find_peer(instance, member) end,
+  local written = event.write(kind, fields, function(member) return find_peer(instance, member) end,
     function(box) return unbox(instance, box) end)
-  C.neap_bind_event_send(layer, c, up)
+  C.neap_bind_event_send(c, written, up)
 end
 
 --- Sends an event to the layers above. Raises an error if the kind or a field is invalid.
@@ -970,13 +979,17 @@ end
 -- has processed. The wrapper is stored under the address of `c`, so that Neap can find the wrapper
 -- for an event and close it when the layer closes. C only borrows `peer`, so the tracker is also
 -- closed when that is gone.
-local function new_tracker(instance, c, peer, member, class)
+local function new_tracker(instance, c, peer, class)
   C.neap_bind_peer_track(pointer(instance), peer)
-  local tracker =
-    { c = c, key = tostring(c), instance = instance, slot = peer.slot, address = member }
+  local tracker = { c = c, key = tostring(c), instance = instance, slot = peer.slot,
+    address = message.address(peer) }
   setmetatable(tracker, class)
   instance.trackers[tracker.key] = tracker
   return tracker
+end
+
+local function is_tracker(value)
+  return getmetatable(value) == Receipts or getmetatable(value) == ByteCounter
 end
 
 --- Creates a tracker of the seqno up to which the application has processed a sender's messages.
@@ -990,7 +1003,7 @@ function Layer:receipts(member, applied)
   local peer = find_peer(instance, member)
   applied = check_applied("receipts", applied or 0)
   local c = C.neap_bind_receipts(pointer(instance), peer, applied)
-  local tracker = new_tracker(instance, c, peer, member, Receipts)
+  local tracker = new_tracker(instance, c, peer, Receipts)
   tracker.prune_from, tracker.claimed = applied + 1, {}
   return tracker
 end
@@ -1004,7 +1017,7 @@ function Layer:byte_counter(member)
   local instance = instance_of(self)
   local peer = find_peer(instance, member)
   local c = C.neap_bind_byte_counter(pointer(instance), peer)
-  return new_tracker(instance, c, peer, member, ByteCounter)
+  return new_tracker(instance, c, peer, ByteCounter)
 end
 
 -- ---- Backpressure (see csrc/core/gate.h) ----
@@ -1160,5 +1173,5 @@ end
 return {
   Layer = Layer, INSTANCE = INSTANCE, IN_BATCH = IN_BATCH,
   preallocate_boxes = preallocate_boxes, next_message = next_message,
-  create_state = create_state, find_peer = find_peer, unbox = unbox,
+  create_state = create_state, find_peer = find_peer, unbox = unbox, is_tracker = is_tracker,
 }

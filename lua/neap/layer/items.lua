@@ -23,7 +23,7 @@ local function check_type(what, name)
     tostring(name), suggest.nearest(tostring(name), TYPE_NAMES))
 end
 
-local function describe_value(what, value)
+local function value_text(what, value)
   if type(value) ~= "table" then return check_type(what, value) end
   if #value == 0 or #value > MAX_RECORD_FIELDS then
     errors.raise("%s must have 1 to %d fields, got %d", what, MAX_RECORD_FIELDS, #value)
@@ -46,7 +46,7 @@ end
 ---@param layer string the layer's name
 ---@param field table the field's declaration
 ---@return string? of such as "addr=clong"; nil unless the field is a list or a map
-function items.describe(layer, field)
+function items.type_text(layer, field)
   local what, kind = ("%s: header field '%s'"):format(layer, field[1]), field[2]
   if field.of ~= nil and kind ~= "list" then
     errors.raise("%s: 'of' is only for a list; a map has 'key' and 'value'", what)
@@ -55,11 +55,11 @@ function items.describe(layer, field)
   end
   local text
   if kind == "list" then
-    text = describe_value(what .. ": 'of'", field.of)
+    text = value_text(what .. ": 'of'", field.of)
   elseif kind == "map" then
     if field.key == "seq2" then errors.raise("%s: 'key' cannot be seq2", what) end
     text = check_type(what .. ": 'key'", field.key) .. "="
-      .. describe_value(what .. ": 'value'", field.value)
+      .. value_text(what .. ": 'value'", field.value)
   else
     return nil
   end

@@ -4,10 +4,12 @@
 -- get a copy that consists of plain data. Copying runs none of the layer's code, not even a
 -- metamethod, so it cannot change the layer.
 
+local Timers = require "neap.layer.timer"
 local argument = require "neap.base.argument"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local wire_format = require "neap.wire.format"
@@ -95,8 +97,8 @@ local copy
 local function copy_table(copier, original, depth)
   local instance = copier.instance
   if original == instance.object or original == instance then return "(the layer)" end
-  if rawget(original, "set") == instance.timers then return ("(%s)"):format(tostring(original)) end
-  if rawget(original, "trackers") == instance.trackers then return "(receipts or byte counter)" end
+  if Timers.is_timer(original) then return ("(%s)"):format(tostring(original)) end
+  if layer_api.is_tracker(original) then return "(receipts or byte counter)" end
   if copier.path[original] then return "(cycle)" end
   if depth > MAX_DEPTH then return "(nested too deeply)" end
   copier.path[original] = true
@@ -156,7 +158,8 @@ end
 ---@return string
 function state.summary(instance, name)
   local value = find(instance, name)
-  if type(value) == "table" and rawget(value, "set") ~= instance.timers then
+  local is_opaque = Timers.is_timer(value) or layer_api.is_tracker(value)
+  if type(value) == "table" and not is_opaque then
     local count = 0
     for _ in keys.each(value) do count = count + 1 end -- any order: only counts
     return ("%d %s"):format(count, count == 1 and "entry" or "entries")

@@ -4,7 +4,7 @@
 -- orders, traces and suspends it like any other. A stopped timer is only a Lua table, which the
 -- garbage collector frees.
 --
--- Invariant: timer.number is n exactly if set.running[n] is that timer and C timer n is armed.
+-- Invariant: timer.number is n exactly if timers.running[n] is that timer and C timer n is armed.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -39,24 +39,25 @@ local function check_timer(timer)
 end
 
 local function release(timer)
-  local set = timer.set
-  set.running[timer.number], set.idle[#set.idle + 1] = nil, timer.number
+  local timers = timer.timers
+  timers.running[timer.number] = nil
+  table.insert(timers.idle, timer.number)
   timer.number, timer.at = false, false
 end
 
 local function start(timer, ns)
-  local set = timer.set
-  local c = set.instance.c -- Raises an error if the layer is closed.
+  local timers = timer.timers
+  local c = timers.instance.c -- Raises an error if the layer is closed.
   if not timer.number then
-    if not set.idle[1] then
-      if set.allocated == MAX_RUNNING then
+    if not timers.idle[1] then
+      if timers.allocated == MAX_RUNNING then
         errors.raise("%s: cannot start a timer: %d are running, which is the limit",
-          set.instance.class.name, MAX_RUNNING)
+          timers.instance.class.name, MAX_RUNNING)
       end
-      set.idle[1], set.allocated = set.allocated, set.allocated + 1
+      timers.idle[1], timers.allocated = timers.allocated, timers.allocated + 1
     end
-    timer.number = table.remove(set.idle)
-    set.running[timer.number] = timer
+    timer.number = table.remove(timers.idle)
+    timers.running[timer.number] = timer
   end
   timer.at = C.neap_bind_timer_start(c, timer.number, ns, timer.background)
   return timer
@@ -75,7 +76,8 @@ function Timer:start(delay) return start(check_timer(self), quantity.ns(delay)) 
 ---@return neap.LayerTimer timer The same timer.
 function Timer:no_later_than(delay)
   local ns = quantity.ns(delay)
-  if check_timer(self).at and self.at <= self.set.instance.object:now() + ns then return self end
+  local due = check_timer(self).at
+  if due and due <= self.timers.instance.object:now() + ns then return self end
   return start(self, ns)
 end
 
@@ -83,7 +85,7 @@ end
 ---@api timer:cancel
 function Timer:cancel()
   if not check_timer(self).number then return end
-  C.neap_bind_timer_stop(self.set.instance.c, self.number)
+  C.neap_bind_timer_stop(self.timers.instance.c, self.number)
   release(self)
 end
 
@@ -104,6 +106,11 @@ function Timers.new(instance)
     reloaded = {} }, Timers)
 end
 
+--- Tests whether a value is a neap.LayerTimer.
+---@param value any
+---@return boolean
+function Timers.is_timer(value) return getmetatable(value) == Timer end
+
 --- Returns a new, stopped timer. Raises a usage error for an invalid argument.
 ---@param operation string the method that the layer called
 ---@param f function
@@ -112,7 +119,7 @@ end
 function Timers:create(operation, f, options)
   argument.typed(operation, "the callback", f, "function")
   local background = options ~= nil and Options.check(operation, options, OPTIONS).background
-  return setmetatable({ set = self, f = f, background = background == true, number = false,
+  return setmetatable({ timers = self, f = f, background = background == true, number = false,
     at = false }, Timer)
 end
 

@@ -245,6 +245,18 @@ local function hint_for(self, name)
   return suggest.find(name, known) == name and "" or suggest.nearest(name, known)
 end
 
+-- Returns a hint for a path such as "bob.dedup.droped" whose value is nil. The other fields of the
+-- same object are the best candidates.
+local function field_hint(self, path)
+  local object, name = path:match "^(.*%.)([%w_]+)$"
+  local fields, completion = {}, complete.at(self, object) or { words = {} }
+  for index, word in ipairs(completion.words) do
+    fields[index] = word:sub(#object + 1)
+  end
+  if suggest.find(name, fields) then return suggest.nearest(name, fields) end
+  return hint_for(self, name)
+end
+
 -- The end of the path of Neap's modules, such as "lua/neap/". Tracebacks shorten long paths.
 local SOURCE_DIR = errors.source_prefix:match "[^@/]*/?[^@/]*/$"
 
@@ -290,7 +302,7 @@ local function print_outcome(self, text, outcome)
     local name = text:match "[%w_]+"
     self.print(("nil: '%s' is not defined%s"):format(name, hint_for(self, name)))
   elseif outcome.n == 2 and outcome[2] == nil and text:match "^[%w_.]+%.[%w_]+$" then
-    self.print("nil" .. hint_for(self, text:match "([%w_]+)$"))
+    self.print("nil" .. field_hint(self, text))
   elseif outcome.n > 1 then
     local values = { n = outcome.n - 1 }
     local is_call = load(text) ~= nil

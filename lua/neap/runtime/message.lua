@@ -71,6 +71,7 @@ local address, name = message.address, message.name
 ---@field internal boolean For layers: created by a layer rather than by the application.
 ---@field request_id integer For layers: identifies a synchronous send at its sender.
 ---@field type integer For layers: the JGroups message type.
+---@field has_plain_body boolean For layers: the message type is plain bytes, without a structure.
 local fields = {}
 
 function fields.from(m) return name(m.from) end
@@ -82,6 +83,7 @@ function fields.seqno(m) return exact(m.seqno) end
 function fields.replayed(m) return bit.band(m.marks, C.NEAP_REPLAYED) ~= 0 end
 function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
 function fields.type(m) return m.type end
+function fields.has_plain_body(m) return m.type == C.NEAP_TYPE_BYTES end
 function fields.request_id(m) return m.request_id end
 aliases.install(aliases.message_fields, fields)
 function fields.reliable(m) return bit.band(m.flags, C.NEAP_NO_RELIABILITY) == 0 end

@@ -385,7 +385,8 @@ local function report_layer_failures(world)
   while #world.layer_failures > 0 do
     local failure = table.remove(world.layer_failures, 1)
     local channel = world.channels[failure.channel]
-    local text = ("layer %s stopped its stack: %s"):format(failure.layer, failure.text)
+    local cause = failure.layer and "layer " .. failure.layer or "an invariant check"
+    local text = ("%s stopped its stack: %s"):format(cause, failure.text)
     world.has_failed_layer = true
     world.logger:write("error", "layer_failed", text:match "[^\n]*", channel,
       { layer = failure.layer })

@@ -395,8 +395,9 @@ function member.local_findings(snapshot, channel, findings)
   findings = findings or {}
   local private = channel[PRIVATE]
   if private.layer_error then
-    add(findings, ("fix layer %s, then close %s and join again"):format(private.failed_layer,
-      channel.name), "%s has stopped: %s", channel.name, private.layer_error:match "^[^\n]*")
+    local cause = private.failed_layer and "layer " .. private.failed_layer or "the cause"
+    add(findings, ("fix %s, then close %s and join again"):format(cause, channel.name),
+      "%s has stopped: %s", channel.name, private.layer_error:match "^[^\n]*")
     return findings
   end
   check_interface(findings, snapshot, channel)

@@ -228,7 +228,10 @@ describe("misuse of the Lua API", function()
     end }, "nakack")
     sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
     sim:run "2s"
-    expect.has(problems[1], "a Lua layer may have dropped, forged or changed")
+    assert.matches("^an invariant check stopped its stack: [^\n]*%.c:%d+: assertion failed: ",
+      problems[1])
+    expect.has(problems[1], "unless a Lua layer (misuse) has dropped, forged or changed")
+    assert.matches("\nseed %d+, turn %d+, [%d.]+ s\n +[%d.]+ms ", problems[1])
   end)
 
   it("stops a layer that floods its stack", function()

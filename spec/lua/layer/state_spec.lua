@@ -65,6 +65,25 @@ describe("the state of a Lua layer", function()
     assert.is_false(bob.keeper.stored)
   end)
 
+  it("reads as nil where a field is not set, also remotely", function()
+    start()
+    assert.is_nil(bob.keeper.stored)
+    local stored = "not read"
+    t.sim:spawn(function() stored = remote.member(ann, "bob").keeper.stored end)
+    t.sim:run "1s"
+    assert.is_nil(stored)
+  end)
+
+  it("does not show the internals of a tracker", function()
+    start()
+    local self = instance().object
+    local m = self:new { from = "ann" }
+    store(self:receipts(m))
+    assert.equal(self:view().addresses[self:rank "ann"], self.stored.address)
+    assert.equal("(receipts or byte counter)", bob.keeper.stored)
+    self:free(m)
+  end)
+
   it("is completed by Tab", function()
     start()
     t:eval "members()"

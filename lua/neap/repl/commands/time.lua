@@ -98,10 +98,26 @@ local function respect_breakpoints(session)
   end
 end
 
+-- Lets REPL input call sim:run() and the like as a script would. The input runs in a coroutine of
+-- the simulation, from which those methods cannot be called directly.
+local function allow_sim_methods(session)
+  for _, name in ipairs { "run", "settle", "run_until", "step" } do
+    local method = session.sim[name]
+    session.sim[name] = function(...)
+      local chunk = session.active_chunk
+      if not chunk or coroutine.running() ~= chunk then return method(...) end
+      local arguments, results = { n = select("#", ...), ... }, nil
+      session.drive(function() results = { method(unpack(arguments, 1, arguments.n)) } end)
+      return unpack(results, 1, table.maxn(results))
+    end
+  end
+end
+
 --- Defines the REPL commands for time and breakpoints by calling `define(name, f)` for each.
 function time.register(session, define)
   local sim = session.sim
   respect_breakpoints(session)
+  allow_sim_methods(session)
   sim:stop_when { violation = true }
   define("run", function(duration)
     local result = advance(session, function() return sim:run(duration) end)

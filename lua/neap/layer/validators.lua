@@ -1,9 +1,10 @@
 -- Validation of the values that a Lua layer stores in header fields.
 --
--- There is one checker for each field type of csrc/schema/header.h. It accepts exactly the values
+-- There is one validator for each field type of csrc/schema/header.h. It accepts exactly the values
 -- that the receiver would read back unchanged. Compound types are built from simpler ones.
 
 local C = require "neap.base.cdef"
+local Field = require "neap.wire.field"
 local argument = require "neap.base.argument"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -11,12 +12,13 @@ local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 
 local MAX_ITEMS = 32767 -- Lists have a signed 16-bit count on the wire.
+local MAX_ITEM_BYTES = 32767 -- The longest `ascii` string; one limit serves all string items.
 local MAX_SEQNO_BITS = 2 ^ 18 -- A larger bitmap would not fit in a header.
 
--- A checker returns nil for a valid value. Otherwise it returns the problem, such as "must be a
+-- A validator returns nil for a valid value. Otherwise it returns the problem, such as "must be a
 -- string, got 5", and for a compound value the path to the invalid part, such as "[2].address".
 ---@type table<string, fun(value:any):string?,string?>
-local checkers = {}
+local validators = {}
 
 local function mismatch(expected, value)
   return ("must be %s, got %s"):format(expected, argument.describe(value))
@@ -37,7 +39,7 @@ local function optional(check)
   return function(value) if value ~= nil then return check(value) end end
 end
 
--- Returns the checker of a table whose keys are those of `parts`, a table of checkers. If `item` is
+-- Returns the validator of a table whose keys are those of `parts`, a table of validators. If `item` is
 -- given, the table also has a list part, with elements that `item` accepts.
 local function compound(parts, item)
   local names = keys.sorted(parts)
@@ -64,7 +66,7 @@ end
 
 local function list(item) return compound({}, item) end
 
--- Extends the checker of a table with two seqnos. The second is sent as its distance from the
+-- Extends the validator of a table with two seqnos. The second is sent as its distance from the
 -- first.
 local function ascending(check, low, high)
   return function(value)
@@ -77,60 +79,69 @@ end
 
 local parsed = ffi.new "struct neap_addr"
 
+-- Tests for "raw:" followed by exactly one encoded address; see neap.wire.field.
+local function is_raw_address(text)
+  local hex = text:match "^raw:(%x+)$"
+  return hex ~= nil and #hex % 2 == 0 and Field.read("addr", Field.bytes(hex)) == text
+end
+
+-- A layer must be able to send on any address that it has received.
 local function address(expected, only_ip)
   return function(value)
-    local valid = type(value) == "string" and not value:find "%z"
-      and C.neap_bind_addr_parse(value, parsed) and (not only_ip or parsed.kind == C.NEAP_ADDR_IP)
-    if not valid then return mismatch(expected, value) end
+    if type(value) ~= "string" or value:find "%z" then return mismatch(expected, value) end
+    if C.neap_bind_field_addr_parse(value, parsed) then
+      if not only_ip or parsed.kind == C.NEAP_ADDR_IP then return end
+    elseif not only_ip and is_raw_address(value) then
+      return
+    end
+    return mismatch(expected, value)
   end
 end
 
 for _, bits in ipairs { 8, 16, 32, 64 } do
-  checkers["i" .. bits] = integer(-2 ^ (bits - 1), 2 ^ (bits - 1))
-  checkers["u" .. bits] = integer(0, 2 ^ bits)
+  validators["i" .. bits] = integer(-2 ^ (bits - 1), 2 ^ (bits - 1))
+  validators["u" .. bits] = integer(0, 2 ^ bits)
 end
-checkers.cint, checkers.clong = checkers.u32, checkers.u64
-checkers.flag = of_type "boolean"
-checkers.seq2 = ascending(compound { checkers.clong, checkers.clong }, 1, 2)
-checkers.addr = address "a member's address, such as self:address() or m.from_address"
-checkers.ip = address("an IP address and port, such as '127.0.0.1:7800'", true)
-for _, name in ipairs { "str", "utf", "ascii", "bytes" } do checkers[name] = of_type "string" end
+validators.cint, validators.clong = validators.u32, validators.u64
+validators.flag = of_type "boolean"
+validators.seq2 = ascending(compound { validators.clong, validators.clong }, 1, 2)
+validators.addr = address "a member's address, such as self:address() or m.from_address"
+validators.ip = address("an IP address and port, such as '127.0.0.1:7800'", true)
+for _, name in ipairs { "str", "utf", "ascii", "bytes" } do validators[name] = of_type "string" end
 
--- Inside a compound value, the decoder returns integers from 2^63 as negative numbers, and an
--- address of an unknown kind as text. A layer must be able to send on what it has received.
+-- Inside a compound value, the decoder returns integers from 2^63 as negative numbers. A layer must
+-- be able to send on what it has received.
 local seqno = integer(-2 ^ 63, 2 ^ 64)
-local function member(value)
-  if type(value) ~= "string" or not value:find "^raw:%x%x+$" then return checkers.addr(value) end
-end
+local member = validators.addr
 local function member_or_index(value)
   return (type(value) == "number" and integer(0, MAX_ITEMS) or member)(value)
 end
 
 local members, creator = list(member), optional(member)
-checkers.addrs, checkers.addrs32 = members, members
-checkers.view_id = compound { creator = creator, number = seqno }
-checkers.view = compound { creator = creator, number = seqno, members = members }
-checkers.subviews =
+validators.addrs, validators.addrs32 = members, members
+validators.view_id = compound { creator = creator, number = seqno }
+validators.view = compound { creator = creator, number = seqno, members = members }
+validators.subviews =
   list(compound { creator = member_or_index, number = seqno, members = list(member_or_index) })
-checkers.merge_view =
-  compound { creator = creator, number = seqno, members = members, parts = checkers.subviews }
-checkers.delta_view = compound { creator = creator, number = seqno, old_creator = creator,
+validators.merge_view =
+  compound { creator = creator, number = seqno, members = members, parts = validators.subviews }
+validators.delta_view = compound { creator = creator, number = seqno, old_creator = creator,
   old_number = seqno, left = optional(members), joined = optional(members) }
-checkers.seq2s =
+validators.seq2s =
   list(ascending(compound { delivered = seqno, received = seqno }, "delivered", "received"))
 -- The rows of an event's digest also have a name, which is not sent.
-checkers.digest = list(ascending(compound { address = member, name = optional(checkers.str),
+validators.digest = list(ascending(compound { address = member, name = optional(validators.str),
   delivered = seqno, received = seqno }, "delivered", "received"))
-checkers.frames = list(compound { class = optional(checkers.str), method = optional(checkers.str),
-  file = optional(checkers.str), line = integer(-2 ^ 31, 2 ^ 32) })
+validators.frames = list(compound { class = optional(validators.str), method = optional(validators.str),
+  file = optional(validators.str), line = integer(-2 ^ 31, 2 ^ 32) })
 
-function checkers.view_opt(value)
-  return (type(value) == "table" and value.parts and checkers.merge_view or checkers.view)(value)
+function validators.view_opt(value)
+  return (type(value) == "table" and value.parts and validators.merge_view or validators.view)(value)
 end
 
 local bitmap = compound({ first = seqno, bits = integer(0, MAX_SEQNO_BITS) }, seqno)
 
-function checkers.seqnos(value)
+function validators.seqnos(value)
   local problem, path = bitmap(value)
   if problem then return problem, path end
   for index, number in ipairs(value) do
@@ -140,22 +151,21 @@ function checkers.seqnos(value)
   end
 end
 
-checkers.ip_opt, checkers.view_id_opt, checkers.digest_opt =
-  checkers.ip, checkers.view_id, checkers.digest
+validators.ip_opt, validators.view_id_opt, validators.digest_opt =
+  validators.ip, validators.view_id, validators.digest
 
 -- The items of a list or map are read back like the parts of other compound values.
-local item_checkers = keys.copy(checkers)
-item_checkers.cint, item_checkers.clong = integer(-2 ^ 31, 2 ^ 32), seqno
-item_checkers.addr = member
+local item_validators = keys.copy(validators)
+item_validators.cint, item_validators.clong = integer(-2 ^ 31, 2 ^ 32), seqno
 for _, name in ipairs { "str", "utf", "ascii", "bytes" } do
-  item_checkers[name] = function(value)
-    if type(value) == "string" and #value <= MAX_ITEMS then return end
-    return mismatch(("a string of at most %d bytes"):format(MAX_ITEMS), value)
+  item_validators[name] = function(value)
+    if type(value) == "string" and #value <= MAX_ITEM_BYTES then return end
+    return mismatch(("a string of at most %d bytes"):format(MAX_ITEM_BYTES), value)
   end
 end
 
-function item_checkers.seq2(value)
-  local problem, path = checkers.seq2(value)
+function item_validators.seq2(value)
+  local problem, path = validators.seq2(value)
   if problem or value[1] <= value[2] then return problem, path end
   return mismatch("at least the first number", value[2]), "[2]"
 end
@@ -174,16 +184,16 @@ local function map(check_key, check_item)
   end
 end
 
--- The checker of a list or map, such as "list(clong)", is built on first use.
-return setmetatable(checkers, { __index = function(_, name)
+-- The validator of a list or map, such as "list(clong)", is built on first use.
+return setmetatable(validators, { __index = function(_, name)
   local item = slice.item_type(name)
   if not item then return nil end
   local parts = {}
   for index, field in ipairs(item.names or {}) do
-    local check = item_checkers[item.types[index]]
+    local check = item_validators[item.types[index]]
     parts[field] = item.types[index] == "ip" and check or optional(check)
   end
-  local check = item.names and compound(parts) or item_checkers[item.types[1]]
-  checkers[name] = item.key and map(item_checkers[item.key], check) or list(check)
-  return checkers[name]
+  local check = item.names and compound(parts) or item_validators[item.types[1]]
+  validators[name] = item.key and map(item_validators[item.key], check) or list(check)
+  return validators[name]
 end })
