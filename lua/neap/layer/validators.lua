@@ -39,8 +39,8 @@ local function optional(check)
   return function(value) if value ~= nil then return check(value) end end
 end
 
--- Returns the validator of a table whose keys are those of `parts`, a table of validators. If `item` is
--- given, the table also has a list part, with elements that `item` accepts.
+-- Returns the validator of a table whose keys are those of `parts`, a table of validators. If
+-- `item` is given, the table also has a list part, with elements that `item` accepts.
 local function compound(parts, item)
   local names = keys.sorted(parts)
   return function(value)
@@ -129,14 +129,16 @@ validators.delta_view = compound { creator = creator, number = seqno, old_creato
   old_number = seqno, left = optional(members), joined = optional(members) }
 validators.seq2s =
   list(ascending(compound { delivered = seqno, received = seqno }, "delivered", "received"))
+local optional_text = optional(validators.str)
 -- The rows of an event's digest also have a name, which is not sent.
-validators.digest = list(ascending(compound { address = member, name = optional(validators.str),
+validators.digest = list(ascending(compound { address = member, name = optional_text,
   delivered = seqno, received = seqno }, "delivered", "received"))
-validators.frames = list(compound { class = optional(validators.str), method = optional(validators.str),
-  file = optional(validators.str), line = integer(-2 ^ 31, 2 ^ 32) })
+validators.frames = list(compound { class = optional_text, method = optional_text,
+  file = optional_text, line = integer(-2 ^ 31, 2 ^ 32) })
 
 function validators.view_opt(value)
-  return (type(value) == "table" and value.parts and validators.merge_view or validators.view)(value)
+  if type(value) == "table" and value.parts then return validators.merge_view(value) end
+  return validators.view(value)
 end
 
 local bitmap = compound({ first = seqno, bits = integer(0, MAX_SEQNO_BITS) }, seqno)
