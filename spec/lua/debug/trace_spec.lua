@@ -27,6 +27,8 @@ describe("a trace", function()
   it("filters by member, layer and direction, and prints one line per event", function()
     local text, events = traced { member = "bob", layer = "nakack", direction = "up", type = "msg" }
     assert.equal(" 6001.000000ms bob      nakack         up         ann|2    "
+      .. "nakack msg #3..7 x5 from ann, 5 B\n"
+      .. " 6001.000000ms bob      nakack         pass up    ann|2    "
       .. "nakack msg #3..7 x5 from ann, 5 B", text)
     local e = events[1]
     assert.equal("bob nakack up ann 3 7 5 5",
