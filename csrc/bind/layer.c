@@ -76,8 +76,8 @@ const char *neap_bind_numbered_by(struct neap_bind_layer *l, const struct neap_m
 }
 
 /* Gives back the send window that `m` has reserved, because the layer does not pass it down as it
- * is. Otherwise the application would eventually block for good. A layer that sets a send limit does
- * its own accounting, and so does a reliable layer that has already seen the message. */
+ * is. Otherwise the application would eventually block for good. A layer that sets a send limit
+ * does its own accounting, and so does a reliable layer that has already seen the message. */
 static void refund(struct neap_bind_layer *l, struct neap_msg *m)
 {
   if ((!m->charge && !m->charge_count) || l->layer.gate_owner || m->stack->closing) return;
