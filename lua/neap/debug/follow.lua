@@ -577,7 +577,7 @@ local function find_send(sim, from, to, body)
   if not time then return nil end
   local last
   for _, entry in ipairs(core.trace_outgoing(sim.handle, from, time)) do
-    if entry.bytes > 0 then
+    if entry.bytes then -- Absent if the messages are empty.
       if last and entry.bytes ~= last.bytes then return time end
       last = entry
     end

@@ -28,6 +28,14 @@ local function group(with, stack)
 end
 
 describe("follow", function()
+  it("accepts a message that was sent at the same time as an empty one", function()
+    local m = group()
+    m.ann:send("", { to = "bob" })
+    m.ann:send "hello"
+    m.sim:run "1s"
+    has(m.sim:follow { from = "ann", body = "hello" }, "ann  sent", "bob  delivered")
+  end)
+
   it("shows loss, NAK, repair, arrival, delivery and stability", function()
     local m = group { stable = { interval = "1s" } }
     m.sim:drop { from = "ann", to = "cho", layer = "nakack", seqno = m.first, times = 1 }
