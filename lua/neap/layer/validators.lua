@@ -159,17 +159,12 @@ validators.ip_opt, validators.view_id_opt, validators.digest_opt =
 -- The items of a list or map are read back like the parts of other compound values.
 local item_validators = keys.copy(validators)
 item_validators.cint, item_validators.clong = integer(-2 ^ 31, 2 ^ 32), seqno
+item_validators.seq2 = ascending(compound { seqno, seqno }, 1, 2)
 for _, name in ipairs { "str", "utf", "ascii", "bytes" } do
   item_validators[name] = function(value)
     if type(value) == "string" and #value <= MAX_ITEM_BYTES then return end
     return mismatch(("a string of at most %d bytes"):format(MAX_ITEM_BYTES), value)
   end
-end
-
-function item_validators.seq2(value)
-  local problem, path = validators.seq2(value)
-  if problem or value[1] <= value[2] then return problem, path end
-  return mismatch("at least the first number", value[2]), "[2]"
 end
 
 local function map(check_key, check_item)

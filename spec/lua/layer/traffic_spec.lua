@@ -128,7 +128,8 @@ describe("an address from the network", function()
     local echo = neap.layer "echo" {
       doc = "Returns a header to its sender.",
       headers = { id = 3473, { "is_reply", "flag" }, { "one", "addr" }, { "omitted", "addr" },
-        { "all", "list", of = "addr" }, { "members", "addrs" }, { "host", "ip_opt" } },
+        { "all", "list", of = "addr" }, { "members", "addrs" }, { "host", "ip_opt" },
+        { "ranges", "list", of = "seq2" } },
       each_up = function(self, m)
         local h = self:get(m)
         if not h then return self:pass_up(m) end
@@ -140,7 +141,8 @@ describe("an address from the network", function()
     local g = group.new { names = { "ann", "bob" }, stack = with_layer(echo {}, "udp") }
     finally(function() g.sim:close() end)
     for _, address in ipairs(ADDRESSES) do
-      local header = { one = address, all = { address }, members = { address }, host = "*:1" }
+      local header = { one = address, all = { address }, members = { address }, host = "*:1",
+        ranges = { { 1, -2 } } } -- The decoder returns an item from 2^63 as a negative number.
       g.sim:inject { from = "ann", to = "bob", echo = header }
       g.sim:run "10ms"
       header.is_reply = true
