@@ -2,6 +2,7 @@
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
+local Recorder = require "neap.runtime.recorder"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
@@ -82,6 +83,7 @@ local function build_header(layer, given, addresses)
   local declaration, fields = find_declaration(layer, given)
   local size = 0
   for _, field in ipairs(declaration.fields) do
+    Recorder.text(fields[field.name]) -- Raises an error if the value contains itself.
     local value = resolve(addresses, field.type, fields[field.name])
     if value ~= nil then
       local problem, path = validators[field.type](value)

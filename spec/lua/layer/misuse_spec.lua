@@ -208,6 +208,9 @@ describe("misuse of the Lua API", function()
     options.to = options
     expect.fails("a table that contains itself", sim.drop, sim, options)
     expect.fails("a table that contains itself", sim.set, sim, options)
+    start { headers = { id = 3400, { "items", "list", of = "clong" } } }
+    expect.fails("a table that contains itself", sim.inject, sim,
+      { from = "ann", misuse = { items = options } })
   end)
 
   it("survives a layer that duplicates a synchronous send", function()
