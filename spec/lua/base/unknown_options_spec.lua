@@ -10,6 +10,7 @@ local neap = require "neap"
 local remote = require "neap.debug.remote"
 local replay = require "neap.sim.replay"
 local scenario = require "neap.scenario"
+local why = require "neap.why"
 
 local function nothing() end
 
@@ -66,6 +67,7 @@ local CALLS = {
   ["sim:trace"] = function() sim:trace(with {}) end,
   ["ladder.text"] = function() ladder.text({}, {}, with {}) end,
   ["remote.member"] = function() remote.member(ann, "ann", with {}) end,
+  ["why.group"] = function() why.group(ann, with {}) end,
 }
 
 -- These run in the main coroutine.
