@@ -278,9 +278,10 @@ add_instructions_row(add_summary_row, "instructions 100B C", "lan", 1800)
 -- ---- The packet buffer --------------------------------------------------------------------------
 
 -- At MTU 1500 each message has a packet, and so a record, of its own.
-for _, row in ipairs { { "", flood.c }, { ", MTU 1500", { program = "c", hosts = true } } } do
-  local off = row[2]
-  local on = { program = "c", hosts = off.hosts, seconds = off.seconds,
+-- The warm-up fills the ring once, so that the page faults of its first pass are not measured.
+for _, row in ipairs { { "" }, { ", MTU 1500", true } } do
+  local off = { program = "c", hosts = row[2], warmup = 1, seconds = 1 }
+  local on = { program = "c", hosts = row[2], warmup = 1, seconds = 1,
     env = "NEAP_PACKET_BUFFER=1" }
   add_row("api buffer", "packet buffer on 1kB C" .. row[1], { on, off }, rate_ratio("vs_off", 0.9))
 end
