@@ -285,6 +285,7 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
   WHEN(u8, mode, type, NEAP_IN(1), "0 nak, 1 ack")                                                 \
   WHEN(addr, sender, type, NEAP_IN(2), "member that purged its messages")                          \
   WHEN(clong, low, type, NEAP_IN(2), "highest purged seqno")                                       \
+  WHEN(flag, excluded, type, NEAP_IN(2), "true if the destination is not in the sender's view")    \
   WHEN(clong, bytes, type, NEAP_IN(3), "receive window per sender, in bytes")                      \
   WHEN(clong, received, type, NEAP_IN(3), "highest seqno received from the destination")           \
   WHEN(u8, votes, type, NEAP_IN(3), "takes part in stability rounds: 1 yes, 2 no, 0 unspecified")

@@ -295,6 +295,7 @@ void nakack_set_digest(
  * The stream of a reunited sender skips to the digest. Any other stream is repaired as usual. Its
  * sender may nevertheless have purged messages, if it had excluded this member and then installed
  * a merge view that this member missed. Only the purged messages are skipped then, with a warning.
+ * Nothing is skipped for a sender that has excluded this member since: a view must show that gap.
  *
  * A JGroups sender holds nothing. With NAKACK4, it purges what its subgroup acks until it installs
  * the merge view, so reunited members cannot get some of the messages that follow the digest. These

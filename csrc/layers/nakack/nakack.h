@@ -638,8 +638,8 @@ void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, 
 
 /* Called when the sender reports that it has purged its messages up to seqno `low`. If this member
  * still lacks one of them, the gap cannot be filled, so NAKs to that sender stop until the next
- * view or digest. */
-void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low);
+ * view or digest. `excluded` is true if this member is not in the sender's view. */
+void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded);
 
 /* Timer callbacks. The gap timer sends the first NAK for newly missing messages. The retry timer
  * repeats a NAK whose messages are still missing. */

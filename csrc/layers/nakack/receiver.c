@@ -325,7 +325,7 @@ static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg 
   if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr))
     n->stats.malformed++;
   else if (s && s->is_open)
-    nakack_on_purged(n, s, ext->low);
+    nakack_on_purged(n, s, ext->low, ext->excluded);
   neap_msg_free(m);
 }
 

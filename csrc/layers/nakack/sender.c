@@ -768,8 +768,10 @@ static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
 {
   if (neap_peer_is_jgroups(requester)) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, requester, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
-    .type = NEAP_NAK_PURGED, .sender = neap_self(&n->layer)->addr, .low = n->own->win.low};
+  *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_PURGED,
+    .sender = neap_self(&n->layer)->addr,
+    .low = n->own->win.low,
+    .excluded = !neap_in_view(n->layer.view, requester)};
   n->stats.purge_notices_sent++;
   neap_pass_down_msg(&n->layer, m);
 }

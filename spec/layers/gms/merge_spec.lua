@@ -72,6 +72,33 @@ describe("gms merge", function()
     end
   end)
 
+  it("does not skip the multicasts of a member that leaves its part just after a merge", function()
+    local sim, channels, received = neap.sim { seed = 1, latency = "1ms" }, {}, {}
+    for _, name in ipairs { "ann", "bob", "cho" } do
+      channels[name] = sim:join("g", { stack = "lan", name = name, on = { message = function(msg)
+        if name == "ann" then received[#received + 1] = msg.body end
+      end } })
+      sim:run "2s"
+    end
+    sim:partition({ "ann", "bob" }, { "cho" })
+    sim:run "2min"
+    local rule = sim:drop { from = "bob", to = "ann", layer = "nakack", body = "lost" }
+    channels.bob:send "lost"
+    sim:heal()
+    assert(sim:run_until(function()
+      return channels.bob:view().merged and channels.ann:view().merged
+    end, "1min"))
+    sim:drop { layer = "gms" }
+    sim:inject_view("bob", { "bob" })
+    sim:run "1s"
+    assert.is_true(sim:hits(rule) > 0 and channels.ann.stack.nakack.purge_notices_received > 0)
+    channels.bob:send "later"
+    sim:run "1s"
+    assert.equal(3, #channels.ann:view().members)
+    assert.same({}, received)
+    sim:close()
+  end)
+
   it("repeats lost messages", function()
     for _, kind in ipairs { "merge_req", "merge_rsp", "install_merge", "lineage" } do
       local group = split_group(1)
