@@ -214,6 +214,38 @@ void neap_packet_buffer_add(struct neap_stack *stack, enum neap_buffer_record ki
   }
 }
 
+/* Records a packet like abridge(), but from its decoded messages, which end where their bodies do.
+ * Returns false, and records nothing, unless all are byte messages to be kept. */
+static bool add_decoded(struct neap_stack *stack, const struct neap_addr *from,
+  struct neap_slice packet, const uint8_t *begin, const struct neap_batch *batch)
+{
+  struct neap_packet_buffer *b = stack->owner->packet_buffer;
+  uint32_t size = packet.len + (batch->count + 1) * PIECE_HEADER;
+  refresh_header_cache(b, stack);
+  for (const struct neap_msg *m = batch->first; m; m = m->next) {
+    if (m->type != NEAP_TYPE_BYTES || !m->len || is_inspection(m)) return false;
+    size -= omitted_bytes(b, m);
+  }
+  uint8_t *at = size <= DATA_MAX ? begin_record(b, from, size) : NULL;
+  if (!at) return false;
+  struct neap_writer w = {at, at + size, false};
+  write_piece(&w, packet.at, begin, 0);
+  for (const struct neap_msg *m = batch->first; m; m = m->next) {
+    write_piece(&w, begin, m->body + m->len, omitted_bytes(b, m));
+    begin = m->body + m->len;
+  }
+  end_record(stack, NEAP_BUFFER_RECEIVED, at, (uint32_t)(w.at - at));
+  b->current->packet_bytes += packet.len;
+  return true;
+}
+
+void neap_packet_buffer_received(struct neap_stack *stack, const struct neap_addr *from,
+  struct neap_slice packet, const uint8_t *messages, const struct neap_batch *decoded)
+{
+  if (!decoded || !add_decoded(stack, from, packet, messages, decoded))
+    neap_packet_buffer_add(stack, NEAP_BUFFER_RECEIVED, from, 1, packet);
+}
+
 /* ---- Deliveries and drops ---- */
 
 static void write_seqnos(

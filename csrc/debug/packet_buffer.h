@@ -67,6 +67,10 @@ struct neap_slice neap_packet_buffer_block(
 /* Records a plaintext packet as sent to, or received from, each of `count` physical addresses. */
 void neap_packet_buffer_add(struct neap_stack *stack, enum neap_buffer_record kind,
   const struct neap_addr *addrs, uint32_t count, struct neap_slice packet);
+/* Records a received packet, whose first message starts at `messages`. If `decoded` is not NULL, it
+ * has all the messages in order, with their bodies in the packet, which saves a second decoding. */
+void neap_packet_buffer_received(struct neap_stack *stack, const struct neap_addr *from,
+  struct neap_slice packet, const uint8_t *messages, const struct neap_batch *decoded);
 /* Records that a run of messages has left the top of the stack. */
 void neap_packet_buffer_delivered(const struct neap_batch *batch);
 /* Records that `layer` drops `m`, which must not be linked into a batch. */

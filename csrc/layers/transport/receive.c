@@ -237,9 +237,13 @@ static void pass_batch_up(
 }
 
 /* Decodes the messages of `p` and passes them up in batches. The packet header is already read.
- * Returns false if the packet has no messages or an invalid one. */
-static bool read_all(struct neap_transport *t, struct neap_packet *p, struct neap_slab *slab)
+ * Returns false if the packet has no messages or an invalid one. `packet` is the start of the
+ * packet, for the packet buffer, or NULL if its segments have been recorded instead. */
+static bool read_all(
+  struct neap_transport *t, struct neap_packet *p, struct neap_slab *slab, const uint8_t *packet)
 {
+  const uint8_t *messages = p->r.at;
+  uint32_t count = (uint32_t)p->left;
   struct neap_peer *self = t->layer.stack->self, *from = NULL;
   struct neap_batch batch = {0};
   p->fastpath = &t->rx_fastpath;
@@ -259,6 +263,10 @@ static bool read_all(struct neap_transport *t, struct neap_packet *p, struct nea
   }
   if (!p->left && !p->r.fault && neap_reader_remaining(&p->r))
     neap_transport_count_bad(t, NEAP_FAULT_TRAILING);
+  if (NEAP_BUFFERED(t->layer.stack) && is_valid && packet)
+    neap_packet_buffer_received(t->layer.stack, t->source,
+      (struct neap_slice){packet, (uint32_t)(p->r.end - packet)}, messages,
+      batch.count == count ? &batch : NULL);
   pass_batch_up(t, &batch, slab);
   return is_valid;
 }
@@ -379,14 +387,12 @@ static bool decode_packet(
     if (p.r.fault == NEAP_FAULT_VERSION) warn_version(t, p.version, (struct neap_slice){at, len});
     return false;
   }
-  bool is_valid = read_all(t, &p, slab);
-  if (NEAP_BUFFERED(stack) && is_valid)
-    neap_packet_buffer_add(stack, NEAP_BUFFER_RECEIVED, t->source, 1, (struct neap_slice){at, len});
+  bool is_valid = read_all(t, &p, slab, at);
   observe_packet(t, &p, len + neap_transport_overhead(t), t->source);
   struct neap_slab *whole = t->reassembled;
   if (whole) {
     whole->background = slab->background;
-    if (open_packet(t, &p, whole->at, whole->used)) read_all(t, &p, whole);
+    if (open_packet(t, &p, whole->at, whole->used)) read_all(t, &p, whole, NULL);
     neap_slab_free(stack->world, whole);
     t->reassembled = NULL;
   }
