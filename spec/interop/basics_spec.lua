@@ -110,3 +110,29 @@ interop.each("basics #short", { versions = jgroups.VERSIONS }, function(setting)
     cluster:assert_no_strays()
   end)
 end)
+
+-- n1 gets the views late, so it sees acks that the coordinator sent after it took the join digest.
+local LATE_VIEWS = { edits = [[before("udp",
+  delay { up = "200ms", when = "layer=gms type=view", ordered = false, declare_breaks = false })]] }
+-- n2 drops the multicasts that arrive before its late join response, and has to request them.
+local LATE_JOINER = { edits = [[nakack { become_server_queue_size = 0 }, before("udp",
+  delay { up = "300ms", when = "layer=gms", ordered = false, declare_breaks = false })]] }
+local EAGER_ACKS = {
+  xml = function(text) return (text:gsub("<NAKACK4", '<NAKACK4 ack_threshold="1"')) end,
+}
+
+interop.each("NAKACK4 joiners #short", { configs = { "udp-new" }, roles = { "joiner" } },
+  function(setting)
+    it("get the multicasts of a Neap member that has already sent a window", function()
+      interop.with(setting, function(cluster)
+        cluster:form({ "j1", "n1" }, { j1 = EAGER_ACKS, n1 = LATE_VIEWS })
+        cluster:await_delivery(cluster.n1:send { count = 7000, size = 100 })
+        local stream = cluster.n1:send { count = math.huge, size = 100, interval_ms = 20 }
+        for _, name in ipairs { "j2", "n2" } do
+          local joiner = cluster:join(name, name == "n2" and LATE_JOINER or nil)
+          cluster:await(20, function() return joiner:received(stream).count >= 30 end,
+            name .. " did not get the traffic")
+        end
+      end)
+    end)
+  end)

@@ -626,6 +626,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops);
   neap_timer_init(layer, &n->announce.timer, nakack_on_announce_timer);
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
+  neap_timer_init(layer, &n->sender.delayed_purge.timer, nakack_on_purge_timer);
   neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
   neap_timer_init(layer, &n->mode_change.timer, on_mode_timeout);
   neap_timer_init_background(layer, &n->receiver.backpressure_timer, nakack_on_backpressure_timer);
@@ -763,6 +764,7 @@ static void nakack_close(struct neap_layer *layer)
   neap_timer_stop(&n->mode_change.timer);
   neap_timer_stop(&n->receiver.backpressure_timer);
   neap_timer_stop(&n->receiver.early_timer);
+  neap_timer_stop(&n->sender.delayed_purge.timer);
   neap_pacer_clear(&n->pacer);
   neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->receiver.early);

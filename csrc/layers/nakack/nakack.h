@@ -288,6 +288,12 @@ struct nakack_sender {
   /* All other members have confirmed this member's multicasts up to this seqno. UINT64_MAX if there
    * is no other member. */
   uint64_t min_acked;
+  /* Under a JGroups coordinator, acked multicasts up to `due` may be purged. Those up to `waiting`
+   * follow when the timer expires. */
+  struct nakack_delayed_purge {
+    uint64_t due, waiting;
+    struct neap_timer timer;
+  } delayed_purge;
   bool overflowed;          /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
 };
@@ -486,6 +492,7 @@ void nakack_send_internal(struct nakack *n, struct neap_msg *m);
 /* Frees the multicasts in the send window that every member, including this one, has processed. The
  * freed space allows blocked sends to continue. */
 void nakack_purge(struct nakack *n);
+neap_timer_fn nakack_on_purge_timer;
 
 /* Recomputes the two limits at which sends block: the size of the send window, and the bytes that
  * may be in transit. Both depend on the parameters and on the members' receive buffers. */

@@ -482,7 +482,9 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
   for (uint32_t i = 0; view && i < view->count; i++) {
     if (!neap_peer_is_jgroups(view->members[i])) continue;
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    limit = neap_min(limit, s->remote.highest_acked + n->config.window_messages);
+    /* A joiner has acked nothing yet, but its window starts after the purged multicasts. */
+    uint64_t start = neap_max(s->remote.highest_acked, n->own->win.low);
+    limit = neap_min(limit, start + n->config.window_messages);
   }
   return limit - neap_min(limit, highest_transmitted(n));
 }
@@ -531,12 +533,40 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
  * The local member sends itself no acks, so the last seqno that its application processed is used.
  * That seqno can decrease when a state transfer delivers messages again. */
 
+/* Covers the time from a JGroups coordinator's join digest to the arrival of its view. A guess. */
+#define PURGE_DELAY NEAP_MS(500)
+
+/* Returns how much of the acked multicasts up to `to` may be purged now. A JGroups coordinator with
+ * NAKACK4 continues to ack after it has taken the digest for a joiner, which needs the multicasts
+ * after that digest. They are therefore kept for a while, unless the window is needed. */
+static uint64_t delay_purge(struct nakack *n, uint64_t to)
+{
+  struct nakack_delayed_purge *delayed = &n->sender.delayed_purge;
+  if (neap_peer_is_neap(n->layer.view->members[0]) || n->sender.mode != NAKACK_ACK ||
+      near_send_limit(n) || to <= delayed->due)
+    return to;
+  if (!delayed->timer.armed) {
+    delayed->waiting = to;
+    neap_timer_start(&n->layer, &delayed->timer, PURGE_DELAY);
+  }
+  return neap_max(delayed->due, n->own->win.low);
+}
+
+void nakack_on_purge_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct nakack *n = (struct nakack *)layer;
+  (void)timer;
+  n->sender.delayed_purge.due = n->sender.delayed_purge.waiting;
+  nakack_purge(n);
+}
+
 void nakack_purge(struct nakack *n)
 {
   struct neap_window *w = &n->own->win;
   if (!n->layer.view) return;
   uint64_t to = neap_min(n->sender.min_acked, nakack_ackable(n, n->own));
   if (neap_seqno_after(to, w->hd)) to = w->hd;
+  if (!n->all_neap && neap_seqno_after(to, w->low)) to = delay_purge(n, to);
   if (!neap_seqno_after(to, w->low)) return;
 
   uint64_t bytes = 0, messages = 0;
