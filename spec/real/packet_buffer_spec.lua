@@ -261,7 +261,7 @@ describe("the packet buffer #real", function()
         neap.serve(cho, "neap.look", function(request)
           return case[2](request, remote.answer(cho, request))
         end)
-        local ladder = ann:ladder()
+        local ladder = ann:ladder { last = 1000 }
         assert_has(ladder, "nakack msg seqno=1.*no packets from cho: [^\n]*" .. case[1])
         assert.is_nil(ladder:find "\27")
       end

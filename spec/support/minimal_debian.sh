@@ -12,13 +12,18 @@ keep=yes
 [ -n "$root" ] || { root=$(mktemp -d); keep=no; }
 
 finish() {
-  for m in dev/pts dev sys proc; do umount "$root/$m" 2>/dev/null || true; done
+  for m in dev/pts dev sys proc ""; do umount "$root/$m" 2>/dev/null || true; done
   [ "$keep" = yes ] || rm -rf --one-file-system "$root"
 }
 trap finish EXIT
 
 [ -d "$root/usr" ] || debootstrap --variant=minbase --include=git,make,ca-certificates bookworm \
   "$root" >"$root.log" 2>&1 || { tail -5 "$root.log" >&2; exit 1; }
+# As on an installed system, / is a mount point that all users can read, and /etc/hosts exists.
+chmod 755 "$root"
+mount --bind "$root" "$root"
+mount --make-private "$root"
+echo "127.0.0.1 localhost" >"$root/etc/hosts"
 mount -t proc proc "$root/proc"
 mount -t sysfs sysfs "$root/sys"
 mount --bind /dev "$root/dev"

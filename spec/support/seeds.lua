@@ -16,7 +16,10 @@ function seeds.all(count, f)
   end
 end
 
---- Calls f(seed) for seeds 1 to `count`, or to NEAP_SEEDS if that is smaller.
-function seeds.each(count, f) return seeds.all(math.min(count, MAX_SEEDS), f) end
+--- Returns `count`, or NEAP_SEEDS if that is smaller.
+function seeds.count(count) return math.min(count, MAX_SEEDS) end
+
+--- Calls f(seed) for seeds 1 to seeds.count(count).
+function seeds.each(count, f) return seeds.all(seeds.count(count), f) end
 
 return seeds

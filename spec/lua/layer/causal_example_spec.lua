@@ -1,6 +1,7 @@
 -- The causal broadcast of examples/22-causal, under loss and changes of membership.
 
 local scenario = require "neap.scenario"
+local seeds = require "support.seeds"
 
 local at = scenario.at
 
@@ -12,7 +13,7 @@ local FAST = { fd_all = { timeout = "2s", interval = "400ms" },
 local function busy(stack, steps)
   return {
     "causal order", stack = stack, with = FAST, members = { "ann", "bob", "cho", "dee" },
-    seeds = math.min(tonumber(os.getenv "NEAP_SEEDS" or 10), 10), shrink = 0, report = false,
+    seeds = seeds.count(10), shrink = 0, report = false,
     net = { loss = 0.15, jitter = "10ms" },
     schedule = function(random)
       local list = { unpack(steps) }

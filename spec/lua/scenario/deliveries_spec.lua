@@ -2,6 +2,7 @@
 
 local neap = require "neap"
 local scenario = require "neap.scenario"
+local seeds = require "support.seeds"
 
 local at = scenario.at
 
@@ -59,7 +60,7 @@ describe("the delivery check of a scenario", function()
 
   it("accepts the standard stacks under crashes, joins and partitions", function()
     for _, stack in ipairs { "lan", "total" } do
-      local failure = try { stack = stack, seeds = tonumber(os.getenv "NEAP_SEEDS" or 3),
+      local failure = try { stack = stack, seeds = seeds.count(20),
         members = { "ann", "bob", "cho", "dee" }, net = { loss = 0.1, jitter = "2ms" }, shrink = 0,
         schedule = function(random)
           local steps = { at "1s" { "kill", "dee" }, at "2s" { "join", "eve" },
