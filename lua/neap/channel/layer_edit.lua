@@ -37,7 +37,7 @@ local INSERT_OPTIONS = { all = "boolean", timeout = "any", wait = "boolean", abo
 -- ---- Arguments ----------------------------------------------------------------------------------
 
 local function find_class(op, name)
-  return classes.find(name) or classes.find_file(name, "")
+  return classes.find(name) or classes.find_file(name, false)
     or errors.raise("%s: no layer called '%s'%s", op, name, suggest.nearest(name, classes.names()))
 end
 

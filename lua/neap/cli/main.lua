@@ -1,9 +1,14 @@
 -- Entry point of the neap command. The launcher (neap.sh.in) runs this script with LuaJIT.
 
--- The command uses the modules that surround this file, even if another Neap is on the path.
 local lua_dir = arg[0]:match "^(.*)/neap/cli/main%.lua$" or "."
+if not package.loaded["neap.cli.module_path"] then
+  dofile(lua_dir .. "/neap/cli/module_path.lua")
+end
+
+-- The command uses the modules that surround this file, even if another Neap is on the path.
 package.path = ("%s/?.lua;%s/?/init.lua;%s"):format(lua_dir, lua_dir, package.path)
-package.cpath = ("%s/?.so;%s"):format(os.getenv "NEAP_LIB" or "build/lib", package.cpath)
+package.cpath = ("%s/?.so;%s"):format(os.getenv "NEAP_LIB" or lua_dir .. "/../build/lib",
+  package.cpath)
 
 if not pcall(require, "argparse") then
   io.stderr:write "neap: cannot load the Lua module argparse; install lua-argparse\n"

@@ -50,6 +50,7 @@ function command.main(args)
   for _, warning in ipairs(source.page.warnings) do
     io.stderr:write("neap report: warning: ", warning, "\n")
   end
+  if not args.out then os.remove(path) end -- A symbolic link may have come with the capture.
   local is_written, _, detail = report.write(source, path, { events = events })
   if not is_written then return 2, detail end
   io.write(("wrote %s: %s of %s\n"):format(path, count_of(#merged.packets, "packet"),

@@ -5,13 +5,6 @@ local errors = require "neap.base.errors"
 
 local run = {}
 
--- Lets the script require the modules in its own directory, whatever the working directory is.
-local function add_script_directory(path)
-  local directory = path:match "^(.*/)"
-  local entry = directory and directory .. "?.lua;"
-  if entry and package.path:sub(1, #entry) ~= entry then package.path = entry .. package.path end
-end
-
 -- The xpcall handler for the script: adds a traceback to an error. A nil error is left alone; it
 -- means that the failure has already been reported.
 local function add_traceback(value)
@@ -32,10 +25,8 @@ function run.script(path, arguments)
     io.stderr:write("neap: ", load_error, "\n")
     return false
   end
-  -- Load Neap before extending the module path, so that an unrelated neap.lua in the script's
-  -- directory (such as the Wireshark dissector) cannot shadow it.
   require "neap"
-  add_script_directory(path)
+  require("neap.cli.module_path").add_script(path)
   rawset(_G, "arg", { [0] = path, launcher = "neap run", unpack(arguments) })
   local ok, err = xpcall(chunk, add_traceback, unpack(arguments))
   if ok or err == nil then return ok end

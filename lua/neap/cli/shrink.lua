@@ -3,6 +3,7 @@
 -- A recording without a final entry was cut short, usually by a failed C assertion. Because an
 -- assertion aborts the process, each candidate scenario then runs in a child process.
 
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local from_recording = require "neap.scenario.from_recording"
 local fs = require "neap.base.fs"
@@ -37,7 +38,7 @@ local function run_in_child(case, title)
   -- in a shared temporary directory it could load unrelated files.
   local directory = os.tmpname()
   os.remove(directory)
-  assert(fs.make_directory(directory))
+  assert(core.make_directory(directory)) -- Fails if another user has taken the name.
   local path, result_path = directory .. "/scenario.lua", directory .. "/result"
   write(path, CHILD_SCRIPT:format(from_recording.definition(case, title), result_path))
   local pipe = assert(io.popen(("luajit %q run %q 2>&1"):format(
@@ -115,6 +116,7 @@ function command.main(options)
     return 1
   end
   local out = options.out or options.file:gsub("%.run$", "") .. "_small.lua"
+  if not options.out then os.remove(out) end -- A symbolic link may have come with the recording.
   write(out, from_recording.script(small, title))
   io.write(("%s\nreduced to %d of %d steps in %d runs; to reproduce: neap run %s\n")
     :format(failure, #small.steps, small.original_steps, small.tries, out))

@@ -9,6 +9,7 @@ local api = require "neap.doc.api"
 local attribute = require "neap.runtime.attribute"
 local events = require "neap.runtime.events"
 local format = require "neap.base.format"
+local loader = require "neap.stack.loader"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
 local suggest = require "neap.base.suggest"
@@ -81,8 +82,10 @@ local function describe_guarantee(guarantee, layers)
   return table.concat(lines, "\n")
 end
 
--- Returns the help text of the protocol stack `name`, or nil if it is unknown or invalid.
+-- Returns the help text of a shipped stack or a stack file, or nil if it is unknown or invalid. A
+-- file in ./stacks must not run merely because it has the name of a topic.
 local function describe_stack(name)
+  if not loader.is_shipped(name) and loader.path(name) ~= name then return nil end
   local problems, description = stack.problems(name)
   if #problems > 0 then return nil end
   local layers = {}

@@ -2,7 +2,7 @@
 --
 -- The built-in C layers are registered at startup, and those in neap/layers/ on first use. For any
 -- other name, NAME.lua and NAME.so are searched for in the directory of the stack file, then in
--- the working directory, then in the colon-separated directories of NEAP_LAYERS.
+-- the colon-separated directories of NEAP_LAYERS, then in the working directory.
 --
 -- Load errors name the layer's file. The caller adds the line of the stack file that uses it.
 
@@ -167,17 +167,19 @@ end
 
 -- Returns the directories to search, in order, as prefixes for a file name.
 local function search_path(stack_dir)
-  local list = stack_dir and { stack_dir, "./" } or {}
+  local list = { stack_dir or nil }
   for dir in (os.getenv "NEAP_LAYERS" or ""):gmatch "[^:]+" do
     list[#list + 1] = dir:match "/$" and dir or dir .. "/"
   end
+  if stack_dir ~= nil then list[#list + 1] = "./" end
   return list
 end
 
 --- Searches for NAME.lua or NAME.so and loads it. Raises an error if the file is invalid.
 ---@param name string
----@param stack_dir? string directory of the stack file, ending in "/", or "". If nil, only
----  NEAP_LAYERS is searched, so that `neap help NAME` cannot execute an unrelated script.
+---@param stack_dir? string|false directory of the stack file, ending in "/", or ""; false if there
+---  is no file. If nil, only NEAP_LAYERS is searched, so that `neap help NAME` cannot execute an
+---  unrelated script.
 ---@return LayerClass|nil class nil if there is no such file
 function classes.find_file(name, stack_dir)
   if not name:match "^[%a][%w_]*$" then return nil end

@@ -259,8 +259,8 @@ end
 ---     }
 ---
 --- To use a layer twice, give one of them another name: `discard { as = "outer" }`. A layer that is
---- not built in is loaded from NAME.lua or NAME.so in the stack file's directory, the working
---- directory, or one of the colon-separated directories in `NEAP_LAYERS`.
+--- not built in is loaded from NAME.lua or NAME.so in the stack file's directory, one of the
+--- colon-separated directories in `NEAP_LAYERS`, or the working directory.
 ---
 --- `neap check FILE` reports all problems in a stack file, and `neap show FILE` prints every
 --- parameter and where it was set.
@@ -382,7 +382,7 @@ local function unknown_layer_hint(name)
 end
 
 -- Creates the globals of a stack file. locate() returns the "file:line" being executed. `stack_dir`
--- is the file's directory, or "" for the working directory.
+-- is the file's directory, "" for the working directory, or false if the stack is not in a file.
 local function environment(file, problems, locate, stack_dir)
   local globals = {}
   function globals.stack(name)
@@ -417,7 +417,7 @@ local function environment(file, problems, locate, stack_dir)
       return placeholder()
     end
     local class = try_load(where, problems, classes.plugin,
-      path:match "^/" and path or stack_dir .. path)
+      path:match "^/" and path or (stack_dir or "") .. path)
     return class and constructor(class, locate, problems) or placeholder()
   end
   return setmetatable(globals, {
@@ -467,7 +467,7 @@ local function evaluate(chunk, file, problems)
   end
   local locate, call = loader.monitor(chunk, body)
   local source = debug.getinfo(chunk, "S").source
-  globals = environment(file, problems, locate, source:match "^@(.*/)" or "")
+  globals = environment(file, problems, locate, source:match "^@(.-)[^/]*$" or false)
   local previous_count = #problems
   setfenv(chunk, globals)
   local ok, result = call(function(problem)
@@ -657,9 +657,9 @@ end
 ---       return s.extend("lan", { s.before("udp", s.discard { up = 0.1 }) })
 ---     end)
 ---@api neap.stack
----@param source string|function|neap.StackDescription A name is looked up in `./stacks`, then among
----  Neap's own stacks. A string that contains "/" or ends in ".lua" is a path. A function runs with
----  the globals of a stack file, and also receives them as its argument.
+---@param source string|function|neap.StackDescription A name is looked up among Neap's own stacks,
+---  then in `./stacks`. A string that contains "/" or ends in ".lua" is a path. A function runs
+---  with the globals of a stack file, and also receives them as its argument.
 ---@return neap.StackDescription description
 function stack.describe(source)
   local problems = {}

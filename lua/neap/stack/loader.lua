@@ -33,15 +33,25 @@ local function ancestor_dir(levels)
   return here
 end
 
---- Returns the existing directories that are searched for stacks: stacks/ in the working
---- directory, then that of the shipped stacks.
+-- The shipped stacks are installed among the modules. In the source tree they are beside lua/.
+local function shipped_dir()
+  local installed = ancestor_dir(1) .. "stacks/"
+  return loader.readable(installed) and installed or ancestor_dir(3) .. "stacks/"
+end
+
+--- Tests whether a name is that of a shipped stack.
+---@param name string
+---@return boolean
+function loader.is_shipped(name)
+  return name:find "^[%w_]+$" ~= nil and loader.readable(shipped_dir() .. name .. ".lua")
+end
+
+--- Returns the existing directories that are searched for stacks: that of the shipped stacks, then
+--- stacks/ in the working directory, which therefore cannot replace a shipped stack.
 ---@return string[] directories each ends in "/"
 function loader.search_path()
-  -- The shipped stacks are installed among the modules. In the source tree they are beside lua/.
-  local installed = ancestor_dir(1) .. "stacks/"
-  local shipped = loader.readable(installed) and installed or ancestor_dir(3) .. "stacks/"
   local list, seen = {}, {}
-  for _, dir in ipairs { "stacks/", shipped } do
+  for _, dir in ipairs { shipped_dir(), "stacks/" } do
     if not seen[dir] and loader.readable(dir) then list[#list + 1] = dir end
     seen[dir] = true
   end
