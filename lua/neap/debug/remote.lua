@@ -136,8 +136,14 @@ end
 
 -- ---- Client -------------------------------------------------------------------------------------
 
--- Unique table keys under which a proxy stores its RPC query function and its cached replies.
-local QUERY, CACHE = {}, {}
+-- The RPC query function and the cached replies of each proxy. They are not fields of the proxy,
+-- where a read-only REPL could find them and send requests that change a packet buffer.
+local queries, caches = setmetatable({}, { __mode = "k" }), setmetatable({}, { __mode = "k" })
+
+local function new_proxy(fields, class, query, cache)
+  queries[fields], caches[fields] = query, cache
+  return setmetatable(fields, class)
+end
 
 -- Returns a function that sends an inspection request to member `name` and waits for the reply. All
 -- its calls share one deadline, which is `limit` from now.
@@ -177,42 +183,43 @@ end
 local Layer = { __newindex = reject_write }
 
 function Layer.__index(self, key)
-  local cache = self[CACHE]
+  local cache = caches[self]
   if cache.values[key] == nil then key = aliases.resolve(aliases.attributes[cache.class], key) end
   if cache.values[key] ~= nil then return cache.values[key] end
   for _, op in ipairs(cache.ops) do
     if op == key or op == aliases.resolve(aliases.operations[cache.class], key) then
       return function(_, argument)
-        local reply = cache.query(("%s:%s %s"):format(cache.name, op, tostring(argument or "")))
+        local reply = queries[self](("%s:%s %s"):format(cache.name, op, tostring(argument or "")))
         if reply.code then return reply.value, reply.code, reply.detail end
         return result.wrap(reply.value, reply.order)
       end
     end
   end
-  if keys.set(cache.state)[key] then return cache.query(cache.name .. "." .. key) end
+  if keys.set(cache.state)[key] then return queries[self](cache.name .. "." .. key) end
   if cache.is_lua then return nil end -- A field of its state that is now nil.
   local names = keys.sorted(cache.values)
   for _, op in ipairs(cache.ops) do names[#names + 1] = op end
   errors.raise("%s has no attribute '%s'%s", cache.name, tostring(key), suggest.nearest(key, names))
 end
 
-function Layer.__tostring(self) return self[CACHE].text end
+function Layer.__tostring(self) return caches[self].text end
 
 --- Returns the class name of a remote layer's proxy, or nil for any other value.
 ---@param value any
 ---@return string|nil class
 function remote.class_of(value)
-  return debug.getmetatable(value) == Layer and value[CACHE].class or nil
+  return debug.getmetatable(value) == Layer and caches[value].class or nil
 end
 
 local function layer_proxy(self, name)
-  local layers = self[CACHE]
+  if type(name) ~= "string" then errors.raise("expected a layer name, got %s", type(name)) end
+  local layers = caches[self]
   if not layers[name] then
-    local query = self[QUERY]
+    local query = queries[self]
     local snapshot = query(name)
-    layers[name] = setmetatable({ [CACHE] = { name = name, query = query, values = snapshot.values,
+    layers[name] = new_proxy({}, Layer, query, { name = name, values = snapshot.values,
       ops = snapshot.ops, text = snapshot.text, class = snapshot.class,
-      state = snapshot.state or {}, is_lua = snapshot.is_lua } }, Layer)
+      state = snapshot.state or {}, is_lua = snapshot.is_lua })
   end
   return layers[name]
 end
@@ -220,13 +227,13 @@ end
 local Stack = { __newindex = reject_write }
 local stack_methods = {}
 for _, path in ipairs { "layers", "applied", "journal" } do
-  stack_methods[path] = function(self) return self[QUERY](path) end
+  stack_methods[path] = function(self) return queries[self](path) end
 end
 
 -- Fetches the remote member's metrics and adds their deprecated names as aliases. The reply has no
 -- class names, so a layer whose name differs from that of its class gets no aliases.
 function stack_methods:metrics()
-  local all = self[QUERY] "metrics"
+  local all = queries[self] "metrics"
   for name, values in keys.each(all) do -- any order: the layers are independent
     aliases.install(aliases.attributes[name] or {}, values)
   end
@@ -237,15 +244,15 @@ function Stack.__index(self, key) return stack_methods[key] or layer_proxy(self,
 
 local Member = { __newindex = reject_write }
 
-function Member.view(self) return self[QUERY] "view" end
-function Member.why(self) return self[QUERY] "why" end
-function Member.params(self) return self[QUERY] "params" end
+function Member.view(self) return queries[self] "view" end
+function Member.why(self) return queries[self] "why" end
+function Member.params(self) return queries[self] "params" end
 
 local FIELDS = keys.set { "name", "address", "cluster" }
 
 function Member.__index(self, key)
   if Member[key] then return Member[key] end
-  if FIELDS[key] then return self[QUERY](key) end
+  if FIELDS[key] then return queries[self](key) end
   return layer_proxy(rawget(self, "stack"), key)
 end
 
@@ -274,8 +281,7 @@ function remote.member(channel, name, options)
   end
   options = Options.check("remote.member", options, { timeout = "any" })
   local query = new_query(channel, name, options.timeout or DEFAULT_TIMEOUT)
-  local stack = setmetatable({ [QUERY] = query, [CACHE] = {} }, Stack)
-  return setmetatable({ [QUERY] = query, stack = stack }, Member)
+  return new_proxy({ stack = new_proxy({}, Stack, query, {}) }, Member, query)
 end
 
 rpc.default_services[SERVICE] = function(channel, path)

@@ -5,7 +5,8 @@
 -- Loaded code is excluded from JIT compilation so that Ctrl-C can interrupt it.
 --
 -- A read-only session also has no access to files, subprocesses, `require` or the debug library.
--- A writable session can load the FFI, so there the sandbox only protects against accidents.
+-- The client chooses the mode, and a writable session can load the FFI, so the sandbox only
+-- protects against accidents.
 
 local api = require "neap.api"
 local core = require "neap.core"

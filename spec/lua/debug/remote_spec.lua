@@ -28,6 +28,16 @@ local function session_of(g, names, is_readonly)
 end
 
 describe("a remote member", function()
+  it("gives no way to send a request of one's own", function()
+    local g = group.new {}
+    g:call(function()
+      local bob = remote.member(g.ann, "bob")
+      assert.same({ { "stack" }, {}, {} },
+        { keys.sorted(bob), keys.sorted(bob.stack), keys.sorted(bob.nakack) })
+      fails("expected a layer name, got table", function() return bob.stack[{ "buffer" }] end)
+    end)
+  end)
+
   it("shows the same values as its local channel", function()
     local g = group.new {}
     g.bob:send "x"
