@@ -62,6 +62,7 @@ struct neap_attr {
    * minimum to avoid a busy loop. */
   bool or_zero;
   bool required; /* NEAP_TEXT: a stack must set the parameter to a text that is not empty. */
+  bool is_path;  /* NEAP_TEXT: a path on this host. It is left out of the metrics. */
 };
 
 /* The value of an attribute. `type` selects the field that is valid. */

@@ -19,6 +19,7 @@ enum {
 /* The contents of a key file, in guarded memory. */
 struct key_file {
   struct encrypt_keyring keyring;
+  uid_t owner;
   size_t len;
   char text[MAX_FILE_BYTES + 1];
 };
@@ -89,6 +90,7 @@ static int read_file(int fd, struct key_file *file, struct neap_error *err)
   ssize_t count;
   if (fstat(fd, &status)) return system_error(err);
   if (!S_ISREG(status.st_mode)) return neap_error(err, NEAP_CONFIG, "not a regular file");
+  file->owner = status.st_uid;
   file->keyring.is_exposed = status.st_mode & (S_IWGRP | S_IROTH | S_IWOTH);
   while ((count = read(fd, file->text + file->len, sizeof file->text - file->len)) > 0)
     file->len += (size_t)count;
@@ -118,6 +120,10 @@ static void *allocate(size_t size, struct neap_error *err)
 
 static int read_keyring(const char *path, struct encrypt_keyring *keyring, struct neap_error *err)
 {
+  /* The path may come from a recording, and merely opening a device can have an effect. */
+  struct stat status;
+  if (!stat(path, &status) && !S_ISREG(status.st_mode))
+    return neap_error(err, NEAP_CONFIG, "key file %s: not a regular file", path);
   struct key_file *file = allocate(sizeof *file, err);
   if (!file) return NEAP_MEMORY;
   /* Without O_NONBLOCK, opening a FIFO would block the event loop. */
@@ -165,6 +171,8 @@ static int append_key(int fd, struct key_file *file, uint32_t *id, struct neap_e
   struct encrypt_keyring *keyring = &file->keyring;
   int code = flock(fd, LOCK_EX) ? system_error(err) : read_file(fd, file, err);
   if (code) return code;
+  if (file->owner != geteuid())
+    return neap_error(err, NEAP_CONFIG, "belongs to another user; run `neap keygen` as its owner");
   if (keyring->is_exposed)
     return neap_error(err, NEAP_CONFIG, "other users can access it; run `chmod 600` first");
   if (keyring->count == ENCRYPT_MAX_KEYS || file->len + LINE_LEN + 2 > MAX_FILE_BYTES)

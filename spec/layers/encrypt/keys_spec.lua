@@ -47,6 +47,9 @@ describe("neap keygen #once", function()
     refuses(path, "full; remove the keys that are no longer in use")
     build.run("chmod 644 " .. path)
     refuses(path, "other users can access it")
+    if select(2, build.run(("chmod 600 %s; chown 65534 %s"):format(path, path))) == 0 then
+      refuses(path, "belongs to another user")
+    end
   end)
 end)
 
@@ -58,6 +61,16 @@ describe("a key file", function()
   local function join(settings)
     return sim:join("chat", { name = "ann", stack = "secure", with = { encrypt = settings } })
   end
+
+  it("is not named in the metrics", function()
+    local path = sealing.write(nil, OLD)
+    assert(join { key_file = path })
+    local text
+    sim:spawn(function() text = neap.metrics.text() end)
+    sim:run "1ms"
+    expect.has(text, "neap_encrypt_key_id_info")
+    assert.is_nil(text:find(path, 1, true))
+  end)
 
   it("may have comments, empty lines and CRLF", function()
     local path = sealing.write(nil, "# keys\n\n", OLD.id .. " " .. OLD.hex .. "\r\n",

@@ -175,12 +175,14 @@ describe("neap.metrics.text", function()
     local CHECKED_STACKS = { check_fifo = "lan", check_sealed = "secure" }
     local DISCOVERY = { tcpping = { initial_hosts = "localhost" }, mping = {},
       dns_ping = { dns_query = "members.test" }, file_ping = { location = "/members" } }
+    local PATHS = { key_file = true, location = true } -- These have no metric.
     local expected, index = 0, 0
     while C.neap_bind_class(index) ~= nil do
       local class, at = C.neap_bind_class(index), 0
       while class.attrs ~= nil and class.attrs[at].name ~= nil do
         local attr = class.attrs[at]
-        if attr.type ~= C.NEAP_TEXT or attr.kind == C.NEAP_PARAM then expected = expected + 1 end
+        local is_setting = attr.kind == C.NEAP_PARAM and not PATHS[ffi.string(attr.name)]
+        if attr.type ~= C.NEAP_TEXT or is_setting then expected = expected + 1 end
         at = at + 1
       end
       local name = ffi.string(class.name)
