@@ -6,6 +6,7 @@
 #include "wire/sealed.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -192,10 +193,12 @@ int neap_capture_start(struct neap_world *world, const struct neap_capture_optio
 {
   struct neap_capture_counts unused;
   neap_capture_stop(world, &unused);
-  FILE *file = fopen(options->path, "wbe");
-  if (!file) return errno;
+  /* Packets can contain secrets, so only the owner may read a new file. */
+  int fd = open(options->path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+  if (fd < 0) return errno;
+  FILE *file = fdopen(fd, "wb");
   struct neap_capture *c = calloc(1, sizeof *c);
-  NEAP_ASSERT(c);
+  NEAP_ASSERT(file && c);
   c->file = file;
   c->limit = options->bytes;
   c->epoch = options->seconds ? options->seconds * NEAP_S(1) - world->now : 0;

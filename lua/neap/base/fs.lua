@@ -20,6 +20,14 @@ function fs.read_file(path)
   return contents
 end
 
+-- Returns the first two results of f(...), whose new files are accessible only to the current user.
+local function privately(f, ...)
+  local previous_mask = ffi.C.umask(tonumber("077", 8))
+  local result, err = f(...)
+  ffi.C.umask(previous_mask)
+  return result, err
+end
+
 --- Creates or replaces a file. Also reports errors that only show on close, such as a full disk.
 ---@param path string
 ---@param contents string
@@ -34,6 +42,12 @@ function fs.write_file(path, contents)
   if err then return nil, ("%s: %s"):format(path, err) end
   return true
 end
+
+--- Like fs.write_file, but a new file is accessible only to the current user.
+function fs.write_private_file(path, contents) return privately(fs.write_file, path, contents) end
+
+--- Like io.open, but a new file is accessible only to the current user.
+function fs.open_private(path, mode) return privately(io.open, path, mode) end
 
 --- Returns the type of a directory entry, following symbolic links.
 ---@param path string
@@ -88,10 +102,8 @@ end
 ---@return true? ok
 ---@return string? error
 function fs.create_private_file(path)
-  local previous_mask = ffi.C.umask(tonumber("077", 8))
-  fs.make_directory(path:match "^(.+)/" or ".")
-  local file, err = io.open(path, "a")
-  ffi.C.umask(previous_mask)
+  privately(fs.make_directory, path:match "^(.+)/" or ".")
+  local file, err = fs.open_private(path, "a")
   if not file then return nil, err end
   return file:close()
 end

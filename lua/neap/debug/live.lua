@@ -452,7 +452,7 @@ function live.html(channel, options) return run_tool("report", render_report, ch
 ---@return string? detail
 function live.report(channel, path, options)
   require("neap.report").check_path(path)
-  local ok, detail = require("neap.base.fs").write_file(path, live.html(channel, options))
+  local ok, detail = require("neap.base.fs").write_private_file(path, live.html(channel, options))
   if ok then return true end
   return nil, "system", detail
 end

@@ -35,7 +35,7 @@ local OTHER_SOCKETS_MAX = 10 -- Sockets of other directories that an error messa
 local function write_file(conn, path)
   local ok, problem = false, ("refusing to write %q: type the file name as a string"):format(path)
   if conn.quoted and conn.quoted[path] then
-    ok, problem = fs.write_file(path, table.concat(conn.data or {}))
+    ok, problem = fs.write_private_file(path, table.concat(conn.data or {}))
   end
   core.line_print_above((ok and "wrote " .. path or problem) .. "\n")
   conn.data, conn.has_failed = nil, conn.has_failed or not ok

@@ -242,7 +242,7 @@ end
 ---@return string? detail
 function report.write(source, path, options)
   report.check_path(path)
-  local ok, detail = fs.write_file(path, report.html(source, options))
+  local ok, detail = fs.write_private_file(path, report.html(source, options))
   if ok then return true end
   return nil, "system", detail
 end

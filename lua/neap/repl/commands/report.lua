@@ -22,7 +22,7 @@ local function report_live(session, path, options)
   local html = task.run(session, "report", live.html, session.member(),
     task.plain_options("report", options))
   if session.send_file then return session.send_file(path, html) end
-  local ok, detail = fs.write_file(path, html)
+  local ok, detail = fs.write_private_file(path, html)
   if not ok then return nil, "system", detail end
   return ("wrote %s"):format(path)
 end
