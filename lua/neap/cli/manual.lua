@@ -45,6 +45,14 @@ local ENVIRONMENT = {
 }
 
 local TAIL = [[
+.SH SECURITY
+Scripts, stack files, layers and plug-ins are code, and run with the rights of the user.
+Captures, XML files, recordings and the working directory are data.
+The code in a recording runs only with
+.BR \-\-trust .
+Modules in the directory of a script or in relative entries of LUA_PATH and LUA_CPATH are searched
+after the installed ones, and only for the user's own code.
+LUA_INIT is ignored.
 .SH EXIT STATUS
 0 for success, 1 for failure, and 2 for invalid usage.
 .SH SEE ALSO

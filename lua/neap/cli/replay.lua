@@ -2,6 +2,7 @@
 -- stop at a time or a breakpoint, write a report and open the REPL.
 
 local errors = require "neap.base.errors"
+local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
 local show = require "neap.repl.show"
@@ -54,7 +55,8 @@ end
 -- application's code is not recorded.
 local function print_recorded_error(raised)
   print(("the recorded run raised an error at %s: %s")
-    :format(quantity.short(quantity.time(raised.time)), errors.trimmed(raised.text)))
+    :format(quantity.short(quantity.time(raised.time)),
+      format.printable_lines(errors.trimmed(raised.text))))
 end
 
 local function write_report(sim, options)
@@ -69,7 +71,8 @@ function command.main(options)
   local limit = options["until"] and tonumber(quantity.ns(options["until"]))
   local state = {}
   local player = replay.open(replay.read(options.file), { report = true, record = true,
-    log = options.report and REPORT_LOG or LOG, handlers = handlers_for(state), now = options.now })
+    log = options.report and REPORT_LOG or LOG, handlers = handlers_for(state), now = options.now,
+    trust = options.trust })
   if options.stop then player.sim:stop_when(parse_condition(options.stop)) end
   local ok, result = pcall(player.play, player, limit)
   local text = ok and describe_outcome(player, result) or tostring(result)

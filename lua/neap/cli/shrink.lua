@@ -84,7 +84,7 @@ local function shrink_in_process(case, title, tries)
 end
 
 -- Returns the message to print when the scenario generated from a recording does not fail.
-local function explain_no_failure(path, case, player)
+local function explain_no_failure(path, case, player, replay_command)
   local text = ("%s: no failure occurs when the recorded steps run as a scenario, without the "
     .. "application%s"):format(path,
     case.omitted > 0 and "; changes made to messages at breakpoints were omitted" or "")
@@ -96,23 +96,24 @@ local function explain_no_failure(path, case, player)
   local origin = player.sim.world.has_failed_layer and "a layer"
     or "the application, which is not recorded"
   return ("%s\nthe recorded error came from %s: %s\n"
-    .. "to investigate: neap replay %s --until %s"):format(text, origin,
-    player.raised.text:match "^[^\n]*", path, tostring(quantity.time(player.raised.time)))
+    .. "to investigate: %s --until %s"):format(text, origin,
+    player.raised.text:match "^[^\n]*", replay_command, tostring(quantity.time(player.raised.time)))
 end
 
 --- Runs `neap shrink`. Raises an error if a file cannot be read or written.
----@param options { file: string, out: string?, tries: number }
+---@param options { file: string, out: string?, tries: number, trust: boolean? }
 ---@return integer status 1 if the failure cannot be reproduced
 function command.main(options)
   local title = ("reproduces the failure in %s"):format(options.file:match "[^/]*$")
   local entries = replay.read(options.file)
-  local case, player = from_recording.read(entries)
+  local case, player = from_recording.read(entries, options.trust)
   local aborted = entries[#entries][1] ~= "end" and entries[#entries][1] ~= "raised"
   player.sim:close()
   local minimize = aborted and shrink_in_children or shrink_in_process
   local small, failure = minimize(case, title, options.tries)
+  local replay_command = "neap replay " .. options.file .. (options.trust and " --trust" or "")
   if not small then
-    io.write(explain_no_failure(options.file, case, player), "\n")
+    io.write(explain_no_failure(options.file, case, player, replay_command), "\n")
     return 1
   end
   local out = options.out or options.file:gsub("%.run$", "") .. "_small.lua"
@@ -120,7 +121,7 @@ function command.main(options)
   write(out, from_recording.script(small, title))
   io.write(("%s\nreduced to %d of %d steps in %d runs; to reproduce: neap run %s\n")
     :format(failure, #small.steps, small.original_steps, small.tries, out))
-  io.write(("to replay the original run: neap replay %s\n"):format(options.file))
+  io.write("to replay the original run: ", replay_command, "\n")
   return 0
 end
 

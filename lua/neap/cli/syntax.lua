@@ -38,6 +38,11 @@ local function add_declaration_options(command)
     .. "repeated."):count "*":target "layers":argname "<file>"
 end
 
+local function add_trust_flag(command)
+  command:flag("--trust", "Run the Lua layers and plug-ins in the recording. They can do anything "
+    .. "that you can. Without this option, a recording that contains code is refused.")
+end
+
 local function parse_seeds(text)
   local first, last = text:match "^(%d+)%.%.(%d+)$"
   first = tonumber(first or text:match "^%d+$")
@@ -79,7 +84,8 @@ repl:group("Live group",
   repl:option("--group", "Name of the group. The default is chat."))
 repl:group("Running process",
   repl:flag("--attach", "Connect to a process that was started with `neap run --repl`."),
-  repl:flag("--write", "Allow changes. Without this option the session is read-only."))
+  repl:flag("--write", "Allow changes. Without this option the session is read-only, which "
+    .. "prevents accidents but is not access control."))
 
 local replay = add_command("replay", "Replay a recorded simulation.", [[
 To record, use neap.sim { record = "bug.run" }, sim:record "bug.run" or the REPL command record.
@@ -93,6 +99,7 @@ replay:option("--stop", "Stop at a breakpoint, for example 'layer = \"nakack\", 
 replay:option("--report", "Write an HTML report to this file."):argname "<file>"
 replay:flag("--repl", "Open the REPL even if the replay runs to the end.")
 replay:flag("--now", "Use the current source of Lua layers instead of the recorded source.")
+add_trust_flag(replay)
 
 local shrink = add_command("shrink", "Reduce a failing recording to a small scenario.", [[
 The failure can be a checker violation, an error in a layer or a failed assertion. Steps, members,
@@ -101,8 +108,10 @@ Run the resulting file with `neap run`.]])
 shrink:argument("file", "The recording.")
 shrink:option("--out", "Output file (default: NAME_small.lua for NAME.run)."):argname "<file>"
 add_number_option(shrink, "--tries", "Maximum number of candidate scenarios to run."):default "400"
+add_trust_flag(shrink)
 
-add_command("check", "Validate stacks and report all errors.")
+add_command("check", "Validate stacks and report all errors.",
+  "A stack file is a Lua program, and this command runs it.")
   :argument("stack", "A stack name or file."):args "+":target "stacks"
 
 add_command("show", "Print every parameter of a stack and where it is set.")

@@ -135,8 +135,8 @@ end)
 local RECORDING_TEMPLATE = [[
 local replay = require "neap.sim.replay"
 
-%s replay.play [%s[
-%s]%s]
+%s replay.play([%s[
+%s]%s]%s)
 ]]
 
 local FILE_TEMPLATE = [[
@@ -163,10 +163,11 @@ end)
 ]]
 
 -- Embeds a recording in a long string whose closing bracket does not occur in the recording.
-local function embed_recording(name, text)
-  local level = "=="
+local function embed_recording(name, recorder)
+  local text, level = recorder:contents(), "=="
   while text:find("]" .. level .. "]", 1, true) do level = level .. "=" end
-  return RECORDING_TEMPLATE:format(name, level, text, level)
+  return RECORDING_TEMPLATE:format(name, level, text, level,
+    recorder:has_code() and ", { trust = true }" or "")
 end
 
 --- Writes a session to a file, or raises an error. Call it through session.drive.
@@ -179,7 +180,7 @@ function save.write(self, path)
   local body = log and body_of(log.chunks)
   local method = body and reproduces(log, body, hash) and "script" or "recording"
   local function generate(prefix)
-    if method == "recording" then return embed_recording(prefix, self.world.recorder:contents()) end
+    if method == "recording" then return embed_recording(prefix, self.world.recorder) end
     return SCRIPT_TEMPLATE:format(prefix, Recorder.text(log.options), indented(body))
   end
   local text

@@ -367,17 +367,36 @@ function Recorder:contents()
   return table.concat(lines)
 end
 
+--- Tests whether another process needs the option `trust` to replay the recording, because it has
+--- layers or checkers other than Neap's own.
+---@return boolean
+function Recorder:has_code()
+  for _, entry in ipairs(self.entries) do
+    local is_layer = entry[1] == "layer" or entry[1] == "reload"
+    local name = is_layer and entry[2] or entry[1] == "guarantee" and entry.checker
+    if name and not package.searchpath("neap.layers." .. name, package.path) then return true end
+  end
+  return false
+end
+
+--- Returns the command that replays the recording, given the file to which it was written.
+---@param path string
+---@return string command
+function Recorder:replay_command(path)
+  return ("neap replay %s%s"):format(path, self:has_code() and " --trust" or "")
+end
+
 --- Writes the recording so far to a file. Raises an error if that fails.
 ---@param path string
 function Recorder:save(path)
-  local ok, problem = fs.write_file(path, self:contents())
+  local ok, problem = fs.write_private_file(path, self:contents())
   if not ok then errors.raise("cannot write the recording: %s", problem) end
 end
 
 --- Writes the recording to a file and keeps appending to it. Raises if the file cannot be opened.
 ---@param path string
 function Recorder:stream_to(path)
-  local file, problem = io.open(path, "wb")
+  local file, problem = fs.open_private(path, "wb")
   if not file then errors.raise("cannot write the recording: %s", problem) end
   file:write(FILE_HEADER)
   self.file, self.written, self.path = file, 0, path

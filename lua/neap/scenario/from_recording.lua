@@ -163,12 +163,13 @@ end
 --- Replays a recording and builds the equivalent test case for a scenario. An incomplete recording
 --- is played only up to its last entry. Raises an error if the replay diverges.
 ---@param entries table[] result of replay.read
+---@param trust? boolean as for replay.open
 ---@return table case `seed`, `direct`, `members`, `net`, `steps`, `stacks` (Lua source by member),
 ---  `delays` (one `{ member, body, nanoseconds }` per slow message callback), `omitted` (number of
 ---  debugger actions left out of the case), `definitions` (Lua source that loads guarantees and
 ---  layers) and `reloaded` (name of a reloaded layer, if any)
 ---@return neap.Player player the caller closes its simulation
-function from_recording.read(entries)
+function from_recording.read(entries, trust)
   local case = { seed = entries[1].seed, direct = entries[1].direct, members = {}, stacks = {},
     net = {}, steps = {}, delays = {}, omitted = 0, definitions = "" }
   local stacks, list, suspensions, player = {}, {}, {}, nil
@@ -187,7 +188,8 @@ function from_recording.read(entries)
       table.insert(list, step)
     end
   end
-  player = replay.open(entries, { watch = watch, stop = entries[#entries][1] ~= "end" })
+  player = replay.open(entries, { watch = watch, trust = trust,
+    stop = entries[#entries][1] ~= "end" })
   player:play()
   add_steps(case, list)
   for _, s in ipairs(suspensions) do

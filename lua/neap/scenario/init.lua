@@ -114,12 +114,13 @@ local function explain_stall(run)
 end
 
 -- Reruns a case with a packet log, and writes its recording and report. Returns the table
--- { case, recording, report }, the failure, and the lines that describe the end of the run.
+-- { case, recording, replay, report }, the failure, and the lines that describe the end of the run.
 local function rerun_and_save(spec, case, suffix)
   local base = os.tmpname()
   local files = { case = case, recording = base .. ".run" }
   local failure, run = runner.run_case(spec, case,
     { log = LOG_PACKETS, record = files.recording, report = true, is_stepwise = true })
+  files.replay = run.sim.world.recorder:replay_command(files.recording)
   local lines = { draw_ladder(run) }
   -- A run ends at its first violation, so whatever is pending then is not a stall.
   if not failure or failure.kind ~= "checker" then lines[2] = explain_stall(run) end
@@ -156,10 +157,10 @@ local function add_diagnostics(spec, failure, original_case, reason)
   add("  net = ", next(case.net) and Recorder.text(case.net))
   add("", ending)
   add("report: ", files.report)
-  add("to replay: neap replay ", files.recording)
+  add("to replay: ", files.replay)
   if case.is_reduced then
     add("report before shrinking: ", failure.original.report)
-    add("to replay the run before shrinking: neap replay ", failure.original.recording)
+    add("to replay the run before shrinking: ", failure.original.replay)
   end
   failure.diagnosis = table.concat(lines, "\n")
   failure.text = failure.diagnosis .. "\nto reproduce: " .. rerun_command(case.seed)

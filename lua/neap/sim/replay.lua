@@ -13,6 +13,9 @@
 -- must equal the recorded one. If the replay never reaches the position of an entry, it has
 -- diverged and an error is raised. A call that is not from the recording, for example from the
 -- REPL, ends the replay and discards the remaining entries.
+--
+-- Invariant: without the option `trust`, a recording runs no code of its own and makes Neap search
+-- no directory for code. check_is_data establishes this before the first entry is played.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -25,16 +28,19 @@ local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
+local format = require "neap.base.format"
 local guarantees = require "neap.runtime.guarantees"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
 local stacks = require "neap.stack"
+local suggest = require "neap.base.suggest"
 
 local replay = {}
 
 local FOREVER = math.huge
+local MAX_LINE = 400 -- Bytes of a line that describes code in a recording.
 local OPTIONS = { handlers = "table", log = "any", report = "any", record = "any", now = "boolean",
-  watch = "function", stop = "boolean" }
+  watch = "function", stop = "boolean", trust = "boolean" }
 
 --- A replay in progress, created by replay.open.
 ---@class neap.Player
@@ -109,15 +115,19 @@ function actions.reload(self, entry)
   require("neap.layer.reload").adopt(running, new)
 end
 
+-- Converts a recorded { class name, parameters } to a layer of a stack description. Unlike a stack
+-- file, a recording cannot name a layer that has to be searched for.
+local function layer_of(self, recorded)
+  local name = recorded[1]
+  local class = self.classes[name] or classes.find(name)
+    or errors.raise("no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
+  return stacks.layer(class, recorded[2])
+end
+
 function actions.stack(self, entry)
-  self.stacks[entry[2]] = stacks.describe(function(s)
-    local list = { entry[4] }
-    for index, layer in ipairs(entry[5]) do
-      local class = self.classes[layer[1]]
-      list[index + 1] = class and stacks.layer(class, layer[2]) or s[layer[1]](layer[2])
-    end
-    return s.stack(entry[3])(list)
-  end)
+  local list = { tostring(entry[4]) }
+  for index, layer in ipairs(entry[5]) do list[index + 1] = layer_of(self, layer) end
+  self.stacks[entry[2]] = stacks.describe(function(s) return s.stack(entry[3])(list) end)
 end
 
 function actions.join(self, entry)
@@ -204,8 +214,7 @@ function actions.change(self, entry)
 end
 
 function actions.edit(self, entry)
-  local name, params = unpack(entry[5] or {})
-  local layer = name and stacks.layer(self.classes[name] or classes.find(name), params)
+  local layer = entry[5] and layer_of(self, entry[5])
   require("neap.channel.layer_edit").replay(channel_of(self, entry), entry, layer)
 end
 
@@ -294,6 +303,51 @@ local function perform(self, entry)
   self.perform_depth = self.perform_depth - 1
   if not ok then recording.raise_at(entry, problem) end
   if self.index > self.last then self.world:stop() end
+end
+
+-- ---- Code in a recording ------------------------------------------------------------------------
+
+-- Describes the code that playing an entry would load, or returns nil.
+local function describe_code(entry, use_current_layers)
+  local kind, name, file = entry[1], tostring(entry[2]), tostring(entry.file)
+  if kind == "guarantee" and entry.checker and not classes.find(tostring(entry.checker)) then
+    return ("the checker '%s' of guarantee '%s'"):format(tostring(entry.checker), name)
+  end
+  if kind ~= "layer" and kind ~= "reload" then return nil end
+  local class = classes.find(name)
+  if not entry.text then
+    return not class and file:find "%.so$" and ("the plug-in %s"):format(file) or nil
+  end
+  local is_same = class and kind == "layer" and select(2, Recorder.source_of(class)) == entry.text
+  if is_same or class and use_current_layers then return nil end
+  return ("the source of layer '%s', from %s"):format(name, file)
+end
+
+-- Raises an error if a recording contains code, or names a layer that is not loaded. The latter
+-- cannot wait until the entry is played: an error in a callback does not end a replay, and the
+-- scenario that `neap shrink` generates would then search for the layer.
+local function check_is_data(entries, use_current_layers)
+  local lines = {}
+  for _, entry in ipairs(entries) do
+    local code = describe_code(entry, use_current_layers)
+    if code then
+      table.insert(lines, "  " .. format.printable(recording.location(entry) .. code, MAX_LINE))
+    end
+  end
+  if lines[1] then
+    errors.raise("the recording contains code, which can do anything that you can:\n%s\n"
+      .. "if you trust its author, add the option --trust (in Lua: trust = true)",
+      table.concat(lines, "\n"))
+  end
+  local scratch = { classes = {}, stacks = {}, use_current_layers = true }
+  local function check_layers(entry)
+    if entry[1] == "layer" or entry[1] == "stack" then actions[entry[1]](scratch, entry) end
+    if entry[1] == "edit" and entry[5] then layer_of(scratch, entry[5]) end
+  end
+  for _, entry in ipairs(entries) do
+    local ok, problem = pcall(check_layers, entry)
+    if not ok then recording.raise_at(entry, problem) end
+  end
 end
 
 -- ---- Positions ----------------------------------------------------------------------------------
@@ -409,10 +463,13 @@ end
 ---@field watch? function Called as `watch(entry, time, message)` before each recorded entry is
 ---  played. If the entry records that a message callback yielded, `message` is what it received.
 ---@field stop? boolean do not run past the last entry, which avoids repeating a recorded crash
+---@field trust? boolean Run the Lua layers and load the plug-ins in the recording, with the rights
+---  of this process. Not needed for a layer that is already loaded from the same source.
 
 --- Creates a simulation that replays a recording. The application's code is not needed.
 --- Advance it with player:play or `player.sim:run`. Any new input, such as a send, ends the replay
---- and the simulation continues from there.
+--- and the simulation continues from there. Raises an error if the recording contains code, unless
+--- the option `trust` is set.
 ---
 ---     local replay = require "neap.sim.replay"
 ---     local player = replay.open(replay.read "bug.run")
@@ -426,6 +483,7 @@ function replay.open(entries, options)
   if not argument.is_list(entries, recording.is_entry) or not entries[1] then
     argument.reject("replay.open", "the entries", "a parsed recording", entries)
   end
+  if not options.trust then check_is_data(entries, options.now) end
   local header = entries[1]
   local ok, sim = pcall(Sim.new, { seed = header.seed, checking = header.checking,
     direct = header.direct, log = options.log, report = options.report, record = options.record })
@@ -458,9 +516,10 @@ end
 --- Parses a recording and plays it to the end. Raises an error if it is malformed or diverges.
 ---@api replay.play
 ---@param text string contents of a recording
+---@param options? neap.ReplayOptions
 ---@return neap.Player player its simulation is still open
-function replay.play(text)
-  local player = replay.open(replay.parse(text))
+function replay.play(text, options)
+  local player = replay.open(replay.parse(text), options)
   player:play()
   return player
 end

@@ -390,7 +390,7 @@ return neap.layer "edit_third" {
     send(ann, 21, 40)
     sim:run "5s"
     require("neap.stack.classes").remove "edit_third"
-    local player = replay.play(sim.world.recorder:contents())
+    local player = replay.play(sim.world.recorder:contents(), { trust = true })
     assert.is_true(player.same)
     assert.equal(layers(bob), layers(player.channels.bob))
     assert.equal(tostring(bob.stack:journal()), tostring(player.channels.bob.stack:journal()))

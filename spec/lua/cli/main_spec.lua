@@ -148,7 +148,7 @@ describe("neap show", function()
   it("prints each parameter with the location that sets it", function()
     local text, code = neap "show lan"
     assert.equal(0, code)
-    assert(text:match "interval%s+20s%s+stacks/lan.lua:%d+", text)
+    assert(text:match "interval%s+20s%s+.-stacks/lan.lua:%d+", text)
     assert(text:match "ack_delay%s+5ms%s+default", text)
   end)
 end)

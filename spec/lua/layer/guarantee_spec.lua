@@ -128,8 +128,8 @@ return neap.layer "cleaner" { doc = "Does not clean.", provides = "clean" }
         build.write("clean.txt", input)))
     end
     repl(('ann:send "a"\nann:send "dirt"\nann:send "b"\nrun "1s"\nrecord %q\n'):format(run))
-    assert.matches("with the same hash", (build.run(build.neap .. " replay " .. run)))
-    local text = build.run(build.neap .. " shrink " .. run)
+    assert.matches("with the same hash", (build.run(build.neap .. " replay --trust " .. run)))
+    local text = build.run(build.neap .. " shrink --trust " .. run)
     assert.matches("check_clean: OLD 1.*reduced to 1 of 3 steps", text)
     text = build.run(build.neap .. " run " .. text:match "to reproduce: neap run (%S+_small.lua)")
     assert.matches("check_clean: OLD 1", text)

@@ -212,7 +212,7 @@ describe("an error introduced by reloading a layer", function()
       m.ann:send "x"
       assert.is_false((pcall(sim.run, sim, "1s")))
     end))
-    local output = build.run(("%s shrink %s"):format(build.neap, path))
+    local output = build.run(("%s shrink --trust %s"):format(build.neap, path))
     assert.matches('a scenario cannot reload "worse"', output)
     assert.matches("the recorded error came from a layer", output)
   end)

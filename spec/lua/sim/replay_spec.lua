@@ -338,7 +338,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     end)
     os.remove(path)
     classes.remove "replay_third"
-    assert_replays(entries)
+    assert_replays(entries, { trust = true })
     assert.truthy(classes.find "replay_third")
     classes.remove "replay_third"
   end)
@@ -372,7 +372,8 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     require "neap.layer.reload" "replay_picky"
     local delivered = {}
     local observers = { ann = { message = function(m) delivered[#delivered + 1] = m.body end } }
-    local player = assert_replays(entries, { handlers = observers })
+    assert.error_matches(function() replay.open(entries) end, "the source of layer 'replay_picky'")
+    local player = assert_replays(entries, { handlers = observers, trust = true })
     assert.same({ "layer replay_picky has changed; replaying its recorded source" }, player.notes)
     assert.same({ "y" }, delivered)
     assert_replays(entries, { handlers = observers, now = true })
