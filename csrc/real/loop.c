@@ -23,7 +23,8 @@
 enum { SHORT_SPIN = 4, LONG_SPIN = 40, SPIN_BACKOFF = 16 };
 
 /* While the event loop has work or is busy-waiting, it skips the poll of all sockets to reduce
- * latency. It still polls them all on every POLL_INTERVAL-th pass, so that none is starved. */
+ * latency. It still polls them all on every POLL_INTERVAL-th pass, so that none is starved. All
+ * passes share one count, because a socket that is never empty ends each spin at its first pass. */
 enum { POLL_INTERVAL = 8 };
 
 /* Maximum number of times per event loop iteration that a protocol stack is run to process its
@@ -80,6 +81,9 @@ struct neap_watch {
 
 static void watch_call(struct neap_watch *watch)
 {
+  /* Only the first file watcher is called in an iteration, so the watchers take turns. */
+  neap_link_remove(&watch->link);
+  neap_link_insert_before(&watch->real->watches, &watch->link);
   watch->real->watcher_called = true;
   watch->ready(watch->context, watch->fd);
 }
@@ -185,8 +189,14 @@ static bool application_has_work(struct neap_world *world)
 /* Polls all sockets and watchers without blocking. */
 static void poll_all(struct real *real)
 {
-  real->steps_since_poll = 0;
+  real->skipped_polls = 0;
   uv_run(&real->loop, UV_RUN_NOWAIT);
+}
+
+/* Counts a pass that would rather skip poll_all(). Returns false if it must not. */
+static bool may_skip_poll(struct real *real)
+{
+  return ++real->skipped_polls < POLL_INTERVAL;
 }
 
 /* Yields the CPU and polls, up to spin_limit times. Most attempts read only the socket that
@@ -197,7 +207,7 @@ static bool spin(struct real *real)
   real->saw_traffic = false;
   for (uint32_t i = 1; i <= spin_limit; i++) {
     sched_yield();
-    if (real->last_active && i % POLL_INTERVAL && i < spin_limit)
+    if (real->last_active && i < spin_limit && may_skip_poll(real))
       neap_real_read(real->last_active);
     else
       poll_all(real);
@@ -221,6 +231,7 @@ static void wait_for_work(struct real *real, uint64_t until)
   if (next > until) next = until;
   if (next != UINT64_MAX) arm_timerfd(real, next);
   real->counts.blocked++;
+  real->skipped_polls = 0;
   uv_run(&real->loop, UV_RUN_ONCE);
   bool was_short = real->saw_traffic && neap_real_clock() - start < SHORT_WAIT;
   real->spin_limit = was_short && !real->spin_backoff ? LONG_SPIN : SHORT_SPIN;
@@ -231,10 +242,8 @@ static int run_until_work(struct neap_world *world, uint64_t until)
 {
   struct real *real = (struct real *)world;
   real->watcher_called = real->armed = false;
-  /* Skip the poll if a stack has work, to reduce send latency. Poll every POLL_INTERVAL-th time
-   * regardless, so that the sockets are not starved, and after slow callbacks. */
-  if (neap_list_empty(&world->ready) || world->time_slice.expired ||
-      ++real->steps_since_poll == POLL_INTERVAL)
+  /* Skip the poll if a stack has work, to reduce send latency, but not after slow callbacks. */
+  if (neap_list_empty(&world->ready) || world->time_slice.expired || !may_skip_poll(real))
     poll_all(real);
   for (;;) {
     world->now = neap_real_clock();

@@ -43,9 +43,7 @@ struct real {
   /* The socket that most recently received a packet, or NULL. Borrowed. While busy-polling, the
    * event loop mostly reads only this socket. */
   struct udp_socket *last_active;
-  /* Number of consecutive real_step() calls that skipped polling the sockets because a stack had
-   * work. At POLL_INTERVAL, the sockets are polled regardless. */
-  uint32_t steps_since_poll;
+  uint32_t skipped_polls; /* Passes since all descriptors were polled; see POLL_INTERVAL. */
   /* How many times the event loop yields the CPU and polls for packets before it blocks. */
   uint32_t spin_limit;
   /* After a long period of busy-polling finds no packet, the event loop polls only briefly for a
