@@ -43,6 +43,8 @@ end
 --- Joins a group and yields until the first view is installed.
 --- Every member needs a "message" or "batch" handler, even one that only sends: it receives its own
 --- multicasts, and undelivered messages eventually block all senders. An empty function is enough.
+--- A member that cannot reach the coordinator warns, and after gms.max_join_attempts founds a group
+--- of its own, which merges with the other once the link works.
 ---@api neap.join
 ---@param cluster string group name, 1 to 63 bytes
 ---@param options neap.JoinOptions

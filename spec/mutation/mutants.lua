@@ -1048,8 +1048,8 @@ return {
       to = [[return d->round.running && !d->layer.view && will_request_again &&
         d->round.found_coordinator;]] },
     { id = 1121, specs = { "scenarios/jgroups_interop_spec" },
-      from = "if (neap_peer_is_neap(to) && d->layer.view)",
-      to = "if (d->layer.view)" },
+      from = "if (neap_peer_is_neap(to) && view)",
+      to = "if (view)" },
   },
   ["csrc/layers/rsvp/receiver.c"] = {
     { id = 451, specs = { "layers/rsvp/receiver_spec" },

@@ -34,17 +34,23 @@ bool discovery_describe(
 }
 
 /* Returns a new message, without a header, whose payload gives this member's name and addresses.
- * In a request, `wanted` lists the members that should respond; a null slice means all. */
-static struct neap_msg *new_message(
-  struct discovery *d, struct neap_peer *to, struct neap_slice wanted)
+ * In a request, `wanted` lists the members that should respond; a null slice means all. Unless
+ * `coordinator` is NULL, a second record without a physical address names it. */
+static struct neap_msg *new_message(struct discovery *d, struct neap_peer *to,
+  struct neap_slice wanted, const struct neap_peer *coordinator)
 {
   uint8_t bytes[DISCOVERY_BUFFER_SIZE];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   struct neap_ping_record record;
   discovery_describe(d, neap_self(&d->layer), &record);
   record.wanted = wanted;
-  neap_write_u32(&w, 1); /* Number of records. */
+  neap_write_u32(&w, coordinator ? 2 : 1); /* Number of records. */
   neap_write_record(&w, &record);
+  if (coordinator) {
+    discovery_describe(d, coordinator, &record);
+    record.physical_addr = (struct neap_addr){.kind = NEAP_ADDR_NONE};
+    neap_write_record(&w, &record);
+  }
   NEAP_ASSERT(!w.full);
   struct neap_msg *m = neap_msg_new_internal(&d->layer, to, NEAP_OOB | NEAP_DONT_BUNDLE);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
@@ -56,7 +62,7 @@ static struct neap_msg *new_message(
 static void send_request(struct discovery *d, struct neap_slice wanted)
 {
   const char *cluster = d->layer.stack->cluster;
-  struct neap_msg *m = new_message(d, NULL, wanted);
+  struct neap_msg *m = new_message(d, NULL, wanted, NULL);
   *neap_ping_hdr_put(m, &d->layer) = (struct neap_ping_hdr){
     .type = NEAP_PING_REQUEST,
     .cluster = {(const uint8_t *)cluster, (uint32_t)strlen(cluster)},
@@ -76,13 +82,16 @@ void discovery_announce(struct discovery *d)
   send_request(d, (struct neap_slice){no_members, sizeof no_members});
 }
 
-static void send_response(struct discovery *d, struct neap_peer *to)
+/* A joiner is told who the coordinator is, so that it can report one that it cannot reach. */
+static void send_response(struct discovery *d, struct neap_peer *to, bool is_joiner)
 {
-  struct neap_msg *m = new_message(d, to, (struct neap_slice){0});
+  const struct neap_view *view = d->layer.view;
+  bool names_coordinator = is_joiner && neap_peer_is_neap(to) && view && !view->members[0]->self;
+  struct neap_msg *m =
+    new_message(d, to, (struct neap_slice){0}, names_coordinator ? view->members[0] : NULL);
   *neap_ping_hdr_put(m, &d->layer) = (struct neap_ping_hdr){.type = NEAP_PING_RESPONSE};
-  if (neap_peer_is_neap(to) && d->layer.view)
-    *neap_ping_ext_hdr_put(m, &d->layer) =
-      (struct neap_ping_ext_hdr){.members = d->layer.view->count};
+  if (neap_peer_is_neap(to) && view)
+    *neap_ping_ext_hdr_put(m, &d->layer) = (struct neap_ping_ext_hdr){.members = view->count};
   d->responses_sent++;
   neap_pass_down_msg(&d->layer, m);
 }
@@ -202,7 +211,9 @@ static void end_round(struct discovery *d)
     neap_peer_release(&d->layer, entry->peer);
   }
   d->round.running = false;
-  neap_event_up(&d->layer, &NEAP_EVENT(members_found, .members = list));
+  neap_event_up(&d->layer,
+    &NEAP_EVENT(members_found, .members = list, .coordinator = d->round.named_coordinator));
+  d->round.named_coordinator = NULL;
 }
 
 static void start_round_timer(struct discovery *d, uint64_t delay)
@@ -389,7 +400,7 @@ static void on_request(struct discovery *d, struct neap_msg *m, const struct nea
     discovery_refer(d, m->from, record->wanted);
   else if (neap_peer_is_neap(m->from) && !record->wanted.at && can_skip_response(d))
     return;
-  if (is_self_wanted(d, record->wanted)) send_response(d, m->from);
+  if (is_self_wanted(d, record->wanted)) send_response(d, m->from, hdr->initial);
 }
 
 static void on_response(
@@ -400,6 +411,12 @@ static void on_response(
   if (!entry) return;
   if (!d->round.running) {
     d->late_responses++;
+    return;
+  }
+  if (!first_hand && record->bits & PING_COORDINATOR &&
+      record->physical_addr.kind != NEAP_ADDR_IP) {
+    neap_peer_unref(d->round.named_coordinator);
+    d->round.named_coordinator = neap_peer_ref(entry->peer);
     return;
   }
   /* A member that has been referred to may be dead, so it counts only when it responds itself. */
@@ -554,6 +571,7 @@ void discovery_close(struct neap_layer *layer)
   neap_timer_stop(&d->lookup_timer);
   neap_timer_stop(&d->repeat_timer);
   neap_timer_stop(&d->refresh.timer);
+  neap_peer_unref(d->round.named_coordinator);
   free(d->refresh.seeds);
   if (d->source->close) d->source->close(d);
 }

@@ -21,7 +21,8 @@
  *
  * Source: Discovery in JGroups, which sends one request by default. At 20% packet loss, one
  * exchange in three then fails and the joiner founds a separate group; eight requests reduce this
- * to about one in 3500. Responses to Neap members also carry the size of the responder's view.
+ * to about one in 3500. Responses to Neap members also carry the size of the responder's view, and
+ * for a joiner, a record without a physical address that names the responder's coordinator.
  *
  * Invariants: the round timer is running if and only if a round is in progress. The lookup timer is
  * running whenever a lookup is queued, and the refresh timer whenever a refresh is running. */
@@ -141,6 +142,7 @@ struct discovery {
     bool requested;
     bool running;
     bool found_coordinator;
+    struct neap_peer *named_coordinator; /* Owned, or NULL. The last that a responder has named. */
     struct neap_timer timer;
   } round;
 };

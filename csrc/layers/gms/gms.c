@@ -17,7 +17,7 @@
  * asked to leave. The "acting coordinator" is the first member that is not departing, so a failed
  * coordinator is replaced by the next member in rank. Each member determines this from its own
  * information. There is no consensus, and members can briefly have different views; view.c
- * describes how such conflicts are resolved.
+ * describes how such conflicts are resolved. A member installs any newer view, so it may skip some.
  *
  * Source: pbcast.GMS in JGroups 5, whose messages this layer uses. The differences are:
  *
@@ -54,8 +54,9 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "max_join_attempts", AT(max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
     .doc = "Number of failed join attempts after which this member forms a group of its own; 0 "
-           "means no limit. An attempt is not counted if members of a group respond but their "
-           "coordinator does not, because that group will get a new coordinator."},
+           "means no limit. If members of a group respond but their coordinator does not, attempts "
+           "count only once failure detection has had time to replace it (three times "
+           "fd_all.timeout). The joiner warns of a coordinator that does not respond."},
   {NEAP_PARAM, "all_clients_retry_timeout", AT(retry_timeout), "ns", NEAP_MS(100), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Delay before repeating discovery when none of the members that responded can accept "
@@ -476,6 +477,8 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   neap_result_record(result, NULL);
   neap_result_string(result, "state", states[g->state]);
   if (g->state == GMS_JOINING) neap_result_peer(result, "coordinator", g->join.target);
+  if (g->join.unanswered && g->join.target && !gms_view(g))
+    neap_result_peer(result, "silent_coordinator", g->join.target);
   if (will_retry || g->state == GMS_DISCOVERING)
     neap_result_uint(result, "attempt", g->join.attempts);
   if (will_retry) neap_result_duration(result, "retry_in", time_until(g, &g->join.timer));
@@ -700,7 +703,7 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   if (gms_defer_event(g, event)) return NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_MEMBERS_FOUND:
-    gms_on_members_found(g, event->members_found.members);
+    gms_on_members_found(g, &event->members_found);
     return NEAP_STOP;
   case NEAP_EVENT_MERGE:
     gms_lead_merge(g, event->merge.members);

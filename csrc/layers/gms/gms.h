@@ -193,7 +193,9 @@ struct gms {
   struct {
     /* Join attempts so far. After max_join_attempts, this member forms its own group. */
     uint64_t attempts;
-    struct neap_peer *target; /* Owned; destination of the last JOIN_REQ, or NULL. */
+    uint64_t unanswered;    /* Attempts that found a group, but got no answer from a coordinator. */
+    uint64_t missing_since; /* When discovery first found a group without its coordinator, or 0. */
+    struct neap_peer *target; /* Owned; the coordinator of the latest attempt, or NULL. */
     /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */
     struct neap_msg *response;
     bool has_waited;         /* A response has done so. */
@@ -394,7 +396,7 @@ bool gms_is_incompatible(
 
 /* Acts on the members that discovery found. A joiner sends JOIN_REQ to a coordinator; if there is
  * none, it retries or forms its own group. */
-void gms_on_members_found(struct gms *g, const struct neap_member_list *found);
+void gms_on_members_found(struct gms *g, const struct neap_members_found_event *event);
 
 /* Completes this member's join: installs the view and digest from the JOIN_RSP `m`, and acks the
  * view. If the coordinator rejected the join, sends a connect_failed event up instead. */

@@ -1,13 +1,15 @@
 /* Joining a group. Each attempt starts with a discovery round, whose result decides the next step:
  *
  *   a coordinator              send JOIN_REQ and wait for JOIN_RSP; on timeout, try again
- *   members, no coordinator    try again until the members have replaced their coordinator
+ *   members, no coordinator    try again, as the members may be replacing their coordinator
  *   only other joiners         the lowest address founds the group; the others try again
  *   no response                found the group: install view 0, with only this member
  *
  * If several coordinators respond, the joiner prefers the largest view and then the lowest address,
  * but avoids the coordinator that did not answer its previous request. After max_join_attempts it
- * founds its own group.
+ * founds its own group, with a warning if another exists. A joiner cannot tell a crashed
+ * coordinator from a broken link to it, so attempts that find only the other members start to count
+ * when failure detection has had time to replace the coordinator.
  *
  * The join fails if the messages of a JGroups member show that its stack is incompatible.
  *
@@ -22,6 +24,10 @@
 /* Time for which a JOIN_RSP waits for the multicast that a JGroups coordinator has sent just before
  * it, and that may be queued at another socket. The value is a guess. */
 #define VIEW_MULTICAST_WAIT NEAP_MS(50)
+
+/* Number of attempts without an answer from the coordinator after which a joiner that keeps trying
+ * warns. A guess: more than packet loss or a crashed process causes. */
+enum { WARNING_ATTEMPTS = 10 };
 
 static void start_attempt(struct gms *g)
 {
@@ -74,14 +80,31 @@ static void found_group(struct gms *g, const char *reason)
   neap_digest_unref(digest);
 }
 
+static void set_target(struct gms *g, struct neap_peer *coordinator)
+{
+  neap_peer_ref(coordinator);
+  neap_peer_unref(g->join.target);
+  g->join.target = coordinator;
+}
+
+static void warn_unanswered(struct gms *g, const char *consequence)
+{
+  char name[NEAP_ADDR_TEXT];
+  struct neap_peer *target = g->join.target; /* JGroups members do not name their coordinator. */
+  neap_warn(&g->layer, target, "cannot join: the coordinator %s does not respond; %s",
+    target ? neap_peer_text(target, name) : "of the group", consequence);
+}
+
 /* Schedules another join attempt after `delay` nanoseconds. If max_join_attempts has been reached,
  * creates a new group with only this member instead. */
-static void retry_join(struct gms *g, uint64_t delay)
+static void retry_join(struct gms *g, uint64_t delay, bool group_exists)
 {
   if (g->max_join_attempts && g->join.attempts >= g->max_join_attempts) {
+    if (group_exists) warn_unanswered(g, "founding a separate group");
     found_group(g, "no group was joined within max_join_attempts");
     return;
   }
+  if (group_exists && ++g->join.unanswered == WARNING_ATTEMPTS) warn_unanswered(g, "still trying");
   g->join.attempts++;
   g->join_retries++;
   g->state = GMS_BACKOFF;
@@ -101,7 +124,7 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (g->state == GMS_BACKOFF)
     start_attempt(g);
   else if (g->state == GMS_JOINING)
-    retry_join(g, 0);
+    retry_join(g, 0, true);
 }
 
 bool gms_is_incompatible(
@@ -170,16 +193,26 @@ static void send_join_req(struct gms *g, struct neap_peer *coordinator)
   /* JGroups sends JOIN_REQ as a bytes message with a null payload, not as an empty message. */
   m->type = NEAP_TYPE_BYTES;
   m->marks |= NEAP_NULL_BODY;
-  neap_peer_ref(coordinator);
-  if (g->join.target) neap_peer_unref(g->join.target);
-  g->join.target = coordinator;
+  set_target(g, coordinator);
   g->state = GMS_JOINING;
   gms_send(g, m);
   neap_timer_start(&g->layer, &g->join.timer, g->join_timeout);
 }
 
-void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
+/* Handles an attempt that found members of a group, but not their `coordinator` (NULL if unknown).
+ * The attempt does not count while they may still be detecting its crash. */
+static void on_coordinator_missing(struct gms *g, struct neap_peer *coordinator)
 {
+  uint64_t now = neap_now(&g->layer);
+  if (coordinator) set_target(g, coordinator);
+  if (!g->join.missing_since) g->join.missing_since = now;
+  if (now - g->join.missing_since <= g->detection_time) g->join.attempts--;
+  neap_query_down(&g->layer, &NEAP_EVENT(get_detection_time));
+}
+
+void gms_on_members_found(struct gms *g, const struct neap_members_found_event *event)
+{
+  const struct neap_member_list *found = event->members;
   if (g->state != GMS_DISCOVERING) return;
   const struct neap_member_info *coordinator = choose_coordinator(found, g->join.target);
   bool group_exists = false, is_lowest = true;
@@ -198,10 +231,8 @@ void gms_on_members_found(struct gms *g, const struct neap_member_list *found)
     found_group(g, found->count ? "lowest address among the joiners" : "no members discovered");
     return;
   }
-  /* Members of a group responded, but their coordinator did not. The group will soon replace that
-   * coordinator, so do not count this attempt towards max_join_attempts. */
-  if (group_exists) g->join.attempts--;
-  retry_join(g, g->retry_timeout);
+  if (group_exists) on_coordinator_missing(g, event->coordinator);
+  retry_join(g, g->retry_timeout, group_exists);
 }
 
 /* ---- Join responses ---- */

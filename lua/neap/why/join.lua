@@ -189,6 +189,12 @@ function join.explain(snapshot, channel)
   local answer = Answer.ok("%s", summary(snapshot, channel))
   local failure = channel[PRIVATE].join_failure
   if failure then answer:add("the join failed: %s (%s)", failure.code, failure.reason) end
+  local silent = snapshot:inspect(channel, "gms", "status").silent_coordinator
+  if silent then
+    answer:add("the group exists, but its coordinator %s has not responded", silent)
+    answer:blame(silent):suggest("check that %s runs, and that packets pass both ways between %s "
+      .. "and %s", silent, channel.name, silent)
+  end
   answer.stuck = not join.is_complete(snapshot, channel)
   local flushing = answer.stuck and flush.running(snapshot, channel)
   if flushing then return answer:include(flushing) end
