@@ -168,7 +168,8 @@ struct neap_callbacks {
    * neap_get_state(), or a send with NEAP_SEND_RSVP. It is called once for each `request_id` that
    * these have returned, at the latest before `closed`. `code` is 0 or an enum neap_status.
    * `detail` is never NULL: it lists the members that did not respond, separated by newlines, or
-   * explains a failure, or is empty. */
+   * explains a failure, or is empty. For a send and neap_flush_sent(), it also lists the members
+   * that left or were cut off before they acknowledged, even if `code` is 0. */
   void (*done)(
     struct neap_member *member, int request_id, int code, const char *detail, void *context);
 
@@ -417,6 +418,10 @@ NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member 
  *   }
  * }
  * @endcode
+ *
+ * With `NEAP_SEND_RSVP`, `done` accounts for every member of the view that neap_member_view()
+ * returns during the call. A call that fails with `NEAP_E_WOULD_BLOCK` has no effect, and the retry
+ * is a new call: only the `view` callback reports the members that leave between the two.
  *
  * Payloads that start with the 11 bytes `"\0neap call "` are reserved for remote calls and
  * inspection, and fail with `NEAP_E_REFUSED`. To relay arbitrary data, put a byte in front of it.

@@ -185,13 +185,13 @@ static void on_request_done(struct neap_member *member, struct neap_event *event
   int code, const struct neap_member_list *list)
 {
   char *missing = NULL, name[NEAP_ADDR_TEXT];
-  if (list && list->count && code < 0) {
+  if (list && list->count) {
     size_t size = list->count * sizeof name;
     missing = malloc(size);
     NEAP_ASSERT(missing);
     struct neap_text text = neap_text_of(missing, size);
     for (const struct neap_member_info *at = list->entries; at < list->entries + list->count; at++)
-      if (!at->ignored_ack_on && !at->left && !at->split)
+      if (!at->ignored_ack_on)
         neap_text_add(&text, "%s%s", text.len ? "\n" : "", neap_peer_text(at->peer, name));
   }
   if (neap_api_finish_request(member, id, code, missing ? missing : ""))

@@ -171,6 +171,8 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
    * prevent that, because the caller still uses the stack. */
   stack->holders++;
   neap_delivery_free_inboxes(channel);
+  neap_view_unref(channel->delivered_view);
+  channel->delivered_view = NULL;
   neap_names_clear(channel);
   neap_flush_clear(channel);
   neap_flush_sent_clear(channel);

@@ -172,9 +172,12 @@ static void hand_over(
   if (result->inbox) {
     result->inbox->deliverable += result->count;
     channel->deliverable += result->count;
-  } else if (result->blocks_multicasts) {
-    channel->blocking_views--;
-    neap_flush_update_blocked(channel);
+  } else if (result->event->kind == NEAP_EVENT_VIEW) {
+    struct neap_view *view = result->event->view.view;
+    neap_view_unref(channel->delivered_view);
+    channel->delivered_view = view->stack == channel->stack ? neap_view_ref(view) : NULL;
+    channel->blocking_views -= result->blocks_multicasts;
+    if (result->blocks_multicasts) neap_flush_update_blocked(channel);
   } else if (result->event->kind == NEAP_EVENT_STATE_FAILED) {
     neap_state_on_failure_taken(channel, result->event->state_failed.request_id);
   }

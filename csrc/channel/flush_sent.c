@@ -128,8 +128,9 @@ static void start_stream(struct confirmation *c, struct stream_request *stream)
   stream->request_id = has_public_id ? c->request_id : neap_channel_new_request_id(channel);
   stream->unicasts = stream->to ? stream->to->unicasts_sent : 0;
   neap_gate_admit_rsvp(channel->stack);
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_sent, .request_id = stream->request_id,
-                                          .peer = neap_peer_ref(stream->to), .timeout = timeout));
+  neap_stack_event_down(channel->stack,
+    &NEAP_EVENT(flush_sent, .request_id = stream->request_id, .peer = neap_peer_ref(stream->to),
+      .timeout = timeout, .view = neap_view_ref(channel->delivered_view)));
 }
 
 /* Starts the requests of as many streams as rsvp.max_pending allows. */

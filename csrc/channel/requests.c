@@ -117,8 +117,9 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
     m->request_id = neap_channel_new_request_id(channel);
-    neap_stack_event_down(stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id,
-                                   .ack_on = send->ack_on, .timeout = send->timeout));
+    neap_stack_event_down(
+      stack, &NEAP_EVENT(rsvp_request, .request_id = m->request_id, .ack_on = send->ack_on,
+               .timeout = send->timeout, .view = neap_view_ref(channel->delivered_view)));
   }
   int64_t request_id = m->request_id;
   neap_stack_down_msg(stack, m);

@@ -166,6 +166,27 @@ CASE(lists_each_missing_member_on_a_line)
   CONTAINS(ann.detail, "bob\ncho two");
 }
 
+CASE(lists_the_members_that_left_before_they_acknowledged)
+{
+  join_pair(&ann, &bob, LOSSY);
+  EQUAL(neap_set(bob.member, "discard.up", "1"), 0);
+  int id = send_rsvp(NULL, NEAP_ACK_DEFAULT, NEAP_NO_TIMEOUT);
+  neap_step(neap, 0);
+  neap_close(bob.member);
+  EQUAL(outcome(&ann, id), 0);
+  SAME_TEXT(ann.detail, "bob");
+}
+
+CASE(lists_a_member_that_left_before_the_message_reached_rsvp)
+{
+  join_pair(&ann, &bob, "return extend('lan', { before('rsvp', delay {}) })");
+  EQUAL(neap_set(ann.member, "delay.down", "2s"), 0);
+  int id = send_rsvp(NULL, NEAP_ACK_DEFAULT, NEAP_NO_TIMEOUT);
+  neap_close(bob.member);
+  EQUAL(outcome(&ann, id), 0);
+  SAME_TEXT(ann.detail, "bob");
+}
+
 CASE(reports_why_a_join_was_rejected)
 {
   join(&ann, "ann", "return extend('lan', { gms { max_members = 1 } })");

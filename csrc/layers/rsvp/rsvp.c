@@ -1,7 +1,8 @@
 /* Synchronous sends: a send completes when all of its targets have acked it.
  *
  * The targets are the destination of a unicast, or the members of the view in which a multicast is
- * sent. The sender stops waiting for a target that leaves the view. `ack_on` selects when to ack:
+ * sent. The sender stops waiting for a target that leaves the view, and reports it together with
+ * those that left between the application's view and that one. `ack_on` selects when to ack:
  *
  *     reception    the message is in the receive window
  *     completion   so are all earlier messages of the same multicast stream or unicast connection

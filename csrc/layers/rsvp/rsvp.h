@@ -47,6 +47,8 @@ struct request {
   struct neap_peer *to;        /* Owned reference to the destination; NULL for a multicast. */
   /* The members that must ack this request. Owned array of `count` entries. */
   struct target *targets;
+  struct neap_view
+    *call_view; /* Owned, or NULL. The application's view when it made the request. */
   /* Owned copy of the message, which is sent again while acks are missing. NULL unless the `resend`
    * parameter was `payload` when the message was sent. */
   struct neap_msg *payload;

@@ -97,6 +97,7 @@ static void request_free(struct rsvp *r, struct request *req)
   *(req->finished ? &r->lingering : &r->pending) -= 1;
   for (uint32_t i = 0; i < req->count; i++) neap_peer_unref(req->targets[i].peer);
   neap_peer_unref(req->to);
+  neap_view_unref(req->call_view);
   drop_payload(req);
   free(req->targets);
   free(req);
@@ -256,6 +257,7 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
   uint64_t timeout = event->timeout == UINT64_MAX ? r->timeout : event->timeout;
   req->number = ++r->next_number;
   req->request_id = event->request_id;
+  req->call_view = neap_view_ref(event->view);
   req->started_at = neap_now(&r->layer);
   req->deadline = timeout ? req->started_at + timeout : 0;
   req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
@@ -264,26 +266,42 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
   return req;
 }
 
-static void add_target(struct request *req, struct neap_peer *peer)
+static void add_target(struct request *req, struct neap_peer *peer, enum target_state state)
 {
-  req->targets[req->count++] = (struct target){neap_peer_ref(peer), WAITING};
+  req->targets[req->count++] = (struct target){neap_peer_ref(peer), (uint8_t)state};
+  if (state != WAITING) return;
   req->waiting++;
   req->id_only |= neap_peer_is_jgroups(peer);
 }
 
-/* Sets the members that must ack: `to`, or all members of `view` if `to` is NULL. */
-static void set_targets(
-  struct request *req, const struct neap_view *view, struct neap_peer *to, bool without_self)
+/* Returns true if a member of the view `earlier` has since been separated from this member. */
+static bool was_reunited(
+  const struct rsvp *r, const struct neap_peer *peer, const struct neap_view *earlier)
 {
+  const struct peer *p = neap_peer_state_find(&r->layer, peer);
+  return p && p->reunited_in > earlier->number && neap_in_view(earlier, peer);
+}
+
+/* Sets the members that must ack: `to`, or all members of `view` if `to` is NULL. The application
+ * learns of a view later than this layer, so a member that it addresses may have left already. */
+static void set_targets(const struct rsvp *r, struct request *req, const struct neap_view *view,
+  struct neap_peer *to, bool without_self)
+{
+  const struct neap_view *earlier = !to && req->call_view != view ? req->call_view : NULL;
   req->to = neap_peer_ref(to);
   req->view_number = view ? view->number : 0;
-  req->targets = calloc(to || !view ? 1 : view->count, sizeof *req->targets);
+  uint32_t capacity = (to || !view ? 1 : view->count) + (earlier ? earlier->count : 0);
+  req->targets = calloc(capacity, sizeof *req->targets);
   NEAP_ASSERT(req->targets);
-  if (to && !(to->self && without_self)) add_target(req, to);
+  if (to && !(to->self && without_self))
+    add_target(req, to, !view || neap_in_view(view, to) ? WAITING : LEFT);
   for (uint32_t i = 0; !to && view && i < view->count; i++) {
-    if (view->members[i]->self && without_self) continue;
-    add_target(req, view->members[i]);
+    struct neap_peer *peer = view->members[i];
+    if (peer->self && without_self) continue;
+    add_target(req, peer, earlier && was_reunited(r, peer, earlier) ? SPLIT : WAITING);
   }
+  for (uint32_t i = 0; earlier && i < earlier->count; i++)
+    if (!neap_in_view(view, earlier->members[i])) add_target(req, earlier->members[i], LEFT);
 }
 
 /* Starts waiting for acks. A request that needs none is finished and freed immediately. */
@@ -292,7 +310,7 @@ static void start_request(struct rsvp *r, struct request *req)
   req->in_flight = true;
   r->sent++;
   if (!req->waiting)
-    finish_request(r, req, 0);
+    finish_request(r, req, req->to && req->count ? NEAP_LEFT : 0);
   else
     start_timers(r, req);
 }
@@ -319,7 +337,7 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     m->flags &= (uint16_t)~NEAP_RSVP;
     return;
   }
-  set_targets(req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
+  set_targets(r, req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
   if (!allocate_id(r, req)) {
     m->flags &= (uint16_t)~NEAP_RSVP; /* The message is still sent, but asynchronously. */
     refuse_request(r, req);
@@ -348,15 +366,13 @@ static void start_beacon_request(struct rsvp *r, struct request *req)
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
 {
   r->admitted++;
-  struct neap_rsvp_request_event request = {
-    .request_id = event->request_id, .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
+  struct neap_rsvp_request_event request = {.request_id = event->request_id,
+    .ack_on = NEAP_ACK_ON_COMPLETION,
+    .timeout = event->timeout,
+    .view = event->view};
   struct request *req = request_new(r, &request);
-  set_targets(req, r->layer.view, event->peer, true);
-  /* The channel learns of a view later than this layer, so it may name a member that has left. */
-  if (req->to && req->waiting && !neap_in_view(r->layer.view, req->to))
-    resolve_target(r, req, &req->targets[0], LEFT);
-  else
-    start_beacon_request(r, req);
+  set_targets(r, req, r->layer.view, event->peer, true);
+  start_beacon_request(r, req);
 }
 
 void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event)
@@ -365,7 +381,7 @@ void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event)
     .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
   struct request *req = request_new(r, &request);
   req->sync_id = event->sync_id;
-  set_targets(req, event->view, NULL, true);
+  set_targets(r, req, event->view, NULL, true);
   start_beacon_request(r, req);
 }
 

@@ -171,6 +171,7 @@ function Channel.open(world, cluster, options)
     deferred_views = {}, -- the views in between, and `view` itself if deferred; oldest first
     view_history = {}, -- `{ view, installed_at }` for the latest views, newest first, for `why`
     by_address = {}, addresses = {}, -- members of the current view, and their addresses by slot
+    together_since = {}, -- by address, the number of the view in which each member joined or merged
     pending_sends = {}, -- synchronous sends, by request id
     pending_flushes = {}, -- the waiters of channel:flush, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
@@ -277,8 +278,10 @@ end
 --- yields briefly after every few hundred messages, unless `block` is false.
 ---
 --- With `rsvp = true` the send is synchronous: it yields until every target has acknowledged the
---- message or left. At most rsvp.max_pending such sends can be in progress. In a message callback,
---- waiting for delivery is refused if it has no timeout, or if the callback would wait for itself.
+--- message or left. Its result lists those that have left since the call, also while it waited for
+--- capacity or for a flush. At most rsvp.max_pending such sends can be in progress. In a message
+--- callback, waiting for delivery is refused if it has no timeout, or if the callback would wait
+--- for itself.
 ---
 --- With ordered delivery, a send never yields in a message, view, block or unblock callback. Such
 --- callbacks may queue up to 4 MB in total, and a synchronous send needs `wait = false`. Multicasts
@@ -323,7 +326,9 @@ function methods:send_batch(bodies, options)
 end
 
 --- Yields until all messages sent so far, multicast and unicast, have reached their destinations.
---- Refused if one of them runs JGroups, which cannot be asked for a confirmation.
+--- Refused if one of them runs JGroups, which cannot be asked for a confirmation. The result lists
+--- the members that leave during this call. Those that left earlier, for example while send_batch
+--- waited, may lack messages too, and only the views report them.
 ---@api channel:flush_sent
 ---@param options? table `to`: wait only for the unicasts to this member; `timeout`: time limit
 ---  (default: rsvp.timeout)
@@ -462,11 +467,16 @@ end
 -- keeps the view event, which references them.
 local function index_peers(channel, pointer)
   local private = channel[PRIVATE]
-  private.by_address, private.addresses = {}, {}
+  local since, number = private.together_since, private.view.number
+  private.by_address, private.addresses, private.together_since = {}, {}, {}
   for index = 1, pointer.count do
     local peer = pointer.members[index - 1]
     local address = message.address(peer)
     private.by_address[address], private.addresses[peer.slot] = peer, address
+    private.together_since[address] = since[address] or number
+  end
+  for index = 1, pointer.reunited_count do
+    private.together_since[message.address(pointer.reunited[index - 1])] = number
   end
 end
 
@@ -639,6 +649,7 @@ function on_event.rejoin(channel)
   channel[PRIVATE].by_address, channel[PRIVATE].addresses = {}, {}
   channel[PRIVATE].deferred_views = {}
   channel[PRIVATE].sender:reset "reset"
+  channel[PRIVATE].together_since = {} -- The next view may have a lower number.
   channel[PRIVATE].rpc:reset "reset"
   flush.reset(channel[PRIVATE], "reset")
   reconfig.reset(channel, "reset")

@@ -7,9 +7,12 @@ local quantity = require "neap.base.quantity"
 
 --- The details of a finished synchronous send. All lists contain member names.
 ---@class neap.SendResult
----@field left string[] Targets that left the view before they acknowledged.
+---@field left string[] Targets that left the view, or were cut off, after the call and before they
+---  acknowledged. The targets include all members of `channel:view()` at the call, even if the
+---  message had to wait and was sent in a later view.
 ---@field missing? string[] On failure: targets that have not acknowledged.
----@field split? string[] Those in `left` that are in another partition, if any.
+---@field split? string[] Those in `left` that are in another partition, or have returned from one,
+---  if any. They may have the message, but lack earlier ones.
 ---@field ignored_ack_on? string[] Targets that applied their own ack policy instead of the
 ---  requested one, if any: non-Neap members, and all targets of a multicast that may reach one.
 ---@field sent? boolean False if the send timed out before the stack had capacity for it.
@@ -29,6 +32,18 @@ local function without(list, name)
     if other == name then name = nil else rest[#rest + 1] = other end
   end
   return rest
+end
+
+-- Returns the outcomes in `first`, followed by those in `second` that are about other members.
+local function combine(first, second)
+  local all, seen = {}, {}
+  for _, list in ipairs { first, second } do
+    for _, outcome in ipairs(list) do
+      if not seen[outcome.address] then table.insert(all, outcome) end
+      seen[outcome.address] = true
+    end
+  end
+  return all
 end
 
 --- Converts the C list that says how a request, such as a synchronous send, ended at each member.
@@ -63,7 +78,34 @@ function PendingSend.new(sender, entry, sent_in)
   local world = sender.world
   return setmetatable({ world = world, channel = sender.channel, sender = sender, entry = entry,
     sent_in = sent_in, started_at = world:now(), missing = sender:targets(entry), acked = {},
-    waiters = {}, result = nil, missing_addresses = nil }, PendingSend)
+    waiters = {}, result = nil, missing_addresses = nil, departures = nil }, PendingSend)
+end
+
+--- Returns the result of a send for which the stack has not reported one.
+---@param missing string[] names of the targets that have not acknowledged
+---@param departures table[] outcomes of those that have left
+---@return neap.SendResult result
+---@package
+function PendingSend.interim_result(missing, departures)
+  local result = { missing = missing, left = {} }
+  for index, outcome in ipairs(departures) do
+    result.left[index], result.missing = outcome.name, without(result.missing, outcome.name)
+    if outcome.split then result.split = result.split or {} end
+    if outcome.split then table.insert(result.split, outcome.name) end
+  end
+  return result
+end
+
+--- Returns the result so far.
+---@return neap.SendResult result
+---@package
+function PendingSend:progress()
+  local departures = {}
+  for _, outcome in ipairs(self.sender:departures(self.entry)) do
+    local has_acked = self.acked[outcome.name] or self.acked[outcome.address]
+    if not has_acked then table.insert(departures, outcome) end
+  end
+  return PendingSend.interim_result(self.missing, departures)
 end
 
 --- Records an acknowledgement.
@@ -90,6 +132,7 @@ end
 ---@param outcomes table[] per-member outcomes
 ---@package
 function PendingSend:on_done(code, outcomes)
+  if self.departures[1] then outcomes = combine(self.departures, outcomes) end
   if code >= 0 and not outcomes[1] then
     self.missing = {}
     return self:finish(true, { left = {} })
@@ -139,9 +182,7 @@ function PendingSend:wait(limit)
     local waiter = self.world:waiter()
     table.insert(self.waiters, waiter)
     local _, code = self.world:wait(waiter, limit)
-    if not self.result then
-      return nil, code or "timeout", { missing = self.missing, left = {} }
-    end
+    if not self.result then return nil, code or "timeout", self:progress() end
   end
   local result = self.result
   if result[1] then return true, result[2] end

@@ -9,7 +9,7 @@
 -- send has returned true to its callback, so a warning reports it if it fails later.
 --
 -- A synchronous send also needs one of the rsvp.max_pending slots. Its timeout runs from the call
--- and includes the time spent in the queue.
+-- and includes the time spent in the queue. So does its list of the members that have left.
 --
 -- On a real network, a coroutine also waits in the queue for one iteration of the event loop after
 -- each burst of BURST_BYTES. Otherwise a sending loop would fill the whole send window before the
@@ -160,6 +160,7 @@ function Sender:entry(body, options, rpc_flags)
     local defaults = rsvp_defaults(self)
     entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, defaults)
     entry.timeout = options.timeout and quantity.ns(options.timeout) or defaults.timeout
+    entry.view = self.private.delivered_view
   elseif options.timeout ~= nil then
     errors.raise("send: option 'timeout' requires option 'rsvp'")
   end
@@ -179,6 +180,28 @@ function Sender:targets(entry)
     end
   end
   return targets
+end
+
+-- Lists the destinations that a synchronous send had at its call and that have since left the view
+-- or been cut off, in the format of PendingSend.read_outcomes.
+function Sender:departures(entry)
+  local outcomes, view = {}, entry.view
+  if not view or view == self.private.view then return outcomes end
+  for index, address in ipairs(view.addresses) do
+    local since = self.private.together_since[address]
+    if (not entry.to or address == entry.stream) and (not since or since > view.number) then
+      table.insert(outcomes,
+        { name = view.members[index], address = address, left = true, split = since ~= nil })
+    end
+  end
+  return outcomes
+end
+
+-- Returns the result of a synchronous send that has failed before the stack accepted it.
+function Sender:unsent_result(entry, missing)
+  local result = PendingSend.interim_result(missing or self:targets(entry), self:departures(entry))
+  result.sent = false
+  return result
 end
 
 -- Returns an explanation if the current message callback could deadlock by waiting for the
@@ -282,6 +305,7 @@ function Sender:outcome(entry, code)
   if not entry.rsvp then return true end
   local handle = entry.handle or self:handle(entry)
   if entry.handle then handle.missing = self:targets(entry) end -- The view may have changed.
+  handle.departures = self:departures(entry) -- The stack reports later ones.
   entry.body = nil -- The application may keep the handle for long.
   self.private.pending_sends[code] = handle
   return handle
@@ -361,7 +385,7 @@ local function wait_in_queue(self, queue, entry)
   if result or code ~= "timeout" then return result, code, detail end
   withdraw(self, queue, entry)
   self:send_queued(queue) -- The send that timed out may have been blocking later ones.
-  return nil, "timeout", { missing = self:targets(entry), left = {}, sent = false }
+  return nil, "timeout", self:unsent_result(entry)
 end
 
 -- Queues the send of an ordered callback without yielding. An empty outbox accepts any size.
@@ -647,7 +671,7 @@ function Sender:reset(code, detail)
   for _, request_id in ipairs(keys.sorted(self.private.pending_sends)) do
     local handle = self.private.pending_sends[request_id]
     self.private.pending_sends[request_id] = nil
-    handle:finish(nil, code, { missing = handle.missing })
+    handle:finish(nil, code, handle:progress())
   end
 end
 
@@ -706,7 +730,7 @@ function Sender:flush_sent(options)
   if not entry.to and self:count_queued() > 0 then -- It must follow the sends of all queues.
     local began, limit = self.world:now(), limit_of(entry)
     local missing = self:wait_for_queued(limit)
-    if missing then return nil, "timeout", { missing = missing, left = {} } end
+    if missing then return nil, "timeout", self:unsent_result(entry, missing) end
     if limit then entry.timeout = math.max(limit - (self.world:now() - began), 1) end
   end
   local handle
