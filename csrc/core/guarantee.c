@@ -24,7 +24,7 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"digest", "the highest delivered and received seqno of each sender can be queried"},
   {"stable", "senders learn which multicasts all members have delivered"},
   {"idle_stable", "stability rounds continue in an idle group, and reveal a lost last multicast"},
-  {"view", "all members install membership views in the same order"},
+  {"view", "members install views in the same order, but without sync a member may skip some"},
   {"rsvp", "a send can wait for acknowledgements from its receivers"},
   {"flow", "flow control keeps a fast sender from overrunning slow receivers"},
   {"frag", "messages larger than a packet are fragmented and reassembled"},

@@ -53,11 +53,22 @@ local EXPERIMENTS = {
     return log(g, "bob") == "1 2 3"
   end,
 
-  ["Members see the same sequence of views"] = function(g)
+  ["A view has the same members everywhere, and views come in the same order"] = function(g)
     join(g, "dee")
     g.sim:kill "ann"
     g.sim:run "2min"
     return log(g, "bob") == "view:4 view:3" and log(g, "cho") == log(g, "bob")
+  end,
+
+  ["No member skips a view that the others install"] = function(g)
+    join(g, "dee")
+    local rule = g.sim:drop { from = "ann", to = "cho" }
+    g.sim:spawn(function() g.dee:leave() end)
+    g.sim:run "3s"
+    join(g, "eve")
+    g.sim:clear(rule)
+    heal(g)
+    return log(g, "bob"):find "view:4$" ~= nil and log(g, "cho") == log(g, "bob")
   end,
 
   ["A new member can fetch the application state"] = function(g)
