@@ -26,14 +26,23 @@ program() { need "the $1 program" "$2" has_program "$1"; }
 library() { need "the $1 library and headers" "$2" $PKG_CONFIG --exists "$1"; }
 lua_module() { need "the Lua module $1" "$2" luajit -e "require '$1'"; }
 
+is_installed() { dpkg-query -W -f '${db:Status-Status}\n' "$1" 2>/dev/null | grep -qx installed; }
+
+# Debian has two LuaJITs, which conflict, so one that is installed even in part must be completed.
+# Otherwise luajit2 comes first, because Debian 12's luajit has compiler bugs.
+luajit_package() {
+  if is_installed libluajit-5.1-common; then echo luajit; else echo luajit2; fi
+}
+
 probe() {
   case $1 in
   build)
     case $CC in *clang*) compiler=clang ;; *) compiler=gcc ;; esac
     need "the C compiler $CC" "$compiler libc6-dev" has_compiler
     program "$PKG_CONFIG" pkg-config
-    program luajit luajit
-    library luajit libluajit-5.1-dev
+    luajit=$(luajit_package)
+    program luajit "$luajit"
+    library luajit "lib$luajit-5.1-dev"
     library libuv libuv1-dev
     library libedit libedit-dev
     library libsodium libsodium-dev
@@ -101,6 +110,14 @@ apt() {
   $sudo env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300 "$@" </dev/null
 }
 
+candidate() { LC_ALL=C apt-cache policy "$1" | sed -n 's/^ *Candidate: \([0-9].*\)/\1/p'; }
+
+# Some releases have no luajit2. In later ones, luajit is fixed and no longer a beta version.
+prefers_luajit2() {
+  is_installed libluajit2-5.1-common && return
+  [ -n "$(candidate luajit2)" ] && dpkg --compare-versions "$(candidate luajit)" lt 2.1.0
+}
+
 # Installing the package prometheus would start its server, so only promtool is copied from it.
 # Later Debian releases have that program in a package of its own.
 install_promtool() {
@@ -115,13 +132,15 @@ install_promtool() {
     $sudo install -D -m 755 "$directory/root/usr/bin/promtool" /usr/local/bin/promtool
 }
 
-echo "neap: installing$packages" | fold -s -w 100
 $sudo true || fail "dependencies are missing and sudo failed"
 apt update || echo "neap: apt-get update failed; using the existing package lists" >&2
+prefers_luajit2 || packages=$(echo "$packages" | sed 's/luajit2/luajit/g')
+echo "neap: installing$packages" | fold -s -w 100
 case "$packages " in *" prometheus "*)
   install_promtool || fail "cannot install promtool"
   packages=$(echo "$packages" | sed 's/ prometheus//g')
   ;;
 esac
 # shellcheck disable=SC2086
-apt install -y --no-install-recommends $packages >/dev/null || fail "apt-get install failed"
+apt install -y --no-remove --no-install-recommends $packages >/dev/null ||
+  fail "apt-get install failed"
