@@ -18,7 +18,8 @@ local me, group = arg[1] or "ann", arg[2] or "demo-" .. pid
 
 -- The demo reports the views and the crash itself, so it shows only unexpected warnings.
 neap.log.configure { level = "warning", sink = function(line, record)
-  if record.event ~= "suspect" then io.stderr:write(line, "\n") end
+  local is_repeated = record.event == "luajit" and me ~= "ann"
+  if record.event ~= "suspect" and not is_repeated then io.stderr:write(line, "\n") end
 end }
 
 local channel

@@ -27,6 +27,9 @@ struct neap_world *neap_bind_check_world(lua_State *L)
 struct neap_bind *neap_bind_enter(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_check_world(L)->host;
+  /* A finalizer may have interrupted code that uses what the caller is about to change or free. */
+  if (!bind->is_garbage && neap_bind_in_finalizer(L))
+    neap_bind_raise(L, "cannot run, change or close a stack in a finalizer");
   if (bind->L)
     neap_bind_raise(
       L, "cannot run or change a stack while layers are running, for example from a layer handler");
@@ -129,6 +132,7 @@ int luaopen_neap_core(lua_State *L)
   luaL_setfuncs(L, neap_bind_metrics_functions, 0);
   luaL_setfuncs(L, neap_bind_inspect_functions, 0);
   luaL_setfuncs(L, neap_bind_loop_functions, 0);
+  luaL_setfuncs(L, neap_bind_luajit_functions, 0);
   luaL_setfuncs(L, neap_bind_luv_functions, 0);
   luaL_setfuncs(L, neap_bind_signal_functions, 0);
   luaL_setfuncs(L, neap_bind_state_functions, 0);

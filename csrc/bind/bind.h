@@ -72,6 +72,9 @@ struct neap_bind {
   lua_State *L;
   /* Index, on the Lua stack of `L`, of the table that holds the Lua functions that C calls. */
   int env;
+  /* The world's finalizer is closing it. That can happen at any allocation, so no code of the
+   * application may run. */
+  bool is_garbage;
   uint32_t last_id; /* Most recently assigned channel id. */
   struct neap_bind_channel *channels;
   struct neap_in_flight *in_flight;
@@ -184,6 +187,7 @@ struct neap_bind_layer {
   X(double, neap_bind_now, (struct neap_world * world))                                            \
   X(int, neap_bind_loop_arm, (struct neap_world * world, double deadline))                         \
   X(void, neap_bind_loop_wake, (struct neap_world * world))                                        \
+  X(bool, neap_bind_check_keys, (void *checker, bool check_types))                                 \
   X(int, neap_bind_signal_caught, (void))                                                          \
   X(void, neap_bind_msg_free, (struct neap_msg * m))                                               \
   X(struct neap_msg *, neap_bind_msg_clone, (struct neap_msg * m))                                 \
@@ -368,7 +372,7 @@ NEAP_BIND_LAYER_FUNCTIONS(X)
 
 /* Prepares a lua_CFunction for running protocol stacks: records `L` as the Lua thread on which Lua
  * layers run. Lua argument 1 must be a world, and the result is that world's userdata. Raises an
- * error if the world is closed or layers are already running.
+ * error if the world is closed, layers are already running, or the caller is a finalizer.
  *
  * The world's environment table is inserted at Lua stack index 2, so later arguments move up by
  * one. Check all arguments beforehand: an error raised before neap_bind_leave() leaves the world
@@ -391,6 +395,9 @@ int neap_bind_fail(lua_State *L, const char *message);
 
 /* Number of Lua layer handlers that are currently running on this thread. */
 extern _Thread_local int neap_bind_in_layer;
+
+/* Returns true while the garbage collector is running a finalizer, on any Lua thread. */
+bool neap_bind_in_finalizer(lua_State *L);
 
 /* Like luaL_error, but reports the application's line, as errors.raise does in Lua. */
 int neap_bind_raise(lua_State *L, const char *message);
@@ -427,6 +434,7 @@ extern const luaL_Reg neap_bind_netif_functions[];
 extern const luaL_Reg neap_bind_metrics_functions[];
 extern const luaL_Reg neap_bind_inspect_functions[];
 extern const luaL_Reg neap_bind_loop_functions[];
+extern const luaL_Reg neap_bind_luajit_functions[];
 extern const luaL_Reg neap_bind_luv_functions[];
 extern const luaL_Reg neap_bind_signal_functions[];
 extern const luaL_Reg neap_bind_state_functions[];

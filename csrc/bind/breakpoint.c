@@ -19,7 +19,7 @@ static bool call_condition(struct neap_world *world, const struct neap_breakpoin
   struct neap_bind *bind = world->host;
   lua_State *L = bind->L;
   /* A call from a Lua layer can cause a trace entry, but Lua cannot be re-entered there. */
-  if (!L || neap_bind_in_layer) return false;
+  if (!L || neap_bind_in_layer || bind->is_garbage) return false;
   luaL_checkstack(L, 24, "cannot call the breakpoint condition");
   lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
   lua_rawgeti(L, bind->env, bp->condition_ref);

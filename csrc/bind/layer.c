@@ -257,7 +257,7 @@ static bool call(struct neap_bind_layer *l, int function, enum neap_lua_callback
 {
   struct neap_bind *bind = l->bind;
   lua_State *L = bind->L;
-  if (l->failed && callback != NEAP_CALLBACK_CLOSE) return false;
+  if ((l->failed || bind->is_garbage) && callback != NEAP_CALLBACK_CLOSE) return false;
   /* Layers run only after neap_bind_enter(), and never recursively. */
   NEAP_ASSERT(L && !l->running);
   lua_checkstack(L, 8);

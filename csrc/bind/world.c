@@ -353,7 +353,7 @@ static int world_step(lua_State *L)
   return 1;
 }
 
-/* core.finish(world): frees a world and its channels. Idempotent; also used as __gc. */
+/* core.finish(world): frees a world and its channels. Idempotent. */
 static int world_close(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
@@ -366,6 +366,13 @@ static int world_close(lua_State *L)
   bind->world = NULL;
   neap_bind_leave(bind);
   return 0;
+}
+
+static int world_gc(lua_State *L)
+{
+  struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
+  bind->is_garbage = true;
+  return world_close(L);
 }
 
 /* core.capture(world, path, bytes, seconds, arrivals) -> true | nil, error
@@ -422,7 +429,7 @@ const luaL_Reg neap_bind_world_functions[] = {
 int neap_bind_register_world_type(lua_State *L)
 {
   if (luaL_newmetatable(L, "neap.world")) {
-    lua_pushcfunction(L, world_close);
+    lua_pushcfunction(L, world_gc);
     lua_setfield(L, -2, "__gc");
   }
   lua_pop(L, 1);

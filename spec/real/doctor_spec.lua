@@ -20,10 +20,11 @@ function Host:stack(edits, base)
 end
 
 -- Runs the command on the host ann. Returns its output with single spaces, and its exit status.
+-- With the JIT off, the output is the same on every LuaJIT.
 function Host:doctor(arguments, prefix)
-  local text, code = build.run(("NEAP_INTERFACE=eth0 timeout %d nsenter --net=%s %s %s doctor "
-    .. "--listen 100ms %s"):format(TIMEOUT, self.net:path "ann", prefix or "", build.neap,
-    arguments or ""))
+  local text, code = build.run(("NEAP_LUAJIT=-joff NEAP_INTERFACE=eth0 timeout %d nsenter --net=%s "
+    .. "%s %s doctor --listen 100ms %s"):format(TIMEOUT, self.net:path "ann", prefix or "",
+    build.neap, arguments or ""))
   return text:gsub("\n +", " "):gsub("  +", " "), code
 end
 

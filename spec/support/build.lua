@@ -23,14 +23,20 @@ function build.write(name, text)
   return path
 end
 
+--- Removes the warning of a faulty LuaJIT from a program's output, which is then the same on all.
+---@return string text
+function build.without_luajit_warning(text)
+  return (text:gsub("%f[^\n%z][^\n]*this LuaJIT miscompiles[^\n]*; install [^\n]*\n", ""))
+end
+
 --- Runs a shell command and waits for it to exit.
----@return string output stdout and stderr combined
+---@return string output stdout and stderr combined, without the warning of a faulty LuaJIT
 ---@return integer exit_code
 function build.run(command)
   local pipe = assert(io.popen(("{ %s\n} 2>&1; echo rc=$?"):format(command)))
   local text, code = pipe:read("*a"):match "^(.*)rc=(%d+)%s*$"
   pipe:close()
-  return text, tonumber(code)
+  return build.without_luajit_warning(text), tonumber(code)
 end
 
 --- Returns a shell command that runs a target such as "install" on the build under test, without

@@ -55,7 +55,7 @@ local Process = {}
 Process.__index = Process
 
 --- Returns what the process has written to stdout and stderr so far.
-function Process:output() return read_file(self.log) end
+function Process:output() return build.without_luajit_warning(read_file(self.log)) end
 
 --- Returns true until the process has exited.
 function Process:is_running()

@@ -3,6 +3,11 @@
 -- The order of a table differs between processes. Code whose behaviour depends on the order of
 -- iteration uses keys.sorted() instead, so that a seed reproduces a simulation.
 
+local C = require "neap.base.cdef"
+local core = require "neap.core"
+local ffi = require "ffi"
+local luajit = require "neap.base.luajit"
+
 local keys = {}
 
 --- Iterates over a table in any order, like `pairs`. All code in lua/ uses this instead.
@@ -10,8 +15,8 @@ local keys = {}
 --- LuaJIT emits a special instruction, ITERN, for a loop that names `pairs` or `next`. When a trace
 --- that starts at ITERN fails its first type check, Debian 12's LuaJIT enters it again and again
 --- until it decides to compile a side trace. It compiles nothing during a finalizer, so there the
---- loop spins forever (fixed in LuaJIT commit 119fd1fa). An application's finalizer can call any
---- function of Neap. Under another name, the loop uses the generic ITERC, which is compiled too.
+--- loop spins forever (fixed in LuaJIT commit 119fd1fa). Neap's code also runs in finalizers, its
+--- own and the application's. Under another name, the loop uses the generic ITERC.
 ---@param t table
 ---@return function next
 ---@return table t
@@ -32,11 +37,26 @@ function keys.sorted(t)
   return list
 end
 
+local operands = setmetatable({}, { __mode = "v" })
+local checker = luajit.is_faulty and ffi.cast("void *", core.key_checker(operands))
+
+--- A shortcut that keeps the data path compiled on a LuaJIT that cannot compile a traversal.
+---@param t table
+---@param schema table has the valid keys
+---@param check_types boolean whether the values of `schema` name the valid types, as in options.lua
+---@return boolean valid If false, which it always is on other builds, the caller must check `t`.
+function keys.precheck(t, schema, check_types)
+  if not checker then return false end
+  operands[1], operands[2] = t, schema
+  return C.neap_bind_check_keys(checker, check_types)
+end
+
 --- Returns the alphabetically first key of `t` that is not in `known`, or nil if there is none.
 ---@param t table
 ---@param known table<any, any> set of valid keys
 ---@return any
 function keys.unknown(t, known)
+  if keys.precheck(t, known, false) then return nil end
   local found
   for key in keys.each(t) do -- any order: the smallest unknown key is the same in every order
     if not known[key] and (found == nil or tostring(key) < tostring(found)) then found = key end

@@ -716,19 +716,21 @@ function Channel:mark_closed()
   private.world:defer(function() Channel.destroy(self) end)
 end
 
---- Invalidates the messages that suspended callbacks hold, because the C world is about to end.
+--- Drops all pointers into the C world, which is about to end, including the messages that
+--- suspended callbacks hold. Calls no code of the application, so a finalizer may use it.
 ---@package
-function Channel:invalidate_messages()
-  self[PRIVATE].dispatcher:invalidate_messages()
+function Channel:detach()
+  local private = self[PRIVATE]
+  private.dispatcher:invalidate_messages()
+  private.closed, private.by_address, private.addresses = true, {}, {}
+  private.world.channels[private.id], private.pointer = nil, nil
 end
 
 --- Closes the Lua side of the channel during World:finish, which frees the C channel itself.
 ---@package
 function Channel:abandon()
   Channel.mark_closed(self)
-  Channel.invalidate_messages(self)
-  self[PRIVATE].world.channels[self[PRIVATE].id] = nil
-  self[PRIVATE].pointer = nil
+  Channel.detach(self)
 end
 
 --- Frees a closed C channel. Does nothing while a message callback is still running; the dispatcher

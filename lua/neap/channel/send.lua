@@ -24,6 +24,7 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local PendingSend = require "neap.channel.pending_send"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -79,6 +80,9 @@ function Sender.new(channel)
     queues = {}, streams = {}, scratch = ffi.new "struct neap_send",
     outbox_bytes = 0,
     shared_entry = {}, -- see Sender:entry
+    -- A send is using `shared_entry`, `scratch` or a queue. The flag may stay set after a failure,
+    -- which only makes the next send test whether it comes from a finalizer.
+    is_sending = false,
     rsvp_defaults = nil, -- see rsvp_defaults
   }, Sender)
 end
@@ -140,6 +144,10 @@ end
 function Sender:entry(body, options, rpc_flags)
   local callback = self.private.world.passive_callback
   if callback then errors.raise("send: not allowed in the '%s' callback of a layer", callback) end
+  if self.is_sending and core.in_finalizer() then
+    return nil, "refused", "the finalizer has interrupted another send on this channel"
+  end
+  self.is_sending = true
   local entry = options.rsvp and {} or self.shared_entry
   entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", rpc_flags ~= nil
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
@@ -261,6 +269,7 @@ end
 ---@return integer result 0, the request id of a synchronous send, or a negative error code
 function Sender:try(entry)
   if self.private.closed or self.private.layer_error then return C.NEAP_CLOSED end
+  self.is_sending = true
   local timeout = entry.timeout or DEFAULT_TIMEOUT
   if entry.deadline then timeout = math.max(entry.deadline - self.world:now(), 1) end
   if self.world.tracks_input then record_send(self, entry, timeout) end
@@ -485,8 +494,10 @@ function Sender:push(entry, may_block)
       code = self:try(entry)
     end
   end
+  if code ~= 0 and entry == self.shared_entry then entry = keys.copy(entry) end
+  self.is_sending = false
   if code == 0 then return true end
-  if code == WOULD_BLOCK then return self:blocked(keys.copy(entry), may_block) end
+  if code == WOULD_BLOCK then return self:blocked(entry, may_block) end
   return self:outcome(entry, code)
 end
 
@@ -534,7 +545,10 @@ function Sender:send_batch(bodies, options)
     if not has_entries(self.queues[entry.stream]) then
       while not is_burst_complete(self) and self:try(entry) == 0 do
         sent = sent + 1
-        if sent == count then return true end
+        if sent == count then
+          self.is_sending = false
+          return true
+        end
         entry.body = bodies[sent + 1]
       end
     end
@@ -585,6 +599,7 @@ end
 function Sender:send_queued(queue)
   local had_entries = has_entries(queue)
   local unsent, failure, detail = 0, nil, nil
+  self.is_sending = true
   while has_entries(queue) do
     local entry = queue[queue.first]
     local has_timed_out = entry.waiter and entry.waiter.done -- Its coroutine has yet to resume.
@@ -599,6 +614,7 @@ function Sender:send_queued(queue)
       unsent, failure, detail = unsent + 1, select(2, self:outcome(entry, code))
     end
   end
+  self.is_sending = false
   report_unsent(self, unsent, failure, detail)
   if had_entries then self:notify_writable(queue) end
 end

@@ -1,6 +1,7 @@
 -- neap run: runs a script as `luajit FILE` would, with Neap on the module path.
 
 local Run = require "neap.runtime.run"
+local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 
 local run = {}
@@ -15,7 +16,7 @@ local function add_traceback(value)
   return (debug.traceback(errors.text(value), 2))
 end
 
---- Runs a script and prints its error, if any, to standard error.
+--- Runs a script, prints its error, if any, to standard error, and closes its simulations.
 ---@param path string
 ---@param arguments string[] copied to the global `arg`
 ---@return boolean ok
@@ -29,11 +30,13 @@ function run.script(path, arguments)
   require("neap.cli.module_path").add_script(path)
   rawset(_G, "arg", { [0] = path, launcher = "neap run", unpack(arguments) })
   local ok, err = xpcall(chunk, add_traceback, unpack(arguments))
-  if ok or err == nil then return ok end
-  require("neap.runtime.recorder").on_fatal_error(tostring(err))
-  io.stdout:flush()
-  io.stderr:write("neap: ", errors.trimmed(tostring(err)), "\n")
-  return false
+  if not ok and err ~= nil then
+    require("neap.runtime.recorder").on_fatal_error(tostring(err))
+    io.stdout:flush()
+    io.stderr:write("neap: ", errors.trimmed(tostring(err)), "\n")
+  end
+  for _, sim in ipairs(World.list_open_sims()) do sim:close() end
+  return ok
 end
 
 --- Implements `neap run`. With `repl`, a REPL may attach to the process while the script runs.

@@ -5,6 +5,7 @@
 
 local groups = require "neap.doctor.groups"
 local host = require "neap.doctor.host"
+local luajit = require "neap.base.luajit"
 local neap = require "neap"
 local reference = require "neap.doc.reference"
 local seeds = require "neap.doctor.seeds"
@@ -79,6 +80,9 @@ end
 function doctor.examine(description, duration, on_finding)
   local exam = setmetatable({ description = description, on_finding = on_finding,
     transport = description.layers[#description.layers] }, Exam)
+  if luajit.is_faulty and jit.status() then
+    exam:report("warning", "luajit", luajit.PROBLEM, luajit.ADVICE)
+  end
   if not TRANSPORTS[exam.transport.class.name] then
     return exam:report("problem", "interface",
       ("cannot check the transport %s, only udp and tcp"):format(exam.transport.name))

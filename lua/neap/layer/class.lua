@@ -67,7 +67,7 @@ local suggest = require "neap.base.suggest"
 
 --- Called when the stack closes or the layer is removed. Afterwards, Neap frees the messages
 --- retained with self:hold, stops the timers, and closes the objects from self:receipts and
---- self:byte_counter.
+--- self:byte_counter. It is not called if the garbage collector frees an unclosed simulation.
 ---@api layer.close
 ---@param self neap.Layer
 

@@ -268,13 +268,13 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   local ok, err = true, nil
   running.remove(instance)
   instance.in_batch = false
-  if close then ok, err = call_passive(instance, "close") end
-  for index = #instance.held, 1, -1 do
+  if close and not core.in_finalizer() then ok, err = call_passive(instance, "close") end
+  for index = instance.held_count, 1, -1 do
     local box = instance.held[index]
     free(box.m)
     box.m, box.index = nil, 0
   end
-  instance.held = {}
+  instance.held, instance.held_count = {}, 0
   instance.timers:cancel_all()
   for _, tracker in keys.each(instance.trackers) do -- any order: trackers are independent
     tracker:close()
@@ -423,7 +423,7 @@ local function new_factory(class)
       c = c, out_up = c.out_up, out_down = c.out_down, discarded = c.discarded,
       class = class, object = object, header = class.header, strict = strict,
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
-      held = {}, has_new_held = false, direction = 1, arrivals = 0,
+      held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,
       in_batch = false,
       states = {}, names = {}, peers = {}, max_slot = -1, trackers = {},
     }

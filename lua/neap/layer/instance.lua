@@ -48,6 +48,8 @@ local view_of = require "neap.runtime.view"
 ---@field boxes_used integer number of `boxes` that the current callback has used
 ---@field pending integer number of those that have not been passed on, freed or held
 ---@field held neap.Message[] messages retained by self:hold()
+---@field held_count integer Their number. In Debian 12's luajit, a compiled `#held` misses a change
+---  that was made through another reference to `self` (fixed in LuaJIT commit 4ef96cff).
 ---@field direction integer 1 if the last batch came from below, -1 if from above
 ---@field arrivals integer number of messages that the layer has taken out of its input batches
 ---@field has_new_held boolean true if the current callback has held one of `boxes`
@@ -124,11 +126,11 @@ end
 
 -- Removes a message from the list of those retained by self:hold. The last one fills the gap.
 local function unhold(instance, box)
-  local held = instance.held
-  local last = held[#held]
+  local held, count = instance.held, instance.held_count
+  local last = held[count]
   held[box.index] = last
   last.index = box.index
-  held[#held] = nil
+  held[count], instance.held_count = nil, count - 1
   box.index = 0
 end
 
@@ -233,9 +235,8 @@ function Layer:hold(box)
   end
   if box.index == IN_BATCH then detach_current(instance, box) end
   if box.index > 0 then return box end
-  local held = instance.held
-  held[#held + 1] = box
-  box.index = #held
+  local count = instance.held_count + 1
+  instance.held[count], instance.held_count, box.index = box, count, count
   instance.pending, instance.has_new_held = instance.pending - 1, true
   return box
 end

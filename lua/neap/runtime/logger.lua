@@ -6,6 +6,7 @@
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local luajit = require "neap.base.luajit"
 
 local Logger = {}
 Logger.__index = Logger
@@ -16,6 +17,7 @@ local LEVELS = Logger.CONSTANTS.level
 local settings = {} -- as for core.log_configure
 local loggers = setmetatable({}, { __mode = "k" })
 local process_logger
+local has_warned_of_luajit = false
 
 local function apply_settings(logger)
   logger.sink = settings.sink or logger.print
@@ -117,6 +119,14 @@ function Logger:write(level, event, text, origin, fields)
   if LEVELS[level] > self.level then return end
   core.log(self.handle, LEVELS[level], event, without_nul(text), origin and origin.name,
     origin and origin.cluster, encode_fields(fields))
+end
+
+--- Logs a warning if this LuaJIT has compiler bugs that slow the application down. Does so once.
+function Logger.warn_of_luajit()
+  if has_warned_of_luajit or not luajit.is_faulty or not jit.status() then return end
+  has_warned_of_luajit = true
+  Logger.of_process():write("warning", "luajit", luajit.PROBLEM .. "; " .. luajit.ADVICE)
+  Logger.of_process():flush()
 end
 
 local function check_fields(operation, fields)

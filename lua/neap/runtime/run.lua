@@ -14,6 +14,7 @@
 -- the transitions, and is called after every iteration of the event loop.
 
 local C = require "neap.base.cdef"
+local Logger = require "neap.runtime.logger"
 local buffer = require "string.buffer"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -57,6 +58,7 @@ end
 ---  optional function that opens the REPL server of a world
 ---@return table run
 function Run.new(main, options)
+  Logger.warn_of_luajit()
   local world = real.new()
   metrics.serve_if_requested(world)
   local self = setmetatable({

@@ -67,13 +67,23 @@ local function failure_collector(failures)
   end
 end
 
+-- The results of new_finalizer, in order of creation. The collector removes a userdata from a weak
+-- table as soon as it schedules the finalizer, whereas the world's table stays in `worlds`.
+local finalizers, finalizers_created = setmetatable({}, { __mode = "v" }), 0
+
 -- A world that is not finished is freed by the finalizer of its handle, but the application may
--- still hold a message. Finalizers run in reverse order of creation, so this one runs before that.
+-- still hold a message, or reach a channel in a later finalizer of its own. Finalizers run in
+-- reverse order of creation, so this one runs before that of the handle.
 local function new_finalizer(world)
   local proxy = newproxy(true)
+  getmetatable(proxy).world = world
   getmetatable(proxy).__gc = function()
-    for _, channel in ipairs(world:list_channels()) do channel:invalidate_messages() end
+    world.finished, world.ended_at = true, world:now()
+    for _, channel in ipairs(world:list_channels()) do channel:detach() end
+    world.pointer, world.armed = nil, false
   end
+  finalizers_created = finalizers_created + 1
+  finalizers[finalizers_created] = proxy
   return proxy
 end
 
@@ -160,10 +170,24 @@ function World:list_channels()
   return list
 end
 
---- Closes all channels and frees the C world, which invalidates all pointers into it. Idempotent.
+--- Lists the simulations that are neither closed nor garbage collected, in order of creation.
+---@return neap.Sim[]
+function World.list_open_sims()
+  local sims, proxies = {}, keys.copy(finalizers)
+  for _, number in ipairs(keys.sorted(proxies)) do
+    local world = getmetatable(proxies[number]).world
+    if not world.finished then sims[#sims + 1] = world.sim end
+  end
+  return sims
+end
+
+--- Closes all channels, completes the recording and frees the C world, which invalidates all
+--- pointers into it. Idempotent.
 function World:finish()
   if self.driving then errors.raise("close: the world is still running; call neap.stop()") end
   if self.finished then return end
+  if core.in_finalizer() then errors.raise "close: not allowed in a finalizer" end
+  if self.recorder then self.recorder:finish() end
   self.finished, self.ended_at = true, self:now()
   for _, channel in ipairs(self:list_channels()) do channel:abandon() end
   local _, lost = capture(self, false)
@@ -305,7 +329,8 @@ function World:can_wait()
 end
 
 local function raise_cannot_wait(world, operation)
-  if current == world and coroutine.running() ~= current_coroutine then
+  -- Recent versions of LuaJIT run finalizers in a coroutine of their own.
+  if current == world and coroutine.running() ~= current_coroutine and not core.in_finalizer() then
     errors.raise("%s may yield and cannot be called in a coroutine that Neap did not start; "
       .. "use neap.spawn instead of coroutine.wrap or coroutine.create", operation)
   elseif current == world then
@@ -514,6 +539,7 @@ end
 function World:drive(goal, settle, finished, stepping)
   if self.finished then errors.raise("cannot run: the world is closed") end
   if self.driving then errors.raise("cannot run: the world is already running") end
+  if core.in_finalizer() then errors.raise "cannot run: not allowed in a finalizer" end
   local recorder = self.recorder
   if recorder then recorder:drive(goal, settle) end
   self.driving, self.stopping = true, false

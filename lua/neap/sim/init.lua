@@ -9,6 +9,7 @@
 
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
+local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
@@ -163,6 +164,7 @@ function Sim.new(options)
   for _, name in ipairs(keys.sorted(options)) do
     if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
+  Logger.warn_of_luajit()
   local handle, env = core.sim(seed, log)
   local world = World.new(handle, env, true)
   world.is_sim, world.seed, world.log_size = true, seed, log
@@ -747,13 +749,10 @@ end
 function Sim:capture(path, options) return capture(self.world, path, options) end
 
 --- Closes all channels, completes the recording and frees the simulation.
---- It may be called more than once. A simulation that is not closed is freed by garbage collection.
+--- It may be called more than once. `neap run` and `neap sim` call it when the script ends. If the
+--- garbage collector frees a simulation first, it does not call the `close` of Lua layers.
 ---@api sim:close
-function Sim:close()
-  local recorder = self.world.recorder
-  if recorder and not self.world.finished then recorder:finish() end
-  self.world:finish()
-end
+function Sim:close() self.world:finish() end
 
 Sim.check_not_inside = check_not_inside
 require("neap.debug.breakpoint").add(Sim)

@@ -1,5 +1,6 @@
--- Calls from an application's finalizer, in which LuaJIT runs existing traces but records no new
--- ones. See keys.each for how that made table loops spin forever.
+-- Finalizers: what those of the application may do, and that those of Neap run none of its code.
+-- In a finalizer, LuaJIT runs existing traces but records no new ones. See keys.each for how that
+-- made table loops spin forever.
 
 local build = require "support.build"
 
@@ -47,5 +48,166 @@ describe("a finalizer, after Neap's loops were compiled for other tables, #once"
       compile_loops()
       in_finalizer(function() print(ann:send("x", { oob = true })) end)
     ]])
+  end)
+end)
+
+describe("a finalizer of the application #once", function()
+  -- Runs `code`, in which interrupt(f) calls f with a finalizer that sends before each line of
+  -- send.lua. Checks that "order" and every notice that was accepted are delivered once.
+  local function check_nested_sends(code)
+    assert.equal("0\tthe finalizer has interrupted another send on this channel\n", run([[
+      local expected, count, refusal = { order = true }, 0, nil
+      local function notify()
+        count = count + 1
+        local ok, code, detail = ann:send("notice " .. count, { to = "ann" })
+        expected["notice " .. count], refusal = ok, code == "refused" and detail or refusal
+      end
+      local function interrupt(f)
+        jit.flush()
+        jit.off()
+        debug.sethook(function()
+          if debug.getinfo(2, "S").source:find "send.lua$" then in_finalizer(notify) end
+        end, "l")
+        f()
+        debug.sethook()
+      end
+    ]] .. code .. [[
+      sim:run "1s"
+      local wrong = 0
+      for _, body in ipairs(ann.received) do
+        if #body < 100 and not expected[body] then wrong = wrong + 1 end
+        expected[body] = nil
+      end
+      print(wrong + #keys.sorted(expected), refusal)
+    ]]))
+  end
+
+  it("cannot replace the message of a send", function()
+    check_nested_sends 'interrupt(function() assert(ann:send "order") end)'
+  end)
+
+  it("cannot replace the messages of a batch", function()
+    check_nested_sends [[
+      expected.first = true
+      interrupt(function() assert(ann:send_batch { "first", "order" }) end)
+    ]]
+  end)
+
+  it("cannot replace a message that leaves the queue of blocked sends", function()
+    check_nested_sends [[
+      sim:spawn(function()
+        repeat until not ann:send(("x"):rep(1000), { block = false })
+        interrupt(function() assert(ann:send "order") end)
+      end)
+    ]]
+  end)
+
+  it("cannot run, change or close a stack", function()
+    local text = run [[
+      local stack = require("support.members").grouped()
+      in_finalizer(function()
+        print(pcall(sim.run, sim, "1s"))
+        print(pcall(sim.join, sim, "spec", { stack = stack }))
+        print(pcall(function() ann.stable.max_bytes = "1MB" end))
+        print(pcall(ann.close, ann))
+        print(pcall(sim.close, sim))
+      end)
+      assert(ann:send "still open")
+      sim:run "1s"
+      print(ann.received[1])
+    ]]
+    assert.equal(5, select(2, text:gsub("false\t[^\n]* in a finalizer\n", "")), text)
+    assert.truthy(text:find "\nstill open\n$", text)
+  end)
+
+  it("finds a channel closed whose simulation was collected before", function()
+    assert.equal("nil\tclosed\nfalse\n", run [[
+      local function create_garbage()
+        local proxy = newproxy(true)
+        local _, others = require("support.members").group { "bob" }
+        local bob = others.bob
+        getmetatable(proxy).__gc = function()
+          print((bob:send "x"), (select(2, bob:send("x", { to = "bob" }))))
+          print(bob:is_open())
+        end
+      end
+      jit.off()
+      create_garbage()
+      for _ = 1, 3 do collectgarbage() end
+    ]])
+  end)
+
+  it("is not mistaken for a program that has stopped the collector", function()
+    assert.equal("true\n", run [[
+      collectgarbage "stop"
+      assert(not ann:send("x", { to = "nobody" }))
+      sim:run "1s"
+      print(ann:send "x")
+    ]])
+  end)
+end)
+
+describe("a simulation that the script does not close #once", function()
+  -- Runs `ending` after two members with a Lua layer have exchanged a message.
+  local function run_unclosed(command, ending)
+    local path = build.write("unclosed.lua", [[
+      local neap = require "neap"
+      local is_over = false
+      local function report(name)
+        return function() if is_over then io.stderr:write(name, "\n") end end
+      end
+      local layer = neap.layer "reporter" {
+        doc = "Holds all messages, and reports late callbacks.",
+        each_up = function(self, m) self:hold(m) end,
+        peer = function() return {} end,
+        close = report "close", peer_gone = report "peer_gone", event = report "event",
+        removing = report "removing", end_turn = report "end_turn", check = report "check",
+      }
+      local stack = neap.stack(function(s) return s.stack "s" { "", layer {}, s.udp {} } end)
+      local sim = neap.sim {}
+      local on = { message = report "message", warning = report "warning" }
+      sim:join("unclosed", { stack = stack, on = on })
+      sim:join("unclosed", { stack = stack, on = on }):send "x"
+      sim:run "1s"
+      is_over = true
+    ]] .. ending)
+    return (build.run(("timeout -s KILL 20 %s %s"):format(build.neap, command:format(path))))
+  end
+
+  it("is closed when neap run ends", function()
+    assert.equal("close\nclose\n", run_unclosed("run %s", ""))
+  end)
+
+  it("is closed after each seed of neap sim, also if that fails", function()
+    local text = run_unclosed("sim %s --seeds 1..2", "error 'failed'")
+    assert.equal(2, select(2, text:gsub("close\nclose\nseed %d failed", "")), text)
+  end)
+
+  it("is not closed again if the collector has freed it, or is about to", function()
+    local path = build.write("many_sims.lua", [[
+      local neap = require "neap"
+      for _ = 1, 10 do
+        local sim = neap.sim {}
+        sim:join("many", { stack = "bare", on = { message = function() end } }):send "x"
+        sim:run "1s"
+        collectgarbage("step", 100 * sim.seed)
+      end
+    ]])
+    assert.same({ "30 seeds, 0 failed\n", 0 },
+      { build.run(("%s sim %s --seeds 1..30"):format(build.neap, path)) })
+  end)
+
+  local SINK = 'neap.log.configure { level = "debug", sink = report "sink" } '
+
+  local function check_silent(ending)
+    assert.equal("", (run_unclosed("run %s", SINK .. ending):gsub("[^\n]* close: [^\n]*\n", "")))
+  end
+
+  it("calls no code of the application when it is collected", function()
+    check_silent "sim = nil for _ = 1, 4 do collectgarbage() end os.exit(0)"
+  end)
+
+  it("calls no code of the application when the Lua state is closed", function()
+    check_silent "os.exit(0, true)"
   end)
 end)

@@ -379,7 +379,8 @@ describe("the log", function()
     end)
 
     it("may raise, log and try to yield #real", function()
-      local text, code = run("", [[
+      -- With the JIT on, the sink could also get the warning of a faulty LuaJIT.
+      local text, code = run("NEAP_LUAJIT=-joff", [[
         neap.log.configure { sink = function(_, record)
           neap.log.info "inner"
           if record.text == "one" then error("boom", 0) end

@@ -1,0 +1,46 @@
+-- Works around the compiler bugs of LuaJIT builds from before mid-2022, such as Debian 12's package
+-- luajit. Loading this module does nothing on a later build, such as Debian 12's luajit2.
+--
+-- These builds generate wrong code for two constructs (the LuaJIT commits are those of the fixes):
+--
+--   - A table traversal with `next` or `pairs` can crash or yield wrong values, depending on the
+--     register allocation: 5e3c45c4 (issue 829), 1cdff194, 32984282, e1339aed and dad04f17.
+--   - `local a, b = ...` reads the wrong arguments in a trace that starts inside the function:
+--     6bda30d8.
+--
+-- A hook aborts the recording of every trace that reaches one of them, so the interpreter runs
+-- them, in Neap and in the application alike. LuaJIT compiled no traversal before 2021 either.
+
+local ffi = require "ffi"
+local funcbc = require("jit.util").funcbc
+
+local luajit = {}
+
+--- True on a build with these bugs. Good and bad builds print the same version, so this tests for
+--- a harmless bug that was fixed a day after 6bda30d8: the alignment of a reference (36b2962d).
+luajit.is_faulty = ffi.alignof "char &" ~= 1
+
+--- What a faulty build means for the user, and what to do about it.
+luajit.PROBLEM = "this LuaJIT miscompiles pairs and next (LuaJIT issue 829), so Neap keeps code "
+  .. "that uses them in the slower interpreter"
+luajit.ADVICE = "install a LuaJIT from 2023 or later (Debian 12: luajit2 and libluajit2-5.1-dev)"
+
+local ITERN, VARG = 70, 71 -- Opcodes of a faulty build.
+
+-- LuaJIT calls this before it records an instruction of `f`, or a built-in function (pc is -1).
+-- `depth` is the number of calls that the trace has entered.
+local function on_record(_, f, pc, depth)
+  local instruction = pc >= 0 and funcbc(f, pc) or 0
+  local opcode, has_fixed_results = bit.band(instruction, 0xff), bit.rshift(instruction, 24) > 0
+  if f == next or opcode == ITERN or opcode == VARG and has_fixed_results and depth == 0 then
+    jit.off(on_record) -- Any call of jit.off aborts the recording.
+  end
+end
+
+if luajit.is_faulty then
+  jit.off(on_record) -- A hook must not run as a trace.
+  jit.attach(on_record, "record")
+  jit.flush()
+end
+
+return luajit
