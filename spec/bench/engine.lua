@@ -17,7 +17,7 @@ end
 
 -- ---- Instructions -------------------------------------------------------------------------------
 
-local BATCH, SHORT, LONG = 64, 200, 400
+local BATCH, WARM_UP, ROUNDS = 64, 1000, 200
 local STYLES = {
   { "batch", function(pass)
     return function(self, batch) for m in batch:each() do self[pass](self, m) end end
@@ -43,7 +43,8 @@ function engine.layer(style, rounds)
   local received, body = 0, ("x"):rep(100)
   sim:join("bench", { stack = stack, name = "bob",
     on = { batch = function(list) received = received + #list end } })
-  for _ = 1, rounds do
+  for round = 1, rounds do
+    if round == WARM_UP + 1 then require("neap.core").member_traits "" end -- Resets the count.
     for _ = 1, BATCH do ann:send(body, { loopback = false }) end
     sim:run "10us"
   end
@@ -108,17 +109,15 @@ add_row("packet buffer off 1kB", function()
   return { { "instructions_vs_no_hooks", (sent + received) / (base_sent + base_received), 1.01 } }
 end, valgrind_unavailable)
 
--- Each message passes the layer twice, going down and going up. Subtracting a short run from a
--- long one cancels the cost of startup and JIT compilation.
+-- Each message passes the layer twice, going down and going up. The count starts after a warm-up,
+-- at a call of the otherwise unused member_traits(), because the cost of JIT compilation varies.
 add_row("instructions, Lua layer", function()
-  local function count(style, rounds)
-    return count_instructions(("luajit lua/neap/cli/main.lua run spec/bench/main.lua layer %s %d")
-      :format(style, rounds), "neap_bind_layer_up", "neap_bind_layer_down")
-  end
   local figures = {}
   for index, row in ipairs(STYLES) do
-    local extra = count(row[1], LONG) - count(row[1], SHORT)
-    figures[index] = { row[1], extra / ((LONG - SHORT) * BATCH * 2), 150 }
+    local count = count_instructions(("--zero-before=member_traits luajit lua/neap/cli/main.lua "
+      .. "run spec/bench/main.lua layer %s %d"):format(row[1], WARM_UP + ROUNDS),
+      "neap_bind_layer_up", "neap_bind_layer_down")
+    figures[index] = { row[1], count / (ROUNDS * BATCH * 2), 150 }
   end
   return figures
 end, valgrind_unavailable)
