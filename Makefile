@@ -223,6 +223,11 @@ sim: built
 	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000) $(JOBS) \
 	  --stacks=$(or $(STACKS),lan)
 
+## conformance: run the conformance matrix (SEED=1; STACKS="lan total" and CHANGES select rows)
+conformance: built
+	@NEAP_LOG=error,off $(BUILD)/neap run spec/conformance/main.lua $(JOBS) $(or $(SEED),1) \
+	  "$(STACKS)" "$(CHANGES)"
+
 ## soak: run real processes under load and network faults (SECONDS=600, SEED, STACK=lan)
 soak: built-for-tests
 	@$(DEPS) network
@@ -343,7 +348,7 @@ clean:
 
 ## help: print this list
 help:
-	@awk -F': ' '/^## / { printf "make %-10s %s\n", substr($$1, 4), $$2 }' Makefile
+	@awk -F': ' '/^## / { printf "make %-12s %s\n", substr($$1, 4), $$2 }' Makefile
 	@echo
 	@echo "CC, CFLAGS, CPPFLAGS, LDFLAGS and LDLIBS have their usual meaning. BUILD=dir builds in dir,"
 	@echo "JOBS=n sets the parallelism, SAN=1 enables sanitizers, and V=1 prints full commands."
@@ -352,5 +357,5 @@ help:
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  deps doc format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help install install-lua \
-  interop lint mutant mutants repl run shrink sim soak test test-full uninstall FORCE
+  conformance deps doc format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help install \
+  install-lua interop lint mutant mutants repl run shrink sim soak test test-full uninstall FORCE

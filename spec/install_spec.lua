@@ -153,7 +153,7 @@ describe("make install", function()
     assert(code == 0, text)
     text, code = run("/", ("timeout 60 %s/bin/neap run %s/fresh_spec.lua"):format(prefix, root))
     assert(code == 0, text)
-    assert_matches(text, "1 success / 0 failures")
+    assert_matches(text, "2 successes / 0 failures")
     text, code = run("/", ("printf '%%s\\n' 'run \"3s\"' 'ann:send \"x\"' 'run \"1s\"' "
       .. "'bob.fresh.seen > 10' | %s/bin/neap repl %s/fresh_stack.lua"):format(prefix, root))
     assert(code == 0, text)
@@ -176,7 +176,7 @@ describe("an installation #once", function()
     local text = output(".", private:format(table.concat({ build.make "install", "cd " .. root,
       "luajit program.lua", "neap new layer fresh", "busted --lua=luajit fresh_spec.lua" }, "; ")))
     assert_matches(text, "hello from /usr/local/share/lua/5.1/neap/init.lua")
-    assert_matches(text, "1 success / 0 failures")
+    assert_matches(text, "2 successes / 0 failures")
   end)
 
   it("follows the directory variables, and is readable whatever the umask", function()

@@ -144,7 +144,9 @@ struct neap_bind_layer {
   uint32_t number;
   /* The messages that the Lua layer's `up` or `down` handler is processing. */
   struct neap_batch in;
+  bool in_is_up;
   struct neap_msg *at; /* The next message of `in` that the layer's iterator returns. */
+  const struct neap_msg *detached_before; /* The value of `at` when a message last left `in`. */
   /* Number of messages at the head of `in` that the Lua layer has asked to pass up or down. For
    * speed, they stay in `in` and are later moved to `out_up` or `out_down` together. */
   uint32_t up_run, down_run;
@@ -159,10 +161,6 @@ struct neap_bind_layer {
   bool event_up;
   struct neap_peer *peer;
   const struct neap_value *value;
-
-  /* The layers that provide mcast_reliable and ucast_reliable, or NULL. Found on first use. */
-  const struct neap_layer *mcast_reliable, *ucast_reliable;
-  bool knows_reliable;
 
   /* Owned, like its elements. Lua assigns the numbers, which are indexes, to its running timers. */
   struct neap_bind_timer **timers;
@@ -187,7 +185,6 @@ struct neap_bind_layer {
   X(double, neap_bind_now, (struct neap_world * world))                                            \
   X(int, neap_bind_loop_arm, (struct neap_world * world, double deadline))                         \
   X(void, neap_bind_loop_wake, (struct neap_world * world))                                        \
-  X(bool, neap_bind_check_keys, (void *checker, bool check_types))                                 \
   X(int, neap_bind_signal_caught, (void))                                                          \
   X(void, neap_bind_msg_free, (struct neap_msg * m))                                               \
   X(struct neap_msg *, neap_bind_msg_clone, (struct neap_msg * m))                                 \
@@ -270,7 +267,8 @@ struct neap_bind_layer {
   X(void, neap_bind_suggest, (const char *wanted, const char *words, char *text, int size))        \
   X(void, neap_bind_flush, (struct neap_bind_layer * layer))                                       \
   X(void, neap_bind_move_runs, (struct neap_bind_layer * layer))                                   \
-  X(void, neap_bind_detach_current, (struct neap_bind_layer * layer))                              \
+  X(void, neap_bind_output, (struct neap_bind_layer * layer, struct neap_msg * m, bool up))        \
+  X(struct neap_msg *, neap_bind_detach_current, (struct neap_bind_layer * layer))                 \
   X(void, neap_bind_event_send,                                                                    \
     (struct neap_bind_layer * layer, struct neap_event * event, bool up))                          \
   X(void, neap_bind_event_pass, (struct neap_bind_layer * layer))                                  \
@@ -285,17 +283,16 @@ struct neap_bind_layer {
   X(void, neap_bind_msg_redirect,                                                                  \
     (struct neap_layer * layer, struct neap_msg * m, struct neap_peer * to))                       \
   X(void, neap_bind_msg_set_from, (struct neap_msg * m, struct neap_peer * from))                  \
-  X(void, neap_bind_msg_set_to,                                                                    \
-    (struct neap_bind_layer * layer, struct neap_msg * m, struct neap_peer * to))                  \
+  X(void, neap_bind_msg_set_to, (struct neap_msg * m, struct neap_peer * to))                      \
   X(struct neap_msg *, neap_bind_msg_unshare, (struct neap_msg * m))                               \
   X(void, neap_bind_msg_set_body, (struct neap_msg * m, const char *bytes, int len))               \
   X(void, neap_bind_msg_wrap, (struct neap_layer * layer, struct neap_msg * m))                    \
   X(bool, neap_bind_msg_unwrap, (struct neap_layer * layer, struct neap_msg * m))                  \
   X(struct neap_msg *, neap_bind_msg_unpack,                                                       \
     (struct neap_layer * layer, const char *bytes, int len))                                       \
-  X(void, neap_bind_msg_release, (struct neap_bind_layer * layer, struct neap_msg * m))            \
-  X(const char *, neap_bind_numbered_by,                                                           \
-    (struct neap_bind_layer * layer, const struct neap_msg *m))                                    \
+  X(void, neap_bind_msg_inherit, (struct neap_msg * m, const struct neap_msg *original))           \
+  X(double, neap_bind_pending_arrival, (const struct neap_msg *m))                                 \
+  X(const char *, neap_bind_numbered_by, (struct neap_layer * layer, const struct neap_msg *m))    \
   X(struct neap_peer *, neap_bind_peer_intern, (struct neap_layer * layer, const char *text))      \
   X(void, neap_bind_done_attach,                                                                   \
     (struct neap_layer * layer, struct neap_msg * m, uint64_t tag, uint64_t seqno))                \
@@ -392,6 +389,11 @@ struct neap_channel *neap_bind_check_channel(struct neap_bind *bind);
 
 /* Makes a lua_CFunction return `nil, message`: pushes both values and returns their count. */
 int neap_bind_fail(lua_State *L, const char *message);
+
+/* Checks the invariants of a stack that has, or has had, a user-defined layer, and the rules for
+ * such layers. The layer can break the invariants of its neighbours by dropping or forging their
+ * events. The cause need not be a bug in Neap, so this stops the stack instead of the process. */
+void neap_bind_check_stack(const struct neap_stack *stack);
 
 /* Number of Lua layer handlers that are currently running on this thread. */
 extern _Thread_local int neap_bind_in_layer;

@@ -406,6 +406,7 @@ static const struct layout layouts[] = {
   FIELD(neap_bind_layer, number, "uint32_t number")
   FIELD(neap_bind_layer, in, "struct neap_batch batch")
   FIELD(neap_bind_layer, at, "struct neap_msg *at")
+  FIELD(neap_bind_layer, detached_before, "struct neap_msg *detached_before")
   FIELD(neap_bind_layer, up_run, "uint32_t up_run")
   FIELD(neap_bind_layer, down_run, "uint32_t down_run")
   FIELD(neap_bind_layer, out_up, "struct neap_batch out_up")

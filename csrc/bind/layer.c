@@ -16,7 +16,7 @@
 #include "bind/bind.h"
 #include "base/array.h"
 #include "base/text.h"
-#include "core/guarantee.h"
+#include "core/custody.h"
 #include "debug/trace.h"
 #include "real/real.h"
 
@@ -42,122 +42,11 @@ static bool is_lua_layer(const struct neap_layer *layer)
   return layer->class->open == neap_bind_layer_open;
 }
 
-/* Returns the layer that provides `guarantee` if it is written in C, and otherwise NULL. */
-static const struct neap_layer *find_c_provider(
-  const struct neap_stack *stack, const char *guarantee)
-{
-  int at = neap_find_provider(stack->layers, stack->count, guarantee);
-  return at >= 0 && !is_lua_layer(stack->layers[at]) ? stack->layers[at] : NULL;
-}
-
-/* Fills in l->mcast_reliable and l->ucast_reliable on first use. */
-static void find_reliable_layers(struct neap_bind_layer *l)
-{
-  if (l->knows_reliable) return;
-  l->mcast_reliable = find_c_provider(l->layer.stack, "mcast_reliable");
-  l->ucast_reliable = find_c_provider(l->layer.stack, "ucast_reliable");
-  l->knows_reliable = true;
-}
-
-/* Returns the C layer that makes messages like `m` reliable, or NULL. Such a layer numbers them,
- * releases their charge at the gate, and stops delivering while the application's queue is full. */
-static const struct neap_layer *reliable_layer(struct neap_bind_layer *l, const struct neap_msg *m)
-{
-  find_reliable_layers(l);
-  return m->to ? l->ucast_reliable : l->mcast_reliable;
-}
-
-/* Returns the name of the layer below `l` that gives messages like `m` a seqno, or NULL. */
-const char *neap_bind_numbered_by(struct neap_bind_layer *l, const struct neap_msg *m)
-{
-  const struct neap_layer *reliable = reliable_layer(l, m);
-  bool is_below = reliable && reliable->position > l->layer.position;
-  return is_below && !(m->flags & NEAP_NO_RELIABILITY) ? reliable->name : NULL;
-}
-
-/* Gives back the send window that `m` has reserved, because the layer does not pass it down as it
- * is. Otherwise the application would eventually block for good. A layer that sets a send limit
- * does its own accounting, and so does a reliable layer that has already seen the message. */
-static void refund(struct neap_bind_layer *l, struct neap_msg *m)
-{
-  if ((!m->charge && !m->charge_count) || l->layer.gate_owner || m->stack->closing) return;
-  const struct neap_layer *reliable = reliable_layer(l, m);
-  if (reliable && reliable->position > l->layer.position) neap_gate_refund(m);
-}
-
-/* Frees a message that a Lua layer owns. */
-void neap_bind_msg_release(struct neap_bind_layer *l, struct neap_msg *m)
-{
-  refund(l, m);
-  neap_msg_free(m);
-}
-
-/* Changes the destination of a message that a Lua layer owns. */
-void neap_bind_msg_set_to(struct neap_bind_layer *l, struct neap_msg *m, struct neap_peer *to)
-{
-  if (to == m->to) return;
-  refund(l, m);
-  m->charge = m->charge_count = 0; /* The charge was for the previous destination. */
-  neap_msg_set_to(m, to);
-}
-
-/* Returns true if `reliable`, which may be NULL, is above `l` and `m` has its header. */
-static bool will_get_receipt(
-  const struct neap_bind_layer *l, const struct neap_msg *m, const struct neap_layer *reliable)
-{
-  return reliable && reliable->position < l->layer.position && m->present & reliable->hdr_mask;
-}
-
-/* Returns true if `m` is in a state in which no C layer would pass it on in this direction. The C
- * layers rely on these rules, which a Lua layer breaks by turning a message around:
- *
- *   - only a message on its way up has a receipt or fragments;
- *   - it gets its receipt from the reliable layer whose header it has;
- *   - only a message on its way down is shared with a send window. */
-static bool needs_copy(const struct neap_bind_layer *l, const struct neap_msg *m, bool up)
-{
-  if (!up) return m->receipts || m->fragments;
-  if (!m->receipts) return m->refs > 1 && !m->fragments;
-  return will_get_receipt(l, m, l->mcast_reliable) || will_get_receipt(l, m, l->ucast_reliable);
-}
-
-/* Replaces the messages that needs_copy() selects by clones, which are neither shared nor tracked.
- * The originals count as processed. */
-static void copy_irregular(struct neap_bind_layer *l, struct neap_batch *batch, bool up)
-{
-  struct neap_msg *m = batch->first;
-  while (m && !needs_copy(l, m, up)) m = m->next;
-  if (!m) return;
-  struct neap_batch copied = {0};
-  while ((m = neap_batch_pop(batch))) {
-    bool copy = needs_copy(l, m, up);
-    neap_batch_push(&copied, copy ? neap_msg_clone(m) : m);
-    if (copy) neap_bind_msg_release(l, m);
-  }
-  *batch = copied;
-}
-
-/* A message that goes up without a receipt did not come through a reliable layer: the Lua layer
- * created it or turned it around. It no longer needs a send window, and since no layer would
- * retransmit it, the channel must not drop it when the application's queue is full. */
-static void account_for_substitutes(struct neap_bind_layer *l)
-{
-  for (struct neap_msg *m = l->out_up.first; m; m = m->next) {
-    if (m->receipts) continue;
-    refund(l, m);
-    if (neap_bind_numbered_by(l, m)) m->marks |= NEAP_SUBSTITUTE;
-  }
-}
-
-/* Passes the queued output to the neighbouring layers, in the state that C layers expect. */
+/* Passes the queued output to the neighbouring layers. */
 static void flush(struct neap_bind_layer *l)
 {
-  if (l->out_up.first) find_reliable_layers(l);
-  copy_irregular(l, &l->out_up, true);
-  copy_irregular(l, &l->out_down, false);
-  account_for_substitutes(l);
-  neap_pass_up(&l->layer, &l->out_up);
-  neap_pass_down(&l->layer, &l->out_down);
+  if (l->out_up.first) neap_pass_up(&l->layer, &l->out_up);
+  if (l->out_down.first) neap_pass_down(&l->layer, &l->out_down);
 }
 
 /* Returns true if the layer's output could overflow the stack's mailboxes. Half of their capacity
@@ -202,13 +91,14 @@ static void fail(struct neap_bind_layer *l, lua_State *L)
     stop_stack(l->layer.stack, l->layer.name, l->error);
 }
 
-/* Appends the names of the user-defined Lua layers of a stack. */
+/* Appends the names of the user-defined layers of a stack. */
 static void add_user_layers(struct neap_text *text, const struct neap_stack *stack)
 {
   const char *separator = "";
   for (uint32_t i = 0; i < stack->count; i++) {
-    if (!is_lua_layer(stack->layers[i]) || lua_layer(stack->layers[i])->is_builtin) continue;
-    neap_text_add(text, "%s%s", separator, stack->layers[i]->name);
+    const struct neap_layer *layer = stack->layers[i];
+    if (!layer->custodian || (is_lua_layer(layer) && lua_layer(layer)->is_builtin)) continue;
+    neap_text_add(text, "%s%s", separator, layer->name);
     separator = ", ";
   }
   if (!*separator) neap_text_add(text, "since removed");
@@ -222,7 +112,7 @@ static void report_invariant(struct neap_stack *stack, const struct neap_assert_
   char buffer[1024], *trace = neap_trace_text(world, NEAP_CRASH_TRACE_ENTRIES);
   struct neap_text text = neap_text_of(buffer, sizeof buffer);
   neap_text_add(&text, "%s:%d: assertion failed: %s\n", trap->file, trap->line, trap->condition);
-  neap_text_add(&text, "This is a bug in a C layer, unless a Lua layer (");
+  neap_text_add(&text, "This is a bug in Neap, unless a user-defined layer (");
   add_user_layers(&text, stack);
   neap_text_add(&text, ") has dropped, forged or changed a message or event of another layer.\n");
   neap_text_add(&text, "seed %" PRIu64 ", turn %" PRIu64 ", %.6f s", world->seed, world->turn,
@@ -234,12 +124,25 @@ static void report_invariant(struct neap_stack *stack, const struct neap_assert_
   stop_stack(stack, NULL, buffer);
 }
 
-/* Checks the invariants of a stack that has, or has had, a user-defined Lua layer. That layer can
- * break those of its neighbours by dropping or forging their events. The cause need not be a bug in
- * Neap, so this stops the stack instead of aborting the process. */
-static void check_stack(const struct neap_stack *stack)
+/* Stops a stack in which a layer has broken one of the rules of core/layer.h. */
+static void report_broken_rule(struct neap_stack *stack)
+{
+  const struct neap_bind *bind = stack->world->host;
+  char *text = stack->broken_rule.text;
+  stack->broken_rule.text = NULL;
+  lua_checkstack(bind->L, 8);
+  lua_pushstring(bind->L, text);
+  stop_stack(stack, stack->broken_rule.layer, text);
+  free(text);
+}
+
+void neap_bind_check_stack(const struct neap_stack *stack)
 {
   static _Thread_local struct neap_assert_trap trap; /* Not automatic, because of longjmp. */
+  if (stack->broken_rule.text) {
+    report_broken_rule((struct neap_stack *)(uintptr_t)stack);
+    return;
+  }
   if (!setjmp(trap.jump)) {
     neap_assert_set_trap(&trap);
     neap_stack_check_invariants(stack);
@@ -304,6 +207,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
   struct neap_bind *bind = layer->stack->world->host;
   lua_State *L = bind->L;
   l->bind = bind;
+  neap_custody_open(layer, true);
   NEAP_ASSERT(L);
   lua_checkstack(L, 8);
   lua_rawgeti(L, bind->env, NEAP_ENV_TRACEBACK);
@@ -316,7 +220,7 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
     l->failed = true;
     return NEAP_CONFIG;
   }
-  if (!l->is_builtin) layer->stack->check = check_stack;
+  if (!l->is_builtin) layer->stack->check = neap_bind_check_stack;
   l->call = luaL_ref(L, bind->env);
   l->down = luaL_ref(L, bind->env);
   l->up = luaL_ref(L, bind->env);
@@ -362,7 +266,6 @@ static void discard(struct neap_bind_layer *l, struct neap_batch *batch)
 {
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    refund(l, m);
     if (m->present & l->layer.hdr_mask)
       neap_msg_free(m);
     else
@@ -377,13 +280,17 @@ static void process_batch(
   /* l->in is normally empty. After a Lua error, it keeps the unprocessed messages for
    * inspection. */
   neap_batch_append(&l->in, in);
+  l->in_is_up = callback == NEAP_CALLBACK_UP;
   l->at = l->in.first;
   if (call(l, function, callback)) lua_pop(l->bind->L, 1);
   l->at = NULL; /* The layer may have kept the iterator. */
   if (l->failed) return;
   neap_bind_move_runs(l);
   discard(l, &l->discarded);
-  discard(l, &l->in); /* Drop the input messages that the handler did not iterate over. */
+  if (l->in.first) { /* The last message, and those that the handler did not iterate over. */
+    neap_custody_take_batch(layer, &l->in, l->in_is_up);
+    discard(l, &l->in);
+  }
   flush(l);
 }
 
@@ -501,16 +408,32 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
  * messages to the matching output batch. */
 void neap_bind_move_runs(struct neap_bind_layer *l)
 {
-  if (l->up_run) move_run(&l->in, l->up_run, &l->out_up);
-  if (l->down_run) move_run(&l->in, l->down_run, &l->out_down);
+  uint32_t count = l->up_run + l->down_run;
+  struct neap_batch *out = l->up_run ? &l->out_up : &l->out_down;
+  /* The engine needs records of messages that turn around, or that may overtake outgoing ones. */
+  if (count && (l->in_is_up ? l->up_run : l->down_run && !l->layer.trackers))
+    move_run(&l->in, count, out);
+  else
+    while (count--)
+      neap_batch_push(out, neap_custody_take(&l->layer, neap_batch_pop(&l->in), l->in_is_up));
   l->up_run = l->down_run = 0;
 }
 
-/* Removes the current message from the input batch. The Lua layer takes ownership of it. */
-void neap_bind_detach_current(struct neap_bind_layer *l)
+/* Removes the current message from the input batch, and returns the message that the Lua layer owns
+ * in its place. */
+struct neap_msg *neap_bind_detach_current(struct neap_bind_layer *l)
 {
   neap_bind_move_runs(l);
-  neap_batch_pop(&l->in);
+  l->detached_before = l->at;
+  return neap_custody_take(&l->layer, neap_batch_pop(&l->in), l->in_is_up);
+}
+
+/* Queues a message that a Lua layer owns as its output. Takes ownership of `m`. */
+void neap_bind_output(struct neap_bind_layer *l, struct neap_msg *m, bool up)
+{
+  neap_bind_move_runs(l);
+  if (!m->custody) neap_custody_release(&l->layer, m, up);
+  neap_batch_push(up ? &l->out_up : &l->out_down, m);
 }
 
 /* Forwards the messages that a Lua layer has sent, and schedules the stack to process them. Lua
@@ -540,7 +463,7 @@ void neap_bind_event_pass(struct neap_bind_layer *l)
   if (neap_event_describe(l->event->kind)->flags & NEAP_EVF_LOCAL) return;
   struct neap_event copy = neap_event_copy(l->event);
   flush(l);
-  (l->event_up ? neap_event_up : neap_event_down)(&l->layer, &copy);
+  neap_event_forward(&l->layer, &copy, l->event_up);
 }
 
 /* Starts the layer's timer with index `number`, to fire after `delay` ns, and returns its expiry

@@ -7,6 +7,7 @@
 #include "bind/bind.h"
 
 #include "schema/protocols.h"
+#include "core/custody.h"
 #include "debug/oracle.h"
 #include "wire/nested.h"
 
@@ -25,10 +26,7 @@ const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int
  * it from this member to `to`. */
 void neap_bind_msg_redirect(struct neap_layer *layer, struct neap_msg *m, struct neap_peer *to)
 {
-  const struct neap_registry *registry = &layer->stack->registry;
-  for (uint32_t i = 0; i < registry->count; i++)
-    if (registry->slots[i].owner > layer->position) m->present &= ~((uint64_t)1 << i);
-  m->present &= ~registry->unowned_mask;
+  neap_custody_strip_lower_headers(layer, m);
   neap_msg_set_from(m, neap_self(layer));
   neap_msg_set_to(m, to);
 }
@@ -36,6 +34,26 @@ void neap_bind_msg_redirect(struct neap_layer *layer, struct neap_msg *m, struct
 void neap_bind_msg_set_from(struct neap_msg *m, struct neap_peer *from)
 {
   neap_msg_set_from(m, from);
+}
+
+void neap_bind_msg_set_to(struct neap_msg *m, struct neap_peer *to)
+{
+  neap_msg_set_to(m, to);
+}
+
+void neap_bind_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
+{
+  neap_msg_inherit(m, original);
+}
+
+double neap_bind_pending_arrival(const struct neap_msg *m)
+{
+  return (double)neap_custody_pending_arrival(m);
+}
+
+const char *neap_bind_numbered_by(struct neap_layer *layer, const struct neap_msg *m)
+{
+  return neap_custody_reliable_below(layer, m);
 }
 
 struct neap_msg *neap_bind_msg_unshare(struct neap_msg *m)
@@ -278,14 +296,9 @@ uint64_t neap_bind_gate_admitted(
   return admitted.bytes;
 }
 
-/* Counts a message created by a layer against the flow control limits, like an application send.
- * Returns false if the limits do not allow it. */
 bool neap_bind_gate_admit(struct neap_layer *layer, struct neap_msg *m)
 {
-  if (!neap_gate_admit(layer->stack, m->to, m->len)) return false;
-  m->charge = m->len;
-  m->charge_count = 1;
-  return true;
+  return neap_gate_charge(layer, m);
 }
 
 void neap_bind_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)

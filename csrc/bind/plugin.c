@@ -6,8 +6,10 @@
 #include "bind/bind.h"
 
 #include "api/plugin.h"
+#include "core/custody.h"
 
 #include <dlfcn.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -82,6 +84,71 @@ static void validate_class(const struct neap_class *class, struct neap_text *err
       NEAP_LAYER_HEADERS);
 }
 
+/* ---- Custody ---- */
+
+/* The class that stacks get for a plug-in: a copy whose handlers take each message into custody
+ * (core/custody.h) and then call those of the plug-in. */
+struct loaded_class {
+  struct neap_class class;
+  const struct neap_class *original;
+  struct loaded_class *next;
+};
+
+static struct loaded_class *classes; /* Owned list. */
+
+static __attribute__((destructor)) void free_classes(void)
+{
+  for (struct loaded_class *next; classes; classes = next) {
+    next = classes->next;
+    free(classes);
+  }
+}
+
+static const struct neap_class *original_of(const struct neap_layer *layer)
+{
+  return ((const struct loaded_class *)layer->class)->original;
+}
+
+static int plugin_open(struct neap_layer *layer, struct neap_error *err)
+{
+  neap_custody_open(layer, false);
+  layer->stack->check = neap_bind_check_stack;
+  return original_of(layer)->open ? original_of(layer)->open(layer, err) : 0;
+}
+
+static void plugin_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  neap_custody_take_batch(layer, batch, true);
+  (original_of(layer)->up ? original_of(layer)->up : neap_pass_up)(layer, batch);
+}
+
+static void plugin_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  neap_custody_take_batch(layer, batch, false);
+  (original_of(layer)->down ? original_of(layer)->down : neap_pass_down)(layer, batch);
+}
+
+static const struct neap_class *wrap_class(const struct neap_class *original)
+{
+  static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* Each thread can load plug-ins. */
+  pthread_mutex_lock(&lock);
+  struct loaded_class *loaded = classes;
+  while (loaded && loaded->original != original) loaded = loaded->next;
+  if (!loaded) {
+    loaded = malloc(sizeof *loaded);
+    NEAP_ASSERT(loaded);
+    *loaded = (struct loaded_class){*original, original, classes};
+    loaded->class.open = plugin_open;
+    loaded->class.up = plugin_up;
+    loaded->class.down = plugin_down;
+    classes = loaded;
+  }
+  pthread_mutex_unlock(&lock);
+  return &loaded->class;
+}
+
+/* ---- Loading ---- */
+
 /* Loads the plug-in at `path` and returns its layer class, or NULL with a message in `error`.
  * Loading the same file again returns the same class. */
 const struct neap_class *neap_bind_plugin(const char *path, char *error, int size)
@@ -109,5 +176,5 @@ const struct neap_class *neap_bind_plugin(const char *path, char *error, int siz
     return NULL;
   }
   *plugin->core = &core;
-  return plugin->class;
+  return wrap_class(plugin->class);
 }

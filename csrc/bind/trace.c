@@ -166,7 +166,7 @@ static void push_message(lua_State *L, const struct neap_msg *m)
   lua_setfield(L, -2, "oob");
   lua_pushboolean(L, (m->marks & NEAP_INTERNAL) != 0);
   lua_setfield(L, -2, "internal");
-  neap_bind_put_number(L, "seqno", m->receipts ? m->seqno : 0);
+  neap_bind_put_number(L, "seqno", neap_msg_is_reliable(m) ? m->seqno : 0);
   push_packet(L, m);
   lua_setfield(L, -2, "bytes");
   lua_newtable(L);

@@ -130,8 +130,8 @@ struct neap_channel {
   uint64_t deferred_total;                        /* Entries that have ever been deferred. */
   uint32_t deliverable;                           /* The sum over all inboxes. */
   uint32_t running_callbacks;                     /* See neap_channel_set_running. */
-  struct neap_view
-    *delivered_view; /* Owned, or NULL. The last of this stack that was handed over. */
+  /* Owned, or NULL. The last view of this stack that was handed over. */
+  struct neap_view *delivered_view;
   /* The last messages, view, block or unblock handed over were subject to ordered delivery. */
   bool last_was_ordered;
   struct neap_delivery *spare; /* An unused delivery queue entry kept for reuse, or NULL. */

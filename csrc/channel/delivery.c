@@ -247,15 +247,15 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
   struct neap_msg *m;
   if (NEAP_BUFFERED(channel->stack)) channel->world->observer->delivered(batch);
   while ((m = neap_batch_pop(batch))) {
-    if (m->marks & NEAP_INTERNAL) { /* A protocol message that no layer consumed. */
-      neap_msg_free(m);
-      continue;
+    if (m->marks & (NEAP_INTERNAL | NEAP_REPLAYED | NEAP_IN_DOUBT)) {
+      if (m->marks & NEAP_INTERNAL) { /* A protocol message that no layer consumed. */
+        neap_msg_free(m);
+        continue;
+      }
+      m->marks &= (uint16_t)~NEAP_REPLAYED; /* The new state has replaced the first delivery. */
+      if (m->marks & NEAP_IN_DOUBT) m->marks |= NEAP_REPLAYED;
     }
-    /* Drop unreliable messages while the application's queue exceeds rx_limit. Reliable messages,
-     * recognizable by m->receipts, must be kept because they would not be retransmitted.
-     * Reassembled messages are kept too, because their fragments may have been reliable. */
-    if (!m->receipts && !m->fragments && channel->rx_bytes > channel->rx_limit &&
-        !(m->marks & NEAP_SUBSTITUTE)) {
+    if (!neap_msg_is_reliable(m) && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);
       continue;
@@ -294,7 +294,7 @@ static inline struct neap_msg *unlink_message(
   inbox->count--;
   inbox->bytes -= m->len + MSG_OVERHEAD;
   channel->rx_bytes -= m->len + MSG_OVERHEAD;
-  if (!m->to && (m->receipts || m->fragments) && m->seqno > inbox->highest_taken)
+  if (!m->to && neap_msg_is_reliable(m) && m->seqno > inbox->highest_taken)
     inbox->highest_taken = m->seqno;
   update_space(channel);
   return m;

@@ -18,8 +18,11 @@
 /* The values of neap_layer.cork. */
 enum neap_cork { NEAP_CORK_NONE, NEAP_CORK_MULTICASTS, NEAP_CORK_ALL };
 
-/* Corks or uncorks the layer if `event`, which has reached it, calls for it. */
-void neap_cork_on_event(struct neap_layer *layer, const struct neap_event *event);
+/* Corks the layer if the answered query `event`, which is leaving it, calls for that. */
+void neap_cork_on_answer(struct neap_layer *layer, const struct neap_event *event);
+
+/* Uncorks the layer, and passes down the messages that have waited. */
+void neap_cork_on_unblock(struct neap_layer *layer);
 
 /* Holds back all output of the layers above `layer` until unblock. This is for new layers, which
  * the queries have not passed. */

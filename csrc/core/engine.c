@@ -18,6 +18,7 @@
 #include "core/stack.h"
 
 #include "core/cork.h"
+#include "core/custody.h"
 #include "core/layer.h"
 
 /* Number of queued batches and events that a stack processes in one turn before it yields to timers
@@ -42,11 +43,10 @@ static void dispatch_batch(struct neap_layer *layer, struct neap_batch *batch, b
   NEAP_ASSERT(!batch->first); /* The handler must pass, store or free every message. */
 }
 
-/* Queues an event for the neighbour of `layer`. At the bottom of the stack, an unanswered query is
- * returned to the layer that sent it, and any other event is discarded. */
-static void forward_event(struct neap_layer *layer, struct neap_event *event, bool up)
+void neap_event_forward_now(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_stack *stack = layer->stack;
+  if (event->answered) neap_cork_on_answer(layer, event);
   if (up) {
     neap_mailbox_push_event(
       stack, layer->position ? stack->layers[layer->position - 1]->up_box : &stack->top, event);
@@ -58,20 +58,26 @@ static void forward_event(struct neap_layer *layer, struct neap_event *event, bo
       layer->class->event(layer, event, true);
       neap_event_release(event);
     } else {
-      forward_event(layer, event, true);
+      neap_event_forward_now(layer, event, true);
     }
   } else {
     neap_event_release(event);
   }
 }
 
+void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  if (!layer->custodian || !neap_custody_defer(layer, event, up))
+    neap_event_forward_now(layer, event, up);
+}
+
 static void dispatch_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   enum neap_verdict verdict = NEAP_PASS;
-  neap_cork_on_event(layer, event);
+  if (event->kind == NEAP_EVENT_UNBLOCK) neap_cork_on_unblock(layer);
   if (event->answered) { /* An answer is shown only to the layer that sent the query. */
     if (event->origin != layer) {
-      forward_event(layer, event, up);
+      neap_event_forward(layer, event, up);
       return;
     }
     if (layer->class->event) layer->class->event(layer, event, up);
@@ -87,11 +93,11 @@ static void dispatch_event(struct neap_layer *layer, struct neap_event *event, b
   }
   if (layer->class->event) verdict = layer->class->event(layer, event, up);
   if (verdict == NEAP_PASS) {
-    forward_event(layer, event, up);
+    neap_event_forward(layer, event, up);
   } else if (verdict == NEAP_ANSWER) {
     NEAP_ASSERT(event->query);
     event->answered = true;
-    forward_event(layer, event, !up);
+    neap_event_forward(layer, event, !up);
   } else {
     neap_event_release(event);
   }

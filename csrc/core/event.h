@@ -100,6 +100,14 @@ enum neap_event_flags {
    * through the stack. */
   NEAP_EVF_LOCAL = 8,
   NEAP_EVF_APP = 16, /* The channel queues the event for the application. */
+  /* On its way up or down, the event does not overtake the reliable multicasts or unicasts that a
+   * Lua layer or plug-in holds; see core/custody.h. */
+  NEAP_EVF_AFTER_MCASTS_UP = 32,
+  NEAP_EVF_AFTER_UCASTS_UP = 64,
+  NEAP_EVF_AFTER_MCASTS_DOWN = 128,
+  NEAP_EVF_AFTER_UCASTS_DOWN = 256,
+  NEAP_EVF_AFTER_MESSAGES = NEAP_EVF_AFTER_MCASTS_UP | NEAP_EVF_AFTER_UCASTS_UP |
+                            NEAP_EVF_AFTER_MCASTS_DOWN | NEAP_EVF_AFTER_UCASTS_DOWN,
 };
 
 /* The types that an event field can have, as X(TYPE, name shown to users, C type). An event owns a

@@ -5,6 +5,8 @@
 #include "core/gate.h"
 
 #include "base/array.h"
+#include "base/minmax.h"
+#include "core/custody.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -40,6 +42,8 @@ static unsigned owner_index(struct neap_layer *layer)
   NEAP_ASSERT(owner < NEAP_GATE_OWNERS);
   stack->gate_owners[owner] = layer;
   stack->gate_ample_space[owner] = 0;
+  for (uint32_t i = 0; i < stack->gates_capacity; i++)
+    if (stack->gates[i]) stack->gates[i]->unseen[owner] = (struct neap_gate_position){0};
   layer->gate_owner = (uint8_t)(owner + 1);
   return owner;
 }
@@ -47,6 +51,13 @@ static unsigned owner_index(struct neap_layer *layer)
 static uint64_t space_until(uint64_t limit, uint64_t at)
 {
   return limit > at ? limit - at : 0;
+}
+
+/* Returns the sum of two positions. UINT64_MAX, which means no limit, stays what it is. */
+static struct neap_gate_position add(struct neap_gate_position a, struct neap_gate_position b)
+{
+  return (struct neap_gate_position){a.bytes + neap_min(b.bytes, UINT64_MAX - a.bytes),
+    a.messages + neap_min(b.messages, UINT64_MAX - a.messages)};
 }
 
 /* Returns a bit for each layer that refuses a message of `len` bytes. A layer whose window is at
@@ -92,14 +103,16 @@ void neap_gate_set_limit(
 {
   struct neap_gate_class *class = class_of(layer->stack, peer);
   unsigned owner = owner_index(layer);
-  uint64_t space = space_until(bytes, class->admitted.bytes);
-  if (!class->owned[owner] || bytes < class->owner_limit[owner].bytes ||
+  struct neap_gate_position limit =
+    add((struct neap_gate_position){bytes, messages}, class->unseen[owner]);
+  uint64_t space = space_until(limit.bytes, class->admitted.bytes);
+  if (!class->owned[owner] || limit.bytes < class->owner_limit[owner].bytes ||
       space > class->max_space[owner])
     /* The layer's window size is not known here. Estimate it as the largest free space seen since
      * the layer last lowered its send limit. */
     class->max_space[owner] = space;
   class->owned[owner] = true;
-  class->owner_limit[owner] = (struct neap_gate_position){bytes, messages};
+  class->owner_limit[owner] = limit;
   update_limit(class);
   wake_sender(layer->stack, class, peer);
 }
@@ -120,7 +133,12 @@ void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
 
 struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer)
 {
-  return class_of(layer->stack, peer)->admitted;
+  const struct neap_gate_class *class = class_of(layer->stack, peer);
+  struct neap_gate_position admitted = class->admitted;
+  if (!layer->gate_owner) return admitted;
+  const struct neap_gate_position *unseen = &class->unseen[layer->gate_owner - 1];
+  return (struct neap_gate_position){admitted.bytes - neap_min(unseen->bytes, admitted.bytes),
+    admitted.messages - neap_min(unseen->messages, admitted.messages)};
 }
 
 bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer)
@@ -157,13 +175,33 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
   return true;
 }
 
-void neap_gate_refund(struct neap_msg *m)
+bool neap_gate_charge(struct neap_layer *layer, struct neap_msg *m)
 {
-  struct neap_gate_class *class = class_of(m->stack, m->to);
-  class->admitted.bytes -= m->charge;
-  class->admitted.messages -= m->charge_count;
-  m->charge = m->charge_count = 0;
-  wake_sender(m->stack, class, m->to);
+  struct neap_stack *stack = layer->stack;
+  if (!neap_gate_admit(stack, m->to, m->len)) return false;
+  m->charge = m->len;
+  m->charge_count = 1;
+  struct neap_gate_class *class = class_of(stack, m->to);
+  for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
+    if (!stack->gate_owners[i] || stack->gate_owners[i]->position >= layer->position) continue;
+    class->unseen[i] = add(class->unseen[i], (struct neap_gate_position){m->len, 1});
+    class->owner_limit[i] = add(class->owner_limit[i], (struct neap_gate_position){m->len, 1});
+  }
+  update_limit(class);
+  if (layer->custodian) neap_custody_on_charge(layer, m);
+  return true;
+}
+
+void neap_gate_refund(struct neap_stack *stack, unsigned position, struct neap_peer *to,
+  uint32_t bytes, uint32_t messages)
+{
+  if ((!bytes && !messages) || stack->closing) return;
+  while (position < stack->count && !stack->layers[position]->gate_owner) position++;
+  if (position >= stack->count) return;
+  struct neap_gate_class *class = class_of(stack, to);
+  class->admitted.bytes -= bytes;
+  class->admitted.messages -= messages;
+  wake_sender(stack, class, to);
 }
 
 bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to)

@@ -11,7 +11,8 @@
  *     space       the lowest limit minus `admitted`
  *
  * Each message records in m->charge how many bytes were admitted for it. For example, nakack's
- * limit is its window size plus the charges of all messages that it has purged.
+ * limit is its window size plus the charges of all messages that it has purged. The charge of a
+ * message that is dropped before it reaches such a layer is refunded.
  *
  * Protocol messages (NEAP_INTERNAL) bypass the gate, so a full window cannot block the view change
  * that would free it. RSVP sends have an additional cumulative limit, which bounds the number of
@@ -56,6 +57,9 @@ struct neap_gate_position {
 struct neap_gate_class {
   struct neap_gate_position admitted;
   struct neap_gate_position owner_limit[NEAP_GATE_OWNERS];
+  /* The part of `admitted` that layers below each owner have charged. Those messages never pass the
+   * owner, so its limit is raised by this much. */
+  struct neap_gate_position unseen[NEAP_GATE_OWNERS];
   /* For each layer that limits sending, the largest free space, in bytes, seen since that layer
    * last lowered its limit. It serves as an estimate of the layer's window size. */
   uint64_t max_space[NEAP_GATE_OWNERS];
@@ -117,9 +121,15 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
  * least half free. Otherwise a message larger than the window would block forever. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
-/* Undoes neap_gate_admit() for a message that is dropped before it reaches a layer that limits
- * sends. Clears the message's charge, and wakes a blocked sender if there is enough space. */
-void neap_gate_refund(struct neap_msg *m);
+/* Charges `m`, which `layer` has created, like a message of the application. Returns false if that
+ * send would block. The layer still owns `m`. */
+bool neap_gate_charge(struct neap_layer *layer, struct neap_msg *m);
+
+/* Undoes neap_gate_admit() for a message that will not reach the layers from index `position` down.
+ * Does nothing if none of them limits sends. Wakes a blocked sender if there is enough space. The
+ * engine calls this; a layer only has to free the message. */
+void neap_gate_refund(struct neap_stack *stack, unsigned position, struct neap_peer *to,
+  uint32_t bytes, uint32_t messages);
 
 /* Call this if stack->backlog has reached NEAP_GATE_BACKLOG_MAX. Returns true if a send to `to`
  * must block, because no layer limits its class. neap_gate_clear_backlog() then wakes the

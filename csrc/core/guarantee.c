@@ -35,6 +35,7 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"state", "a joining member can fetch the application state"},
   {"settings", "parameters can be changed atomically on all members"},
   {"merge", "subgroups merge after a network partition heals"},
+  {"filter", "some of the application's messages are dropped on purpose"},
   {"sealed", "without a key, packets cannot be read, forged or replayed"},
   {"jgroups5", "JGroups 5 can parse all traffic; its members must also have the same protocols"},
 };
@@ -392,12 +393,14 @@ static void check_requires_above(struct validator *validator, unsigned at)
 static void check_conflicts(struct validator *validator, unsigned at)
 {
   const struct neap_layer_config *layer = &validator->layers[at];
-  uint64_t available = guarantees_at(validator->layers, validator->count, at + 1);
+  uint64_t provided = 0; /* A layer that breaks a guarantee does not remove its provider. */
+  for (const struct neap_layer_config *l = layer + 1; l < validator->layers + validator->count; l++)
+    provided |= evaluate_list(l, l->class->provides);
   const char *list = layer->class->conflicts;
   struct term t;
   while (next_term(&list, &t)) {
     int guarantee = find_guarantee(t.guarantee, t.name_len);
-    if (guarantee < 0 || !applies(layer, &t) || !(available >> guarantee & 1)) continue;
+    if (guarantee < 0 || !applies(layer, &t) || !(provided >> guarantee & 1)) continue;
     const struct neap_layer_config *provider = layer + 1;
     while (!(evaluate_list(provider, provider->class->provides) >> guarantee & 1)) provider++;
     char buffer[PROBLEM_TEXT];

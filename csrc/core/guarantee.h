@@ -4,7 +4,7 @@
  *
  *   requires         A layer below must provide them, and no layer in between may break them.
  *   requires_above   This layer or a layer above it must provide them.
- *   conflicts        They must not hold below this layer: their providers belong above it.
+ *   conflicts        No layer below this one may provide them: their providers belong above it.
  *   provides         They hold above this layer.
  *   breaks           They no longer hold above this layer.
  *

@@ -7,7 +7,16 @@
  * Every layer follows these rules:
  *   - It communicates with other layers only through messages and events.
  *   - It never blocks and never rejects a batch. Backpressure is applied by core/gate.h.
- *   - It gets time, random numbers and I/O from the world, so that a seed reproduces a run. */
+ *   - It gets time, random numbers and I/O from the world, so that a seed reproduces a run.
+ *
+ * A plug-in may drop, clone, split and delay messages freely; the engine keeps the accounting right
+ * (core/custody.h). In return there are five rules; lua/neap/layer/README.md explains them:
+ *   1. Do not hold a reliable message, or clones in its place, for ever.
+ *   2. Drop other layers' messages only above flush and sequencer, and never a fragment.
+ *   3. Below flush and state_transfer, pass up only received multicasts, their clones, and messages
+ *      given to neap_msg_inherit().
+ *   4. Call neap_msg_is_replayed() before consuming a multicast.
+ *   5. Use neap_timer_init_background() for periodic work. */
 
 #ifndef NEAP_CORE_LAYER_H
 #define NEAP_CORE_LAYER_H
@@ -26,7 +35,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 8 };
+enum { NEAP_ABI = 9 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */
@@ -175,7 +184,8 @@ struct neap_layer {
   uint64_t *held;
   uint32_t peers_capacity;
 
-  uint32_t trackers;         /* Number of trackers (core/receipt.h) that point to this layer. */
+  struct neap_custodian *custodian; /* Owned; NULL for a built-in C layer. See core/custody.h. */
+  uint32_t trackers;         /* Number of trackers and custody records that point to this layer. */
   uint64_t malformed_logged; /* The `malformed` counter at the last neap_log_malformed(). */
   uint64_t max_body_below;   /* stack->max_body before `open` if that changed it; otherwise 0. */
   void (*after_sweep)(struct neap_layer *layer); /* See neap_layer_after_sweep(). */
@@ -201,6 +211,10 @@ void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
  * to peers, views and other objects. */
 void neap_event_up(struct neap_layer *layer, struct neap_event *event);
 void neap_event_down(struct neap_layer *layer, struct neap_event *event);
+
+/* Queues a copy of an event that has reached the layer for the next one, as the verdict NEAP_PASS
+ * does. The copy takes over the event's references. A query still returns to its sender. */
+void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool up);
 
 /* Send `event` up or down as a query. After the calling handler has returned, the event comes back
  * to this layer's `event` handler with `answered` set. If no layer answered it, `unhandled` is set

@@ -8,6 +8,7 @@
  * the contents of the mailboxes. */
 
 #include "core/cork.h"
+#include "core/custody.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -230,7 +231,7 @@ static void push_runs(struct neap_stack *stack, struct neap_mailbox *box, struct
   neap_mailbox_push_batch(stack, box, &run);
 }
 
-void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)
+static inline void pass_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   if (batch->stray) drop_strays(layer, batch);
   if (!batch->first) return;
@@ -238,7 +239,7 @@ void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)
   push_runs(layer->stack, route_up(layer, batch), batch);
 }
 
-void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch)
+static inline void pass_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   if (layer->cork) neap_cork_filter(layer, batch);
   if (!batch->first) return;
@@ -246,6 +247,27 @@ void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_mailbox *box = route_down(layer, batch);
   NEAP_ASSERT(box); /* The bottom layer must transmit messages instead of passing them down. */
   push_runs(layer->stack, box, batch);
+}
+
+void neap_pass_released(struct neap_layer *layer, struct neap_batch *batch, bool up)
+{
+  (up ? pass_up : pass_down)(layer, batch);
+}
+
+void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  if (layer->custodian)
+    neap_custody_pass(layer, batch, true);
+  else
+    pass_up(layer, batch);
+}
+
+void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  if (layer->custodian)
+    neap_custody_pass(layer, batch, false);
+  else
+    pass_down(layer, batch);
 }
 
 void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m)
@@ -267,12 +289,15 @@ void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m)
   struct neap_stack *stack = layer->stack;
   if (NEAP_TRACED(stack->world) || (stack->owner && NEAP_BUFFERED(stack)))
     stack->world->observer->dropped(layer, m);
+  if (!m->custody && m->refs == 1) /* Otherwise its record or a send window has the charge. */
+    neap_gate_refund(stack, layer->position + 1u, m->to, m->charge, m->charge_count);
   neap_msg_free(m);
 }
 
 void neap_event_up(struct neap_layer *layer, struct neap_event *event)
 {
   event->origin = layer;
+  if (layer->custodian && neap_custody_defer(layer, event, true)) return;
   neap_mailbox_push_event(layer->stack, box_above(layer), event);
   neap_stack_ready(layer->stack);
 }
@@ -281,6 +306,7 @@ void neap_event_down(struct neap_layer *layer, struct neap_event *event)
 {
   struct neap_mailbox *box = box_below(layer);
   event->origin = layer;
+  if (layer->custodian && neap_custody_defer(layer, event, false)) return;
   if (!box && event->query) { /* No layer is below, so return the query unanswered. */
     event->answered = event->unhandled = true;
     box = layer->up_box;

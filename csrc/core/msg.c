@@ -6,6 +6,7 @@
 #include "core/msg.h"
 
 #include "base/array.h"
+#include "core/custody.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -104,7 +105,8 @@ static inline struct neap_msg *alloc_empty(struct neap_stack *stack)
   m->seqno = 0;
   m->byte_counter = NULL;
   m->watches = NULL;
-  m->fragments = NULL;
+  m->origin = NULL;
+  m->custody = NULL;
   m->refs = 1;
   m->request_id = 0;
   m->flags = 0;
@@ -157,8 +159,8 @@ static inline void unref_peer(struct neap_stack *stack, struct neap_peer *peer)
   if (!--peer->refs) stack->collect_due = true;
 }
 
-/* Releases the references that `m` holds and returns the struct to the pool. If `m` was
- * reassembled, the caller must free its fragments (m->fragments) separately. */
+/* Releases the references that `m` holds and returns the struct to the pool. The caller
+ * must deal with m->origin and m->custody. */
 static inline void free_descriptor(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
@@ -175,27 +177,25 @@ static inline void free_descriptor(struct neap_msg *m)
     grow_pool_or_free(stack, m);
 }
 
-/* Frees a reassembled message and its fragments, which are linked by `next`. */
-static __attribute__((noinline)) void free_reassembled(struct neap_msg *m)
+/* Frees a message that has an origin or a custody record. The depth of the recursion is bounded by
+ * the number of layers. */
+static __attribute__((noinline)) void free_derived(struct neap_msg *m)
 {
-  while (m) {
-    struct neap_msg *origin = m->fragments;
-    free_descriptor(m);
-    while (origin && origin->next) {
-      struct neap_msg *next = origin->next;
-      NEAP_ASSERT(origin->refs == 1 && !origin->fragments);
-      free_descriptor(origin);
-      origin = next;
-    }
-    m = origin;
+  struct neap_msg *origin = m->origin;
+  if (m->custody) neap_custody_on_destroy(m);
+  free_descriptor(m);
+  for (struct neap_msg *next; origin; origin = next) {
+    next = origin->next;
+    origin->next = NULL;
+    if (!--origin->refs) free_derived(origin);
   }
 }
 
 void neap_msg_destroy(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
-  if (m->fragments)
-    free_reassembled(m);
+  if ((uintptr_t)m->origin | (uintptr_t)m->custody)
+    free_derived(m);
   else
     free_descriptor(m);
   if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
@@ -217,10 +217,11 @@ struct neap_msg *neap_msg_clone(const struct neap_msg *m)
   copy->receipts = NULL;
   copy->byte_counter = NULL;
   copy->watches = NULL;
-  copy->fragments = NULL;
+  copy->origin = NULL;
   neap_peer_ref(copy->from);
   neap_peer_ref(copy->to);
   if (copy->slab) neap_slab_ref(copy->slab);
+  if (m->custody) neap_custody_on_clone(m, copy);
   return copy;
 }
 
@@ -233,9 +234,9 @@ struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m)
 
 struct neap_msg *neap_msg_unshare(struct neap_msg *m)
 {
-  /* A message with a receipt or fragments is on its way up. Only events share it, and its trackers
-   * must stay with the message that the application gets. */
-  if (m->refs == 1 || m->receipts || m->fragments) return m;
+  /* Only events share a message on its way up, and its trackers must stay with the message that the
+   * application gets. */
+  if (m->refs == 1 || neap_msg_is_reliable(m)) return m;
   struct neap_msg *copy = neap_msg_clone(m);
   neap_msg_free(m);
   return copy;
@@ -377,6 +378,7 @@ void neap_msg_set_from(struct neap_msg *m, struct neap_peer *from)
 
 void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to)
 {
+  if (to != m->to) m->charge = m->charge_count = 0; /* A charge is for one destination. */
   neap_peer_ref(to);
   if (m->to) neap_peer_unref(m->to);
   m->to = to;

@@ -21,6 +21,7 @@
 #include "base/bytes.h"
 
 struct neap_byte_counter;
+struct neap_custody;
 struct neap_msg_watch;
 struct neap_layer;
 struct neap_peer;
@@ -55,17 +56,19 @@ enum neap_mark {
   /* A layer's own message: exempt from send limits, and never delivered to the application. */
   NEAP_INTERNAL = 32,
   NEAP_RETRANSMITTED = 64, /* The message was transmitted before. */
-  /* The multicast is delivered again as part of a state transfer. The transferred state may already
-   * include its effect. */
+  /* The multicast has been passed up before, and is repeated because a transferred state lacks it.
+   * For the application, the channel sets this mark to the value of NEAP_IN_DOUBT. */
   NEAP_REPLAYED = 128,
   /* The multicast is meant for members outside the view too. Without IP multicast, the transport
    * sends it to every address that it knows; see the add_seed event. */
   NEAP_TO_SEEDS = 256,
-  /* A layer above the reliable layer created this message in place of a reliable one. It has no
-   * receipt, but the channel must not drop it. */
-  NEAP_SUBSTITUTE = 512,
+  /* The message is on its way up and has come through a reliable layer; see
+   * neap_msg_is_reliable(). */
+  NEAP_RELIABLE = 512,
   /* The transport puts no other message in the same packet. NEAP_DONT_BUNDLE only ends a packet. */
   NEAP_OWN_PACKET = 1024,
+  NEAP_IN_DOUBT = 2048,      /* A transferred state may already include the multicast's effect. */
+  NEAP_REPLAY_TESTED = 4096, /* Set by neap_msg_is_replayed(). */
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -126,10 +129,10 @@ struct neap_msg {
   struct neap_byte_counter *byte_counter;
   struct neap_msg_watch *watches;
 
-  /* If this message was reassembled, the owned list of its fragments; otherwise NULL. The fragments
-   * are freed together with the message, so that lower layers do not consider them processed before
-   * the application has finished. */
-  struct neap_msg *fragments;
+  /* The owned list of the messages that this one stands for, such as its fragments from last to
+   * first, or NULL. They are freed with it, so that their trackers wait for the application too. */
+  struct neap_msg *origin;
+  struct neap_custody *custody; /* Set while a Lua layer or plug-in holds it; see core/custody.h. */
   uint32_t refs;
   uint32_t counted;    /* While `byte_counter` is set: the body length when it was attached. */
   uint32_t request_id; /* Identifies an RSVP send of the local application; otherwise 0. */
@@ -211,10 +214,15 @@ static inline void neap_msg_free(struct neap_msg *m)
   if (!--m->refs) neap_msg_destroy(m);
 }
 
-/* Returns a new message that shares the body of `m` and has a copy of its headers. Accounting stays
- * with the original: the clone does not count against send limits, and freeing it does not report
- * `m` or its fragments as processed. */
+/* Returns a new message that shares the body of `m` and has a copy of its headers, marks and seqno.
+ *
+ * A Lua layer or plug-in may pass on clones instead of a message that it has received, even later.
+ * The accounting then follows them (core/custody.h). In a built-in layer it stays with `m`. */
 struct neap_msg *neap_msg_clone(const struct neap_msg *m);
+
+/* Makes `m`, which a Lua layer or plug-in has created, count as a clone of `original`, which it has
+ * received and still holds. Use it for a message that is unpacked from another, or replaces it. */
+void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original);
 
 /* Returns a message that the caller can send while it keeps `m` stored, for example for
  * retransmission. Normally this is `m` with an added reference. If `m` is already shared, returns a
@@ -261,6 +269,35 @@ void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to);
 static inline bool neap_oob(const struct neap_msg *m)
 {
   return (m->flags & NEAP_OOB) != 0;
+}
+
+/* Returns true if an incoming message has come through a reliable layer. It would not be sent
+ * again, so it must not be dropped for lack of space, and its sender's window bounds the number of
+ * such messages. Clones and reassembled messages keep this property. */
+static inline bool neap_msg_is_reliable(const struct neap_msg *m)
+{
+  return (m->marks & NEAP_RELIABLE) != 0;
+}
+
+/* Returns true if a state transfer is delivering the multicast again (NEAP_REPLAYED). Also records
+ * that the layer has considered this; see the rules in core/layer.h. */
+static inline bool neap_msg_is_replayed(struct neap_msg *m)
+{
+  if (m->marks & NEAP_REPLAYED) m->marks |= NEAP_REPLAY_TESTED;
+  return (m->marks & NEAP_REPLAYED) != 0;
+}
+
+/* Returns true if freeing `m` may notify a layer (core/receipt.h). */
+static inline bool neap_msg_is_tracked(const struct neap_msg *m)
+{
+  return m->receipts || m->byte_counter || m->watches || m->origin;
+}
+
+/* Returns the seqno of the last fragment of an incoming message. m->seqno is that of the first. */
+static inline uint64_t neap_msg_last_seqno(const struct neap_msg *m)
+{
+  while (m->origin && !m->receipts) m = m->origin;
+  return m->seqno;
 }
 
 /* ---- Slabs ---- */
@@ -368,11 +405,5 @@ void neap_batch_append(struct neap_batch *batch, struct neap_batch *more);
 
 /* Frees all messages in the batch and leaves it empty. */
 void neap_batch_free(struct neap_batch *batch);
-
-/* Returns true if `m` is a multicast that its sender did not mark as unreliable. */
-static inline bool neap_msg_is_reliable_mcast(const struct neap_msg *m)
-{
-  return !m->to && !(m->flags & NEAP_NO_RELIABILITY);
-}
 
 #endif

@@ -186,12 +186,17 @@ void neap_byte_counter_close(struct neap_byte_counter *counter)
   tracker_close(&counter->completion);
 }
 
-void neap_byte_counter_detach(struct neap_msg *m)
+static inline void count_bytes(struct neap_msg *m)
 {
   if (!m->byte_counter) return;
   m->byte_counter->bytes += m->counted;
   tracker_detach(m->stack, &m->byte_counter->completion, true);
   m->byte_counter = NULL;
+}
+
+void neap_byte_counter_detach(struct neap_msg *m)
+{
+  for (; m; m = m->origin) count_bytes(m);
 }
 
 void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
@@ -216,7 +221,7 @@ void neap_msg_release_trackers(struct neap_msg *m)
     if (advanced && !(m->marks & NEAP_BACKGROUND)) stack->foreground = true;
     tracker_detach(stack, &m->receipts->completion, advanced);
   }
-  neap_byte_counter_detach(m);
+  count_bytes(m);
   for (struct neap_msg_watch *watch = m->watches, *next; watch; watch = next) {
     next = watch->next;
     stack->foreground = true;

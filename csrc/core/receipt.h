@@ -86,15 +86,24 @@ void neap_receipts_abandon(struct neap_receipts *receipts);
  * close the tracker and create a new one instead. */
 void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
 
-/* Arranges for `seqno` to be marked as processed in `receipts` when `m` is freed. m->receipts must
- * not be set yet. */
+/* Arranges for `seqno` to be marked as processed in `receipts` when `m` is freed, and marks `m` as
+ * reliable. m->receipts must not be set yet. */
 static inline void neap_receipt_attach(
   struct neap_receipts *receipts, struct neap_msg *m, uint64_t seqno)
 {
   NEAP_ASSERT(!m->receipts && !receipts->completion.closed);
   m->receipts = receipts;
   m->seqno = seqno;
+  m->marks |= NEAP_RELIABLE;
   receipts->completion.outstanding++;
+}
+
+/* Returns the tracker that will record an incoming message, or the original of a clone, as
+ * processed. Returns NULL if there is none. */
+static inline const struct neap_receipts *neap_msg_receipts(const struct neap_msg *m)
+{
+  while (m->origin && !m->receipts) m = m->origin;
+  return m->receipts;
 }
 
 /* Slow path of neap_receipt_release(). Records `seqno` as processed. If that advances the highest
@@ -142,7 +151,8 @@ static inline void neap_byte_counter_attach(struct neap_byte_counter *counter, s
   counter->completion.outstanding++;
 }
 
-/* Counts `m` now instead of when `m` is freed. Does nothing if `m` has no counter. */
+/* Counts `m`, or the original of a clone, now instead of when it is freed. Does nothing if it has
+ * no counter. */
 void neap_byte_counter_detach(struct neap_msg *m);
 
 /* ---- Watches ---- */

@@ -6,6 +6,7 @@
 
 #include "core/stack.h"
 
+#include "core/custody.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 
@@ -319,6 +320,7 @@ void neap_stack_arrange(struct neap_stack *stack, struct neap_layer *const *laye
     layer->down_box = &stack->boxes[2 * i + 1];
     if (layer->class->end_turn) stack->end_turn_mask |= (uint32_t)1 << i;
     hdr_masks[i] = layer->hdr_mask;
+    neap_custody_on_arrange(layer);
   }
   stack->count = count;
   memcpy(stack->boxes, boxes, sizeof boxes);
@@ -401,6 +403,7 @@ void neap_layer_free(struct neap_layer *layer)
   for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++)
     if (attr->type == NEAP_TEXT && attr->kind == NEAP_PARAM)
       free(*(char **)(void *)((char *)layer + attr->at));
+  neap_custody_free(layer);
   free(layer->peers);
   free(layer->held);
   free((char *)(uintptr_t)layer->name);
@@ -430,11 +433,13 @@ void neap_stack_close(struct neap_stack *stack)
   if (stack->world->observer) stack->world->observer->stack_closing(stack);
   for (uint32_t i = 0; i < stack->count; i++) {
     struct neap_layer *layer = layer_in_close_order(stack, i);
+    neap_custody_close(layer);
     if (layer->open && layer->class->close) layer->class->close(layer);
     layer->open = false;
     neap_batch_free(&layer->corked_output);
   }
   neap_peers_close(stack);
+  for (uint32_t i = 0; i < stack->count; i++) neap_custody_check_closed(stack->layers[i]);
   for (uint32_t i = 0; i < 2 * stack->count; i++) box_clear(stack, &stack->boxes[i]);
   box_clear(stack, &stack->top);
   neap_completions_notify(stack);
@@ -479,6 +484,7 @@ void neap_stack_destroy(struct neap_stack *stack)
   neap_stack_free_removed(stack);
   for (uint32_t i = 0; i < stack->gates_capacity; i++) free(stack->gates[i]);
   free(stack->gates);
+  free(stack->broken_rule.text);
   neap_peers_free(stack);
   free(stack);
 }

@@ -272,6 +272,12 @@ struct neap_stack {
   uint32_t holders; /* References, other than messages, that keep a closed stack allocated. */
   void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
 
+  /* The first rule of core/layer.h that a layer has broken while world->checking was set. `check`
+   * reports and clears it. */
+  struct {
+    char layer[NEAP_NAME_MAX];
+    char *text; /* Owned; NULL if there is none. */
+  } broken_rule;
   /* If set, runs instead of neap_stack_check_invariants() at the end of a turn. */
   void (*check)(const struct neap_stack *stack);
 };
@@ -323,6 +329,13 @@ void neap_stack_check_invariants(const struct neap_stack *stack);
 /* Delivers the notifications queued in stack->completions. Each is an event that tells a layer that
  * the application has finished with messages passed up by that layer. */
 void neap_completions_notify(struct neap_stack *stack);
+
+/* Like neap_pass_up() or neap_pass_down(), for messages that have left the layer's custody. */
+void neap_pass_released(struct neap_layer *layer, struct neap_batch *batch, bool up);
+
+/* Queues an event for the neighbour of `layer` at once. At the bottom of the stack, an unanswered
+ * query is returned to the layer that sent it, and any other event is discarded. */
+void neap_event_forward_now(struct neap_layer *layer, struct neap_event *event, bool up);
 
 /* Allocates a layer with its parameters set. `spec` must be valid. The layer has no position or
  * header slots yet. */

@@ -12,6 +12,7 @@
 #include "base/text.h"
 #include "core/guarantee.h"
 #include "core/cork.h"
+#include "core/custody.h"
 #include "core/layer.h"
 
 #include <stdarg.h>
@@ -390,6 +391,7 @@ static void take_out(struct neap_layer *layer, bool replaced)
   const struct neap_class *class = layer->class;
   if (stack->world->observer) stack->world->observer->layer_removing(layer);
   if (layer->open && class->removing) class->removing(layer);
+  neap_custody_close(layer);
   if (layer->open && class->close) class->close(layer);
   layer->open = false;
   neap_cork_on_removal(layer);

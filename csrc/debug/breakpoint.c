@@ -314,6 +314,9 @@ int neap_held_drop(struct neap_world *world, uint32_t index, char *reason, size_
   *link = m->next;
   m->next = NULL;
   recount(neap_held(world));
+  const struct neap_layer *next = world->breakpoints->halt.layer;
+  if (next && m->refs == 1)
+    neap_gate_refund(m->stack, next->position, m->to, m->charge, m->charge_count);
   neap_msg_free(m);
   return 0;
 }

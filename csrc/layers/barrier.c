@@ -120,7 +120,7 @@ static const struct neap_attr barrier_attrs[] = {
 
 static bool may_pass(const struct barrier *b, const struct neap_msg *m)
 {
-  if (!m->receipts || m->flags & NEAP_SKIP_BARRIER) return true;
+  if (!neap_msg_is_reliable(m) || m->flags & NEAP_SKIP_BARRIER) return true;
   return m->to && (neap_oob(m) || m->from == b->exempt_peer);
 }
 
@@ -399,7 +399,9 @@ const struct neap_class neap_barrier = {
   .name = "barrier",
   .doc = "Buffers incoming application messages while closed and delivers them when reopened.",
   .requires = "mcast_reliable ucast_reliable view",
-  .conflicts = "sync", /* A view would overtake the buffered multicasts of the previous one. */
+  /* A view would overtake the buffered multicasts of the previous one, and state_transfer looks for
+   * the barrier below itself. */
+  .conflicts = "sync state",
   .size = sizeof(struct barrier),
   .peer_size = sizeof(struct peer),
   .peer_gone = barrier_peer_gone,

@@ -388,7 +388,7 @@ static void abandon_unconnected(struct frag *f, struct peer *p)
   p->nonmember_since = 0;
   for (struct partial *t = p->first, *next; t; t = next) {
     next = t->next;
-    if (t->kind & KIND_MCAST || !t->frags || !t->frags->receipts) abandon(f, t);
+    if (t->kind & KIND_MCAST || !t->frags || !neap_msg_is_reliable(t->frags)) abandon(f, t);
   }
 }
 
@@ -443,7 +443,7 @@ static void on_unicasts_skipped(struct frag *f, const struct neap_unicasts_skipp
   struct peer *p = neap_peer_state_find(&f->layer, event->peer);
   for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
     next = t->next;
-    if (!(t->kind & KIND_MCAST) && t->frags && t->frags->receipts &&
+    if (!(t->kind & KIND_MCAST) && t->frags && neap_msg_is_reliable(t->frags) &&
         !neap_seqno_after(t->frags->seqno, event->seqno))
       abandon(f, t);
   }
@@ -513,7 +513,9 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
     fragment->charge_count = last ? m->charge_count : 0;
     if (last) { /* A layer that watches the message learns when all of it has been acked. */
       fragment->watches = m->watches;
+      fragment->origin = m->origin;
       m->watches = NULL;
+      m->origin = NULL;
     }
     put_header(f, fragment, hdr, hdr.index * size, len);
     neap_batch_push(out, fragment);
@@ -636,9 +638,9 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
   struct neap_msg *whole = has_valid_offsets(f, t) ? concatenate(f, t) : NULL;
   if (whole) {
     whole->seqno = t->first_frag->seqno;
-    whole->marks |= t->first_frag->marks & NEAP_REPLAYED;
+    whole->marks |= t->first_frag->marks & (NEAP_RELIABLE | NEAP_REPLAYED);
     /* Keep the fragments until the whole message is freed, so that they are not acked earlier. */
-    whole->fragments = t->frags;
+    whole->origin = t->frags;
     t->frags = t->first_frag = NULL;
     f->reassembled++;
   } else {
@@ -658,8 +660,9 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
  * must be dropped too, or they would never be acked. */
 static bool missed_first_fragment(const struct neap_msg *m, const struct neap_frag_hdr *hdr)
 {
-  if (!m->receipts) return false;
-  uint64_t gone = m->to ? m->receipts->applied : m->receipts->start;
+  const struct neap_receipts *receipts = neap_msg_receipts(m);
+  if (!receipts) return false;
+  uint64_t gone = m->to ? receipts->applied : receipts->start;
   return !neap_seqno_after(m->seqno - hdr->index, gone);
 }
 
@@ -870,6 +873,7 @@ const struct neap_class neap_frag = {
   .name = "frag",
   .doc = "Splits large messages into fragments and reassembles them.",
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo",
+  .conflicts = "state", /* A transferred state could include only some fragments of a message. */
   .provides = "frag",
   .size = sizeof(struct frag),
   .peer_size = sizeof(struct peer),

@@ -356,7 +356,7 @@ const struct neap_class neap_sequencer = {
   .doc = "Delivers multicasts in the same order at all members.",
   .requires = "sync mcast_reliable mcast_fifo",
   /* A state from a lower layer would not correspond to a position in the order. */
-  .conflicts = "total state",
+  .conflicts = "total state filter",
   .provides = "total",
   .breaks = "jgroups5",
   .size = sizeof(struct sequencer),

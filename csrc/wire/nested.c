@@ -2,6 +2,7 @@
 
 #include "wire/nested.h"
 
+#include "core/custody.h"
 #include "core/layer.h"
 #include "wire/packet.h"
 
@@ -48,6 +49,7 @@ struct neap_slab *neap_nested_pack(const struct neap_layer *layer, struct neap_m
   m->present &= upper_headers(layer);
   struct neap_slab *slab = neap_nested_encode(m);
   m->present = present;
+  if (m->custody) neap_custody_on_pack(m);
   return slab;
 }
 

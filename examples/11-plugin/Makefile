@@ -2,6 +2,8 @@
 #
 #     export PKG_CONFIG_PATH=$HOME/neap/lib/pkgconfig    # after make install PREFIX=$HOME/neap
 #     make && neap run main.lua
+#
+# Without an installation, compile with -I and the directory csrc of the source tree.
 
 CFLAGS ?= -std=gnu11 -Wall -Wextra -O2 -g
 

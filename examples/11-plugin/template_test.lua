@@ -25,4 +25,8 @@ bob.template.period = 0
 bob.template:run_round()
 sim:run "5s"
 assert(bob.template.rounds == 3, "with period 0, only run_round may start a round")
+
+-- The layer must keep the guarantees of a stack at every position. Without `stacks`, this tries all
+-- the shipped stacks, which takes about a minute.
+require("neap.scenario").conformance { stack.layers[1], stacks = { "state" } }
 print "template: ok"

@@ -80,9 +80,9 @@ void test_guarantee(void)
   NEAP_ASSERT(check(STACK(&picky, &maybe), "x") == 1);
   NEAP_ASSERT(strstr(problems, "picky requires 'view' (because mode is not z and mode is not y)"));
 
-  /* A conflict concerns only what holds directly below the layer. */
+  /* A conflict concerns the providers below the layer, even if their guarantee is broken. */
   NEAP_ASSERT(!check(STACK(&maybe, &orders, &lower, &wire), "ack"));
-  NEAP_ASSERT(!check(STACK(&maybe, &lower, &loses, &orders, &wire), "ack"));
+  NEAP_ASSERT(check(STACK(&maybe, &lower, &loses, &orders, &wire), "ack") == 1);
   NEAP_ASSERT(check(STACK(&lower, &views, &orders, &wire), "ack") == 1);
   NEAP_ASSERT(strstr(problems, "my.lua:2: lower conflicts with 'mcast_reliable' (multicasts"));
   NEAP_ASSERT(strstr(problems, "which orders provides below it; move orders above lower"));

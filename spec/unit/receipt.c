@@ -48,7 +48,7 @@ void test_receipt(void)
   struct neap_receipts *receipts = neap_receipts_new(p.layer, p.stack->self, 7);
   struct neap_msg *m = neap_msg_new(p.stack), *whole = neap_msg_new(p.stack);
   neap_receipt_attach(receipts, m, 8);
-  whole->fragments = m;
+  whole->origin = m;
   m->refs++;
   neap_msg_free(m);
   NEAP_ASSERT(receipts->applied == 7);

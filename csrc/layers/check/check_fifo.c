@@ -11,8 +11,9 @@
  * The loss of a sender's last messages leaves no gap. The check_complete operation detects it by
  * comparing the counters of senders and receivers.
  *
- * The layer belongs above those that provide mcast_fifo and ucast_fifo. It reports violations to
- * the oracle (debug/oracle.h). */
+ * The layer belongs above those that provide mcast_fifo and ucast_fifo, and below state_transfer.
+ * It ignores the multicasts that are replayed for a transfer. It reports violations to the oracle
+ * (debug/oracle.h). */
 
 #include "schema/protocols.h"
 #include "core/archive.h"
@@ -187,7 +188,7 @@ static void check_fifo_up(struct neap_layer *layer, struct neap_batch *batch)
   struct check_fifo *c = (struct check_fifo *)layer;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     const struct neap_check_fifo_hdr *hdr = neap_check_fifo_hdr_get(m, layer);
-    if (!hdr) continue;
+    if (!hdr || m->marks & NEAP_REPLAYED) continue;
     struct peer *p = peer_state(layer, m->from);
     struct stream_state *rx = &p->rx[m->to ? UCAST : MCAST];
     c->checked++;
@@ -272,6 +273,7 @@ const struct neap_class neap_check_fifo = {
   .doc = "Checks that messages are delivered in order, once and without gaps.",
   .requires = "mcast_fifo mcast_reliable ucast_fifo ucast_reliable",
   .requires_above = "view",
+  .conflicts = "state", /* A transferred state takes the place of some multicasts. */
   .breaks = "jgroups5",
   .size = sizeof(struct check_fifo),
   .peer_size = sizeof(struct peer),

@@ -103,7 +103,7 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_stable *c = (struct check_stable *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (m->to || !m->receipts) continue;
+    if (m->to || !neap_msg_is_reliable(m)) continue;
     struct peer *p = neap_peer_state(layer, m->from);
     struct pending *b = calloc(1, sizeof *b);
     NEAP_ASSERT(b);

@@ -15,7 +15,8 @@
  * earlier multicasts. That view must be the same on both sides, which is checked if they share a
  * world. Virtual synchrony ensures that they deliver the same multicasts before and after it.
  *
- * The layer belongs above state_transfer. It reports violations to the oracle (debug/oracle.h). */
+ * The layer belongs at the top of the stack. It reports violations to the oracle
+ * (debug/oracle.h). */
 
 #include "debug/oracle.h"
 
@@ -119,7 +120,7 @@ static void check_delivery(struct check_state *c, const struct neap_msg *m)
   char name[NEAP_ADDR_TEXT];
   const struct neap_digest_entry *start = neap_digest_find(c->start_digest, m->from);
   const struct neap_digest_entry *end = neap_digest_find(c->end_digest, m->from);
-  bool replayed = m->marks & NEAP_REPLAYED;
+  bool replayed = m->marks & NEAP_IN_DOUBT;
   bool maybe_included = end && m->seqno <= end->delivered;
   const struct peer *p = neap_peer_state(&c->layer, m->from);
   /* INT64_MAX marks a sender that had left. What it sends after its return is new. */
@@ -229,7 +230,7 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_state *c = (struct check_state *)layer;
   for (struct neap_msg *m = batch->first; m; m = m->next) {
-    if (m->to || !(m->receipts || m->fragments)) continue;
+    if (m->to || !neap_msg_is_reliable(m)) continue;
     /* A checker that was inserted at run time does not know the digests of an earlier state. */
     if (!layer->inserted || c->fetching || c->states_received) check_delivery(c, m);
     struct peer *p = neap_peer_state(layer, m->from);

@@ -163,7 +163,7 @@ static struct view_log *get_log(struct shared *shared, const struct neap_view *v
 
 static bool is_reliable_mcast(const struct neap_msg *m)
 {
-  return neap_msg_is_reliable_mcast(m) && !(m->marks & NEAP_INTERNAL);
+  return !m->to && !(m->flags & NEAP_NO_RELIABILITY) && !(m->marks & NEAP_INTERNAL);
 }
 
 static uint32_t fingerprint_of(const struct neap_msg *m)

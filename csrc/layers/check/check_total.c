@@ -194,6 +194,7 @@ static void on_consumed(struct check_total *c, const struct neap_msg_consumed_ev
   uint64_t id = hash_of(&event->peer->addr) + event->seqno;
   struct delivery *mine = &c->deliveries[id % DELIVERIES_MAX];
   c->delivered++;
+  if (mine->id == id) return; /* A layer has unpacked several messages from one multicast. */
   *mine = (struct delivery){id, ++*c->clock, (uint32_t)(event->tag / 2), event->tag % 2};
   view_key view = key_at(c, mine->view);
   if (!view) return;

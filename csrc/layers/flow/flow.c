@@ -476,10 +476,31 @@ void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, &out);
 }
 
+/* Returns the credits for a message that a lower layer has dropped. */
+static void on_dropped(struct neap_flow *f, const struct neap_msg_dropped_event *event)
+{
+  struct neap_msg *m = event->msg;
+  if (!m->to != f->multicast || (event->outgoing && m->to && m->to->self)) return;
+  if (!event->outgoing) {
+    count_received(f, m); /* It counts as processed when the event is freed. */
+    return;
+  }
+  struct flow_peer *c = m->to ? peer_state(f, m->to) : NULL;
+  struct flow_stream *s = stream_of(f, c);
+  uint64_t cost = costs_credits(m) ? neap_min(m->len, m->charge) : 0;
+  s->charged -= m->charge; /* The gate has refunded it. */
+  s->spent -= cost;
+  neap_each_peer (&f->layer, c) { /* A member that has joined since has not been charged for it. */
+    if (!c->is_member || stream_of(f, c) != s) continue;
+    if (credits_left(s, c->limit) > (int64_t)f->credits) c->limit = s->spent + f->credits;
+    if (!f->multicast) update_gate(f, c);
+  }
+  if (f->multicast) update_mcast_gate(f);
+}
+
 enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
-  (void)up;
   if (event->kind == NEAP_EVENT_VIEW) {
     on_view(f);
   } else if (event->kind == NEAP_EVENT_SEND_BLOCKED && !event->send_blocked.peer == f->multicast) {
@@ -494,6 +515,8 @@ enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *e
     f->unapplied_bytes -= c->applied->bytes - c->last_applied;
     c->last_applied = c->applied->bytes;
     replenish(f, c);
+  } else if (event->kind == NEAP_EVENT_MSG_DROPPED && up) {
+    on_dropped(f, &event->msg_dropped);
   } else if (event->kind == NEAP_EVENT_BACKLOG && f->multicast) {
     on_backlog(f, peer_state(f, event->backlog.peer), event->backlog.bytes);
     return NEAP_STOP;

@@ -121,6 +121,12 @@ struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
   return m;
 }
 
+/* Returns true if a flush covers `m`: it is a multicast that its sender has not made unreliable. */
+static bool is_flushed(const struct neap_msg *m)
+{
+  return !m->to && !(m->flags & NEAP_NO_RELIABILITY);
+}
+
 /* Returns the stream of `sender`, or NULL if that is NULL or not in the installed view. */
 static struct flush_stream *stream_of(struct flush *f, const struct neap_peer *sender)
 {
@@ -163,8 +169,7 @@ static void stamp_leading(struct flush *f, struct neap_batch *batch, struct neap
 {
   struct neap_msg *last = NULL;
   uint32_t count = 0, bytes = 0;
-  for (struct neap_msg *m = batch->first; m && neap_msg_is_reliable_mcast(m);
-       last = m, m = m->next) {
+  for (struct neap_msg *m = batch->first; m && is_flushed(m); last = m, m = m->next) {
     stamp(f, m);
     count++;
     bytes += m->len;
@@ -182,11 +187,11 @@ static void flush_down(struct neap_layer *layer, struct neap_batch *batch)
   bool can_send = f->installed && (f->phase == FLUSH_IDLE || f->phase == FLUSH_BLOCKING);
   if (can_send) stamp_leading(f, batch, &out);
   while ((m = neap_batch_pop(batch))) {
-    if (neap_msg_is_reliable_mcast(m) && !can_send) {
+    if (is_flushed(m) && !can_send) {
       neap_batch_push(&f->outgoing, m);
       continue;
     }
-    if (neap_msg_is_reliable_mcast(m))
+    if (is_flushed(m))
       stamp(f, m);
     else if (f->version)
       *neap_flush_version_hdr_put(m, layer) = (struct neap_flush_version_hdr){f->version};
@@ -326,9 +331,9 @@ static void accept_forward(struct flush *f, struct flush_stream *s, struct neap_
   }
   neap_msg_set_from(m, f->installed->members[s - f->streams]);
   m->seqno = neap_flush_control_hdr_get(carrier, &f->layer)->original_seqno;
+  m->marks |= NEAP_RELIABLE;
   accept(f, s, m, NULL);
-  /* Like a reassembled message, `m` has no receipt. This tells the channel that it is reliable. */
-  m->fragments = carrier;
+  m->origin = carrier;
   f->recovered++;
 }
 
@@ -412,7 +417,7 @@ static void accept_leading(struct flush *f, struct neap_batch *batch, struct nea
   struct flush_stream *s = m && !batch->mixed ? stream_of(f, m->from) : NULL;
   if (!s || f->phase != FLUSH_IDLE) return;
   uint32_t count = 0, bytes = 0, view = (uint32_t)f->installed->number;
-  for (; m && neap_msg_is_reliable_mcast(m); last = m, m = m->next) {
+  for (; m && is_flushed(m); last = m, m = m->next) {
     const struct neap_flush_hdr *hdr = neap_flush_hdr_get(m, &f->layer);
     if (!hdr || hdr->view != view || hdr->count != (uint32_t)(s->stored + 1)) break;
     if (hdr->no_loopback && m->from->self) break;
@@ -439,7 +444,7 @@ static void flush_up(struct neap_layer *layer, struct neap_batch *batch)
     if (control) {
       neap_pass_up(layer, &out);
       on_control(f, m, control);
-    } else if (hdr && neap_msg_is_reliable_mcast(m)) {
+    } else if (hdr && is_flushed(m)) {
       on_multicast(f, m, hdr, &out);
     } else {
       on_other(f, m, &out);
@@ -607,7 +612,7 @@ const struct neap_class neap_flush = {
          "each view.",
   .requires = "view mcast_reliable mcast_fifo ucast_reliable ucast_fifo frag",
   /* Lower layers would confirm multicasts, or include them in a state, that a flush may discard. */
-  .conflicts = "sync rsvp state",
+  .conflicts = "sync rsvp state filter",
   .provides = "sync",
   .breaks = "jgroups5",
   .size = sizeof(struct flush),

@@ -84,8 +84,7 @@ void flush_stream_store(struct flush *f, struct flush_stream *s, struct neap_msg
   *copy = (struct flush_copy){.body = m->body,
     .len = m->len,
     .seqno = m->seqno,
-    /* The fragments are listed from last to first. */
-    .extra_seqnos = m->fragments ? (uint32_t)(m->fragments->seqno - m->seqno) : 0,
+    .extra_seqnos = (uint32_t)(neap_msg_last_seqno(m) - m->seqno),
     .flags = m->flags,
     .type = m->type,
     .marks = m->marks & (NEAP_NULL_BODY | NEAP_DIRECT_BODY)};

@@ -195,6 +195,7 @@ static void send_join_req(struct gms *g, struct neap_peer *coordinator)
   m->marks |= NEAP_NULL_BODY;
   set_target(g, coordinator);
   g->state = GMS_JOINING;
+  g->join.missing_since = 0;
   gms_send(g, m);
   neap_timer_start(&g->layer, &g->join.timer, g->join_timeout);
 }

@@ -158,7 +158,7 @@ void gms_deliver_messages(struct gms *g, struct neap_batch *batch)
   }
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (!m->receipts && g->deferred.messages.count >= MAX_DEFERRED) {
+    if (!neap_msg_is_reliable(m) && g->deferred.messages.count >= MAX_DEFERRED) {
       g->dropped_early++;
       neap_msg_free(m);
     } else {

@@ -598,6 +598,7 @@ const struct neap_class neap_merge = {
   .doc = "Finds subgroups after a partition, and starts a merge once all links between them work.",
   .requires = "multicast unicast",
   .requires_above = "view",
+  .conflicts = "mcast_reliable", /* It would discard the announcements of other subgroups. */
   .provides = "merge",
   .size = sizeof(struct merge),
   .peer_size = sizeof(struct merge_peer),

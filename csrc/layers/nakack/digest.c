@@ -55,6 +55,12 @@ static uint64_t highest_passed_up(const struct nakack *n, const struct stream *s
 static void redeliver(
   struct stream *replay, struct neap_msg *m, uint64_t seqno, struct neap_batch *out)
 {
+  /* Only layers send this type at a Neap member. It has no payload that a state could lack. */
+  if (m->type == NEAP_TYPE_EMPTY && neap_peer_is_neap(m->from)) {
+    neap_receipt_release(replay->receipts, seqno);
+    neap_msg_free(m);
+    return;
+  }
   m->marks |= NEAP_REPLAYED;
   neap_receipt_attach(replay->receipts, m, seqno);
   neap_batch_push(out, m);

@@ -875,6 +875,7 @@ const struct neap_class neap_nakack = {
   .requires_above = "view stable(retransmission=nak,force=false) "
                     "stable(xmit_from_random_member=true) "
                     "idle_stable(retransmission=nak,resend_last_seqno=false)",
+  .conflicts = "ucast_reliable", /* It would give each retransmission a second seqno. */
   .provides = "mcast_reliable mcast_fifo digest",
   .size = sizeof(struct nakack),
   .peer_size = sizeof(struct stream),

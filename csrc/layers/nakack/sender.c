@@ -434,6 +434,7 @@ static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap
 {
   n->sender.released.bytes += m->charge;
   n->sender.released.messages += m->charge_count;
+  m->charge = m->charge_count = 0;
   if (!(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)))
     neap_batch_push(loopback, neap_msg_clone(m));
 }

@@ -250,7 +250,14 @@ static enum neap_verdict on_event_down(struct rsvp *r, struct neap_event *event)
 
 static enum neap_verdict rsvp_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
-  return (up ? on_event_up : on_event_down)((struct rsvp *)layer, event);
+  struct rsvp *r = (struct rsvp *)layer;
+  if (event->kind != NEAP_EVENT_MSG_DROPPED) return (up ? on_event_up : on_event_down)(r, event);
+  struct neap_msg *m = event->msg_dropped.msg;
+  if (event->msg_dropped.outgoing)
+    neap_rsvp_on_dropped(r, m->request_id);
+  else if (!(m->marks & NEAP_REPLAYED))
+    neap_rsvp_on_message(r, m); /* It counts as processed when the event is freed. */
+  return up ? NEAP_PASS : NEAP_STOP;
 }
 
 static void rsvp_changed(struct neap_layer *layer, const struct neap_attr *attr)
@@ -311,6 +318,7 @@ const struct neap_class neap_rsvp = {
   .name = "rsvp",
   .doc = "Provides synchronous sends, which complete when all destinations have acked.",
   .requires = "mcast_reliable ucast_reliable view",
+  .conflicts = "state", /* The layer must see the requests that a transferred state includes. */
   .provides = "rsvp",
   .size = sizeof(struct rsvp),
   .peer_size = sizeof(struct peer),

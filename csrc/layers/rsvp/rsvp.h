@@ -47,8 +47,8 @@ struct request {
   struct neap_peer *to;        /* Owned reference to the destination; NULL for a multicast. */
   /* The members that must ack this request. Owned array of `count` entries. */
   struct target *targets;
-  struct neap_view
-    *call_view; /* Owned, or NULL. The application's view when it made the request. */
+  /* Owned, or NULL. The application's view when it made the request. */
+  struct neap_view *call_view;
   /* Owned copy of the message, which is sent again while acks are missing. NULL unless the `resend`
    * parameter was `payload` when the message was sent. */
   struct neap_msg *payload;
@@ -152,6 +152,10 @@ struct rsvp {
 /* Creates the request that tracks the acks of a synchronous send, with the timeout and ack
  * condition in `event`. Nothing is sent until neap_rsvp_send() is called with the message. */
 void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_event *event);
+
+/* Fails a request whose message another layer has dropped. */
+void neap_rsvp_on_dropped(struct rsvp *r, uint32_t request_id);
+
 /* Starts the synchronous send of `m`: determines which members must ack, adds the RSVP headers and
  * starts the timers. If no request id is free, fails the request and makes `m` an ordinary message.
  * In both cases the caller passes `m` down. */

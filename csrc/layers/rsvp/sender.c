@@ -260,6 +260,7 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
   req->call_view = neap_view_ref(event->view);
   req->started_at = neap_now(&r->layer);
   req->deadline = timeout ? req->started_at + timeout : 0;
+  if (timeout) neap_timer_reduce(&r->layer, &r->timer, timeout); /* A layer above may hold it. */
   req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
   neap_link_insert_before(&r->requests, &req->link);
   r->pending++;
@@ -326,6 +327,12 @@ void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_eve
 {
   r->admitted++;
   request_new(r, event);
+}
+
+void neap_rsvp_on_dropped(struct rsvp *r, uint32_t request_id)
+{
+  struct request *req = request_id ? find_by_request_id(r, request_id) : NULL;
+  if (req) refuse_request(r, req);
 }
 
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
@@ -512,11 +519,12 @@ static struct neap_msg *new_payload_beacon(struct rsvp *r, const struct request 
 {
   struct neap_stack *stack = r->layer.stack;
   struct neap_gate_position space = neap_gate_space(stack, req->to);
-  uint32_t len = req->payload->len;
-  if (!space.messages || space.bytes < len || !neap_gate_admit(stack, req->to, len)) return NULL;
+  if (!space.messages || space.bytes < req->payload->len) return NULL;
   struct neap_msg *m = neap_msg_clone(req->payload);
-  m->charge = len;
-  m->charge_count = 1;
+  if (!neap_gate_charge(&r->layer, m)) {
+    neap_msg_free(m);
+    return NULL;
+  }
   m->request_id = 0;
   m->flags = (uint16_t)((m->flags & ~NEAP_OOB) | NEAP_RSVP);
   m->marks |= NEAP_INTERNAL | NEAP_NO_LOOPBACK;
@@ -530,10 +538,11 @@ static struct neap_msg *new_payload_beacon(struct rsvp *r, const struct request 
 static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *req)
 {
   struct neap_stack *stack = r->layer.stack;
-  if (!neap_gate_space(stack, req->to).messages || !neap_gate_admit(stack, req->to, 0)) return NULL;
+  if (!neap_gate_space(stack, req->to).messages) return NULL;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, req->to, NEAP_RSVP);
-  m->charge_count = 1;
-  return m;
+  if (neap_gate_charge(&r->layer, m)) return m;
+  neap_msg_free(m);
+  return NULL;
 }
 
 /* Reminds the receivers to ack, unless a send would block, and schedules the next reminder. */
@@ -559,7 +568,7 @@ void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
     struct request *req = request_of(at);
     next = at->next;
-    if (req->finished || !req->in_flight) continue;
+    if (req->finished) continue;
     if (req->deadline && req->deadline <= now) {
       r->timeouts++;
       finish_request(r, req, NEAP_TIMEOUT);
@@ -582,7 +591,6 @@ static void query_xmit_mode(struct rsvp *r, const struct request *req)
 
 static void start_timers(struct rsvp *r, struct request *req)
 {
-  if (req->deadline) neap_timer_reduce(&r->layer, &r->timer, req->deadline - req->started_at);
   schedule_beacon(r, req);
   query_xmit_mode(r, req);
 }

@@ -62,21 +62,19 @@ static struct neap_peer *choose_provider(struct state_transfer *s);
 
 /* Returns true if the installed state certainly includes the multicast `m`, so that `m` must be
  * dropped. Otherwise returns false. If it is uncertain whether the state includes `m`, also sets
- * NEAP_REPLAYED on `m` to warn the application of a possible duplicate. */
+ * NEAP_IN_DOUBT on `m` to warn the application of a possible duplicate. */
 static bool in_state(struct state_transfer *s, struct neap_msg *m)
 {
   struct state_peer *p = neap_peer_state_find(&s->layer, m->from);
-  m->marks &= (uint16_t)~NEAP_REPLAYED;
   if (!p || !p->filtering) return false;
-  /* m->seqno is that of the first fragment, and m->fragments begins with the last. */
-  uint64_t seqno = p->from_jgroups && m->fragments ? m->fragments->seqno : m->seqno;
+  uint64_t seqno = p->from_jgroups ? neap_msg_last_seqno(m) : m->seqno;
   if (!neap_seqno_after(seqno, p->start_seqno)) {
     s->skipped++;
     return true;
   }
   if (!neap_seqno_after(m->seqno, p->end_seqno)) {
     s->replayed++;
-    m->marks |= NEAP_REPLAYED;
+    m->marks |= NEAP_IN_DOUBT;
   } else if (!neap_oob(m)) {
     /* m is newer than the installed state. Non-OOB multicasts arrive in order, so the sender's
      * later ones are newer too and need no check. */

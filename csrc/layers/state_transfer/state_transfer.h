@@ -241,7 +241,7 @@ struct state_transfer {
 /* True for a reliable multicast, including one that was reassembled or that a flush forwarded. */
 static inline bool state_is_reliable_mcast(const struct neap_msg *m)
 {
-  return !m->to && (m->receipts || m->fragments);
+  return !m->to && neap_msg_is_reliable(m);
 }
 
 /* True if the stack has virtual synchrony. `view` must not be NULL. */

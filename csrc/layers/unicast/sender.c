@@ -62,6 +62,7 @@ void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m)
   p->out.freed.bytes += m->charge;
   p->out.charged.messages += m->charge_count;
   p->out.freed.messages += m->charge_count;
+  m->charge = m->charge_count = 0;
   neap_unicast_update_gate(u, p);
 }
 

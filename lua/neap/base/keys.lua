@@ -3,10 +3,7 @@
 -- The order of a table differs between processes. Code whose behaviour depends on the order of
 -- iteration uses keys.sorted() instead, so that a seed reproduces a simulation.
 
-local C = require "neap.base.cdef"
-local core = require "neap.core"
-local ffi = require "ffi"
-local luajit = require "neap.base.luajit"
+require "neap.base.luajit" -- Makes traversals safe on a faulty LuaJIT.
 
 local keys = {}
 
@@ -37,26 +34,11 @@ function keys.sorted(t)
   return list
 end
 
-local operands = setmetatable({}, { __mode = "v" })
-local checker = luajit.is_faulty and ffi.cast("void *", core.key_checker(operands))
-
---- A shortcut that keeps the data path compiled on a LuaJIT that cannot compile a traversal.
----@param t table
----@param schema table has the valid keys
----@param check_types boolean whether the values of `schema` name the valid types, as in options.lua
----@return boolean valid If false, which it always is on other builds, the caller must check `t`.
-function keys.precheck(t, schema, check_types)
-  if not checker then return false end
-  operands[1], operands[2] = t, schema
-  return C.neap_bind_check_keys(checker, check_types)
-end
-
 --- Returns the alphabetically first key of `t` that is not in `known`, or nil if there is none.
 ---@param t table
 ---@param known table<any, any> set of valid keys
 ---@return any
 function keys.unknown(t, known)
-  if keys.precheck(t, known, false) then return nil end
   local found
   for key in keys.each(t) do -- any order: the smallest unknown key is the same in every order
     if not known[key] and (found == nil or tostring(key) < tostring(found)) then found = key end

@@ -10,6 +10,7 @@
 --
 -- A hook aborts the recording of every trace that reaches one of them, so the interpreter runs
 -- them, in Neap and in the application alike. LuaJIT compiled no traversal before 2021 either.
+-- There is only one such hook, so jit.dump switches the workaround off.
 
 local ffi = require "ffi"
 local funcbc = require("jit.util").funcbc

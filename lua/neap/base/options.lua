@@ -45,7 +45,6 @@ function Options.check(operation, options, schema)
   if type(options) ~= "table" then
     errors.raise("%s: options must be a table, got %s", operation, type(options))
   end
-  if keys.precheck(options, schema, true) then return options end
   for name, value in keys.each(options) do -- any order: errors are reported in key order
     if not accepts(schema[name] or schema["*"], value) then
       raise_first_invalid(operation, options, schema)

@@ -15,7 +15,8 @@ local LAYER = [=[
 -- expected number for each sender and counts the numbers that were skipped.
 --
 -- `each_down` and `each_up` are called once per message. A message that is neither passed on nor
--- retained with `self:hold` is freed. See lua/API.md, or try `neap help self:hold`.
+-- retained with `self:hold` is freed. See lua/API.md, or try `neap help self:hold`. The guide
+-- "Writing a layer" lists the rules that every layer must follow.
 --
 -- Stack files in this directory can use the layer as NAME {}. For other stack files, add this
 -- directory to NEAP_LAYERS.
@@ -52,7 +53,7 @@ return neap.layer "NAME" {
 
   each_up = function(self, m, p)
     local header = self:get(m)
-    if header then
+    if header and not m.replayed then -- A state transfer can repeat multicasts.
       self.seen = self.seen + 1
       self.lost = self.lost + math.max(0, header.seq - p.next)
       p.next = math.max(p.next, header.seq + 1)
@@ -78,12 +79,13 @@ return extend("lan", {
 ]=]
 
 local SPEC = [=[
--- Tests NAME.lua on a simulated network with packet loss. Run it with:
+-- Tests NAME.lua on a simulated network. Run it with:
 --
 --     neap run NAME_spec.lua
 
 require "busted.runner" ()
 local neap = require "neap"
+local scenario = require "neap.scenario"
 local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
 local layer = dofile(here .. "NAME.lua")
 
@@ -106,6 +108,12 @@ describe("NAME", function()
       assert.equal(received, bob.stack.NAME.seen)
       assert.is_true(bob.stack.NAME.seen + bob.stack.NAME.lost <= 100)
     end
+  end)
+
+  -- Tries each position that the layer's declarations allow. Without `stacks`, it tries all the
+  -- shipped stacks, which takes about a minute.
+  it("keeps the guarantees of a stack", function()
+    scenario.conformance { layer {}, stacks = { "state" } }
   end)
 end)
 ]=]

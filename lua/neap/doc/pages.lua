@@ -146,9 +146,10 @@ local function add_event(out, event)
     local role = field.result and ", result" or field.optional and ", optional" or ""
     rows[index] = { code(field.name), field.type .. role, field.doc }
   end
-  out[#out + 1] = ("## %s\n\n%s\n\nDirection: %s%s%s."):format(event.name, event.doc,
+  out[#out + 1] = ("## %s\n\n%s\n\nDirection: %s%s%s%s."):format(event.name, event.doc,
     event.direction, event.query and " (query)" or "",
-    event.to_application and "; queued for the application" or "")
+    event.to_application and "; queued for the application" or "",
+    event.follows_messages and "; waits for messages that a layer holds" or "")
   add_table(out, { "Field", "Type", "Description" }, rows)
 end
 

@@ -134,14 +134,16 @@ end
 -- ---- The stack ----
 
 -- Returns the converters that have a layer, from top to bottom. BARRIER sends nothing, so it can
--- move to where Neap needs it. `settings` is added because the other Neap members may have it.
+-- move to where Neap needs it. So can RSVP, below a STATE_TRANSFER that it follows, because neither
+-- handles the other's messages. `settings` is added because the other Neap members may have it.
 local function layers_of(converters)
   local layers, barrier = {}, nil
   for _, converter in ipairs(converters) do
     if converter.layer == "barrier" and not barrier then
       barrier = converter
     elseif converter.layer then
-      table.insert(layers, 1, converter)
+      local is_late = converter.layer == "rsvp" and (layers[1] or {}).layer == "state_transfer"
+      table.insert(layers, is_late and 2 or 1, converter)
     end
   end
   for index, gms in ipairs(layers) do

@@ -150,7 +150,7 @@ local function finish_call(instance, discarded)
         if discarded then
           C.neap_bind_batch_push(discarded, box.m)
         else
-          C.neap_bind_msg_release(instance.c, box.m)
+          free(box.m)
         end
         box.m = nil
       end
@@ -238,15 +238,18 @@ callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
   finish_call(instance)
 end
 
--- Passes on the held messages that the layer received, in the order and direction of their arrival.
+-- Passes on the received messages that the layer has not passed on yet, in the order and direction
+-- of their arrival. If it holds only clones of one, a clone takes its place.
 local function pass_held(self)
-  local received = {}
+  local boxes, arrivals = {}, {}
   for _, box in ipairs(self[INSTANCE].held) do
-    if box.arrival ~= 0 then received[#received + 1] = box end
+    local arrival = C.neap_bind_pending_arrival(box.m)
+    if arrival ~= 0 and not boxes[arrival] then table.insert(arrivals, arrival) end
+    if not boxes[arrival] or box.arrival ~= 0 then boxes[arrival] = box end
   end
-  table.sort(received, function(a, b) return math.abs(a.arrival) < math.abs(b.arrival) end)
-  for _, box in ipairs(received) do
-    if box.arrival > 0 then self:pass_up(box) else self:pass_down(box) end
+  table.sort(arrivals, function(a, b) return math.abs(a) < math.abs(b) end)
+  for _, arrival in ipairs(arrivals) do
+    if arrival > 0 then self:pass_up(boxes[arrival]) else self:pass_down(boxes[arrival]) end
   end
 end
 
@@ -420,7 +423,7 @@ local function new_factory(class)
     local object = setmetatable({}, layer_api.Layer)
     local strict = c.layer.stack.world.checking
     local instance = {
-      c = c, out_up = c.out_up, out_down = c.out_down, discarded = c.discarded,
+      c = c, discarded = c.discarded,
       class = class, object = object, header = class.header, strict = strict,
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
       held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,

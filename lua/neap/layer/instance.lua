@@ -52,6 +52,8 @@ local view_of = require "neap.runtime.view"
 ---  that was made through another reference to `self` (fixed in LuaJIT commit 4ef96cff).
 ---@field direction integer 1 if the last batch came from below, -1 if from above
 ---@field arrivals integer number of messages that the layer has taken out of its input batches
+---@field detached? neap.Message the box of the last of those
+---@field packed? integer box.arrival of the last message given to self:pack
 ---@field has_new_held boolean true if the current callback has held one of `boxes`
 ---@field states table<integer,table> per-member state by peer slot; `names` and `peers` match it
 ---@field max_slot integer highest slot ever used in `states`, or -1
@@ -79,7 +81,7 @@ local FLAGS = {
 local IN_BATCH, IN_EVENT = -1, event.IN_EVENT
 local CREATED_HERE = 0
 
-local new_box, push, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_release
+local new_box, push, free = message.box, C.neap_bind_batch_push, C.neap_bind_msg_free
 
 local INSTANCE = {} -- A unique key, which cannot collide with the layer's own fields.
 
@@ -134,33 +136,54 @@ local function unhold(instance, box)
   box.index = 0
 end
 
--- As an optimization, pass_up and pass_down leave consecutive messages in the input batch and only
--- count them (up_run, down_run). This moves the counted messages to the output batch.
-local function move_runs(c)
-  if c.up_run > 0 or c.down_run > 0 then C.neap_bind_move_runs(c) end
-end
-
 -- Unlinks the message that batch:each() returned last from the input batch. The message keeps its
 -- Lua wrapper, `box`, so the iterator gets another wrapper from the pool.
 local function detach_current(instance, box)
   local boxes, count = instance.boxes, instance.boxes_used + 1
-  C.neap_bind_detach_current(instance.c)
+  box.m, instance.detached = C.neap_bind_detach_current(instance.c), box
   instance.current = boxes[count] or new_box()
   instance.arrivals = instance.arrivals + 1
   boxes[count], box.index, box.arrival = box, 0, instance.arrivals * instance.direction
   instance.boxes_used, instance.pending = count, instance.pending + 1
 end
 
+-- Like unbox, but first takes the message out of the input batch, so that the engine keeps a record
+-- of it (csrc/core/custody.h).
+local function unbatch(instance, box)
+  unbox(instance, box)
+  if box.index == IN_BATCH then detach_current(instance, box) end
+  return box.m
+end
+
 -- Returns the C message, which the caller then owns, and invalidates its Lua wrapper, `box`.
 local function take_message(instance, box)
-  local m = unbox(instance, box)
+  local m = unbatch(instance, box)
   if box.index == IN_EVENT then
     errors.raise "cannot pass on or free a message that belongs to an event; use self:clone(m)"
   end
-  if box.index == IN_BATCH then detach_current(instance, box) end
   if box.index > 0 then unhold(instance, box) else instance.pending = instance.pending - 1 end
   box.m = nil
   return m
+end
+
+-- Returns the message that batch:each() returned last, if the layer still owns it and has not held
+-- it.
+local function current_message(instance)
+  if not instance.in_batch then return nil end
+  if instance.current.index == IN_BATCH then detach_current(instance, instance.current) end
+  local box, c = instance.detached, instance.c
+  local is_latest = box and box.arrival == instance.arrivals * instance.direction
+  return is_latest and box.m ~= nil and box.index == 0 and c.at == c.detached_before and box or nil
+end
+
+-- Lets a message that the layer has created take the place of the current one, if they have the
+-- same direction, sender and destination. Going down, that is also true of a protocol message, so
+-- the current message must have been packed.
+local function inherit(instance, m, up)
+  if (instance.direction > 0) ~= up then return end
+  local box = current_message(instance)
+  if not box or box.m.from ~= m.from or box.m.to ~= m.to then return end
+  if up or instance.packed == box.arrival then C.neap_bind_msg_inherit(m, box.m) end
 end
 
 --- Passes a message to the layer above. The message must not be used afterwards.
@@ -176,16 +199,18 @@ function Layer:pass_up(box)
     c.up_run = c.up_run + 1
   else
     local m = take_message(instance, box)
-    -- The channel would discard a message of the layer's own, here but not at other members.
-    if box.arrival == CREATED_HERE then m.marks = bit.band(m.marks, bit.bnot(C.NEAP_INTERNAL)) end
-    move_runs(c)
-    push(instance.out_up, m)
+    if box.arrival == CREATED_HERE then
+      -- The channel would discard a message of the layer's own, here but not at other members.
+      m.marks = bit.band(m.marks, bit.bnot(C.NEAP_INTERNAL))
+      inherit(instance, m, true)
+    end
+    C.neap_bind_output(c, m, true)
   end
 end
 
 -- Receivers would take the seqno that a reliable layer assigns here for one of the original sender.
 local function check_foreign_sender(instance, m)
-  local reliable = C.neap_bind_numbered_by(instance.c, m)
+  local reliable = C.neap_bind_numbered_by(pointer(instance), m)
   if reliable == nil then return end
   errors.raise("pass_down: the message is from %s, but %s sends only the local member's messages; "
     .. "send a clone with the option 'to', and put the original sender in a header",
@@ -206,8 +231,8 @@ function Layer:pass_down(box)
     c.down_run = c.down_run + 1
   else
     local m = take_message(instance, box)
-    move_runs(c)
-    push(instance.out_down, m)
+    if box.arrival == CREATED_HERE and instance.packed then inherit(instance, m, false) end
+    C.neap_bind_output(c, m, false)
   end
 end
 
@@ -219,21 +244,21 @@ function Layer:free(box)
   local instance = instance_of(self)
   local in_batch = unbox(instance, box) and box.index == IN_BATCH
   local m = take_message(instance, box)
-  if in_batch then push(instance.discarded, m) else free(instance.c, m) end
+  if in_batch then push(instance.discarded, m) else free(m) end
 end
 
 --- Retains a message after the callback returns. It stays valid until the layer passes it on or
---- frees it, or the stack closes. To retain the message of an event, hold a clone of it.
+--- frees it, or the stack closes. To retain the message of an event, hold a clone of it. While a
+--- reliable message is held, it is not acknowledged, and some events wait for it.
 ---@api self:hold
 ---@param m neap.Message
 ---@return neap.Message m The same message.
 function Layer:hold(box)
   local instance = instance_of(self)
-  unbox(instance, box)
+  unbatch(instance, box)
   if box.index == IN_EVENT then
     errors.raise "cannot hold a message that belongs to an event; use self:hold(self:clone(m))"
   end
-  if box.index == IN_BATCH then detach_current(instance, box) end
   if box.index > 0 then return box end
   local count = instance.held_count + 1
   instance.held[count], instance.held_count, box.index = box, count, count
@@ -422,19 +447,17 @@ end
 -- Returns the C message in `box`, ready for a change of its body, flags or addresses. A batch keeps
 -- totals of its messages, and a send window must keep the original.
 local function edit_message(instance, box, operation)
-  unbox(instance, box)
+  unbatch(instance, box)
   if box.index == IN_EVENT then
     errors.raise("%s: cannot change a message that belongs to an event; use self:clone(m)",
       operation)
   end
-  if box.index == IN_BATCH then detach_current(instance, box) end
   box.m = C.neap_bind_msg_unshare(box.m)
   return box.m
 end
 
---- Changes the flags, the sender or the destination of a message. Unlike a clone, the message is
---- still tracked by the lower layers, which acknowledge it when the application has processed it.
---- A reliable layer above still retransmits the message unchanged.
+--- Changes the flags, the sender or the destination of a message. A reliable layer above still
+--- retransmits the message unchanged.
 ---@api self:mark
 ---@param m neap.Message
 ---@param options neap.LayerMessageOptions All except `body`.
@@ -445,13 +468,15 @@ function Layer:mark(box, options)
   options = check_message_options("mark", options)
   local to, from = find_addresses(instance, options)
   local m = edit_message(instance, box, "mark")
-  if options.to ~= nil then C.neap_bind_msg_set_to(instance.c, m, to) end
+  if options.to ~= nil then C.neap_bind_msg_set_to(m, to) end
   if from then C.neap_bind_msg_set_from(m, from) end
   apply_options(m, options)
   return box
 end
 
 --- Copies a message and its headers. The body is shared, unless the option `body` replaces it.
+--- Clones of a received message can be passed on in its place, now or later. Until one is, they
+--- keep it from being acknowledged, as holding the message does.
 ---
 --- The option `to` (a member, or false for a multicast) prepares the copy for sending: the headers
 --- of lower layers are removed, and the local member becomes the sender unless `from` is given.
@@ -461,7 +486,7 @@ end
 ---@return neap.Message copy Freed when the callback returns, unless it is passed on or held.
 function Layer:clone(box, options)
   local instance = instance_of(self)
-  local original = unbox(instance, box)
+  local original = unbatch(instance, box)
   if options == nil then return wrap_message(instance, C.neap_bind_msg_clone(original)) end
   options = check_message_options("clone", options)
   local to, from = find_addresses(instance, options)
@@ -489,6 +514,7 @@ function Layer:new(options)
   local m = C.neap_bind_msg_new_internal(pointer(instance), to, 0)
   if from then C.neap_bind_msg_set_from(m, from) end
   if options.body then C.neap_bind_msg_init_body(m, options.body, #options.body) end
+  if from then inherit(instance, m, true) end
   apply_options(m, options)
   return wrap_message(instance, m)
 end
@@ -515,7 +541,8 @@ end
 ---@return string bytes
 function Layer:pack(box)
   local instance = instance_of(self)
-  local layer, copy = pointer(instance), C.neap_bind_msg_clone(unbox(instance, box))
+  local layer, copy = pointer(instance), C.neap_bind_msg_clone(unbatch(instance, box))
+  instance.packed = box.arrival
   C.neap_bind_msg_wrap(layer, copy)
   local bytes = ffi.string(copy.body, copy.len)
   C.neap_bind_msg_free(copy)
@@ -536,8 +563,9 @@ function Layer:unpack(bytes, options)
   local to, from = find_addresses(instance, options)
   local m = C.neap_bind_msg_unpack(pointer(instance), bytes, #bytes)
   if m == nil then return nil end
-  C.neap_bind_msg_set_to(instance.c, m, to)
+  C.neap_bind_msg_set_to(m, to)
   if from then C.neap_bind_msg_set_from(m, from) end
+  inherit(instance, m, true)
   apply_options(m, options)
   return wrap_message(instance, m)
 end
@@ -1074,7 +1102,7 @@ end
 ---@return boolean admitted False if there is not enough space.
 function Layer:admit(box)
   local instance = instance_of(self)
-  local m = unbox(instance, box)
+  local m = unbatch(instance, box)
   if m.charge_count ~= 0 then errors.raise "admit: the message has already been admitted" end
   return C.neap_bind_gate_admit(pointer(instance), m)
 end

@@ -89,7 +89,7 @@ return neap.layer "check_order" {
 
   each_up = function(self, m)
     local key = key_of(self, m)
-    if key then check(self, m, key) end
+    if key and not m.replayed then check(self, m, key) end
     self:pass_up(m)
   end,
 }

@@ -65,7 +65,8 @@ local address, name = message.address, message.name
 ---@field oob boolean Sent out of band, so it may overtake earlier messages.
 ---@field rsvp boolean The sender waits for an acknowledgement.
 ---@field reliable boolean Retransmitted if lost.
----@field replayed boolean Its effect may already be in the state that get_state fetched.
+---@field replayed boolean Its effect may already be in the state that get_state fetched. For
+---  layers: get_state is repeating the multicast, so the layer has seen it before.
 ---@field loopback boolean For layers: a multicast that is also delivered to its sender.
 ---@field background boolean For layers: periodic traffic that sim:settle does not wait for.
 ---@field internal boolean For layers: created by a layer rather than by the application.
@@ -80,7 +81,6 @@ function fields.from_address(m) return address(m.from) end
 function fields.oob(m) return bit.band(m.flags, C.NEAP_OOB) ~= 0 end
 function fields.rsvp(m) return bit.band(m.flags, C.NEAP_RSVP) ~= 0 end
 function fields.seqno(m) return exact(m.seqno) end
-function fields.replayed(m) return bit.band(m.marks, C.NEAP_REPLAYED) ~= 0 end
 function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
 function fields.type(m) return m.type end
 function fields.has_plain_body(m) return m.type == C.NEAP_TYPE_BYTES end
@@ -90,6 +90,13 @@ function fields.reliable(m) return bit.band(m.flags, C.NEAP_NO_RELIABILITY) == 0
 function fields.loopback(m) return bit.band(m.marks, C.NEAP_NO_LOOPBACK + C.NEAP_INTERNAL) == 0 end
 function fields.background(m) return bit.band(m.marks, C.NEAP_BACKGROUND) ~= 0 end
 function fields.to_address(m) if m.to ~= nil then return address(m.to) end end
+
+-- Like neap_msg_is_replayed().
+function fields.replayed(m)
+  if bit.band(m.marks, C.NEAP_REPLAYED) == 0 then return false end
+  m.marks = bit.bor(m.marks, C.NEAP_REPLAY_TESTED)
+  return true
+end
 
 local BYTES = ffi.typeof "const uint8_t *"
 local NULL_BODY, TYPE_BYTES, SERIALIZED = C.NEAP_NULL_BODY, C.NEAP_TYPE_BYTES, C.NEAP_SERIALIZED

@@ -52,6 +52,7 @@
 local Recorder = require "neap.runtime.recorder"
 local aliases = require "neap.base.aliases"
 local compare = require "neap.scenario.compare"
+local conformance = require "neap.scenario.conformance"
 local errors = require "neap.base.errors"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
@@ -207,6 +208,27 @@ function scenario.try(spec)
       return failure
     end
   end
+end
+
+--- Options of scenario.conformance. The first element is the layer, such as `my_layer {}`.
+---@class neap.ConformanceOptions
+---@field stacks? any[] stacks as for neap.join, without the layer (default: all shipped stacks)
+---@field seeds? integer|integer[] Number of seeds for each position, or a list of them. By default,
+---  each position gets one, and no two the same.
+---@field may_drop? fun(body:string):boolean For a filter: true if it may drop this message. A body
+---  is a number, a space and for large messages more text. Every fourth starts with "#".
+
+--- Tests that a layer keeps the guarantees of a stack, wherever validation accepts it.
+--- At each position, it runs a scenario with packet faults, synchronous sends, switches between
+--- acks and NAKs, state transfers, a join, a crash, a merge and a leave. The first failure is
+--- raised as an error, as by `scenario`. So is a layer that no position accepts.
+---
+---     scenario.conformance { my_layer {}, stacks = { "lan", "total" } }
+---@api scenario.conformance
+---@param options neap.ConformanceOptions
+---@return table result `passed` lists the positions tested, and `rejected` the others with reasons
+function scenario.conformance(options)
+  return conformance.run(options, scenario.try)
 end
 
 --- Runs a schedule against a simulated group for many seeds and checks conditions.

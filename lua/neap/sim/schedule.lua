@@ -20,7 +20,8 @@ local schedule = {}
 
 --- Sets the time of a step in a schedule, as in `at "5ms" { "send", "ann", "hello" }`.
 --- A step without a time runs at the time of the previous step. Each step runs in its own coroutine
---- and may yield. It is either a function `f(members, sim)` or an action with its arguments:
+--- and may yield. It is either a function `f(members, sim, join)`, where `join(name)` adds a
+--- member, or an action with its arguments:
 ---
 --- - send, set, insert, remove, replace, undo, leave, close, get_state, flush_sent: a member name,
 ---   then the arguments of the channel or stack method. The step is skipped if the channel is
@@ -139,7 +140,7 @@ end
 ---@param run table `sim`, `channels` (by name) and the function `join(name)`
 function schedule.perform(step, run)
   local action = step[1]
-  if type(action) == "function" then return action(run.channels, run.sim) end
+  if type(action) == "function" then return action(run.channels, run.sim, run.join) end
   if action == "join" then return run.join(step[2]) end
   if action == "net" then return run.sim:set(step[2]) end
   if not channel_actions[action] then return run.sim[action](run.sim, unpack(step, 2)) end

@@ -25,21 +25,19 @@ local checkers = {}
 --   switches   The checker has a parameter for each guarantee, which turns its check on.
 --   evidence   A counter of the checker. While it is 0, the checker has not verified anything.
 local BUILT_IN = {
-  -- State transfer can redeliver multicasts, which check_fifo would report as duplicates.
-  { name = "check_fifo", "mcast_fifo", "mcast_reliable", "ucast_fifo", "ucast_reliable",
-    unless = "state" },
+  { name = "check_fifo", "mcast_fifo", "mcast_reliable", "ucast_fifo", "ucast_reliable" },
   { name = "check_order", "mcast_fifo", "mcast_reliable", "ucast_fifo", "ucast_reliable",
-    unless = "state", instead_of = "check_fifo", above_any = { "mcast_fifo", "ucast_fifo" },
-    switches = true },
+    instead_of = "check_fifo", above_any = { "mcast_fifo", "ucast_fifo" }, switches = true },
   { name = "check_frag", "frag" },
-  { name = "check_rsvp", "rsvp" },
+  { name = "check_rsvp", "rsvp", unless = "filter" },
   { name = "check_sealed", "sealed" },
   { name = "check_settings", "settings" },
   { name = "check_stable", "stable", above = { "mcast_reliable", "digest" } },
-  { name = "check_state", "state" },
-  { name = "check_sync", "sync", at_top = { "sync" } },
+  { name = "check_state", "state", at_top = { "state" } },
+  { name = "check_sync", "sync", at_top = { "sync" }, unless = "filter" },
   -- A stack that provides "sync" can gain a sequencer at run time. Until then, check_total is idle.
-  { name = "check_total", "total", at_top = { "total", "sync" }, evidence = "compared" },
+  { name = "check_total", "total", at_top = { "total", "sync" }, evidence = "compared",
+    unless = "filter" },
   { name = "check_view", "view" },
 }
 

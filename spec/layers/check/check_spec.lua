@@ -36,9 +36,12 @@ faulty_layer("empties", on_body("", function(self, m)
   m.m.marks = bit.bor(m.m.marks, 1) -- Sets NEAP_NULL_BODY.
   self:pass_up(m)
 end))
--- This faulty layer passes up a clone and lets the original be freed. The message then counts as
--- processed by the application while its callback is still running.
-faulty_layer("hurries", on_body("slow", function(self, m) self:pass_up(self:clone(m)) end))
+-- This faulty layer lets the message be freed, and passes up a new one afterwards. The message then
+-- counts as processed by the application while its callback is still running.
+faulty_layer("hurries", on_body("slow", function(self, m)
+  local bytes, from = self:pack(m), m.from_address
+  self:after("1us", function() self:pass_up(self:unpack(bytes, { from = from })) end)
+end))
 faulty_layer("swaps", on_body("late", function(self, m)
   if self.kept then
     self:pass_up(m)

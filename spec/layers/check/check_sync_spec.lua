@@ -30,8 +30,13 @@ faulty_layer("sync_repeats", "twice", function(self, m)
   self:pass_up(self:clone(m))
   self:pass_up(m)
 end)
-faulty_layer("sync_postpones", "late", keep, function(self, event)
-  if event.kind == "unblock" then release(self) end
+-- Keeps only the bytes, because the end of the view would wait for a held message.
+faulty_layer("sync_postpones", "late", function(self, m)
+  self.bytes, self.from = self:pack(m), m.from_address
+end, function(self, event)
+  if event.kind ~= "unblock" or not self.bytes then return end
+  self:pass_up(self:unpack(self.bytes, { from = self.from }))
+  self.bytes = nil
 end)
 faulty_layer("sync_swaps", "swap", function(self, m)
   if not self.kept then return keep(self, m) end
@@ -126,6 +131,29 @@ describe("the checkers of a stack with virtual synchrony", function()
     assert.same({}, g.sim:violations())
   end))
 
+  it("accept several messages that a layer has sent in one multicast", function()
+    local pairing = neap.layer "pairing" {
+      doc = "Sends two messages of one byte in one.",
+      each_down = function(self, m)
+        if not self.first then
+          self.first = m.body
+          return
+        end
+        self:pass_down(self:set_body(m, self.first .. m.body))
+        self.first = nil
+      end,
+      each_up = function(self, m)
+        for body in m.body:gmatch "." do self:pass_up(self:clone(m, { body = body })) end
+      end,
+    }
+    local g = group.new { stack = checkers.add_to(neap.stack(function(s)
+      return s.extend("total", { s.before("rsvp", pairing {}) })
+    end)) }
+    send(g, "ann", "1", "ann", "2", "bob", "3", "bob", "4")
+    assert.equal("1 2 3 4", g:received "cho")
+    assert.same({}, g.sim:violations())
+  end)
+
   it("can be replaced at one member while it delivers", group.seeds(function()
     local g = group.new { stack = checkers.add_to "total" }
     send(g, "ann", "1", "bob", "2", "ann", "3")
@@ -201,8 +229,15 @@ describe("check_sync", function()
   it("detects faults between itself and the application", group.seeds(function()
     assert.matches("cho .*is a duplicate or out of order",
       run("sync_swaps", nil, "check_total", "ann", "swap 1", "ann", "swap 2"))
+    local stack = stack_with("vsync", "sync_swaps", nil, "check_total")
+    local g = group.new { stack = stack }
+    g.sim.world.pointer.checking = false -- The view then ends, although the layer holds a message.
+    send(g, "ann", "swap")
+    change_view(g, stack)
+    g.sim:run "3s"
+    send(g, "bob", "swap in the next view")
     assert.matches("cho .*processed a multicast of view ann|3 before all those of view ann|2",
-      run("sync_swaps", nil, "check_total", "ann", "swap"))
+      violations(g, "check_sync"))
   end))
 
   it("detects a wrong transitional set", group.seeds(function()

@@ -70,7 +70,7 @@ for _, network in ipairs(sealing.NETWORKS) do
 
     it("adds about one round trip to the discovery of a joiner", group.seeds(function()
       local g = new_group()
-      g:join("dee", { stack = sealing.stack(network) })
+      g:join("dee", { stack = sealing.checked_stack(network) })
       -- Without the event, discovery would repeat its request after 125 ms.
       assert.is_true(time_to_view(g.sim, g.dee, 4) < 40)
       g.sim:run "100ms"

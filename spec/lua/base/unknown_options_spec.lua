@@ -77,6 +77,7 @@ local MAIN_CALLS = {
   ["neap.start"] = function() neap.start(nothing, with {}) end,
   ["scenario"] = function() scenario(with { "title", stack = "lan", members = { "ann" } }) end,
   ["scenario.try"] = function() scenario.try(with { "t", stack = "lan", members = { "ann" } }) end,
+  ["scenario.conformance"] = function() scenario.conformance(with { "fifo" }) end,
   ["scenario.compare"] = function()
     scenario.compare(with { "title", members = 2, workload = {}, grid = { { "net.loss", { 0 } } } })
   end,

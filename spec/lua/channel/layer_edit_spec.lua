@@ -218,8 +218,8 @@ describe("changing the layers of one member", function()
 
     it("a Lua layer, in order and without its own copies", function()
       local function keep(self, m)
-        self:hold(self:clone(m))
         if m.body == "2" then return self:free(self:hold(m)) end
+        self:hold(self:clone(m))
         self:hold(m)
       end
       local hoard = neap.layer "edit_hoard" { doc = "Holds.", each_up = keep, each_down = keep }

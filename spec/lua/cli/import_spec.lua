@@ -50,6 +50,13 @@ local function assert_includes(expected, actual)
 end
 
 describe("neap import #once", function()
+  it("puts rsvp below state_transfer, whichever comes first", function()
+    for _, top in ipairs { "<RSVP/><pbcast.STATE_TRANSFER/>", "<pbcast.STATE_TRANSFER/><RSVP/>" } do
+      local _, order = parameters(config(UDP, RELIABLE, "<FRAG2/>", top))
+      assert.matches("^state_transfer rsvp frag ", order)
+    end
+  end)
+
   it("prints a stack, and names what it leaves out", function()
     local source, messages, code = import(config(
       '<UDP mcast_port="${app.port:4000}" thread_pool.max_threads="9" bind_addr="10.0.0.1"/>',

@@ -212,7 +212,7 @@ describe("neap new layer", function()
     text = run_in_new(("LUA_PATH='%s/lua/?.lua;%s/lua/?/init.lua;;' LUA_CPATH='%s/?.so;;' "
       .. "timeout 60 luajit $(command -v busted) --ignore-lua counting_spec.lua")
       :format(up, up, lib))
-    has(text, "1 success / 0 failures")
+    has(text, "2 successes / 0 failures")
     text, code = run_in_new "../../neap new layer counting"
     has(text, "already exists")
     assert.equal(1, code)

@@ -226,14 +226,14 @@ describe("misuse of the Lua API", function()
 
   it("stops the stack if a Lua layer breaks the invariants of a C layer", function()
     start({ each_down = function(self, m)
-      if m.to then self:admit(m) end -- It is already in unicast's window, without a charge.
+      if m.to then m.m.charge_count = 1 end -- It is already in unicast's window, without a charge.
       self:pass_down(m)
     end }, "nakack")
     sim:join("g", { name = "bob", stack = "lan", on = { message = nothing } })
     sim:run "2s"
     assert.matches("^an invariant check stopped its stack: [^\n]*%.c:%d+: assertion failed: ",
       problems[1])
-    expect.has(problems[1], "unless a Lua layer (misuse) has dropped, forged or changed")
+    expect.has(problems[1], "unless a user-defined layer (misuse) has dropped, forged or changed")
     assert.matches("\nseed %d+, turn %d+, [%d.]+ s\n +[%d.]+ms ", problems[1])
   end)
 

@@ -63,6 +63,33 @@ describe("a plug-in", function()
     sim:close()
   end)
 
+  it("is named in the log if it closes without freeing its messages", function()
+    local source = build.write("leaking/leaking.c", [[
+#define NEAP_LAYER
+#include <neap.h>
+static void down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  if (batch->first->len == 4) neap_msg_clone(batch->first);
+  neap_pass_down(layer, batch);
+}
+static const struct neap_class class = {.name = "leaking", .doc = "Leaks.",
+  .size = sizeof(struct neap_layer), .down = down};
+NEAP_PLUGIN(class);
+]])
+    local text, code = build.run(("LD_PRELOAD= cc -w -fPIC -shared -Icsrc -o %s %s")
+      :format(source:gsub("c$", "so"), source))
+    assert(code == 0, text)
+    local stack = build.write("leaking/stack.lua", "return stack 's' { 'S.', leaking {}, udp {} }")
+    local script = build.write("leaking/main.lua", ([[
+      local sim = require("neap").sim {}
+      sim:join("g", { stack = %q }):send "leak"
+      sim:run "1s"
+      sim:close()]]):format(stack))
+    text = build.run(("ASAN_OPTIONS=detect_leaks=0 NEAP_LOG=error %s run %s")
+      :format(build.neap, script))
+    assert.truthy(text:find "1 messages were neither passed on nor freed.*leaking", text)
+  end)
+
   it("is refused if the item type of a list is invalid", function()
     fails("invalid .of", members.new, { "ann" }, nil, stack_with("mistyped", "addr=u8"))
   end)

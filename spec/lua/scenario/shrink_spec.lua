@@ -144,9 +144,13 @@ describe("a stack with checkers", function()
       #checkers.add_to(checkers.add_to "lan").layers)
   end)
 
-  it("omits check_fifo with state transfer, which may redeliver messages", function()
-    for _, layer in ipairs(checkers.add_to "state".layers) do
-      assert.is_true(layer.name ~= "check_fifo")
+  it("checks FIFO order below state transfer", function()
+    for _, stack in ipairs { "state", "vsync", "total", "tcp", "secure", "secure_tcp" } do
+      local names = ""
+      for _, layer in ipairs(checkers.add_to(stack).layers) do
+        names = names .. layer.name .. " "
+      end
+      assert.matches("state_transfer .* check_fifo unicast ", names)
     end
   end)
 end)

@@ -1,0 +1,687 @@
+/* The records of the messages that a Lua layer or a plug-in holds; see custody.h.
+ *
+ * A message that is never cloned keeps its own trackers. The first clone moves them to a hidden
+ * message, which becomes the `origin` of each copy that is passed on:
+ *
+ *     held copies --custody--> record --origin--> trackers <--origin-- copies that were passed on
+ *
+ * The record owns a reference to the origin only while it is pending. */
+
+#include "core/custody.h"
+
+#include "core/guarantee.h"
+#include "core/layer.h"
+#include "core/log.h"
+#include "core/rate_limit.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+/* Output stops waiting for a layer that passes on none of the earlier messages for this long. It is
+ * below the default flush.timeout, so that the layer is named before its member is suspected. */
+#define STALL_TIME NEAP_S(5)
+/* It also stops if this much waits. That exceeds what the default rsvp.max_pending can cause. */
+enum { DEFERRED_MAX = 16384 };
+/* Minimum time between warnings about one layer. */
+#define WARNING_INTERVAL NEAP_S(10)
+
+/* Indexes of the arrays that have an element for each kind of message. */
+enum { MCAST, UCAST, KINDS };
+
+struct neap_custody {
+  struct neap_link link; /* In neap_custodian.pending, while it is pending and reliable. */
+  struct neap_layer *layer;
+  struct neap_msg *first;    /* Borrowed; the message as it arrived, until it is cloned. */
+  struct neap_msg *origin;   /* The holder of the trackers, once the message has been cloned. */
+  struct neap_msg *received; /* Owned; an unchanged copy, if flow control above needs its size. */
+  const struct neap_peer *from; /* Only compared. */
+  struct neap_peer *to;         /* Owned. */
+  uint64_t arrival;             /* Orders the record among the layer's deferred output. */
+  uint32_t copies;              /* Messages that the layer holds with this record. */
+  uint32_t charge;              /* With charge_count: not passed down or refunded yet. */
+  uint32_t request_id;          /* Of a synchronous send that has not been passed down yet. */
+  uint8_t charge_count;
+  bool up, is_pending, is_reliable;
+  bool has_continued; /* A copy has been passed on in the direction of travel. */
+  bool is_forwarded;  /* The content has left the layer in some form, so it may not be lost. */
+};
+
+/* An event or a protocol message that waits for earlier messages. */
+struct deferred {
+  struct neap_link link; /* In neap_custodian.deferred. */
+  uint64_t arrival;
+  bool up, follows[KINDS], is_event;
+  struct neap_event event;    /* Owned, if is_event. */
+  const struct neap_peer *to; /* The protocol message's destination; only compared. */
+  /* Owned; the protocol message, if any, and the later messages that must not overtake it. */
+  struct neap_batch messages;
+};
+
+/* What the other layers of the stack mean for one layer. The layers are borrowed, or NULL. */
+struct neighbors {
+  const struct neap_layer *reliable_below[KINDS];
+  /* The nearest providers of these guarantees above the layer. */
+  const struct neap_layer *frag, *sync, *total, *state;
+  bool has_sync_below, has_reliable_above[KINDS], has_rsvp_above, has_flow_above;
+  bool provides_reliable[KINDS], provides_filter, provides_order; /* Of the layer itself. */
+};
+
+/* The arrays of two elements are indexed by `up`. */
+struct neap_custodian {
+  struct neap_layer *layer;
+  bool is_lazy, is_closed, knows_neighbors;
+  struct neighbors neighbors;
+  uint64_t arrivals;
+  uint32_t copies;                    /* The messages that the layer holds. */
+  struct neap_link pending[2][KINDS]; /* The pending records of reliable messages, oldest first. */
+  struct neap_link deferred[2];       /* Owned, oldest first. */
+  uint32_t deferred_count;
+  struct neap_timer due_timer, stall_timer;
+  struct neap_rate_limit warning_limit;
+};
+
+/* ---- Neighbors ---- */
+
+/* Returns the lowest provider of `guarantee` among the layers from `first` to before `end`. */
+static const struct neap_layer *find_provider(
+  const struct neap_stack *stack, unsigned first, unsigned end, const char *guarantee)
+{
+  int at = neap_find_provider(stack->layers + first, end - first, guarantee);
+  return at < 0 ? NULL : stack->layers[first + (unsigned)at];
+}
+
+static __attribute__((noinline)) void find_neighbors(struct neap_custodian *c)
+{
+  static const char *const reliable[KINDS] = {"mcast_reliable", "ucast_reliable"};
+  const struct neap_stack *stack = c->layer->stack;
+  struct neighbors *n = &c->neighbors;
+  unsigned at = c->layer->position;
+  *n = (struct neighbors){.frag = find_provider(stack, 0, at, "frag"),
+    .sync = find_provider(stack, 0, at, "sync"),
+    .total = find_provider(stack, 0, at, "total"),
+    .state = find_provider(stack, 0, at, "state"),
+    .has_sync_below = find_provider(stack, at, stack->count, "sync"),
+    .has_rsvp_above = find_provider(stack, 0, at, "rsvp"),
+    .has_flow_above = find_provider(stack, 0, at, "flow"),
+    .provides_filter = find_provider(stack, at, at + 1, "filter"),
+    .provides_order = find_provider(stack, at, at + 1, "ordered") ||
+                      find_provider(stack, at, at + 1, "causal") ||
+                      find_provider(stack, at, at + 1, "total")};
+  for (unsigned kind = 0; kind < KINDS; kind++) {
+    n->reliable_below[kind] = find_provider(stack, at + 1, stack->count, reliable[kind]);
+    n->provides_reliable[kind] = find_provider(stack, at, at + 1, reliable[kind]);
+    n->has_reliable_above[kind] = find_provider(stack, 0, at, reliable[kind]);
+  }
+  c->knows_neighbors = true;
+}
+
+static inline const struct neighbors *neighbors_of(struct neap_custodian *c)
+{
+  if (!c->knows_neighbors) find_neighbors(c);
+  return &c->neighbors;
+}
+
+void neap_custody_on_arrange(struct neap_layer *layer)
+{
+  if (layer->custodian) layer->custodian->knows_neighbors = false;
+}
+
+static unsigned kind_of(const struct neap_peer *to)
+{
+  return to ? UCAST : MCAST;
+}
+
+const char *neap_custody_reliable_below(struct neap_layer *layer, const struct neap_msg *m)
+{
+  const struct neap_layer *below = neighbors_of(layer->custodian)->reliable_below[kind_of(m->to)];
+  return below && !(m->flags & NEAP_NO_RELIABILITY) ? below->name : NULL;
+}
+
+/* ---- The rules for layers ---- */
+
+static __attribute__((format(printf, 2, 3))) void report_broken_rule(
+  struct neap_custodian *c, const char *format, ...)
+{
+  struct neap_stack *stack = c->layer->stack;
+  char text[NEAP_EVENT_TEXT];
+  va_list arguments;
+  if (c->is_closed) return;
+  va_start(arguments, format);
+  vsnprintf(text, sizeof text, format, arguments);
+  va_end(arguments);
+  if (stack->world->checking && !stack->broken_rule.text) {
+    stack->broken_rule.text = strdup(text);
+    snprintf(stack->broken_rule.layer, sizeof stack->broken_rule.layer, "%s", c->layer->name);
+  }
+  if (neap_rate_limit_allow(&c->warning_limit, neap_now(c->layer), WARNING_INTERVAL))
+    neap_warn(c->layer, NULL, "%s", text);
+}
+
+static bool has_header_of(const struct neap_msg *m, const struct neap_layer *layer)
+{
+  return layer && m->present & layer->hdr_mask;
+}
+
+/* Checks a reliable message of another layer, or of the application, that the layer has dropped. */
+static void check_drop(struct neap_custodian *c, const struct neap_msg *m, bool up)
+{
+  const struct neighbors *n = neighbors_of(c);
+  const struct neap_layer *counting = has_header_of(m, n->sync) ? n->sync : NULL;
+  const struct neap_peer *peer = up ? m->from : m->to;
+  if (peer && !neap_in_view(c->layer->view, peer)) return; /* Nothing is due from or to it. */
+  if (has_header_of(m, n->frag))
+    report_broken_rule(c,
+      "dropped a fragment, so that %s waits for ever for the rest of the message; declare "
+      "requires = \"frag\" and put the layer above %s",
+      n->frag->name, n->frag->name);
+  if (up && !m->to && n->total) counting = n->total;
+  if (counting)
+    report_broken_rule(c,
+      "dropped a reliable message that %s counts; declare provides = \"filter\" and put the layer "
+      "above %s",
+      counting->name, counting->name);
+}
+
+/* Checks a reliable multicast that goes up without having arrived as one from the same sender. */
+static void check_substitute(struct neap_custodian *c)
+{
+  const struct neighbors *n = neighbors_of(c);
+  const struct neap_layer *counting = n->sync ? n->sync : n->has_sync_below ? NULL : n->state;
+  if (!counting || n->provides_reliable[MCAST]) return;
+  report_broken_rule(c,
+    "passed up a reliable multicast that it has created or readdressed, but %s needs the original "
+    "sender and seqno; pass up the received message or a clone, or put the layer above %s",
+    counting->name, counting->name);
+}
+
+/* ---- Deferred output ---- */
+
+static struct deferred *deferred_at(struct neap_link *link)
+{
+  return NEAP_CONTAINER_OF(link, struct deferred, link);
+}
+
+static bool awaits(const struct deferred *d, const struct neap_custody *r)
+{
+  return r->arrival < d->arrival && d->follows[kind_of(r->to)] && (d->is_event || r->to == d->to);
+}
+
+/* Returns true while the layer holds a message that `d` must follow. */
+static bool must_wait(const struct neap_custodian *c, const struct deferred *d)
+{
+  for (unsigned kind = 0; kind < KINDS; kind++) {
+    const struct neap_link *list = &c->pending[d->up][kind];
+    for (struct neap_link *at = list->next; at != list && d->follows[kind]; at = at->next) {
+      const struct neap_custody *r = NEAP_CONTAINER_OF(at, struct neap_custody, link);
+      if (r->arrival >= d->arrival) break;
+      if (awaits(d, r)) return true;
+    }
+  }
+  return false;
+}
+
+static void forward(struct neap_custodian *c, struct deferred *d)
+{
+  struct neap_stack *stack = c->layer->stack;
+  neap_link_remove(&d->link);
+  c->layer->trackers--;
+  if (!--c->deferred_count) {
+    neap_timer_stop(&c->due_timer);
+    neap_timer_stop(&c->stall_timer);
+  }
+  if (stack->closing) {
+    if (d->is_event) neap_event_release(&d->event);
+    neap_batch_free(&d->messages);
+  } else {
+    if (d->is_event) neap_event_forward_now(c->layer, &d->event, d->up);
+    neap_pass_released(c->layer, &d->messages, d->up);
+    neap_stack_ready(stack);
+  }
+  free(d);
+}
+
+/* Forwards the output that no longer has to wait, or all of it. */
+static void forward_deferred(struct neap_custodian *c, bool all)
+{
+  for (unsigned up = 0; up < 2; up++) {
+    for (struct neap_link *at = c->deferred[up].next, *next; at != &c->deferred[up]; at = next) {
+      next = at->next;
+      if (all || !must_wait(c, deferred_at(at)))
+        forward(c, deferred_at(at));
+      else if (up)
+        break;
+    }
+  }
+}
+
+/* Runs after the turn in which an awaited message has left. Until then, the layer may pass on
+ * further pieces of it. */
+static void on_due_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  (void)timer;
+  forward_deferred(layer->custodian, false);
+}
+
+static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_custodian *c = layer->custodian;
+  (void)timer;
+  forward_deferred(c, false);
+  if (!c->deferred_count) return;
+  bool up = !neap_list_empty(&c->deferred[true]);
+  const struct deferred *first = deferred_at(c->deferred[up].next);
+  const char *event = first->is_event ? neap_event_name(first->event.kind) : NULL;
+  forward_deferred(c, true);
+  report_broken_rule(c,
+    "has kept %s%s waiting too long, by holding an %s message or a clone in its place; pass on or "
+    "free held messages sooner%s",
+    event ? "the event " : "a protocol message of a higher layer", event ? event : "",
+    up ? "incoming" : "outgoing", event ? ", at the latest when that event arrives" : "");
+}
+
+/* Stores a copy of `d` at its place in the order of arrival. */
+static void add_deferred(struct neap_custodian *c, const struct deferred *d)
+{
+  struct neap_link *list = &c->deferred[d->up], *later = list;
+  struct deferred *copy = malloc(sizeof *copy);
+  NEAP_ASSERT(copy);
+  *copy = *d;
+  while (later->prev != list && deferred_at(later->prev)->arrival > d->arrival) later = later->prev;
+  neap_link_init(&copy->link);
+  neap_link_insert_before(later, &copy->link);
+  c->layer->trackers++; /* So that later outgoing messages get records, and wait too. */
+  neap_timer_reduce(c->layer, &c->stall_timer, ++c->deferred_count > DEFERRED_MAX ? 0 : STALL_TIME);
+}
+
+/* Makes `m`, which has left the layer's custody, wait if it would overtake something that it must
+ * follow. Returns true if it has taken ownership of `m`. */
+static bool defer_message(struct neap_custodian *c, struct neap_msg *m, uint64_t arrival, bool up)
+{
+  /* The order of a layer that provides one goes before that of the events. */
+  if (up ? !neap_msg_is_reliable(m) || neighbors_of(c)->provides_order : neap_oob(m)) return false;
+  struct deferred entry = {.arrival = arrival, .follows = {!m->to, m->to}, .to = m->to};
+  if (!up && m->marks & NEAP_INTERNAL && !c->is_closed && must_wait(c, &entry)) {
+    neap_batch_push(&entry.messages, m);
+    add_deferred(c, &entry);
+    return true;
+  }
+  for (struct neap_link *at = c->deferred[up].prev; at != &c->deferred[up]; at = at->prev) {
+    struct deferred *d = deferred_at(at);
+    if (d->arrival > arrival || (!up && (d->is_event || d->to != m->to))) continue;
+    neap_batch_push(&d->messages, m);
+    return true;
+  }
+  return false;
+}
+
+/* Returns a clone of a held message that has no part in its record. */
+static struct neap_msg *clone_without_record(struct neap_msg *m)
+{
+  struct neap_custody *r = m->custody;
+  m->custody = NULL;
+  struct neap_msg *copy = neap_msg_clone(m);
+  m->custody = r;
+  return copy;
+}
+
+/* Replaces the layer's messages in an event by copies, because other layers will handle them. */
+static void replace_held_messages(struct neap_event *event)
+{
+  for (const struct neap_event_field *f = neap_event_describe(event->kind)->fields; f->name; f++) {
+    if (f->type != NEAP_EVT_MSG) continue;
+    struct neap_msg **field = (struct neap_msg **)(void *)(event->payload + f->offset), *m = *field;
+    if (!m || !m->custody) continue;
+    *field = clone_without_record(m);
+    neap_msg_free(m);
+  }
+}
+
+bool neap_custody_defer(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct neap_custodian *c = layer->custodian;
+  if (!c->copies && !c->deferred_count) return false;
+  replace_held_messages(event);
+  unsigned flags = neap_event_describe(event->kind)->flags;
+  /* The notices about streams matter only to these two layers. */
+  bool is_notice = up && !(flags & (NEAP_EVF_APP | NEAP_EVF_QUERY));
+  if (is_notice && !neighbors_of(c)->frag && !neighbors_of(c)->state) flags = 0;
+  bool mcasts = flags & (up ? NEAP_EVF_AFTER_MCASTS_UP : NEAP_EVF_AFTER_MCASTS_DOWN);
+  bool ucasts = flags & (up ? NEAP_EVF_AFTER_UCASTS_UP : NEAP_EVF_AFTER_UCASTS_DOWN);
+  bool is_behind = !neap_list_empty(&c->deferred[up]);
+  if (c->is_closed || !(mcasts || ucasts || (up && is_behind))) return false;
+  struct deferred entry = {.arrival = ++c->arrivals,
+    .up = up,
+    .follows = {mcasts, ucasts},
+    .is_event = true,
+    .event = *event};
+  if (!is_behind && !must_wait(c, &entry)) return false;
+  add_deferred(c, &entry);
+  neap_timer_reduce(layer, &c->due_timer, 0);
+  return true;
+}
+
+/* ---- Records ---- */
+
+struct neap_msg *neap_custody_take(struct neap_layer *layer, struct neap_msg *m, bool up)
+{
+  struct neap_custodian *c = layer->custodian;
+  if (m->refs > 1) { /* A send window or an event refers to it, and must not see any change. */
+    struct neap_msg *shared = m;
+    m = neap_msg_clone(shared);
+    if (up)
+      m->origin = shared;
+    else
+      neap_msg_free(shared);
+  }
+  /* The send window above releases the charge, and may have done so already. */
+  if (!up && neighbors_of(c)->has_reliable_above[kind_of(m->to)]) m->charge = m->charge_count = 0;
+  bool has_credits = up && neighbors_of(c)->has_flow_above && m->len && neap_msg_is_reliable(m);
+  struct neap_msg *received = has_credits ? neap_msg_clone(m) : NULL;
+  struct neap_custody *r = m->custody = malloc(sizeof *r);
+  NEAP_ASSERT(r);
+  *r = (struct neap_custody){.layer = layer,
+    .first = m,
+    .received = received,
+    .from = m->from,
+    .to = neap_peer_ref(m->to),
+    .arrival = ++c->arrivals,
+    .copies = 1,
+    .charge = m->charge,
+    .charge_count = m->charge_count,
+    .request_id = !up && m->flags & NEAP_RSVP ? m->request_id : 0,
+    .up = up,
+    .is_pending = true,
+    .is_reliable = up ? neap_msg_is_reliable(m) : neap_custody_reliable_below(layer, m) != NULL};
+  neap_link_init(&r->link);
+  if (r->is_reliable) neap_link_insert_before(&c->pending[up][kind_of(m->to)], &r->link);
+  c->copies++;
+  layer->trackers++;
+  return m;
+}
+
+void neap_custody_take_batch(struct neap_layer *layer, struct neap_batch *batch, bool up)
+{
+  struct neap_batch taken = {0};
+  struct neap_msg *m;
+  while ((m = neap_batch_pop(batch))) neap_batch_push(&taken, neap_custody_take(layer, m, up));
+  *batch = taken;
+}
+
+int64_t neap_custody_pending_arrival(const struct neap_msg *m)
+{
+  const struct neap_custody *r = m->custody;
+  return !r || !r->is_pending ? 0 : r->up ? (int64_t)r->arrival : -(int64_t)r->arrival;
+}
+
+/* Moves the trackers of `m` to a new message, and returns that. */
+static struct neap_msg *move_trackers(struct neap_msg *m)
+{
+  struct neap_msg *holder = neap_msg_new(m->stack);
+  neap_msg_set_from(holder, m->from); /* The trackers only borrow the sender. */
+  holder->marks = m->marks;
+  holder->seqno = m->seqno;
+  holder->counted = m->counted;
+  holder->receipts = m->receipts;
+  holder->byte_counter = m->byte_counter;
+  holder->watches = m->watches;
+  holder->origin = m->origin;
+  m->receipts = NULL;
+  m->byte_counter = NULL;
+  m->watches = NULL;
+  m->origin = NULL;
+  return holder;
+}
+
+void neap_custody_on_clone(const struct neap_msg *m, struct neap_msg *copy)
+{
+  struct neap_custody *r = copy->custody = m->custody;
+  r->copies++;
+  r->layer->custodian->copies++;
+  if (r->first && neap_msg_is_tracked(r->first)) {
+    r->origin = move_trackers(r->first);
+    r->origin->custody = r;
+  }
+  r->first = NULL;
+}
+
+void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
+{
+  const unsigned inherited = NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT | NEAP_BACKGROUND;
+  if (m->custody || !original->custody) return;
+  m->seqno = original->seqno;
+  m->marks |= original->marks & inherited;
+  m->request_id = original->custody->request_id;
+  if (m->request_id) m->flags |= NEAP_RSVP;
+  neap_custody_on_clone(original, m);
+}
+
+void neap_custody_on_pack(const struct neap_msg *m)
+{
+  m->custody->is_forwarded = true;
+}
+
+static void end_pending(struct neap_custody *r)
+{
+  struct neap_custodian *c = r->layer->custodian;
+  r->is_pending = false;
+  neap_gate_refund(r->layer->stack, r->layer->position + 1u, r->to, r->charge, r->charge_count);
+  r->charge = r->charge_count = 0;
+  if (r->origin) neap_msg_free(r->origin);
+  neap_link_remove(&r->link);
+  if (!r->is_reliable || neap_list_empty(&c->deferred[r->up])) return;
+  neap_timer_reduce(r->layer, &c->due_timer, 0);
+  if (awaits(deferred_at(c->deferred[r->up].next), r) && c->deferred_count <= DEFERRED_MAX)
+    neap_timer_start(r->layer, &c->stall_timer, STALL_TIME);
+}
+
+/* Sends a msg_dropped event for the last copy `m`. Without `has_headers`, the event concerns only
+ * flow control. */
+static void send_dropped(struct neap_custody *r, struct neap_msg *m, bool up, bool has_headers)
+{
+  struct neap_msg *copy = clone_without_record(m);
+  copy->charge = r->charge;
+  copy->request_id = r->request_id;
+  if (!has_headers) copy->present = 0;
+  (up ? neap_event_up : neap_event_down)(
+    r->layer, &NEAP_EVENT(msg_dropped, .msg = copy, .outgoing = !r->up));
+}
+
+/* Checks and announces the loss of a reliable message, if that is what the removal of its last copy
+ * `m` means. */
+static void on_last_copy(struct neap_custody *r, struct neap_msg *m)
+{
+  struct neap_custodian *c = r->layer->custodian;
+  const struct neighbors *n = neighbors_of(c);
+  if (r->request_id && !n->has_rsvp_above) send_dropped(r, m, false, true);
+  if (r->has_continued || (r->is_forwarded && !r->up)) return;
+  /* With the layer's own header, it is normally a protocol message or a piece of a message. */
+  bool is_consumed = r->up && has_header_of(m, r->layer) && !n->provides_filter;
+  bool is_dropped = !is_consumed && !r->is_forwarded;
+  bool is_untested = (m->marks & (NEAP_REPLAYED | NEAP_REPLAY_TESTED)) == NEAP_REPLAYED;
+  if (is_consumed && !r->is_forwarded && is_untested)
+    report_broken_rule(c, "consumed a multicast without testing whether it is replayed; after a "
+                          "state transfer, ignore a replayed protocol message, and pass up any "
+                          "other again");
+  if (is_dropped) check_drop(c, m, r->up);
+  /* Credits that the sender has not spent do no harm, so they are returned in case of doubt. */
+  if (r->received || (!r->up && n->has_flow_above && m->len) || (is_dropped && n->has_rsvp_above))
+    send_dropped(r, r->received ? r->received : m, true, is_dropped);
+}
+
+static void free_if_unused(struct neap_custody *r)
+{
+  if (r->copies || r->origin) return;
+  r->layer->trackers--;
+  if (r->to) neap_peer_unref(r->to);
+  free(r);
+}
+
+/* Removes `m`, which the layer held, from its record. */
+static void remove_copy(struct neap_msg *m)
+{
+  struct neap_custody *r = m->custody;
+  bool is_running = r->layer->open && !r->layer->stack->closing;
+  if (r->copies == 1 && r->is_reliable && is_running) on_last_copy(r, m);
+  if (r->copies == 1 && r->is_pending) end_pending(r);
+  if (r->copies == 1 && r->received) neap_msg_free(r->received);
+  m->custody = NULL;
+  r->first = NULL;
+  r->copies--;
+  r->layer->custodian->copies--;
+  free_if_unused(r);
+}
+
+void neap_custody_on_destroy(struct neap_msg *m)
+{
+  struct neap_custody *r = m->custody;
+  if (m != r->origin) {
+    remove_copy(m);
+    return;
+  }
+  r->origin = NULL;
+  free_if_unused(r);
+}
+
+void neap_custody_on_charge(struct neap_layer *layer, struct neap_msg *m)
+{
+  if (m->refs > 1) return;
+  if (m->custody) { /* It no longer stands for the message that arrived. */
+    m->custody->is_forwarded = true;
+    m->custody->request_id = 0;
+    remove_copy(m);
+  }
+  neap_custody_take(layer, m, false);
+}
+
+/* ---- Passing messages on ---- */
+
+/* Gives `m`, which continues in the direction of the message that arrived, the accounting. */
+static void hand_over(struct neap_custody *r, struct neap_msg *m)
+{
+  r->has_continued = true;
+  if (r->origin) {
+    m->origin = r->origin;
+    m->origin->refs++;
+  }
+  m->charge = m->charge_count = 0;
+  if (m->to == r->to) {
+    m->charge = r->charge;
+    m->charge_count = r->charge_count;
+    r->charge = r->charge_count = 0;
+  }
+  if (m->request_id == r->request_id && m->flags & NEAP_RSVP) r->request_id = 0;
+  if (r->is_pending) end_pending(r);
+}
+
+/* Prepares a message that the layer has created or turned around, and passes up. */
+static void originate_up(struct neap_layer *layer, struct neap_msg *m)
+{
+  m->charge = m->charge_count = 0;
+  if (!neap_custody_reliable_below(layer, m) || m->marks & NEAP_INTERNAL) return;
+  m->marks |= NEAP_RELIABLE; /* No layer would retransmit it if the channel dropped it. */
+  if (!m->to) check_substitute(layer->custodian);
+}
+
+void neap_custody_strip_lower_headers(const struct neap_layer *layer, struct neap_msg *m)
+{
+  const struct neap_stack *stack = layer->stack;
+  for (uint32_t i = layer->position + 1u; i < stack->count; i++)
+    m->present &= ~stack->layers[i]->hdr_mask;
+  m->present &= ~stack->registry.unowned_mask;
+}
+
+/* Like originate_up(), on the way down. A received message that is sent on counts as processed. */
+static void originate_down(struct neap_layer *layer, struct neap_msg *m)
+{
+  const char *reliable = m->from->self ? NULL : neap_custody_reliable_below(layer, m);
+  if (neap_msg_is_reliable(m) && neap_msg_is_tracked(m)) neap_msg_free(move_trackers(m));
+  m->marks &= (uint16_t) ~(NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT);
+  if (m->custody && m->custody->up) neap_custody_strip_lower_headers(layer, m);
+  if (reliable)
+    report_broken_rule(layer->custodian,
+      "passed down another member's message, but %s sends only the local member's; put the "
+      "original sender in a header",
+      reliable);
+}
+
+void neap_custody_release(struct neap_layer *layer, struct neap_msg *m, bool up)
+{
+  struct neap_custody *r = m->custody;
+  bool continues = r && r->up == up;
+  NEAP_ASSERT(!r || r->layer == layer);
+  m->marks &= (uint16_t)~NEAP_REPLAY_TESTED;
+  if (continues) hand_over(r, m);
+  if (up && (!continues || m->from != r->from || !m->to != !r->to)) originate_up(layer, m);
+  if (!up && (!continues || !m->from->self || neap_msg_is_reliable(m))) originate_down(layer, m);
+  /* A message has room for one receipt, which a reliable layer above will need. */
+  const bool *above = neighbors_of(layer->custodian)->has_reliable_above;
+  if (up && m->receipts && (above[MCAST] || above[UCAST])) m->origin = move_trackers(m);
+  if (!r) return;
+  r->is_forwarded = true;
+  remove_copy(m);
+}
+
+void neap_custody_pass(struct neap_layer *layer, struct neap_batch *batch, bool up)
+{
+  struct neap_custodian *c = layer->custodian;
+  const bool *is_provider = neighbors_of(c)->provides_reliable;
+  if (c->is_lazy && !c->copies && !c->deferred_count && !is_provider[MCAST] &&
+      !is_provider[UCAST]) {
+    neap_pass_released(layer, batch, up);
+    return;
+  }
+  /* The batch is rebuilt, because its totals are wrong if the layer has changed a message in it. */
+  struct neap_batch out = {0};
+  for (struct neap_msg *m = batch->first, *next; m; m = next) {
+    next = m->next;
+    const struct neap_custody *r = m->custody;
+    bool continues = r && r->up == up && r->is_reliable;
+    uint64_t arrival = continues ? r->arrival : UINT64_MAX;
+    if (r || !c->is_lazy) neap_custody_release(layer, m, up);
+    if (up && is_provider[kind_of(m->to)] && !(m->flags & NEAP_NO_RELIABILITY))
+      m->marks |= NEAP_RELIABLE;
+    bool may_wait = (up || continues) && (c->deferred_count || m->marks & NEAP_INTERNAL);
+    if (!may_wait || !defer_message(c, m, arrival, up)) neap_batch_push(&out, m);
+  }
+  *batch = (struct neap_batch){0};
+  neap_pass_released(layer, &out, up);
+}
+
+/* ---- Lifecycle ---- */
+
+void neap_custody_open(struct neap_layer *layer, bool is_lazy)
+{
+  struct neap_custodian *c = layer->custodian = calloc(1, sizeof *c);
+  NEAP_ASSERT(c);
+  c->layer = layer;
+  c->is_lazy = is_lazy;
+  for (unsigned up = 0; up < 2; up++) {
+    neap_link_init(&c->deferred[up]);
+    for (unsigned kind = 0; kind < KINDS; kind++) neap_link_init(&c->pending[up][kind]);
+  }
+  neap_timer_init(layer, &c->due_timer, on_due_timer);
+  neap_timer_init(layer, &c->stall_timer, on_stall_timer);
+}
+
+void neap_custody_close(struct neap_layer *layer)
+{
+  if (!layer->custodian) return;
+  layer->custodian->is_closed = true;
+  forward_deferred(layer->custodian, true);
+}
+
+void neap_custody_check_closed(struct neap_layer *layer)
+{
+  char text[NEAP_EVENT_TEXT];
+  if (!layer->custodian || !layer->custodian->copies) return;
+  snprintf(
+    text, sizeof text, "%u messages were neither passed on nor freed", layer->custodian->copies);
+  neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_ERROR, "leak", text});
+}
+
+void neap_custody_free(struct neap_layer *layer)
+{
+  NEAP_ASSERT(!layer->custodian || !layer->custodian->copies);
+  free(layer->custodian);
+}

@@ -1,0 +1,351 @@
+-- The conformance test: a scenario that uses every feature of a stack under faults, and a loop
+-- that runs it with a layer at each position of each stack.
+--
+-- All members send during each phase, on a network that loses, duplicates and reorders packets. A
+-- phase ends when the reliable messages have arrived. Features that a stack lacks are skipped.
+--
+--   1. Members switch between acks and NAKs, and one closes its barrier for a moment.
+--   2. A member joins.
+--   3. It and two others fetch the state, from a provider that lags behind.
+--   4. A member crashes.
+--   5. The network splits and heals, and the group merges.
+--   6. A member fetches the state of the merged group.
+--   7. A member leaves directly after its last send.
+--
+-- In the end, the group must become idle. history.lua and the checker layers judge the run.
+
+local History = require "neap.scenario.history"
+local Options = require "neap.base.options"
+local Random = require "neap.sim.random"
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
+local loader = require "neap.stack.loader"
+local quantity = require "neap.base.quantity"
+local schedule = require "neap.sim.schedule"
+local stacks = require "neap.stack"
+
+local conformance = {}
+
+local NETWORK = { loss = 0.02, duplicate = 0.02, reorder = 0.02, jitter = "1ms", mtu = "1472B" }
+local SENDS_PER_PHASE, LARGE_BYTES = 20, 4000
+local MS = 1e6
+local POLL_NS, PATIENCE_NS = 20 * MS, 120000 * MS -- Recovery normally takes a few seconds.
+
+-- Parameters by layer class. Small windows make a sender block soon if the accounting leaks, and
+-- short timeouts save virtual time.
+local SETTINGS = {
+  nakack = { window_messages = 16 }, unicast = { window_messages = 16 },
+  mfc = { max_credits = "20kB" }, ufc = { max_credits = "20kB" },
+  fd_all = { timeout = "5s" }, merge = { max_interval = "2s" }, rsvp = { timeout = "60s" },
+}
+
+-- ---- Steps of a run ----
+
+local function sleep(run, ns) run.sim.world:wait(run.sim.world:waiter(), ns) end
+
+-- Waits until `find_problem` returns nil. Raises its result if deliveries stop before that.
+local function await(run, find_problem)
+  local deadline, delivered
+  while find_problem() do
+    if delivered ~= run.counts.delivered then
+      deadline, delivered = run.sim:now() + PATIENCE_NS, run.counts.delivered
+    elseif run.sim:now() >= deadline then
+      error(("%s, after %s without progress"):format(find_problem(), quantity.time(PATIENCE_NS)), 0)
+    end
+    sleep(run, POLL_NS)
+  end
+end
+
+-- Runs `f` concurrently, after `delay` ns. The phase does not end before it has returned.
+local function start(run, what, delay, f)
+  run.tasks[what] = true
+  run.sim:spawn(function()
+    sleep(run, delay)
+    f()
+    run.tasks[what] = nil
+  end)
+end
+
+local function await_view(run, names)
+  await(run, function()
+    for _, name in ipairs(run.provides.view and names or {}) do
+      local view = run.channels[name]:view()
+      if not view or #view.members ~= #names or view.id ~= run.channels[names[1]]:view().id then
+        return ("%s is not in one view of %s"):format(name, table.concat(names, ", "))
+      end
+    end
+  end)
+end
+
+-- A send can fail in these ways in a phase in which a member goes.
+local SEPARATED = keys.set { "closed", "left", "split", "reset", "not a member" }
+
+local function send(run, channel)
+  local random, view, options = run.random, channel:view(), {}
+  if view and random:chance(0.3) then options.to = random:pick(view.members) end
+  options.oob = (options.to or not run.provides.total) and random:chance(0.1) or nil
+  options.rsvp = run.provides.rsvp and random:chance(0.1) and "delivery" or nil
+  local message = run.history:new_message(channel, random:chance(0.1) and LARGE_BYTES or 0, options)
+  local ok, result = channel:send(message.body, options)
+  message.is_accepted = ok
+  if ok and options.rsvp then run.history:on_confirmed(message, result) end
+  local is_excused = run.has_departure and SEPARATED[result]
+    or message.may_drop and result == "refused"
+  if not ok and not is_excused then
+    error(("%s's send of message %d failed: %s"):format(channel.name, message.number, result), 0)
+  end
+end
+
+local function start_sender(run, name, finish)
+  start(run, name .. "'s send", 0, function()
+    for _ = 1, SENDS_PER_PHASE do
+      if not run.channels[name]:is_open() then return end
+      sleep(run, run.random:below(4) * MS)
+      send(run, run.channels[name])
+    end
+    if finish then finish() end
+  end)
+end
+
+-- Runs a phase in which all members send while `action(run)` runs.
+local function phase(run, action, is_partitioned)
+  for _, name in ipairs(run.names) do start_sender(run, name) end
+  sleep(run, run.random:between(5, 25) * MS)
+  action(run)
+  await(run, function()
+    local task = keys.sorted(run.tasks)[1]
+    return task and task .. " has not returned" or run.history:first_missing()
+  end)
+  await_view(run, run.names)
+  run.history:end_phase(is_partitioned)
+  run.has_departure = false
+end
+
+local function remove_member(run)
+  run.has_departure = true
+  return table.remove(run.names, run.random:between(1, #run.names))
+end
+
+-- Changes parameters, unless the stack would then be invalid.
+local function try_set(run, name, class, values)
+  local layer, stack = run.layers[class], run.channels[name].stack
+  if not layer then return end
+  local ok, code = stack:set { [layer] = values }
+  if ok then
+    run.counts.changes = run.counts.changes + 1
+  elseif code ~= "refused" then
+    error(("%s's change of %s failed: %s"):format(name, layer, code), 0)
+  end
+end
+
+local function switch_modes(run)
+  for _, name in ipairs(run.names) do
+    for _, class in ipairs { "nakack", "unicast" } do
+      start(run, ("%s's change of %s"):format(name, class), run.random:below(20) * MS, function()
+        local layer = run.layers[class] and run.channels[name].stack[run.layers[class]]
+        local mode = layer and layer.retransmission == "ack" and "nak" or "ack"
+        try_set(run, name, class, { retransmission = mode })
+      end)
+    end
+  end
+  local barrier = run.layers.barrier and run.channels.bob.stack[run.layers.barrier]
+  if not barrier then return end
+  barrier:close()
+  sleep(run, 20 * MS)
+  barrier:open()
+end
+
+local function fetch_state(run, name, provider)
+  if not run.provides.state then return end
+  local ok, code, detail = run.channels[name]:get_state { from = provider }
+  if not ok then error(("%s's get_state failed: %s"):format(name, detail or code), 0) end
+  run.counts.transfers = run.counts.transfers + 1
+end
+
+local function join(run)
+  run.join "dan"
+  table.insert(run.names, "dan")
+end
+
+local function transfer_state(run)
+  if run.layers.barrier then try_set(run, "cho", "state_transfer", { mode = "barrier" }) end
+  for _, name in ipairs { "bob", "cho", "dan" } do
+    start(run, name .. "'s get_state", run.random:below(20) * MS, function()
+      fetch_state(run, name, "ann")
+    end)
+  end
+end
+
+local function crash(run)
+  local name = remove_member(run)
+  run.history.members[name].has_crashed = true
+  run.sim:kill(name)
+end
+
+local function split_and_heal(run)
+  local majority = keys.copy(run.names)
+  local minority = { table.remove(majority, run.random:between(1, #majority)) }
+  run.has_departure = true
+  run.sim:partition(majority, minority)
+  await_view(run, majority)
+  await_view(run, minority)
+  await(run, function() return keys.sorted(run.tasks)[1] and "a send has not returned" end)
+  run.sim:heal()
+  -- The merge comes at an unknown time, and should find messages under way.
+  local deadline = run.sim:now() + PATIENCE_NS
+  while #run.channels[minority[1]]:view().members == 1 and run.sim:now() < deadline do
+    send(run, run.channels[run.random:pick(run.names)])
+    sleep(run, run.random:below(40) * MS)
+  end
+  await_view(run, run.names)
+  run.counts.merges = run.counts.merges + 1
+end
+
+local function leave(run)
+  local name = remove_member(run)
+  local member = run.history.members[name]
+  start_sender(run, name, function()
+    -- Without rsvp, a leave does not wait for the last messages.
+    member.has_left, member.has_crashed = true, not run.provides.rsvp
+    run.channels[name]:leave()
+  end)
+  phase(run, function() end)
+end
+
+local function run_phases(run)
+  sleep(run, POLL_NS) -- The runner removes all faults when the last step has started.
+  await_view(run, run.names)
+  run.history:end_phase(true) -- The members may have founded separate groups at first.
+  run.sim:set(NETWORK)
+  phase(run, switch_modes)
+  if not run.provides.view then return end
+  phase(run, join)
+  if run.provides.state then
+    run.history.members.ann.is_slow = true
+    phase(run, transfer_state)
+    run.history.members.ann.is_slow = false
+  end
+  phase(run, crash)
+  if run.provides.merge then phase(run, split_and_heal, true) end
+  phase(run, function() fetch_state(run, run.names[1], run.names[2]) end)
+  leave(run)
+end
+
+-- Tests whether a run has ended, with only background work left.
+local function is_over(run)
+  local sim = run.sim
+  if not run.ended_at then return false end
+  if sim.world:drive(sim:now() + 1, true) ~= "time" then return true end
+  if sim:now() < run.ended_at + PATIENCE_NS then return false end
+  error("the group does not become idle; mark periodic timers and messages as background:\n"
+    .. core.sim_pending(sim.handle), 0)
+end
+
+-- ---- Scenarios ----
+
+-- Returns the stack with SETTINGS, and the names of its layers by class.
+local function tune(description)
+  local with, layers = {}, {}
+  for _, layer in ipairs(description.layers) do
+    with[layer.name], layers[layer.class.name] = SETTINGS[layer.class.name], layer.name
+  end
+  return with, layers
+end
+
+--- Returns the scenario that tests one valid stack.
+---@param title string
+---@param description neap.StackDescription
+---@param options { seeds: integer|integer[], may_drop?: function }
+---@return neap.ScenarioOptions spec
+---@return table counts what its runs have done; they add to it
+function conformance.scenario(title, description, options)
+  local prepared = stacks.prepare(description)
+  local provides = keys.set(core.guarantees(prepared.spec, prepared.anchors))
+  local with, layers = tune(description)
+  local counts = { delivered = 0, confirmed = 0, changes = 0, transfers = 0, merges = 0,
+    views_compared = 0 }
+  local run
+  local function run_of(channels)
+    if run and run.channels == channels then return run end
+    run = { channels = channels, provides = provides, layers = layers, counts = counts, tasks = {},
+      names = { "ann", "bob", "cho" },
+      history = History.new(channels, provides, options.may_drop, counts) }
+    return run
+  end
+  local function main(_, sim, add_member)
+    run.sim, run.random, run.join = sim, Random.new(sim.seed), add_member
+    run_phases(run)
+    run.ended_at = sim:now()
+  end
+  return { title, stack = description, with = with, seeds = options.seeds, check_delivery = false,
+    net = { mtu = NETWORK.mtu }, schedule = { schedule.at "0ms" (main) }, shrink = 0,
+    on = function(name, channels) return run_of(channels).history:add_member(name) end,
+    eventually = { ["the group becomes idle"] = function() return is_over(run) end },
+    within = "1h", holds_for = "0ms" }, counts
+end
+
+--- Inserts a layer at each position of a stack.
+---@param layer table such as `my_layer {}`
+---@param source string|function|neap.StackDescription
+---@return table[] cells each with a `title`, and a `description` or the reason why it is `rejected`
+function conformance.insertions(layer, source)
+  local base, cells = stacks.describe(source), {}
+  for index, below in ipairs(base.layers) do
+    local problems, description = stacks.problems(function(s)
+      return s.extend(base, { s.before(below.name, layer) })
+    end)
+    cells[index] = { rejected = problems[1], description = description,
+      title = ("%s above %s in %s"):format(layer.name, below.name,
+        type(source) == "string" and source or base.name) }
+  end
+  return cells
+end
+
+--- Lists the shipped stacks, but none from the working directory.
+---@return string[] names
+function conformance.shipped_stacks()
+  local names = {}
+  for _, name in ipairs(keys.sorted(keys.set(loader.names()))) do
+    if loader.is_shipped(name) then table.insert(names, name) end
+  end
+  return names
+end
+
+local ADVICE = [[
+
+If the layer cannot work at this position, declare what it `requires`, `breaks` or `conflicts` with.
+If it drops messages on purpose, declare provides = "filter" and give the option may_drop.]]
+
+local OPTIONS = { "any", stacks = "table", seeds = "any", may_drop = "function" }
+
+--- Implements scenario.conformance.
+---@param options neap.ConformanceOptions
+---@param try fun(spec: neap.ScenarioOptions): neap.ScenarioFailure|nil
+function conformance.run(options, try)
+  options = Options.check("conformance", options, OPTIONS)
+  local layer = options[1]
+  if type(layer) ~= "table" or not layer.settings then
+    errors.raise("conformance: the first element must be a layer with its parameters, such as "
+      .. "my_layer {}")
+  end
+  local result = { passed = {}, rejected = {} }
+  for _, source in ipairs(options.stacks or conformance.shipped_stacks()) do
+    for _, cell in ipairs(conformance.insertions(layer, source)) do
+      if cell.rejected then
+        table.insert(result.rejected, cell.title .. ": " .. cell.rejected)
+      else
+        local failure = try((conformance.scenario(cell.title, cell.description,
+          { seeds = options.seeds or { #result.passed + 1 }, may_drop = options.may_drop })))
+        if failure then error(failure.text .. ADVICE, 0) end
+        table.insert(result.passed, cell.title)
+      end
+    end
+  end
+  if not result.passed[1] then
+    errors.raise("conformance: no position is valid; for example, %s", tostring(result.rejected[1]))
+  end
+  return result
+end
+
+return conformance
