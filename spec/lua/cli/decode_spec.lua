@@ -266,7 +266,10 @@ describe("hostile captures #once", function()
 
   it("have a long TCP frame in many segments", function()
     local packets = { segment(0, "", 2) }
-    local stream = GREETING .. frame_of("\41" .. ("x"):rep(4e6)) .. frame_of(packet "end")
+    -- Frames that differ in only a few bytes would collide in the string table of luajit2.
+    local words = { "\41" }
+    for n = 1, 5e5 do words[n + 1] = bit.tohex(n * 40503 % 2 ^ 32) end
+    local stream = GREETING .. frame_of(table.concat(words)) .. frame_of(packet "end")
     for at = 1, #stream, 200 do packets[#packets + 1] = segment(at, stream:sub(at, at + 199)) end
     local decoded = timed(items, packets)
     assert.same({ 3, 4e6 + 1, "end" },
