@@ -32,7 +32,7 @@ neap.run(function()
       neap.assert(channel:send("multicast", { rsvp = true }))
     end
   end
-  os.exit(0)
+  for _, channel in ipairs(channels) do channel:close() end
 end)
 ]]
 
@@ -98,7 +98,7 @@ local function check(net, flood)
 
   local ticks = count(ann, "luv timer")
   succeeds("bob", ("%s%s run %s bob"):format(env, build.neap, member))
-  assert.matches("neap_", succeeds("ann", "curl -s http://127.0.0.1:9100/metrics"))
+  assert.matches("neap_", succeeds("ann", "env LD_PRELOAD= curl -s http://127.0.0.1:9100/metrics"))
   assert.matches("42",
     succeeds("ann", ([[%ssh -c 'echo "6 * 7" | %s repl --attach']]):format(env, build.neap)))
   net:await(10, function() return not flood.loop or count(ann, "luv timer") > ticks end,
