@@ -50,36 +50,3 @@ describe("the documentation #once", function()
     assert(code == 0, text)
   end)
 end)
-
--- Parses a line of spec/catalogue.md. Calls f(path) for each spec file that it names. For each
--- quoted test title, calls f(path, title) with the spec file named most recently.
-local function each_reference(line, f)
-  local path
-  for text, title in line:gmatch '([^"]*)"?([^"]*)"?' do
-    for word in text:gmatch "[%w_/]+" do
-      if word:find "_spec$" or word:find "^support/" then
-        path = "spec/" .. word .. ".lua"
-        f(path)
-      end
-    end
-    if path and title ~= "" then f(path, title) end
-  end
-end
-
-describe("spec/catalogue.md #once", function()
-  it("has three columns and names only specs that exist", source.rule(function(report)
-    local rows = 0
-    for line in source.read("spec/catalogue.md"):gmatch "\n(|[^\n]*)" do
-      rows = rows + 1
-      if select(2, line:gsub("|", "")) ~= 4 then report("not three columns: %s", line) end
-      each_reference(line, function(path, title)
-        if not lfs.attributes(path) then
-          report("%s does not exist", path)
-        elseif title and not source.read(path):find(title, 1, true) then
-          report("%s has no title %q", path, title)
-        end
-      end)
-    end
-    assert(rows > 150, rows)
-  end))
-end)

@@ -52,7 +52,7 @@ local function group_with_slow_receiver(seed, mode)
   return g, control
 end
 
-describe("recovery of a lost last multicast (JGRP-1904, H01)", function()
+describe("recovery of a lost last multicast (JGRP-1904)", function()
   for _, mode in ipairs { "nak", "ack" } do
     it(("delivers the last message that a full receiver dropped, in %s mode"):format(mode),
       function()

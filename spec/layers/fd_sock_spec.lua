@@ -203,7 +203,7 @@ describe("fd_sock", function()
     assert.equal(0, total(group, "fd_sock", "suspected"))
   end))
 
-  it("tells 50 leaves from 50 crashes while connections are reaped (H16)",
+  it("tells 50 leaves from 50 crashes while connections are reaped",
     with_group({ "ann", "bob" }, function(group)
       for round = 1, 100 do
         reset_all(group, THREE) -- ann and bob then connect to each other at the same moment.

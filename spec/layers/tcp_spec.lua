@@ -199,7 +199,7 @@ describe("tcp", function()
     assert.is_true(route(group, "bob", ANN).outgoing) -- bob has the higher address.
   end))
 
-  it("tells 50 leaves from 50 crashes while connections are closed (H16, N3)",
+  it("tells 50 leaves from 50 crashes while connections are closed",
     with_group(TWO, { seeds = 2, with = { tcp = { idle_timeout = "1s" } } }, function(group)
       for round = 1, 100 do
         reset_all(group, TWO) -- ann and bob then connect to each other at the same moment.
@@ -415,7 +415,7 @@ describe("an unidentified tcp connection", function()
       for _, connection in ipairs(connections) do assert.is_true(#connection:input() <= 4) end
     end))
 
-  it("is closed if it sends garbage, with one log record per cause (H34)",
+  it("is closed if it sends garbage, with one log record per cause",
     with_group(TWO, {}, function(group)
       local eve, ann, reasons = tcp_peer.new(group.sim, "eve"), tcp(group, "ann"), {}
       neap.log.configure { level = "warning", sink = function(line)

@@ -106,7 +106,7 @@ describe("processes over real sockets #real", function()
     end)
   end)
 
-  it("regroup after an interface outage (H29)", function()
+  it("regroup after an interface outage", function()
     if netns.unavailable() then pending(netns.unavailable()) return end
     in_network(3, function(group, left, right, net)
       local function ip(args) net:run("right", "ip " .. args) end

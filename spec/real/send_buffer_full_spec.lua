@@ -1,5 +1,5 @@
--- Overloads real socket buffers (hazard H35 in spec/catalogue.md). Accepted reliable messages must
--- arrive once and in order, and dropped unreliable messages must be counted.
+-- Overloads real socket buffers. Accepted reliable messages must arrive once and in order, and
+-- dropped unreliable messages must be counted.
 
 local build = require "support.build"
 local neap = require "neap"

@@ -123,7 +123,7 @@ describe("tcp on a real network #real", function()
     assert.not_matches("out of order", group:await("bob", "received 3000 from ann"))
   end))
 
-  it("closes connections that send garbage, in bounded memory (H34)", on_hosts(function(group, net)
+  it("closes connections that send garbage, in bounded memory", on_hosts(function(group, net)
     local greeting = [[bela\x29\x46\0\7\4\x0a\x09\x09\x09\x1e\x78]]
     group:start "ann"
     group:start "bob"
@@ -147,7 +147,7 @@ describe("tcp on a real network #real", function()
     assert.equal(1, count(group.bob:output(), "view {"))
   end))
 
-  it("survives more connections than it has descriptors (H39)", on_hosts(function(group)
+  it("survives more connections than it has descriptors", on_hosts(function(group)
     group:start("ann", { prefix = "prlimit --nofile=64" })
     group:start "bob"
     local stranger = group:stranger("cho", 200, "")

@@ -8,7 +8,7 @@ local group = require "support.group"
 local core = require "neap.core"
 local pair = require "support.unicast_pair"
 
-describe("a new member at the physical address of a crashed one (H03)", function()
+describe("a new member at the physical address of a crashed one", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("delivers nothing that was sent to its predecessor, mode " .. mode, function()
       group.each_seed(20, function(seed)

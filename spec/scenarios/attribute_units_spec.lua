@@ -92,7 +92,7 @@ local function group_wide(attr, value)
   return ok and readers[attr](bob), not ok and problem
 end
 
-describe("attribute values with units (H42)", function()
+describe("attribute values with units", function()
   for _, case in ipairs(CASES) do
     for index, attr in ipairs { "time", "size", "count" } do
       local label = type(case[1]) == "string" and ("%q"):format(case[1]) or

@@ -32,7 +32,7 @@ local function blocked_group(seed, mode)
   return g, latest
 end
 
-describe("a sender blocked by an unresponsive member (H19)", function()
+describe("a sender blocked by an unresponsive member", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("resumes when that member is excluded, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)

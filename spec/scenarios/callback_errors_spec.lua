@@ -16,7 +16,7 @@ local ERROR_KINDS = {
   { "a boolean", function() error(false) end, "false" },
 }
 
-describe("a channel with a failing callback (H37)", function()
+describe("a channel with a failing callback", function()
   for _, kind in ipairs(ERROR_KINDS) do
     local name, fail, text = unpack(kind)
 

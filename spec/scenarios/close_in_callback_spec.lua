@@ -67,7 +67,7 @@ local CONTEXTS = {
   end },
 }
 
-describe("a channel shut down from its own callback (H38)", function()
+describe("a channel shut down from its own callback", function()
   for _, context in ipairs(CONTEXTS) do
     for _, shutdown in ipairs(SHUTDOWNS) do
       it(("%s in %s"):format(shutdown[1], context[1]), function()

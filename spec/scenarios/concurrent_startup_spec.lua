@@ -36,7 +36,7 @@ local function run_scenario(seed, count)
   return split_ms
 end
 
-describe("concurrent startup (H32)", function()
+describe("concurrent startup", function()
   for _, count in ipairs { 2, 5, 10 } do
     it(("forms one group from %d members that start within 10 ms"):format(count), function()
       local split_ms = 0

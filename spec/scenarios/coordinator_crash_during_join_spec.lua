@@ -29,7 +29,7 @@ local function crash_and_recover(group)
 end
 
 for _, mode in ipairs { "nak", "ack" } do
-  describe("a join survives a coordinator crash (H11), in " .. mode .. " mode,", function()
+  describe("a join survives a coordinator crash, in " .. mode .. " mode,", function()
     it("when the join request has just arrived", function()
       membership.each_seed(20, function(seed)
         local group = new_group(seed, mode)

@@ -34,7 +34,7 @@ local function run_scenario(seed, mode, lost)
   group:close()
 end
 
-describe("a leave with lost messages (H10)", function()
+describe("a leave with lost messages", function()
   for _, lost in ipairs(LOST) do
     for _, mode in ipairs { "nak", "ack" } do
       it(("ends in one view when %s is lost, in %s mode"):format(lost[1], mode), function()

@@ -13,7 +13,7 @@ local function new_group(seed, stack)
     with = { gms = { join_timeout = "1s", max_join_attempts = 4 } } }
 end
 
-describe("a joiner that discovers no coordinator (H33)", function()
+describe("a joiner that discovers no coordinator", function()
   it("joins the surviving member after the coordinator has crashed", function()
     membership.each_seed(20, function(seed)
       local group = new_group(seed)

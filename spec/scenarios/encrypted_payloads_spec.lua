@@ -8,7 +8,7 @@ local sealing = require "support.sealing"
 -- Sizes around the blocks of Poly1305 (16 bytes) and ChaCha20 (64), and one that needs fragments.
 local SIZES = { 0, 1, 15, 16, 17, 63, 64, 65, 1000000 }
 
-describe("payloads of any size under encryption (H27)", function()
+describe("payloads of any size under encryption", function()
   local function check(stack, sizes)
     local g, expected = group.new { names = { "ann", "bob" }, stack = stack }, {}
     for _, to in ipairs { false, "bob" } do

@@ -64,7 +64,7 @@ local function run_scenario(seed, mode)
   group:close()
 end
 
-describe("a group with a partly isolated member (H17)", function()
+describe("a group with a partly isolated member", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("excludes no healthy member, in " .. mode .. " mode", function()
       membership.each_seed(20, function(seed) run_scenario(seed, mode) end)

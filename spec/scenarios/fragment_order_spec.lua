@@ -44,7 +44,7 @@ local function run_scenario(seed, mode, options)
   g.sim:close()
 end
 
-describe("fragmented messages among small ones (H20)", function()
+describe("fragmented messages among small ones", function()
   for _, mode in ipairs { "nak", "ack" } do
     for _, to in ipairs { "bob", "all" } do
       local name = ("are delivered in order, %s mode, to %s"):format(mode, to)

@@ -19,7 +19,7 @@ local function resident_kb()
   return resident * 4
 end
 
-describe("garbage collection (H41)", function()
+describe("garbage collection", function()
   it("keeps a connected channel alive whose last reference was dropped", function()
     local sim, m = members.group { "ann", "bob" }
     local delivered = 0

@@ -52,7 +52,7 @@ local function run_scenario(seed, mode)
   group:close()
 end
 
-describe("a member whose interface was down (H29)", function()
+describe("a member whose interface was down", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("merges back with the same addresses, in " .. mode .. " mode",
       function()

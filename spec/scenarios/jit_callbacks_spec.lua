@@ -60,7 +60,7 @@ local function run_scenario(count)
   return ("%d %d %d %d %s"):format(delivered, sum, up, down, sim:hash()), delivered
 end
 
-describe("the Lua binding under the JIT compiler (H36)", function()
+describe("the Lua binding under the JIT compiler", function()
   it("gives the same results with aggressive collection and with the JIT off", function()
     local expected, delivered = run_scenario(2000)
     assert.equal(2000, delivered)

@@ -42,7 +42,7 @@ local function run_scenario(seed, mode, count)
   g.sim:close()
 end
 
-describe("a receiver with many gaps (H04)", function()
+describe("a receiver with many gaps", function()
   for _, mode in ipairs { "nak", "ack" } do
     it(("recovers half of a burst without oversized NAKs, in %s mode"):format(mode), function()
       group.each_seed(20, function(seed) run_scenario(seed, mode, 1500) end)

@@ -16,7 +16,7 @@ local function interrupt_merge(seed, fault, options)
   return group, leader, group:wait(merging.others(group, leader), 15e9)
 end
 
-describe("a merge leader that fails during the merge (H13)", function()
+describe("a merge leader that fails during the merge", function()
   it("does not keep the survivors apart", function()
     seeds.each(20, function(seed)
       local group, leader = interrupt_merge(seed, "kill", { silent = true })

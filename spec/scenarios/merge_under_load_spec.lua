@@ -40,7 +40,7 @@ local function run_scenario(seed, mode)
   merging.finish(group)
 end
 
-describe("a partition that heals under load (H14)", function()
+describe("a partition that heals under load", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("merges and delivers all later multicasts, in " .. mode .. " mode", function()
       seeds.each(4, function(seed) run_scenario(seed, mode) end)

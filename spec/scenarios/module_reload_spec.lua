@@ -47,7 +47,7 @@ local function run_scenario(neap)
   return received, sim:hash()
 end
 
-describe("reloading the modules (H40)", function()
+describe("reloading the modules", function()
   it("gives the same run after every reload", function()
     local received, hash = run_scenario(reload())
     assert.equal("x", received)

@@ -40,7 +40,7 @@ local function assert_contiguous(list, last)
   return first
 end
 
-describe("OOB multicasts among ordered ones (H46)", function()
+describe("OOB multicasts among ordered ones", function()
   for _, mode in ipairs { "nak", "ack" } do
     for _, singly in ipairs { false, true } do
       local variant = ("%s mode, %s"):format(mode, singly and "singly" or "in batches")

@@ -42,7 +42,7 @@ local function run_scenario(seed, mode)
   g.sim:close()
 end
 
-describe("a multicast sender that rejoins (H05)", function()
+describe("a multicast sender that rejoins", function()
   for _, mode in ipairs { "nak", "ack" } do
     it(("starts a new stream with each incarnation, in %s mode"):format(mode), function()
       group.each_seed(20, function(seed) run_scenario(seed, mode) end)

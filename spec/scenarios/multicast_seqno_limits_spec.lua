@@ -48,7 +48,7 @@ local function run_scenario(seed, mode, first)
   g.sim:close()
 end
 
-describe("multicast near integer limits (H24)", function()
+describe("multicast near integer limits", function()
   for _, mode in ipairs { "nak", "ack" } do
     for _, first in ipairs(FIRST_SEQNOS) do
       it(("delivers, retransmits and purges starting at seqno %s, in %s mode"):format(first, mode),

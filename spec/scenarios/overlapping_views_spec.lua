@@ -26,7 +26,7 @@ local function run_scenario(seed, mode)
   merging.finish(group)
 end
 
-describe("overlapping views (H12)", function()
+describe("overlapping views", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("merge into one view that carries traffic, in " .. mode .. " mode", function()
       seeds.each(20, function(seed) run_scenario(seed, mode) end)

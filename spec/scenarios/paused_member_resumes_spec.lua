@@ -53,7 +53,7 @@ local function run_scenario(seed, mode)
   group:close()
 end
 
-describe("a member that resumes after a long pause (H15)", function()
+describe("a member that resumes after a long pause", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("merges without suspecting the others, in " .. mode .. " mode", function()
       membership.each_seed(20, function(seed) run_scenario(seed, mode) end)

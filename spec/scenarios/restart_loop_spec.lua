@@ -74,7 +74,7 @@ neap.run(function()
 end)
 ]]
 
-describe("restarting on a fixed port (H48)", function()
+describe("restarting on a fixed port", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 

@@ -34,7 +34,7 @@ local function both_modes(f)
   end
 end
 
-describe("synchronous sends blocked by an unresponsive member (H19)", function()
+describe("synchronous sends blocked by an unresponsive member", function()
   it("return within 100 ms of its exclusion, and unicasts to it fail", function()
     both_modes(function(seed, mode)
       local g, results = blocked_group(seed, mode)

@@ -30,7 +30,7 @@ local function run_scenario(g, ack_on)
   return at_return, elapsed
 end
 
-describe("a synchronous send with lost messages (H07)", function()
+describe("a synchronous send with lost messages", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("with 'completion' waits for all earlier messages, mode " .. mode, function()
       group.each_seed(20, function(seed)

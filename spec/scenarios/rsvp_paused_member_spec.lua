@@ -35,7 +35,7 @@ local function both_modes(f)
   end
 end
 
-describe("a synchronous send to a paused member (H08)", function()
+describe("a synchronous send to a paused member", function()
   it("times out after 3 s, names the member and ignores its late ack", function()
     both_modes(function(seed, mode)
       local g = new_group(seed, mode, { num_ids = 64 })

@@ -67,7 +67,7 @@ sim:report(dir .. "/report")
 sim:close()
 ]=]
 
-describe("keys (H28, E4) #once", function()
+describe("keys #once", function()
   local dir
   before_each(function() dir = build.temp_dir() end)
   after_each(function()

@@ -6,7 +6,7 @@
 local group = require "support.group"
 local neap = require "neap"
 
-describe("an overloaded link (H35)", function()
+describe("an overloaded link", function()
   for _, mode in ipairs { "ack", "nak" } do
     it("delivers every accepted unicast, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)

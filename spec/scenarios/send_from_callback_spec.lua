@@ -56,7 +56,7 @@ local function run_scenario(seed, multicast, mode)
   return refused
 end
 
-describe("sending from a receive callback (H18)", function()
+describe("sending from a receive callback", function()
   for _, kind in ipairs { "unicast", "multicast" } do
     for _, mode in ipairs { "nak", "ack" } do
       it(("delivers all %ss without deadlock, in %s mode"):format(kind, mode), function()

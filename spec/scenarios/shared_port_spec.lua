@@ -42,7 +42,7 @@ local function assert_isolated(members, prefix, count)
   end
 end
 
-describe("groups that share a port (H30)", function()
+describe("groups that share a port", function()
   setup(namespace.enter)
   teardown(namespace.leave)
 

@@ -90,7 +90,7 @@ local function run_scenario(seed, mode, bytes, window, max)
   g.sim:close()
 end
 
-describe("a group with a slow member (H06)", function()
+describe("a group with a slow member", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("bounds retained messages and names the slow member, in " .. mode .. " mode", function()
       run_scenario(1, mode, 20e6, "4MB", 4e6)

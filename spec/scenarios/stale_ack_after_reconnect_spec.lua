@@ -70,7 +70,7 @@ local function run_view_change(g, mode, ack_delay)
   g.sim:close()
 end
 
-describe("a unicast connection with a delayed ack (H02)", function()
+describe("a unicast connection with a delayed ack", function()
   for _, sync in ipairs { "timestamp", "handshake" } do
     for _, mode in ipairs { "ack", "nak" } do
       local variant = (", with %s sync in %s mode"):format(sync, mode)

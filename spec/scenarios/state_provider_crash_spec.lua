@@ -48,7 +48,7 @@ local function each_case(f)
   end)
 end
 
-describe("a state transfer whose provider crashes (H23)", function()
+describe("a state transfer whose provider crashes", function()
   it("fetches the complete state from another member", function()
     each_case(function(seed, fraction, restart)
       local c, result, excluded = run_scenario(seed, fraction, restart)

@@ -20,7 +20,7 @@ local function without(list, body)
   return table.concat(left, " ")
 end
 
-describe("OOB unicasts among ordered ones (H46)", function()
+describe("OOB unicasts among ordered ones", function()
   for _, mode in ipairs { "ack", "nak" } do
     for _, state in ipairs {
       "an established connection", "a new connection", "a lost receive window",

@@ -6,7 +6,7 @@
 local group = require "support.group"
 local pair = require "support.unicast_pair"
 
-describe("unicast between members that rejoin (H05)", function()
+describe("unicast between members that rejoin", function()
   for _, mode in ipairs { "ack", "nak" } do
     it("delivers once and in order after each rejoin, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)

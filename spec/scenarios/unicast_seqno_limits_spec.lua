@@ -8,7 +8,7 @@ local pair = require "support.unicast_pair"
 
 local FIRST_SEQNOS = { "2147483638", "4294967286", "9007199254740982", "9223372036854775798" }
 
-describe("unicast near integer limits (H24)", function()
+describe("unicast near integer limits", function()
   for _, mode in ipairs { "ack", "nak" } do
     for _, first in ipairs(FIRST_SEQNOS) do
       it(("delivers, retransmits and purges starting at seqno %s, in %s mode"):format(first, mode),

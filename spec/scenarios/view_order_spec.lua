@@ -114,7 +114,7 @@ local function run_scenario(seed, mode)
   group:close()
 end
 
-describe("a delayed view (H09)", function()
+describe("a delayed view", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("is never passed up after a newer one, in " .. mode .. " mode", function()
       membership.each_seed(20, function(seed) run_scenario(seed, mode) end)

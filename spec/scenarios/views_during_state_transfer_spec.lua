@@ -70,7 +70,7 @@ local function check(seed, mode, write_delay)
   return c
 end
 
-describe("a state transfer during view changes (H22)", function()
+describe("a state transfer during view changes", function()
   it("marks nothing as replayed if the state is read without yielding, mode applied", function()
     counters.each_seed(20, function(seed) assert.equal(0, check(seed, "applied").replayed) end)
   end)
@@ -117,7 +117,7 @@ local function check_synchronous(seed, stack, mode, write_delay)
   return c
 end
 
-describe("a state transfer during view changes with virtual synchrony (H22)", function()
+describe("a state transfer during view changes with virtual synchrony", function()
   for _, stack in ipairs { "vsync", "total" } do
     it("is exact and never restarts in mode flush, on " .. stack, function()
       counters.each_seed(20, function(seed)

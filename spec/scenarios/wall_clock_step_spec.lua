@@ -82,7 +82,7 @@ neap.run(function()
 end)
 ]]
 
-describe("a jumping wall clock (H25)", function()
+describe("a jumping wall clock", function()
   it("affects neither timers nor failure detection #real", function()
     if os.getenv "NEAP_SAN" then
       pending "the clock shim cannot be preloaded ahead of the sanitizer runtime"

@@ -94,7 +94,7 @@ local function journal_of(channel)
   return table.concat(lines, " ")
 end
 
-describe("setting a parameter to 0 (H43)", function()
+describe("setting a parameter to 0", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("disables its timer while messages flow, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)

@@ -61,7 +61,7 @@ local function run_scenario(seed, mode)
   g.sim:close()
 end
 
-describe("an interval of 0 while a gap is open (H43)", function()
+describe("an interval of 0 while a gap is open", function()
   for _, mode in ipairs { "nak", "ack" } do
     it(("disables the timer until it is set again, in %s mode"):format(mode), function()
       group.each_seed(20, function(seed) run_scenario(seed, mode) end)
