@@ -171,7 +171,7 @@ neap.run(function()
     show_reconfiguration()
     show_crash()
     channel:send("quit", { rsvp = true })
-    printf "\nNext: `make repl` opens an interactive group, and examples/README.md is the tutorial."
+    printf "\nNext: `make repl` opens an interactive group, and examples/guides has a tutorial."
   else
     join()
     -- Also exit if ann has failed, so that no process is left behind.

@@ -1,6 +1,6 @@
 -- Runs the programs in examples/ and checks their output. install_spec.lua covers 11-plugin,
--- real/kv_service_spec.lua covers 19-kv, and demo_spec.lua covers demo.lua. debug/README.md, which
--- guides_spec.lua runs, covers 21.
+-- real/kv_service_spec.lua covers 19-kv, and demo_spec.lua covers demo.lua. The guide to live
+-- groups, which guides_spec.lua runs, covers 21.
 
 local build = require "support.build"
 local dkjson = require "dkjson"

@@ -9,17 +9,17 @@ local lfs = require "lfs"
 -- `lua_blocks` and `sessions` are the minimum numbers of Lua examples and REPL transcripts expected
 -- in each guide. Without them, a change of markup could skip the examples unnoticed.
 local GUIDES = {
-  { path = "stacks/README.md", lua_blocks = 8, sessions = 1 },
-  { path = "stacks/NETWORK.md", lua_blocks = 5, sessions = 0 },
-  { path = "stacks/JGROUPS.md", lua_blocks = 1, sessions = 0 },
-  { path = "stacks/DISCOVERY.md", lua_blocks = 3, sessions = 0 },
-  { path = "stacks/SECURITY.md", lua_blocks = 2, sessions = 2, real = true },
-  { path = "lua/README.md", lua_blocks = 9, sessions = 0, real = true },
-  { path = "lua/SERVICE.md", lua_blocks = 5, sessions = 0, real = true },
-  { path = "lua/neap/layer/README.md", lua_blocks = 6, sessions = 2 },
-  { path = "lua/neap/repl/README.md", lua_blocks = 4, sessions = 9 },
-  { path = "lua/neap/debug/README.md", lua_blocks = 2, sessions = 4, real = true },
-  { path = "lua/neap/report/README.md", lua_blocks = 0, sessions = 3 },
+  { path = "examples/guides/03-stacks.md", lua_blocks = 8, sessions = 1 },
+  { path = "examples/guides/05-networks.md", lua_blocks = 5, sessions = 0 },
+  { path = "examples/guides/08-jgroups.md", lua_blocks = 1, sessions = 0 },
+  { path = "examples/guides/06-discovery.md", lua_blocks = 3, sessions = 0 },
+  { path = "examples/guides/07-security.md", lua_blocks = 2, sessions = 2, real = true },
+  { path = "examples/guides/02-applications.md", lua_blocks = 9, sessions = 0, real = true },
+  { path = "examples/guides/04-services.md", lua_blocks = 5, sessions = 0, real = true },
+  { path = "examples/guides/13-layers.md", lua_blocks = 6, sessions = 2 },
+  { path = "examples/guides/10-debugging.md", lua_blocks = 4, sessions = 9 },
+  { path = "examples/guides/11-live-groups.md", lua_blocks = 2, sessions = 4, real = true },
+  { path = "examples/guides/12-reports.md", lua_blocks = 0, sessions = 3 },
 }
 
 local function read(path) return (assert(fs.read_file(path))) end
@@ -52,22 +52,22 @@ describe("the guides #once", function()
 
   it("link only to files and sections that exist", function()
     check_links "README.md"
-    check_links "examples/README.md"
+    check_links "examples/guides/01-tutorial.md"
     for _, page in ipairs(GUIDES) do check_links(page.path) end
     check_links "examples/19-kv/README.md"
   end)
 
   it("list every shipped stack, and all of these are valid", function()
-    local page = read "stacks/README.md"
+    local page = read "examples/guides/03-stacks.md"
     for _, path in ipairs(fs.find("stacks", "%.lua$")) do
-      assert(page:find("](" .. path:match "[^/]*$" .. ")", 1, true), path .. " is not listed")
+      assert(page:find("](../../" .. path .. ")", 1, true), path .. " is not listed")
       local output, status = build.run(build.neap .. " check " .. path)
       assert(status == 0, output)
     end
   end)
 
   it("list every entry of lua/neap", function()
-    local page = read "lua/README.md"
+    local page = read "examples/guides/02-applications.md"
     for name in lfs.dir "lua/neap" do
       assert(name:find "^%." or page:find("\n| `" .. name .. "/?`"), name .. " is not listed")
     end

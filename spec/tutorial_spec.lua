@@ -1,10 +1,10 @@
--- Follows the tutorial in examples/README.md and checks its index of examples.
+-- Follows the tutorial in examples/guides/01-tutorial.md and checks its index of examples.
 
 local fs = require "neap.base.fs"
 local guide = require "support.guide"
 local lfs = require "lfs"
 
-local PAGE = "examples/README.md"
+local PAGE = "examples/guides/01-tutorial.md"
 
 describe("the tutorial #once", function()
   it("produces the output and the reports that it describes", function()
@@ -19,7 +19,7 @@ describe("the tutorial #once", function()
   it("lists every example", function()
     local page = assert(fs.read_file(PAGE))
     for name in lfs.dir "examples" do
-      assert(not name:find "^%d" or page:find("](" .. name, 1, true), name .. " is not listed")
+      assert(not name:find "^%d" or page:find("](../" .. name, 1, true), name .. " is not listed")
     end
   end)
 end)

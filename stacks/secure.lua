@@ -2,8 +2,8 @@
 --
 --     neap keygen group.key
 --
--- Every member needs a copy of the file. A simulation runs without one. SECURITY.md describes key
--- rotation and the threat model.
+-- Every member needs a copy of the file. A simulation runs without one. Key rotation and the threat
+-- model are described in examples/guides/07-security.md.
 
 return extend("state", {
   "The state stack with encryption; only key holders can join, read or send.",

@@ -3,7 +3,7 @@
 local build = require "support.build"
 local transcript = require "support.transcript"
 
-local PAGE = "lua/neap/why/README.md"
+local PAGE = "examples/guides/09-troubleshooting.md"
 
 describe("the troubleshooting guide", function()
   it("shows REPL sessions that match the actual output", function()
