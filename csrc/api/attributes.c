@@ -131,18 +131,13 @@ static const struct neap_attr *read_attribute(
   struct neap_layer *layer = neap_stack_layer(member->channel->stack, layer_name);
   const struct neap_attr *attr =
     layer && path[len] ? neap_attr_find(layer->class, path + len + 1) : NULL;
-  if (!attr) { /* Lua knows the former names of attributes, and otherwise explains the error. */
-    lua_State *L = member->neap->L;
-    lua_pushinteger(L, member->channel->id);
-    lua_pushstring(L, path);
-    if (neap_api_call(member->neap, "current_name", 2, 1, function) < 0) return NULL;
-    attr = layer ? neap_attr_find(layer->class, lua_tostring(L, -1)) : NULL;
-    lua_pop(L, 1);
+  if (!attr) { /* Lua explains the error. */
+    lua_pushinteger(member->neap->L, member->channel->id);
+    lua_pushstring(member->neap->L, path);
+    neap_api_call(member->neap, "reject_attribute", 2, 0, function);
+    return NULL;
   }
-  if (attr)
-    *value = neap_attr_get(layer, attr);
-  else
-    neap_api_fail(NEAP_E_INVALID, "%s: %s is not a parameter or a metric", function, path);
+  *value = neap_attr_get(layer, attr);
   return attr;
 }
 

@@ -182,29 +182,8 @@ const char *neap_header_type_name(const struct neap_header *header, int64_t type
   return NULL;
 }
 
-/* Message type names from release 0.1. Rules that match messages, such as `type=NAME`, accept them
- * for one more release. */
-static const struct deprecated_type {
-  uint16_t protocol;
-  uint8_t type;
-  const char *name;
-} deprecated_types[] = {
-  {NEAP_EXT_STATE, NEAP_STATE_REQUEST, "ask"},
-  {NEAP_EXT_STATE, NEAP_STATE_CHUNK, "part"},
-  {NEAP_EXT_STATE, NEAP_STATE_REFUSE, "no"},
-  {NEAP_EXT_STATE, NEAP_STATE_CHUNK_ACK, "taken"},
-  {NEAP_EXT_STATE, NEAP_STATE_CANCEL, "over"},
-  {NEAP_EXT_SETTINGS, NEAP_SETTINGS_STATUS, "here"},
-  {NEAP_EXT_SETTINGS, NEAP_SETTINGS_REQUEST, "ask"},
-  {NEAP_EXT_SETTINGS, NEAP_SETTINGS_PREPARE, "check"},
-  {0},
-};
-
 bool neap_header_type_matches(const struct neap_header *header, int64_t type, const char *name)
 {
-  const char *current = neap_header_type_name(header, type);
-  if (current && !strcasecmp(current, name)) return true;
-  for (const struct deprecated_type *old = deprecated_types; old->name; old++)
-    if (old->protocol == header->protocol && old->type == type) return !strcasecmp(old->name, name);
-  return false;
+  const char *type_name = neap_header_type_name(header, type);
+  return type_name && !strcasecmp(type_name, name);
 }

@@ -4,10 +4,8 @@
 -- Each `struct neap` has its own Lua state, so the state of an instance is kept in module locals.
 -- C identifies a channel by its id.
 
-local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
-local attribute = require "neap.runtime.attribute"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local log = require "neap.runtime.log"
@@ -148,16 +146,14 @@ function embed.set_all(id, path, value)
   return result.id
 end
 
---- Translates the former name of an attribute. Raises an error if the layer has no such field.
+--- Raises the error that Lua code gets for reading an unknown attribute, which suggests a name.
 ---@param id integer
 ---@param path string "layer.attribute"
----@return string name without the layer
-function embed.current_name(id, path)
-  local channel, layer, name = world.channels[id], split(path)
-  local proxy = channel.stack[layer]
+function embed.reject_attribute(id, path)
+  local layer, name = split(path)
+  local proxy = world.channels[id].stack[layer]
   local _ = type(proxy) == "table" and proxy[name]
-  local pointer = C.neap_bind_layer_of(channel[PRIVATE].pointer, layer)
-  return pointer ~= nil and attribute.renames(pointer.class)[name] or name
+  error(("%s is not a parameter or a metric"):format(path), 0)
 end
 
 -- ---- Layers -------------------------------------------------------------------------------------

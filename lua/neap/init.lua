@@ -17,7 +17,6 @@ end
 local Options = require "neap.base.options"
 local Run = require "neap.runtime.run"
 local World = require "neap.runtime.world"
-local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local neap = require "neap.api"
@@ -63,7 +62,7 @@ local function new_run(operation, f, options, schema)
   if type(f) ~= "function" then
     errors.raise("%s: expected a function, got %s", operation, type(f))
   end
-  options = Options.check(operation, aliases.translate(aliases.options.run, options), schema)
+  options = Options.check(operation, options, schema)
   local repl = repl_setting(options)
   local timeout = quantity.ns(options.shutdown_timeout or "5s")
   if World.current() or Run.active then

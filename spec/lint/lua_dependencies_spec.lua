@@ -86,13 +86,6 @@ describe("dependencies between Lua modules #once", function()
     assert.same({}, cycles(graph))
   end)
 
-  it("never use a deprecated module path", function()
-    local deprecated = require("neap.base.aliases").modules
-    for _, module in ipairs(graph) do
-      for _, used in ipairs(graph[module]) do assert.is_nil(deprecated[used], module) end
-    end
-  end)
-
   it("include a require inside a function", function()
     local faulty = {
       "neap.base.a", "neap.sim",

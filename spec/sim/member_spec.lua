@@ -96,8 +96,6 @@ describe("a killed member", function()
     assert.is_nil(ok)
     assert.equal("closed", code)
     assert.equal(1, sim:counts().lost["port unreachable"])
-    -- "nobody there" is the deprecated name of the loss cause "port unreachable".
-    assert.equal(1, sim:counts().lost["nobody there"])
   end)
 
   it("stays in the view until failure detection times out", function()

@@ -50,15 +50,15 @@ bool neap_selector_match(
 
 /* ---- Parsing ---- */
 
-/* Stores a rule's `direction=up|down` term (deprecated name: `way`) in the selector and removes it
- * from `terms`, because debug/match.h does not know that key. Returns the number of remaining
- * terms, or a negative code. */
+/* Stores a rule's `direction=up|down` term in the selector and removes it from `terms`, because
+ * debug/match.h does not know that key. Returns the number of remaining terms, or a negative
+ * code. */
 static int extract_direction(struct neap_selector *selector, struct neap_rule_term *terms,
   int count, char *reason, size_t size)
 {
   int kept = 0;
   for (int r = 0; r < count; r++) {
-    if (strcmp(terms[r].name, "direction") != 0 && strcmp(terms[r].name, "way") != 0) {
+    if (strcmp(terms[r].name, "direction") != 0) {
       terms[kept++] = terms[r];
       continue;
     }

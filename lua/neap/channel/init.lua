@@ -16,7 +16,6 @@ local Rpc = require "neap.channel.rpc"
 local Sender = require "neap.channel.send"
 local Stack = require "neap.channel.stack_proxy"
 local State = require "neap.channel.state"
-local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -100,7 +99,7 @@ local OPTIONS = { stack = "any", name = "string", with = "any", on = "table" }
 local IS_EVENT = keys.set(EVENTS)
 
 local function check_handler(event, handler)
-  if not IS_EVENT[aliases.resolve(aliases.channel_events, event)] then
+  if not IS_EVENT[event] then
     errors.raise("on: unknown event '%s'%s", tostring(event), suggest.choices(event, EVENTS))
   end
   if handler ~= nil and type(handler) ~= "function" and
@@ -244,7 +243,6 @@ end
 ---@param handler function|table|nil nil removes the handler
 function methods:on(event, handler)
   local private = private_of(self, "on")
-  event = aliases.resolve(aliases.channel_events, event)
   check_handler(event, handler)
   if handler and (event == "message" or event == "batch") then
     local other = event == "message" and "batch" or "message"
@@ -754,7 +752,7 @@ function Channel.__index(channel, key)
   local method = methods[key] or Channel[key]
   if method ~= nil then return method end
   local stack = rawget(channel, "stack")
-  return stack and stack[attribute.LAYER](key) or rawget(channel, aliases.channel_fields[key])
+  return stack and stack[attribute.LAYER](key)
 end
 
 function Channel.__tostring(channel)

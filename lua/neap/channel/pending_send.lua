@@ -1,6 +1,5 @@
 -- Tracks the acknowledgements and the result of one synchronous send.
 
-local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
@@ -153,7 +152,6 @@ function PendingSend:on_done(code, outcomes)
   self.missing = code < 0 and result.missing or {}
   if #result.split == 0 then result.split = nil end
   if #result.ignored_ack_on == 0 then result.ignored_ack_on = nil end
-  if result.ignored_ack_on then aliases.install(aliases.result_fields.send, result) end
   if code >= 0 then
     result.missing = nil
     return self:finish(true, result)

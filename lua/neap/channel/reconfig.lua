@@ -12,7 +12,6 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
-local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -333,7 +332,6 @@ function Request.__tostring(request)
 end
 
 local TimeoutDetail = {
-  __index = function(detail, key) return rawget(detail, aliases.result_fields.set[key]) end,
   __tostring = function(detail) return "missing " .. table.concat(detail.missing, ", ") end,
 }
 

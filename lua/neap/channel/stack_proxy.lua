@@ -12,7 +12,6 @@
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
-local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -83,9 +82,6 @@ function LayerProxy.__index(self, name)
   local attr = attribute.find(layer, name)
   if attr ~= nil then return read(layer, attr) end
   local instance = lua_layer.instance(layer)
-  if not find_operation(layer.class, name) then
-    name = aliases.resolve(aliases.operations[ffi.string(layer.class.name)], name)
-  end
   local op = find_operation(layer.class, name)
   if op and instance then
     return function(layer_self, ...)
@@ -328,7 +324,7 @@ function methods:metrics()
   local all, channel = {}, channel_of(self, "metrics")
   for _, name in ipairs(self:layers()) do
     local layer = live_layer(channel, name)
-    all[name] = aliases.install(aliases.attributes[ffi.string(layer.class.name)] or {}, {})
+    all[name] = {}
     for attr, attr_name in each_attribute(layer.class) do
       if attr.kind ~= C.NEAP_PARAM then all[name][attr_name] = read(layer, attr) end
     end

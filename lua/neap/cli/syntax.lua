@@ -1,6 +1,5 @@
 -- The command-line syntax and help texts of all subcommands, declared with argparse.
 
-local aliases = require "neap.base.aliases"
 local argparse = require "argparse"
 local core = require "neap.core"
 local quantity = require "neap.base.quantity"
@@ -202,7 +201,7 @@ local function protect_script_arguments(argv)
   for index = 2, #argv do
     local is_option = argv[index]:find "^%-" or argv[index - 1] == "--metrics"
     if is_seeds(index) or #script == 0 and is_option then
-      options[#options + 1] = aliases.resolve(aliases.flags, argv[index])
+      options[#options + 1] = argv[index]
     else
       script[#script + 1] = argv[index]
     end

@@ -15,7 +15,6 @@
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
-local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
@@ -158,7 +157,6 @@ local Sim = {}
 ---@return integer id for sim:stop_clear
 ---@return string? warning if the member has not joined yet
 function Sim:stop_when(options)
-  options = aliases.translate(aliases.options.stop_when, options)
   if type(options) == "function" then options = { where = options } end
   options = Options.check("stop_when", options,
     { where = "function", times = "number", ["*"] = "any" })
@@ -173,9 +171,7 @@ function Sim:stop_when(options)
   local warning = stop.kind == C.NEAP_BREAK_ON_TRACE
     and trace.check_target(self.world, options) or nil
   local id, problem = core.stop_add(self.handle, terms, stop,
-    options.where and forbid_inputs(self.world, function(event)
-      return options.where(aliases.install(aliases.result_fields.trace, event))
-    end))
+    options.where and forbid_inputs(self.world, options.where))
   if not id then errors.raise("stop_when: %s", problem) end
   self.breakpoints = self.breakpoints or {}
   table.insert(self.breakpoints, { id = id, when = format_condition(options) })
@@ -225,8 +221,6 @@ end
 ---@field held boolean true if sim:held() has messages
 ---@field index? integer position of the matching message in sim:held()
 local StopLocation = {}
-
-function StopLocation:__index(key) return rawget(self, aliases.result_fields.stopped[key]) end
 
 local function milliseconds(ns) return ("%.6f"):format(ns / 1e6):gsub("%.?0+$", "") .. "ms" end
 
@@ -476,9 +470,7 @@ end
 function Sim:held()
   local list = core.held(self.handle)
   if not list then return nil end
-  for _, message in ipairs(list) do
-    aliases.install(aliases.result_fields.held, decode_headers(message))
-  end
+  for _, message in ipairs(list) do decode_headers(message) end
   local names = {}
   for _, channel in ipairs(self.world:list_channels()) do names[channel.address] = channel.name end
   return setmetatable(list, { __tostring = function() return format_held(list, names) end })

@@ -19,7 +19,6 @@
 
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local core = require "neap.core"
@@ -184,10 +183,9 @@ local Layer = { __newindex = reject_write }
 
 function Layer.__index(self, key)
   local cache = caches[self]
-  if cache.values[key] == nil then key = aliases.resolve(aliases.attributes[cache.class], key) end
   if cache.values[key] ~= nil then return cache.values[key] end
   for _, op in ipairs(cache.ops) do
-    if op == key or op == aliases.resolve(aliases.operations[cache.class], key) then
+    if op == key then
       return function(_, argument)
         local reply = queries[self](("%s:%s %s"):format(cache.name, op, tostring(argument or "")))
         if reply.code then return reply.value, reply.code, reply.detail end
@@ -226,18 +224,8 @@ end
 
 local Stack = { __newindex = reject_write }
 local stack_methods = {}
-for _, path in ipairs { "layers", "applied", "journal" } do
+for _, path in ipairs { "layers", "applied", "journal", "metrics" } do
   stack_methods[path] = function(self) return queries[self](path) end
-end
-
--- Fetches the remote member's metrics and adds their deprecated names as aliases. The reply has no
--- class names, so a layer whose name differs from that of its class gets no aliases.
-function stack_methods:metrics()
-  local all = queries[self] "metrics"
-  for name, values in keys.each(all) do -- any order: the layers are independent
-    aliases.install(aliases.attributes[name] or {}, values)
-  end
-  return all
 end
 
 function Stack.__index(self, key) return stack_methods[key] or layer_proxy(self, key) end

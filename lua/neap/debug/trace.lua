@@ -60,7 +60,6 @@
 ---@field text string the formatted line
 
 local Options = require "neap.base.options"
-local aliases = require "neap.base.aliases"
 local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -95,7 +94,6 @@ local worlds = setmetatable({}, { __mode = "k" })
 
 local function term_value(name, value)
   if name == "view" and value == true then return "any" end
-  if name == "event" then value = aliases.resolve(aliases.layer_events, value) end
   if type(value) == "boolean" then return value and 1 or 0 end
   -- A channel stands for its name.
   if type(value) == "table" and value.name then return value.name end
@@ -156,7 +154,6 @@ end
 -- ---- Traces -------------------------------------------------------------------------------------
 
 local function check_options(options)
-  options = aliases.translate(aliases.options.trace, options)
   if type(options) == "function" then return { where = options } end
   options = Options.check("trace", options,
     { count = "number", where = "function", print = "function", ["*"] = "any" })
@@ -227,7 +224,6 @@ end
 local function print_pending(self)
   local events, ended, more = core.tap_take(worlds[self].handle, self.tap)
   if not events then return end
-  for _, event in ipairs(events) do aliases.install(aliases.result_fields.trace, event) end
   print_events(self, events)
   self.more = more + self.suppressed
   if self.shown == self.count and not self.full then

@@ -4,7 +4,6 @@
 -- API. Everything with that name is shown. If nothing has the name, it may be that of an event.
 -- Otherwise the text of the API documentation is searched.
 
-local aliases = require "neap.base.aliases"
 local api = require "neap.doc.api"
 local attribute = require "neap.runtime.attribute"
 local events = require "neap.runtime.events"
@@ -55,14 +54,10 @@ end
 -- Returns the help text of the layer's attribute or operation called `name`, or nil if none exists.
 local function describe_member(layer, name)
   for _, attr in ipairs(layer.attrs) do
-    if attr.name == name or attr.name == aliases.resolve(aliases.attributes[layer.name], name) then
-      return describe_attribute(layer, attr)
-    end
+    if attr.name == name then return describe_attribute(layer, attr) end
   end
   for _, op in ipairs(layer.ops) do
-    if op.name == name or op.name == aliases.resolve(aliases.operations[layer.name], name) then
-      return ("%s.%s() - %s"):format(layer.name, op.name, op.doc)
-    end
+    if op.name == name then return ("%s.%s() - %s"):format(layer.name, op.name, op.doc) end
   end
 end
 

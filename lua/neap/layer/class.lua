@@ -5,7 +5,6 @@
 -- struct points to must also be referenced by the Lua class table.
 
 local C = require "neap.base.cdef"
-local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
@@ -338,7 +337,6 @@ end
 local function parse_bypass(layer, list)
   local bits = 0
   for name in (list or ""):gmatch "%S+" do
-    name = aliases.resolve(aliases.layer_keys, name)
     if not BYPASS[name] then
       errors.raise("%s: 'bypass' must list up_mcast, up_ucast, down_mcast or down_ucast, got '%s'",
         layer, name)
@@ -354,7 +352,6 @@ end
 ---@param methods table the methods of `self`, whose names attributes must not shadow
 ---@return LayerClass class also has `attr_defs`, `metrics`, `header` (see header.build) and `ops`
 return function(name, definition, methods)
-  definition = aliases.translate(aliases.layer_keys, definition)
   check_fields(name, definition)
   local c = ffi.new "struct neap_class"
   local class = { name = name, class = c, definition = definition }
@@ -385,8 +382,7 @@ return function(name, definition, methods)
     for _, op in ipairs(keys.sorted(definition.ops)) do
       class.ops[op] = definition.ops[op].run
       class.op_names[#class.op_names + 1] = op
-      local declared = aliases.translate(aliases.layer_keys, definition.ops[op])
-      if declared.readonly then readonly[#readonly + 1] = op end
+      if definition.ops[op].readonly then readonly[#readonly + 1] = op end
     end
     class.readonly = table.concat(readonly, " ") -- Keeps the string alive for C.
     c.readonly = class.readonly

@@ -24,7 +24,6 @@ local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
-local aliases = require "neap.base.aliases"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
@@ -391,11 +390,8 @@ local MESSAGE_OPTIONS = {
   unpack = message_options {},
 }
 
--- Validates neap.LayerMessageOptions. Returns them with current names.
+-- Validates neap.LayerMessageOptions. Returns them, or an empty table for nil.
 local function check_message_options(operation, options)
-  if type(options) == "table" and options.ticket then
-    options = aliases.translate(aliases.layer_keys, options)
-  end
   options = Options.check(operation, options, MESSAGE_OPTIONS[operation])
   if options.type then
     argument.integer(operation, "option 'type'", options.type, 0, C.NEAP_TYPE_EARLY_BATCH + 1)
@@ -1193,10 +1189,6 @@ function Layer:others()
     local other = list[index]
     if other then return other.object, message.name(other.c.layer.stack.self) end
   end
-end
-
-for _, methods in ipairs { Layer, Receipts, ByteCounter } do
-  aliases.install(aliases.layer_methods, methods)
 end
 
 return {

@@ -1,6 +1,5 @@
 -- Formats help for the REPL: wraps it to 80 columns and adds sample input for attributes.
 
-local aliases = require "neap.base.aliases"
 local format = require "neap.base.format"
 local help = require "neap.doc.help"
 local reference = require "neap.doc.reference"
@@ -45,7 +44,6 @@ local function example_for(topic)
   local layer, name = topic:match "^([%w_]+)[.:]([%w_]+)$"
   local entry = layer and reference.layer(layer)
   if not entry then return nil end
-  name = aliases.resolve(aliases.attributes[layer], name)
   for _, attr in ipairs(entry.attrs) do
     if attr.name == name then return guide.example(entry, attr) end
   end

@@ -3,7 +3,6 @@
 -- A proxy exposes views, attributes and the operations that a layer declares `readonly`. Any other
 -- method, and any assignment, raises an error. A proxy never returns the object that it wraps.
 
-local aliases = require "neap.base.aliases"
 local keys = require "neap.base.keys"
 local stack_proxy = require "neap.channel.stack_proxy"
 local reference = require "neap.doc.reference"
@@ -44,7 +43,6 @@ local function wrap_layer(layer, name, reason)
   local class = stack_proxy.class_of(layer)
   local definition = reference.layer(class)
   return new_proxy(layer, name, reason, function(_, key)
-    key = aliases.resolve(aliases.operations[class], key)
     for _, op in ipairs(definition and definition.ops or {}) do
       if op.name == key and op.readonly then
         return function(_, argument) return layer[key](layer, argument) end

@@ -5,7 +5,6 @@
 -- the simulation instead.
 
 local Recorder = require "neap.runtime.recorder"
-local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
@@ -87,7 +86,7 @@ end
 local function to_statements(chunk)
   local text, status = chunk.text:match "^%s*(.-)[%s;]*$", chunk.status
   if text == "" then return "" end
-  if LEFT_OUT[aliases.resolve(aliases.repl_commands, text:match "^%a+")] then return "" end
+  if LEFT_OUT[text:match "^%a+"] then return "" end
   if status == "stopped" then return nil end
   local statement = loadstring(text)
   -- A bare name such as `ann.nakack` only printed a value, so the script does not need it.

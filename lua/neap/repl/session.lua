@@ -16,7 +16,6 @@
 -- code does not call hooks.
 
 local PRIVATE = require "neap.runtime.private"
-local aliases = require "neap.base.aliases"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -111,7 +110,6 @@ local function environment(self)
     if found then return value end
     value = rawget(self.globals, key)
     if value == nil then value = self.wrap(self.members[key]) end
-    if value == nil then value = rawget(self.globals, aliases.repl_commands[key]) end
     if value == nil then value = rawget(self.builtins, key) end
     if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end

@@ -12,7 +12,6 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
-local aliases = require "neap.base.aliases"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
@@ -151,7 +150,6 @@ end
 -- Stores an error message in metric.problem if the attribute does not exist.
 local function resolve_metric(metric, channel, layer, name)
   local class = attribute.layer(channel, layer).class
-  name = aliases.resolve(attribute.renames(class), name)
   local known, found = {}, nil
   for _, attr in ipairs(reference.attributes(class)) do
     known[#known + 1] = attr.name

@@ -2,10 +2,8 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
-local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
-local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
 local attribute = {}
@@ -51,28 +49,13 @@ local function convert_reading()
   return quantity.exact(reading.number), text
 end
 
---- Returns the deprecated attribute names of a layer class. A user's class may be named like a
---- built-in one, so the names that it declares itself are left out.
----@param class ffi.cdata* a struct neap_class
----@return table<string, string> renames the current name for each deprecated name
-function attribute.renames(class)
-  local renames = {}
-  for old, new in keys.each(aliases.attributes[ffi.string(class.name)] or {}) do -- any order
-    if C.neap_bind_attr_find(class, old) == nil then renames[old] = new end
-  end
-  return renames
-end
-
---- Looks up an attribute of a layer by its current or deprecated name.
+--- Looks up an attribute of a layer by name.
 ---@param layer ffi.cdata* a struct neap_layer
 ---@param name any
 ---@return ffi.cdata*|nil attr its struct neap_attr, or nil if there is no such attribute
 function attribute.find(layer, name)
   if type(name) ~= "string" then return nil end
   local attr = C.neap_bind_attr_find(layer.class, name)
-  if attr ~= nil then return attr end
-  name = aliases.resolve(aliases.attributes[ffi.string(layer.class.name)], name)
-  attr = C.neap_bind_attr_find(layer.class, name)
   return attr ~= nil and attr or nil
 end
 

@@ -8,7 +8,6 @@
 -- again, so the metamethods must not depend on mutable module state.
 
 local C = require "neap.base.cdef"
-local aliases = require "neap.base.aliases"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -85,7 +84,6 @@ function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
 function fields.type(m) return m.type end
 function fields.has_plain_body(m) return m.type == C.NEAP_TYPE_BYTES end
 function fields.request_id(m) return m.request_id end
-aliases.install(aliases.message_fields, fields)
 function fields.reliable(m) return bit.band(m.flags, C.NEAP_NO_RELIABILITY) == 0 end
 function fields.loopback(m) return bit.band(m.marks, C.NEAP_NO_LOOPBACK + C.NEAP_INTERNAL) == 0 end
 function fields.background(m) return bit.band(m.marks, C.NEAP_BACKGROUND) ~= 0 end

@@ -2,7 +2,6 @@
 -- simulator. Each neap.run, and each REPL on the real network, has one.
 
 local World = require "neap.runtime.world"
-local aliases = require "neap.base.aliases"
 local core = require "neap.core"
 
 local real = {}
@@ -24,7 +23,7 @@ end
 --- Tests whether NEAP_REPL asks for a REPL server. Raises an error unless it is 0, 1 or empty.
 ---@return boolean
 function real.is_repl_requested()
-  local value = aliases.getenv "NEAP_REPL" or ""
+  local value = os.getenv "NEAP_REPL" or ""
   if not value:find "^[01]?$" then
     error(("NEAP_REPL must be 0 or 1, got '%s'"):format(value), 0)
   end

@@ -9,7 +9,6 @@
 -- messages at a breakpoint, single steps of paused members and layer reloads.
 
 local C = require "neap.base.cdef"
-local aliases = require "neap.base.aliases"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local classes = require "neap.stack.classes"
@@ -81,7 +80,7 @@ function steps.edit(_, entry)
 end
 
 function steps.state(player, entry)
-  if aliases.resolve(aliases.state_opcodes, entry[3]) ~= "get_state" then return nil end
+  if entry[3] ~= "get_state" then return nil end
   return { "get_state", member(entry[2]),
     { from = name_of(player, entry[2], entry.to), timeout = "30s" } }
 end

@@ -50,7 +50,6 @@
 ---@field text string the diagnosis, followed by the command that reproduces the failure
 
 local Recorder = require "neap.runtime.recorder"
-local aliases = require "neap.base.aliases"
 local compare = require "neap.scenario.compare"
 local conformance = require "neap.scenario.conformance"
 local errors = require "neap.base.errors"
@@ -192,7 +191,7 @@ end
 ---@param spec neap.ScenarioOptions
 ---@return neap.ScenarioFailure|nil failure for the first seed that fails; nil if all pass
 function scenario.try(spec)
-  spec = runner.prepare(aliases.translate(aliases.options.scenario, spec))
+  spec = runner.prepare(spec)
   for _, seed in ipairs(runner.seeds_of(spec.seeds)) do
     local case = runner.new_case(spec, seed)
     local failure = try_case(spec, case)

@@ -25,7 +25,6 @@ local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
-local aliases = require "neap.base.aliases"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local checkers = require "neap.stack.checkers"
@@ -166,11 +165,11 @@ local SUMMARIES = {
 ---@param kind string as in neap.ScenarioFailure, like the other parameters
 ---@return table failure
 function runner.new_failure(kind, subject, detail)
-  return aliases.install(aliases.result_fields.scenario, {
+  return {
     kind = kind, subject = subject, detail = detail, summary = SUMMARIES[kind]:format(subject),
     is_liveness = kind == "eventually" or kind == "delivery",
     needs_fault_free_run = kind == "eventually",
-  })
+  }
 end
 
 local function condition_error(kind, condition, problem)

@@ -13,7 +13,6 @@ local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
 local World = require "neap.runtime.world"
-local aliases = require "neap.base.aliases"
 local argument = require "neap.base.argument"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
@@ -30,7 +29,7 @@ require "neap.debug.live" -- Adds channel methods, and lets other members inspec
 --- A simulated network with a virtual clock, created by neap.sim.
 ---@class neap.Sim
 ---@field seed integer
-local Sim = aliases.install(aliases.methods.sim, {})
+local Sim = {}
 Sim.__index = Sim
 
 local SETTLE_LIMIT_NS = 3600e9
@@ -146,7 +145,6 @@ end
 ---@return neap.Sim sim
 function Sim.new(options)
   World.check_not_in_stack_file()
-  options = aliases.translate(aliases.options.sim, options)
   options = Options.check("sim", options, { ["*"] = "any" })
   local seed, settings = options.seed or Sim.default_seed, {}
   local log = options.log or options.report and REPORT_LOG or 0
@@ -645,9 +643,7 @@ function Sim:violation_records() return core.sim_violations(self.handle) end
 ---  "dropped by a rule", "link queue full", "socket buffer full", "port unreachable",
 ---  "larger than a datagram" and "too large for the path"
 function Sim:counts()
-  local counts = core.sim_counts(self.handle)
-  aliases.install(aliases.loss_causes, counts.lost)
-  return counts
+  return core.sim_counts(self.handle)
 end
 
 --- A packet on one link of the network. A multicast has one entry per destination.

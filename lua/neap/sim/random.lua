@@ -3,7 +3,6 @@
 -- The algorithm is MINSTD (Park, Miller and Stockmeyer, 1993). Its products are exact in a double,
 -- so a seed gives the same sequence on every machine.
 
-local aliases = require "neap.base.aliases"
 
 local MODULUS, MULTIPLIER = 2147483647, 48271
 
@@ -13,7 +12,7 @@ local MODULUS, MULTIPLIER = 2147483647, 48271
 ---@field between function `random:between(low, high)` returns an integer in that inclusive range
 ---@field chance function `random:chance(p)` returns true with probability p
 ---@field pick function `random:pick(list)` returns an element of the list
-local Random = aliases.install(aliases.methods.random, {})
+local Random = {}
 Random.__index = Random
 
 --- Creates a generator.

@@ -22,7 +22,6 @@ local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
-local aliases = require "neap.base.aliases"
 local argument = require "neap.base.argument"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
@@ -233,7 +232,7 @@ end
 
 function actions.state(self, entry)
   local _, private = channel_of(self, entry)
-  local name = aliases.resolve(aliases.state_opcodes, entry[3])
+  local name = entry[3]
   if name == "get_state" then
     private.state:start(peer_of(self, private, entry.to), entry.time or 0)
   elseif name == "state_write" then
@@ -247,7 +246,7 @@ end
 -- state for a state transfer. The stack takes a digest at both points.
 function actions.digest(self, entry)
   local _, private = channel_of(self, entry)
-  local event = events.describe(aliases.resolve(aliases.state_opcodes, entry[3]))
+  local event = events.describe(entry[3])
   core.state_digest(private.world.handle, private.id, event.kind, entry[4])
 end
 
@@ -479,7 +478,7 @@ end
 ---@param options? neap.ReplayOptions
 ---@return neap.Player player
 function replay.open(entries, options)
-  options = Options.check("replay.open", aliases.translate(aliases.options.sim, options), OPTIONS)
+  options = Options.check("replay.open", options, OPTIONS)
   if not argument.is_list(entries, recording.is_entry) or not entries[1] then
     argument.reject("replay.open", "the entries", "a parsed recording", entries)
   end

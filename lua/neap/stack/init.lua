@@ -10,8 +10,6 @@
 
 local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
-local aliases = require "neap.base.aliases"
-local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -57,7 +55,6 @@ end
 -- Converts the table in `udp { ... }` to a list of parameter settings, sorted by name. Also returns
 -- the value of its key `as`, which gives the layer another name.
 local function parse_settings(class, params, at, problems)
-  params = aliases.translate(attribute.renames(class.class), params)
   local settings, as = {}, nil
   for _, name in ipairs(keys.sorted(params)) do
     local value = params[name]

@@ -6,7 +6,6 @@
 --
 -- The lists of an answer keep their insertion order and contain no duplicates.
 
-local aliases = require "neap.base.aliases"
 local printable_lines = require("neap.base.format").printable_lines
 
 --- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
@@ -22,9 +21,7 @@ local Answer = {}
 
 -- The metatable is separate from the method table. Otherwise sandboxed REPL code could obtain the
 -- method table as `answer.__index` and modify it.
-local meta = {}
-
-function meta:__index(key) return Answer[key] or rawget(self, aliases.result_fields.why[key]) end
+local meta = { __index = Answer }
 
 local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: about one screen.
 

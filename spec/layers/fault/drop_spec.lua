@@ -87,9 +87,9 @@ describe("drop", function()
     end
   end)
 
-  it("accepts the deprecated key 'way' and deprecated type names", function()
+  it("selects by the type of a Neap header", function()
     local g = group.new { stack = stack "udp" }
-    g.bob.stack.drop:rule { layer = "settings", type = "check", way = "up", times = 1 }
+    g.bob.stack.drop:rule { layer = "settings", type = "prepare", direction = "up", times = 1 }
     local prepares = g.sim:duplicate { layer = "settings", type = "prepare", times = 1 }
     g:call(function()
       assert(g.ann.stack:set({ stable = { interval = "7s" } }, { all = true }))

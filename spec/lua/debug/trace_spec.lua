@@ -35,8 +35,7 @@ describe("a trace", function()
       table.concat({ e.member, e.layer, e.kind, e.from, e.seqno, e.last, e.count, e.bytes }, " "))
     assert.equal("ann 2", events[1].coordinator .. " " .. events[1].view)
     assert.equal(6001e6, events[1].time)
-    -- `move` and `what` are deprecated field names of a trace event, and must still work.
-    assert.same({ "up", "nakack msg" }, { e.move, e.what })
+    assert.equal("nakack msg", e.label)
   end)
 
   it("filters by type, sender, seqno range and body", function()

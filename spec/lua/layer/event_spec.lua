@@ -1,6 +1,5 @@
 -- Typed events in Lua layers: field conversion and validation, and events that layers register.
 
-local aliases = require "neap.base.aliases"
 local build = require "support.build"
 local events = require "neap.runtime.events"
 local expect = require "support.expect"
@@ -84,10 +83,11 @@ describe("built-in events", function()
     end)
   end)
 
-  it("accept deprecated field names in a member list", function()
+  it("accept a member list", function()
     local member
     run({}, { event = function(_, e) member = e.members[1] end }, function(self)
-      self:event_down("synced", { found = { { address = self:address(), number = 4, time = 5 } } })
+      self:event_down("synced",
+        { members = { { address = self:address(), seqno = 4, stalled_for = 5 } } })
     end)
     assert.same({ 4, 5 }, { member.seqno, member.stalled_for })
   end)
@@ -101,35 +101,6 @@ describe("built-in events", function()
     expect.has(trace, "suspend_stable #7 timeout=2s\n")
     expect.has(trace, "suspend_stable #8\n")
     expect.has(trace, "unsuspect peer=ann reason='it replied'")
-  end)
-
-  it("accept deprecated event and field names", function()
-    local answer
-    run({ event = function(_, e) answer = { e.kind, e.number, e.flag, e.uses_acks, e.none } end }, {
-      event = function(_, e)
-        e.flag = true
-        return "answer"
-      end,
-    }, function(self) self:event_down("tail", { query = true, number = 5 }) end)
-    assert.same({ "get_xmit_mode", 5, true, true, false }, answer)
-  end)
-
-  it("can be selected in a trace by a deprecated name", function()
-    local sim = members.new { "ann" }
-    sim:trace { event = "trouble" }
-    sim:close()
-  end)
-
-  it("have an existing target for every alias", function()
-    for _, name in pairs(aliases.layer_events) do assert(events.describe(name), name) end
-    for _, name in ipairs(aliases.state_opcodes) do assert(events.describe(name), name) end
-    for _, event in ipairs(events.list()) do
-      local declared = {}
-      for _, f in ipairs(event.fields) do declared[f.name] = true end
-      for _, name in pairs(aliases.event_fields[event.name] or {}) do
-        assert(declared[name], event.name .. "." .. name)
-      end
-    end
   end)
 end)
 
@@ -158,17 +129,6 @@ describe("an event declared by a Lua layer", function()
     assert.same({ true, -3, 2 ^ 40, 2e6, "10.0.0.1:7800", "ann", 2, 9, "payload" }, received)
   end)
 
-  it("may use field names that are deprecated in built-in events", function()
-    local upper, answer = declare("get_owner", field("by", "text", { result = true })), nil
-    upper.events.get_owner.query = true
-    function upper.event(_, e) answer = e.by end
-    run(upper, { event = function(_, e)
-      e.by = "bob"
-      return "answer"
-    end }, function(self) self:event_down("get_owner", { query = true }) end)
-    assert.equal("bob", answer)
-  end)
-
   it("is discarded at either end of the stack", function()
     local trace = run(declare("unclaimed", field("id", "u32", { key = true })), {}, function(self)
       self:event_up("unclaimed", { id = 1 })
@@ -189,7 +149,6 @@ describe("an event declared by a Lua layer", function()
   it("is rejected if its declaration is invalid", function()
     local function rejects(text, ...) expect.fails(text, define, declare(...)) end
     rejects("event 'view' is built in", "view")
-    rejects("event 'trouble' is the deprecated name of a built-in event", "trouble")
     rejects("event name 'My event' must be a lower-case identifier", "My event")
     rejects("field 'a' has unknown type 'pear' (did you mean 'peer'?)", "bad", field("a", "pear"))
     rejects("field 'kind' has a reserved name", "bad", field("kind", "int"))

@@ -75,7 +75,7 @@ describe("the report collector", function()
 
   it("samples custom attributes and reports unknown ones", function()
     local sim, members = group(options { report = { "nakack.sent", "nakack.buffered",
-      "udp.homeless", "nakack.bufered", "nope.x" } })
+      "udp.dropped_no_address", "nakack.bufered", "nope.x" } })
     for _ = 1, 20 do
       members.ann:send "x"
       sim:run "1ms"
@@ -90,8 +90,7 @@ describe("the report collector", function()
     local sent = found["nakack.sent"]
     assert(sent.counter and sent.custom.problem == "" and sent.custom.doc:find "multicasts sent")
     assert.equal(members.ann.nakack.sent, sent.series[#sent.series])
-    -- "udp.homeless" is a deprecated metric name, which must still be accepted.
-    assert.equal("", found["udp.homeless"].custom.problem)
+    assert.equal("", found["udp.dropped_no_address"].custom.problem)
     assert.equal(false, found["nakack.buffered"].counter)
     assert.equal("nakack has no attribute 'bufered' (did you mean 'buffered'?)",
       found["nakack.bufered"].custom.problem)

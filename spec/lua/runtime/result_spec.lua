@@ -15,12 +15,6 @@ describe("an operation result", function()
     assert.equal("(none)", tostring(g.ann.rsvp:list_pending()))
   end)
 
-  it("is also returned under the deprecated name of the operation", function()
-    local g = group.new {}
-    assert.same(g.ann.gms:status(), g.ann.gms:doing())
-    g:call(function() assert.equal("member", remote.member(g.ann, "bob").gms:doing().state) end)
-  end)
-
   it("of a Lua layer has the same fields and text locally and remotely", function()
     local records = { { member = "ann", active = true, idle = false, tags = { "a b", 7ULL } } }
     local layer = neap.layer "lister" {
