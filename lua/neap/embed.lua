@@ -221,7 +221,7 @@ end
 --- Runs the coroutines that are due and serves the REPL. Never raises an error.
 ---@return number|nil due when to call this function again, in nanoseconds; nil if there is no need
 function embed.run()
-  local ok, problem = xpcall(run, errors.traceback)
+  local ok, problem = errors.pcall(run)
   if not ok then world:report_error(problem) end
   if world.first <= world.last then return 0 end
   return world.sleepers[1] and world.sleepers[1].at

@@ -39,6 +39,20 @@ describe("a channel with a failing callback", function()
     end)
   end
 
+  it("reports each stack overflow as such, whatever the frame size and in compiled code", function()
+    local sim, m = members.group { "ann", "bob" }
+    local errors = {}
+    m.bob:on("message", function(msg)
+      local locals = ("local _ = 1 "):rep(tonumber(msg.body) % 13)
+      loadstring(("local function f() %s return 1 + f() end f()"):format(locals))()
+    end)
+    m.bob:on("error", function(problem) errors[#errors + 1] = problem end)
+    for i = 1, 52 do m.ann:send(i) end
+    sim:run "5s"
+    assert.equal(52, #errors)
+    for _, problem in ipairs(errors) do assert.matches("stack overflow", problem) end
+  end)
+
   it("reports a traceback that includes the callback", function()
     local sim, m = members.group { "ann", "bob" }
     local problem

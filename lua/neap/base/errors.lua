@@ -103,4 +103,25 @@ end
 ---@return string
 function errors.traceback(value) return debug.traceback(errors.text(value), 2) end
 
+--- Corrects the error that xpcall has returned with errors.traceback as its handler. When compiled
+--- code overflows the stack, some versions of LuaJIT leave no room to run the handler, and report
+--- that instead of the overflow. The handler cannot fail in any other way.
+---@param text string
+---@return string
+function errors.caught(text)
+  return text == "error in error handling" and "stack overflow" or text
+end
+
+local function call_results(ok, ...)
+  if ok then return true, ... end
+  return false, errors.caught((...))
+end
+
+--- Like pcall, but the error is always a string, with a traceback if there was room to make one.
+---@param f function
+---@param ... any
+---@return boolean ok
+---@return any ... the results of `f`, or the error
+function errors.pcall(f, ...) return call_results(xpcall(f, errors.traceback, ...)) end
+
 return errors

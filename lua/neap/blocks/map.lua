@@ -31,7 +31,7 @@ local function notify(map, key, value, before, writer)
   local replica = map[REPLICA]
   if value == before then return end
   for _, f in ipairs(replica.watchers) do
-    local ok, problem = xpcall(f, errors.traceback, key, value, before, writer)
+    local ok, problem = errors.pcall(f, key, value, before, writer)
     if not ok then table.insert(replica.problems, problem) end
   end
 end

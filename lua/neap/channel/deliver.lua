@@ -63,7 +63,7 @@ function Dispatcher:report(text)
   self.errors = self.errors + 1
   local handler = self.handlers.error
   if not handler then return self.world:report_error(text, self.channel) end
-  local ok, problem = xpcall(handler, errors.traceback, text)
+  local ok, problem = errors.pcall(handler, text)
   if not ok then self.world:report_error(problem, self.channel) end
 end
 
@@ -71,7 +71,7 @@ end
 ---@param handler function
 ---@param value any its argument
 function Dispatcher:call(handler, value)
-  local ok, text = xpcall(handler, errors.traceback, value)
+  local ok, text = errors.pcall(handler, value)
   if not ok then self:report(text) end
 end
 
@@ -169,7 +169,7 @@ local function end_delivery(self, worker, token, ok, text)
   worker.finished = worker.taken
   if worker.watches[1] then wake_watches(worker) end
   if player then player:after_delivery(self.private, delivery) end
-  if not ok then self:report(text) end
+  if not ok then self:report(errors.caught(text)) end
   if token then recorder:end_delivery(token) end
   return true
 end

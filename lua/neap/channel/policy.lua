@@ -65,7 +65,7 @@ function policy.run(payload, handler, report)
     members[index], addresses[index] = change.members[index], change.addresses[index]
   end
   local ranks, problem
-  local ok, answer = xpcall(handler, errors.traceback, change)
+  local ok, answer = errors.pcall(handler, change)
   if ok then
     ranks, problem = policy.ranks(members, addresses, answer)
   else

@@ -275,7 +275,7 @@ local function serve(self, to, from, id, name, args)
       ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served)))
   end
   local ok, result = xpcall(f, first_line, args, from)
-  if not ok then return reply_error(self, to, id, "error", result:sub(1, 1000)) end
+  if not ok then return reply_error(self, to, id, "error", errors.caught(result):sub(1, 1000)) end
   local text, problem = serialize.write(result, "result")
   if not text then return reply_error(self, to, id, "error", problem) end
   local _, code = reply(self, to, id, serialize.write(true) .. text)

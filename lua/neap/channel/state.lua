@@ -133,7 +133,7 @@ end
 
 local function serve(self, session, handler)
   if digest(self, "state_read_begin", session.request_id) < 0 then return end
-  local ok, result = xpcall(handler, errors.traceback, new_writer(self, session))
+  local ok, result = errors.pcall(handler, new_writer(self, session))
   if self.private.closed or session.stopped then return end
   if not ok then
     self.private.dispatcher:report(result)
@@ -186,7 +186,7 @@ end
 -- Calls an optional application function. Reports its error and returns false if it raises.
 local function try(self, f, ...)
   if not f then return true end
-  local ok, text = xpcall(f, errors.traceback, ...)
+  local ok, text = errors.pcall(f, ...)
   if not ok then self.private.dispatcher:report(text) end
   return ok
 end

@@ -227,7 +227,7 @@ local callbacks = {}
 local function call_passive(instance, name, ...)
   local outer = World.passive_callback
   World.passive_callback = name
-  local ok, result = xpcall(instance.class.definition[name], errors.traceback, instance.object, ...)
+  local ok, result = errors.pcall(instance.class.definition[name], instance.object, ...)
   World.passive_callback = outer
   return ok, result
 end
@@ -314,7 +314,7 @@ callbacks[C.NEAP_CALLBACK_PEER_GONE] = function(instance)
   local state, gone = instance.states[slot], instance.class.definition.peer_gone
   instance.states[slot], instance.names[slot], instance.peers[slot] = nil, nil, nil
   local ok, err = true, nil
-  if state and gone then ok, err = xpcall(gone, errors.traceback, instance.object, state) end
+  if state and gone then ok, err = errors.pcall(gone, instance.object, state) end
   for _, tracker in keys.each(instance.trackers) do -- any order: trackers are independent
     if tracker.slot == slot then tracker:close() end
   end
@@ -351,7 +351,7 @@ callbacks[C.NEAP_CALLBACK_EVENT] = function(instance)
     local ok
     ok, verdict = xpcall(handle_event, errors.traceback, instance, c, e)
     for _, handle in ipairs(handles) do handle.m = nil end
-    if not ok then error(verdict, 0) end
+    if not ok then error(errors.caught(verdict), 0) end
   else
     verdict = handle_event(instance, c, e)
   end

@@ -317,7 +317,7 @@ end
 -- Prints the results or the error of one REPL input and sets self.failed. An error raised by a
 -- result's __tostring also counts as a failure.
 local function report(self, text, outcome)
-  local ok, err = xpcall(print_outcome, errors.traceback, self, text, outcome)
+  local ok, err = errors.pcall(print_outcome, self, text, outcome)
   self.failed = not (ok and outcome[1])
   if ok or core.guard_interrupted() then return end -- Ctrl-C and timeouts are reported elsewhere.
   ok, err = pcall(format_error, self, text, err)

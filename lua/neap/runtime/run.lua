@@ -118,7 +118,7 @@ end
 local function call_hooks(self, reason)
   while hooks[1] do
     self.current_hook = table.remove(hooks)
-    local ok, text = xpcall(self.current_hook, errors.traceback, reason)
+    local ok, text = errors.pcall(self.current_hook, reason)
     if not ok then self.world:report_error(text) end
   end
   start_leaving(self)

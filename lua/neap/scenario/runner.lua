@@ -361,7 +361,7 @@ function runner.run_case(spec, case, options)
     mtu = case.net.mtu, buffer = case.net.buffer, -- Members read these two when they join.
     log = options.log, record = options.record, report = options.report }
   local failure
-  local ok, problem = xpcall(function()
+  local ok, problem = errors.pcall(function()
     join_members(run)
     local start, last = run.sim:now(), 0
     run.start = start
@@ -375,7 +375,7 @@ function runner.run_case(spec, case, options)
     failure = (options.run_schedule or runner.advance)(run, start + last) or await_liveness(run)
     -- The user's own checker can say more about a missing message than the general check.
     if not failure or failure.kind == "delivery" then check_complete(run) end
-  end, errors.traceback)
+  end)
   failure = first_violation(run) or failure
   if not ok and not failure then
     failure = runner.new_failure("error", problem:match "^[^\n]*", problem)
