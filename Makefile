@@ -228,6 +228,10 @@ conformance: built
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/conformance/main.lua $(JOBS) $(or $(SEED),1) \
 	  "$(STACKS)" "$(CHANGES)"
 
+## equivalence: compare packets and deliveries with those of commit BASE (default HEAD; SEEDS=3)
+equivalence: built
+	+@luajit spec/equivalence/main.lua $(BUILD) "$(or $(BASE),HEAD)" $(or $(SEEDS),3)
+
 ## soak: run real processes under load and network faults (SECONDS=600, SEED, STACK=lan)
 soak: built-for-tests
 	@$(DEPS) network
@@ -357,5 +361,5 @@ help:
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  conformance deps doc format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help install \
+  conformance deps doc equivalence format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help install \
   install-lua interop lint mutant mutants repl run shrink sim soak test test-full uninstall FORCE

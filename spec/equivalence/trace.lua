@@ -1,0 +1,60 @@
+-- Runs the conformance scenario on every shipped stack, and writes what happened to files.
+--
+--     neap run spec/equivalence/trace.lua DIRECTORY SEEDS [STACK]
+--
+-- The file "STACK-SEED" has a line for each callback of the application, and then one for each
+-- packet on each link. Text after a tab describes the line and is not compared. The script uses the
+-- Neap of the command that runs it, which can be that of another commit.
+
+local conformance = require "neap.scenario.conformance"
+local neap = require "neap"
+local runner = require "neap.scenario.runner"
+
+local MAX_PACKETS = 100000 -- Several times what a run sends.
+
+local HEX = {}
+for byte = 0, 255 do HEX[string.char(byte)] = ("%02x"):format(byte) end
+
+local DESCRIBE = {
+  message = function(msg) return ("%s %d %s"):format(msg.from, #msg.body, msg.body:sub(1, 8)) end,
+  view = function(view) return view.id .. " " .. table.concat(view.members, " ") end,
+}
+
+-- Makes the members of a scenario write a line before each message and view callback.
+local function trace_callbacks(spec, file)
+  local handlers_of = spec.on
+  function spec.on(name, channels)
+    local handlers = handlers_of(name, channels)
+    for event, describe in pairs(DESCRIBE) do
+      local handler = handlers[event]
+      handlers[event] = function(value)
+        file:write(("%.0f %s %s %s\n"):format(neap.now(), name, event, describe(value)))
+        return handler(value)
+      end
+    end
+    return handlers
+  end
+end
+
+local function trace(directory, stack, seed)
+  local file = assert(io.open(("%s/%s-%d"):format(directory, stack, seed), "w"))
+  local spec = conformance.scenario(stack, neap.stack(stack), { seeds = { seed } })
+  trace_callbacks(spec, file)
+  spec = runner.prepare(spec)
+  local failure, run = runner.run_case(spec, runner.new_case(spec, seed), { log = MAX_PACKETS })
+  if failure then
+    error(("%s, seed %d: %s"):format(stack, seed, failure.detail or failure.summary), 0)
+  end
+  local packets = run.sim:log()
+  assert(#packets > 0 and #packets < MAX_PACKETS, "the packet log is empty or incomplete")
+  for _, packet in ipairs(packets) do
+    file:write(("%.0f %s>%s %s %s\t%s\n"):format(packet.sent, packet.from, packet.to,
+      packet.arrives or "lost", packet.bytes:gsub(".", HEX), (packet.text:gsub("\n", " "))))
+  end
+  run.sim:close()
+  file:close()
+end
+
+for _, stack in ipairs(arg[3] and { arg[3] } or conformance.shipped_stacks()) do
+  for seed = 1, tonumber(arg[2]) do trace(arg[1], stack, seed) end
+end
