@@ -226,7 +226,7 @@ static const struct neap_attr stable_attrs[] = {
            "change applies to later joins and transfers."},
   {NEAP_PARAM, "max_suspend_time", AT(max_suspend_time), "ns", NEAP_S(200), NEAP_MS(1),
     NEAP_S(86400), .live = NEAP_NOW,
-    .doc = "Time after which stability rounds resume, with a warning, if a layer or the `suspend` "
+    .doc = "Time after which stability rounds resume, with a warning, if the `suspend` "
            "operation suspended them without a duration. A change applies to later suspensions."},
   {NEAP_PARAM, "filler_rate", AT(filler_rate), "bytes", 8000000, 1000, 10000000000,
     .live = NEAP_NOW,
@@ -291,8 +291,8 @@ static bool is_coordinator(const struct stable *s)
   return s->view && s->view->members[0] == neap_self(&s->layer);
 }
 
-/* Returns true if this member currently takes no part in stability rounds. That is the case when a
- * layer or the application has suspended them. In a view with a JGroups member, it is also the case
+/* Returns true if this member currently takes no part in stability rounds. That is the case when
+ * the application has suspended them. In a view with a JGroups member, it is also the case
  * while a join or state transfer needs multicasts to be retained. */
 static bool is_suspended(const struct stable *s)
 {
@@ -712,7 +712,7 @@ static void request_round(struct stable *s, enum request request)
  *     hold without one (yet)    the member does not vote
  *     suspension                the member does not vote, and drops votes and STABILITY
  *
- * RELEASE ends a hold and RESUME_STABLE a suspension; both also expire. If any votes became due in
+ * RELEASE ends a hold and `resume` a suspension; both also expire. If any votes became due in
  * the meantime, a single one is sent afterwards. */
 
 /* Unlinks and frees the entry of hold_list that *link points to. */
@@ -751,8 +751,7 @@ static void warn_expired(struct stable *s, const struct hold *h)
   if (h->timed) return;
   s->hold_timeouts++;
   if (h->suspends)
-    neap_warn(&s->layer, NULL,
-      "stability suspended by %s for longer than max_suspend_time; resumed", h->origin_name);
+    neap_warn(&s->layer, NULL, "stability suspended for longer than max_suspend_time; resumed");
   else
     neap_warn(&s->layer, NULL,
       "a join or state transfer (hold %llu) delayed purging for longer than hold_timeout; "
@@ -836,17 +835,6 @@ static void renew_hold(struct stable *s, const struct neap_layer *origin, uint64
 {
   for (struct hold *h = s->hold_list; h; h = h->next)
     if (h->id == id && h->origin == origin && !h->suspends) set_expiry(s, h, s->hold_timeout);
-}
-
-/* Suspends stability rounds for `time` ns, or for max_suspend_time if `time` is 0. `origin` is the
- * requesting layer, or NULL for the `suspend` operation. Another call with the same `origin` and
- * `id` restarts the suspension. */
-static void add_suspension(
-  struct stable *s, const struct neap_layer *origin, uint64_t id, uint64_t time)
-{
-  struct hold *h = find_or_add_hold(s, origin, id, true);
-  h->timed = time != 0;
-  set_expiry(s, h, time ? time : s->max_suspend_time);
 }
 
 /* ---- Operations ---- */
@@ -989,7 +977,9 @@ static int suspend(struct neap_layer *layer, const char *argument, struct neap_r
   if (*argument &&
       neap_quantity_parse(argument, "ns", &time, result->error, sizeof result->error) < 0)
     return NEAP_REFUSED;
-  add_suspension(s, NULL, 0, time);
+  struct hold *h = find_or_add_hold(s, NULL, 0, true);
+  h->timed = time != 0;
+  set_expiry(s, h, time ? time : s->max_suspend_time);
   return 0;
 }
 
@@ -1170,13 +1160,6 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_RELEASE:
     remove_hold(s, event->origin, event->release.hold_id, false);
     return NEAP_PASS;
-  case NEAP_EVENT_SUSPEND_STABLE:
-    add_suspension(
-      s, event->origin, event->suspend_stable.suspension_id, event->suspend_stable.timeout);
-    return NEAP_STOP;
-  case NEAP_EVENT_RESUME_STABLE:
-    remove_hold(s, event->origin, event->resume_stable.suspension_id, true);
-    return NEAP_STOP;
   case NEAP_EVENT_GET_LAGGARDS:
     if (!event->answered) return NEAP_PASS;
     on_laggards(s, &event->get_laggards);

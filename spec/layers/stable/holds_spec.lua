@@ -1,31 +1,12 @@
 -- The two ways in which other layers delay purging: a hold limits the seqnos that a member reports
 -- as stable, and a suspension stops its reports (votes) altogether.
 
-local build = require "support.build"
 local jgroups_member = require "fixtures.jgroups_member"
 local group = require "support.group"
-local neap = require "neap"
 local voting = require "support.voting"
 
 local coordinator, all_purged, other, quiet, total =
   voting.coordinator, voting.all_purged, voting.other, voting.quiet, voting.total
-
--- A layer that sends the suspend and resume events, as a state transfer layer would.
-neap.layer "suspender" {
-  doc = "Suspends stability rounds on request.",
-  attrs = {},
-  ops = {
-    begin = { doc = "Starts a suspension with an optional duration.", run = function(self, time)
-      self:event_down("suspend_stable", { suspension_id = 7, timeout = time ~= "" and time or nil })
-    end },
-    done = { doc = "Ends the suspension.", run = function(self)
-      self:event_down("resume_stable", { suspension_id = 7 })
-    end },
-  },
-}
-
-local SUSPENDING = build.write("suspending.lua",
-  'return extend("lan", { "lan with a suspender layer.", before("gms", suspender {}) })\n')
 
 describe("stable", function()
   it("caps its votes at a join digest until the hold is released", function()
@@ -64,12 +45,10 @@ describe("stable", function()
     assert.is_true(all_purged(g))
   end)
 
-  it("stops voting on suspend_stable and sends no burst of votes on resume", function()
+  it("stops voting on suspend and sends no burst of votes on resume", function()
     group.each_seed(20, function(seed)
-      local g = group.new {
-        seed = seed, stack = SUSPENDING, with = quiet({ interval = "100ms" }),
-      }
-      for _, name in ipairs(g.names) do g[name].stack.suspender:begin() end
+      local g = group.new { seed = seed, with = quiet({ interval = "100ms" }) }
+      for _, name in ipairs(g.names) do g[name].stack.stable:suspend() end
       local votes, rounds = total(g, "votes_sent"), total(g, "rounds")
       for i = 1, 10 do g.ann:send(tostring(i)) end
       g.sim:run "60s"
@@ -78,7 +57,7 @@ describe("stable", function()
       for _, name in ipairs(g.names) do
         assert.equal(1, g[name].stack.stable.suspensions)
         g[name].stack.stable.interval = "1h"
-        g[name].stack.suspender:done()
+        g[name].stack.stable:resume()
       end
       g.sim:run "1s"
       assert.is_true(all_purged(g))
@@ -130,10 +109,10 @@ describe("stable", function()
   it("ends a suspension after its duration or max_suspend_time", group.modes(function()
     for mode, duration in pairs { timed = "3s", untimed = "" } do
       local warnings = {}
-      local g = group.new { stack = SUSPENDING, with = quiet({ max_suspend_time = "5s" }) }
+      local g = group.new { with = quiet({ max_suspend_time = "5s" }) }
       for _, name in ipairs(g.names) do
         g[name]:on("warning", function(t) warnings[#warnings + 1] = t.text end)
-        g[name].stack.suspender:begin(duration)
+        g[name].stack.stable:suspend(duration)
       end
       for i = 1, 10 do g.ann:send(tostring(i)) end
       g.ann.stack.stable:gossip_now()
@@ -144,23 +123,16 @@ describe("stable", function()
       assert.is_true(all_purged(g), mode)
       assert.equal(mode == "timed" and 0 or 3, total(g, "hold_timeouts"))
       if mode == "untimed" then
-        assert.matches("suspended by suspender for longer than max_suspend_time", warnings[1])
+        assert.matches("suspended for longer than max_suspend_time", warnings[1])
       end
     end
   end))
 
-  it("tracks suspensions from different origins separately", function()
-    local g = group.new { stack = SUSPENDING, with = quiet() }
-    g.ann.stack.suspender:begin()
+  it("replaces a suspension with a later one", function()
+    local g = group.new { with = quiet() }
     g.ann.stack.stable:suspend()
-    -- Only the suspension from the direct suspend() call is in effect. The test layer has also
-    -- requested one, but its event is still queued.
     assert.equal(1, g.ann.stack.stable.suspensions)
-    g.sim:run "1ms"
-    assert.equal(2, g.ann.stack.stable.suspensions)
-    g.ann.stack.stable:suspend "2s" -- Replaces the suspension from the earlier suspend() call.
-    assert.equal(2, g.ann.stack.stable.suspensions)
-    g.ann.stack.suspender:done()
+    g.ann.stack.stable:suspend "2s"
     g.sim:run "1s"
     assert.equal(1, g.ann.stack.stable.suspensions)
     g.sim:run "2s"
