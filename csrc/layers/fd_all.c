@@ -5,9 +5,7 @@
  * for the link messages below, which show only that the sender was alive; see record_alive().
  *
  * At each tick a member also suspects those that have been silent for `timeout`. A crash is thus
- * detected between timeout and timeout + interval after the last message. This can take a few
- * seconds longer with nakack.xmit_from_random_member, because a retransmission by a third member
- * counts as a message from the original sender.
+ * detected between timeout and timeout + interval after the last message.
  *
  * Every member raises its own suspect events, and the membership layer decides which member acts on
  * them. A message from a suspect withdraws the suspicion (JGRP-1922).

@@ -68,8 +68,7 @@ local FEATURES = {
 
 -- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
 -- chosen by separate random generators, so they do not affect a seed's other random choices.
-local EXTRA_FEATURES =
-  { "states", "crash_points", "merge_points", "third_party_xmit", "mixed_settings" }
+local EXTRA_FEATURES = { "states", "crash_points", "merge_points", "mixed_settings" }
 
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast
 -- connection state. It is kept rare because such runs allow only weaker checks of delivery.
@@ -183,10 +182,7 @@ end
 --- retransmission by members other than the sender, and different settings at each member.
 --- merge_points, faults at the messages of a merge, is a fraction of those with long partitions.
 --- These use separate generators, so changing a value does not shift the main random sequence.
-swarm.probabilities = {
-  states = 0.3, crash_points = 0.3, merge_points = 0.6, third_party_xmit = 0.2,
-  mixed_settings = 0.2,
-}
+swarm.probabilities = { states = 0.3, crash_points = 0.3, merge_points = 0.6, mixed_settings = 0.2 }
 
 local function add_states(plan)
   local rng = Rng.new(plan.seed + 0.5)
@@ -231,14 +227,11 @@ end
 -- Sets plan.with_of[name] to the stack overrides of each member.
 local function add_members(plan)
   local rng, has = Rng.new(plan.seed + 0.75), plan.has
-  has.third_party_xmit, has.mixed_settings = rng:chance(swarm.probabilities.third_party_xmit),
-    rng:chance(swarm.probabilities.mixed_settings)
+  has.mixed_settings = rng:chance(swarm.probabilities.mixed_settings)
   plan.with_of = {}
   for _, name in ipairs(NAMES) do
     local with = has.mixed_settings and settings(has, rng) or plan.with
     if has.mixed_settings and has.states then state_settings(with, rng) end
-    with.nakack.xmit_from_random_member = has.third_party_xmit
-      and (not has.mixed_settings or rng:chance(0.6))
     plan.with_of[name] = with
   end
 end

@@ -398,7 +398,6 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   struct neap_window *w = &s->win;
   if (seqno <= w->hd || !neap_seqno_after(seqno, w->hd)) return;
-  nakack_drop_copies(n, s, w->hd);
   n->stats.buffered -= w->waiting;
   neap_window_purge(w, seqno, true);
   n->stats.buffered += w->waiting;

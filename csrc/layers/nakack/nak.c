@@ -41,11 +41,6 @@
  * needless retransmission. Learning them again costs a few more. The value is a guess. */
 #define REORDER_MEMORY NEAP_S(60)
 
-/* Failure detection treats a retransmission by a third member as traffic from the original sender.
- * Stop asking third members once the stream has not advanced for this long; otherwise a crashed
- * sender would never be suspected. */
-#define THIRD_PARTY_XMIT_TIMEOUT NEAP_S(5)
-
 /* These tuning values are guesses. */
 enum {
   JITTER_RTTS = 10, /* Multicast NAKs are spread over this many round trips. */
@@ -68,33 +63,11 @@ static bool use_multicast_naks(const struct nakack *n)
   return n->all_neap && !n->layer.stack->fan_out && n->layer.view->count >= LARGE_GROUP;
 }
 
-/* Returns true if the sender's highest known seqno rose within THIRD_PARTY_XMIT_TIMEOUT. */
-static bool recently_advanced(struct nakack *n, struct neap_peer *sender)
-{
-  /* Look up the sender's regular stream. The caller may be working on a second stream, which
-   * refetches old messages for a state transfer and whose highest seqno never advances. */
-  struct stream *s = neap_peer_state(&n->layer, sender);
-  uint64_t end = neap_max(s->nak.highest_known, s->win.high), now = neap_now(&n->layer);
-  if (end != s->nak.advanced_to) s->nak.advanced_at = now;
-  s->nak.advanced_to = end;
-  return now - s->nak.advanced_at < THIRD_PARTY_XMIT_TIMEOUT;
-}
-
-/* Returns the destination of a unicast NAK. This is the original sender, unless
- * xmit_from_random_member is set and selects a random Neap member. */
-static struct neap_peer *nak_destination(struct nakack *n, const struct stream *s)
-{
-  const struct neap_view *view = n->layer.view;
-  if (!n->config.xmit_from_random_member || !view || !recently_advanced(n, s->peer)) return s->peer;
-  struct neap_peer *member = view->members[neap_layer_random(&n->layer, view->count)];
-  return member->self || neap_peer_is_jgroups(member) ? s->peer : member;
-}
-
 /* Sends one NAK for the missing seqnos in [from, to]. Returns the last seqno that it covers, which
  * can be before `to` because of max_xmit_req_size. */
 static uint64_t send_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
-  struct neap_peer *destination = use_multicast_naks(n) ? NULL : nak_destination(n, s);
+  struct neap_peer *destination = use_multicast_naks(n) ? NULL : s->peer;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, destination, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, s->mode)) =
     (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = s->peer->addr};

@@ -142,12 +142,6 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Send NAKs by multicast, so that members missing the same messages can suppress "
            "theirs. The value `auto` enables this in views of 32 or more Neap members that "
            "use IP multicast."},
-  {NEAP_PARAM, "xmit_from_random_member", AT(config.xmit_from_random_member), "", 0,
-    .type = NEAP_BOOL, .live = NEAP_NOW,
-    .doc = "Send NAKs to a random member instead of only to the sender. To answer such NAKs, each "
-           "member keeps copies of other senders' multicasts until they are stable, at most one "
-           "send window per sender. Turning this off frees the copies. If a sender's highest "
-           "seqno has not risen for 5 s, NAKs go to that sender only."},
   {NEAP_PARAM, "first_seqno", AT(config.first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
     .doc = "Seqno of each member's first multicast, for testing large seqnos. Must be the same "
            "at all members."},
@@ -183,9 +177,6 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of multicasts of this member retained for retransmission."},
   {NEAP_GAUGE, "buffered", AT(stats.buffered), "messages",
     .doc = "Number of out-of-order multicasts waiting for an earlier, missing message."},
-  {NEAP_GAUGE, "third_party_copies", AT(stats.third_party_copies), "messages",
-    .doc = "Number of other members' multicasts retained so that this member can retransmit them "
-           "(see the `xmit_from_random_member` parameter)."},
   {NEAP_GAUGE, "repair_time", AT(stats.repair_time), "ns",
     .doc = "Smoothed time from detecting a missing message to receiving it."},
   {NEAP_GAUGE, "buffered_early", AT(stats.buffered_early), "messages",
@@ -225,14 +216,11 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of retransmissions sent by multicast."},
   {NEAP_COUNTER, "xmit_rsps_received", AT(stats.xmit_rsps_received), "messages",
     .doc = "Number of retransmissions received by unicast."},
-  {NEAP_COUNTER, "xmit_rsps_third_party", AT(stats.xmit_rsps_third_party), "messages",
-    .doc = "Number of other members' multicasts retransmitted by this member."},
   {NEAP_COUNTER, "xmit_suppressed", AT(stats.xmit_suppressed), "messages",
     .doc = "Number of NAKs and retransmissions omitted because an equivalent one was already in "
            "flight."},
   {NEAP_COUNTER, "xmit_not_found", AT(stats.xmit_not_found), "messages",
-    .doc = "Number of NAKs received for seqnos that were never sent, or of which this member has "
-           "no copy."},
+    .doc = "Number of NAKs received for seqnos that were never sent."},
   {NEAP_COUNTER, "repaired", AT(stats.repaired), "messages",
     .doc = "Number of missing messages that arrived as unicast retransmissions, or "
            "from a JGroups member after a NAK."},
@@ -298,7 +286,6 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   nakack_end_replay(n, s, true);
   neap_pacer_set_path(&n->pacer, &s->path, NULL);
   n->stats.buffered -= s->win.waiting;
-  if (s != n->own) nakack_drop_copies(n, s, s->win.hd);
   neap_timer_stop(&s->nak.gap_timer);
   neap_timer_stop(&s->nak.retry_timer);
   neap_timer_stop(&s->ack.timer);
@@ -748,10 +735,6 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
              (attr->at == AT(config.resend_last_seqno_max_times) &&
                !n->config.resend_last_seqno_max_times)) {
     nakack_restart_announcements(n);
-  } else if (attr->at == AT(config.xmit_from_random_member) && !n->config.xmit_from_random_member) {
-    struct stream *s;
-    neap_each_peer (layer, s)
-      if (s->is_open && s != n->own) nakack_drop_copies(n, s, s->win.hd);
   }
   nakack_update_announce_timer(n);
 }
@@ -799,8 +782,7 @@ static void check_remote(const struct nakack *n, const struct stream *s)
   bool notified = !s->receipts->completion.queued &&
                   !(s->replay_receipts && s->replay_receipts->completion.queued);
   NEAP_ASSERT(!neap_window_get(&s->win, s->win.hd + 1));
-  NEAP_ASSERT(n->config.xmit_from_random_member || s->win.low == s->win.hd);
-  NEAP_ASSERT(s->win.low == s->win.hd ? !s->copy_bytes : s->copy_bytes <= s->win.bytes);
+  NEAP_ASSERT(s->win.low == s->win.hd);
   NEAP_ASSERT(!neap_seqno_after(s->receipts->applied, s->win.hd));
   NEAP_ASSERT(!neap_seqno_after(s->win.high, s->nak.highest_known) || !s->win.waiting);
   /* Every gap has a NAK timer running, unless NAKs are suspended for the stream. */
@@ -847,7 +829,7 @@ static void nakack_check(const struct neap_layer *layer)
 {
   const struct nakack *n = (const struct nakack *)layer;
   const struct stream *s;
-  uint64_t waiting = 0, copies = 0;
+  uint64_t waiting = 0;
   neap_each_peer (layer, s) {
     if (!s->is_open) {
       NEAP_ASSERT(!s->remote.in_view);
@@ -859,11 +841,10 @@ static void nakack_check(const struct neap_layer *layer)
     if (s == n->own) continue;
     check_remote(n, s);
     waiting += s->win.waiting;
-    copies += s->win.hd - s->win.low;
   }
   check_own(n);
   neap_pacer_check(&n->pacer);
-  NEAP_ASSERT(waiting == n->stats.buffered && copies == n->stats.third_party_copies);
+  NEAP_ASSERT(waiting == n->stats.buffered);
   NEAP_ASSERT(n->stats.buffered_early == n->receiver.early.count &&
               (!layer->view || !n->receiver.early.count || n->receiver.early_timer.armed));
 }
@@ -873,7 +854,6 @@ const struct neap_class neap_nakack = {
   .doc = "Reliable FIFO multicast with NAK-based or ack-based retransmission.",
   .requires = "multicast unicast",
   .requires_above = "view stable(retransmission=nak,force=false) "
-                    "stable(xmit_from_random_member=true) "
                     "idle_stable(retransmission=nak,resend_last_seqno=false)",
   .conflicts = "ucast_reliable", /* It would give each retransmission a second seqno. */
   .provides = "mcast_reliable mcast_fifo digest",

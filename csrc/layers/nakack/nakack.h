@@ -136,12 +136,6 @@ struct nak_state {
    * and halved by each real repair. */
   uint64_t reorder_delay;
   uint64_t spurious_at; /* When a message was last found to have been requested in vain. */
-  /* The sender's highest known seqno when the last NAK was sent. While it keeps advancing, the
-   * sender is known to be alive. Only then does xmit_from_random_member send NAKs to other
-   * members. */
-  uint64_t advanced_to;
-  /* Time at which the sender's highest known seqno (advanced_to) was last seen to change. */
-  uint64_t advanced_at;
 
   uint64_t repaired[NAKACK_RECENT_REPAIRS]; /* Seqnos recently received as retransmissions. */
   /* The delay before the first NAK for a gap is gap_delay * 2^gap_backoff. The exponent rises by
@@ -218,9 +212,6 @@ struct stream {
   /* Total size of the messages that wait in the receive window for an earlier, missing message.
    * This is the value last reported to flow control, kept so that only changes are reported. */
   uint64_t backlog_bytes;
-  /* Total size of the delivered messages that this member keeps in order to answer other members'
-   * NAKs (the xmit_from_random_member parameter). */
-  uint64_t copy_bytes;
 
   /* A state transfer overwrites the application's state, so delivered multicasts that the new state
    * lacks must be delivered again. This temporary second stream fetches them. Owned, or NULL. */
@@ -254,18 +245,18 @@ struct nakack_config {
   uint64_t window_bytes, window_messages, max_in_flight_bytes, congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
   uint64_t max_xmit_req_size, use_mcast_xmit_req, become_server_queue_size, first_seqno;
-  bool use_mcast_xmit, xmit_from_random_member, resend_last_seqno, force;
+  bool use_mcast_xmit, resend_last_seqno, force;
 };
 
 /* Gauges and counters, described in the attribute table in nakack.c. */
 struct nakack_stats {
-  uint64_t current_seqno, highest_purged, buffered, buffered_early, third_party_copies, holds;
+  uint64_t current_seqno, highest_purged, buffered, buffered_early, holds;
   uint64_t received, purged, duplicates, repaired, repair_time, spurious_xmits;
   uint64_t mode_pending, mode_changes, peer_mode_changes, mode_changes_completed;
   uint64_t announcements_sent, announcements_received, stability_requests;
   uint64_t acks_sent, acks_received, acks_non_member;
   uint64_t xmit_reqs_sent, xmit_reqs_received, xmit_seqnos_requested;
-  uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast, xmit_rsps_third_party;
+  uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast;
   uint64_t xmit_suppressed, xmit_not_found, purge_notices_sent, purge_notices_received;
   uint64_t dropped_backpressure, dropped_out_of_window, dropped_early, dropped_non_member;
   uint64_t malformed;
@@ -363,8 +354,7 @@ struct nakack_receiver {
 struct recent_xmit {
   uint64_t seqno, time;
   uint64_t position;      /* From neap_pacer_add_repair(). */
-  uint32_t stream;        /* The original sender. */
-  uint32_t first, second; /* Up to two members to which the message was resent by unicast. */
+  uint32_t first, second; /* The first two members that asked for the message. */
   bool multicast;         /* The message was retransmitted to all members. */
 };
 
@@ -575,10 +565,6 @@ void nakack_notify_stored(
 /* Returns true if the window entry at `seqno` is a placeholder. An OOB message is passed up on
  * arrival, and leaves a placeholder so that it is neither requested nor delivered again. */
 bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno);
-
-/* Frees this member's copies of another sender's delivered multicasts, up to seqno `to`. The copies
- * are kept to answer other members' NAKs when xmit_from_random_member is set. */
-void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to);
 
 /* Sends or schedules an ack to the sender of `s` if one is due. For this member's own multicasts,
  * purges the send window instead. Call it whenever the result of nakack_ackable() may have changed,

@@ -132,36 +132,6 @@ static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, stru
   neap_batch_push(out, m);
 }
 
-/* Returns a clone of `m` to deliver. The original stays in the receive window, so that this member
- * can answer other members' NAKs for it (xmit_from_random_member). */
-static struct neap_msg *retain_copy(struct nakack *n, struct stream *s, struct neap_msg *m)
-{
-  struct neap_msg *up = neap_msg_clone(m);
-  /* Restore the header type, which is TYPE_PLACEHOLDER for an OOB message delivered earlier. */
-  nakack_set_type(n, m, NEAP_NAK_MSG);
-  s->copy_bytes += m->len;
-  n->stats.third_party_copies++;
-  return up;
-}
-
-void nakack_drop_copies(struct nakack *n, struct stream *s, uint64_t to)
-{
-  struct neap_window *w = &s->win;
-  uint64_t low = w->low, bytes = w->bytes;
-  neap_window_purge(w, neap_min(to, w->hd), false);
-  n->stats.third_party_copies -= w->low - low;
-  s->copy_bytes -= bytes - w->bytes;
-}
-
-/* With xmit_from_random_member, a receiver keeps copies of delivered multicasts to answer NAKs.
- * Drops the oldest copies beyond one send window, because no member can be further behind. */
-static void trim_copies(struct nakack *n, struct stream *s)
-{
-  const struct neap_window *w = &s->win;
-  while (s->copy_bytes > n->sender.max_bytes || w->hd - w->low > n->config.window_messages)
-    nakack_drop_copies(n, s, w->low + 1);
-}
-
 /* Moves the stream's buffered messages that are next in order to `out`, up to the first gap.
  * `first_is_new` is true if the first of them has just arrived. */
 static void deliver_buffered(
@@ -169,16 +139,13 @@ static void deliver_buffered(
 {
   struct neap_window *w = &s->win;
   struct neap_msg *m;
-  bool keep = n->config.xmit_from_random_member;
   uint64_t before = w->hd;
-  while ((m = keep ? neap_window_next(w, true) : neap_window_pop(w))) {
+  while ((m = neap_window_pop(w))) {
     n->stats.buffered--;
-    if (keep) m = retain_copy(n, s, m);
     notify_if_rsvp(n, m, true, first_is_new && w->hd == before + 1);
     deliver(n, s, m, out);
   }
-  if (keep) trim_copies(n, s);
-  if (!keep) neap_window_end_pop(w, w->hd - before);
+  neap_window_end_pop(w, w->hd - before);
   if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
 }
 
@@ -205,17 +172,11 @@ static void deliver_oob(
   neap_batch_push(out, m);
 }
 
-/* Returns the total body size of the messages that wait for an earlier, missing message. */
-static uint64_t buffered_bytes(const struct stream *s)
-{
-  return s->win.bytes - s->copy_bytes;
-}
-
 /* Tells flow control how many bytes are buffered behind a gap. The sender has spent credits on
  * them, but higher layers have not seen them yet. */
 static void notify_backlog(struct nakack *n, struct stream *s)
 {
-  uint64_t bytes = buffered_bytes(s);
+  uint64_t bytes = s->win.bytes;
   if (bytes == s->backlog_bytes) return;
   s->backlog_bytes = bytes;
   neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = bytes));
@@ -237,7 +198,7 @@ static bool is_out_of_window(
   if (!neap_receipts_can_track(s->receipts, seqno)) return true;
   if (seqno == s->win.hd + 1) return false;
   return seqno - s->win.hd > 2 * n->config.window_messages ||
-         buffered_bytes(s) + len > 2 * n->sender.max_bytes;
+         s->win.bytes + len > 2 * n->sender.max_bytes;
 }
 
 /* Delivers the multicast `m` by appending it to `out`, or buffers it until earlier messages arrive.
@@ -262,7 +223,7 @@ static void on_data(
     n->stats.dropped_out_of_window++;
     nakack_learn_seqno(n, s, seqno, false);
     neap_msg_free(m);
-  } else if (!has_rx_space(n, seqno == w->hd + 1 ? 0 : buffered_bytes(s))) {
+  } else if (!has_rx_space(n, seqno == w->hd + 1 ? 0 : s->win.bytes)) {
     begin_backpressure(n, s, seqno);
     neap_msg_free(m);
   } else {
@@ -500,8 +461,7 @@ static bool try_fast_path(
   const struct neap_msg *m = batch->first;
   const struct neap_nak_hdr *hdr = m ? neap_nak_hdr_get(m, &n->layer) : NULL;
   const struct neap_window *w = &s->win;
-  if (!hdr || m->to || neap_oob(m) || n->config.xmit_from_random_member || n->awaiting_state)
-    return false;
+  if (!hdr || m->to || neap_oob(m) || n->awaiting_state) return false;
 
   uint64_t seqno = hdr->seqno;
   uint64_t hdr_bit = (uint64_t)1 << n->layer.slots[NAKACK_HDR];
@@ -513,7 +473,7 @@ static bool try_fast_path(
   if (seqno == w->hd + 1)
     return !w->stored && has_rx_space(n, batch->bytes) && deliver_run(n, s, filter, batch, out);
   if (!neap_seqno_after(seqno, w->high)) return false;
-  uint64_t last = seqno + batch->count - 1, bytes = buffered_bytes(s) + batch->bytes;
+  uint64_t last = seqno + batch->count - 1, bytes = s->win.bytes + batch->bytes;
   if (last - w->hd > 2 * n->config.window_messages || bytes > 2 * n->sender.max_bytes) return false;
   return has_rx_space(n, bytes) && buffer_run(n, s, filter, batch, seqno);
 }
@@ -679,7 +639,6 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
       nakack_on_acked_by_all(n, entry->delivered);
       continue;
     }
-    nakack_drop_copies(n, s, entry->delivered);
     nakack_on_highest_sent(n, entry->peer, entry->received);
   }
 }

@@ -711,15 +711,11 @@ void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
  * On a congested path, the first request is already answered by multicast. All receivers behind the
  * queue have lost the same messages, and unicasts would take each through it up to three times.
  *
- * A retransmission keeps the header variant of the original. With xmit_from_random_member, a member
- * also retransmits other senders' messages, under the original sender's address. */
+ * A retransmission keeps the header variant of the original. */
 
 /* Repeated NAKs for a message are ignored for one round trip, but at least for this long, which is
  * roughly a LAN round trip. */
 #define MIN_HOLD_OFF NEAP_MS(1)
-/* The recent_xmits table is indexed by seqno plus this prime times the sender's index, so that
- * equal seqnos from different senders use different slots. */
-enum { STREAM_STRIDE = 97 };
 
 enum xmit_method { XMIT_SUPPRESS, XMIT_UNICAST, XMIT_MULTICAST };
 
@@ -729,37 +725,28 @@ struct requester {
   bool by_multicast;
 };
 
-static struct recent_xmit *recent_xmit_of(
-  struct nakack *n, const struct stream *stream, uint64_t seqno)
-{
-  uint64_t hash = seqno + (uint64_t)STREAM_STRIDE * (stream->peer->slot + 1);
-  return &n->recent_xmits[hash % NAKACK_RECENT_XMITS];
-}
-
 /* Decides whether to retransmit `seqno` by unicast, by multicast or not at all. Remembers the
- * decision in order to suppress repeats within one round trip. */
+ * decision in `recent`, in order to suppress repeats within one round trip. */
 static enum xmit_method choose_xmit_method(
-  struct nakack *n, const struct stream *stream, uint64_t seqno, struct requester requester)
+  struct nakack *n, struct recent_xmit *recent, uint64_t seqno, struct requester requester)
 {
-  uint32_t sender = stream->peer->slot + 1;
-  struct recent_xmit *recent = recent_xmit_of(n, stream, seqno);
   const struct stream *s = neap_peer_state_find(&n->layer, requester.peer);
   uint64_t now = neap_now(&n->layer);
   uint64_t hold_off =
     neap_max(s ? neap_max(s->nak.rtt.smoothed, s->path.recent_rtt) : 0, MIN_HOLD_OFF);
-  bool is_pending = (recent->stream && now - recent->time <= hold_off) ||
+  bool is_pending = (recent->first && now - recent->time <= hold_off) ||
                     neap_pacer_is_pending(&n->pacer, s ? &s->path : NULL, recent->position);
-  bool is_same = recent->seqno == seqno && recent->stream == sender;
+  bool is_same = recent->seqno == seqno;
   uint32_t slot = requester.peer->slot + 1;
-  bool is_congested = s && stream == n->own && s->path.congestion.is_congested;
+  bool is_congested = s && s->path.congestion.is_congested;
   bool may_multicast = n->config.use_mcast_xmit && !n->layer.stack->fan_out;
   bool multicast = (requester.by_multicast || is_congested) && may_multicast;
 
   /* A record that is in use for another message is kept. The requester will retry. */
   if (!is_same && is_pending && n->pacer.paths) return XMIT_SUPPRESS;
   if (!is_same || !is_pending) {
-    *recent = (struct recent_xmit){
-      .seqno = seqno, .time = now, .stream = sender, .first = slot, .multicast = multicast};
+    *recent =
+      (struct recent_xmit){.seqno = seqno, .time = now, .first = slot, .multicast = multicast};
     return multicast ? XMIT_MULTICAST : XMIT_UNICAST;
   }
   if (recent->multicast || recent->first == slot || recent->second == slot) return XMIT_SUPPRESS;
@@ -783,10 +770,7 @@ static uint64_t xmit_unicast(struct nakack *n, struct neap_msg *m, struct neap_p
 
 static uint64_t xmit_multicast(struct nakack *n, struct neap_msg *m)
 {
-  bool own = m->from->self;
-  struct neap_msg *copy = own ? neap_msg_ref_or_clone(m) : neap_msg_clone(m);
-  /* Restore the header type, which is overwritten in a stored OOB message once it is delivered. */
-  if (!own) nakack_set_type(n, copy, NEAP_NAK_MSG);
+  struct neap_msg *copy = neap_msg_ref_or_clone(m);
   copy->marks |= NEAP_RETRANSMITTED;
   n->stats.xmit_rsps_sent++;
   n->stats.xmit_rsps_multicast++;
@@ -809,45 +793,35 @@ static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
 
 /* Queues one stored message for retransmission, unless an earlier retransmission is probably still
  * on its way to the requester. */
-static void retransmit(
-  struct nakack *n, struct stream *stream, uint64_t seqno, struct requester requester)
+static void retransmit(struct nakack *n, uint64_t seqno, struct requester requester)
 {
-  struct neap_msg *m = neap_window_get(&stream->win, seqno);
-  switch (choose_xmit_method(n, stream, seqno, requester)) {
+  struct neap_msg *m = neap_window_get(&n->own->win, seqno);
+  struct recent_xmit *recent = &n->recent_xmits[seqno % NAKACK_RECENT_XMITS];
+  switch (choose_xmit_method(n, recent, seqno, requester)) {
   case XMIT_SUPPRESS:
     n->stats.xmit_suppressed++;
-    return;
+    break;
   case XMIT_UNICAST:
-    recent_xmit_of(n, stream, seqno)->position = xmit_unicast(n, m, requester.peer);
+    recent->position = xmit_unicast(n, m, requester.peer);
     break;
   case XMIT_MULTICAST:
-    recent_xmit_of(n, stream, seqno)->position = xmit_multicast(n, m);
+    recent->position = xmit_multicast(n, m);
     break;
   }
-  if (stream != n->own) n->stats.xmit_rsps_third_party++;
-}
-
-/* Returns true if the message is in the window and intact. A message that arrived with an unknown
- * header was stored without it and must not be retransmitted. */
-static bool can_retransmit(const struct stream *stream, uint64_t seqno)
-{
-  const struct neap_msg *m = neap_window_get(&stream->win, seqno);
-  return m && !(m->marks & NEAP_STRAY);
 }
 
 /* Retransmits the seqnos that a NAK requests. If the pacer does not take them all, the requester
  * asks for the rest when it retries. */
-static void answer_nak(
-  struct nakack *n, struct stream *stream, struct neap_seqnos *seqnos, struct requester requester)
+static void answer_nak(struct nakack *n, struct neap_seqnos *seqnos, struct requester requester)
 {
   uint64_t seqno;
-  bool own = stream == n->own, any_purged = false, any_unknown = false;
+  bool any_purged = false, any_unknown = false;
   while (neap_pacer_accepts_repair(&n->pacer) && neap_seqnos_next(seqnos, &seqno)) {
     /* A digest can reveal messages that still wait for their first transmission. */
-    if (own && n->pacer.queue.first && neap_seqno_after(seqno, highest_transmitted(n))) break;
-    if (can_retransmit(stream, seqno))
-      retransmit(n, stream, seqno, requester);
-    else if (own && !neap_seqno_after(seqno, stream->win.low))
+    if (n->pacer.queue.first && neap_seqno_after(seqno, highest_transmitted(n))) break;
+    if (neap_window_get(&n->own->win, seqno))
+      retransmit(n, seqno, requester);
+    else if (!neap_seqno_after(seqno, n->own->win.low))
       any_purged = true;
     else
       any_unknown = true;
@@ -866,9 +840,9 @@ void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_h
   if (!stream || !stream->is_open || m->from->self) return;
   if (!neap_seqnos_of(&seqnos, m) || !seqnos.bits) {
     n->stats.malformed++;
-  } else if (stream == n->own || (!requester.by_multicast && n->config.xmit_from_random_member)) {
+  } else if (stream == n->own) {
     n->stats.xmit_reqs_received++;
-    answer_nak(n, stream, &seqnos, requester);
+    answer_nak(n, &seqnos, requester);
   } else if (requester.by_multicast) {
     nakack_on_overheard_nak(n, stream, seqnos.first, seqnos.first + seqnos.bits - 1);
   }

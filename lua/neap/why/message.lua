@@ -40,7 +40,6 @@ end
 local function transmission_kind(packet, sender, seqno)
   local bundle = dissect.packet(packet.plaintext or packet.bytes)
   for _, decoded in ipairs(bundle.messages) do
-    -- A third member may retransmit the multicast, so the packet's sender does not identify it.
     local is_own = (decoded.src or bundle.src) == sender.address
     for _, header in ipairs(is_own and decoded.headers or {}) do
       local kind = header.name == "nakack" and header.fields.seqno == seqno
