@@ -7,8 +7,8 @@
  *
  * A missing message may only be reordered, so the first NAK waits for gap_delay plus random jitter.
  * The seqnos requested together form a round. Each round is retried after two round trips, and then
- * with exponential backoff up to xmit_interval. Both delays grow when duplicates show that they
- * were too short. In large groups NAKs are multicast, and a member that overhears a NAK for its own
+ * with exponential backoff up to xmit_interval. The first delay grows when duplicates show that it
+ * was too short. In large groups NAKs are multicast, and a member that overhears a NAK for its own
  * gap suppresses its NAK (RFC 5401).
  *
  * gap_delay = "tick" selects the JGroups algorithm instead (JGRP-1539): every xmit_interval,
@@ -44,7 +44,7 @@
 /* These tuning values are guesses. */
 enum {
   JITTER_RTTS = 10, /* Multicast NAKs are spread over this many round trips. */
-  MAX_BACKOFF = 6,  /* NAK delays are doubled at most this many times. */
+  MAX_BACKOFF = 6,  /* The delay of a first NAK is doubled at most this many times. */
   /* Number of successful retransmissions after which one doubling of a NAK delay is undone. */
   BACKOFF_DECAY_REPAIRS = 8,
   /* Maximum number of NAK messages sent in one burst. Gaps that do not fit are requested later. */
@@ -151,7 +151,7 @@ static uint64_t retry_interval(const struct nakack *n, const struct stream *s)
 {
   uint64_t min = neap_peer_is_neap(s->peer) ? MIN_RETRY_INTERVAL : MIN_JGROUPS_RETRY_INTERVAL;
   uint64_t delay = neap_max(neap_rtt_timeout(&s->nak.rtt, DEFAULT_RETRY_INTERVAL), min);
-  return neap_min(delay << s->nak.retry_backoff, n->config.xmit_interval);
+  return neap_min(delay, n->config.xmit_interval);
 }
 
 /* Records a requested seqno range and sets the time at which its NAK is retried. If nak.rounds is
@@ -347,16 +347,6 @@ void nakack_on_gap_timer(struct neap_layer *layer, struct neap_timer *timer)
   nakack_schedule_nak(n, s, false);
 }
 
-/* Reschedules the pending NAK retries to be at most one retry interval away. Called after the first
- * RTT sample, because until then retries are scheduled with DEFAULT_RETRY_INTERVAL. */
-static void expedite_retries(struct nakack *n, struct stream *s)
-{
-  uint64_t interval = retry_interval(n, s);
-  for (uint32_t i = 0; i < s->nak.round_count; i++)
-    s->nak.rounds[i].due = neap_min(s->nak.rounds[i].due, neap_now(&n->layer) + interval);
-  schedule_retry(n, s);
-}
-
 /* Repeats the NAK for the messages of seqno range `r` that are still missing. Doubles the retry
  * interval if none has arrived since the last NAK. If too many are missing to request at once, the
  * rest of the range is scheduled for a later retry. */
@@ -415,7 +405,6 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (n->config.gap_delay != GAP_DELAY_TICK && next) {
     struct nak_round r = *next;
     *next = s->nak.rounds[--s->nak.round_count];
-    s->nak.retry_backed_off = false;
     if (r.was_retried && s->ack.probed_at) absorb_retried_rounds(s, &r);
     retry_round(n, s, r);
     schedule_retry(n, s);
@@ -471,10 +460,6 @@ void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
     s->nak.gap_backoff--;
     s->nak.gap_successes = 0;
   }
-  if (s->nak.retry_backoff && ++s->nak.retry_successes >= BACKOFF_DECAY_REPAIRS) {
-    s->nak.retry_backoff--;
-    s->nak.retry_successes = 0;
-  }
 }
 
 /* The RTT is measured from a NAK to the retransmission that answers it. With multicast NAKs, any
@@ -485,22 +470,14 @@ void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool 
   if (!s->nak.probe_start || s->nak.probe_seqno != seqno || !(is_xmit || use_multicast_naks(n)))
     return;
   uint64_t elapsed = (neap_now(&n->layer) - s->nak.probe_start) * (s->nak.probe_overheard ? 2 : 1);
-  bool first = !s->nak.rtt.smoothed;
   neap_rtt_sample(&s->nak.rtt, elapsed);
   s->nak.probe_start = 0;
-  if (first) expedite_retries(n, s);
 }
 
 void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
 {
   bool was_repaired = s->nak.repaired[seqno % NAKACK_RECENT_REPAIRS] == seqno;
   n->stats.duplicates++;
-  /* A second retransmission means that the NAK was retried while the first was in flight. */
-  if (is_xmit && was_repaired && !s->nak.retry_backed_off) {
-    s->nak.retry_backed_off = true;
-    s->nak.retry_successes = 0;
-    if (s->nak.retry_backoff < MAX_BACKOFF) s->nak.retry_backoff++;
-  }
   /* If both the original and a retransmission arrived, the message was late rather than lost. Only
    * in that case, wait longer before the first NAK for future gaps. */
   if (is_xmit == was_repaired) return;

@@ -144,15 +144,6 @@ struct nak_state {
   /* Counts the retransmissions that filled a gap. At BACKOFF_DECAY_REPAIRS, the count restarts and
    * gap_backoff drops by one, which halves the delay before a first NAK. */
   uint8_t gap_successes;
-  /* The delay before a NAK is repeated is multiplied by 2^retry_backoff. The exponent rises by one
-   * when a retransmission arrives twice, which shows that the NAK was repeated too early. */
-  uint8_t retry_backoff;
-  /* Counts the retransmissions that filled a gap. At BACKOFF_DECAY_REPAIRS, the count restarts and
-   * retry_backoff drops by one, which halves the delay before a NAK is repeated. */
-  uint8_t retry_successes;
-  /* Set when a duplicate retransmission raises retry_backoff, and cleared when a NAK is repeated.
-   * One premature NAK can cause many duplicates, but must raise the backoff only once. */
-  bool retry_backed_off;
 };
 
 /* State of the acks that this member sends for the multicasts of one sender. */
@@ -622,7 +613,7 @@ void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool 
 void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno);
 
 /* Counts a duplicate of message `seqno`; `is_xmit` is true if it is a retransmission. If the
- * duplicate shows that a NAK was sent or repeated too early, lengthens the delay of later NAKs. */
+ * duplicate shows that a NAK was sent too early, lengthens the delay of later NAKs. */
 void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
 
 /* Suppresses this member's pending NAK for the seqnos [from, to], because another member has just
