@@ -44,15 +44,15 @@ enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
  * need them retransmitted. If `digest` is NULL, they use this member's current digest. */
 static void send_hold(struct gms *g, struct neap_digest *digest)
 {
-  neap_event_down(
-    &g->layer, &NEAP_EVENT(hold, .hold_id = g->last_hold_id, .digest = neap_digest_ref(digest)));
+  neap_event_down(&g->layer,
+    &NEAP_EVENT(hold, .hold_id = g->coordinator.last_hold_id, .digest = neap_digest_ref(digest)));
 }
 
-/* Returns the entry of g->holds with this id, or NULL. An id of 0 finds a free slot. */
+/* Returns the entry of g->coordinator.holds with this id, or NULL. An id of 0 finds a free slot. */
 static struct gms_hold *find_hold(struct gms *g, uint64_t id)
 {
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
-    if (g->holds[i].id == id) return &g->holds[i];
+    if (g->coordinator.holds[i].id == id) return &g->coordinator.holds[i];
   return NULL;
 }
 
@@ -61,14 +61,14 @@ static void release_hold(struct gms *g, struct gms_hold *hold)
   neap_event_down(&g->layer, &NEAP_EVENT(release, .hold_id = hold->id));
   if (hold->digest) neap_digest_unref(hold->digest);
   *hold = (struct gms_hold){0};
-  g->active_holds--;
+  g->metrics.active_holds--;
 }
 
 void gms_free_holds(struct gms *g)
 {
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
-    if (g->holds[i].digest) neap_digest_unref(g->holds[i].digest);
-    g->holds[i].digest = NULL;
+    if (g->coordinator.holds[i].digest) neap_digest_unref(g->coordinator.holds[i].digest);
+    g->coordinator.holds[i].digest = NULL;
   }
 }
 
@@ -80,7 +80,7 @@ static void cancel_join(struct gms *g, struct gms_peer *p, const char *reason)
   neap_warn(&g->layer, p->peer, "the join of %.36s is cancelled: %s", neap_peer_text(p->peer, name),
     reason);
   p->join_cancelled = true;
-  g->hold_timeouts++;
+  g->metrics.hold_timeouts++;
   gms_log_decision(g, p->peer, "join_cancelled", "its join digest is no longer held");
 }
 
@@ -88,11 +88,12 @@ static void update_hold_timer(struct gms *g)
 {
   uint64_t first = UINT64_MAX, now = neap_now(&g->layer);
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
-    if (g->holds[i].id && g->holds[i].deadline < first) first = g->holds[i].deadline;
+    if (g->coordinator.holds[i].id && g->coordinator.holds[i].deadline < first)
+      first = g->coordinator.holds[i].deadline;
   if (first == UINT64_MAX)
-    neap_timer_stop(&g->hold_timer);
+    neap_timer_stop(&g->coordinator.hold_timer);
   else
-    neap_timer_start(&g->layer, &g->hold_timer, first > now ? first - now : 0);
+    neap_timer_start(&g->layer, &g->coordinator.hold_timer, first > now ? first - now : 0);
 }
 
 /* Returns another member that has yet to ack view `number` or a later one, or NULL if there is
@@ -110,7 +111,7 @@ static struct neap_peer *find_missing_ack(struct gms *g, uint64_t number)
 /* The lower layers keep a hold for at least hold_timeout, so it is renewed after half that time. */
 static void set_hold_deadline(struct gms *g, struct gms_hold *hold)
 {
-  hold->deadline = neap_now(&g->layer) + g->hold_timeout / 2;
+  hold->deadline = neap_now(&g->layer) + g->params.hold_timeout / 2;
   neap_query_down(&g->layer, &NEAP_EVENT(get_detection_time));
 }
 
@@ -118,8 +119,8 @@ static bool can_renew(const struct gms *g, const struct gms_hold *hold)
 {
   uint64_t now = neap_now(&g->layer);
   /* After a pause of this process, the hold may already have expired in the lower layers. */
-  if (now - hold->deadline >= g->hold_timeout / 2) return false;
-  return now - hold->started_at < neap_max(g->hold_timeout, g->detection_time);
+  if (now - hold->deadline >= g->params.hold_timeout / 2) return false;
+  return now - hold->started_at < neap_max(g->params.hold_timeout, g->detection_time);
 }
 
 static void cancel_joins(struct gms *g, const struct gms_hold *hold)
@@ -139,7 +140,7 @@ void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct gms *g = (struct gms *)layer;
   (void)timer;
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
-    struct gms_hold *hold = &g->holds[i];
+    struct gms_hold *hold = &g->coordinator.holds[i];
     if (!hold->id || hold->deadline > neap_now(layer)) continue;
     if (can_renew(g, hold)) {
       neap_event_down(layer, &NEAP_EVENT(renew_hold, .hold_id = hold->id));
@@ -167,31 +168,31 @@ void gms_check_acks(struct gms *g)
   const struct neap_view *view = gms_view(g);
   uint64_t min_acked = UINT64_MAX;
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
-    if (g->holds[i].id && g->holds[i].view != VIEW_PENDING &&
-        !find_missing_ack(g, g->holds[i].view))
-      release_hold(g, &g->holds[i]);
+    if (g->coordinator.holds[i].id && g->coordinator.holds[i].view != VIEW_PENDING &&
+        !find_missing_ack(g, g->coordinator.holds[i].view))
+      release_hold(g, &g->coordinator.holds[i]);
   update_hold_timer(g);
   /* The synchronous send waits for departing members too, and only the next view can release it. */
-  if (g->sync_id && any_departing(g)) g->sync_id = 0;
-  if (!g->awaiting_acks || g->sync_id) return;
+  if (g->coordinator.sync_id && any_departing(g)) g->coordinator.sync_id = 0;
+  if (!g->coordinator.awaiting_acks || g->coordinator.sync_id) return;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct gms_peer *p = gms_peer_state(g, view->members[i]);
     if (!view->members[i]->self && p->acked < min_acked && !gms_is_departing(p))
       min_acked = p->acked;
   }
   if (min_acked < view->number) return;
-  g->awaiting_acks = false;
-  g->views_acked++;
-  g->install_time = neap_now(&g->layer) - g->view_sent_at;
-  neap_timer_stop(&g->ack_timer);
+  g->coordinator.awaiting_acks = false;
+  g->metrics.views_acked++;
+  g->metrics.install_time = neap_now(&g->layer) - g->coordinator.view_sent_at;
+  neap_timer_stop(&g->coordinator.ack_timer);
   gms_schedule_view_change(g);
 }
 
 void gms_await_acks(struct gms *g)
 {
-  g->awaiting_acks = true;
-  g->view_sent_at = neap_now(&g->layer);
-  neap_timer_start(&g->layer, &g->ack_timer, g->ack_timeout);
+  g->coordinator.awaiting_acks = true;
+  g->coordinator.view_sent_at = neap_now(&g->layer);
+  neap_timer_start(&g->layer, &g->coordinator.ack_timer, g->params.ack_timeout);
   /* If no ack is outstanding, as when this member is alone, this completes the view change. */
   gms_check_acks(g);
 }
@@ -201,8 +202,8 @@ void gms_await_acks(struct gms *g)
 static void start_sync(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(sync, .sync_id = gms_view(g)->number,
-    .timeout = g->ack_timeout, .view = neap_view_ref(gms_view(g)));
-  g->sync_id = event.sync.sync_id;
+    .timeout = g->params.ack_timeout, .view = neap_view_ref(gms_view(g)));
+  g->coordinator.sync_id = event.sync.sync_id;
   neap_event_up(&g->layer, &event);
 }
 
@@ -212,8 +213,8 @@ static void start_sync(struct gms *g)
 void gms_on_synced(struct gms *g, const struct neap_synced_event *event)
 {
   /* Ignore the result of a synchronous send that was started for an earlier view. */
-  if (!g->sync_id || event->sync_id != g->sync_id) return;
-  g->sync_id = 0;
+  if (!g->coordinator.sync_id || event->sync_id != g->coordinator.sync_id) return;
+  g->coordinator.sync_id = 0;
   gms_check_acks(g);
 }
 
@@ -225,13 +226,13 @@ void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
   for (uint32_t i = 0; i < view->count; i++) {
     const struct gms_peer *p = gms_peer_state(g, view->members[i]);
     if (p->peer->self || p->acked >= view->number) continue;
-    g->acks_missing++;
+    g->metrics.acks_missing++;
     /* Resend the view by unicast, which is retransmitted until it is acked. The member may not
      * notice that it lost the multicast view if no other multicast follows. */
     if (!gms_is_departing(p)) gms_send_view(g, p->peer);
   }
-  g->awaiting_acks = false;
-  g->sync_id = 0;
+  g->coordinator.awaiting_acks = false;
+  g->coordinator.sync_id = 0;
   gms_schedule_view_change(g);
   gms_continue_leave(g);
 }
@@ -243,7 +244,7 @@ void gms_on_view_ack(struct gms *g, struct neap_msg *m)
   struct gms_peer *p = gms_peer_state(g, m->from);
   /* A JGroups ack has no view number; assume that it refers to the current view. */
   uint64_t number = ext && ext->type == NEAP_GMS_INSTALLED ? ext->number : gms_view(g)->number;
-  g->acks_received++;
+  g->metrics.acks_received++;
   if (number > gms_view(g)->number) {
     /* The ack is for another coordinator's view, which has not arrived here yet. Remember the ack,
      * so that it counts once that view is installed. */
@@ -262,14 +263,14 @@ static void remove_joiner(struct gms *g, struct gms_peer *p)
   if (!p->joining) return;
   neap_link_remove(&p->join_link);
   p->joining = false;
-  g->pending_joins--;
+  g->metrics.pending_joins--;
   neap_peer_release(&g->layer, p->peer);
 }
 
 void gms_clear_joiners(struct gms *g)
 {
-  while (!neap_list_empty(&g->joiners))
-    remove_joiner(g, NEAP_CONTAINER_OF(g->joiners.next, struct gms_peer, join_link));
+  while (!neap_list_empty(&g->coordinator.joiners))
+    remove_joiner(g, NEAP_CONTAINER_OF(g->coordinator.joiners.next, struct gms_peer, join_link));
 }
 
 static void reject_join(struct gms *g, struct neap_peer *to, const char *reason)
@@ -285,13 +286,13 @@ static void reject_join(struct gms *g, struct neap_peer *to, const char *reason)
 void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   if (!neap_addr_equal(&hdr->member, &m->from->addr)) {
-    g->malformed++;
+    g->metrics.malformed++;
     return;
   }
   /* Only the coordinator answers a join request. If this member is not the coordinator, the joiner
    * will time out and repeat discovery. */
   if (g->state != GMS_MEMBER || !gms_is_acting_coordinator(g)) return;
-  g->join_requests++;
+  g->metrics.join_requests++;
   struct gms_peer *p = gms_peer_state(g, m->from);
   char reason[NEAP_EVENT_TEXT];
   if (neap_in_view(gms_view(g), m->from)) {
@@ -303,7 +304,8 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
   } else if (neap_peer_is_neap(m->from) && !p->joining && gms_notify_former_member(g, m->from)) {
     /* The joiner is a former member. It has just been told to rejoin under a new address. */
     return;
-  } else if (!p->joining && gms_view(g)->count + g->pending_joins >= g->max_members) {
+  } else if (!p->joining &&
+             gms_view(g)->count + g->metrics.pending_joins >= g->params.max_members) {
     gms_log_decision(g, m->from, "refused", "the group is full");
     reject_join(g, m->from, "the group is full");
     return;
@@ -311,8 +313,8 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
     p->joining = true;
     p->join_cancelled = false;
     p->acked = 0;
-    neap_link_insert_before(&g->joiners, &p->join_link);
-    g->pending_joins++;
+    neap_link_insert_before(&g->coordinator.joiners, &p->join_link);
+    g->metrics.pending_joins++;
     neap_peer_hold(&g->layer, m->from);
   }
   gms_schedule_view_change(g);
@@ -321,7 +323,7 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
 void gms_schedule_view_change(struct gms *g)
 {
   if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g))
-    neap_timer_reduce(&g->layer, &g->change_timer, 0);
+    neap_timer_reduce(&g->layer, &g->coordinator.change_timer, 0);
 }
 
 /* ---- Member order ---- */
@@ -336,7 +338,7 @@ static uint32_t default_members(struct gms *g, bool with_joiners, struct neap_pe
   for (uint32_t i = 0; i < view->count; i++)
     if (!gms_peer_is_departing(g, view->members[i])) members[count++] = view->members[i];
   if (!with_joiners) return count;
-  for (struct neap_link *l = g->joiners.next; l != &g->joiners; l = l->next)
+  for (struct neap_link *l = g->coordinator.joiners.next; l != &g->coordinator.joiners; l = l->next)
     if (count < NEAP_MEMBERS_MAX)
       members[count++] = NEAP_CONTAINER_OF(l, struct gms_peer, join_link)->peer;
   return count;
@@ -407,7 +409,7 @@ static bool consult_policy(struct gms *g, bool with_joiners)
   if (g->policy.decided && (now >= g->policy.deadline || matches_proposal(g, members, count)))
     return false;
   if (count < 2) return false;
-  if (!g->policy.deadline) g->policy.deadline = now + g->policy_timeout;
+  if (!g->policy.deadline) g->policy.deadline = now + g->params.policy_timeout;
   neap_each_peer (&g->layer, p) p->policy_rank = 0;
   neap_view_unref(g->policy.proposal);
   g->policy.proposal = neap_view_new(
@@ -425,7 +427,7 @@ static void resume_view_change(struct gms *g)
 {
   g->policy.decided = true;
   neap_timer_stop(&g->policy.timer);
-  gms_on_change_timer(&g->layer, &g->change_timer);
+  gms_on_change_timer(&g->layer, &g->coordinator.change_timer);
 }
 
 void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event)
@@ -442,9 +444,9 @@ void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *ev
     gms_peer_state(g, view->members[index])->policy_rank = i + 1;
   }
   if (is_valid)
-    g->policy_successes++;
+    g->metrics.policy_successes++;
   else
-    g->policy_failures++;
+    g->metrics.policy_failures++;
   resume_view_change(g);
 }
 
@@ -455,7 +457,7 @@ void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer)
   (void)timer;
   snprintf(event.warning.text, sizeof event.warning.text,
     "membership policy did not respond within gms.policy_timeout; using the default order");
-  g->policy_failures++;
+  g->metrics.policy_failures++;
   neap_event_up(layer, &event);
   resume_view_change(g);
 }
@@ -544,7 +546,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
     struct neap_view_digest payload = {.bits = NEAP_VD_VIEW | NEAP_VD_DELTA | NEAP_VD_MEMBERS,
       .delta_view = {ids, (uint32_t)(l.at - ids)}};
     neap_view_digest_write(&w, &payload);
-    g->delta_views_sent++;
+    g->metrics.delta_views_sent++;
   } else {
     neap_write_view_digest(&w, view, NULL);
   }
@@ -553,7 +555,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   if (!previous) gms_put_lineage(g, m);
-  g->views_sent++;
+  g->metrics.views_sent++;
   gms_send(g, m);
 }
 
@@ -566,7 +568,7 @@ static void answer_joiners(struct gms *g, const struct neap_digest *digest)
     if (!p || !p->joining) continue;
     send_join_rsp(g, p->peer, 0, ordered);
     p->joined_in = view->number;
-    g->joins++;
+    g->metrics.joins++;
     gms_log_routine_decision(g, p->peer, "admitted", "join requested");
     remove_joiner(g, p);
   }
@@ -587,7 +589,8 @@ static void resend_join_rsps(struct gms *g)
     if (p->acked) continue; /* The member has acked a view, so its first JOIN_RSP did arrive. */
     struct neap_digest *digest = NULL;
     for (unsigned k = 0; k < GMS_MAX_HOLDS; k++)
-      if (g->holds[k].digest && g->holds[k].view == p->joined_in) digest = g->holds[k].digest;
+      if (g->coordinator.holds[k].digest && g->coordinator.holds[k].view == p->joined_in)
+        digest = g->coordinator.holds[k].digest;
     if (!digest) {
       cancel_join(g, p, "its join response was lost and cannot be repeated");
       continue;
@@ -603,7 +606,7 @@ static void resend_join_rsps(struct gms *g)
 static void log_takeover(struct gms *g, struct neap_peer *from)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, from);
-  g->takeovers++;
+  g->metrics.takeovers++;
   const char *reason = p ? gms_departure_reason(p) : "removed from the view";
   if (p && p->leaving)
     gms_log_routine_decision(g, from, "replaced_as_coordinator", reason);
@@ -618,9 +621,9 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   struct neap_peer *members[NEAP_MEMBERS_MAX];
   uint32_t count = next_members(g, digest != NULL, members);
   struct neap_view *previous = gms_view(g);
-  struct gms_hold *hold = digest ? find_hold(g, g->last_hold_id) : NULL;
+  struct gms_hold *hold = digest ? find_hold(g, g->coordinator.last_hold_id) : NULL;
   g->policy.is_due = false;
-  bool unchanged = count == previous->count && !g->must_renumber;
+  bool unchanged = count == previous->count && !g->coordinator.must_renumber;
   for (uint32_t i = 0; unchanged && i < count; i++) unchanged = members[i] == previous->members[i];
   /* The next view would equal the current one, for example because a suspicion was withdrawn in the
    * meantime. Cancel the view change. */
@@ -631,17 +634,17 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   }
   uint64_t number = neap_max(g->max_view_number, previous->number) + 1;
   bool created_previous = neap_addr_equal(&previous->creator, &gms_self(g)->addr);
-  bool delta = g->use_delta_views && g->can_send_delta && created_previous;
+  bool delta = g->params.use_delta_views && g->coordinator.can_send_delta && created_previous;
   if (previous->members[0] != gms_self(g)) log_takeover(g, previous->members[0]);
   struct neap_view *view =
     neap_view_new(g->layer.stack, &gms_self(g)->addr, number, members, count, previous);
   gms_notify_departing(g, view);
-  g->must_renumber = false;
+  g->coordinator.must_renumber = false;
   neap_view_ref(previous);
   gms_install_view(g, view, NULL);
   multicast_view(g, delta && gms_is_delta(previous, gms_view(g)) ? previous : NULL);
   neap_view_unref(previous);
-  g->can_send_delta = true;
+  g->coordinator.can_send_delta = true;
   if (digest) answer_joiners(g, digest);
   /* If the membership policy made another member coordinator, drop the queued join requests. The
    * joiners must repeat them to the new coordinator. */
@@ -652,8 +655,8 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
     hold->digest = neap_digest_ref(digest);
     set_hold_deadline(g, hold);
   }
-  g->sync_id = 0;
-  if (g->view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);
+  g->coordinator.sync_id = 0;
+  if (g->params.view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);
   gms_await_acks(g);
 }
 
@@ -661,11 +664,12 @@ void gms_take_over_merged(struct gms *g)
 {
   /* Every member has either installed a view with the earlier joiners, or is reunited with them. */
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++)
-    if (g->holds[i].digest) release_hold(g, &g->holds[i]);
+    if (g->coordinator.holds[i].digest) release_hold(g, &g->coordinator.holds[i]);
   update_hold_timer(g);
   /* Drop the queued joiners that no longer fit. They are refused when they ask again. */
-  while (g->pending_joins && gms_view(g)->count + g->pending_joins > g->max_members)
-    remove_joiner(g, NEAP_CONTAINER_OF(g->joiners.prev, struct gms_peer, join_link));
+  while (g->metrics.pending_joins &&
+         gms_view(g)->count + g->metrics.pending_joins > g->params.max_members)
+    remove_joiner(g, NEAP_CONTAINER_OF(g->coordinator.joiners.prev, struct gms_peer, join_link));
   for (uint32_t i = 0; i < gms_view(g)->count; i++)
     remove_joiner(g, gms_peer_state(g, gms_view(g)->members[i]));
   g->policy.is_due = g->policy.enabled && g->is_coordinator;
@@ -675,7 +679,7 @@ void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   (void)timer;
-  if (g->state != GMS_MEMBER || g->awaiting_digest || g->awaiting_acks ||
+  if (g->state != GMS_MEMBER || g->coordinator.awaiting_digest || g->coordinator.awaiting_acks ||
       !gms_is_acting_coordinator(g))
     return;
   /* Wait until the application's membership policy callback has ordered the proposed view. */
@@ -683,8 +687,8 @@ void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
   resend_join_rsps(g);
   /* A new view cancels a merge in progress, so only departures justify one. */
   if (g->merge.role && !any_departing(g)) return;
-  struct gms_hold *hold = neap_list_empty(&g->joiners) ? NULL : find_hold(g, 0);
-  if (!hold && !any_departing(g) && !g->must_renumber && !g->policy.is_due) return;
+  struct gms_hold *hold = neap_list_empty(&g->coordinator.joiners) ? NULL : find_hold(g, 0);
+  if (!hold && !any_departing(g) && !g->coordinator.must_renumber && !g->policy.is_due) return;
   if (consult_policy(g, hold != NULL)) return;
   if (!hold) {
     /* Create the view without admitting anyone. Either no joiner is waiting, or multicasts are
@@ -692,13 +696,14 @@ void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
     commit_view(g, NULL);
     return;
   }
-  *hold = (struct gms_hold){.id = ++g->last_hold_id, .view = VIEW_PENDING, .deadline = UINT64_MAX};
-  g->active_holds++;
-  g->awaiting_digest = true;
+  *hold = (struct gms_hold){
+    .id = ++g->coordinator.last_hold_id, .view = VIEW_PENDING, .deadline = UINT64_MAX};
+  g->metrics.active_holds++;
+  g->coordinator.awaiting_digest = true;
   /* The joiners will need every multicast after the digest in their join response. Stop the purging
    * of multicasts before fetching that digest, so that none is purged in between. */
   send_hold(g, NULL);
-  neap_query_down(layer, &NEAP_EVENT(get_digest, .query_id = g->last_hold_id));
+  neap_query_down(layer, &NEAP_EVENT(get_digest, .query_id = g->coordinator.last_hold_id));
 }
 
 /* True if `digest` is not NULL and has an entry for every member that stays in the view. */
@@ -713,12 +718,12 @@ static bool is_complete_digest(const struct gms *g, const struct neap_digest *di
 
 void gms_on_digest(struct gms *g, struct neap_digest *digest)
 {
-  if (!g->awaiting_digest) return;
-  g->awaiting_digest = false;
+  if (!g->coordinator.awaiting_digest) return;
+  g->coordinator.awaiting_digest = false;
   if (g->state != GMS_MEMBER || !gms_is_acting_coordinator(g) || !is_complete_digest(g, digest)) {
-    release_hold(g, find_hold(g, g->last_hold_id));
+    release_hold(g, find_hold(g, g->coordinator.last_hold_id));
     if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g))
-      neap_timer_reduce(&g->layer, &g->change_timer, DIGEST_RETRY_DELAY);
+      neap_timer_reduce(&g->layer, &g->coordinator.change_timer, DIGEST_RETRY_DELAY);
     gms_continue_leave(g);
     return;
   }

@@ -47,165 +47,168 @@ static const struct neap_header gms_headers[] = {
 
 #define AT(member) offsetof(struct gms, member)
 static const struct neap_attr gms_attrs[] = {
-  {NEAP_PARAM, "join_timeout", AT(join_timeout), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(600),
+  {NEAP_PARAM, "join_timeout", AT(params.join_timeout), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
     .doc = "Maximum duration of a discovery round, and time to wait for the coordinator's join "
            "response. A change does not affect a running timer."},
-  {NEAP_PARAM, "max_join_attempts", AT(max_join_attempts), "attempts", 10, 0, 1000000,
+  {NEAP_PARAM, "max_join_attempts", AT(params.max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
     .doc = "Number of failed join attempts after which this member forms a group of its own; 0 "
            "means no limit. If members of a group respond but their coordinator does not, attempts "
            "count only once failure detection has had time to replace it (three times "
            "fd_all.timeout). The joiner warns of a coordinator that does not respond."},
-  {NEAP_PARAM, "all_clients_retry_timeout", AT(retry_timeout), "ns", NEAP_MS(100), NEAP_MS(1),
-    NEAP_S(600), .live = NEAP_NOW,
+  {NEAP_PARAM, "all_clients_retry_timeout", AT(params.retry_timeout), "ns", NEAP_MS(100),
+    NEAP_MS(1), NEAP_S(600), .live = NEAP_NOW,
     .doc = "Delay before repeating discovery when none of the members that responded can accept "
            "a join request, for example because they are all still joining."},
-  {NEAP_PARAM, "leave_timeout", AT(leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
+  {NEAP_PARAM, "leave_timeout", AT(params.leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
     .doc = "Time to wait for the response to a leave request before leaving anyway. Before it "
            "sends the request, a leaving member also waits up to this long for the others to "
            "receive its messages, and longer while the backlog of a slow link keeps shrinking."},
-  {NEAP_PARAM, "view_ack_collection_timeout", AT(ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
+  {NEAP_PARAM, "view_ack_collection_timeout", AT(params.ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "
            "It is also the time that members wait for a new view after losing their coordinator. "
            "If none arrives, they request one from the next coordinator."},
-  {NEAP_PARAM, "view_ack", AT(view_ack), "", GMS_ACK_MESSAGE, .type = NEAP_CHOICE, .live = NEAP_NOW,
-    .choices = "message rsvp",
+  {NEAP_PARAM, "view_ack", AT(params.view_ack), "", GMS_ACK_MESSAGE, .type = NEAP_CHOICE,
+    .live = NEAP_NOW, .choices = "message rsvp",
     .doc = "How the coordinator confirms that members have received a view. With the value "
            "`message`, it waits for their view acks. With the value `rsvp`, it also multicasts a "
            "synchronous message after the view, if the members support that. This message lets a "
            "member detect a lost view promptly and request its retransmission. A change applies "
            "to the next view."},
-  {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(60), NEAP_MS(100), NEAP_S(3600),
-    .live = NEAP_NOW,
+  {NEAP_PARAM, "hold_timeout", AT(params.hold_timeout), "ns", NEAP_S(60), NEAP_MS(100),
+    NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Time that the coordinator keeps multicasts available for retransmission to a joiner "
            "while it waits for all members to ack the new view. The wait is extended until failure "
            "detection has had time to remove a crashed member (three times fd_all.timeout). The "
            "joiner is then excluded, with a warning."},
-  {NEAP_PARAM, "policy_timeout", AT(policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
-    .live = NEAP_NOW,
+  {NEAP_PARAM, "policy_timeout", AT(params.policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1),
+    NEAP_S(60), .live = NEAP_NOW,
     .doc = "Time a view change waits for the application's membership policy, a callback that "
            "orders the members of a new view. On timeout, the existing member order is kept."},
-  {NEAP_PARAM, "name_timeout", AT(name_timeout), "ns", NEAP_MS(200), 0, NEAP_S(60),
+  {NEAP_PARAM, "name_timeout", AT(params.name_timeout), "ns", NEAP_MS(200), 0, NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Maximum time that a new view is withheld from the application while the names and "
            "physical addresses of its new members are looked up. 0 delivers the view "
            "immediately."},
-  {NEAP_PARAM, "merge_timeout", AT(merge_timeout), "ns", NEAP_S(5), NEAP_MS(10), NEAP_S(600),
+  {NEAP_PARAM, "merge_timeout", AT(params.merge_timeout), "ns", NEAP_S(5), NEAP_MS(10), NEAP_S(600),
     .live = NEAP_NOW,
     .doc = "Time that the leader of a merge waits for the members' responses. Members that have "
            "not answered are left out. The others wait twice as long for the merge view, and "
            "admit no joiners meanwhile. A member that all others have excluded waits this long for "
            "a merge before it continues alone. A change also applies to a merge in progress."},
-  {NEAP_PARAM, "max_members", AT(max_members), "members", NEAP_MEMBERS_MAX, 1, NEAP_MEMBERS_MAX,
-    .live = NEAP_NOW,
+  {NEAP_PARAM, "max_members", AT(params.max_members), "members", NEAP_MEMBERS_MAX, 1,
+    NEAP_MEMBERS_MAX, .live = NEAP_NOW,
     .doc = "Maximum group size. The coordinator rejects join requests beyond it, and the "
            "leader of a merge leaves out subgroups that do not fit."},
-  {NEAP_PARAM, "use_delta_views", AT(use_delta_views), "", 1, .type = NEAP_BOOL, .live = NEAP_NOW,
+  {NEAP_PARAM, "use_delta_views", AT(params.use_delta_views), "", 1, .type = NEAP_BOOL,
+    .live = NEAP_NOW,
     .doc = "Send only membership changes instead of full views. A coordinator's first view and "
            "views that reorder members are always sent in full."},
-  {NEAP_PARAM, "num_prev_mbrs", AT(num_prev_mbrs), "members", 50, 0, GMS_MAX_FORMER_MEMBERS,
+  {NEAP_PARAM, "num_prev_mbrs", AT(params.num_prev_mbrs), "members", 50, 0, GMS_MAX_FORMER_MEMBERS,
     .live = NEAP_NOW,
     .doc = "Number of former members to remember. If one of them keeps sending, it is told again "
            "that it has been excluded from the group. With 0, it is told only once."},
-  {NEAP_PARAM, "num_prev_views", AT(num_prev_views), "views", 10, 0, GMS_MAX_PAST_VIEWS,
+  {NEAP_PARAM, "num_prev_views", AT(params.num_prev_views), "views", 10, 0, GMS_MAX_PAST_VIEWS,
     .live = NEAP_NOW,
     .doc = "Number of recent views shown by the `history` operation; 0 shows none."},
-  {NEAP_GAUGE, "view", AT(view_text), "", .type = NEAP_TEXT,
+  {NEAP_GAUGE, "view", AT(metrics.view_text), "", .type = NEAP_TEXT,
     .doc = "Id of the current view: its creator and number."},
-  {NEAP_GAUGE, "coordinator", AT(coordinator_text), "", .type = NEAP_TEXT,
+  {NEAP_GAUGE, "coordinator", AT(metrics.coordinator_text), "", .type = NEAP_TEXT,
     .doc = "Name of the coordinator, which is the first member of the view."},
   {NEAP_GAUGE, "is_coordinator", AT(is_coordinator), "", .type = NEAP_BOOL,
     .doc = "True if this member is the coordinator."},
-  {NEAP_GAUGE, "members", AT(members), "members", .doc = "Number of members in the current view."},
-  {NEAP_GAUGE, "pending_joins", AT(pending_joins), "members",
+  {NEAP_GAUGE, "members", AT(metrics.members), "members",
+    .doc = "Number of members in the current view."},
+  {NEAP_GAUGE, "pending_joins", AT(metrics.pending_joins), "members",
     .doc = "Number of join requests waiting for a view change."},
-  {NEAP_GAUGE, "holds", AT(active_holds), "digests",
+  {NEAP_GAUGE, "holds", AT(metrics.active_holds), "digests",
     .doc = "Number of views for whose joiners this coordinator is keeping multicasts available "
            "for retransmission. The multicasts can be purged once all members have acked the "
            "view."},
-  {NEAP_GAUGE, "installing", AT(awaiting_acks), "", .type = NEAP_BOOL,
+  {NEAP_GAUGE, "installing", AT(coordinator.awaiting_acks), "", .type = NEAP_BOOL,
     .doc = "True while this coordinator is waiting for the members to ack its latest view."},
-  {NEAP_GAUGE, "install_time", AT(install_time), "ns",
+  {NEAP_GAUGE, "install_time", AT(metrics.install_time), "ns",
     .doc = "Time from sending a view to receiving its last ack, for the latest view that was "
            "acked within `view_ack_collection_timeout`."},
-  {NEAP_COUNTER, "views_acked", AT(views_acked), "views",
+  {NEAP_COUNTER, "views_acked", AT(metrics.views_acked), "views",
     .doc = "Number of views sent by this member that all members acked within "
            "`view_ack_collection_timeout`, not counting suspected and leaving members."},
-  {NEAP_COUNTER, "views", AT(views), "views", .doc = "Number of views installed at this member."},
-  {NEAP_COUNTER, "joins", AT(joins), "members",
+  {NEAP_COUNTER, "views", AT(metrics.views), "views",
+    .doc = "Number of views installed at this member."},
+  {NEAP_COUNTER, "joins", AT(metrics.joins), "members",
     .doc = "Number of members admitted while this member was coordinator."},
-  {NEAP_COUNTER, "leaves", AT(leaves), "members",
+  {NEAP_COUNTER, "leaves", AT(metrics.leaves), "members",
     .doc = "Number of leave requests granted while this member was coordinator."},
-  {NEAP_COUNTER, "exclusions", AT(exclusions), "members",
+  {NEAP_COUNTER, "exclusions", AT(metrics.exclusions), "members",
     .doc = "Number of members removed from the view by this member without having asked to "
            "leave."},
-  {NEAP_COUNTER, "takeovers", AT(takeovers), "times",
+  {NEAP_COUNTER, "takeovers", AT(metrics.takeovers), "times",
     .doc = "Number of times this member took over from the previous coordinator."},
-  {NEAP_COUNTER, "policy_successes", AT(policy_successes), "views",
+  {NEAP_COUNTER, "policy_successes", AT(metrics.policy_successes), "views",
     .doc = "Number of proposed views for which the application's membership policy callback "
            "returned a valid member order."},
-  {NEAP_COUNTER, "policy_failures", AT(policy_failures), "views",
+  {NEAP_COUNTER, "policy_failures", AT(metrics.policy_failures), "views",
     .doc = "Number of proposed views for which the application's membership policy callback "
            "failed or timed out."},
-  {NEAP_COUNTER, "decisions_logged", AT(decisions_logged), "decisions",
+  {NEAP_COUNTER, "decisions_logged", AT(metrics.decisions_logged), "decisions",
     .doc = "Number of membership decisions recorded in the log that the `decisions` operation "
            "shows."},
-  {NEAP_COUNTER, "join_requests", AT(join_requests), "messages",
+  {NEAP_COUNTER, "join_requests", AT(metrics.join_requests), "messages",
     .doc = "Number of join requests received as coordinator."},
-  {NEAP_COUNTER, "join_retries", AT(join_retries), "attempts",
+  {NEAP_COUNTER, "join_retries", AT(metrics.join_retries), "attempts",
     .doc = "Number of join attempts made after the first."},
-  {NEAP_COUNTER, "merge_attempts", AT(merge_attempts), "merges",
+  {NEAP_COUNTER, "merge_attempts", AT(metrics.merge_attempts), "merges",
     .doc = "Number of merges in which this member has taken part, including unfinished ones."},
-  {NEAP_COUNTER, "merges", AT(merges), "views", .doc = "Number of merge views installed."},
-  {NEAP_COUNTER, "merges_cancelled", AT(merges_cancelled), "merges",
+  {NEAP_COUNTER, "merges", AT(metrics.merges), "views", .doc = "Number of merge views installed."},
+  {NEAP_COUNTER, "merges_cancelled", AT(metrics.merges_cancelled), "merges",
     .doc = "Number of merges that ended without a merge view. The `decisions` operation lists "
            "the reasons."},
-  {NEAP_COUNTER, "views_refused", AT(views_refused), "views",
+  {NEAP_COUNTER, "views_refused", AT(metrics.views_refused), "views",
     .doc = "Number of received views that were not installed because they stem from a merge that "
            "this member was not, or no longer, part of, or would bring back a removed member."},
-  {NEAP_COUNTER, "views_sent", AT(views_sent), "messages",
+  {NEAP_COUNTER, "views_sent", AT(metrics.views_sent), "messages",
     .doc = "Number of views multicast by this member."},
-  {NEAP_COUNTER, "delta_views_sent", AT(delta_views_sent), "messages",
+  {NEAP_COUNTER, "delta_views_sent", AT(metrics.delta_views_sent), "messages",
     .doc = "Number of views multicast as a delta against the previous view."},
-  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
+  {NEAP_COUNTER, "acks_received", AT(metrics.acks_received), "messages",
     .doc = "Number of view acks received."},
-  {NEAP_COUNTER, "acks_missing", AT(acks_missing), "members",
+  {NEAP_COUNTER, "acks_missing", AT(metrics.acks_missing), "members",
     .doc = "Number of view acks that were still missing when the coordinator stopped waiting."},
-  {NEAP_COUNTER, "stale", AT(stale), "views",
+  {NEAP_COUNTER, "stale", AT(metrics.stale), "views",
     .doc = "Number of received views that were not installed because their view number was too "
            "low. Duplicates of the current view are not counted."},
-  {NEAP_COUNTER, "dropped_non_member", AT(dropped_non_member), "messages",
+  {NEAP_COUNTER, "dropped_non_member", AT(metrics.dropped_non_member), "messages",
     .doc = "Number of membership messages (views, responses and exclusion notices) ignored "
            "because they originated from a member outside the current view."},
-  {NEAP_COUNTER, "delta_view_misses", AT(delta_view_misses), "views",
+  {NEAP_COUNTER, "delta_view_misses", AT(metrics.delta_view_misses), "views",
     .doc = "Number of times a view arrived as a list of changes (a delta) to a view that this "
            "member does not have. Each time, this member requested the full view."},
-  {NEAP_COUNTER, "conflicts", AT(conflicts), "views",
+  {NEAP_COUNTER, "conflicts", AT(metrics.conflicts), "views",
     .doc = "Number of membership conflicts detected: a received view showed that another member "
            "also acts as coordinator, or another member requested that this member leave."},
-  {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "members",
+  {NEAP_COUNTER, "hold_timeouts", AT(metrics.hold_timeouts), "members",
     .doc = "Number of joiners excluded because multicasts that they needed may have been purged. "
            "Either the join took too long (see `hold_timeout`), or the join response was lost "
            "and the coordinator then changed."},
-  {NEAP_COUNTER, "exclusion_notices_sent", AT(exclusion_notices_sent), "messages",
+  {NEAP_COUNTER, "exclusion_notices_sent", AT(metrics.exclusion_notices_sent), "messages",
     .doc = "Number of notices sent to former members to inform them of their exclusion."},
-  {NEAP_COUNTER, "name_timeouts", AT(name_timeouts), "members",
+  {NEAP_COUNTER, "name_timeouts", AT(metrics.name_timeouts), "members",
     .doc = "Number of new members reported to the application by address because their name was "
            "not resolved within `name_timeout`."},
-  {NEAP_COUNTER, "dropped_sender_left", AT(dropped_sender_left), "messages",
+  {NEAP_COUNTER, "dropped_sender_left", AT(metrics.dropped_sender_left), "messages",
     .doc = "Number of multicasts dropped because their sender was not in the view, usually "
            "because it had just been removed."},
-  {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
+  {NEAP_COUNTER, "dropped_early", AT(metrics.dropped_early), "messages",
     .doc = "Number of unreliable messages dropped because the queue of 1024 messages was full. "
            "Incoming messages are queued until the first view is installed, and while the names "
            "of new members are looked up."},
-  {NEAP_COUNTER, "replayed", AT(replayed), "messages",
+  {NEAP_COUNTER, "replayed", AT(metrics.replayed), "messages",
     .doc = "Number of old membership messages that were delivered again as part of a state "
            "transfer, and therefore ignored."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+  {NEAP_COUNTER, "malformed", AT(metrics.malformed), "messages",
     .doc = "Number of membership messages dropped because they were invalid or of an unsupported "
            "type."},
   {NEAP_END},
@@ -258,15 +261,15 @@ void gms_send(struct gms *g, struct neap_msg *m)
 
 void gms_stop(struct gms *g)
 {
-  struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->change_timer,
-    &g->ack_timer, &g->hold_timer, &g->leave.timer, &g->view_poll.timer, &g->deferred.timer,
-    &g->digest_poll.timer};
+  struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->coordinator.change_timer,
+    &g->coordinator.ack_timer, &g->coordinator.hold_timer, &g->leave.timer, &g->view_poll.timer,
+    &g->deferred.timer, &g->digest_poll.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
   gms_clear_exclusion(g);
   if (g->join.response) neap_msg_free(g->join.response);
   g->join.response = NULL;
-  g->awaiting_digest = g->awaiting_acks = false;
-  g->sync_id = 0;
+  g->coordinator.awaiting_digest = g->coordinator.awaiting_acks = false;
+  g->coordinator.sync_id = 0;
   gms_cancel_proposal(g);
 }
 
@@ -274,7 +277,7 @@ static void log_decision(struct gms *g, enum neap_level level, struct neap_peer 
   const char *action, const char *reason)
 {
   struct neap_event event = NEAP_EVENT(decision, .peer = neap_peer_ref(peer));
-  struct gms_decision *decision = &g->decisions[g->decisions_logged++ % GMS_MAX_DECISIONS];
+  struct gms_decision *decision = &g->decisions[g->metrics.decisions_logged++ % GMS_MAX_DECISIONS];
   char name[NEAP_ADDR_TEXT];
   snprintf(decision->member, sizeof decision->member, "%s", neap_peer_text(peer, name));
   snprintf(decision->reason, sizeof decision->reason, "%s", reason);
@@ -397,7 +400,8 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
   const struct gms *g = (const struct gms *)layer;
   (void)argument;
   neap_result_list(result, NULL);
-  for (uint64_t i = g->views - neap_min(g->views, g->num_prev_views); i < g->views; i++) {
+  for (uint64_t i = g->metrics.views - neap_min(g->metrics.views, g->params.num_prev_views);
+       i < g->metrics.views; i++) {
     const struct gms_past_view *view = &g->history[i % GMS_MAX_PAST_VIEWS];
     neap_result_record(result, NULL);
     neap_result_string(result, "view", view->id);
@@ -413,7 +417,7 @@ static int op_decisions(struct neap_layer *layer, const char *argument, struct n
   const struct gms *g = (const struct gms *)layer;
   (void)argument;
   neap_result_list(result, NULL);
-  uint64_t total = g->decisions_logged;
+  uint64_t total = g->metrics.decisions_logged;
   for (uint64_t i = total - neap_min(total, GMS_MAX_DECISIONS); i < total; i++) {
     const struct gms_decision *decision = &g->decisions[i % GMS_MAX_DECISIONS];
     neap_result_record(result, NULL);
@@ -484,11 +488,11 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   if (will_retry) neap_result_duration(result, "retry_in", time_until(g, &g->join.timer));
   if (g->state != GMS_MEMBER) return 0;
 
-  neap_result_string(result, "view", g->view_text);
+  neap_result_string(result, "view", g->metrics.view_text);
   neap_result_uint(result, "size", gms_view(g)->count);
   neap_result_bool(result, "awaiting_names", g->deferred.view);
-  neap_result_bool(result, "awaiting_digest", g->awaiting_digest);
-  neap_result_bool(result, "awaiting_view_acks", g->awaiting_acks);
+  neap_result_bool(result, "awaiting_digest", g->coordinator.awaiting_digest);
+  neap_result_bool(result, "awaiting_view_acks", g->coordinator.awaiting_acks);
   add_merge_status(g, result);
   return 0;
 }
@@ -522,16 +526,16 @@ static int gms_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct gms *g = (struct gms *)layer;
   (void)err;
-  neap_link_init(&g->joiners);
+  neap_link_init(&g->coordinator.joiners);
   gms_update_bypass(g);
-  g->view_text = g->view_buffer;
-  g->coordinator_text = g->coordinator_buffer;
+  g->metrics.view_text = g->metrics.view_buffer;
+  g->metrics.coordinator_text = g->metrics.coordinator_buffer;
   neap_timer_init(layer, &g->join.timer, gms_on_join_timer);
   neap_timer_init(layer, &g->merge.timer, gms_on_merge_timer);
   neap_timer_init(layer, &g->last_merge.timer, gms_on_confirm_timer);
-  neap_timer_init(layer, &g->change_timer, gms_on_change_timer);
-  neap_timer_init(layer, &g->ack_timer, gms_on_ack_timer);
-  neap_timer_init_background(layer, &g->hold_timer, gms_on_hold_timer);
+  neap_timer_init(layer, &g->coordinator.change_timer, gms_on_change_timer);
+  neap_timer_init(layer, &g->coordinator.ack_timer, gms_on_ack_timer);
+  neap_timer_init_background(layer, &g->coordinator.hold_timer, gms_on_hold_timer);
   neap_timer_init(layer, &g->leave.timer, gms_on_leave_timer);
   neap_timer_init_background(layer, &g->view_poll.timer, gms_on_view_poll_timer);
   neap_timer_init_background(layer, &g->digest_poll.timer, gms_on_digest_poll_timer);
@@ -575,7 +579,7 @@ static void dispatch(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
     gms_on_merge_message(g, m, hdr);
     break;
   default:
-    g->malformed++;
+    g->metrics.malformed++;
   }
 }
 
@@ -600,7 +604,7 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
     const struct neap_gms_hdr *hdr = neap_gms_hdr_get(m, layer);
     const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, layer);
     if (!hdr && !ext && is_non_member_multicast(g, m)) {
-      g->dropped_sender_left++;
+      g->metrics.dropped_sender_left++;
       neap_msg_free(m);
       continue;
     }
@@ -614,7 +618,7 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
     if (m->marks & NEAP_REPLAYED)
       /* A state transfer can deliver old multicasts again. Membership messages among them are
        * outdated, so they are only counted. */
-      g->replayed++;
+      g->metrics.replayed++;
     else if (hdr)
       dispatch(g, m, hdr);
     else if (ext->type == NEAP_GMS_EXCLUDED)
@@ -658,7 +662,7 @@ static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
     gms_on_view_ordered(g, &event->view_ordered);
     return NEAP_STOP;
   case NEAP_EVENT_RENEW_VIEW:
-    g->must_renumber |= g->state == GMS_MEMBER && gms_is_acting_coordinator(g);
+    g->coordinator.must_renumber |= g->state == GMS_MEMBER && gms_is_acting_coordinator(g);
     gms_schedule_view_change(g);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
@@ -693,7 +697,7 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   }
   if (!up) return on_event_down(g, event);
   if (event->kind == NEAP_EVENT_GET_MAX_MEMBERS && event->query) {
-    event->get_max_members.count = g->max_members;
+    event->get_max_members.count = g->params.max_members;
     return NEAP_ANSWER;
   }
   if (event->kind == NEAP_EVENT_SEND_FILLER) {
@@ -762,7 +766,7 @@ static void gms_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void
   neap_member_list_unref(p->silent_links);
   if (!p->joining) return;
   neap_link_remove(&p->join_link);
-  g->pending_joins--;
+  g->metrics.pending_joins--;
 }
 
 /* ---- Invariants ---- */
@@ -773,7 +777,7 @@ static void check_member(const struct gms *g)
   const struct gms_peer *p;
   uint64_t joiners = 0;
   NEAP_ASSERT(view && neap_in_view(view, gms_self(g)) && view->number <= g->max_view_number);
-  NEAP_ASSERT(view->count == g->members);
+  NEAP_ASSERT(view->count == g->metrics.members);
   NEAP_ASSERT(!g->lineage || neap_view_all_neap(view));
   NEAP_ASSERT(g->is_coordinator == (view->members[0] == gms_self(g)));
   neap_each_peer (&g->layer, p) {
@@ -783,8 +787,9 @@ static void check_member(const struct gms *g)
     NEAP_ASSERT(p->acked <= view->number || !neap_in_view(view, p->peer));
     NEAP_ASSERT(!p->suspected || !p->peer->self);
   }
-  NEAP_ASSERT(joiners == g->pending_joins);
-  NEAP_ASSERT(!g->awaiting_acks || (g->ack_timer.armed && view->number > 0));
+  NEAP_ASSERT(joiners == g->metrics.pending_joins);
+  NEAP_ASSERT(
+    !g->coordinator.awaiting_acks || (g->coordinator.ack_timer.armed && view->number > 0));
   NEAP_ASSERT(g->state != GMS_LEAVING || g->leave.timer.armed);
 }
 
@@ -793,12 +798,12 @@ static void gms_check(const struct neap_layer *layer)
   const struct gms *g = (const struct gms *)layer;
   uint64_t holds = 0, first = UINT64_MAX;
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
-    if (!g->holds[i].id) continue;
+    if (!g->coordinator.holds[i].id) continue;
     holds++;
-    NEAP_ASSERT(g->holds[i].id <= g->last_hold_id);
-    if (g->holds[i].deadline < first) first = g->holds[i].deadline;
+    NEAP_ASSERT(g->coordinator.holds[i].id <= g->coordinator.last_hold_id);
+    if (g->coordinator.holds[i].deadline < first) first = g->coordinator.holds[i].deadline;
   }
-  NEAP_ASSERT(holds == g->active_holds);
+  NEAP_ASSERT(holds == g->metrics.active_holds);
   NEAP_ASSERT(!g->merge.role == !g->merge.timer.armed && !g->merge.role == !g->merge.count);
   if (g->merge.role) {
     NEAP_ASSERT(g->state == GMS_MEMBER && g->merge.candidates[0].view == gms_view(g));
@@ -812,7 +817,7 @@ static void gms_check(const struct neap_layer *layer)
   if (g->state == GMS_MEMBER || g->state == GMS_LEAVING) {
     check_member(g);
     /* While multicasts are retained for a joiner, the timer for hold_timeout must be running. */
-    NEAP_ASSERT(first == UINT64_MAX || g->hold_timer.armed);
+    NEAP_ASSERT(first == UINT64_MAX || g->coordinator.hold_timer.armed);
   } else if (g->state != GMS_LEFT) {
     NEAP_ASSERT(!gms_view(g) && !holds && !g->has_delivered_view);
     NEAP_ASSERT(g->join.timer.armed == (g->state == GMS_BACKOFF || g->state == GMS_JOINING));

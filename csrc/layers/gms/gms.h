@@ -93,7 +93,7 @@ struct gms_candidate {
 /* Per-peer state for a member or a joiner. */
 struct gms_peer {
   struct neap_peer *peer; /* Borrowed. */
-  /* Links the peer into gms.joiners, the coordinator's queue of join requests. */
+  /* Links the peer into coordinator.joiners, the coordinator's queue of join requests. */
   struct neap_link join_link;
   uint64_t acked; /* Highest view number that the peer has acked. */
   /* Number of a view that the peer has acked but this member has not installed yet, or 0. */
@@ -103,7 +103,7 @@ struct gms_peer {
   /* The peer's position in the next view, counted from 1, as chosen by the application's membership
    * policy callback. It is 0 if the callback has not chosen one. */
   uint32_t policy_rank;
-  bool joining; /* The peer's join request is queued in gms.joiners. */
+  bool joining; /* The peer's join request is queued in coordinator.joiners. */
   /* The peer is already in the view but has repeated its JOIN_REQ, so it may have lost the
    * JOIN_RSP. The coordinator will resend the response unless the peer has acked a view. */
   bool needs_join_rsp;
@@ -157,18 +157,18 @@ struct gms_decision {
   uint64_t made_at;
 };
 
-struct gms {
-  struct neap_layer layer;
-
-  /* Parameters, described in gms_attrs. */
+/* The parameters; gms_attrs describes them. */
+struct gms_params {
   uint64_t join_timeout, max_join_attempts, retry_timeout, leave_timeout, ack_timeout;
   uint64_t hold_timeout, name_timeout, policy_timeout, merge_timeout;
   uint64_t max_members, num_prev_mbrs, num_prev_views, view_ack;
   bool use_delta_views;
+};
 
+/* The metrics; gms_attrs describes them. */
+struct gms_metrics {
   /* Gauges. The string gauges point to the char arrays in this struct. */
   uint64_t members, active_holds, pending_joins, install_time;
-  bool is_coordinator;
   char *view_text, *coordinator_text;
   char view_buffer[NEAP_NAME_MAX + 24], coordinator_buffer[NEAP_ADDR_TEXT];
 
@@ -179,60 +179,31 @@ struct gms {
   uint64_t stale, malformed, replayed, dropped_non_member, dropped_sender_left, dropped_early;
   uint64_t policy_successes, policy_failures, decisions_logged;
   uint64_t merges, merge_attempts, merges_cancelled, views_refused;
+};
 
-  uint8_t state;              /* enum gms_state */
-  uint64_t max_view_number;   /* Highest view number seen, including views that were rejected. */
-  uint64_t jumps_refused;     /* Views dropped because their number was implausibly far ahead. */
-  uint64_t first_view_number; /* Number of the view in which this member joined or last merged. */
-  uint64_t lineage;           /* Identifies the last merge in the view's ancestry (see merge.c). */
-  struct gms_founding founding;
-  /* Ring buffer of recent membership decisions. The next one is stored at index decisions_logged %
-   * GMS_MAX_DECISIONS. */
-  struct gms_decision decisions[GMS_MAX_DECISIONS];
+/* This member's join. */
+struct gms_join {
+  /* Join attempts so far. After max_join_attempts, this member forms its own group. */
+  uint64_t attempts;
+  uint64_t unanswered;      /* Attempts that found a group, but got no answer from a coordinator. */
+  uint64_t missing_since;   /* When discovery first found a group without its coordinator, or 0. */
+  struct neap_peer *target; /* Owned; the coordinator of the latest attempt, or NULL. */
+  /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */
+  struct neap_msg *response;
+  bool has_waited;         /* A response has done so. */
+  struct neap_timer timer; /* Ends the retry delay or the wait for JOIN_RSP. */
+};
 
-  struct {
-    /* Join attempts so far. After max_join_attempts, this member forms its own group. */
-    uint64_t attempts;
-    uint64_t unanswered;    /* Attempts that found a group, but got no answer from a coordinator. */
-    uint64_t missing_since; /* When discovery first found a group without its coordinator, or 0. */
-    struct neap_peer *target; /* Owned; the coordinator of the latest attempt, or NULL. */
-    /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */
-    struct neap_msg *response;
-    bool has_waited;         /* A response has done so. */
-    struct neap_timer timer; /* Ends the retry delay or the wait for JOIN_RSP. */
-  } join;
+/* This member's graceful leave. */
+struct gms_leave {
+  /* The coordinator to which this member last sent its LEAVE_REQ (owned), or NULL. */
+  struct neap_peer *target;
+  uint64_t deadline;
+  struct neap_timer timer;
+};
 
-  /* The merge in progress. `id` stays set after it has ended. */
-  struct {
-    uint8_t role; /* enum gms_merge_role */
-    struct gms_merge_id id;
-    /* Ring buffer of the latest merges entered, including this one; indexed by merge_attempts. */
-    struct gms_merge_id recent[GMS_RECENT_MERGES];
-    struct neap_peer *requester;      /* Owned; the member to respond to, or the leader itself. */
-    struct gms_candidate *candidates; /* The first is this member. */
-    uint32_t count, capacity;
-    uint32_t last_number;        /* Number of the last merge that this member led. */
-    uint32_t cancelled_in_a_row; /* Merges cancelled since the last one that succeeded. */
-    uint64_t started_at, priority;
-    uint64_t hold_id;            /* The hold on this member's own multicasts, or 0. */
-    uint64_t holds_taken;        /* Number of such holds so far; makes their ids unique. */
-    bool responded;              /* This member has sent its seqno to `requester`. */
-    char failure[GMS_TEXT_SIZE]; /* Why the last merge was cancelled; empty if it succeeded. */
-    struct neap_timer timer;     /* Repeats messages and checks the time limits. */
-  } merge;
-
-  /* The last merge view that this member installed, kept for members that have missed it. */
-  struct {
-    struct gms_merge_id id;
-    uint64_t number;  /* View number; 0 before the first merge. */
-    uint8_t *payload; /* Owned; the encoded view and digest. */
-    uint32_t len, capacity;
-    struct neap_digest *digest; /* Owned. */
-    unsigned requests;          /* Rounds of requests for missing confirmations so far. */
-    struct neap_timer timer;
-  } last_merge;
-
-  /* View changes made by this member as coordinator. */
+/* The view changes that this member makes as coordinator. */
+struct gms_coordinator {
   struct neap_link joiners; /* Peers waiting to be admitted, in order of their requests. */
   /* The coordinator has asked the lower layers for the digest to send to joiners. The view change
    * continues when they answer. */
@@ -249,32 +220,107 @@ struct gms {
    * lists only the members that joined or left. */
   bool can_send_delta;
   uint64_t last_hold_id;
-  uint64_t detection_time; /* The last answer to get_detection_time; 0 if no layer answers. */
   struct gms_hold holds[GMS_MAX_HOLDS];
   struct neap_timer change_timer, ack_timer, hold_timer;
+};
 
-  /* The membership policy is an application callback that orders the members of the next view. */
-  struct {
-    bool enabled;
-    bool is_due; /* The current view comes from a merge, and the policy has yet to order it. */
-    /* The membership policy callback has answered or timed out, so the view change can go on. */
-    bool decided;
-    /* The proposed next view (owned), or NULL. The application's membership policy callback has
-     * been asked to order its members. */
-    struct neap_view *proposal;
-    uint64_t proposal_id;
-    /* When the view change stops waiting for the application's membership policy callback. It is 0
-     * until the callback is first consulted for this view change. */
-    uint64_t deadline;
-    struct neap_timer timer;
-  } policy;
+/* The membership policy is an application callback that orders the members of the next view. */
+struct gms_policy {
+  bool enabled;
+  bool is_due; /* The current view comes from a merge, and the policy has yet to order it. */
+  /* The membership policy callback has answered or timed out, so the view change can go on. */
+  bool decided;
+  /* The proposed next view (owned), or NULL. The application's membership policy callback has
+   * been asked to order its members. */
+  struct neap_view *proposal;
+  uint64_t proposal_id;
+  /* When the view change stops waiting for the application's membership policy callback. It is 0
+   * until the callback is first consulted for this view change. */
+  uint64_t deadline;
+  struct neap_timer timer;
+};
 
-  struct {
-    /* The coordinator to which this member last sent its LEAVE_REQ (owned), or NULL. */
-    struct neap_peer *target;
-    uint64_t deadline;
-    struct neap_timer timer;
-  } leave;
+/* The merge in progress. `id` stays set after it has ended. */
+struct gms_merge {
+  uint8_t role; /* enum gms_merge_role */
+  struct gms_merge_id id;
+  /* Ring buffer of the latest merges entered, including this one; indexed by merge_attempts. */
+  struct gms_merge_id recent[GMS_RECENT_MERGES];
+  struct neap_peer *requester;      /* Owned; the member to respond to, or the leader itself. */
+  struct gms_candidate *candidates; /* The first is this member. */
+  uint32_t count, capacity;
+  uint32_t last_number;        /* Number of the last merge that this member led. */
+  uint32_t cancelled_in_a_row; /* Merges cancelled since the last one that succeeded. */
+  uint64_t started_at, priority;
+  uint64_t hold_id;            /* The hold on this member's own multicasts, or 0. */
+  uint64_t holds_taken;        /* Number of such holds so far; makes their ids unique. */
+  bool responded;              /* This member has sent its seqno to `requester`. */
+  char failure[GMS_TEXT_SIZE]; /* Why the last merge was cancelled; empty if it succeeded. */
+  struct neap_timer timer;     /* Repeats messages and checks the time limits. */
+};
+
+/* The last merge view that this member installed, kept for members that have missed it. */
+struct gms_last_merge {
+  struct gms_merge_id id;
+  uint64_t number;  /* View number; 0 before the first merge. */
+  uint8_t *payload; /* Owned; the encoded view and digest. */
+  uint32_t len, capacity;
+  struct neap_digest *digest; /* Owned. */
+  unsigned requests;          /* Rounds of requests for missing confirmations so far. */
+  struct neap_timer timer;
+};
+
+/* When the coordinator fails or leaves, its successor must send a new view. Until that view
+ * arrives, this member periodically asks the successor for it. */
+struct gms_view_poll {
+  uint64_t interval;
+  struct neap_timer timer;
+};
+
+/* All other members have excluded this one. It keeps its view while the timer runs, in the hope
+ * of a merge; see gms_on_view_without_self(). */
+struct gms_exclusion {
+  struct neap_view *view; /* Owned; the others' view, or NULL if the timer is not running. */
+  struct neap_timer timer;
+};
+
+/* A new view is passed up only after its new members' names and physical addresses have been
+ * looked up. Meanwhile, incoming messages are queued here so that they do not overtake it. */
+struct gms_deferred {
+  /* The view to pass up when the name lookups end (owned), or NULL if no view is waiting. */
+  struct neap_view *view;
+  /* Incoming messages that must not be passed up before the new view (owned). */
+  struct neap_batch messages;
+  /* Queue of `stored` events (owned). Each tells the rsvp layer that a synchronous message has
+   * arrived. They wait here until the new view has been passed up. */
+  struct neap_event *events, *last_event;
+  unsigned lookups_left; /* Name lookups left before the view is delivered anyway. */
+  struct neap_timer timer;
+};
+
+/* The polling of JGroups members for their highest seqno. */
+struct gms_digest_poll {
+  uint32_t next; /* Modulo the size of the view, the rank at which to look for a JGroups member. */
+  struct neap_timer timer;
+};
+
+struct gms {
+  struct neap_layer layer;
+
+  struct gms_params params;
+  struct gms_metrics metrics;
+
+  bool is_coordinator;
+  uint64_t detection_time;    /* The last answer to get_detection_time; 0 if no layer answers. */
+  uint8_t state;              /* enum gms_state */
+  uint64_t max_view_number;   /* Highest view number seen, including views that were rejected. */
+  uint64_t jumps_refused;     /* Views dropped because their number was implausibly far ahead. */
+  uint64_t first_view_number; /* Number of the view in which this member joined or last merged. */
+  uint64_t lineage;           /* Identifies the last merge in the view's ancestry (see merge.c). */
+  struct gms_founding founding;
+  /* Ring buffer of recent membership decisions. The next one is stored at index decisions_logged %
+   * GMS_MAX_DECISIONS. */
+  struct gms_decision decisions[GMS_MAX_DECISIONS];
 
   /* Ring buffer of recently removed members. If one of them keeps sending, this member tells it
    * again that it was excluded. former_count is the number of entries ever added. */
@@ -285,41 +331,19 @@ struct gms {
 
   /* Creator of the last installed view that another member created. */
   struct neap_addr last_remote_creator;
-
-  /* When the coordinator fails or leaves, its successor must send a new view. Until that view
-   * arrives, this member periodically asks the successor for it. */
-  struct {
-    uint64_t interval;
-    struct neap_timer timer;
-  } view_poll;
-
-  struct {
-    uint32_t
-      next; /* Modulo the size of the view, the rank at which to look for a JGroups member. */
-    struct neap_timer timer;
-  } digest_poll;
-
-  /* All other members have excluded this one. It keeps its view while the timer runs, in the hope
-   * of a merge; see gms_on_view_without_self(). */
-  struct {
-    struct neap_view *view; /* Owned; the others' view, or NULL if the timer is not running. */
-    struct neap_timer timer;
-  } exclusion;
-
-  /* A new view is passed up only after its new members' names and physical addresses have been
-   * looked up. Meanwhile, incoming messages are queued here so that they do not overtake it. */
-  struct {
-    /* The view to pass up when the name lookups end (owned), or NULL if no view is waiting. */
-    struct neap_view *view;
-    /* Incoming messages that must not be passed up before the new view (owned). */
-    struct neap_batch messages;
-    /* Queue of `stored` events (owned). Each tells the rsvp layer that a synchronous message has
-     * arrived. They wait here until the new view has been passed up. */
-    struct neap_event *events, *last_event;
-    unsigned lookups_left; /* Name lookups left before the view is delivered anyway. */
-    struct neap_timer timer;
-  } deferred;
   bool has_delivered_view; /* At least one view has been passed up the stack. */
+
+  /* The state of each role. The file that is named is the only one to change it. */
+  struct gms_join join;               /* join.c */
+  struct gms_leave leave;             /* leave.c */
+  struct gms_coordinator coordinator; /* coordinator.c */
+  struct gms_policy policy;           /* coordinator.c */
+  struct gms_merge merge;             /* merge.c, merge_leader.c */
+  struct gms_last_merge last_merge;   /* merge.c */
+  struct gms_view_poll view_poll;     /* view.c */
+  struct gms_exclusion exclusion;     /* view.c */
+  struct gms_deferred deferred;       /* names.c */
+  struct gms_digest_poll digest_poll; /* poll.c */
 };
 
 /* Returns the installed view (borrowed), or NULL before this member has joined. */

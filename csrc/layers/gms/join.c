@@ -33,7 +33,7 @@ static void start_attempt(struct gms *g)
 {
   g->state = GMS_DISCOVERING;
   neap_timer_stop(&g->join.timer);
-  neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = g->join_timeout));
+  neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = g->params.join_timeout));
 }
 
 void gms_connect(struct gms *g)
@@ -99,14 +99,14 @@ static void warn_unanswered(struct gms *g, const char *consequence)
  * creates a new group with only this member instead. */
 static void retry_join(struct gms *g, uint64_t delay, bool group_exists)
 {
-  if (g->max_join_attempts && g->join.attempts >= g->max_join_attempts) {
+  if (g->params.max_join_attempts && g->join.attempts >= g->params.max_join_attempts) {
     if (group_exists) warn_unanswered(g, "founding a separate group");
     found_group(g, "no group was joined within max_join_attempts");
     return;
   }
   if (group_exists && ++g->join.unanswered == WARNING_ATTEMPTS) warn_unanswered(g, "still trying");
   g->join.attempts++;
-  g->join_retries++;
+  g->metrics.join_retries++;
   g->state = GMS_BACKOFF;
   neap_timer_start(&g->layer, &g->join.timer, delay);
 }
@@ -197,7 +197,7 @@ static void send_join_req(struct gms *g, struct neap_peer *coordinator)
   g->state = GMS_JOINING;
   g->join.missing_since = 0;
   gms_send(g, m);
-  neap_timer_start(&g->layer, &g->join.timer, g->join_timeout);
+  neap_timer_start(&g->layer, &g->join.timer, g->params.join_timeout);
 }
 
 /* Handles an attempt that found members of a group, but not their `coordinator` (NULL if unknown).
@@ -233,7 +233,7 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
     return;
   }
   if (group_exists) on_coordinator_missing(g, event->coordinator);
-  retry_join(g, g->retry_timeout, group_exists);
+  retry_join(g, g->params.retry_timeout, group_exists);
 }
 
 /* ---- Join responses ---- */
@@ -285,7 +285,7 @@ static void complete_join(
   struct neap_reader r = neap_reader_of(rsp->pairs.at, rsp->pairs.len);
   struct neap_digest *digest = neap_read_digest_pairs(&r, view->members, view->count);
   if (!digest) {
-    g->malformed++;
+    g->metrics.malformed++;
     neap_view_unref(view);
     return;
   }
@@ -306,7 +306,7 @@ static void complete_join(
  * keep waiting for acks. */
 static void decline_join(struct gms *g, struct neap_msg *m)
 {
-  g->dropped_non_member++;
+  g->metrics.dropped_non_member++;
   gms_send(g, gms_msg_new(g, m->from, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &gms_self(g)->addr));
 }
 
@@ -331,7 +331,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
   bool joining = g->state == GMS_DISCOVERING || g->state == GMS_BACKOFF || g->state == GMS_JOINING;
   if (!joining && g->state != GMS_MEMBER) return;
   if (!neap_join_rsp_read((struct neap_slice){m->body, m->len}, &rsp)) {
-    g->malformed++;
+    g->metrics.malformed++;
     return;
   }
   if (rsp.bits & NEAP_JOIN_FAILURE) {
@@ -339,12 +339,12 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
     return;
   }
   if (!rsp.view.at || !rsp.pairs.at || !neap_view_parts_read(rsp.view, &parts)) {
-    g->malformed++;
+    g->metrics.malformed++;
     return;
   }
   struct neap_view *view = gms_decode_view(g, &parts.creator, parts.number, parts.members);
   if (!view || !neap_in_view(view, gms_self(g))) {
-    g->malformed++;
+    g->metrics.malformed++;
     neap_view_unref(view);
     return;
   }

@@ -63,8 +63,9 @@ void gms_forward_leave_reqs(struct gms *g)
 void gms_continue_leave(struct gms *g)
 {
   if (g->state != GMS_LEAVING) return;
-  bool changing_view = g->awaiting_digest || g->awaiting_acks;
-  if (changing_view && neap_now(&g->layer) + g->leave_timeout / 2 < g->leave.deadline) return;
+  bool changing_view = g->coordinator.awaiting_digest || g->coordinator.awaiting_acks;
+  if (changing_view && neap_now(&g->layer) + g->params.leave_timeout / 2 < g->leave.deadline)
+    return;
   struct neap_peer *target = gms_acting_coordinator(g);
   if (!target) {
     dissolve_group(g);
@@ -119,8 +120,8 @@ void gms_leave(struct gms *g)
   gms_cancel_proposal(g);
   gms_log_routine_decision(g, gms_self(g), "leaving", "requested by the application");
   gms_peer_state(g, gms_self(g))->leaving = true;
-  g->leave.deadline = neap_now(&g->layer) + g->leave_timeout;
-  neap_timer_start(&g->layer, &g->leave.timer, g->leave_timeout / 2);
+  g->leave.deadline = neap_now(&g->layer) + g->params.leave_timeout;
+  neap_timer_start(&g->layer, &g->leave.timer, g->params.leave_timeout / 2);
   gms_cancel_merge(g, "this member is leaving");
   gms_continue_leave(g);
 }
@@ -137,7 +138,7 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   }
   /* Ignore a LEAVE_REQ that names this member. Only the local application can make it leave. */
   if (leaver->self) {
-    g->conflicts++;
+    g->metrics.conflicts++;
     return;
   }
   struct gms_peer *p = gms_peer_state(g, leaver);
@@ -178,11 +179,11 @@ void gms_notify_departing(struct gms *g, const struct neap_view *next)
     const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
     if (!gms_is_departing(p) || peer->self) continue;
     if (p->leaving) {
-      g->leaves++;
+      g->metrics.leaves++;
       gms_log_routine_decision(g, peer, "removed", "leave requested");
       send_leave_rsp(g, peer);
     } else {
-      g->exclusions++;
+      g->metrics.exclusions++;
       gms_log_decision(g, peer, "excluded", gms_departure_reason(p));
       gms_send_excluded(g, peer, next);
     }

@@ -191,9 +191,9 @@ void gms_begin_merge(
   g->merge.requester = neap_peer_ref(requester);
   g->merge.started_at = neap_now(&g->layer);
   g->merge.responded = false;
-  g->merge.recent[g->merge_attempts++ % GMS_RECENT_MERGES] = id;
+  g->merge.recent[g->metrics.merge_attempts++ % GMS_RECENT_MERGES] = id;
   gms_add_candidate(g, gms_self(g), gms_view(g));
-  neap_timer_start(&g->layer, &g->merge.timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+  neap_timer_start(&g->layer, &g->merge.timer, g->params.merge_timeout / RETRIES_PER_TIMEOUT);
   neap_query_down(&g->layer, &NEAP_EVENT(get_merge_priority));
 }
 
@@ -226,7 +226,7 @@ void gms_cancel_merge(struct gms *g, const char *format, ...)
   va_start(list, format);
   vsnprintf(g->merge.failure, sizeof g->merge.failure, format, list);
   va_end(list);
-  g->merges_cancelled++;
+  g->metrics.merges_cancelled++;
   uint32_t count = ++g->merge.cancelled_in_a_row;
   if (count >= WARN_AFTER_CANCELLED && !(count & (count - 1)))
     neap_warn(&g->layer, NULL, "%u merges in a row were cancelled; the last because %s", count,
@@ -263,14 +263,14 @@ static void advance_merge(struct gms *g)
   if (!g->merge.role) return;
   bool is_leader = g->merge.role == GMS_MERGE_LEADER;
   uint64_t elapsed = neap_now(&g->layer) - g->merge.started_at;
-  if (elapsed >= 2 * g->merge_timeout) {
+  if (elapsed >= 2 * g->params.merge_timeout) {
     gms_cancel_merge(g, "%s did not complete the merge within twice gms.merge_timeout",
       neap_peer_text(g->merge.requester, name));
     return;
   }
   if (g->merge.responded || !g->merge.candidates[0].answered) return;
   /* A subgroup has half the time, so that its response reaches the leader in time. */
-  if (elapsed < (is_leader ? g->merge_timeout : g->merge_timeout / 2))
+  if (elapsed < (is_leader ? g->params.merge_timeout : g->params.merge_timeout / 2))
     for (uint32_t i = 0; i < g->merge.count; i++)
       if (gms_merge_awaits(g, &g->merge.candidates[i])) return;
   if (is_leader)
@@ -282,7 +282,7 @@ static void advance_merge(struct gms *g)
 void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  neap_timer_start(layer, timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+  neap_timer_start(layer, timer, g->params.merge_timeout / RETRIES_PER_TIMEOUT);
   advance_merge(g);
   if (g->merge.role == GMS_MERGE_LEADER) gms_send_merge_reqs(g, true);
   if (g->merge.role == GMS_MERGE_RESPONDER && g->merge.responded &&
@@ -379,7 +379,7 @@ static void on_digest_rsp(struct gms *g, struct neap_msg *m, const struct neap_g
   const struct neap_digest_entry *entry = neap_digest_find(digest, m->from);
   if (entry) c->entry = *entry;
   c->answered = entry != NULL;
-  g->malformed += !entry;
+  g->metrics.malformed += !entry;
   neap_digest_unref(digest);
 }
 
@@ -444,7 +444,7 @@ void gms_on_confirm_timer(struct neap_layer *layer, struct neap_timer *timer)
       gms_peer_state(g, peer)->diverged = true;
     } else {
       send_lineage(g, peer, NEAP_GMS_LINEAGE_REQ);
-      neap_timer_start(layer, timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+      neap_timer_start(layer, timer, g->params.merge_timeout / RETRIES_PER_TIMEOUT);
     }
   }
   if (expired) gms_on_departure(g);
@@ -540,7 +540,7 @@ static void announce_merge_view(struct gms *g)
   for (uint32_t i = 0; i < view->count; i++)
     if (!view->members[i]->self) send_lineage(g, view->members[i], NEAP_GMS_LINEAGE);
   g->last_merge.requests = 0;
-  neap_timer_start(&g->layer, &g->last_merge.timer, g->merge_timeout / RETRIES_PER_TIMEOUT);
+  neap_timer_start(&g->layer, &g->last_merge.timer, g->params.merge_timeout / RETRIES_PER_TIMEOUT);
   if (g->is_coordinator) gms_await_acks(g);
 }
 
@@ -568,7 +568,7 @@ void gms_install_merge_view(
   g->lineage = view->creator.words[1] + view->number;
   g->merge.failure[0] = '\0';
   g->merge.cancelled_in_a_row = 0;
-  g->merges++;
+  g->metrics.merges++;
   snprintf(reason, sizeof reason, "%u members from %u subgroup%s", view->count, view->part_count,
     view->part_count == 1 ? "" : "s");
   gms_log_decision(g, g->merge.requester, "merged", reason);
@@ -621,7 +621,7 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
     if (neap_peer_is_jgroups(m->from) && neap_gms_hdr_get(m, &g->layer)->type == NEAP_GMS_VIEW)
       gms_send_ack(g, m->from);
   } else if (neap_in_view(view, gms_self(g))) {
-    g->views_refused++;
+    g->metrics.views_refused++;
   } else if (neap_in_view(gms_view(g), m->from)) {
     gms_on_view_without_self(g, m->from, view);
   }
@@ -636,7 +636,7 @@ void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_g
   if (m->from->self || (g->state != GMS_MEMBER && hdr->type != NEAP_GMS_MERGE_REQ)) return;
   if (hdr->type != NEAP_GMS_DIGEST_RSP &&
       (!(hdr->bits & NEAP_GMS_HAS_MERGE_ID) || hdr->initiator.kind != NEAP_ADDR_UUID)) {
-    g->malformed++;
+    g->metrics.malformed++;
     return;
   }
   switch (hdr->type) {
@@ -658,7 +658,7 @@ void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_g
       gms_on_merge_rsp(g, m, hdr);
     break;
   case NEAP_GMS_INSTALL_MERGE:
-    if (!gms_on_merge_view(g, m)) g->malformed++;
+    if (!gms_on_merge_view(g, m)) g->metrics.malformed++;
     break;
   case NEAP_GMS_CANCEL_MERGE:
     if (is_current(g, hdr))

@@ -145,7 +145,7 @@ void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_h
       add_candidate(g, view->members[i], view);
     gms_send_merge_reqs(g, false);
   } else {
-    g->malformed++;
+    g->metrics.malformed++;
   }
   neap_digest_unref(digest);
   neap_view_unref(view);
@@ -249,7 +249,7 @@ static uint32_t choose_parts(struct gms *g, struct part *parts)
   qsort(parts, count, sizeof *parts, compare_parts);
   for (uint32_t i = 0; i < count; i++) {
     bool is_own = parts[i].id == 0;
-    if (!is_own && size + parts[i].size > g->max_members) continue;
+    if (!is_own && size + parts[i].size > g->params.max_members) continue;
     if (!is_own) size += parts[i].size;
     parts[chosen++] = parts[i];
   }

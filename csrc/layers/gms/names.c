@@ -95,7 +95,7 @@ static void deliver_deferred(struct gms *g)
   struct neap_event event = NEAP_EVENT(view, .view = g->deferred.view);
   neap_timer_stop(&g->deferred.timer);
   for (uint32_t i = 0; i < g->deferred.view->joined_count; i++)
-    g->name_timeouts += !g->deferred.view->joined[i]->name[0];
+    g->metrics.name_timeouts += !g->deferred.view->joined[i]->name[0];
   g->deferred.view = NULL;
   g->has_delivered_view = true;
   gms_update_bypass(g);
@@ -118,7 +118,7 @@ void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer)
     event.resolve_peer.peer = neap_peer_ref(g->deferred.view->joined[i]);
     neap_event_down(layer, &event);
   }
-  neap_timer_start(layer, timer, g->name_timeout / MAX_LOOKUPS);
+  neap_timer_start(layer, timer, g->params.name_timeout / MAX_LOOKUPS);
 }
 
 void gms_flush_deferred(struct gms *g)
@@ -139,7 +139,7 @@ void gms_deliver_view(struct gms *g, struct neap_view *view)
   gms_flush_deferred(g);
   g->deferred.view = neap_view_ref(view);
   gms_update_bypass(g);
-  g->deferred.lookups_left = g->name_timeout && !all_resolved(g, view) ? MAX_LOOKUPS : 0;
+  g->deferred.lookups_left = g->params.name_timeout && !all_resolved(g, view) ? MAX_LOOKUPS : 0;
   gms_on_name_timer(&g->layer, &g->deferred.timer);
 }
 
@@ -159,7 +159,7 @@ void gms_deliver_messages(struct gms *g, struct neap_batch *batch)
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
     if (!neap_msg_is_reliable(m) && g->deferred.messages.count >= MAX_DEFERRED) {
-      g->dropped_early++;
+      g->metrics.dropped_early++;
       neap_msg_free(m);
     } else {
       neap_batch_push(&g->deferred.messages, m);

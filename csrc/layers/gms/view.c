@@ -148,7 +148,7 @@ void gms_on_get_view(struct gms *g, struct neap_msg *m)
   if (neap_reader_remaining(&r) && neap_read_u8(&r)) {
     neap_read_addr(&r, &creator);
     uint64_t number = neap_read_clong(&r);
-    if (r.fault) g->malformed++;
+    if (r.fault) g->metrics.malformed++;
     if (r.fault || neap_view_compare(gms_view(g), number, &creator) == 0) return;
   }
   gms_send_view(g, m->from);
@@ -169,7 +169,7 @@ void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_
     .number = view->number,
     .creator = view->creator,
     .members = neap_msg_split_body(m, 0)};
-  g->exclusion_notices_sent++;
+  g->metrics.exclusion_notices_sent++;
   gms_send(g, m);
 }
 
@@ -183,7 +183,8 @@ static bool is_former_member(const struct gms *g, const struct neap_peer *peer, 
 
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
 {
-  if (neap_in_view(gms_view(g), peer) || !is_former_member(g, peer, g->num_prev_mbrs)) return false;
+  if (neap_in_view(gms_view(g), peer) || !is_former_member(g, peer, g->params.num_prev_mbrs))
+    return false;
   gms_send_excluded(g, peer, gms_view(g));
   return true;
 }
@@ -207,14 +208,14 @@ void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ex
   if (g->state == GMS_JOINING && m->from == g->join.target) restart_join(g);
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
   if (!neap_in_view(gms_view(g), m->from)) {
-    g->dropped_non_member++;
+    g->metrics.dropped_non_member++;
     return;
   }
   struct neap_view *view = gms_decode_view(g, &hdr->creator, hdr->number, hdr->members);
   if (view && !neap_in_view(view, gms_self(g)))
     gms_on_view_without_self(g, m->from, view);
   else
-    g->malformed++;
+    g->metrics.malformed++;
   neap_view_unref(view);
 }
 
@@ -264,13 +265,13 @@ void gms_on_view_without_self(struct gms *g, struct neap_peer *from, struct neap
   }
   if (neap_in_view(g->exclusion.view, from)) return;
   if (!gms_peer_state(g, from)->diverged) {
-    g->conflicts++;
+    g->metrics.conflicts++;
     gms_log_decision(g, from, "diverged", "it has installed a view without this member");
   }
   if (!g->exclusion.view && has_all_other_members(g, view) &&
       neap_stack_provides(g->layer.stack, "merge")) {
     g->exclusion.view = neap_view_ref(view);
-    neap_timer_start(&g->layer, &g->exclusion.timer, g->merge_timeout);
+    neap_timer_start(&g->layer, &g->exclusion.timer, g->params.merge_timeout);
     return;
   }
   remove_members_of(g, view);
@@ -302,7 +303,7 @@ static bool object_to_former_members(
       g, gms_msg_new(g, from, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_REQ, &peer->addr));
     found = true;
   }
-  g->views_refused += found;
+  g->metrics.views_refused += found;
   return found;
 }
 
@@ -324,11 +325,11 @@ static void on_newer_view(
   } else if (gms_is_acting_coordinator(g)) {
     /* The received view was created by a member outside the local view. Supersede it by creating a
      * view with a higher number. */
-    g->conflicts++;
-    g->must_renumber = true;
+    g->metrics.conflicts++;
+    g->coordinator.must_renumber = true;
     gms_schedule_view_change(g);
   } else {
-    g->dropped_non_member++;
+    g->metrics.dropped_non_member++;
   }
 }
 
@@ -339,7 +340,7 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
 {
   const struct neap_view *current = gms_view(g);
   if (neap_view_same_id(current, view)) return;
-  g->stale++;
+  g->metrics.stale++;
   /* The sender also created the current view, so its older view is no sign of a conflict. */
   if (created_by(current, m->from)) return;
   if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)))
@@ -349,13 +350,13 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   if (!m->to && created_by(view, m->from)) {
     /* The sender is acting as coordinator but has missed the current view. Send it that view, so
      * that it can create one with a higher number. */
-    g->conflicts++;
+    g->metrics.conflicts++;
     gms_send_view(g, m->from);
   } else if (m->to && created_by(current, gms_self(g)) && view->number == current->number) {
     /* The sender rejected this coordinator's view because it has a different one with the same
      * number. Supersede both with a higher-numbered view. */
-    g->conflicts++;
-    g->must_renumber = true;
+    g->metrics.conflicts++;
+    g->coordinator.must_renumber = true;
     gms_schedule_view_change(g);
   }
 }
@@ -411,19 +412,19 @@ static struct neap_view *read_view(
   if (payload->delta_view.at && neap_delta_view_parts_read(payload->delta_view, &delta)) {
     if (delta.number > gms_view(g)->number &&
         neap_view_compare(gms_view(g), delta.old_number, &delta.old_creator) != 0) {
-      g->delta_view_misses++;
+      g->metrics.delta_view_misses++;
       gms_request_view(g, m->from);
       return NULL;
     }
     if (delta.number <= gms_view(g)->number) {
-      g->stale += neap_view_compare(gms_view(g), delta.number, &delta.creator) != 0;
+      g->metrics.stale += neap_view_compare(gms_view(g), delta.number, &delta.creator) != 0;
       return NULL;
     }
     view = apply_delta(g, &delta);
   } else if (payload->view.at && neap_view_parts_read(payload->view, &parts)) {
     view = gms_decode_view(g, &parts.creator, parts.number, parts.members);
   }
-  if (!view) g->malformed++;
+  if (!view) g->metrics.malformed++;
   return view;
 }
 
@@ -465,7 +466,7 @@ void gms_on_view(struct gms *g, struct neap_msg *m)
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
   if (gms_on_merge_view(g, m)) return;
   if (!neap_in_view(gms_view(g), m->from) || m->from->self) {
-    g->dropped_non_member++;
+    g->metrics.dropped_non_member++;
     /* During a merge, the view may be a successor of the merge view that has overtaken it. */
     if (!m->from->self && !g->merge.role && !gms_notify_former_member(g, m->from))
       leave_foreign_view(g, m);
@@ -475,7 +476,7 @@ void gms_on_view(struct gms *g, struct neap_msg *m)
   if (!view) return;
   if (view->number > g->max_view_number) g->max_view_number = view->number;
   if (payload.view.at && neap_in_view(view, gms_self(g)) && !has_own_lineage(g, m, view)) {
-    g->views_refused++;
+    g->metrics.views_refused++;
   } else if (view->number > gms_view(g)->number) {
     struct neap_digest *digest = gms_read_digest(g, &payload, view);
     on_newer_view(g, m, view, digest);
@@ -492,19 +493,19 @@ void gms_update_view_gauges(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
   char name[NEAP_ADDR_TEXT];
-  neap_view_text(view, g->view_buffer, sizeof g->view_buffer);
-  snprintf(g->coordinator_buffer, sizeof g->coordinator_buffer, "%s",
+  neap_view_text(view, g->metrics.view_buffer, sizeof g->metrics.view_buffer);
+  snprintf(g->metrics.coordinator_buffer, sizeof g->metrics.coordinator_buffer, "%s",
     neap_peer_text(view->members[0], name));
 }
 
 /* Adds the new view to the history and remembers the members that it removed. */
 static void record_view(struct gms *g, const struct neap_view *view)
 {
-  struct gms_past_view *past = &g->history[g->views++ % GMS_MAX_PAST_VIEWS];
+  struct gms_past_view *past = &g->history[g->metrics.views++ % GMS_MAX_PAST_VIEWS];
   struct neap_text names = neap_text_of(past->names, sizeof past->names);
   char name[NEAP_ADDR_TEXT];
   gms_update_view_gauges(g);
-  snprintf(past->id, sizeof past->id, "%s", g->view_buffer);
+  snprintf(past->id, sizeof past->id, "%s", g->metrics.view_buffer);
   past->size = view->count;
   for (uint32_t i = 0; i < view->count && !names.truncated; i++)
     neap_text_add(&names, "%s%s", i ? " " : "", neap_peer_text(view->members[i], name));
@@ -565,13 +566,14 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
   gms_prune_links(g);
   if (view->number > g->max_view_number) g->max_view_number = view->number;
   if (!previous) g->first_view_number = view->number;
-  g->members = view->count;
+  g->metrics.members = view->count;
   g->is_coordinator = view->members[0] == self;
   if (!created_by(view, self)) g->last_remote_creator = view->creator;
   if (!created_by(view, self) || view->merged) {
-    g->can_send_delta = g->awaiting_acks = g->must_renumber = false;
-    g->sync_id = 0;
-    neap_timer_stop(&g->ack_timer);
+    g->coordinator.can_send_delta = g->coordinator.awaiting_acks = g->coordinator.must_renumber =
+      false;
+    g->coordinator.sync_id = 0;
+    neap_timer_stop(&g->coordinator.ack_timer);
     reconcile_acks(g);
     if (!gms_is_acting_coordinator(g)) gms_clear_joiners(g);
   }
@@ -596,7 +598,7 @@ void gms_update_view_poll(struct gms *g)
   if (!awaiting_takeover) {
     neap_timer_stop(&g->view_poll.timer);
   } else if (!g->view_poll.timer.armed) {
-    g->view_poll.interval = g->ack_timeout;
+    g->view_poll.interval = g->params.ack_timeout;
     neap_timer_start(&g->layer, &g->view_poll.timer, g->view_poll.interval);
   }
 }
