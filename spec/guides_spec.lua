@@ -9,11 +9,11 @@ local lfs = require "lfs"
 -- `lua_blocks` and `sessions` are the minimum numbers of Lua examples and REPL transcripts expected
 -- in each guide. Without them, a change of markup could skip the examples unnoticed.
 local GUIDES = {
-  { path = "examples/guides/03-stacks.md", lua_blocks = 8, sessions = 1 },
+  { path = "examples/guides/03-stacks.md", lua_blocks = 9, sessions = 1 },
   { path = "examples/guides/05-networks.md", lua_blocks = 5, sessions = 0 },
   { path = "examples/guides/08-jgroups.md", lua_blocks = 1, sessions = 0 },
   { path = "examples/guides/06-discovery.md", lua_blocks = 3, sessions = 0 },
-  { path = "examples/guides/07-security.md", lua_blocks = 2, sessions = 2, real = true },
+  { path = "examples/guides/07-security.md", lua_blocks = 1, sessions = 2, real = true },
   { path = "examples/guides/02-applications.md", lua_blocks = 9, sessions = 0, real = true },
   { path = "examples/guides/04-services.md", lua_blocks = 5, sessions = 0, real = true },
   { path = "examples/guides/13-layers.md", lua_blocks = 6, sessions = 2 },

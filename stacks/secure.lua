@@ -8,5 +8,5 @@
 return extend("state", {
   "The state stack with encryption; only key holders can join, read or send.",
 
-  before("udp", encrypt { key_file = env("NEAP_KEY_FILE", "") }),
+  encrypted {},
 })

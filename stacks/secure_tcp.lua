@@ -4,5 +4,5 @@
 return extend("tcp", {
   "The tcp stack with encryption; only key holders can join, read or send.",
 
-  before("tcp", encrypt { key_file = env("NEAP_KEY_FILE", "") }),
+  encrypted {},
 })

@@ -6,6 +6,5 @@
 return extend("state", {
   "The state stack over TCP, without IP multicast.",
 
-  replace("ping", tcpping { initial_hosts = env("NEAP_HOSTS", "localhost"), port_range = 10 }),
-  replace("udp", tcp { interface = env("NEAP_INTERFACE", "") }),
+  over_tcp {},
 })

@@ -120,9 +120,17 @@ local function add_entries(description, list, problems)
   end
 end
 
+local function is_transport(layer) return layer.class.name == "udp" or layer.class.name == "tcp" end
+
 local function find_layer(layers, name)
   for index, layer in ipairs(layers) do
     if layer.name == name then return index, layer end
+  end
+end
+
+local function find_class(layers, class_name)
+  for index, layer in ipairs(layers) do
+    if layer.class.name == class_name then return index, layer end
   end
 end
 
@@ -164,14 +172,66 @@ local function find_target(description, edit, name, problems)
   local index, layer = find_layer(description.layers, name)
   local bottom = description.layers[#description.layers]
   if not index and (name == "udp" or name == "tcp") and bottom then
-    report(problems, edit.at, "the stack has no layer called '%s'; its transport is %s", name,
-      bottom.name)
+    report(problems, edit.at, "the stack has no layer called '%s'; its transport is %s%s", name,
+      bottom.name, name == "tcp" and is_layer(edit) and "; change that with over_tcp {}" or "")
+  elseif not index and name == "encrypt" and is_layer(edit) then
+    report(problems, edit.at, "the stack has no layer called 'encrypt'; add it with encrypted {}")
   elseif not index then
     report(problems, edit.at, "the stack has no layer called '%s'%s%s", name,
       suggest.nearest(name, names_of(description.layers)),
       is_layer(edit) and "; add it with before() or after(), or use replace()" or "")
   end
   return index, layer
+end
+
+--- Replaces `udp` with `tcp`, for networks without IP multicast. Use it in the list given to
+--- `extend`, as in `extend("total", { over_tcp {} })`.
+---
+--- Settings that both transports have, such as `interface`, are kept. `ping` is replaced with a
+--- `tcpping` that tries the hosts in `NEAP_HOSTS`, or else this host, and ten further ports of
+--- each. Any other discovery layer stays. The stack must have `gms`.
+---@api stackfile.over_tcp
+---@param params table Parameters of `tcp`.
+---@return table edit
+local function apply_over_tcp(layers, edit, problems)
+  local index, udp = find_class(layers, "udp")
+  if not index then
+    return report(problems, edit.at, "over_tcp: the stack %s",
+      find_class(layers, "tcp") and "already runs over tcp" or "has no udp layer to replace")
+  elseif not find_class(layers, "gms") then
+    return report(problems, edit.at, "over_tcp: the stack has no gms layer; tcp sends a multicast "
+      .. "to each member of the view, so it would reach no other member")
+  end
+  local tcp = copy_layer(edit.layer)
+  tcp.settings = {}
+  for _, setting in ipairs(udp.settings) do
+    if C.neap_bind_attr_find(tcp.class.class, setting.name) ~= nil then
+      table.insert(tcp.settings, setting)
+    end
+  end
+  merge_settings(tcp, edit.layer.settings)
+  layers[index] = tcp
+
+  local ping = find_class(layers, "ping")
+  if ping then
+    local params = { initial_hosts = os.getenv "NEAP_HOSTS" or "localhost", port_range = 10 }
+    layers[ping] = new_layer(classes.find "tcpping", params, edit.at, problems)
+  end
+end
+
+--- Inserts `encrypt` directly above the transport. Use it in the list given to `extend`, as in
+--- `extend("total", { over_tcp {}, encrypted {} })`.
+---@api stackfile.encrypted
+---@param params table Parameters of `encrypt`. The default of `key_file` is `NEAP_KEY_FILE`.
+---@return table edit
+local function apply_encrypted(layers, edit, problems)
+  if find_class(layers, "encrypt") then
+    return report(problems, edit.at, "encrypted: the stack already has an encrypt layer")
+  end
+  local encrypt, key_file = copy_layer(edit.layer), os.getenv "NEAP_KEY_FILE" or ""
+  encrypt.settings = { { name = "key_file", value = key_file, at = edit.at } }
+  merge_settings(encrypt, edit.layer.settings)
+  table.insert(layers, math.max(#layers, 1), encrypt)
 end
 
 local function apply_edit(description, edit, problems)
@@ -190,6 +250,10 @@ local function apply_edit(description, edit, problems)
       if edit.edit == "after" then index = index + 1 end
       table.insert(description.layers, index, copy_layer(edit.layer))
     end
+  elseif edit.edit == "over_tcp" then
+    apply_over_tcp(description.layers, edit, problems)
+  elseif edit.edit == "encrypted" then
+    apply_encrypted(description.layers, edit, problems)
   end
 end
 
@@ -287,7 +351,8 @@ end
 ---@api stackfile.extend
 ---@param base string|function|neap.StackDescription As for neap.stack.
 ---@param changes table Applied in order. A string replaces the summary, a layer sets parameters of
----  the existing layer of that name, and `before`, `after`, `replace` and `remove` edit the list.
+---  the existing layer of that name, and `before`, `after`, `replace`, `remove`, `over_tcp` and
+---  `encrypted` edit the list.
 ---@return neap.StackDescription description
 local function extend(base, list, at, file, problems)
   local original = stack.load(base, problems, at)
@@ -397,6 +462,12 @@ local function environment(file, problems, locate, stack_dir)
   end
   for _, kind in ipairs { "before", "after", "replace", "remove" } do
     globals[kind] = function(name, layer) return new_edit(kind, locate(), problems, name, layer) end
+  end
+  for kind, class in keys.each { over_tcp = "tcp", encrypted = "encrypt" } do -- any order
+    globals[kind] = function(params)
+      local at = locate()
+      return { edit = kind, layer = new_layer(classes.find(class), params, at, problems), at = at }
+    end
   end
   --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`.
   ---
@@ -556,8 +627,6 @@ end
 
 -- ---- Validation ----
 
-local function is_transport(layer) return layer.class.name == "udp" or layer.class.name == "tcp" end
-
 -- Reports an error if a layer is listed below the transport, where no message would reach it, or
 -- if a complete stack has no transport. A plug-in may be one.
 local function check_bottom(layers, problems, partial)
@@ -631,10 +700,7 @@ stack.KEY_FILE_IGNORED =
 ---@param description neap.StackDescription
 ---@return boolean
 function stack.ignores_key_file(description)
-  for _, layer in ipairs(description.layers) do
-    if layer.class.name == "encrypt" then return false end
-  end
-  return (os.getenv "NEAP_KEY_FILE" or "") ~= ""
+  return not find_class(description.layers, "encrypt") and (os.getenv "NEAP_KEY_FILE" or "") ~= ""
 end
 
 --- Validates the name and parameters of one layer. Raises one error that lists all problems.

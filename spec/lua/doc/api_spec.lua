@@ -110,6 +110,7 @@ describe("the API documentation #once", function()
     for _, name in ipairs { "why", "scenario", "replay.open", "player:play", "remote.member",
       "stackfile.stack", "stackfile.extend", "stackfile.before", "stackfile.after",
       "stackfile.replace", "stackfile.remove", "stackfile.env", "stackfile.plugin",
+      "stackfile.over_tcp", "stackfile.encrypted",
       "neap.Message", "neap.View" } do
       if not documented[name] then missing[#missing + 1] = name end
     end

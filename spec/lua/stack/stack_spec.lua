@@ -253,6 +253,10 @@ return extend("lan", {
       only_problem 'return extend("lan", {\n  fifo {} })')
     assert.equal("mine.lua:2: the stack has no layer called 'udp'; its transport is tcp",
       only_problem 'return extend("tcp", {\n  udp {} })')
+    assert.matches("its transport is udp; change that with over_tcp {}$",
+      only_problem 'return extend("lan", { tcp {} })')
+    assert.matches("no layer called 'encrypt'; add it with encrypted {}$",
+      only_problem 'return extend("lan", { encrypt {} })')
   end)
 
   it("reports the correct line when it is a tail call", function()
@@ -300,6 +304,39 @@ return extend("lan", {
     local problem = only_problem('return extend("lan", {\n  stable { intervall = "5s" } })')
     assert.equal("mine.lua:2: stable has no parameter 'intervall' (did you mean 'interval'?)",
       problem)
+  end)
+end)
+
+describe("over_tcp", function()
+  it("keeps the settings that both transports have, unless it sets them", function()
+    local d = loaded [[
+return extend("lan", {
+  udp { interface = "eth7", bind_port = 7000, ip_ttl = 2 },
+  over_tcp { bind_port = 9000 },
+})]]
+    assert.matches(" merge tcpping tcp$", names(d))
+    assert.equal("eth7", value(d, "tcp", "interface"))
+    assert.equal(9000, value(d, "tcp", "bind_port"))
+    assert.is_nil(value(d, "tcp", "ip_ttl"))
+    assert.equal("localhost", value(d, "tcpping", "initial_hosts"))
+  end)
+
+  it("keeps a discovery layer that does not need the transport's multicast", function()
+    assert.matches(" merge mping tcp$",
+      names(loaded 'return extend("lan", { replace("ping", mping {}), over_tcp {} })'))
+  end)
+
+  it("reports a parameter that tcp lacks", function()
+    assert.matches("^mine.lua:2: tcp has no parameter 'ip_ttl'",
+      only_problem 'return extend("lan", {\n  over_tcp { ip_ttl = 2 } })')
+  end)
+end)
+
+describe("encrypted", function()
+  it("puts encrypt directly above the transport, with the given parameters", function()
+    local d = loaded 'return extend("lossy", { encrypted { key_file = "my.key" } })'
+    assert.matches(" discard encrypt udp$", names(d))
+    assert.equal("my.key", value(d, "encrypt", "key_file"))
   end)
 end)
 
