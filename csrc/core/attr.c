@@ -64,12 +64,28 @@ const char *neap_attr_nearest(const struct neap_class *class, const char *name)
   return nearest.word;
 }
 
+/* Returns a parameter that has `word` among its choices, or NULL. */
+static const struct neap_attr *find_by_choice(const struct neap_class *class, const char *word)
+{
+  for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++) {
+    const char *list = a->kind == NEAP_PARAM ? a->choices : NULL, *choice;
+    size_t len;
+    while ((choice = next_token(&list, &len)))
+      if (len == strlen(word) && !strncmp(choice, word, len)) return a;
+  }
+  return NULL;
+}
+
 void neap_attr_unknown(
   const struct neap_class *class, const char *layer, const char *name, char *reason, size_t size)
 {
   const char *nearest = neap_attr_nearest(class, name);
+  const struct neap_attr *with_choice = find_by_choice(class, name);
   if (neap_attr_find(class, name))
     snprintf(reason, size, "%s.%s is a read-only metric and cannot be set", layer, name);
+  else if (with_choice)
+    snprintf(reason, size, "%s has no parameter '%s' (did you mean %s = \"%s\"?)", layer, name,
+      with_choice->name, name);
   else if (nearest)
     snprintf(reason, size, "%s has no parameter '%s' (did you mean '%s'?)", layer, name, nearest);
   else

@@ -202,6 +202,17 @@ static void append_conditions(struct neap_text *text, const struct term *t)
       c.negated ? "is not" : "=", (int)c.value_len, c.value);
 }
 
+/* Returns true if a class requires the guarantee whatever its parameters. If it also provides the
+ * guarantee, as verify_suspect does "suspicion", it only passes it on, and cannot be its source. */
+static bool always_requires(const struct neap_class *class, int guarantee)
+{
+  const char *list = class->requires;
+  struct term t;
+  while (next_term(&list, &t))
+    if (!t.conditions && find_guarantee(t.guarantee, t.name_len) == guarantee) return true;
+  return false;
+}
+
 /* Appends `prefix` and the names of the layer classes that provide the guarantee, joined by "or".
  * A class that provides it only with certain settings appears as "LAYER when PARAMETER = VALUE".
  * Appends nothing if no class in `known_classes` provides it. */
@@ -211,6 +222,7 @@ static void append_providers(struct neap_text *text, const char *prefix,
   const struct neap_class *previous = NULL;
   for (unsigned i = 0; known_classes && known_classes[i]; i++) {
     const struct neap_class *class = known_classes[i];
+    if (always_requires(class, guarantee)) continue;
     const char *list = class->provides;
     struct term t;
     while (next_term(&list, &t)) {
@@ -239,6 +251,7 @@ static bool append_higher_provider(
   struct neap_text *text, const struct neap_layer_config *layers, unsigned position, int guarantee)
 {
   for (unsigned i = 0; i < position; i++) {
+    if (always_requires(layers[i].class, guarantee)) continue;
     if (evaluate_list(&layers[i], layers[i].class->provides) >> guarantee & 1) {
       neap_text_add(text, "; %s provides it but is higher in the stack", layers[i].name);
       return true;

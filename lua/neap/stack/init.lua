@@ -86,6 +86,19 @@ end
 
 local function is_layer(value) return type(value) == "table" and value.settings ~= nil end
 
+local function is_placeholder(value) return type(value) == "table" and value.invalid end
+
+-- The names of the functions that a stack file calls as `name { ... }`, by function.
+local constructor_names = setmetatable({}, { __mode = "k" })
+
+-- Reports a layer that is written without its table of parameters, as in `gms` for `gms {}`.
+-- Returns true if `value` is one.
+local function report_missing_braces(value, at, problems)
+  local name = constructor_names[value] or type(value) == "table" and value.class and value.name
+  if name then report(problems, at, "%s needs a table of parameters; write %s {}", name, name) end
+  return name and true
+end
+
 -- Reports elements of a layer list that ipairs would skip: those with a string key or after a nil.
 local function check_sequence(list, at, problems)
   for _, key in ipairs(keys.sorted(list)) do
@@ -113,7 +126,8 @@ local function add_entries(description, list, problems)
       report(problems, entry.at,
         "%s is allowed only in extend, for example extend(\"lan\", { %s ... })",
         entry.edit, entry.edit)
-    elseif type(entry) ~= "table" or not entry.invalid then
+    elseif not is_placeholder(entry) and not report_missing_braces(entry, description.at, problems)
+    then
       report(problems, description.at, "stack entry %d must be a layer such as udp {}, got %s",
         index, type(entry))
     end
@@ -299,11 +313,11 @@ local function new_edit(kind, at, problems, name, layer)
       return { invalid = true }
     end
   elseif not is_layer(layer) then
-    if not (type(layer) == "table" and layer.invalid) then
+    if not is_placeholder(layer) and not report_missing_braces(layer, at, problems) then
       report(problems, at, "%s: expected a layer, as in %s(\"name\", layer {})", kind, kind)
     end
     return { invalid = true }
-  elseif kind ~= "replace" and type(name) ~= "string" then
+  elseif type(name) ~= "string" and (name ~= nil or kind ~= "replace") then
     report(problems, at, "%s: the first argument must be a layer name such as \"udp\", got %s",
       kind, type(name))
     return { invalid = true }
@@ -369,7 +383,7 @@ local function extend(base, list, at, file, problems)
       description.summary = entry
     elseif type(entry) == "table" and (entry.edit or is_layer(entry)) then
       apply_edit(description, entry, problems)
-    elseif type(entry) ~= "table" or not entry.invalid then
+    elseif not is_placeholder(entry) and not report_missing_braces(entry, at, problems) then
       report(problems, at, "extend: entry %d must be a layer or an edit, got %s", index,
         type(entry))
     end
@@ -424,7 +438,9 @@ end
 
 -- Returns the function that a stack file calls as `name { ... }`.
 local function constructor(class, locate, problems)
-  return function(params) return new_layer(class, params, locate(), problems) end
+  local function construct(params) return new_layer(class, params, locate(), problems) end
+  constructor_names[construct] = class.name
+  return construct
 end
 
 -- Returns a dummy to use in place of an invalid layer or layer constructor, so that the stack file
@@ -433,14 +449,19 @@ local function placeholder()
   return setmetatable({ invalid = true }, { __call = function(t) return t end })
 end
 
--- Returns advice to append to the error about an unknown layer.
-local function unknown_layer_hint(name)
+-- Returns the error message for a global that a stack file does not have.
+local function describe_unknown_global(name)
+  local message = ("no layer called '%s'"):format(name)
   if package.searchpath(name, package.path) then
-    return ("; to use the module of that name, add: local %s = require \"%s\""):format(name, name)
+    return message
+      .. ("; to use the module of that name, add: local %s = require \"%s\""):format(name, name)
+  elseif rawget(_G, name) ~= nil then
+    return ("Lua's '%s' is not available in a stack file%s"):format(name,
+      name == "os" and "; to read an environment variable, use env(\"NAME\", default)" or "")
   end
-  local suggestion = suggest.nearest(name, classes.names())
-  if suggestion ~= "" then return suggestion end
-  return (", and no %s.lua or %s.so in the stack file's directory"):format(name, name)
+  local suggestion = suggest.nearest(name, { "over_tcp", "encrypted", unpack(classes.names()) })
+  if suggestion ~= "" then return message .. suggestion end
+  return message .. (", and no %s.lua or %s.so in the stack file's directory"):format(name, name)
 end
 
 -- Creates the globals of a stack file. locate() returns the "file:line" being executed. `stack_dir`
@@ -468,6 +489,7 @@ local function environment(file, problems, locate, stack_dir)
       local at = locate()
       return { edit = kind, layer = new_layer(classes.find(class), params, at, problems), at = at }
     end
+    constructor_names[globals[kind]] = kind
   end
   --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`.
   ---
@@ -497,7 +519,7 @@ local function environment(file, problems, locate, stack_dir)
       end
       if class then return constructor(class, locate, problems) end
       if failed then return placeholder() end
-      report(problems, locate(), "no layer called '%s'%s", name, unknown_layer_hint(name))
+      report(problems, locate(), "%s", describe_unknown_global(name))
       return placeholder()
     end,
     __newindex = function(_, name)
@@ -627,9 +649,13 @@ end
 
 -- ---- Validation ----
 
--- Reports an error if a layer is listed below the transport, where no message would reach it, or
--- if a complete stack has no transport. A plug-in may be one.
-local function check_bottom(layers, problems, partial)
+-- Reports layers that are listed below the transport, where no message would reach them.
+local function check_below_transport(layers, problems)
+  if #layers > 2 and is_transport(layers[1]) and not is_transport(layers[#layers]) then
+    return report(problems, layers[1].at, "the layers are in reverse order: list them from the "
+      .. "application down to the transport, so that %s is last (JGroups lists it first)",
+      layers[1].name)
+  end
   for index = 2, #layers do
     local above, layer = layers[index - 1], layers[index]
     if is_transport(above) then
@@ -637,8 +663,12 @@ local function check_bottom(layers, problems, partial)
         .. "insert it with before(%q, ...)", layer.name, above.name, above.name)
     end
   end
+end
+
+-- Reports an error if the last layer is not a transport. A plug-in may be one.
+local function check_has_transport(layers, problems)
   local last = layers[#layers]
-  if last and not (partial or problems[1] or is_transport(last) or last.class.file) then
+  if last and not (is_transport(last) or last.class.file) then
     report(problems, last.at, "%s is the last layer, but is not a transport; add udp {} or tcp {} "
       .. "below it", last.name)
   end
@@ -646,9 +676,10 @@ end
 
 -- Validates a stack description and appends any errors to `problems`. Returns its struct
 -- neap_stack_spec and the memory that the struct points to. If there were earlier problems, layers
--- may be missing, so the guarantees that layers require of each other are not checked. Nor are
--- they if `partial` is true.
+-- may be missing or misplaced, so the guarantees that layers require of each other are not checked.
+-- Nor are they if `partial` is true.
 local function validate(description, problems, partial)
+  check_below_transport(description.layers, problems)
   partial = partial or #problems > 0
   local spec, locations, anchors = native.build(description, function(at, ...)
     report(problems, at, ...)
@@ -659,7 +690,7 @@ local function validate(description, problems, partial)
     problem = problem:gsub(LOCATION_MARK .. ":(%d+)", function(n) return locations[tonumber(n)] end)
     problems[#problems + 1] = problem:gsub(LOCATION_MARK, description.at)
   end
-  if #problems == 0 then check_bottom(description.layers, problems, partial) end
+  if #problems == 0 and not partial then check_has_transport(description.layers, problems) end
   return spec, anchors
 end
 

@@ -72,6 +72,54 @@ describe("a stack file", function()
       only_problem 'return stack "x" { "S.",\n  fifo { windw = 5 }, udp {} }')
   end)
 
+  it("suggests the parameter if one of its choices is used as a name", function()
+    assert.equal("mine.lua:1: nakack has no parameter 'ack' "
+      .. '(did you mean retransmission = "ack"?)',
+      only_problem 'return extend("lan", { nakack { ack = true } })')
+    assert.matches('(did you mean ack_on = "delivery"?)',
+      only_problem 'return extend("lan", { rsvp { delivery = true } })', 1, true)
+  end)
+
+  it("names a layer that is written without braces", function()
+    local function assert_reported(name, text)
+      assert.equal(("mine.lua:1: %s needs a table of parameters; write %s {}"):format(name, name),
+        only_problem(text))
+    end
+    assert_reported("fifo", 'return stack "x" { "S.", fifo, udp {} }')
+    assert_reported("stable", 'return extend("lan", { stable })')
+    assert_reported("over_tcp", 'return extend("lan", { over_tcp })')
+    assert_reported("discard", 'return extend("lan", { before("udp", discard) })')
+    assert_reported("unbraced", 'local layer = require "neap".layer "unbraced" { doc = "None." } '
+      .. 'return stack "x" { "S.", layer, udp {} }')
+  end)
+
+  it("explains that a standard global is not available", function()
+    assert.equal("mine.lua:1: Lua's 'os' is not available in a stack file; "
+      .. 'to read an environment variable, use env("NAME", default)',
+      only_problem 'return stack "x" { "S.", udp { group = os.getenv "GROUP" } }')
+    assert.equal("mine.lua:1: Lua's 'io' is not available in a stack file",
+      only_problem 'return stack "x" { "S.", udp { group = io.read() } }')
+  end)
+
+  it("reports reversed layers as one problem, and still checks their parameters", function()
+    local text = 'return stack "x" { "S.",\n udp {}, ping {}, fd_all {}, nakack {}, gms { %s } }'
+    assert.matches("^mine.lua:2: the layers are in reverse order: .* udp is last",
+      only_problem(text:format ""))
+    assert.equal(2, #problems_of(text:format "join_timeout = 5"))
+  end)
+
+  it("reports a layer below the transport without the guarantees that are then missing", function()
+    assert.matches("^mine.lua:1: nakack is below the transport udp",
+      only_problem 'return extend("lan", { remove "nakack", after("udp", nakack {}) })')
+  end)
+
+  it("does not suggest a layer that itself requires the missing guarantee", function()
+    for _, more in ipairs { "", 'remove "verify_suspect"' } do
+      assert.matches("requires 'suspicion' .*; it is provided by fd_all$", only_problem(
+        ('return extend("lan", { remove "fd_sock", remove "fd_all", %s })'):format(more)))
+    end
+  end)
+
   it("reports the expected format of an invalid value", function()
     local problem = only_problem(
       'return stack "x" { "S.",\n  fifo { gap_timeout = "20 parsecs" }, udp {} }')
@@ -298,6 +346,11 @@ return extend("lan", {
   it("rejects an insertion without a layer", function()
     assert.truthy(only_problem('return extend("lan", { before("udp") })')
       :find("before: expected a layer", 1, true))
+  end)
+
+  it("rejects a layer name without quotes", function()
+    assert.matches('replace: the first argument must be a layer name such as "udp", got function$',
+      only_problem 'return extend("lan", { replace(ping, mping {}) })')
   end)
 
   it("reports an invalid setting at its line in the extending file", function()
