@@ -1,4 +1,4 @@
--- The data embedded in the HTML report, run comparison and ShiViz export. page_spec.lua tests how a
+-- The data embedded in the HTML report, and run comparison. page_spec.lua tests how a
 -- browser renders the report.
 
 local build = require "support.build"
@@ -319,38 +319,6 @@ describe("neap replay --report", function()
     assert.same({ 3.11e9, "kill", 1, "" }, marks_of(run, "kill")[1])
     assert.equal(1, #marks_of(run, "toggle"))
     assert.equal(1, #packets_labelled(run, "xmit_rsp 4"))
-  end)
-end)
-
-describe("the ShiViz export", function()
-  it("has vector clocks that order each receive after its send", function()
-    local sim = run_sample { log = 5000, loss = 0.1 }
-    local text = require "neap.report.shiviz"(sim)
-    local ticks, sends, receives = {}, 0, 0
-    local sent = {} -- By packet text: a list of { sender, the sender's clock value }.
-    for event, name, clock in text:gmatch "([^\n]*)\n(%S+) ({[^\n]*})\n" do
-      local counts = assert(dkjson.decode(clock, 1, dkjson.null))
-      assert.equal((ticks[name] or 0) + 1, counts[name])
-      ticks[name] = counts[name]
-      local summary = event:match "^%l+ (.*)"
-      if event:find "^sends" then
-        sends = sends + 1
-        sent[summary] = sent[summary] or {}
-        table.insert(sent[summary], { name, counts[name] })
-      else
-        local known = false
-        receives = receives + 1
-        for _, send in ipairs(sent[summary] or {}) do
-          known = known or send[1] ~= name and (counts[send[1]] or 0) >= send[2]
-        end
-        assert(known, "receive is not ordered after a send: " .. event .. " " .. clock)
-      end
-    end
-    local counts = sim:counts()
-    assert.equal(counts.sent, sends)
-    -- Packets that a member receives from itself are not exported.
-    assert(receives > sends / 2 and receives < counts.arrived, receives)
-    assert.equal(2 * (sends + receives), select(2, text:gsub("\n", "")))
   end)
 end)
 
