@@ -40,7 +40,6 @@ local suggest = require "neap.base.suggest"
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field on_interrupt? function stops the work for which the chunk in the foreground waits
 ---@field before_run? function called with the text of each chunk before it runs
----@field after_run? function called with the text and "done", "suspended", "failed" or "stopped"
 local session = {}
 
 local guard_coroutine, guarded, drive, enter_foreground -- Forward declarations.
@@ -518,10 +517,6 @@ function session.run(self, text)
     self.print "(waiting; advance time to continue, for example with run \"1s\")"
   elseif not finished and not session.is_awaited(self) then
     self.print "(waiting; the result will be printed when it is ready)"
-  end
-  if self.after_run then
-    self.after_run(text,
-      stopped and "stopped" or self.failed and "failed" or finished and "done" or "suspended")
   end
   return "done"
 end

@@ -1,6 +1,6 @@
 -- Creates the default session of `neap repl`: a simulated group whose members have already joined.
 --
--- The run and the user's input are recorded from the start, for the commands `record` and `save`.
+-- The run and the user's input are recorded from the start, for the command `record`.
 -- The stacks get the checkers of their guarantees, which the REPL does not list as layers.
 
 local checkers = require "neap.stack.checkers"
@@ -41,17 +41,6 @@ local function all_joined(self)
   return true
 end
 
--- Logs each REPL input and its outcome, such as "failed", in `self.script` for the `save` command.
-local function log_input(self, options)
-  self.script = { chunks = {}, options = { stack = options.stack, nodes = options.nodes,
-    seed = options.seed, loss = options.loss, group = options.group,
-    no_checkers = options.no_checkers or nil } }
-  self.before_run = function(text) self.world.recorder:add { "typed", text } end
-  self.after_run = function(text, status)
-    table.insert(self.script.chunks, { text = text, status = status })
-  end
-end
-
 -- Advances the simulation outside the commands that report breakpoints, and prints a violation.
 local function run_and_check(self, duration)
   local seen = #self.sim:violations()
@@ -75,7 +64,7 @@ end
 ---  `no_checkers`, `print` and `colour`. Without `print`, output is discarded.
 ---@return ReplSession|nil session the caller must close `session.sim`
 ---@return string? error
-local function new_session(options)
+return function(options)
   local sim = neap.sim { seed = tonumber(options.seed or 1), latency = "1ms", log = PACKET_LOG_SIZE,
     report = true, record = true }
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
@@ -103,9 +92,6 @@ local function new_session(options)
   end
   form_group(self)
   if options.loss then sim:set { loss = tonumber(options.loss) } end
-  log_input(self, options)
-  self.script.new_session = new_session -- `save` tests its script in a fresh session.
+  self.before_run = function(text) sim.world.recorder:add { "typed", text } end
   return self
 end
-
-return new_session

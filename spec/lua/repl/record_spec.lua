@@ -1,11 +1,10 @@
--- Tests that a REPL session can be reproduced from a recording, a saved script or a saved spec.
+-- Tests that a REPL session can be reproduced from a recording.
 
 local build = require "support.build"
 local cli = require "neap.cli"
 local has = require("support.expect").has
 local pty = require "support.pty"
 local replay = require "neap.sim.replay"
-local script = require "neap.repl.script"
 local session = require "neap.repl.session"
 local simulated = require "neap.repl.simulated"
 local syntax = require "neap.cli.syntax"
@@ -39,11 +38,6 @@ local function content(path)
   local text = f:read "*a"
   f:close()
   return text
-end
-
-local function busted(path)
-  local command = 'luajit "$(command -v busted)" --ignore-lua -o spec/support/tap_summary.lua '
-  return (build.run(command .. path))
 end
 
 -- Calls f and returns its printed output and its result.
@@ -125,69 +119,15 @@ describe("a simulated REPL session", function()
     end)
   end
 
-  it("is saved as a spec that contains its input", function()
-    for _, text in ipairs(INPUT) do eval(text) end
-    local path = file "_spec.lua"
-    assert.equal("saved the input as a script and verified that it reproduces this run",
-      eval(("save %q"):format(path)))
-    local text = content(path)
-    assert.truthy(text:find('held.edit(1, { body = "changed" })', 1, true), text)
-    assert.truthy(text:find "meanwhile%(function%(%)\n +ann:send%(\"waits\"", text)
-    assert.truthy(text:find "try%(function%(%)\n +ann:nonsense%(%)", text)
-    assert.truthy(text:find(self.sim:hash(), 1, true))
-    local body = text:match "(local function reproduce.-\nend)\n"
-    local reproduced = assert(loadstring('local script = require "neap.repl.script"\n' .. body
-      .. "\nreturn reproduce()"))()
-    assert.equal(self.sim:hash(), reproduced.sim:hash())
-    reproduced.sim:close()
-  end)
-
-  it("is saved as a script that fails if the run differs", function()
-    eval 'ann:send "x"'
-    eval 'run "10ms"'
-    local path = file ".lua"
-    eval(("save %q"):format(path))
-    local text = content(path)
-    assert(loadstring(text))()
-    local ok, err = pcall(assert(loadstring((text:gsub('send "x"', 'send "y"')))))
-    assert.is_false(ok)
-    assert.truthy(err:find("the run differs from the saved session", 1, true), err)
-  end)
-
-  it("is saved as a recording if its input is not deterministic", function()
-    eval 'ann:send(tostring({}))' -- The table's address differs between runs.
-    eval 'ann:send "]==]"'
-    eval 'run "10ms"'
-    local path = file "_spec.lua"
-    assert.truthy(eval(("save %q"):format(path)):find("saved a recording", 1, true))
-    local text = content(path)
-    assert.truthy(text:find('{ "send", "ann", body = "table: 0x', 1, true), text)
-    local body = text:match "(local function reproduce.-\nend)\n"
-    local player = assert(loadstring('local replay = require "neap.sim.replay"\n' .. body
-      .. "\nreturn reproduce()"))()
-    assert.equal(self.sim:hash(), player.sim:hash())
-    player.sim:close()
-  end)
-
-  it("is saved as a recording if a chunk was interrupted", function()
-    eval 'ann:send "x"'
-    table.insert(self.script.chunks, { text = "while true do end", status = "stopped" })
-    local path = file ".lua"
-    assert.truthy(eval(("save %q"):format(path)):find("saved a recording", 1, true))
-    assert(loadstring(content(path)))()
-  end)
-
   it("reports invalid paths and write errors", function()
-    has(eval 'save "/dev/full"', "cannot write the session: /dev/full")
     has(eval 'record "/dev/full"', "cannot write the recording: /dev/full")
-    has(eval 'save "/nowhere/x.lua"', "cannot write the session: /nowhere")
     has(eval 'record "/nowhere/x.run"', "cannot write the recording: /nowhere")
-    has(eval 'save(7)', "save: expected a file name, got number")
+    has(eval 'record(7)', "record: expected a file name, got number")
   end)
 end)
 
 describe("a session at a terminal #real", function()
-  it("is reproduced by other processes from its recording and its saved spec", function()
+  it("is reproduced by another process from its recording", function()
     local home = file ".home"
     build.run("mkdir " .. home)
     local t = pty.start(build.neap .. " repl --seed 3", { HOME = home, XDG_STATE_HOME = "",
@@ -202,39 +142,12 @@ describe("a session at a terminal #real", function()
     assert.truthy(t.seen:find("bob < ann: changed", 1, true))
     assert.truthy(t.seen:find("nakack.retransmission nak -> ack", 1, true))
     assert.equal("false\n", t:eval "cho:is_open()")
-    local run, spec = file ".run", file "_spec.lua"
+    local run = file ".run"
     has(t:eval(("record %q"):format(run)), "recording written; play it with: neap replay ")
-    has(t:eval(("save %q"):format(spec)), "saved the input as a script")
     local hash = t:eval "sim:hash()":match "%x+"
     local text, code = build.run(build.neap .. " replay " .. run)
     assert.equal(0, code, text)
     assert.truthy(text:find("with the same hash, " .. hash, 1, true), text)
-    text = busted(spec)
-    assert.truthy(text:find("1 passed, 0 failed", 1, true), text)
-    assert.truthy(content(spec):find(hash, 1, true))
-  end)
-end)
-
-describe("script.run", function()
-  it("propagates errors and exposes members that join during the script", function()
-    local options = { stack = "lan", nodes = "ann", seed = 1 }
-    local ok, err = pcall(script.run, options, function()
-      ann:nonsense() -- luacheck: ignore
-    end)
-    assert.is_false(ok)
-    assert.truthy(err:find "nonsense")
-    local self = script.run(options, function()
-      -- luacheck: ignore
-      join "bob"
-      run "3s"
-      bob:send "hi"
-      found = bob:view().members[2]
-    end)
-    assert.equal("bob", self.env.found)
-    self.sim:close()
-    ok, err = pcall(script.run, { nodes = "", stack = "lan" }, function() end)
-    assert.is_false(ok)
-    assert.truthy(err:find "requires member names", err)
   end)
 end)
 
