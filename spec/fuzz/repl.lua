@@ -43,7 +43,7 @@ fuzz.hostile = {
   "ann.nothing", "ann.nakack.nothing", "ann.nakack.sent = 1", "ann.stack.nakack = nil",
   "ann:nothing()", "ann.send()", "ann.stack:set { nakack = 5 }", "ann.stack:set(5)",
   "ann.stable.interval = 'soon'", "ann.nakack:windows({})", "help {}", "help(help)", "help ''",
-  "examples(5)", "full()", "full(full(full))", "members(members)", "view 'nobody'", "view(5)",
+  "full()", "full(full(full))", "members(members)", "view 'nobody'", "view(5)",
   "stack {}", "ladder { layer = {} }", "drop()", "drop(5)", "hits 'x'", "clear(1e9)", "run()",
   "run 'for ever'", "run(-1)", "loss 'all'", "join {}", "neap.run(function() end)",
   "neap.sim(5)", "neap.sim { seed = -1 }", "undo 'nobody'", "reload()", "reload 'nothing'",

@@ -196,7 +196,6 @@ local function add_topics(found, session)
   end
   found:add_all(reference.layer_names())
   for _, guarantee in ipairs(reference.guarantees()) do found:add(guarantee.name) end
-  for _, topic in ipairs(require("neap.repl.examples").topics()) do found:add(topic[1]) end
   return found
 end
 
@@ -217,7 +216,7 @@ end
 local function in_string(session, word, before)
   local found = new_candidates(word, 1)
   local call = before:match "([%a_]+)%s*%(?%s*$"
-  if call == "help" or call == "examples" then return add_topics(found, session) end
+  if call == "help" then return add_topics(found, session) end
   if call == "reload" then
     for _, name in ipairs(reference.layer_names()) do
       local layer = reference.layer(name)

@@ -3,7 +3,6 @@
 local build = require "support.build"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
-local examples = require "neap.repl.examples"
 local fuzz = require "fuzz.repl"
 local guide = require "neap.repl.guide"
 local has = require("support.expect").has
@@ -79,7 +78,7 @@ describe("completion", function()
     assert.equal("ann:send", completions(t, "if ann:sen"))
     assert.equal("string.format", completions(t, "string.form"))
     assert.equal("stable.interval", completions(t, "help(\"stable.interv"))
-    assert.equal("partition", completions(t, "examples 'partit"))
+    assert.equal("partition", completions(t, "help 'partit"))
     assert.equal("spec/support/repl_session.lua", completions(t, "dofile 'spec/support/repl_s"))
     assert.equal("", completions(t, "1.5"))
     assert.is_true(reference.layer("fifo_lua").lua)
@@ -103,7 +102,7 @@ describe("completion", function()
   end)
 end)
 
-describe("help and examples", function()
+describe("help texts", function()
   it("give a description and a working example for every command", function()
     for _, group in ipairs(commands.groups) do
       assert(group.title and #group.usage > 0)
@@ -115,17 +114,6 @@ describe("help and examples", function()
         assert(not t:failed(), ("%s\n%s"):format(entry.example or entry[2], text))
         t:eval "run '100ms'"
         t.session.exiting = nil
-      end
-      t:close()
-    end
-  end)
-
-  it("give working input for every example topic", function()
-    for _, entry in ipairs(examples.all()) do
-      local t = repl_session.new()
-      for _, line in ipairs(entry[3]) do
-        local text = t:eval(line)
-        assert(not t:failed(), ("%s: %s\n%s"):format(entry[1], line, text))
       end
       t:close()
     end

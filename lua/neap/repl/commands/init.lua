@@ -1,4 +1,4 @@
--- The registry of REPL commands, and the general commands help, examples, full, mute and quit.
+-- The registry of REPL commands, and the general commands help, full, mute and quit.
 --
 -- Each other file in this directory returns a group of commands:
 --
@@ -15,13 +15,11 @@
 -- coroutine of a REPL input. A user function that is stored for later must be wrapped with
 -- session.guarded(f), which enforces the time limit of the session.
 
-local examples = require "neap.repl.examples"
 local guide = require "neap.repl.guide"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
-local suggest = require "neap.base.suggest"
 
 local commands = {}
 
@@ -46,7 +44,6 @@ local GENERAL = {
     { "help", "help \"nakack\"",
       "describe a command, layer, attribute (\"stable.interval\"), guarantee (\"view\") or "
         .. "function (\"flush_sent\"); ?nakack is a shorthand" },
-    { "examples", "examples \"partition\"", "show sample input; examples() lists the topics" },
     { "full", "full(members())", "print a value without truncating it" },
     { "mute", "mute()", "stop printing incoming messages, views and warnings; mute(false) "
       .. "prints them again" },
@@ -136,21 +133,6 @@ local function help_for(session, topic)
   errors.raise("%s", err)
 end
 
-local function examples_for(session, topic)
-  if topic == nil then return guide.lines(examples.topics()) end
-  local entries = type(topic) == "string" and find_usage(all_usage(session), topic) or {}
-  local lines = {}
-  for _, entry in ipairs(entries) do
-    lines[#lines + 1] = ("-- %s\n%s"):format(entry[3], entry.example or entry[2])
-  end
-  local text = examples.text(tostring(topic))
-  if text then lines[#lines + 1] = text end
-  if lines[1] then return table.concat(lines, "\n\n") end
-  local known = commands.names(session)
-  for _, entry in ipairs(examples.topics()) do known[#known + 1] = entry[1] end
-  errors.raise("examples: unknown topic '%s'%s", tostring(topic), suggest.nearest(topic, known))
-end
-
 local function is_mutating(name)
   for _, group in ipairs(commands.groups) do
     for _, entry in ipairs(group.usage) do
@@ -203,7 +185,6 @@ function commands.register(session)
   end
   if session.readonly then unwrap_in_subcommands(session) end
   define("help", function(topic) return help_for(session, topic) end)
-  define("examples", function(topic) return examples_for(session, topic) end)
   define("full", show.full)
   define("mute", function(on) session.muted = on ~= false end)
   define("quit", function() session.exiting = true end)
