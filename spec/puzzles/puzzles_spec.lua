@@ -1,5 +1,6 @@
--- Replays the solution of each REPL puzzle from the transcripts in this directory.
+-- Replays the solution of each exercise of examples/26-puzzles.lua from the transcripts here.
 
+local build = require "support.build"
 local transcript = require "support.transcript"
 
 local CAUSES = {
@@ -20,23 +21,13 @@ end
 for _, name in ipairs { "1-credits", "2-acks", "3-callback", "4-clusters", "5-layer" } do
   describe("the puzzle #once " .. name, function()
     it("is diagnosed as " .. CAUSES[name], function()
-      transcript.check(read_transcript(name))
+      transcript.check(read_transcript(name), name:sub(1, 1), "run examples/26-puzzles.lua")
     end)
   end)
 end
 
-describe("a puzzle #once", function()
-  it("is rejected for an unknown number, a second call or missing members", function()
-    transcript.check([[
-neap> puzzle(6)
-puzzle: expected a number from 1 to 5, got 6
-neap> puzzle(4)
-dee has joined on the same network, but is alone in its view.
-Why?
-neap> puzzle(1)
-puzzle 4 is already active; restart the REPL to try another]])
-    transcript.check([[
-neap> puzzle(2)
-puzzle: requires the members ann, bob and cho; run `neap repl` without --nodes]], "--nodes ann,bob")
-  end)
+it("the puzzles are listed unless one is chosen #once", function()
+  local text, code = build.run(build.neap .. " run examples/26-puzzles.lua 6")
+  assert.equal(0, code, text)
+  assert.matches("^1  ann sends large.*\n5  eve and fay", text)
 end)

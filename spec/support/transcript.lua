@@ -25,12 +25,14 @@ local function normalize(text)
   return table.concat(lines, "\n")
 end
 
---- Replays a transcript with `neap repl ARGS` and raises an error if the output differs.
-function transcript.check(text, args)
+--- Replays a transcript with `neap repl ARGS`, or with another command that opens a REPL. Raises
+--- an error if the output differs.
+function transcript.check(text, args, command)
   local inputs, expected = split(text)
   assert(#inputs > 0, "transcript has no input lines:\n" .. text)
   local path = build.write("transcript.txt", table.concat(inputs, "\n") .. "\n")
-  local actual = build.run(("timeout 60 %s repl %s <%s"):format(build.neap, args or "", path))
+  local actual = build.run(("timeout 60 %s %s %s <%s"):format(build.neap, command or "repl",
+    args or "", path))
   if normalize(actual) == normalize(expected) then return end
   error(("input:\n%s\n\nexpected:\n%s\n\nactual:\n%s"):format(table.concat(inputs, "\n"), expected,
     actual), 2)

@@ -1,8 +1,6 @@
--- The REPL commands `why` and `puzzle`. They wrap neap.why, and accept a member's name wherever it
--- expects a channel.
+-- The REPL command `why`. It wraps neap.why, and accepts a member's name in place of a channel.
 
 local PRIVATE = require "neap.runtime.private"
-local puzzle = require "neap.repl.puzzle"
 local why = require "neap.why"
 
 local group = { title = "Diagnose" }
@@ -20,13 +18,11 @@ group.usage = {
   { "why", "why.settings(ann)", "explain why a configuration change is pending" },
   { "why", "why.no_state(ann)", "explain why a state transfer has not completed" },
   { "why", "why.flush(ann)", "show which member holds up a flush" },
-  { "puzzle", "puzzle(1)", "start a debugging exercise; puzzle() lists them",
-    simulated = true },
 }
 
 local QUERIES = { "blocked", "not_purged", "not_joined", "settings", "no_state", "flush" }
 
---- Defines the REPL commands `why` and `puzzle` by calling `define(name, f)` for each.
+--- Defines the REPL command `why` by calling `define(name, f)`.
 function group.register(session, define)
   local default_member = session.member
   local function resolve(value)
@@ -42,9 +38,6 @@ function group.register(session, define)
     session.enter_foreground()
     return why.group(subject or channel, { only_this_member = is_member })
   end)
-  if session.sim then
-    define("puzzle", function(number) return puzzle.begin(session, number) end)
-  end
   local queries = session.globals.why
   for _, query in ipairs(QUERIES) do
     -- Without a member argument, a query such as why.blocked() reports on the first member for
