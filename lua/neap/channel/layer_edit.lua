@@ -46,7 +46,7 @@ local function layer_of(op, given)
   if type(given) == "string" then return stacks.layer(find_class(op, given), {}) end
   if type(given) == "number" then
     errors.raise("%s: expected a layer, got a number. At the REPL, drop, delay and dupl return the "
-      .. "id of a new fault rule unless they get only parameters of the layer; see rules()", op)
+      .. "id of a new fault rule (see rules()); write their layers as { \"delay\", up = ... }", op)
   elseif type(given) ~= "table" then
     errors.raise("%s: expected a layer such as \"drop\" or { \"discard\", up = 0.1 }, got %s", op,
       type(given))

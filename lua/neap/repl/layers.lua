@@ -2,11 +2,12 @@
 --
 --     ann.stack:insert(discard { up = 0.1 }, { above = "udp" })
 --
--- It also tells which class a running layer has.
+-- The commands drop, delay and dupl hide the constructors of those layers, which are written as in
+-- a script instead: `{ "delay", up = "30ms" }`.
+--
+-- This module also tells which class a running layer has.
 
-local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
-local keys = require "neap.base.keys"
 local readonly = require "neap.repl.readonly"
 local remote = require "neap.debug.remote"
 local stack_proxy = require "neap.channel.stack_proxy"
@@ -31,20 +32,6 @@ function layers.constructor(name)
     __tostring = function() return describe(class) end,
     help_topic = name,
   })
-end
-
---- The commands drop, delay and dupl share their names with layers. Returns the layer if `params`
---- has at least one key and all its keys are `as` or attributes of the layer; otherwise nil.
----@param name string
----@param params any
----@return table|nil layer
-function layers.from_command(name, params)
-  if type(params) ~= "table" or next(params) == nil then return nil end
-  local class = classes.find(name).class
-  for _, key in ipairs(keys.sorted(params)) do
-    if key ~= "as" and C.neap_bind_attr_find(class, tostring(key)) == nil then return nil end
-  end
-  return layers.constructor(name)(params)
 end
 
 --- Returns the class name of a running layer, local or remote, or nil for any other value.

@@ -1,9 +1,9 @@
 -- The rules of drop, delay and dupl in a live process.
 --
--- A rule uses the layer of the same name if the member's stack has one. Otherwise it gets a layer
--- of its own directly above the transport and encrypt, where messages are as on the network: they
--- have all their headers, and the reliable layers repair what happens to them. Such a layer has no
--- header, so other members do not notice it. Its rule is a parameter, which survives a rejoin.
+-- Each rule gets a layer of its own directly above the transport and encrypt, where messages are as
+-- on the network: they have all their headers, and the reliable layers repair what happens to them.
+-- Such a layer has no header, so other members do not notice it. Its rule is a parameter, which
+-- survives a rejoin.
 --
 -- A name does not identify a layer: another one can take it, even through a change by another
 -- member. A rule therefore ends as soon as the journal shows an edit of its layer.
@@ -38,7 +38,7 @@ local function require_stack(what, member)
   if lacks_stack(member) then errors.raise("%s: %s is rejoining; try again", what, member.name) end
 end
 
--- Takes the results of a stack method or layer operation, and raises an error if it failed.
+-- Takes the results of a stack method, and raises an error if it failed.
 local function raise_if_failed(action, ok, code, detail)
   if not ok then errors.raise("%s: %s", action, tostring(detail or code)) end
   return ok, code
@@ -57,53 +57,16 @@ end
 
 -- ---- Installing a rule at one member ------------------------------------------------------------
 
---- What a rule has installed at one member.
+--- The layer that a rule has inserted at one member.
 ---@class RuleSite
 ---@field member neap.Channel
 ---@field layer string the name of the layer
 ---@field when string its parameter `when`
----@field change? integer the number of the journal entry that installed the rule, if any
----@field last_change integer the number of the newest journal entry after the installation
----@field address? string if set, the rule ends with a rejoin, which changes this address
----@field is_inserted? boolean the layer exists only for this rule
----@field above? string the layer above which it was inserted
----@field hits fun(): integer
----@field remove fun()
-
--- Completes a RuleSite.
-local function new_site(member, layer, site)
-  local journal = member.stack:journal()
-  site.member, site.layer, site.when = member, layer, member.stack[layer].when
-  site.last_change = journal[1] and journal[#journal].set or 0
-  return site
-end
-
-local function add_drop_rule(member, match)
-  local id = raise_if_failed("drop", member.drop:rule(match))
-  local function hits()
-    for _, rule in ipairs(member.drop:list()) do
-      if rule.id == id then return rule.hits end
-    end
-    return 0
-  end
-  return new_site(member, "drop",
-    { address = member.address, hits = hits, remove = function() member.drop:clear(id) end })
-end
-
-local function configure_layer(member, action, match)
-  local before, values, saved = HITS[action](member[action]), parameters(action, match), {}
-  local address = member.address
-  for _, name in ipairs(keys.sorted(values)) do saved[name] = member[action][name] end
-  local _, entry = raise_if_failed(action, member.stack:set { [action] = values })
-  return new_site(member, action, { change = entry.set,
-    -- A rejoin resets the counters.
-    hits = function()
-      return HITS[action](member[action]) - (member.address == address and before or 0)
-    end,
-    remove = function() raise_if_failed("clear", member.stack:set { [action] = saved }) end })
-end
+---@field above string the layer above which it was inserted
+---@field entry table the journal entry of the insertion
 
 local function insert_layer(member, action, match)
+  require_stack(action, member)
   local layer, name, number = parameters(action, match), action, 1
   while has_layer(member, name) do
     number = number + 1
@@ -118,32 +81,8 @@ local function insert_layer(member, action, match)
     below = names[#names]
   end
   local _, entry = raise_if_failed(action, member.stack:insert(layer, { above = below }))
-  return new_site(member, name, { change = entry.set, is_inserted = true, above = below,
-    hits = function() return HITS[action](member.stack[name]) end,
-    -- Removing the layer as an undo keeps a later undo() from bringing the fault back.
-    remove = function() raise_if_failed("clear", layer_edit.undo(member, entry)) end })
-end
-
--- Returns the id of a rule that uses the member's layer `name`, and its site there.
-local function find_rule_using(rules, member, name)
-  for id, rule in ipairs(rules) do
-    for _, site in ipairs(rule.sites) do
-      if site.member == member and site.layer == name then return id, site end
-    end
-  end
-end
-
-local function install(rules, member, action, match)
-  require_stack(action, member)
-  local id, site = find_rule_using(rules, member, action)
-  if not has_layer(member, action) or site and site.is_inserted then
-    return insert_layer(member, action, match)
-  end
-  if action == "drop" then return add_drop_rule(member, match) end
-  if id then
-    errors.raise("%s: the layer supports one rule at a time; call clear(%d) first", action, id)
-  end
-  return configure_layer(member, action, match)
+  return { member = member, layer = name, when = member.stack[name].when, above = below,
+    entry = entry }
 end
 
 -- ---- Noticing that a rule has ended -------------------------------------------------------------
@@ -160,13 +99,12 @@ end
 -- Tests whether the rule is still in effect at a site, in the layer in which it was installed.
 local function is_in_effect(site, action)
   local member = site.member
-  if not member:is_open() or site.address and site.address ~= member.address then return false end
+  if not member:is_open() then return false end
   local journal = member.stack:journal()
   for _, entry in ipairs(journal) do
-    if entry.set == site.change and entry.undone then return false end
-    if entry.set > site.last_change and edits_layer(entry, site.layer) then return false end
+    if entry.set > site.entry.set and edits_layer(entry, site.layer) then return false end
   end
-  local is_journal_complete = not journal[1] or journal[1].set <= site.last_change
+  local is_journal_complete = not journal[1] or journal[1].set <= site.entry.set
   if is_journal_complete or lacks_stack(member) then return true end
   -- The journal has discarded entries that may matter, so compare the class and the rule instead.
   return has_layer(member, site.layer) and stack_proxy.class_of(member.stack[site.layer]) == action
@@ -250,7 +188,9 @@ end
 function live_rules.hits(rule)
   local hits = 0
   for _, site in ipairs(rule.sites) do
-    if not lacks_stack(site.member) then hits = hits + site.hits() end
+    if not lacks_stack(site.member) then
+      hits = hits + HITS[rule.action](site.member.stack[site.layer])
+    end
   end
   return hits
 end
@@ -259,21 +199,20 @@ end
 ---@param rule LiveRule
 function live_rules.clear(rule)
   while rule.sites[1] do
-    require_stack("clear", rule.sites[1].member)
-    rule.sites[1].remove()
+    local site = rule.sites[1]
+    require_stack("clear", site.member)
+    -- Removing the layer as an undo keeps a later undo() from bringing the fault back.
+    raise_if_failed("clear", layer_edit.undo(site.member, site.entry))
     table.remove(rule.sites, 1)
   end
 end
 
 local function describe_insertions(rule, id)
   local places = {}
-  for _, site in ipairs(rule.sites) do
-    if site.is_inserted then
-      places[#places + 1] = ("%s above %s at %s"):format(site.layer, site.above, site.member.name)
-    end
+  for index, site in ipairs(rule.sites) do
+    places[index] = ("%s above %s at %s"):format(site.layer, site.above, site.member.name)
   end
-  return places[1]
-    and ("inserted layer %s; clear(%d) removes it"):format(table.concat(places, ", "), id)
+  return ("inserted layer %s; clear(%d) removes it"):format(table.concat(places, ", "), id)
 end
 
 --- Installs a rule at the local members that it concerns, or raises an error and changes nothing.
@@ -294,7 +233,7 @@ function live_rules.add(session, rules, action, options)
   local targets, match = choose_members(action, members, rule.match)
   local ok, err = pcall(function()
     for index, member in ipairs(targets) do
-      rule.sites[index] = install(rules, member, action, match)
+      rule.sites[index] = insert_layer(member, action, match)
     end
   end)
   if not ok then
@@ -303,8 +242,7 @@ function live_rules.add(session, rules, action, options)
     error(err, 0)
   end
   table.insert(rules, rule)
-  local insertions = describe_insertions(rule, #rules)
-  if insertions then session.print(insertions) end
+  session.print(describe_insertions(rule, #rules))
   for _, remark in ipairs(remarks(members, rule.match)) do session.print(remark) end
   return #rules
 end

@@ -11,14 +11,8 @@ local pty = require "support.pty"
 -- The target process: a single-member group with a REPL server. It prints "quit" when it exits.
 local MEMBER = [[
 local neap = require "neap"
-local stack = neap.stack(function(s)
-  return s.extend("lan",
-    { "lan with fault injection layers.", s.before("rsvp", s.drop { declare_breaks = false }),
-    s.before("rsvp", s.delay { declare_breaks = false }),
-      s.before("rsvp", s.dupl { declare_breaks = false }) })
-end)
 neap.run(function()
-  local bob = neap.join("attach-" .. arg[1], { stack = stack, name = "bob" })
+  local bob = neap.join("attach-" .. arg[1], { stack = "lan", name = "bob" })
   bob:on("message", function(m)
     print("bob got", m.body)
     if m.body == "end" then neap.stop() end
@@ -207,10 +201,10 @@ describe("an attached REPL #real", function()
     end
   end)
 
-  it("keeps fault rules after detaching and rejects a second delay rule", function()
-    has(attach("bob --write", "delay { from = bob }\ndelay { body = 'x' }\n"), "one rule at a time")
+  it("keeps fault rules after detaching", function()
+    has(attach("bob --write", "delay { from = bob }\ndelay { body = 'x' }\n"), "layer delay2")
     has(attach("bob", "rules()\n"), 'from="bob"')
-    assert.equal("true\n0\n", (attach("bob --write", "clear()\n#bob.delay.when\n")))
+    assert.equal("true\nnil\n", (attach("bob --write", "clear()\nreturn bob.delay\n")))
   end)
 
   it("says where it looked, and attaches to a socket by its path", function()

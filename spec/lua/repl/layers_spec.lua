@@ -17,9 +17,13 @@ describe("a layer at the REPL", function()
     has(t:eval 'bob.stack:remove "udp"', "udp is the transport")
   end)
 
-  it("is told apart from the fault rule of the same name", function()
+  it("is never the result of the fault command of the same name", function()
     t = repl_session.new()
-    has(t:eval 'bob.stack:insert(drop { when = "body=x" }, { above = "udp" })', "inserted drop")
+    for _, input in ipairs { "delay { up = 0.5 }", "dupl { copies = 2 }" } do
+      has(t:eval(input), "unknown")
+      assert.is_true(t:failed())
+    end
+    has(t:eval 'bob.stack:insert({ "drop", when = "body=x" }, { above = "udp" })', "inserted drop")
     assert.equal("1", t:eval 'drop { to = "bob", times = 1 }')
     has(t:eval 'bob.stack:insert(dupl {}, { above = "udp" })', "id of a new fault rule")
   end)

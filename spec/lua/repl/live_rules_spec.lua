@@ -1,5 +1,5 @@
--- drop, delay and dupl on members whose stacks lack these layers. The session is told nothing of
--- the simulation, so it treats the members as those of a live process.
+-- drop, delay and dupl in a live process. The session is told nothing of the simulation, so it
+-- treats the members as live ones.
 
 local PRIVATE = require "neap.runtime.private"
 local commands = require "neap.repl.commands"
@@ -145,26 +145,33 @@ describe("a fault rule at a live REPL", function()
     assert.same({ "true", before }, { eval "clear(1)", layers(g.ann) })
   end)
 
-  it("ends when the stack's own layer is replaced, or its parameters are reverted", function()
+  it("leaves the stack's own layer of that name alone", function()
     local g, eval = start("lan", "ann")
     assert(g.ann.stack:insert({ "delay", up = "1ms" }, { above = "udp" }))
-    assert.equal("no rules", eval "delay { by = '5ms' }; undo(); return rules()")
+    local before = layers(g.ann)
+    has(eval "delay { by = '5ms' }", "inserted layer delay2")
+    assert.equal("1ms", tostring(g.ann.delay.up))
+    eval "clear()"
+    assert.equal(before, layers(g.ann))
+  end)
+
+  it("ends when its layer is replaced", function()
+    local g, eval = start("lan", "ann")
     eval "delay { by = '5ms' }"
     assert(g.ann.stack:replace("delay", { "delay", up = "7ms" }))
     eval "clear()"
     assert.equal("7ms", tostring(g.ann.delay.up))
   end)
 
-  it("survives a rejoin in its own layer, but not as an entry of the stack's layer", function()
+  it("survives a rejoin", function()
     local g, eval = start("lan", "bob")
     assert(g.bob.stack:insert(require("neap").layer "rules_kick" { doc = "Makes the member rejoin.",
       ops = { now = { doc = "Rejoins.", run = function(self) self:event_up "rejoin" end } } },
       { above = "rsvp" }))
-    assert(g.bob.stack:insert("drop", { above = "udp" }))
     eval "drop { body = 'x' }; dupl { body = 'y' }"
     g.bob.rules_kick:now()
     g.sim:run "10s"
-    assert.same({ 0, "true" }, { #g.bob.drop:list(), eval "clear(2)" })
+    assert.equal("true\ttrue", eval "clear(1), clear(2)")
     assert.equal("no rules", eval "rules()")
   end)
 

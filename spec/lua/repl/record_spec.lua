@@ -61,7 +61,7 @@ local INPUT = {
   'ann.nakack.retransmission = "ack"',
   'ann:send("waits", { rsvp = true })',
   'bob.stack:insert(discard { up = 0.2 }, { above = "udp" })',
-  'bob.stack:replace("discard", delay { up = "3ms" })',
+  'bob.stack:replace("discard", { "delay", up = "3ms" })',
   'undo()',
   'cut { from = "ann", to = "cho" }',
   'ann:nonsense()',

@@ -6,7 +6,6 @@
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
-local layers = require "neap.repl.layers"
 local live_rules = require "neap.repl.live_rules"
 
 local faults = { title = "Inject faults", mutates = true }
@@ -158,12 +157,7 @@ end
 --- Defines the fault injection commands by calling `define(name, f)` for each.
 function faults.register(session, define)
   local make = session.sim and simulated_rule or live_rule
-  for _, name in ipairs { "drop", "delay", "dupl" } do
-    local add_rule = make(session, name)
-    define(name, function(options)
-      return layers.from_command(name, options) or add_rule(options)
-    end)
-  end
+  for _, name in ipairs { "drop", "delay", "dupl" } do define(name, make(session, name)) end
   define("rules", function() return list(session) end)
   define("hits", function(id)
     if type(id) ~= "number" then
