@@ -2,25 +2,23 @@
 --
 --     luajit spec/fuzz/repl.lua FIRST_SEED LAST_SEED LINES_PER_SEED
 --
--- Each line is random bytes, random Lua tokens, an endless loop, or a hostile statement that may be
--- truncated or mutated. Afterwards the REPL must still respond and the group must still deliver.
+-- Each line is random bytes, random Lua tokens, an endless loop, or an awkward statement that may
+-- be truncated or mutated. Afterwards the REPL must still respond and the group must still deliver.
 --
 -- FFI calls, subprocesses, exponential string patterns and endless finalizers are not covered,
--- because the debug hook that enforces the time limit does not run during them.
+-- because the debug hook that enforces the time limit does not run during them. Neither is
+-- sabotage, such as changing the application's metatables: the REPL only prevents accidents.
 
 local fuzz = {}
 
 local LIMIT = 0.02 -- time limit per line, in seconds
 
-fuzz.hostile = {
-  "os.exit()", "os.exit(true, true)", "_G.os.exit()", "require('os').exit()", "io.read()",
-  "io.read '*a'", "for l in io.lines() do end", "io.stdin:read()", "debug.debug()",
-  "debug.sethook()", "debug.setmetatable('', nil)", "debug.getregistry()", "_G = nil",
+fuzz.awkward = {
+  "os.exit()", "os.exit(true, true)", "_G.os.exit()", "io.read()", "io.read '*a'",
+  "for l in io.lines() do end", "io.stdin:read()", "debug.debug()", "debug.sethook()", "_G = nil",
   "print = nil", "string = nil", "string.format = nil", "table.concat = nil", "math.floor = nil",
-  "getmetatable('').__index = nil", "getmetatable(ann).__index = error",
-  "getmetatable(help).__call = nil", "setfenv(print, {})", "setfenv(1, {})", "setfenv(0, {})",
-  "debug.getmetatable(ann).__tostring = error", "rawset(_G, 'tostring', error)",
-  "collectgarbage 'stop'", "newproxy(true)", "coroutine.yield()", "coroutine.yield(1, 2)",
+  "setfenv(1, {})", "rawset(_G, 'tostring', error)", "collectgarbage 'stop'", "coroutine.yield()",
+  "coroutine.yield(1, 2)",
   "error()", "error(nil)", "error({})", "error(setmetatable({}, { __tostring = error }))",
   "error(print)", "error(('x'):rep(1e6))", "assert(false)", "return", "return return", "...",
   "setmetatable({}, { __tostring = function() return 5 end })",
@@ -110,7 +108,7 @@ local function random_line(random)
   if kind <= 4 then return random_bytes(random) end
   if kind <= 9 then return random_tokens(random) end
   if kind == 10 then return ENDLESS[random(#ENDLESS)] end
-  local text = fuzz.hostile[random(#fuzz.hostile)]
+  local text = fuzz.awkward[random(#fuzz.awkward)]
   if kind <= 14 then return text end
   if kind <= 17 then return text:sub(1, random(#text)) end
   return mutate(random, text)

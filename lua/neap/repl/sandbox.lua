@@ -5,8 +5,9 @@
 -- Loaded code is excluded from JIT compilation so that Ctrl-C can interrupt it.
 --
 -- A read-only session also has no access to files, subprocesses, `require` or the debug library.
--- The client chooses the mode, and a writable session can load the FFI, so the sandbox only
--- protects against accidents.
+--
+-- All this protects against accidents, not against hostile input: the client chooses the mode, and
+-- a writable session can load the FFI.
 
 local api = require "neap.api"
 local core = require "neap.core"
@@ -17,7 +18,7 @@ local LIBRARIES = { "string", "table", "math", "bit", "coroutine", "os", "io", "
 local READONLY_LIBRARIES = { "string", "table", "math", "bit", "coroutine" }
 local BASE_FUNCTIONS = { "error", "ipairs", "next", "pairs", "pcall", "rawequal",
   "rawget", "select", "tonumber", "tostring", "type", "unpack", "xpcall", "setmetatable",
-  "rawset", "_VERSION" }
+  "getmetatable", "rawset", "_VERSION" }
 
 local function refused(message) return function() errors.raise("%s", message) end end
 
@@ -29,12 +30,7 @@ local function without_jit(chunk, ...)
 end
 
 local function add_loaders(lib, env)
-  -- Ctrl-C and the time limit never interrupt code from Neap's own source files. Remove the "@"
-  -- that marks a chunk name as a file name, so that user code cannot pose as one of those files.
-  function lib.load(code, name, _, e)
-    name = type(name) == "string" and name:gsub("^@", "=") or name
-    return without_jit(load(code, name, "t", e or env()))
-  end
+  function lib.load(code, name, _, e) return without_jit(load(code, name, "t", e or env())) end
   lib.loadstring = lib.load
   function lib.loadfile(path, _, e) return without_jit(loadfile(path, "t", e or env())) end
   function lib.dofile(path) return assert(lib.loadfile(path))() end
@@ -44,30 +40,6 @@ end
 
 local STDIN_ERROR = "cannot read standard input: the REPL is using it"
 
--- Makes getmetatable return a copy, so that REPL code cannot alter the application's metatables.
--- Metatables that REPL code has set itself are returned as they are.
-local function protect_metatables(lib)
-  local user_owned = setmetatable({}, { __mode = "k" })
-  function lib.setmetatable(t, meta)
-    if type(meta) == "table" then user_owned[meta] = true end
-    return setmetatable(t, meta)
-  end
-  function lib.getmetatable(value)
-    if type(value) == "string" then return { __index = lib.string } end
-    local meta = getmetatable(value)
-    return type(meta) == "table" and not user_owned[meta] and keys.copy(meta) or meta
-  end
-end
-
-local DEBUG_ALLOWED = { getinfo = true, getlocal = true, getupvalue = true, traceback = true,
-  gethook = true }
-
-local function is_internal(f)
-  local source = debug.getinfo(f, "S").source
-  return source:sub(1, #errors.source_prefix) == errors.source_prefix
-    or debug.getinfo(f, "S").what == "C"
-end
-
 local function restrict(lib, session)
   lib.os.exit = refused "os.exit is disabled in the REPL; use quit() to leave"
   lib.io.read, lib.io.stdin = refused(STDIN_ERROR), nil
@@ -76,26 +48,8 @@ local function restrict(lib, session)
     return io.lines(path, ...)
   end
   function lib.io.write(...) session.write(...) end
-  lib.newproxy = refused "newproxy is disabled in the REPL: finalizers cannot be interrupted"
-  for name in keys.each(debug) do -- any order: each function is replaced independently
-    if not DEBUG_ALLOWED[name] then
-      lib.debug[name] = refused(("debug.%s is disabled in the REPL"):format(name))
-    end
-  end
-  protect_metatables(lib)
-  lib.debug.getmetatable = lib.getmetatable
-  function lib.setfenv(f, env)
-    if type(f) == "number" then return setfenv(f > 0 and f + 1 or f, env) end
-    if type(f) == "function" and is_internal(f) then
-      errors.raise "setfenv: cannot change the environment of a Neap or C function"
-    end
-    return setfenv(f, env)
-  end
-  function lib.require(name)
-    local copied = lib[name]
-    if type(copied) == "table" and _G[name] == package.loaded[name] then return copied end
-    return require(name)
-  end
+  lib.debug.debug = refused(STDIN_ERROR)
+  lib.debug.sethook = refused "debug.sethook is disabled in the REPL: Ctrl-C needs the hook"
 end
 
 -- Makes xpcall skip the user's error handler after an interrupt. The handler would run inside the
@@ -163,7 +117,6 @@ return function(session)
   if session.readonly then
     lib.os = { clock = os.clock, date = os.date, time = os.time }
     lib.dofile, lib.loadfile = nil, nil
-    lib.getmetatable = function() return nil end
   else
     lib.neap = keys.copy(api)
     guard_spawn(lib, session)

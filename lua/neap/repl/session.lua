@@ -364,19 +364,11 @@ function guard_coroutine(self, co)
   end
 end
 
--- Returns the results of a successful pcall, or raises its error as a string. The conversion is
--- done here, under the session's time limit, because __tostring is user code and may loop forever.
-local function stringify_error(ok, ...)
-  if ok then return ... end
-  local _, text = pcall(tostring, (...))
-  error(type(text) == "string" and text or UNPRINTABLE, 0)
-end
-
 -- Wraps a user callback, such as a trace filter, that can outlive the REPL input that defined it.
 -- The wrapper enforces the session's time limit and raises an error if the callback yields.
 function guarded(self, f)
   return function(...)
-    local co = coroutine.create(function(...) return stringify_error(pcall(f, ...)) end)
+    local co = coroutine.create(f)
     local result
     if self.limit > 0 and self.world and not core.guard_active() then
       result = pack(without_jit(core.guard_call, self.world.handle, self.limit,

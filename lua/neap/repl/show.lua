@@ -267,29 +267,20 @@ local function values_text(list, limits)
   return table.concat(parts, "\t")
 end
 
-local Full = {}
+local Full = {} -- The metatable of a list of values that are printed without truncation.
 
--- Maps each wrapper that show.full returns to the values to print. The values are kept outside the
--- wrapper because they may include channels, which a read-only REPL must not be able to modify.
-local lists = setmetatable({}, { __mode = "k" })
-
-function Full.__tostring(full) return values_text(lists[full], UNLIMITED) end
+function Full.__tostring(full) return values_text(full, UNLIMITED) end
 
 --- Wraps values so that they are printed without truncation.
 ---@param ... any
 ---@return table wrapper
-function show.full(...)
-  local full = setmetatable({}, Full)
-  lists[full] = { n = select("#", ...), ... }
-  return full
-end
+function show.full(...) return setmetatable({ n = select("#", ...), ... }, Full) end
 
 --- Formats the values that a REPL input returned, separated by tabs.
 ---@param list table the values, with their count in `n`
 ---@return string
 function show.results(list)
-  local single = list.n == 1 and list[1]
-  if lists[single] then return values_text(lists[single], UNLIMITED) end
+  if list.n == 1 and meta_of(list[1]) == Full then return tostring(list[1]) end
   return values_text(list, LIMITS)
 end
 

@@ -4,30 +4,9 @@
 -- JIT compiler. It must yield often enough; see base/time_slice.lua. It is cancelled if the user
 -- interrupts the command or the client disconnects.
 
-local errors = require "neap.base.errors"
-local keys = require "neap.base.keys"
 local time_slice = require "neap.base.time_slice"
 
 local task = {}
-
---- Copies the user's options for a task. Raises an error for a table or function among them, which
---- could make the task run user code.
----@param what string the command's name
----@param options? table
----@return table copy
-function task.plain_options(what, options)
-  if options ~= nil and type(options) ~= "table" then
-    errors.raise("%s: expected a table of options, got %s", what, type(options))
-  end
-  local copy = {}
-  for key, value in keys.each(options or {}) do -- any order: only copies the table
-    if type(key) ~= "string" or type(value) == "table" or type(value) == "function" then
-      errors.raise("%s: invalid option '%s': a %s", what, tostring(key), type(value))
-    end
-    copy[key] = value
-  end
-  return copy
-end
 
 --- Calls f(...) and returns its first result, or raises its error. Yields or runs the event loop.
 ---@param session ReplSession

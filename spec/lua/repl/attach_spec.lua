@@ -88,7 +88,8 @@ describe("an attached REPL #real", function()
     local time = assert(text:match "(%d+%-%d+%-%d+T[%d:]+)Z bob, undo", text)
     assert(time > os.date("!%FT%T", os.time() - 60) and time <= os.date "!%FT%T", time)
     member:expect "bob got\tone"
-    text = attach("bob --write", "drop { direction = 'up', body = 'lost' }\nbob:send 'lost'\n"
+    text = attach("bob --write", "drop { direction = 'up', body = 'lost' }\n"
+      .. "bob:send('lost', { reliable = false })\n"
       .. "neap.sleep '50ms'\nhits(1)\nrules()\nclear(1)\nrules()\nbob:send 'kept'\n")
     has(text, "1\n")
     has(text, "drop")
@@ -110,7 +111,7 @@ describe("an attached REPL #real", function()
     has(text, "refusing to write")
     assert.is_nil(lfs.attributes(path))
     has(attach("bob", "packet_buffer '1MB'\nladder { history = {} }\n"),
-      "attach with --write", "invalid option 'history'")
+      "attach with --write", "'history'")
     has(attach("bob", "packet_buffer(false)\npacket_buffer()\n"), "attach with --write",
       "bob   16MiB")
     has(attach("bob --write", "packet_buffer(false)\n"), "bob   off")
@@ -126,10 +127,7 @@ describe("an attached REPL #real", function()
       "neap.spawn(function() while true do pcall(error) end end)",
       "neap.spawn(function() neap.sleep '1ms' while true do end end)",
       "trace { layer = 'app', where = function() while true do end end }; bob:send 'traced'",
-      "trace { layer = 'app', print = function() while true do end end }; bob:send 'shown'",
-      "trace(function() error(setmetatable({}, { __tostring = function() while true do end end }))"
-        .. " end); bob:send 'raised'",
-      "load('while true do end', require('neap.base.errors').source_prefix .. 'x.lua')()" } do
+      "trace { layer = 'app', print = function() while true do end end }; bob:send 'shown'" } do
       text = attach("bob --write", line .. "\n", "1 + 1")
       has(text, "aborted: blocked the event loop for ")
       has(text, "2\n")

@@ -56,13 +56,6 @@ describe("an interrupt", function()
 end)
 
 describe("a read-only session", function()
-  it("does not expose channels or metatables through command results", function()
-    for _, line in ipairs { "(next(full(ann)))", "why().__index", "trace {}.__index",
-      "trace {}.show" } do
-      assert.equal("nil", output({ line }, { readonly = true }), line)
-    end
-  end)
-
   it("stops only its own traces", function()
     local t = repl_session.new(nil, { readonly = true })
     local other = t.sim:trace {}

@@ -20,7 +20,7 @@ describe("a layer at the REPL", function()
   it("is never the result of the fault command of the same name", function()
     t = repl_session.new()
     for _, input in ipairs { "delay { up = 0.5 }", "dupl { copies = 2 }" } do
-      has(t:eval(input), "unknown")
+      has(t:eval(input), "no header has a field")
       assert.is_true(t:failed())
     end
     has(t:eval 'bob.stack:insert({ "drop", when = "body=x" }, { above = "udp" })', "inserted drop")

@@ -1,4 +1,4 @@
--- Tests REPL sessions without a terminal: completion, commands, hostile input and layer reloading.
+-- Tests REPL sessions without a terminal: completion, commands, awkward input and layer reloading.
 
 local build = require "support.build"
 local complete = require "neap.repl.complete"
@@ -137,7 +137,7 @@ end)
 describe("a chunk", function()
   it("cannot exit the process, consume its input or break the REPL", function()
     local t = repl_session.new { "ann", "bob" }
-    for _, line in ipairs(fuzz.hostile) do
+    for _, line in ipairs(fuzz.awkward) do
       t:eval(line)
       assert.equal("2", t:eval "#view(ann).members", line)
       t.session.exiting = nil
@@ -190,7 +190,7 @@ return require("neap").layer "endless" {
     t:close()
   end)
 
-  it("of random or hostile text leaves the group working", function()
+  it("of random or awkward text leaves the group working", function()
     local err = fuzz.round(1, 120)
     assert(not err, err)
   end)
@@ -206,7 +206,6 @@ describe("a read-only session", function()
       t:eval(line)
       assert.same(before, t.members.ann:view().members)
     end
-    assert.equal("nil", t:eval "trace {}.world")
     has(t:eval "journal(ann)", "nothing was set")
     has(t:eval "rules()", "no rules")
     has(t:eval "clear()", "clear(...) is not allowed")

@@ -19,8 +19,7 @@ group.usage = {
 -- An attached client writes the file itself, as its own user and relative to its own directory.
 local function report_live(session, path, options)
   report.check_path(path)
-  local html = task.run(session, "report", live.html, session.member(),
-    task.plain_options("report", options))
+  local html = task.run(session, "report", live.html, session.member(), options)
   if session.send_file then return session.send_file(path, html) end
   local ok, detail = fs.write_private_file(path, html)
   if not ok then return nil, "system", detail end

@@ -35,8 +35,6 @@ group.usage = {
     .. "packet_buffer() shows the state", example = "packet_buffer()" },
 }
 
--- The fields of a trace object that REPL code may read.
-local TRACE_FIELDS = keys.set { "id", "count", "shown", "more", "ended" }
 local LADDER_OPTIONS = { background = "any", last = "any", layer = "any", member = "any",
   lost = "any" }
 
@@ -93,15 +91,6 @@ local function guard_callbacks(session, options)
   return copy
 end
 
--- Returns a handle through which REPL code can only inspect and stop a trace. With the trace object
--- itself, that code could install callbacks that escape the session's time limit.
-local function handle_of(t)
-  return setmetatable({ stop = function() t:stop() end }, {
-    __index = function(_, key) return TRACE_FIELDS[key] and t[key] or nil end,
-    __tostring = function() return tostring(t) end,
-  })
-end
-
 -- Defines `trace`, and session.end_traces(all), which stops this session's traces or all traces.
 local function register_trace(session, define)
   local world, owned = session.world, setmetatable({}, { __mode = "k" })
@@ -111,7 +100,7 @@ local function register_trace(session, define)
     if options and options.stack then options = { member = options.name } end
     local t, hint = trace.new(world, guard_callbacks(session, options or {}))
     owned[t] = true
-    return handle_of(t), hint
+    return t, hint
   end)
   local command = session.globals.trace
   command.list = function()
@@ -137,22 +126,20 @@ local function switch_buffers(session, setting, options)
     readonly.refuse "choosing the size of the packet buffer"
   end
   local member = Options.check("packet_buffer", options, { member = "any" }).member
-  local plain = task.plain_options("packet_buffer",
-    { setting = setting, member = type(member) == "table" and member.name or member })
-  return task.run(session, "packet_buffer", live.packet_buffer, session.member(), plain.setting,
-    { all = true, member = plain.member })
+  return task.run(session, "packet_buffer", live.packet_buffer, session.member(), setting,
+    { all = true, member = type(member) == "table" and member.name or member })
 end
 
 local function register_live(session, define)
   define("packet_buffer", function(...) return switch_buffers(session, ...) end)
   define("follow", function(query, options)
-    -- Parse the query here: its metamethods are user code, and a message is valid only for now.
+    -- Parse the query here, because a message is valid only for now.
     return task.run(session, "follow", live.follow, session.member(), follow.parse_query(query),
-      task.plain_options("follow", options))
+      options)
   end)
   define("ladder", function(options)
     return task.run(session, "ladder", live.ladder, session.member(),
-      task.plain_options("ladder", ladder_options(session, options)))
+      ladder_options(session, options))
   end)
 end
 
