@@ -11,7 +11,7 @@ VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | pas
 pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
 LIBRARIES = libuv libedit libsodium libcares
 SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
-WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers
+WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers -Wno-unused-parameter
 LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))
 ALL_CFLAGS = $(OPT) -fPIC -fvisibility=hidden -pthread $(if $(SAN),$(SANITIZE)) $(CFLAGS)
 COMPILE = $(CC) $(LANGUAGE) $(WARNINGS) $(if $(WERROR),-Werror) $(CPPFLAGS) $(ALL_CFLAGS)

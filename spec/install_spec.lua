@@ -119,7 +119,7 @@ describe("make install", function()
   it("builds and loads the example plug-ins", function()
     local text, code = run(root, ("cp -r '%s'/examples/11-plugin . && cd 11-plugin && "
       .. "LD_PRELOAD= PKG_CONFIG_PATH=%s/lib/pkgconfig make -s CFLAGS='-std=c11 -Wall -Wextra "
-      .. "-Wshadow -Wconversion -Werror -O1'"):format(pwd, prefix))
+      .. "-Wshadow -Wconversion -Wno-unused-parameter -Werror -O1'"):format(pwd, prefix))
     assert(code == 0, text)
     text, code = run("/", ("%s/bin/neap run %s/11-plugin/main.lua"):format(prefix, root))
     assert(code == 0, text)

@@ -135,7 +135,6 @@ static void end_edit(lua_State *L)
 
 static char *prompt_of(EditLine *el)
 {
-  (void)el;
   return line.prompt;
 }
 
@@ -157,7 +156,6 @@ static int next_char(EditLine *el, wchar_t *c)
 {
   mbstate_t state = {0};
   unsigned char byte;
-  (void)el;
   for (int n = 0; n < 8 && next_byte(&byte); n++) {
     size_t nread = mbrtowc(c, (char *)&byte, 1, &state);
     if (nread == (size_t)-2) continue;
@@ -589,8 +587,6 @@ static bool was_readable;
 
 static void on_input(void *context, int fd)
 {
-  (void)context;
-  (void)fd;
   was_readable = true;
 }
 

@@ -80,19 +80,16 @@ static void stop(struct guard *g, bool timed_out)
 
 static void time_hook(lua_State *L, lua_Debug *ar)
 {
-  (void)L, (void)ar;
   if (neap_real_clock() >= guard.deadline) stop(&guard, true);
 }
 
 static void on_interrupt(int signum)
 {
-  (void)signum;
   if (interruptible->L) stop(interruptible, false);
 }
 
 static void *limited_alloc(void *alloc_data, void *block, size_t before, size_t after)
 {
-  (void)alloc_data;
   ptrdiff_t growth = (ptrdiff_t)after - (ptrdiff_t)before;
   if (growth > 0 && guard.heap_growth + growth > MAX_HEAP_GROWTH) return NULL;
   void *result = guard.alloc(guard.alloc_data, block, before, after);

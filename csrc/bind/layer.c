@@ -365,7 +365,7 @@ void neap_bind_layer_check(const struct neap_layer *layer)
 void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct neap_bind_layer *l = lua_layer(layer);
-  (void)state; /* Unused: a Lua layer keeps its per-peer state in Lua. */
+  /* `state` is unused: a Lua layer keeps its per-peer state in Lua. */
   l->peer = peer;
   if (layer->open) dispatch(l, NEAP_CALLBACK_PEER_GONE);
   l->peer = NULL;
@@ -374,7 +374,6 @@ void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer,
 /* Always fails: Lua calls the operations of a Lua layer directly, without going through C. */
 int neap_bind_layer_op(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  (void)argument;
   snprintf(result->error, sizeof result->error,
     "the operations of the Lua layer %s can only be called from Lua", layer->name);
   return NEAP_REFUSED;

@@ -76,7 +76,6 @@ static void replace_sigpipe_handler(void (*from)(int), void (*to)(int))
 
 static void on_wake(void *context, int fd)
 {
-  (void)context;
   eventfd_t count;
   eventfd_read(fd, &count);
 }
@@ -103,7 +102,6 @@ static int signal_catch(lua_State *L)
  * Restores the previous handlers, except where the program has installed its own since. */
 static int signal_release(lua_State *L)
 {
-  (void)L;
   for (int i = 0; i < SIGNAL_COUNT; i++) {
     struct sigaction installed;
     sigaction(SIGNALS[i], NULL, &installed);

@@ -100,8 +100,6 @@ static int unix_close(lua_State *L)
 
 static void on_input(void *context, int fd)
 {
-  (void)context;
-  (void)fd;
   was_readable = true;
 }
 

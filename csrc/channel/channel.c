@@ -75,7 +75,6 @@ static void reopen(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, reopen);
   struct neap_world *world = channel->world;
   struct neap_error error = {""};
-  (void)layer;
   if (open_stack(channel, &error) == 0) {
     channel->reopen_backoff = 0;
     return;

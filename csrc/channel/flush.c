@@ -54,7 +54,6 @@ static void on_warning_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_text text = neap_text_of(event.warning.text, sizeof event.warning.text);
   struct neap_member_list *members = awaited_members(channel);
   char name[NEAP_ADDR_TEXT];
-  (void)layer;
   neap_text_add(
     &text, "multicasts have been blocked for %d s", (int)(BLOCKED_WARNING_TIME / NEAP_S(1)));
   if (channel->in_flush) {
@@ -110,7 +109,6 @@ static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct request *request = NEAP_CONTAINER_OF(timer, struct request, timer);
   struct neap_member_list *missing = awaited_members(request->channel);
-  (void)layer;
   neap_delivery_add_event(request->channel,
     &NEAP_EVENT(flush_done, .request_id = request->id, .code = NEAP_TIMEOUT, .missing = missing));
   neap_member_list_unref(missing);

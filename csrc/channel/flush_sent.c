@@ -88,7 +88,6 @@ static void finish_stream(struct confirmation *c, int code)
 static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct confirmation *c = NEAP_CONTAINER_OF(timer, struct confirmation, timer);
-  (void)layer;
   for (uint32_t left = c->count - c->started; left; left--) {
     struct neap_peer *to = c->streams[c->started++].to;
     if (to) add_member(c, (struct neap_member_info){.peer = to});
@@ -268,7 +267,6 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_channel *channel =
     NEAP_CONTAINER_OF(timer, struct confirmation, probe_timer)->channel;
   const struct neap_view *view = channel->stack->view;
-  (void)layer;
   if (channel->stack->paused) return;
   struct backlog backlog = get_backlog(channel);
   for (uint32_t i = 0; i < view->count; i++)
@@ -322,7 +320,6 @@ static void disconnect(struct neap_channel *channel)
 
 static void on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  (void)layer;
   disconnect(NEAP_CONTAINER_OF(timer, struct neap_channel, leave_timer));
 }
 

@@ -122,7 +122,6 @@ static void check_shared_names(struct neap_channel *channel)
 
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  (void)layer;
   check_shared_names(NEAP_CONTAINER_OF(timer, struct neap_channel, names.timer));
 }
 

@@ -88,7 +88,6 @@ static void on_fetch_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, fetch.timer);
   uint32_t id = channel->fetch.request_id;
-  (void)layer;
   neap_stack_event_down(channel->stack, &NEAP_EVENT(state_cancel, .request_id = id));
   if (channel->fetch.has_begun)
     neap_channel_handle_event(

@@ -259,14 +259,12 @@ static void forward_deferred(struct neap_custodian *c, bool all)
  * further pieces of it. */
 static void on_due_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  (void)timer;
   forward_deferred(layer->custodian, false);
 }
 
 static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_custodian *c = layer->custodian;
-  (void)timer;
   forward_deferred(c, false);
   if (!c->deferred_count) return;
   bool up = !neap_list_empty(&c->deferred[true]);

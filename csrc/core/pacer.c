@@ -413,7 +413,6 @@ void neap_pacer_run(struct neap_pacer *p)
 
 static void on_pacing_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  (void)layer;
   neap_pacer_run(NEAP_CONTAINER_OF(timer, struct neap_pacer, pacing_timer));
 }
 

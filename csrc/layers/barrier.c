@@ -222,7 +222,6 @@ static void open_barrier(struct barrier *b)
 static void on_drain_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct barrier *b = (struct barrier *)layer;
-  (void)timer;
   b->drain_timeouts++;
   send_close_result(b, NEAP_TIMEOUT);
 }
@@ -230,7 +229,6 @@ static void on_drain_timeout(struct neap_layer *layer, struct neap_timer *timer)
 static void on_max_close_time(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct barrier *b = (struct barrier *)layer;
-  (void)timer;
   b->forced_opens++;
   if (b->barrier_id & MANUAL_CLOSE) {
     neap_warn(layer, NULL,
@@ -250,7 +248,6 @@ static void on_max_close_time(struct neap_layer *layer, struct neap_timer *timer
 static int barrier_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct barrier *b = (struct barrier *)layer;
-  (void)err;
   neap_timer_init(layer, &b->drain_timer, on_drain_timeout);
   neap_timer_init(layer, &b->max_close_timer, on_max_close_time);
   return 0;
@@ -342,8 +339,6 @@ static void barrier_close(struct neap_layer *layer)
 
 static void barrier_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  (void)layer;
-  (void)peer;
   *(struct peer *)state = (struct peer){0};
 }
 
@@ -366,7 +361,6 @@ static void barrier_check(const struct neap_layer *layer)
 static int op_close(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct barrier *b = (struct barrier *)layer;
-  (void)argument;
   if (b->closed) {
     snprintf(result->error, sizeof result->error, "barrier is already closed");
     return NEAP_REFUSED;
@@ -378,7 +372,6 @@ static int op_close(struct neap_layer *layer, const char *argument, struct neap_
 static int op_open(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct barrier *b = (struct barrier *)layer;
-  (void)argument;
   if (b->closed && !(b->barrier_id & MANUAL_CLOSE)) {
     snprintf(result->error, sizeof result->error,
       "barrier was closed by a layer, such as state_transfer, and only that layer can open it");

@@ -286,7 +286,6 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   struct fd_peer *p;
   uint64_t now = neap_now(layer), limit = effective_timeout(f);
   bool paused = now - f->tick_due >= effective_interval(f);
-  (void)timer;
   f->local_pauses += paused;
   if (f->sent_multicast) {
     f->heartbeats_suppressed++;
@@ -525,7 +524,6 @@ static int op_last_heard(struct neap_layer *layer, const char *argument, struct 
 {
   const struct fd_all *f = (const struct fd_all *)layer;
   struct fd_peer *p;
-  (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
     if (!neap_in_view(layer->view, p->peer)) continue;
@@ -543,7 +541,6 @@ static int op_last_heard(struct neap_layer *layer, const char *argument, struct 
 static int op_history(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct fd_all *f = (const struct fd_all *)layer;
-  (void)argument;
   neap_result_list(result, NULL);
   for (uint64_t i = f->history_count - neap_min(f->history_count, HISTORY_SIZE);
        i < f->history_count; i++) {
@@ -667,7 +664,6 @@ static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_
 static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct fd_all *f = (struct fd_all *)layer;
-  (void)err;
   neap_timer_init_background(layer, &f->tick, tick);
   neap_timer_init_background(layer, &f->link_timer, on_link_timer);
   const struct neap_view *view = layer->view; /* Set if the layer is inserted at run time. */
@@ -713,7 +709,6 @@ static enum neap_verdict fd_all_event(struct neap_layer *layer, struct neap_even
 static void fd_all_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct fd_all *f = (struct fd_all *)layer;
-  (void)attr;
   if (f->tick.armed) start_timers(f);
 }
 
@@ -726,7 +721,6 @@ static void fd_all_peer_gone(struct neap_layer *layer, struct neap_peer *peer, v
 {
   struct fd_all *f = (struct fd_all *)layer;
   const struct fd_peer *p = state;
-  (void)peer;
   f->suspects -= p->suspected;
 }
 

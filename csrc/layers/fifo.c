@@ -128,7 +128,6 @@ static void on_gap_timer(struct neap_layer *layer, struct neap_timer *timer)
 static int fifo_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct fifo *f = (struct fifo *)layer;
-  (void)err;
   neap_timer_init(layer, &f->gap_timer, on_gap_timer);
   return 0;
 }
@@ -180,7 +179,6 @@ static void fifo_peer_gone(struct neap_layer *layer, struct neap_peer *peer, voi
 {
   struct fifo *f = (struct fifo *)layer;
   struct peer *p = state;
-  (void)peer;
   for (unsigned i = 0; i < MAX_WINDOW; i++) {
     if (!p->slots[i]) continue;
     f->buffered--;

@@ -776,7 +776,6 @@ static void on_stored(struct frag *f, const struct neap_stored_event *event)
 static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct frag *f = (struct frag *)layer;
-  (void)up;
   if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
     on_processed(f, event->msg_consumed.peer, event->msg_consumed.tag);
     return NEAP_STOP;
@@ -809,7 +808,6 @@ static int frag_open(struct neap_layer *layer, struct neap_error *err)
   struct frag *f = (struct frag *)layer;
   static const uint16_t ids[] = {
     [FRAG2] = NEAP_P_FRAG, [FRAG3] = NEAP_P_FRAG_3, [FRAG4] = NEAP_P_FRAG_4};
-  (void)err;
   neap_compat_set_protocol(layer, ids[f->protocol]);
   neap_link_init(&f->in_use);
   neap_timer_init_background(layer, &f->expiry_timer, on_expiry_timer);
@@ -819,7 +817,6 @@ static int frag_open(struct neap_layer *layer, struct neap_error *err)
 
 static void frag_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
-  (void)attr;
   update_frag_size((struct frag *)layer);
 }
 
@@ -834,7 +831,6 @@ static void frag_close(struct neap_layer *layer)
 static int op_clear(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct frag *f = (struct frag *)layer;
-  (void)argument;
   neap_result_uint(result, NULL, f->partials);
   while (!neap_list_empty(&f->in_use))
     abandon(f, NEAP_CONTAINER_OF(f->in_use.next, struct partial, link));

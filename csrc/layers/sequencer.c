@@ -308,7 +308,6 @@ static enum neap_verdict sequencer_event(
 
 static int sequencer_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)err;
   ((struct sequencer *)layer)->is_blocked = true;
   return 0;
 }
@@ -321,7 +320,6 @@ static void sequencer_close(struct neap_layer *layer)
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct sequencer *q = (struct sequencer *)layer;
-  (void)argument;
   neap_result_record(result, NULL);
   if (q->view) neap_result_peer(result, "sequencer", q->view->members[0]);
   neap_result_bool(result, "blocked", q->is_blocked);

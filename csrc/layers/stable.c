@@ -581,7 +581,6 @@ static void restart_periodic_timer(struct stable *s)
 static void on_periodic_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, periodic_timer);
-  (void)layer;
   if (s->view && (!is_coordinator(s) || last_to_vote(s))) start_vote(s);
   restart_periodic_timer(s);
 }
@@ -663,7 +662,6 @@ static void collect_votes(struct stable *s)
 static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, request_timer);
-  (void)layer;
   if (!s->view || s->request == REQUEST_NONE || is_suspended(s)) return;
   schedule_request_retry(s);
   if (is_coordinator(s))
@@ -945,7 +943,6 @@ static void on_laggards(struct stable *s, struct neap_get_laggards_event *event)
 static int held_back_by(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
-  (void)argument;
   if (!s->view) return NEAP_NOT_JOINED;
   neap_result_list(result, NULL);
   describe_holds(s, result);
@@ -963,8 +960,6 @@ static int held_back_by(struct neap_layer *layer, const char *argument, struct n
 static int gossip_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
-  (void)argument;
-  (void)result;
   if (!s->view) return NEAP_NOT_JOINED;
   request_round(s, REQUEST_ROUND);
   return 0;
@@ -985,8 +980,6 @@ static int suspend(struct neap_layer *layer, const char *argument, struct neap_r
 
 static int resume(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  (void)argument;
-  (void)result;
   remove_hold((struct stable *)layer, NULL, 0, true);
   return 0;
 }
@@ -1081,7 +1074,6 @@ static void on_view(struct stable *s, struct neap_view *view)
 static int stable_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct stable *s = (struct stable *)layer;
-  (void)err;
   neap_timer_init_background(layer, &s->periodic_timer, on_periodic_timer);
   neap_timer_init_background(layer, &s->vote_timer, on_vote_timer);
   neap_timer_init_background(layer, &s->hold_timer, on_hold_timer);
@@ -1138,7 +1130,6 @@ static void stable_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct stable *s = (struct stable *)layer;
-  (void)up;
   switch (event->kind) {
   case NEAP_EVENT_VIEW:
     if (s->view != event->view.view) on_view(s, event->view.view);

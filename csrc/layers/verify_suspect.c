@@ -194,7 +194,6 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   /* A late timer means that this process was paused, and responses may still be unread. In that
    * case, ask the suspects again instead of declaring them dead. */
   bool paused = neap_now(layer) - v->timer_due > v->timeout / 2;
-  (void)timer;
   v->local_pauses += paused;
   uint64_t now = neap_now(layer);
   neap_each_peer (layer, entry) {
@@ -217,7 +216,6 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 static int verify_suspect_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
-  (void)err;
   neap_timer_init(layer, &v->timer, on_timer);
   return 0;
 }

@@ -52,7 +52,6 @@ static void on_addresses(void *context, int status, int timeouts, struct ares_ad
   struct lookup *lookup = context;
   struct neap_dns_query *query = lookup->resolver->query;
   bool is_found = false;
-  (void)timeouts;
   for (struct ares_addrinfo_node *node = info ? info->nodes : NULL; node; node = node->ai_next) {
     struct sockaddr_storage name = {0};
     memcpy(&name, node->ai_addr, node->ai_addrlen);
@@ -86,7 +85,6 @@ static void on_srv(void *context, int status, int timeouts, unsigned char *answe
   struct resolver *r = context;
   struct ares_srv_reply *records = NULL;
   uint32_t count = 0;
-  (void)timeouts;
   if (!status) status = ares_parse_srv_reply(answer, len, &records);
   if (!records) set_error(r->query, "", status ? status : ARES_ENODATA);
   for (struct ares_srv_reply *srv = records; srv && count++ < NEAP_DNS_MAX_ADDRS; srv = srv->next)
@@ -123,7 +121,6 @@ static void advance(struct resolver *r)
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct resolver *r = NEAP_CONTAINER_OF(timer, struct resolver, timer);
-  (void)layer;
   ares_process_fd(r->channel, ARES_SOCKET_BAD, ARES_SOCKET_BAD);
   advance(r);
 }

@@ -178,7 +178,6 @@ static void on_job_done(uv_work_t *work, int status)
 {
   struct job *job = work->data;
   struct neap_file_request *request = job->request;
-  (void)status;
   if (request) {
     request->pending = NULL;
     request->error = job->error;

@@ -45,7 +45,6 @@ static void on_timerfd(uv_poll_t *poll, int status, int events)
 {
   struct real *real = poll->data;
   uint64_t expirations;
-  (void)status, (void)events;
   if (read(real->clock_fd, &expirations, sizeof expirations) == (ssize_t)sizeof expirations)
     real->clock_at = 0;
 }
@@ -90,7 +89,7 @@ static void watch_call(struct neap_watch *watch)
 
 static void watch_readable(uv_poll_t *poll, int status, int events)
 {
-  (void)status, (void)events; /* The callback sees any error when it reads the descriptor. */
+  /* The callback sees any error when it reads the descriptor. */
   watch_call(poll->data);
 }
 
@@ -340,7 +339,6 @@ static void real_free(struct neap_world *world)
 
 static void real_entropy(struct neap_world *world, uint8_t *bytes, size_t len)
 {
-  (void)world;
   NEAP_ASSERT(sodium_init() >= 0);
   randombytes_buf(bytes, len);
 }

@@ -212,7 +212,6 @@ static void on_ready(uv_poll_t *poll, int status, int events)
 {
   struct neap_metrics_server *s = poll->data;
   struct epoll_event event;
-  (void)status, (void)events;
   if (epoll_wait(s->epoll_fd, &event, 1, 0) != 1) return;
   if (event.data.ptr == &s->listen_fd)
     accept_connection(s);

@@ -190,7 +190,7 @@ void neap_real_port_send(struct neap_port *port, const struct neap_addr *to, str
   const uint8_t *at, uint32_t len, bool background)
 {
   struct real_port *p = (struct real_port *)port;
-  (void)background; /* Only the simulator distinguishes background traffic. */
+  /* `background` is ignored: only the simulator distinguishes such traffic. */
   if (port->world->taps) neap_real_trace_packet(port, NEAP_TRACE_SENT, to, len);
   if (p->queued == SEND_QUEUE_SIZE) neap_real_port_flush(port);
   if (p->queued == SEND_QUEUE_SIZE) {

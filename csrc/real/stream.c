@@ -40,7 +40,6 @@ static void start_polling(struct real_stream *s)
 
 static void resume_polling(struct neap_layer *layer, struct neap_timer *timer)
 {
-  (void)layer;
   start_polling(NEAP_CONTAINER_OF(timer, struct real_stream, resume_timer));
 }
 
@@ -252,7 +251,6 @@ void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
 void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from)
 {
-  (void)stream;
   if (port->world->taps) neap_real_trace_packet(port, NEAP_TRACE_ARRIVED, from, len);
   port->packet(port->layer, slab, at, len, from);
 }

@@ -270,13 +270,11 @@ static void sim_free(struct neap_world *world)
 /* There is nothing to flush, because port_send schedules each packet immediately. */
 static void sim_flush(struct neap_port *port)
 {
-  (void)port;
 }
 
 /* No wakeup is needed, because the simulator never blocks. */
 static void sim_wake(struct neap_world *world)
 {
-  (void)world;
 }
 
 static void sim_entropy(struct neap_world *world, uint8_t *bytes, size_t len)

@@ -155,7 +155,6 @@ static void on_callback_timer(struct neap_layer *layer, struct neap_timer *timer
   struct end *e = NEAP_CONTAINER_OF(timer, struct end, callback_timer);
   const struct position *input = &e->other->arrived;
   const struct neap_slice none = {0};
-  (void)layer;
   if (e->state != ESTABLISHED && input->syn) {
     bool is_accepted = e->state == QUEUED;
     e->state = ESTABLISHED;
@@ -280,7 +279,6 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct end *e = NEAP_CONTAINER_OF(timer, struct end, segment_timer), *to = e->other;
   struct connection *c = e->connection;
-  (void)layer;
   if (!has_address(e) || !has_address(to) || config_of(e)->firewall == FIREWALL_DROP_TCP ||
       !neap_sim_kernel_packet_arrives(c->sim, e->host, to->host)) {
     on_segment_lost(e);
@@ -336,7 +334,6 @@ int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *lo
   struct sim *sim = neap_sim_of(neap_world_of(layer));
   const struct end *listener = find_listener(sim, to);
   struct connection *c = connection_new(sim, &sim->connections, to);
-  (void)local, (void)err;
   open_end(&c->client, layer, callback, CONNECTING);
   c->server.host = listener ? listener->host : neap_sim_host_at(sim, to);
   c->server.host_addr = listener ? listener->host_addr : *to;

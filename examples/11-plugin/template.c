@@ -55,15 +55,12 @@ static void schedule(struct template_layer *t)
 static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct template_layer *t = NEAP_CONTAINER_OF(timer, struct template_layer, tick);
-  (void)layer;
   t->rounds++;
   schedule(t);
 }
 
 static int op_run_round(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  (void)argument;
-  (void)result;
   neap_timer_reduce(layer, &((struct template_layer *)layer)->tick, 0);
   return 0;
 }
@@ -76,7 +73,7 @@ static const struct neap_op template_ops[] = {
 static int template_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct template_layer *t = (struct template_layer *)layer;
-  (void)err; /* To fail, return neap_error(err, NEAP_SYSTEM, "reason"). */
+  /* To fail, return neap_error(err, NEAP_SYSTEM, "reason"). */
   /* Mark the periodic timer as background work, so that sim:settle() does not wait for it. */
   neap_timer_init_background(layer, &t->tick, on_tick);
   schedule(t);
@@ -113,9 +110,6 @@ static void template_up(struct neap_layer *layer, struct neap_batch *batch)
 /* Forwards all events. On NEAP_EVENT_VIEW, layer->view is already the new view. */
 static enum neap_verdict template_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
-  (void)layer;
-  (void)event;
-  (void)up;
   return NEAP_PASS;
 }
 
@@ -135,9 +129,6 @@ static void template_close(struct neap_layer *layer)
 /* Called when a member has left or the layer closes. Free anything that `state` owns here. */
 static void template_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  (void)layer;
-  (void)peer;
-  (void)state;
 }
 
 /* Asserts the invariants, without side effects. In a simulation, it runs whenever the stack has

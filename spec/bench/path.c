@@ -44,7 +44,6 @@ static int wire_open(struct neap_world *world, struct neap_layer *layer,
 {
   struct wire *wire = (struct wire *)world;
   struct neap_port *p = calloc(1, sizeof *p);
-  (void)err;
   NEAP_ASSERT(p && wire->count < 2);
   *p = (struct neap_port){.world = world,
     .layer = layer,
@@ -66,7 +65,6 @@ static void wire_send(struct neap_port *port, const struct neap_addr *to, struct
 {
   struct wire *wire = (struct wire *)port->world;
   struct queued_packet *p = wire->pool;
-  (void)background;
   if (p)
     wire->pool = p->next;
   else
@@ -83,7 +81,6 @@ static void wire_send(struct neap_port *port, const struct neap_addr *to, struct
 
 static void wire_flush(struct neap_port *port)
 {
-  (void)port;
 }
 
 static void wire_close(struct neap_port *port)
@@ -98,7 +95,6 @@ static void wire_close(struct neap_port *port)
 static int wire_listen(struct neap_layer *layer, const struct neap_addr *local,
   neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
 {
-  (void)layer, (void)local, (void)callback, (void)stream, (void)err;
   return NEAP_REFUSED;
 }
 
@@ -106,7 +102,6 @@ static int wire_connect(struct neap_layer *layer, const struct neap_addr *local,
   const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
   struct neap_error *err)
 {
-  (void)to;
   return wire_listen(layer, local, callback, stream, err);
 }
 

@@ -54,7 +54,6 @@ static void apply_overrides(struct plan *plan)
 
 static void print_problem(void *context, const char *text)
 {
-  (void)context;
   fprintf(stderr, "bench: %s\n", text);
 }
 

@@ -76,7 +76,6 @@ static const struct neap_attr check_fifo_attrs[] = {
 
 static int check_fifo_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)err;
   neap_checker_open(&((struct check_fifo *)layer)->checker, layer);
   return 0;
 }
@@ -205,8 +204,6 @@ static int op_check_complete(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
-  (void)argument;
-  (void)result;
   for (struct neap_checker *j = NULL; (j = neap_checker_next(layer, j));) {
     struct neap_peer *sender = neap_peer_find(j->layer->stack, &neap_self(layer)->addr);
     const struct neap_peer *receiver = neap_peer_find(layer->stack, &neap_self(j->layer)->addr);
@@ -240,7 +237,6 @@ static enum neap_verdict check_fifo_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
-  (void)up;
   if (event->kind != NEAP_EVENT_VIEW) return NEAP_PASS;
   const struct neap_view *view = event->view.view;
   c->has_merged |= view->merged;

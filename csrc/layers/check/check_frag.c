@@ -43,7 +43,6 @@ static bool has_null_body(const struct neap_msg *m)
 
 static int check_frag_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)err;
   neap_checker_open(&((struct check_frag *)layer)->checker, layer);
   return 0;
 }

@@ -373,7 +373,6 @@ static enum neap_verdict check_rsvp_event(
 
 static int check_rsvp_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)err;
   struct check_rsvp *c = (struct check_rsvp *)layer;
   neap_checker_open(&c->checker, layer);
   neap_timer_init_background(layer, &c->recheck_timer, on_recheck_timer);

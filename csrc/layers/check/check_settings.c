@@ -99,7 +99,6 @@ static void check_applied(struct check_settings *c, const struct neap_settings_d
 static int check_settings_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_settings *c = (struct check_settings *)layer;
-  (void)err;
   c->join_time = layer->view ? neap_now(layer) : UINT64_MAX;
   neap_checker_open(&c->checker, layer);
   return 0;

@@ -82,7 +82,6 @@ static const struct neap_attr check_stable_attrs[] = {
 static int check_stable_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_stable *c = (struct check_stable *)layer;
-  (void)err;
   for (uint32_t i = layer->position + 1u; i < layer->stack->count && !c->purged_attr; i++) {
     c->purging_layer = layer->stack->layers[i];
     c->purged_attr = neap_attr_find(c->purging_layer->class, "highest_purged");
@@ -281,7 +280,6 @@ static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *p
 {
   struct check_stable *c = (struct check_stable *)layer;
   struct peer *p = state;
-  (void)peer;
   while (p->pending) {
     struct pending *next = p->pending->next;
     free(p->pending);

@@ -221,7 +221,6 @@ static void on_app_event(struct check_state *c, const struct neap_event *event)
 
 static int check_state_open(struct neap_layer *layer, struct neap_error *err)
 {
-  (void)err;
   neap_checker_open(&((struct check_state *)layer)->checker, layer);
   return 0;
 }
@@ -264,7 +263,6 @@ static enum neap_verdict check_state_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct check_state *c = (struct check_state *)layer;
-  (void)up;
   if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
     on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
@@ -294,7 +292,6 @@ static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *pe
 {
   struct check_state *c = (struct check_state *)layer;
   struct peer *p = state;
-  (void)peer;
   while (p->pending) {
     struct pending *next = p->pending->next;
     free(p->pending);

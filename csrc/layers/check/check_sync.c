@@ -374,7 +374,6 @@ static void on_view(struct check_sync *c, struct neap_view *view)
 static int check_sync_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_sync *c = (struct check_sync *)layer;
-  (void)err;
   c->shared = neap_checker_shared(layer, sizeof *c->shared, shared_release);
   c->previous = neap_view_ref(layer->view);
   c->may_have_merged = true;

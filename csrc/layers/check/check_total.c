@@ -235,7 +235,6 @@ static void add_view(struct check_total *c, const struct neap_view *view)
 static int check_total_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_total *c = (struct check_total *)layer;
-  (void)err;
   neap_checker_open(&c->checker, layer);
   c->clock = neap_checker_shared(layer, sizeof *c->clock, NULL);
   if (!layer->view) return 0;

@@ -105,7 +105,6 @@ static void verify_view(struct check_view *c, struct neap_view *view)
 static int check_view_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_view *c = (struct check_view *)layer;
-  (void)err;
   neap_checker_open(&c->checker, layer);
   c->previous = neap_view_ref(layer->view); /* Set if the layer is inserted at run time. */
   return 0;

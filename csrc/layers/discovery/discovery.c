@@ -99,7 +99,6 @@ static void send_response(struct discovery *d, struct neap_peer *to, bool is_joi
 static void on_repeat_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery *d = (struct discovery *)layer;
-  (void)timer;
   if (d->round.running) send_request(d, (struct neap_slice){0});
 }
 
@@ -226,7 +225,6 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery *d = (struct discovery *)layer;
   uint64_t now = neap_now(layer);
-  (void)timer;
   /* A timer that is a whole interval late means that this process was paused. Responses may still
    * be unread, so restart the discovery timeout. */
   if (now - d->round.timer_due >= d->round.interval) {
@@ -451,7 +449,6 @@ static int op_list_members(
 {
   struct discovery_peer *entry;
   char address[NEAP_ADDR_TEXT];
-  (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, entry) {
     if (!entry->peer) continue;

@@ -62,7 +62,6 @@ static const struct neap_attr dns_ping_attrs[] = {
 static int dns_ping_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct dns_ping *p = (struct dns_ping *)layer;
-  (void)err;
   parse_server(p->dns_address, &p->h.server);
   p->h.is_srv = p->record_type == RECORD_SRV;
   p->h.is_ipv6 = p->record_type == RECORD_AAAA;

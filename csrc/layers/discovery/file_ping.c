@@ -126,7 +126,6 @@ static void update_file(struct file_ping *f, bool force)
 static void on_written(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct file_ping *f = (struct file_ping *)layer;
-  (void)timer;
   f->is_writing = false;
   if (f->write.error)
     discovery_report(&f->d, "cannot write to %s: %s", f->directory, strerror(f->write.error));
@@ -195,7 +194,6 @@ static void on_read(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct file_ping *f = (struct file_ping *)layer;
   bool has_own_file = false;
-  (void)timer;
   f->is_reading = false;
   if (f->read.error)
     discovery_report(&f->d, "cannot read %s: %s", f->directory, strerror(f->read.error));

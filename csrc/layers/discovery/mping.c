@@ -184,7 +184,6 @@ static int mping_open(struct neap_layer *layer, struct neap_error *err)
 {
   static const struct discovery_source source = {
     .refresh = refresh, .send_request = send_request, .changed = update_port, .close = close_port};
-  (void)err;
   discovery_open((struct discovery *)layer, &source);
   return 0;
 }

@@ -11,7 +11,6 @@ static const struct neap_attr ping_attrs[] = {DISCOVERY_ATTRS, {NEAP_END}};
 static int ping_open(struct neap_layer *layer, struct neap_error *err)
 {
   static const struct discovery_source source = {0};
-  (void)err;
   discovery_open((struct discovery *)layer, &source);
   return 0;
 }

@@ -46,7 +46,6 @@ int discovery_status(struct neap_layer *layer, const char *argument, struct neap
 {
   const struct discovery *d = (const struct discovery *)layer;
   char text[NEAP_ADDR_TEXT];
-  (void)argument;
   neap_result_record(result, NULL);
   if (!neap_addr_none(&d->group))
     neap_result_string(result, "group", neap_addr_text(&d->group, text));
@@ -133,7 +132,6 @@ void discovery_end_refresh(struct discovery *d)
 void discovery_on_refresh_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery *d = (struct discovery *)layer;
-  (void)timer;
   if (!d->refresh.running) {
     start_refresh(d);
     return;

@@ -27,7 +27,6 @@ static const struct neap_attr tcpping_attrs[] = {
 static int tcpping_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)layer;
-  (void)err;
   h->try_own_host = true;
   discovery_hosts_open(h);
   return 0;

@@ -296,7 +296,6 @@ static int op_reload(struct neap_layer *layer, const char *argument, struct neap
   struct encrypt *e = (struct encrypt *)layer;
   struct encrypt_keyring *keyring = NULL;
   struct neap_error err = {""};
-  (void)argument;
   int code = load_keyring(e, &keyring, &err);
   if (!code) code = check_needed_keys(e, keyring, &err);
   if (code) {
@@ -314,7 +313,6 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
 {
   const struct encrypt *e = (const struct encrypt *)layer;
   char text[NEAP_ADDR_TEXT];
-  (void)argument;
   neap_result_record(result, NULL);
   add_key_ids(result, "keys", e);
   neap_result_list(result, "rejected");
@@ -369,7 +367,7 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
 static int encrypt_validate(const struct neap_layer *layer, const struct neap_attr *attr,
   const struct neap_value *value, char *reason, size_t size)
 {
-  (void)attr; /* Only key_id can change. */
+  /* Only key_id can change. */
   if (select_key(((const struct encrypt *)layer)->keyring, value->text)) return 0;
   snprintf(reason, size, "key %s is not loaded; add it to the key file and call %s:reload()",
     value->text, layer->name);
@@ -379,7 +377,6 @@ static int encrypt_validate(const struct neap_layer *layer, const struct neap_at
 static void encrypt_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct encrypt *e = (struct encrypt *)layer;
-  (void)attr;
   use_key(e, select_key(e->keyring, e->key_id)->id);
 }
 

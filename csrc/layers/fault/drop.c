@@ -90,7 +90,6 @@ static int op_rule(struct neap_layer *layer, const char *argument, struct neap_r
 static int op_list(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct drop *d = (const struct drop *)layer;
-  (void)argument;
   neap_result_list(result, NULL);
   for (uint32_t r = 0; r < d->rules; r++) {
     neap_result_record(result, NULL);
@@ -176,7 +175,6 @@ static void drop_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct drop *d = (struct drop *)layer;
   char reason[256];
-  (void)attr;
   while (d->rules) remove_rule(d, 0);
   int code = *d->when ? add_rule(d, d->when, reason, sizeof reason) : 0;
   NEAP_ASSERT(code >= 0); /* drop_validate has accepted the rule. */

@@ -186,7 +186,6 @@ static void query_address(struct fd_sock *f, struct neap_peer *peer)
 static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
-  (void)timer;
   if (f->neighbor_conn)
     try_next_port(f);
   else
@@ -326,7 +325,6 @@ static int op_ring(struct neap_layer *layer, const char *argument, struct neap_r
 {
   const struct fd_sock *f = (const struct fd_sock *)layer;
   const struct ring_peer *p;
-  (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
     if (!p->suspicion && p->peer != f->neighbor) continue;
@@ -354,7 +352,6 @@ static const struct neap_op fd_sock_ops[] = {
 static int fd_sock_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
-  (void)err;
   neap_timer_init_background(layer, &f->listen_timer, fd_sock_listen);
   neap_timer_init_background(layer, &f->ring_timer, on_ring_timer);
   neap_timer_init_background(layer, &f->suspect_timer, on_suspect_timer);

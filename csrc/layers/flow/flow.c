@@ -362,7 +362,6 @@ static void on_view(struct neap_flow *f)
 int neap_flow_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
-  (void)err;
   f->credits = f->max_credits;
   if (f->multicast) init_stream(f, &f->mcast, NULL);
   return 0;
@@ -529,7 +528,6 @@ void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr)
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c;
   uint64_t delta = f->max_credits - f->credits; /* Wraps around for a decrease. */
-  (void)attr;
   f->credits = f->max_credits;
   update_ample_space(f);
   neap_each_peer (layer, c) {
@@ -549,7 +547,6 @@ void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void 
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c = state;
-  (void)peer;
   if (!c->peer) return;
   stop_timers(&c->stream);
   neap_timer_stop(&c->probe_timer);
@@ -589,7 +586,6 @@ static int op_credits(struct neap_layer *layer, const char *argument, struct nea
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c;
-  (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, c) {
     neap_result_record(result, NULL);
@@ -610,8 +606,6 @@ static int op_unblock(struct neap_layer *layer, const char *argument, struct nea
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c;
-  (void)argument;
-  (void)result;
   neap_each_peer (layer, c) {
     if (!c->is_member) continue;
     c->limit = stream_of(f, c)->spent + f->credits;

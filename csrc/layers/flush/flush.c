@@ -215,7 +215,6 @@ static void announce_stable(struct flush *f)
 
 static void on_stable_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  (void)timer;
   announce_stable((struct flush *)layer);
 }
 
@@ -546,7 +545,6 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
 static int flush_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct flush *f = (struct flush *)layer;
-  (void)err;
   neap_timer_init(layer, &f->stable_timer, on_stable_timer);
   neap_timer_init(layer, &f->retry_timer, flush_on_retry_timer);
   flush_layers_open(f);

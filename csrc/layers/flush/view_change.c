@@ -349,7 +349,6 @@ static void on_timeout(struct flush *f)
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct flush *f = (struct flush *)layer;
-  (void)timer;
   /* The coordinator may have crashed before its view got here. The members that have the view would
    * then blame this one for its missing report. */
   struct neap_peer *ahead = find_member_ahead(f);
@@ -411,7 +410,6 @@ int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_
     "idle", "blocking", "reporting", "fetching", "ready", "installing", "leaving"};
   struct flush *f = (struct flush *)layer;
   char text[NEAP_ADDR_TEXT + 32];
-  (void)argument;
   neap_result_record(result, NULL);
   neap_result_string(result, "phase", is_quiescing(f) ? "quiescing" : phases[f->phase]);
   if (layer->view)

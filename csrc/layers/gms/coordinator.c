@@ -138,7 +138,6 @@ static void cancel_joins(struct gms *g, const struct gms_hold *hold)
 void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  (void)timer;
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
     struct gms_hold *hold = &g->coordinator.holds[i];
     if (!hold->id || hold->deadline > neap_now(layer)) continue;
@@ -222,7 +221,6 @@ void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   const struct neap_view *view = gms_view(g);
-  (void)timer;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct gms_peer *p = gms_peer_state(g, view->members[i]);
     if (p->peer->self || p->acked >= view->number) continue;
@@ -454,7 +452,6 @@ void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   struct neap_event event = NEAP_EVENT(warning);
-  (void)timer;
   snprintf(event.warning.text, sizeof event.warning.text,
     "membership policy did not respond within gms.policy_timeout; using the default order");
   g->metrics.policy_failures++;
@@ -678,7 +675,6 @@ void gms_take_over_merged(struct gms *g)
 void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  (void)timer;
   if (g->state != GMS_MEMBER || g->coordinator.awaiting_digest || g->coordinator.awaiting_acks ||
       !gms_is_acting_coordinator(g))
     return;

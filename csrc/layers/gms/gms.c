@@ -398,7 +398,6 @@ static int op_inject_view(
 static int op_history(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct gms *g = (const struct gms *)layer;
-  (void)argument;
   neap_result_list(result, NULL);
   for (uint64_t i = g->metrics.views - neap_min(g->metrics.views, g->params.num_prev_views);
        i < g->metrics.views; i++) {
@@ -415,7 +414,6 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 static int op_decisions(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct gms *g = (const struct gms *)layer;
-  (void)argument;
   neap_result_list(result, NULL);
   uint64_t total = g->metrics.decisions_logged;
   for (uint64_t i = total - neap_min(total, GMS_MAX_DECISIONS); i < total; i++) {
@@ -459,7 +457,6 @@ static void add_merge_status(const struct gms *g, struct neap_result *result)
 
 static int op_jgroups(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  (void)argument;
   neap_compat_describe(layer->stack, result);
   return 0;
 }
@@ -477,7 +474,6 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   };
   const struct gms *g = (const struct gms *)layer;
   bool will_retry = g->state == GMS_BACKOFF || g->state == GMS_JOINING;
-  (void)argument;
   neap_result_record(result, NULL);
   neap_result_string(result, "state", states[g->state]);
   if (g->state == GMS_JOINING) neap_result_peer(result, "coordinator", g->join.target);
@@ -525,7 +521,6 @@ static const struct neap_op gms_ops[] = {
 static int gms_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct gms *g = (struct gms *)layer;
-  (void)err;
   neap_link_init(&g->coordinator.joiners);
   gms_update_bypass(g);
   g->metrics.view_text = g->metrics.view_buffer;
@@ -762,7 +757,6 @@ static void gms_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void
 {
   struct gms *g = (struct gms *)layer;
   struct gms_peer *p = state;
-  (void)peer;
   neap_member_list_unref(p->silent_links);
   if (!p->joining) return;
   neap_link_remove(&p->join_link);

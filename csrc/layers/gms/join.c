@@ -115,7 +115,6 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   struct neap_msg *response = g->join.response;
-  (void)timer;
   g->join.response = NULL;
   if (response) {
     gms_on_join_rsp(g, response);

@@ -247,7 +247,6 @@ void gms_clear_exclusion(struct gms *g)
 void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  (void)timer;
   remove_members_of(g, g->exclusion.view);
   gms_clear_exclusion(g);
 }

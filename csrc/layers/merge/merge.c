@@ -198,7 +198,6 @@ static void schedule_early_info(struct merge *mg)
 static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct merge *mg = (struct merge *)layer;
-  (void)timer;
   send_info(mg, NULL);
   mg->infos_sent++;
   mg->info_allowed_at = neap_now(layer) + mg->min_interval;
@@ -476,7 +475,6 @@ static const struct neap_op merge_ops[] = {
 static int merge_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct merge *mg = (struct merge *)layer;
-  (void)err;
   mg->physical_addr.kind = NEAP_ADDR_NONE;
   mg->max_members = NEAP_MEMBERS_MAX;
   mg->info_interval = mg->max_interval;
@@ -574,8 +572,6 @@ static void merge_changed(struct neap_layer *layer, const struct neap_attr *attr
 
 static void merge_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  (void)layer;
-  (void)peer;
   forget_report(state);
 }
 

@@ -349,7 +349,6 @@ int merge_op_subgroups(struct neap_layer *layer, const char *argument, struct ne
 {
   const struct merge *mg = (const struct merge *)layer;
   const struct merge_peer *p;
-  (void)argument;
   neap_result_list(result, NULL);
   if (!layer->view) return 0;
   struct neap_view *own = new_subgroup(mg, layer->view);

@@ -365,7 +365,6 @@ void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *
 int nakack_list_departed(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct nakack *n = (const struct nakack *)layer;
-  (void)argument;
   neap_result_list(result, NULL);
   for (unsigned age = 0; age < MAX_LISTED_DEPARTURES; age++) {
     char text[NEAP_ADDR_TEXT];

@@ -342,7 +342,6 @@ static void finish_mode_change(struct nakack *n, int code)
 static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  (void)timer;
   if (n->mode_change.awaited) finish_mode_change(n, NEAP_TIMEOUT);
 }
 
@@ -470,7 +469,6 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
   uint64_t before = n->stats.xmit_seqnos_requested;
-  (void)argument;
   neap_each_peer (layer, s)
     if (s->is_open && s != n->own) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
   neap_result_uint(result, NULL, n->stats.xmit_seqnos_requested - before);
@@ -480,7 +478,6 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
 static int announce_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct nakack *n = (struct nakack *)layer;
-  (void)argument;
   if (layer->view && n->stats.current_seqno) nakack_announce(n);
   neap_result_uint(result, NULL, n->stats.current_seqno);
   return 0;
@@ -598,7 +595,6 @@ static void get_laggards(const struct nakack *n, struct neap_get_laggards_event 
 static int nakack_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct nakack *n = (struct nakack *)layer;
-  (void)err;
   n->own = neap_peer_state(layer, neap_self(layer));
   nakack_stream_open(n, n->own, neap_self(layer), 0);
   n->stats.current_seqno = n->stats.highest_purged = n->own->win.high;
@@ -761,7 +757,6 @@ static void nakack_close(struct neap_layer *layer)
 
 static void nakack_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  (void)peer;
   nakack_stream_close((struct nakack *)layer, state);
 }
 

@@ -272,7 +272,6 @@ static void on_unknown_sender(struct nakack *n, struct neap_msg *m)
 void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  (void)timer;
   n->stats.dropped_non_member += n->receiver.early.count;
   n->stats.buffered_early = 0;
   neap_batch_free(&n->receiver.early);

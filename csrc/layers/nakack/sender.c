@@ -556,7 +556,6 @@ static uint64_t delay_purge(struct nakack *n, uint64_t to)
 void nakack_on_purge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  (void)timer;
   n->sender.delayed_purge.due = n->sender.delayed_purge.waiting;
   nakack_purge(n);
 }

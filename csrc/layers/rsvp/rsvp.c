@@ -123,7 +123,6 @@ static const struct neap_attr rsvp_attrs[] = {
 static int rsvp_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  (void)err;
   neap_link_init(&r->requests);
   neap_timer_init(layer, &r->timer, neap_rsvp_on_timer);
   r->admitted = layer->stack->rsvp_count; /* Not 0 if the layer is inserted at run time. */
@@ -276,7 +275,6 @@ static void rsvp_close(struct neap_layer *layer)
 
 static void rsvp_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  (void)peer;
   neap_rsvp_free_records((struct rsvp *)layer, state);
 }
 

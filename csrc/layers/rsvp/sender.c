@@ -470,7 +470,6 @@ int neap_rsvp_list_pending(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  (void)argument;
   neap_result_list(result, NULL);
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
     if (!request_of(at)->finished) describe_request(r, request_of(at), result);

@@ -120,7 +120,6 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
   const struct settings *s = (const struct settings *)layer;
   char name[NEAP_ADDR_TEXT];
   struct neap_peer *creator = neap_peer_find(layer->stack, &s->current.creator);
-  (void)argument;
   neap_result_record(result, NULL);
   neap_result_uint(result, "epoch", s->epoch);
   if (s->epoch)
@@ -336,7 +335,6 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 static int settings_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct settings *s = (struct settings *)layer;
-  (void)err;
   neap_link_init(&s->queue);
   neap_timer_init(layer, &s->timer, on_timer);
   s->max_payload = (uint32_t)neap_min(layer->stack->max_body, SETTINGS_TEXT_SIZE);

@@ -142,7 +142,6 @@ static void refuse_current(struct state_transfer *s, int code, const char *reaso
 void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)timer;
   s->hold_timeouts++;
   refuse_current(s, NEAP_RESET, "the state provider's hold_timeout expired");
   state_update(s);
@@ -154,7 +153,6 @@ void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)timer;
   refuse_current(
     s, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
   state_update(s);
@@ -225,7 +223,6 @@ static void start_request(struct state_transfer *s)
 void state_on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)timer;
   if (layer->stack->abandoned_receipts && neap_now(layer) >= s->drain_deadline)
     refuse_current(s, NEAP_REFUSED, "the state provider's callbacks did not return in time");
   else
@@ -327,7 +324,6 @@ static void schedule_queue_notice(struct state_transfer *s)
 void state_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)timer;
   for (const struct request *r = s->queue; r < s->queue + s->queued; r++) {
     struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
     if (neap_in_view(layer->view, r->peer)) state_send(s, r->peer, hdr);

@@ -387,7 +387,6 @@ void state_fetch_on_own_digest(struct state_transfer *s, const struct neap_get_d
 void state_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)timer;
   s->requests_sent++;
   s->restarts++;
   state_jgroups_send_request(s);

@@ -268,7 +268,6 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  (void)err;
   neap_timer_init(layer, &s->hold_timer, state_on_hold_timeout);
   neap_timer_init(layer, &s->stall_timer, state_on_stall_timeout);
   neap_timer_init_background(layer, &s->progress_timer, state_on_progress_timeout);
@@ -525,7 +524,6 @@ static void state_transfer_close(struct neap_layer *layer)
 
 static void state_transfer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  (void)peer;
   state_stop_filtering((struct state_transfer *)layer, state);
   *(struct state_peer *)state = (struct state_peer){0};
 }
@@ -565,7 +563,6 @@ static void state_transfer_check(const struct neap_layer *layer)
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct state_transfer *s = (const struct state_transfer *)layer;
-  (void)argument;
   neap_result_record(result, NULL);
   if (s->provider) neap_result_peer(result, "provider", s->provider);
   if (s->provider && neap_peer_is_jgroups(s->provider))

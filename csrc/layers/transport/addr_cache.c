@@ -179,7 +179,6 @@ static void report_refusal(struct neap_transport *t, const struct neap_addr *to,
 static void on_relay_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_addr_entry *p;
-  (void)timer;
   neap_each_peer (layer, p) {
     if (!p->relay_pending) continue;
     p->relay_pending = false;
@@ -209,7 +208,6 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p = state;
-  (void)peer;
   neap_transport_flush_peer(t, p);
   if (p->known) t->cached_addresses--;
 }
@@ -220,7 +218,6 @@ int neap_transport_list_addresses(
   struct neap_transport *t = (struct neap_transport *)layer;
   char address[NEAP_ADDR_TEXT];
   struct neap_addr_entry *p;
-  (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
     if (!p->known) continue;

@@ -85,7 +85,6 @@ int neap_transport_list_seeds(
 {
   const struct neap_transport *t = (const struct neap_transport *)layer;
   char text[NEAP_ADDR_TEXT];
-  (void)argument;
   neap_result_list(result, NULL);
   for (uint32_t i = 0; i < t->seeds.count; i++) {
     const struct neap_seed *seed = &t->seeds.seeds[i];

@@ -221,7 +221,6 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p;
-  (void)timer;
   neap_each_peer (layer, p)
     if (p->known && neap_peer_is_neap(p->peer) && !p->path.check.running) check_sizes(t, p);
   t->largest_multicast = 0;

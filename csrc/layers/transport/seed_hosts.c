@@ -112,7 +112,6 @@ int neap_transport_list_seed_hosts(
   char text[HOST_TEXT];
   uint32_t count;
   struct host *hosts = collect_hosts((struct neap_transport *)layer, &count);
-  (void)argument;
   neap_result_list(result, NULL);
   for (const struct host *host = hosts; host < hosts + count; host++) {
     neap_result_record(result, NULL);

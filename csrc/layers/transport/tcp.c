@@ -180,7 +180,6 @@ static void tcp_end_turn(struct neap_layer *layer)
 
 static void tcp_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
-  (void)attr;
   neap_transport_update_max_packet((struct neap_transport *)layer);
 }
 
@@ -210,7 +209,6 @@ static void tcp_check(const struct neap_layer *layer)
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct tcp *tcp = (const struct tcp *)layer;
-  (void)argument;
   neap_result_record(result, NULL);
   neap_transport_address_status(&tcp->t, result);
   if (*tcp->port->outage.text) neap_result_string(result, "outage", tcp->port->outage.text);

@@ -281,7 +281,6 @@ static void serve_connect_queue(struct tcp *tcp)
 void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct tcp *tcp = (struct tcp *)layer;
-  (void)timer;
   if (neap_list_empty(&tcp->connect_queue)) return;
   for (struct neap_link *l = tcp->seed_connects.next, *next; l != &tcp->seed_connects; l = next) {
     struct tcp_connection *c = NEAP_CONTAINER_OF(l, struct tcp_connection, link);
@@ -507,7 +506,6 @@ int tcp_list_connections(struct neap_layer *layer, const char *argument, struct 
 {
   const struct tcp *tcp = (const struct tcp *)layer;
   char text[NEAP_ADDR_TEXT];
-  (void)argument;
   neap_result_list(result, NULL);
   for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
     const struct tcp_route *r = ROUTE_OF((uintptr_t)l);

@@ -123,7 +123,6 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
   struct udp *u = (struct udp *)layer;
   struct neap_port_counts before = u->warned;
   char text[NEAP_ADDR_TEXT];
-  (void)timer;
   u->warned = u->counts = u->port->counts;
   unsigned long long overflow = u->warned.receive_overflow - before.receive_overflow;
   unsigned long long unsent = local_losses(&u->warned) - local_losses(&before) - overflow;
@@ -147,7 +146,6 @@ static void start_loopback_timer(struct udp *u)
 static void on_loopback_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct udp *u = (struct udp *)layer;
-  (void)timer;
   if (local_losses(&u->port->counts)) return; /* warn_losses() gives a more precise reason. */
   if (neap_now(layer) > u->loopback_due + LOOPBACK_TIMEOUT / 10) {
     start_loopback_timer(u); /* The process was paused, so packets may still be unread. */
@@ -163,7 +161,6 @@ static void on_port_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct udp *u = (struct udp *)layer;
   const struct neap_port *port = u->port;
-  (void)timer;
   if (*u->t.outage.text) u->warned = port->counts; /* The outage explains these losses. */
   u->t.auto_packet = port->mtu;
   neap_transport_update_max_packet(&u->t);
@@ -282,7 +279,6 @@ static void udp_end_turn(struct neap_layer *layer)
 
 static void udp_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
-  (void)attr;
   neap_transport_update_max_packet((struct neap_transport *)layer);
 }
 
@@ -308,7 +304,6 @@ static void udp_check(const struct neap_layer *layer)
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct udp *u = (const struct udp *)layer;
-  (void)argument;
   neap_result_record(result, NULL);
   neap_transport_address_status(&u->t, result);
   neap_result_bool(result, "multicast_blocked", u->multicast_blocked);

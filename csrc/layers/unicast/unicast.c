@@ -294,7 +294,6 @@ static void finish_mode_change(struct unicast *u, int code)
 static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = NEAP_CONTAINER_OF(timer, struct unicast, mode_timer);
-  (void)layer;
   if (u->reconfig_pending) finish_mode_change(u, NEAP_TIMEOUT);
 }
 
@@ -485,7 +484,6 @@ static void describe_receiver(struct neap_result *result, const struct recv_conn
 static int op_windows(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct peer *p;
-  (void)argument;
   neap_result_list(result, NULL);
   neap_each_peer (layer, p) {
     const struct recv_conn *in = &p->in;
@@ -595,8 +593,6 @@ static int op_trigger_xmit(
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
-  (void)argument;
-  (void)result;
   neap_each_peer (layer, p) {
     if (!p->peer || p->peer->self) continue;
     neap_unicast_nak_now(u, p);
@@ -643,7 +639,6 @@ static const struct neap_op unicast_ops[] = {
 static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct unicast *u = (struct unicast *)layer;
-  (void)err;
   neap_compat_set_protocol(layer, unicast_headers[u->protocol].protocol);
   u->stamp = (uint32_t)u->first_timestamp - 1;
   resolve_window_bytes(u);
@@ -830,7 +825,6 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct unicast *u = (struct unicast *)layer;
-  (void)up;
   if (event->kind == NEAP_EVENT_VIEW) {
     neap_unicast_on_view(u);
   } else if (event->kind == NEAP_EVENT_APPLIED) {
@@ -853,7 +847,6 @@ static int unicast_validate(const struct neap_layer *layer, const struct neap_at
   const struct neap_value *value, char *reason, size_t size)
 {
   const struct peer *p;
-  (void)value;
   if (attr->at != AT(retransmission)) return 0;
   neap_each_peer (layer, p) {
     if (!p->peer || can_change_mode(p)) continue;

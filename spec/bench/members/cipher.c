@@ -40,7 +40,6 @@ static double seconds_per_byte(int (*process)(void))
 
 int main(int argc, char **argv)
 {
-  (void)argc;
   harness_init(argv);
   size = (size_t)harness_number("size");
   if (!size || size > MAX_SIZE) harness_fail("size", "out of range");

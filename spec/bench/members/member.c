@@ -122,7 +122,6 @@ static void on_end(void)
 static void on_message(struct neap_member *member, const struct neap_message *message, void *unused)
 {
   struct header header;
-  (void)unused;
   memcpy(&header, message->body, sizeof header);
   if (header.seqno != next_seqno[header.rank]) harness_fail("receive", "a message is missing");
   switch (header.kind) {
@@ -150,21 +149,18 @@ static void on_message(struct neap_member *member, const struct neap_message *me
 static void on_view(struct neap_member *member, const char *id, const char *const *names,
   unsigned count, void *unused)
 {
-  (void)member, (void)id, (void)names, (void)unused;
   if (!view_size) printf("joined\n");
   view_size = count;
 }
 
 static void on_done(struct neap_member *member, int id, int code, const char *detail, void *unused)
 {
-  (void)member, (void)id, (void)unused;
   if (code < 0) harness_fail("rsvp", detail);
   is_answered = true;
 }
 
 static void on_closed(struct neap_member *member, const char *reason, void *unused)
 {
-  (void)member, (void)unused;
   harness_fail("closed", reason);
 }
 
@@ -238,7 +234,6 @@ int main(int argc, char **argv)
   static const struct neap_callbacks on = {
     .message = on_message, .view = on_view, .done = on_done, .closed = on_closed};
   char name[16];
-  (void)argc;
   harness_init(argv);
   rank = (unsigned)harness_number("rank");
   members = (unsigned)harness_number("members");

@@ -31,32 +31,27 @@ static void step(void)
 
 static void on_message(struct neap_member *member, const struct neap_message *message, void *unused)
 {
-  (void)member, (void)message, (void)unused;
   delivered++;
 }
 
 static void on_view(struct neap_member *member, const char *id, const char *const *names,
   unsigned count, void *view_size)
 {
-  (void)member, (void)id, (void)names;
   *(unsigned *)view_size = count;
 }
 
 static void on_block(struct neap_member *member, void *unused)
 {
-  (void)member, (void)unused;
   blocked++;
 }
 
 static void on_unblock(struct neap_member *member, void *unused)
 {
-  (void)member, (void)unused;
   blocked--;
 }
 
 static void on_done(struct neap_member *member, int id, int code, const char *detail, void *unused)
 {
-  (void)member, (void)id, (void)detail, (void)unused;
   if (code < 0) harness_fail("request", neap_strerror(code));
   completed++;
 }
@@ -137,7 +132,6 @@ static double confirm(uint64_t count, size_t size, bool uses_flush)
 int main(int argc, char **argv)
 {
   struct rusage usage;
-  (void)argc;
   harness_init(argv);
   members = (unsigned)harness_number("members");
   if (members > MAX_MEMBERS) harness_fail("members", "out of range");

@@ -207,7 +207,6 @@ static void echo(void)
 int main(int argc, char **argv)
 {
   size_t shared_size = (MAX_MEMBERS + 1) * sizeof *shared;
-  (void)argc;
   harness_init(argv);
   rank = (unsigned)harness_number("rank");
   members = (unsigned)harness_number("members");
