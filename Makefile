@@ -124,8 +124,8 @@ FINAL_LUALIBDIR = $(LUALIBDIR)
 
 LUA_FILES = $(shell cd lua && find neap -name '*.lua' -o -name '*.js' -o -name '*.css' \
   -o -name '*.html')
-PLUGIN_HEADERS = $(shell cd csrc && ls base/*.h schema/*.h core/*.h core/*.def wire/*.h debug/*.h \
-  api/plugin.*)
+PLUGIN_HEADERS = $(shell cd csrc && ls base/*.h schema/*.h core/*.h core/*.def config/*.h \
+  reliable/*.h wire/*.h debug/*.h api/plugin.*)
 PC_FILES = neap.pc neap-plugin.pc
 
 # The files that are installed unchanged. Each list calls the function $(1) with a source directory,
@@ -268,7 +268,7 @@ mutant:
 # ---- Fuzzing ----
 
 $(BUILD)/fuzz/packet: spec/fuzz/packet.c \
-  $(wildcard $(patsubst %,csrc/%/*.[ch],base schema core wire channel debug))
+  $(wildcard $(patsubst %,csrc/%/*.[ch],base schema core config reliable wire channel debug))
 	@mkdir -p $(@D)/seeds $(@D)/found
 	$(call brief,CC $<)clang $(LANGUAGE) -g -O1 -fsanitize=fuzzer,address,undefined \
 	  -fno-sanitize-recover=undefined -o $@ $(filter %.c,$^) $(call pkg,--libs libsodium)

@@ -65,6 +65,7 @@
 
 #ifdef NEAP_LAYER
 #include "api/plugin.h"
+#include "config/reconfig.h"
 #else
 
 #include <stddef.h>

@@ -4,6 +4,7 @@
 #include "api/private.h"
 
 #include "channel/metrics.h"
+#include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "real/metrics_server.h"
 

@@ -29,11 +29,12 @@
 #pragma GCC visibility push(hidden)
 
 #include "base/text.h"
+#include "config/reconfig.h"
 #include "core/layer.h"
 #include "debug/oracle.h"
+#include "reliable/window.h"
 #include "wire/nested.h"
 #include "wire/payload.h"
-#include "core/window.h"
 
 /* A checksum of the sizes of the structs that plug-ins access directly. It detects most layout
  * changes even if NEAP_ABI, which is maintained by hand, was not incremented. */

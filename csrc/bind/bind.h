@@ -23,8 +23,8 @@
 #define NEAP_BIND_BIND_H
 
 #include "channel/channel.h"
+#include "config/stack_edit.h"
 #include "core/layer.h"
-#include "core/stack_edit.h"
 
 #include <lauxlib.h>
 #include <lua.h>

@@ -7,6 +7,7 @@
 #include "bind/bind.h"
 #include "schema/items.h"
 
+#include "config/reconfig.h"
 #include "debug/breakpoint.h"
 #include "debug/packet_buffer.h"
 #include "real/real.h"

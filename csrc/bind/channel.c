@@ -7,6 +7,7 @@
 #include "bind/bind.h"
 
 #include "base/text.h"
+#include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "layers/builtin.h"
 #include "wire/object.h"

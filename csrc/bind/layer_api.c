@@ -6,9 +6,10 @@
 
 #include "bind/bind.h"
 
-#include "schema/protocols.h"
+#include "config/reconfig.h"
 #include "core/custody.h"
 #include "debug/oracle.h"
+#include "schema/protocols.h"
 #include "wire/nested.h"
 
 #include <stdio.h>

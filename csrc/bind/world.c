@@ -8,9 +8,11 @@
 #include "debug/capture.h"
 #include "core/guarantee.h"
 
+#include "config/reconfig.h"
+#include "config/spec.h"
+#include "layers/builtin.h"
 #include "real/real.h"
 #include "sim/sim.h"
-#include "layers/builtin.h"
 
 #include <errno.h>
 #include <stdio.h>

@@ -7,9 +7,10 @@
 
 #include "channel/delivery.h"
 #include "channel/private.h"
+#include "config/spec.h"
+#include "config/stack_edit.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
-#include "core/stack_edit.h"
 
 #include <stdio.h>
 #include <stdlib.h>

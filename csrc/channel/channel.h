@@ -34,8 +34,8 @@
 #ifndef NEAP_CHANNEL_CHANNEL_H
 #define NEAP_CHANNEL_CHANNEL_H
 
-#include "core/layout.h"
-#include "core/reconfig.h"
+#include "config/layout.h"
+#include "config/reconfig.h"
 #include "core/stack.h"
 
 #include <string.h>

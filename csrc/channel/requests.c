@@ -5,6 +5,7 @@
 
 #include "base/text.h"
 #include "channel/private.h"
+#include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 

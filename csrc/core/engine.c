@@ -8,7 +8,7 @@
  *   3. the down mailboxes, from the top layer to the transport.
  *
  * Between sweeps, layers are told which messages the application has processed (core/receipt.h).
- * Deferred calls, which may change the list of layers, also run there (core/stack_edit.h).
+ * Deferred calls, which may change the list of layers, also run there (config/stack_edit.h).
  * When all mailboxes are empty, the layers' end_turn callbacks run. The turn ends when no work is
  * left, or when the work done reaches TURN_BUDGET.
  *

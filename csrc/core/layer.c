@@ -54,3 +54,10 @@ void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *for
   va_end(list);
   neap_event_up(layer, &event);
 }
+
+void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer))
+{
+  layer->after_sweep = callback;
+  layer->stack->has_sweep_call = true;
+  neap_stack_ready(layer->stack);
+}

@@ -23,9 +23,9 @@
 
 #include "base/error.h"
 #include "core/attr.h"
-#include "core/constraint.h"
 #include "core/event.h"
 #include "core/gate.h"
+#include "core/guarantee.h"
 #include "core/log.h"
 #include "core/receipt.h"
 #include "core/registry.h"
@@ -75,7 +75,8 @@ enum neap_bypass {
   NEAP_BYPASS_DOWN_UCAST = 8,
 };
 
-/* Properties that matter when a layer is inserted or removed at run time; see core/stack_edit.h. */
+/* Properties that matter when a layer is inserted or removed at run time; see
+ * config/stack_edit.h. */
 enum neap_trait {
   /* The layer is a failure detector. It needs no agreement with other members about the point at
    * which it starts or stops, so it can be changed below the layer that provides "sync". */
@@ -83,6 +84,17 @@ enum neap_trait {
   /* The layer sets stack->sealer (core/sealer.h). It must be directly above the transport, and
    * cannot be changed at run time. */
   NEAP_SEALS = 2,
+};
+
+/* Requires that the parameter `lower` does not exceed the parameter `upper`.
+ *
+ * Each is an integer parameter (a count, size or duration), written "name" if it belongs to the
+ * declaring layer and "class.name" if it belongs to another. The constraint does not apply if the
+ * stack has no layer of that class, or if either value is 0 or a keyword such as `auto`. */
+struct neap_constraint {
+  const char *lower, *upper;
+  /* What would go wrong. The error message ends with "; otherwise " and this text. */
+  const char *reason;
 };
 
 /* The definition of a layer. All tables and callbacks are optional. */
@@ -256,10 +268,10 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
   return layer->stack->rx_space;
 }
 
-/* Returns the proposed new value of the parameter at offset `at` in the layer's struct, or
- * `current` if that parameter is not being changed. A `validate` callback uses this to compare
- * parameters that may be changed together. */
-uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current);
+/* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer
+ * has at most one such call, which a new one replaces. The call is canceled if the layer
+ * closes. */
+void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer));
 
 /* Returns the size in bytes for a send window or credit limit configured as "auto". It is derived
  * from the local socket receive buffer, assuming that other members have buffers of that size. */

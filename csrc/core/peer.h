@@ -10,7 +10,7 @@
  * way and no reference remains.
  *
  * A merge can bring an address back into the view. A layer's state for it may then be new, or left
- * over from before; see neap_view.reunited and core/archive.h. */
+ * over from before; see neap_view.reunited and reliable/archive.h. */
 
 #ifndef NEAP_CORE_PEER_H
 #define NEAP_CORE_PEER_H
@@ -43,7 +43,7 @@ struct neap_peer {
   bool was_admitted;
   uint64_t arrival;
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
-  /* For a JGroups member, see core/compat.h: the sets of protocols that it was seen to use and that
+  /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;

@@ -10,24 +10,24 @@
  * to the layers in bounded turns, so layers never call each other and a busy stack cannot starve
  * timers or sockets.
  *
- * Lifecycle: neap_stack_check() validates a specification, neap_stack_open() instantiates it and
- * neap_stack_close() shuts it down. The memory of a closed stack remains valid until its last
- * message is freed and `holders` is zero. */
+ * Lifecycle: neap_stack_check() (config/spec.h) validates a specification, neap_stack_open()
+ * instantiates it and neap_stack_close() shuts it down. The memory of a closed stack remains valid
+ * until its last message is freed and `holders` is zero. */
 
 #ifndef NEAP_CORE_STACK_H
 #define NEAP_CORE_STACK_H
 
 #include "base/error.h"
 #include "base/list.h"
-#include "core/compat.h"
 #include "core/attr.h"
 #include "core/digest.h"
 #include "core/event.h"
 #include "core/gate.h"
-#include "core/reconfig.h"
+#include "core/rate_limit.h"
 #include "core/registry.h"
 #include "core/sealer.h"
 #include "core/world.h"
+#include "schema/protocols.h"
 
 /* Maximum number of layers in a stack. Each layer has two input queues, and each queue needs one of
  * the 64 bits in neap_stack.nonempty_mask. */
@@ -40,6 +40,8 @@ struct neap_class;
 struct neap_layer;
 struct neap_peers;
 struct neap_edit_set;
+struct neap_journal;
+struct neap_set;
 
 /* An element of a layer's input queue (mailbox). It owns either a batch of messages or an event. */
 struct neap_item {
@@ -91,33 +93,15 @@ struct neap_stack_spec {
   bool partial;
 };
 
-/* Makes a deep copy of a specification. The layer classes are shared, not copied. */
-void neap_stack_spec_copy(struct neap_stack_spec *to, const struct neap_stack_spec *from);
-
-/* Frees the contents of a specification filled in by neap_stack_spec_copy(). */
-void neap_stack_spec_free(struct neap_stack_spec *spec);
-
-/* Makes a deep copy of one layer's specification. The class is shared. */
-struct neap_layer_spec neap_layer_spec_copy(const struct neap_layer_spec *from);
-
-/* Frees the contents of a result of neap_layer_spec_copy(). */
-void neap_layer_spec_free(const struct neap_layer_spec *layer);
-
 /* Returns the instance name of a layer. */
 const char *neap_layer_spec_name(const struct neap_layer_spec *layer);
 
 /* Receives one validation error. `text` is valid only during the call. */
 typedef void neap_problem_fn(void *context, const char *text);
 
-/* Validates the layer names, parameters, header ids and guarantees of a specification. Calls
- * `problem` for each error and returns their number. `known_classes` is an optional
- * NULL-terminated list that is used to suggest a provider for a missing guarantee. */
-unsigned neap_stack_check(const struct neap_stack_spec *spec,
-  const struct neap_class *const *known_classes, neap_problem_fn *problem, void *context);
-
-/* Returns true if a stack built from `spec` would provide the property `guarantee`, such as
- * "mcast_fifo", to the application. `spec` must have passed neap_stack_check(). */
-bool neap_stack_spec_provides(const struct neap_stack_spec *spec, const char *guarantee);
+/* Converts a setting to a value of `attr`. Returns 0, or a negative code with text in `reason`. */
+int neap_setting_parse(const struct neap_attr *attr, const struct neap_setting *setting,
+  struct neap_value *value, char *reason, size_t size);
 
 /* ---- Running stacks ---- */
 
@@ -129,7 +113,7 @@ struct neap_stack_owner {
   struct neap_journal *journal; /* Borrowed; records attribute changes. */
   /* Borrowed. The journal of parameter changes shows this name as the author of local changes. */
   const char *name;
-  struct neap_layouts *layouts; /* Borrowed; the layers agreed with the group (core/layout.h). */
+  struct neap_layouts *layouts; /* Borrowed; the layers agreed with the group (config/layout.h). */
   /* Owned, and released with free(); NULL while it is off. See debug/packet_buffer.h. */
   struct neap_packet_buffer *packet_buffer;
 };
@@ -170,6 +154,15 @@ struct neap_sweep {
   /* Copies of world->background and stack->foreground, saved when a breakpoint stops the stack.
    * They tell whether the work to resume is only periodic activity, such as heartbeats. */
   bool background, foreground;
+};
+
+/* What a stack knows about the stacks of JGroups members; see wire/compat.h. */
+struct neap_compat {
+  uint16_t sent[NEAP_ROLES];            /* Protocol ids from neap_compat_set_protocol(), or 0. */
+  struct neap_rate_limit warning_limit; /* For senders outside the view. */
+  /* Why this member must not found a group: a JGroups member of the cluster was heard whose version
+   * or discovery protocol differs. Empty if none was. */
+  char founding_error[NEAP_EVENT_TEXT];
 };
 
 struct neap_stack {

@@ -50,6 +50,7 @@
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "schema/protocols.h"
+#include "wire/compat.h"
 #include "wire/nested.h"
 
 /* Upper bound of max_message. At the Ethernet MTU, NEAP_FRAG_COUNT_MAX fragments can carry it. */

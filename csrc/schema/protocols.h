@@ -53,6 +53,23 @@ enum neap_protocol {
   NEAP_P_FORK = 203,
 };
 
+/* The role of a JGroups protocol. Protocols with the same role are alternatives. */
+enum neap_role {
+  NEAP_ROLE_OTHER,
+  NEAP_ROLE_DISCOVERY,
+  NEAP_ROLE_DETECTION,
+  NEAP_ROLE_NAKACK,
+  NEAP_ROLE_UNICAST,
+  NEAP_ROLE_STABLE,
+  NEAP_ROLE_MFC,
+  NEAP_ROLE_UFC,
+  NEAP_ROLE_FRAG,
+  NEAP_ROLE_SEQUENCER,
+  NEAP_ROLE_RSVP,
+  NEAP_ROLE_STATE,
+  NEAP_ROLES,
+};
+
 /* Ids of extension headers, used as both protocol and class id. Never renumber them. */
 enum neap_ext_protocol {
   /* The nakack extension announces switches between NAK and ack mode, messages that can no longer

@@ -10,7 +10,7 @@
 #ifndef NEAP_WIRE_SEQNO_LIST_H
 #define NEAP_WIRE_SEQNO_LIST_H
 
-#include "core/window.h"
+#include "reliable/window.h"
 
 /* Maximum number of seqnos covered by one retransmission request. The payload then takes 271 bytes,
  * which fits the minimum packet size of 512. */

@@ -3,6 +3,7 @@
 #include "bench/bench.h"
 
 #include "channel/channel.h"
+#include "config/spec.h"
 #include "core/layer.h"
 #include "layers/builtin.h"
 

@@ -4,8 +4,8 @@ local build = require "support.build"
 local source = require "lint.source"
 
 -- A directory may use itself and the directories on lower levels.
-local LEVEL = { base = 1, schema = 2, core = 3, wire = 4, channel = 5, debug = 6, layers = 7,
-  real = 7, sim = 7, public = 8, bind = 9, api = 10 }
+local LEVEL = { base = 1, schema = 2, core = 3, config = 4, reliable = 4, wire = 5, channel = 6,
+  debug = 7, layers = 8, real = 8, sim = 8, public = 9, bind = 10, api = 11 }
 local LAYERS_USING_DEBUG = { check = true, fault = true, transport = true }
 
 -- The directories that may include each system header.

@@ -90,7 +90,7 @@ end
 
 local function print_assertion_coverage(triggered)
   local total, covered = 0, 0
-  for path in run("ls csrc/core/window.c csrc/layers/*.c csrc/layers/*/*.c"):gmatch "%S+" do
+  for path in run("ls csrc/reliable/window.c csrc/layers/*.c csrc/layers/*/*.c"):gmatch "%S+" do
     local in_check, number = false, 0
     for line in io.lines(path) do
       number = number + 1

@@ -95,7 +95,7 @@ return {
       from = "return false; stack->resuming = false;",
       to = "return false;" },
   },
-  ["csrc/core/congestion.c"] = {
+  ["csrc/reliable/congestion.c"] = {
     { id = 1751, doc = "The window fills a deep queue", specs = { "layers/congestion_spec" },
       from = "round->rtt <= c->min_rtt + MAX_QUEUE_DELAY",
       to = "true" },
@@ -106,7 +106,7 @@ return {
       from = "(is_auto && !has_queue)",
       to = "(false)" },
   },
-  ["csrc/core/pacer.c"] = {
+  ["csrc/reliable/pacer.c"] = {
     { id = 1702, doc = "A dead member holds the window", specs = { "layers/congestion_spec" },
       from = "if (!is_silent(p, path)) follow_path(p, path);",
       to = "follow_path(p, path);" },
@@ -147,7 +147,7 @@ return {
       from = "if (neap_peer_is_jgroups(view->members[i])) return false;",
       to = "" },
   },
-  ["csrc/core/window.c"] = {
+  ["csrc/reliable/window.c"] = {
     { id = 801, specs = { "core/window_spec" }, asserts = true,
       from = "if (neap_seqno_after(seqno, w->hd)) w->hd = seqno;",
       to = "" },

@@ -9,7 +9,7 @@ local build = require "support.build"
 local dir = build.dir
 local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
 -- The list comes from the sources, because the build keeps the objects of files that are gone.
-local sources = ("base schema core wire channel debug"):gsub("%a+", "csrc/%0/*.c")
+local sources = ("base schema core config reliable wire channel debug"):gsub("%a+", "csrc/%0/*.c")
 local objects = build.run("echo " .. sources):gsub("csrc/(%S+)%.c\n?", dir .. "/obj/%1.o")
 local program = dir .. "/unit-tests"
 

@@ -2,8 +2,8 @@
 
 #include "unit.h"
 
-#include "core/congestion.h"
-#include "core/rtt.h"
+#include "reliable/congestion.h"
+#include "reliable/rtt.h"
 
 void test_rtt(void)
 {

@@ -2,7 +2,7 @@
 
 #include "unit.h"
 
-#include "core/window.h"
+#include "reliable/window.h"
 
 #include <stdlib.h>
 

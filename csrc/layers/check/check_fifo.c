@@ -15,9 +15,9 @@
  * It ignores the multicasts that are replayed for a transfer. It reports violations to the oracle
  * (debug/oracle.h). */
 
-#include "schema/protocols.h"
-#include "core/archive.h"
 #include "debug/oracle.h"
+#include "reliable/archive.h"
+#include "schema/protocols.h"
 
 static const struct neap_header check_fifo_headers[] = {
   NEAP_HEADER_DEF("check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr,

@@ -3,6 +3,7 @@
 #include "layers/encrypt/encrypt.h"
 
 #include "base/minmax.h"
+#include "config/reconfig.h"
 
 #include <stdio.h>
 

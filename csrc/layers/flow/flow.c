@@ -2,6 +2,7 @@
 
 #include "base/minmax.h"
 #include "layers/flow/flow.h"
+#include "wire/compat.h"
 
 NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 

@@ -11,8 +11,8 @@
 #ifndef NEAP_LAYERS_FLUSH_H
 #define NEAP_LAYERS_FLUSH_H
 
+#include "config/layout.h"
 #include "core/layer.h"
-#include "core/layout.h"
 #include "schema/protocols.h"
 
 NEAP_HEADER_ACCESSORS(neap_flush_hdr, 0);

@@ -1,6 +1,6 @@
 /* Changes of the stack's layers between two views. settings/layers.c describes the agreement.
  *
- * Each REPORT carries the member's newest layout (core/layout.h). The newest in the first part
+ * Each REPORT carries the member's newest layout (config/layout.h). The newest in the first part
  * belongs to the next view: every member applies it after the old view's last multicast has passed
  * the upper layers, and before the view goes up. The same rule serves a commit, a join and a merge.
  * If no layer has ever been changed, the layers of that part's first member count. A member that

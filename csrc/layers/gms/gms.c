@@ -37,6 +37,7 @@
 
 #include "base/minmax.h"
 #include "layers/gms/gms.h"
+#include "wire/compat.h"
 
 static const struct neap_header gms_headers[] = {
   NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "join, leave and view messages"),

@@ -20,6 +20,7 @@
 #include <stdio.h>
 
 #include "base/minmax.h"
+#include "wire/compat.h"
 
 /* Time for which a JOIN_RSP waits for the multicast that a JGroups coordinator has sent just before
  * it, and that may be queued at another socket. The value is a guess. */

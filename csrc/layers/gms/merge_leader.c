@@ -23,6 +23,7 @@
 #include <stdlib.h>
 
 #include "base/minmax.h"
+#include "wire/compat.h"
 
 struct part {
   uint32_t id; /* The value of `part` in its candidates; 0 for the leader's own part. */

@@ -41,6 +41,9 @@
 
 #include "layers/nakack/nakack.h"
 
+#include "config/reconfig.h"
+#include "wire/compat.h"
+
 static const struct neap_header nakack_headers[] = {
   NEAP_HEADER_DEF(
     "nakack", NEAP_P_NAKACK2, 78, neap_nak_hdr, "NAKACK2 (nak mode): data, NAKs and announcements"),

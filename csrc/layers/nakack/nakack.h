@@ -14,10 +14,10 @@
 
 #include "base/minmax.h"
 #include "base/seqno.h"
-#include "core/archive.h"
 #include "core/layer.h"
-#include "core/pacer.h"
-#include "core/window.h"
+#include "reliable/archive.h"
+#include "reliable/pacer.h"
+#include "reliable/window.h"
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 

@@ -30,8 +30,8 @@ enum {
 
 /* ---- Pacing ----
  *
- * Multicasts and retransmissions pass through a pacer (core/pacer.h). Its window never exceeds the
- * smallest socket receive buffer in the group, however large the send window is.
+ * Multicasts and retransmissions pass through a pacer (reliable/pacer.h). Its window never exceeds
+ * the smallest socket receive buffer in the group, however large the send window is.
  *
  *     win.low                          highest_transmitted()      win.high
  *        |--- arrived or lost ---|=== in flight ===|--- waiting ---|

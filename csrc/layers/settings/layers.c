@@ -1,8 +1,8 @@
 /* Group-wide changes of layers: the agreement. flush/layers.c makes the change.
  *
- * The coordinator applies the requested edit to its layout (core/layout.h) and proposes the result
- * in an ordinary round, together with the settings table. A member votes for it if it can build the
- * stack. COMMIT only records the layout, and the coordinator then requests a flush:
+ * The coordinator applies the requested edit to its layout (config/layout.h) and proposes the
+ * result in an ordinary round, together with the settings table. A member votes for it if it can
+ * build the stack. COMMIT only records the layout, and the coordinator then requests a flush:
  *
  *     PREPARE, VOTE, COMMIT, (flush: REPORT, READY, change the layers), DONE, RESULT
  *

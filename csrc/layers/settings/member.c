@@ -7,6 +7,7 @@
  * change. If it has voted for the change but has not seen it committed, the outcome is unknown: the
  * old coordinator may have committed it beyond a partition, and a merge can still bring it here. */
 
+#include "config/reconfig.h"
 #include "layers/settings/settings.h"
 
 #include <stdlib.h>

@@ -13,9 +13,10 @@
 
 #include "base/list.h"
 #include "base/text.h"
-#include "schema/protocols.h"
+#include "config/layout.h"
+#include "config/reconfig.h"
 #include "core/layer.h"
-#include "core/layout.h"
+#include "schema/protocols.h"
 
 enum {
   SETTINGS_TEXT_SIZE = 4096, /* Buffer size for the text of a settings table or request. */
@@ -64,7 +65,7 @@ struct request {
   struct neap_peer *requester; /* Owned reference. */
   uint32_t request_id;
   bool undo;
-  bool is_edit;      /* `text` is an edit of the layers (core/layout.h) instead of settings. */
+  bool is_edit;      /* `text` is an edit of the layers (config/layout.h) instead of settings. */
   uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
   /* The requested settings, as NUL-terminated text with one "layer.parameter=value" per line. */

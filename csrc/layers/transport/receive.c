@@ -7,6 +7,7 @@
 #include "layers/transport/transport.h"
 
 #include "debug/packet_buffer.h"
+#include "wire/compat.h"
 #include "wire/sealed.h"
 
 #include <stdio.h>

@@ -6,8 +6,9 @@
  * Messages stay in the window until they are acked. A full window blocks the application's sends.
  * An ack counts only if it has the current connection id and a newer timestamp than any before.
  *
- * Messages and retransmissions to Neap members pass through a pacer (core/pacer.h). A message gets
- * its seqno when it leaves the pacer, so OOB protocol messages can overtake without leaving a gap.
+ * Messages and retransmissions to Neap members pass through a pacer (reliable/pacer.h). A message
+ * gets its seqno when it leaves the pacer, so OOB protocol messages can overtake without leaving a
+ * gap.
  *
  * The receiver requests the messages in a gap, but cannot notice the loss of the last messages
  * (the tail). When neither end of the window has moved for a timeout, the sender therefore

@@ -49,6 +49,7 @@
 
 #include "base/text.h"
 #include "layers/unicast/unicast.h"
+#include "wire/compat.h"
 
 static const struct neap_header unicast_headers[] = {
   NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "reliable unicast (UNICAST3)"),

@@ -1,8 +1,8 @@
 -- Changes the layers of a running stack: stack:insert, stack:remove and stack:replace.
 --
 -- The arguments are checked here and become an edit. C validates the resulting stack and applies a
--- local edit at once (csrc/core/stack_edit.h). The journal keeps each edit with its inverse, which
--- stack:undo turns into an edit again.
+-- local edit at once (csrc/config/stack_edit.h). The journal keeps each edit with its inverse,
+-- which stack:undo turns into an edit again.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"

@@ -14,7 +14,8 @@ describe("nakack digest events", function()
     local dir, program = build.dir, build.dir .. "/digest_events"
     local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
     -- The list comes from the sources, because the build keeps the objects of files that are gone.
-    local sources = ("base schema core wire channel debug layers/nakack"):gsub("%S+", "csrc/%0/*.c")
+    local sources = ("base schema core config reliable wire channel debug layers/nakack")
+      :gsub("%S+", "csrc/%0/*.c")
     local objects = run("echo " .. sources):gsub("csrc/(%S+)%.c\n?", dir .. "/obj/%1.o")
     local text, code = run(("gcc -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc %s "
       .. "-o %s spec/fixtures/digest_events.c %s -lsodium -lm")

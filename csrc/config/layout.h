@@ -20,11 +20,11 @@
  * All texts come from the network. Functions that take `reason` return 0, or a negative error code
  * after appending an explanation. */
 
-#ifndef NEAP_CORE_LAYOUT_H
-#define NEAP_CORE_LAYOUT_H
+#ifndef NEAP_CONFIG_LAYOUT_H
+#define NEAP_CONFIG_LAYOUT_H
 
 #include "base/text.h"
-#include "core/stack_edit.h"
+#include "config/stack_edit.h"
 
 /* Buffer size for the text of a layout or of a request. */
 enum { NEAP_LAYOUT_SIZE = 2048 };

@@ -3,8 +3,8 @@
  * The journal belongs to the owner of the stack, so it survives when a member rejoins the group
  * with a new stack. */
 
-#ifndef NEAP_CORE_RECONFIG_H
-#define NEAP_CORE_RECONFIG_H
+#ifndef NEAP_CONFIG_RECONFIG_H
+#define NEAP_CONFIG_RECONFIG_H
 
 #include "core/attr.h"
 
@@ -40,6 +40,11 @@ struct neap_set {
  * requirements. Returns 0, or a negative error code with one line per problem in `reason`. */
 int neap_stack_validate_set(
   struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
+
+/* Returns the proposed new value of the parameter at offset `at` in the layer's struct, or
+ * `current` if that parameter is not being changed. A `validate` callback uses this to compare
+ * parameters that may be changed together. */
+uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t current);
 
 /* Checks that `layers`, ordered from the top, would meet each other's requirements with their
  * current parameters. Appends one line per problem to `reason` and returns their number. */

@@ -1,6 +1,6 @@
 /* Records that outlive their peers; see archive.h. */
 
-#include "core/archive.h"
+#include "reliable/archive.h"
 
 #include "base/assert.h"
 

@@ -4,8 +4,8 @@
  * it needs in order to recognize that member's duplicates. The records have no time limit; beyond
  * NEAP_ARCHIVE_MAX, the oldest is discarded. Lookups take linear time. */
 
-#ifndef NEAP_CORE_ARCHIVE_H
-#define NEAP_CORE_ARCHIVE_H
+#ifndef NEAP_RELIABLE_ARCHIVE_H
+#define NEAP_RELIABLE_ARCHIVE_H
 
 #include "core/peer.h"
 

@@ -1,6 +1,6 @@
 /* Round-trip time estimation; see rtt.h. */
 
-#include "core/rtt.h"
+#include "reliable/rtt.h"
 
 #include "base/minmax.h"
 #include "core/timer.h"

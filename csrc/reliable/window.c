@@ -1,7 +1,7 @@
 /* The ring buffer behind struct neap_window. Seqno s is stored at index s mod size, and every ring
  * entry outside (low, high] is NULL. */
 
-#include "core/window.h"
+#include "reliable/window.h"
 
 #include "base/seqno.h"
 

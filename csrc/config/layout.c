@@ -4,8 +4,9 @@
  * is therefore placed directly above the nearest layer that follows it in the layout and that the
  * member has. A layer that replaces another takes its position. */
 
-#include "core/layout.h"
+#include "config/layout.h"
 
+#include "config/reconfig.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
 

@@ -1,6 +1,6 @@
 /* Checks constraints between parameters; see constraint.h. */
 
-#include "core/constraint.h"
+#include "config/constraint.h"
 
 #include "base/text.h"
 #include "core/layer.h"

@@ -1,6 +1,6 @@
 /* Compatibility with the stacks of JGroups members; see compat.h. */
 
-#include "core/compat.h"
+#include "wire/compat.h"
 
 #include <stdio.h>
 

@@ -12,8 +12,8 @@
  * The header slots of a removed layer stay in the registry, because messages in retransmission
  * windows and on the network still use them. A later layer with the same headers reuses them. */
 
-#ifndef NEAP_CORE_STACK_EDIT_H
-#define NEAP_CORE_STACK_EDIT_H
+#ifndef NEAP_CONFIG_STACK_EDIT_H
+#define NEAP_CONFIG_STACK_EDIT_H
 
 #include "core/stack.h"
 
@@ -63,11 +63,6 @@ int neap_stack_edit_prepare(
  * calls this function from a neap_layer_after_sweep() callback. */
 int neap_stack_edit_apply(
   struct neap_stack *stack, const struct neap_edit_set *set, char *reason, size_t size);
-
-/* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer
- * has at most one such call, which a new one replaces. The call is canceled if the layer
- * closes. */
-void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer));
 
 /* Makes the same change to a specification that was filled in by neap_stack_spec_copy(). The edit
  * must be valid for it. */

@@ -1,5 +1,5 @@
 /* The congestion controller, which decides how many bytes may be in flight to one receiver. It does
- * no I/O: core/pacer.h measures each round trip and enforces the window.
+ * no I/O: reliable/pacer.h measures each round trip and enforces the window.
  *
  * The window starts at ten packets, doubles each round until the first loss, and then grows by one
  * packet per round. In mode `aimd`, loss halves it (RFC 9002). That wastes most of a path with
@@ -27,8 +27,8 @@
  *
  * Invariant: after each round the window is within the limits. */
 
-#ifndef NEAP_CORE_CONGESTION_H
-#define NEAP_CORE_CONGESTION_H
+#ifndef NEAP_RELIABLE_CONGESTION_H
+#define NEAP_RELIABLE_CONGESTION_H
 
 #include <stdbool.h>
 #include <stdint.h>

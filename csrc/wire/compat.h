@@ -8,42 +8,16 @@
  * Packets are not authenticated, so a mismatch never closes a member that has joined. It causes a
  * warning, and lets gms refuse a join or merge. */
 
-#ifndef NEAP_CORE_COMPAT_H
-#define NEAP_CORE_COMPAT_H
+#ifndef NEAP_WIRE_COMPAT_H
+#define NEAP_WIRE_COMPAT_H
 
 #include "core/event.h"
-#include "core/rate_limit.h"
+#include "schema/protocols.h"
 
 struct neap_layer;
 struct neap_peer;
 struct neap_result;
 struct neap_stack;
-
-/* The role of a JGroups protocol. Protocols with the same role are alternatives. */
-enum neap_role {
-  NEAP_ROLE_OTHER,
-  NEAP_ROLE_DISCOVERY,
-  NEAP_ROLE_DETECTION,
-  NEAP_ROLE_NAKACK,
-  NEAP_ROLE_UNICAST,
-  NEAP_ROLE_STABLE,
-  NEAP_ROLE_MFC,
-  NEAP_ROLE_UFC,
-  NEAP_ROLE_FRAG,
-  NEAP_ROLE_SEQUENCER,
-  NEAP_ROLE_RSVP,
-  NEAP_ROLE_STATE,
-  NEAP_ROLES,
-};
-
-/* The state of this module in a stack. */
-struct neap_compat {
-  uint16_t sent[NEAP_ROLES];            /* Protocol ids from neap_compat_set_protocol(), or 0. */
-  struct neap_rate_limit warning_limit; /* For senders outside the view. */
-  /* Why this member must not found a group: a JGroups member of the cluster was heard whose version
-   * or discovery protocol differs. Empty if none was. */
-  char founding_error[NEAP_EVENT_TEXT];
-};
 
 /* Declares which protocol id a layer sends, if it accepts several. */
 void neap_compat_set_protocol(struct neap_layer *layer, uint16_t protocol);

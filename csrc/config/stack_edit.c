@@ -7,12 +7,14 @@
  *
  *     replace b by x:     a b c   ->   a x b c   ->   a x c */
 
-#include "core/stack_edit.h"
+#include "config/stack_edit.h"
 
 #include "base/text.h"
-#include "core/guarantee.h"
+#include "config/reconfig.h"
+#include "config/spec.h"
 #include "core/cork.h"
 #include "core/custody.h"
+#include "core/guarantee.h"
 #include "core/layer.h"
 
 #include <stdarg.h>
@@ -538,11 +540,4 @@ int neap_stack_edit_apply(
   int code = plan->problems ? NEAP_REFUSED : carry_out(plan);
   plan_free(plan);
   return code;
-}
-
-void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer))
-{
-  layer->after_sweep = callback;
-  layer->stack->has_sweep_call = true;
-  neap_stack_ready(layer->stack);
 }

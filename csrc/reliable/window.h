@@ -15,8 +15,8 @@
  * Invariants: low <= hd <= high, compared as in base/seqno.h; all stored messages are in
  * (low, high]; the number of missing messages is high - hd - waiting. */
 
-#ifndef NEAP_CORE_WINDOW_H
-#define NEAP_CORE_WINDOW_H
+#ifndef NEAP_RELIABLE_WINDOW_H
+#define NEAP_RELIABLE_WINDOW_H
 
 #include "base/seqno.h"
 #include "core/msg.h"

@@ -4,8 +4,8 @@
  * so they are often too long and never too short. The estimate therefore moves 1/8 of the way
  * towards a higher sample, but half of the way towards a lower one. */
 
-#ifndef NEAP_CORE_RTT_H
-#define NEAP_CORE_RTT_H
+#ifndef NEAP_RELIABLE_RTT_H
+#define NEAP_RELIABLE_RTT_H
 
 #include <stdint.h>
 

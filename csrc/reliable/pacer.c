@@ -1,6 +1,6 @@
 /* Queueing, pacing and probing for the reliable layers; see pacer.h. */
 
-#include "core/pacer.h"
+#include "reliable/pacer.h"
 
 #include "base/minmax.h"
 

@@ -3,13 +3,14 @@
  * A change set is validated as a whole, and all its problems are reported together. It is then
  * journaled and stored. The `changed` callbacks run last, so no layer sees a partial change. */
 
-#include "core/reconfig.h"
+#include "config/reconfig.h"
 
 #include "base/assert.h"
 #include "base/text.h"
+#include "config/constraint.h"
+#include "config/stack_edit.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
-#include "core/stack_edit.h"
 
 #include <stdio.h>
 #include <stdlib.h>

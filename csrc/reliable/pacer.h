@@ -4,7 +4,7 @@
  *     retransmissions --+
  *                       +--> window --> rate --> | data | PROBE | data | PROBE | --> receiver
  *     new messages -----+      ^                                                        |
- *                              +---------- core/congestion.h <---- REPORT --------------+
+ *                              +---------- reliable/congestion.h <---- REPORT --------------+
  *
  * Several times per window, the pacer sends a probe with the time and the number of bytes
  * sent so far. Each receiver returns it as a report, adding the number of bytes that it has
@@ -31,12 +31,12 @@
  * Invariant: with paths, the probe timer or the pacing timer is running whenever a message
  * waits. */
 
-#ifndef NEAP_CORE_PACER_H
-#define NEAP_CORE_PACER_H
+#ifndef NEAP_RELIABLE_PACER_H
+#define NEAP_RELIABLE_PACER_H
 
-#include "core/congestion.h"
 #include "core/layer.h"
-#include "core/rtt.h"
+#include "reliable/congestion.h"
+#include "reliable/rtt.h"
 
 /* The body of a probe or report: these fields in order, as 64-bit big-endian integers. */
 struct neap_probe {

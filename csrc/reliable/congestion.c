@@ -1,6 +1,6 @@
 /* The congestion controller; see congestion.h. */
 
-#include "core/congestion.h"
+#include "reliable/congestion.h"
 
 #include "base/minmax.h"
 #include "core/timer.h"
