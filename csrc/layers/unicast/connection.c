@@ -86,8 +86,8 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   struct peer *p = neap_peer_state(layer, peer);
   if (p->peer) return p;
   p->peer = peer;
-  p->variant = (uint8_t)u->protocol;
-  p->mode = (uint8_t)u->retransmission;
+  p->variant = (uint8_t)u->params.protocol;
+  p->mode = (uint8_t)u->params.retransmission;
   p->is_member = neap_in_view(layer->view, peer);
   p->left_at = neap_now(layer);
   p->in.has_tombstone = neap_archive_take(&u->tombstones, peer, &p->in.tombstone);
@@ -119,7 +119,8 @@ static void hold_peer(struct unicast *u, struct peer *p)
 
 static uint16_t next_conn_id(const struct unicast *u, const struct send_conn *out)
 {
-  return (out->was_opened ? out->conn + 1u : u->first_conn_id + u->conn_offset) % NEAP_UNI_CONNS;
+  return (out->was_opened ? out->conn + 1u : u->params.first_conn_id + u->conn_offset) %
+         NEAP_UNI_CONNS;
 }
 
 void neap_unicast_open_send(struct unicast *u, struct peer *p)
@@ -136,9 +137,9 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   out->backoff = out->rtt_seqno = out->mode_seqno = 0;
   out->nonce = out->unacked_modes = 0;
   out->last_used = neap_now(&u->layer);
-  neap_window_init(&out->window, u->first_seqno - 1, NEAP_UNI_SEQNOS);
+  neap_window_init(&out->window, u->params.first_seqno - 1, NEAP_UNI_SEQNOS);
   out->last_foreground = out->window.low;
-  u->send_connections++;
+  u->metrics.send_connections++;
   if (!p->peer->self) hold_peer(u, p);
 }
 
@@ -153,7 +154,7 @@ static bool free_send_window(struct unicast *u, struct peer *p)
   neap_timer_stop(&out->tail_timer);
   out->open = out->syncing = false;
   out->mode_seqno = out->unacked_modes = 0;
-  u->send_connections--;
+  u->metrics.send_connections--;
   return lost;
 }
 
@@ -163,13 +164,13 @@ void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer
   neap_unicast_absorb_waiting(u, p);
   if (!out->open) return;
   bool lost = free_send_window(u, p);
-  u->send_connections_closed++;
+  u->metrics.send_connections_closed++;
   if (notify_peer && p->is_member) {
     struct neap_uni_hdr hdr = {.type = NEAP_UNI_CLOSE, .conn = (int16_t)out->conn};
     neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_NO_FC));
   }
   if (lost) {
-    u->resets++;
+    u->metrics.resets++;
     neap_event_up(&u->layer, &NEAP_EVENT(connection_reset, .peer = neap_peer_ref(p->peer)));
   }
   neap_pacer_run(&p->pacer); /* Updates the gate and resumes probing. */
@@ -182,12 +183,12 @@ static void free_recv_window(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
   if (!in->open) return;
-  u->buffered -= in->window.waiting;
+  u->metrics.buffered -= in->window.waiting;
   neap_window_deinit(&in->window);
   neap_receipts_close(in->receipts);
   in->receipts = NULL;
   in->open = in->closing = in->sender_closed = false;
-  u->receive_connections--;
+  u->metrics.receive_connections--;
   neap_timer_stop(&in->nak_timer);
   neap_timer_stop(&in->nak_retry_timer);
   neap_timer_stop(&in->ack_timer);
@@ -217,7 +218,7 @@ static void open_recv(struct unicast *u, struct peer *p, const struct window_sta
   in->last_used = neap_now(&u->layer);
   neap_window_init(&in->window, low, NEAP_UNI_SEQNOS);
   in->receipts = neap_receipts_new(&u->layer, p->peer, low);
-  u->receive_connections++;
+  u->metrics.receive_connections++;
   hold_peer(u, p);
 }
 
@@ -226,10 +227,10 @@ static void open_recv(struct unicast *u, struct peer *p, const struct window_sta
 static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
 {
   struct recv_conn *in = &p->in;
-  u->window_skips++;
-  u->buffered -= in->window.waiting;
+  u->metrics.window_skips++;
+  u->metrics.buffered -= in->window.waiting;
   neap_window_purge(&in->window, low, true);
-  u->buffered += in->window.waiting;
+  u->metrics.buffered += in->window.waiting;
   /* Stop tracking the messages that are still being processed; they have been acked already. */
   neap_receipts_close(in->receipts);
   in->receipts = neap_receipts_new(&u->layer, p->peer, low);
@@ -254,7 +255,7 @@ void neap_unicast_on_window_start(
   struct recv_conn *in = &p->in;
   struct window_start start = *announced;
   if ((unsigned)(start.conn - start.base) % NEAP_UNI_CONNS >= NEAP_UNI_CONNS / 2) {
-    u->malformed++;
+    u->metrics.malformed++;
     start.base = start.conn;
   }
   bool same_id = in->open && in->conn == start.conn, is_new = false;
@@ -319,8 +320,8 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p)
   }
   set_tombstone(in);
   in->tombstone.expires_at =
-    u->conn_close_timeout ? neap_now(&u->layer) + u->conn_close_timeout : UINT64_MAX;
-  u->receive_connections_closed++;
+    u->params.conn_close_timeout ? neap_now(&u->layer) + u->params.conn_close_timeout : UINT64_MAX;
+  u->metrics.receive_connections_closed++;
   free_recv_window(u, p);
   neap_unicast_schedule_expiry(u, p);
 }
@@ -328,7 +329,7 @@ void neap_unicast_close_recv(struct unicast *u, struct peer *p)
 /* Frees the messages buffered for an unknown connection and stops asking for its first seqno. */
 static void cancel_sync(struct unicast *u, struct peer *p)
 {
-  u->buffered_early -= p->in.early.count;
+  u->metrics.buffered_early -= p->in.early.count;
   neap_batch_free(&p->in.early);
   p->in.sync_attempts = p->in.nonce = 0;
   p->in.syncing = false;
@@ -384,7 +385,7 @@ void neap_unicast_on_view(struct unicast *u)
 /* Saves what is needed if the peer returns after its state has been freed. */
 static void archive_peer(struct unicast *u, struct peer *p)
 {
-  uint16_t offset = (next_conn_id(u, &p->out) - u->first_conn_id) % NEAP_UNI_CONNS;
+  uint16_t offset = (next_conn_id(u, &p->out) - u->params.first_conn_id) % NEAP_UNI_CONNS;
   if (conn_is_newer(offset, u->conn_offset)) u->conn_offset = offset;
   if (p->in.open) set_tombstone(&p->in);
   p->in.tombstone.expires_at = 0;
@@ -414,10 +415,10 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
  * (never) if conn_close_timeout is 0, or if the peer is a member and conn_expiry_timeout is 0. */
 static uint64_t idle_expiry(const struct unicast *u, const struct peer *p, uint64_t last_used)
 {
-  if (!u->conn_close_timeout) return UINT64_MAX;
-  if (!p->is_member) return neap_max(p->left_at, last_used) + u->conn_close_timeout;
-  if (!u->conn_expiry_timeout) return UINT64_MAX;
-  return last_used + u->conn_expiry_timeout + u->conn_close_timeout;
+  if (!u->params.conn_close_timeout) return UINT64_MAX;
+  if (!p->is_member) return neap_max(p->left_at, last_used) + u->params.conn_close_timeout;
+  if (!u->params.conn_expiry_timeout) return UINT64_MAX;
+  return last_used + u->params.conn_expiry_timeout + u->params.conn_close_timeout;
 }
 
 static uint64_t send_expiry(const struct unicast *u, const struct peer *p)
@@ -449,9 +450,9 @@ static uint64_t peer_expiry(const struct unicast *u, const struct peer *p)
 {
   if (p->is_member || !p->held || p->out.open || p->in.open || tombstone_expiry(p) != UINT64_MAX)
     return UINT64_MAX;
-  if (!u->conn_close_timeout) return UINT64_MAX;
+  if (!u->params.conn_close_timeout) return UINT64_MAX;
   uint64_t last = neap_max(p->left_at, neap_max(p->out.last_used, p->in.last_used));
-  return last + 2 * u->conn_close_timeout;
+  return last + 2 * u->params.conn_close_timeout;
 }
 
 void neap_unicast_schedule_expiry(struct unicast *u, struct peer *p)
@@ -525,7 +526,7 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void schedule_sync(struct unicast *u, struct peer *p, uint64_t wait)
 {
   struct recv_conn *in = &p->in;
-  uint64_t now = neap_now(&u->layer), next = in->last_sync_at + u->sync_min_interval;
+  uint64_t now = neap_now(&u->layer), next = in->last_sync_at + u->params.sync_min_interval;
   if (in->last_sync_at && next > now + wait) wait = next - now;
   arm_timer(&u->layer, &in->sync_timer, wait);
 }
@@ -533,16 +534,16 @@ static void schedule_sync(struct unicast *u, struct peer *p, uint64_t wait)
 void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
   struct recv_conn *in = &p->in;
-  if (in->early.count >= u->max_buffered_early ||
-      u->buffered_early >= EARLY_TOTAL_FACTOR * u->max_buffered_early) {
-    u->dropped_early++;
+  if (in->early.count >= u->params.max_buffered_early ||
+      u->metrics.buffered_early >= EARLY_TOTAL_FACTOR * u->params.max_buffered_early) {
+    u->metrics.dropped_early++;
     in->syncing = true; /* Ask for the sender's first seqno even if nothing is buffered. */
     neap_msg_free(m);
   } else {
-    u->buffered_early++;
+    u->metrics.buffered_early++;
     neap_batch_push(&in->early, m);
   }
-  schedule_sync(u, p, u->gap_delay);
+  schedule_sync(u, p, u->params.gap_delay);
 }
 
 static void send_sync(struct unicast *u, struct peer *p)
@@ -567,7 +568,7 @@ static void send_sync(struct unicast *u, struct peer *p)
     .stamp = in->stamp,
     .nonce = in->nonce,
     .low = applied};
-  u->syncs_sent++;
+  u->metrics.syncs_sent++;
   neap_pass_down_msg(&u->layer, m);
 }
 
@@ -577,14 +578,14 @@ static void request_sync(struct unicast *u, struct peer *p)
   in->sync_attempts++;
   in->stamp = ++u->stamp;
   in->last_sync_at = neap_now(&u->layer);
-  if (u->sync == NEAP_UNI_HANDSHAKE && neap_peer_is_neap(p->peer)) {
+  if (u->params.sync == NEAP_UNI_HANDSHAKE && neap_peer_is_neap(p->peer)) {
     send_sync(u, p);
   } else {
     struct neap_uni_hdr hdr = {.type = NEAP_UNI_SEND_FIRST_SEQNO, .stamp = in->stamp};
-    u->first_seqno_reqs_sent++;
+    u->metrics.first_seqno_reqs_sent++;
     neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_OOB | NEAP_NO_FC));
   }
-  neap_timer_start(&u->layer, &in->sync_timer, u->sync_min_interval);
+  neap_timer_start(&u->layer, &in->sync_timer, u->params.sync_min_interval);
 }
 
 static void on_sync_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -594,7 +595,7 @@ static void on_sync_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct recv_conn *in = &p->in;
   if (!in->early.first && !in->syncing) return;
   if (in->sync_attempts >= MAX_SYNC_ATTEMPTS && (neap_peer_is_jgroups(p->peer) || !p->is_member)) {
-    u->dropped_early += in->early.count;
+    u->metrics.dropped_early += in->early.count;
     cancel_sync(u, p);
     return;
   }
@@ -616,14 +617,14 @@ static void drain_early(struct unicast *u, struct peer *p, struct neap_batch *up
   struct neap_batch early = p->in.early;
   struct neap_msg *m;
   p->in.early = (struct neap_batch){0};
-  u->buffered_early -= early.count;
+  u->metrics.buffered_early -= early.count;
   cancel_sync(u, p);
   while ((m = neap_batch_pop(&early))) {
     const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
     if (conn_in_range(p->in.base, p->in.conn, (uint16_t)hdr->conn)) {
       neap_unicast_store(u, p, m, hdr->seqno, up);
     } else {
-      u->dropped_early++;
+      u->metrics.dropped_early++;
       neap_msg_free(m);
     }
   }
@@ -643,7 +644,7 @@ void neap_unicast_on_empty(
 {
   struct window_start start = window_start_of(ext, ext->high);
   if (neap_unicast_is_stale_conn(&p->in, start.conn)) {
-    u->stale++;
+    u->metrics.stale++;
     return;
   }
   neap_unicast_on_window_start(u, p, &start, up);
@@ -654,10 +655,10 @@ void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp)
 {
   struct recv_conn *in = &p->in;
   if ((!in->early.first && !in->syncing) || stamp != in->stamp || !in->last_sync_at) {
-    u->stale++;
+    u->metrics.stale++;
     return;
   }
-  u->dropped_early += in->early.count;
+  u->metrics.dropped_early += in->early.count;
   cancel_sync(u, p);
   in->sender_closed = in->open;
   neap_unicast_close_recv(u, p);
@@ -676,9 +677,9 @@ static void advance_conn_id(struct send_conn *out)
 void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext)
 {
   struct send_conn *out = &p->out;
-  u->syncs_received++;
+  u->metrics.syncs_received++;
   if (!ext->nonce) {
-    u->malformed++;
+    u->metrics.malformed++;
     return;
   }
   if (!neap_unicast_accept_stamp(u, out, ext->stamp)) return;
@@ -692,7 +693,7 @@ void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_u
   if (ext->nonce != out->nonce) advance_conn_id(out);
   out->nonce = ext->nonce;
   out->syncing = true;
-  out->sync_deadline = neap_now(&u->layer) + u->sync_min_interval;
+  out->sync_deadline = neap_now(&u->layer) + u->params.sync_min_interval;
   out->last_progress = neap_now(&u->layer);
   neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, ext->stamp, out->nonce);
   neap_unicast_arm_tail_timer(u, p);
@@ -702,7 +703,7 @@ void neap_unicast_on_sync_ack(struct unicast *u, struct peer *p, const struct ne
 {
   struct send_conn *out = &p->out;
   if (!out->open || !out->syncing || ext->nonce != out->nonce || (uint16_t)ext->conn != out->conn) {
-    u->stale++;
+    u->metrics.stale++;
     return;
   }
   out->syncing = false;
@@ -712,7 +713,7 @@ void neap_unicast_on_sync_ack(struct unicast *u, struct peer *p, const struct ne
 
 void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp)
 {
-  u->first_seqno_reqs_received++;
+  u->metrics.first_seqno_reqs_received++;
   if (neap_unicast_accept_stamp(u, &p->out, stamp)) neap_unicast_send_window_start(u, p, stamp);
 }
 
@@ -740,11 +741,11 @@ void neap_unicast_on_sync_ok(
     return;
   }
   if (!in->nonce || ext->nonce != in->nonce || neap_unicast_is_stale_conn(in, start.conn)) {
-    u->stale++;
+    u->metrics.stale++;
     return;
   }
   if (span > NEAP_UNI_SEQNOS) {
-    u->malformed++;
+    u->metrics.malformed++;
     return;
   }
   in->completed_nonce = in->nonce;
@@ -752,7 +753,7 @@ void neap_unicast_on_sync_ok(
   drain_early(u, p, up);
   /* Request at most 2 * window_messages of the sender's unacked messages, because no more can be
    * buffered. The rest are requested when later messages show that they are missing. */
-  if (span > 2 * u->window_messages) span = 2 * u->window_messages;
+  if (span > 2 * u->params.window_messages) span = 2 * u->params.window_messages;
   if (neap_seqno_after(ext->low + span, in->highest_known)) in->highest_known = ext->low + span;
   neap_unicast_nak_now(u, p);
   send_sync_ack(u, p, in->completed_nonce);

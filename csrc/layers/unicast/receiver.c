@@ -60,7 +60,7 @@ void neap_unicast_deliver_ready(
   struct neap_msg *m;
   while ((m = neap_window_next(&in->window, false))) {
     uint64_t current = in->window.hd;
-    u->buffered--;
+    u->metrics.buffered--;
     if (neap_unicast_is_mode(u, m)) {
       neap_unicast_on_mode(u, p, m, current);
       continue;
@@ -81,11 +81,11 @@ void neap_unicast_deliver_ready(
 static bool reject_out_of_window(
   struct unicast *u, struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
 {
-  uint64_t max_seqno = in->window.hd + 2 * u->window_messages;
+  uint64_t max_seqno = in->window.hd + 2 * u->params.window_messages;
   bool fits = seqno == in->window.hd + 1 || (!neap_seqno_after(seqno, max_seqno) &&
                                               in->window.bytes + m->len <= 2 * u->max_bytes);
   if (fits && neap_receipts_can_track(in->receipts, seqno)) return false;
-  u->dropped_out_of_window++;
+  u->metrics.dropped_out_of_window++;
   /* The limit keeps a forged seqno from causing NAKs for the rest of the connection. */
   if (seqno - in->window.hd < NEAP_RECEIPTS_SPAN && neap_seqno_after(seqno, in->highest_dropped))
     in->highest_dropped = seqno;
@@ -111,7 +111,7 @@ static bool reject_backpressure(
 {
   if (has_rx_space(u, seqno == in->window.hd + 1 ? 0 : in->window.bytes)) return false;
   if (m->flags & NEAP_NO_FC || (neap_oob(m) && !m->len)) return false;
-  u->dropped_backpressure++;
+  u->metrics.dropped_backpressure++;
   if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
   return true;
 }
@@ -125,10 +125,11 @@ void neap_unicast_store(
    * any flags that would cause early delivery or an RSVP ack. */
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
   if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
-    u->duplicates++;
+    u->metrics.duplicates++;
     /* The sender has repeated a delivered message, so the last ack was probably lost. Schedule
      * another ack. */
-    if (!neap_seqno_after(seqno, in->window.hd)) arm_timer(&u->layer, &in->ack_timer, u->ack_delay);
+    if (!neap_seqno_after(seqno, in->window.hd))
+      arm_timer(&u->layer, &in->ack_timer, u->params.ack_delay);
     neap_msg_free(m);
     return;
   }
@@ -144,8 +145,8 @@ void neap_unicast_store(
     if (entry == u->placeholder) entry->refs++;
   }
   NEAP_ASSERT(neap_window_add(&in->window, seqno, entry) == NEAP_ADDED);
-  u->received++;
-  u->buffered++;
+  u->metrics.received++;
+  u->metrics.buffered++;
   if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
   if (seqno == in->rtt_seqno) {
     neap_rtt_sample(&p->rtt, neap_now(&u->layer) - in->rtt_start);
@@ -189,7 +190,7 @@ void neap_unicast_on_data(
   in->last_used = neap_now(&u->layer);
   in->naks_suspended = false;
   if (!is_current_conn(in, conn) && neap_unicast_is_stale_conn(in, conn)) {
-    u->stale++;
+    u->metrics.stale++;
     neap_msg_free(m);
   } else if (first && (!in->open || conn == in->conn || !is_current_conn(in, conn))) {
     struct window_start start = window_start_of(u, m);
@@ -241,7 +242,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   in->bytes_since_ack += batch->bytes;
   u->bytes_this_turn += batch->bytes;
   p->received_size += neap_pacer_size(batch->bytes, batch->count);
-  u->received += batch->count;
+  u->metrics.received += batch->count;
   return true;
 }
 
@@ -256,8 +257,8 @@ static uint64_t send_nak(struct unicast *u, struct peer *p, uint64_t from, uint6
   uint64_t first = neap_window_missing(&in->window, from, to);
   if (!first) return to;
   struct neap_msg *m = neap_unicast_new_control(u, p, hdr, NEAP_OOB | NEAP_NO_FC);
-  to = neap_seqnos_write_missing(m, &in->window, first, to, (uint32_t)u->max_xmit_req_size);
-  u->xmit_reqs_sent++;
+  to = neap_seqnos_write_missing(m, &in->window, first, to, (uint32_t)u->params.max_xmit_req_size);
+  u->metrics.xmit_reqs_sent++;
   if (!in->rtt_seqno) {
     in->rtt_seqno = first;
     in->rtt_start = neap_now(&u->layer);
@@ -270,14 +271,15 @@ static uint64_t send_nak(struct unicast *u, struct peer *p, uint64_t from, uint6
 static uint64_t nak_retry_interval(const struct unicast *u, const struct peer *p)
 {
   uint64_t interval = neap_unicast_reply_timeout(p);
-  return neap_min(neap_max(interval, MIN_NAK_RETRY), u->xmit_interval);
+  return neap_min(neap_max(interval, MIN_NAK_RETRY), u->params.xmit_interval);
 }
 
 void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p)
 {
   struct recv_conn *in = &p->in;
   if (in->highest_known == in->window.hd && neap_seqno_after(in->highest_dropped, in->window.hd))
-    in->highest_known += neap_min(in->highest_dropped - in->window.hd, 2 * u->window_messages);
+    in->highest_known +=
+      neap_min(in->highest_dropped - in->window.hd, 2 * u->params.window_messages);
   if (!neap_seqno_after(in->highest_known, in->window.hd)) {
     neap_timer_stop(&in->nak_timer);
     neap_timer_stop(&in->nak_retry_timer);
@@ -288,7 +290,7 @@ void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p)
   if (in->naks_suspended && !p->is_member) return;
   in->naks_suspended = false;
   if (neap_seqno_after(in->highest_known, in->highest_requested))
-    arm_timer(&u->layer, &in->nak_timer, u->gap_delay);
+    arm_timer(&u->layer, &in->nak_timer, u->params.gap_delay);
   else
     arm_timer(
       &u->layer, &in->nak_retry_timer, in->backoff ? in->backoff : nak_retry_interval(u, p));
@@ -324,14 +326,14 @@ void neap_unicast_on_nak_retry_timer(struct neap_layer *layer, struct neap_timer
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.nak_retry_timer);
   struct recv_conn *in = &p->in;
   uint64_t base = nak_retry_interval(u, p);
-  if (!p->is_member && neap_now(layer) - in->last_used >= u->max_retransmit_time) {
+  if (!p->is_member && neap_now(layer) - in->last_used >= u->params.max_retransmit_time) {
     in->naks_suspended = true; /* The peer's next data message resumes NAKs. */
     neap_timer_stop(&in->nak_timer);
     return;
   }
   uint64_t backoff =
     in->window.hd != in->hd_at_last_nak ? base : 2 * (in->backoff ? in->backoff : base);
-  in->backoff = neap_min(backoff, u->xmit_interval);
+  in->backoff = neap_min(backoff, u->params.xmit_interval);
   in->hd_at_last_nak = in->window.hd;
   if (!is_rx_full(u)) send_nak(u, p, in->window.hd + 1, in->highest_requested);
   neap_timer_start(layer, timer, in->backoff);
@@ -359,7 +361,7 @@ static void send_ack(struct unicast *u, struct peer *p)
   if (!neap_seqno_after(in->ack_at_seqno, in->highest_acked)) in->ack_at_seqno = 0;
   in->bytes_since_ack = 0;
   in->acked_at = neap_now(&u->layer);
-  u->acks_sent++;
+  u->metrics.acks_sent++;
   neap_timer_stop(&in->ack_timer);
   if (in->mode == NEAP_UNI_ACK_MODE) {
     struct neap_uni_hdr hdr = {
@@ -383,7 +385,8 @@ void neap_unicast_on_ack_timer(struct neap_layer *layer, struct neap_timer *time
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, in.ack_timer);
-  uint64_t due = neap_min(p->in.last_used + u->ack_delay, p->in.acked_at + u->stable_interval);
+  uint64_t due =
+    neap_min(p->in.last_used + u->params.ack_delay, p->in.acked_at + u->params.stable_interval);
   if (p->in.mode == NEAP_UNI_NAK_MODE && due > neap_now(layer))
     neap_timer_start(layer, timer, due - neap_now(layer));
   else
@@ -395,8 +398,9 @@ static bool reached_ack_threshold(const struct unicast *u, const struct recv_con
 {
   uint64_t count = in->receipts->applied - in->highest_acked;
   if (in->mode == NEAP_UNI_ACK_MODE)
-    return count >= u->ack_threshold || in->bytes_since_ack >= u->max_bytes / ACK_MODE_DIVISOR;
-  return count >= u->window_messages / NAK_MODE_DIVISOR ||
+    return count >= u->params.ack_threshold ||
+           in->bytes_since_ack >= u->max_bytes / ACK_MODE_DIVISOR;
+  return count >= u->params.window_messages / NAK_MODE_DIVISOR ||
          in->bytes_since_ack >= u->max_bytes / NAK_MODE_DIVISOR;
 }
 
@@ -409,7 +413,7 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p)
     if (urgent || reached_ack_threshold(u, in))
       send_ack(u, p);
     else
-      arm_timer(&u->layer, &in->ack_timer, u->ack_delay);
+      arm_timer(&u->layer, &in->ack_timer, u->params.ack_delay);
     neap_world_of(&u->layer)->background = was_background;
   }
   if (in->closing) neap_unicast_close_recv(u, p);

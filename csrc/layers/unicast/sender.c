@@ -40,19 +40,19 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
   if (!p->is_member) return; /* The channel rejects sends to non-members. */
   struct neap_gate_position limit = {
-    p->out.freed.bytes + u->max_bytes, p->out.freed.messages + u->window_messages};
+    p->out.freed.bytes + u->max_bytes, p->out.freed.messages + u->params.window_messages};
   neap_pacer_set_gate(&p->pacer, p->peer, p->out.charged.bytes, limit);
 }
 
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
   bool is_paced = p->is_member && neap_peer_is_neap(p->peer) && !p->peer->self &&
-                  u->congestion != NEAP_CONGESTION_OFF && !u->layer.stack->over_streams;
+                  u->params.congestion != NEAP_CONGESTION_OFF && !u->layer.stack->over_streams;
   /* The send window protects the receiver's buffer, so the pacer needs no tighter maximum. */
   uint64_t max_window =
-    is_paced ? 2 * neap_pacer_size(u->max_bytes, u->window_messages) : u->max_bytes;
+    is_paced ? 2 * neap_pacer_size(u->max_bytes, u->params.window_messages) : u->max_bytes;
   neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
-  neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->congestion, max_window);
+  neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->params.congestion, max_window);
 }
 
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m)
@@ -75,8 +75,8 @@ void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno)
     if (!m) continue;
     out->freed.bytes += m->charge;
     out->freed.messages += m->charge_count;
-    u->unacked--;
-    u->unacked_bytes -= m->len;
+    u->metrics.unacked--;
+    u->metrics.unacked_bytes -= m->len;
   }
   neap_window_purge(&out->window, seqno, true);
 }
@@ -103,8 +103,8 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   if (!(m->marks & NEAP_BACKGROUND)) out->last_foreground = seqno;
   out->charged.bytes += m->charge;
   out->charged.messages += m->charge_count;
-  u->unacked++;
-  u->unacked_bytes += m->len;
+  u->metrics.unacked++;
+  u->metrics.unacked_bytes += m->len;
   out->last_used = out->last_progress = neap_now(&u->layer);
   if (has_rsvp_flag(m)) emit_sent(u, p, m, seqno);
   return seqno;
@@ -122,13 +122,13 @@ static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg 
     .first = is_new || out->mark_next_first};
   if (is_new) neap_unicast_put_epoch(u, p, m);
   out->mark_next_first = false;
-  out->xmit_deadline = out->last_used + u->max_retransmit_time;
+  out->xmit_deadline = out->last_used + u->params.max_retransmit_time;
   if (!out->rtt_seqno || out->mode == NEAP_UNI_NAK_MODE) {
     /* In nak mode, only the last message of a burst is acked promptly. */
     out->rtt_seqno = seqno;
     out->rtt_start = out->last_used;
   }
-  u->sent++;
+  u->metrics.sent++;
   m->refs++; /* One reference for the window and one for the layer below. */
   if (!out->tail_timer.armed || out->tail_timer.background_now) neap_unicast_arm_tail_timer(u, p);
 }
@@ -176,7 +176,7 @@ void neap_unicast_loopback(
 {
   uint64_t seqno = add_to_window(u, p, m);
   if (!p->in.receipts) p->in.receipts = neap_receipts_new(&u->layer, p->peer, seqno - 1);
-  u->looped_back++;
+  u->metrics.looped_back++;
   if (m->marks & NEAP_NO_LOOPBACK) {
     neap_receipt_release(p->in.receipts, seqno);
     return;
@@ -219,7 +219,7 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
   const struct unicast *u = (const struct unicast *)pacer->layer;
   const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
   if (!neap_peer_is_jgroups(p->peer) || p->variant != NEAP_UNI_VARIANT_4) return UINT64_MAX;
-  return u->window_messages - neap_min(p->out.window.stored, u->window_messages);
+  return u->params.window_messages - neap_min(p->out.window.stored, u->params.window_messages);
 }
 
 const struct neap_pacer_ops neap_unicast_pacer_ops = {
@@ -229,7 +229,7 @@ void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_
 {
   struct neap_probe probe;
   if (neap_peer_is_jgroups(p->peer) || !neap_probe_read(&probe, m)) {
-    u->malformed++;
+    u->metrics.malformed++;
     return;
   }
   if (probe.rtt) neap_rtt_sample(&p->rtt, probe.rtt);
@@ -242,11 +242,11 @@ void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_
 void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
   if (!neap_pacer_on_report(&p->pacer, &p->path, m)) {
-    u->malformed++;
+    u->metrics.malformed++;
   } else if (p->pacer.rtt) {
     neap_rtt_sample(&p->rtt, p->pacer.rtt);
-    u->congestion_window = p->pacer.window;
-    u->rtt = p->pacer.rtt;
+    u->metrics.congestion_window = p->pacer.window;
+    u->metrics.rtt = p->pacer.rtt;
   }
 }
 
@@ -255,7 +255,7 @@ void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap
 bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp)
 {
   if (out->has_stamp && (int32_t)(stamp - out->stamp) <= 0) {
-    u->stale++;
+    u->metrics.stale++;
     return false;
   }
   out->has_stamp = true;
@@ -271,11 +271,11 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   if (out->rtt_seqno && !neap_seqno_after(out->rtt_seqno, seqno)) {
     /* The measured time includes the peer's delay before acking, which is subtracted below. */
     uint64_t sample = now - out->rtt_start;
-    if (sample > u->ack_delay) sample -= u->ack_delay;
+    if (sample > u->params.ack_delay) sample -= u->params.ack_delay;
     neap_rtt_sample(&p->rtt, sample);
     /* Only a valid sample undoes the backoff (Karn's algorithm), and only as far as it justifies.
      * The estimate can stay too low, because it rises slowly and probes may be faster than data. */
-    out->backoff = neap_min(out->backoff, u->ack_delay + 2 * sample);
+    out->backoff = neap_min(out->backoff, u->params.ack_delay + 2 * sample);
     out->rtt_seqno = out->timeouts = 0;
   }
   neap_unicast_purge(u, p, seqno);
@@ -295,9 +295,9 @@ bool neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno)
 {
   struct send_conn *out = &p->out;
-  u->acks_received++;
+  u->metrics.acks_received++;
   if (!out->open || conn != out->conn || neap_seqno_after(seqno, out->window.high)) {
-    u->stale++;
+    u->metrics.stale++;
     return false;
   }
   if (!neap_unicast_accept_stamp(u, out, stamp)) return false;
@@ -368,11 +368,11 @@ void neap_unicast_send_status(
  * ours. The margin of a quarter is a guess. */
 static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
-  if (neap_peer_is_jgroups(p->peer)) return u->xmit_interval + u->xmit_interval / 4;
-  uint64_t estimate = u->ack_delay + neap_unicast_reply_timeout(p);
+  if (neap_peer_is_jgroups(p->peer)) return u->params.xmit_interval + u->params.xmit_interval / 4;
+  uint64_t estimate = u->params.ack_delay + neap_unicast_reply_timeout(p);
   uint64_t confirmed = neap_min(estimate, 2 * p->pacer.rtt);
-  uint64_t timeout = neap_max(neap_max(estimate, u->tail_delay), p->out.backoff);
-  return neap_min(timeout, neap_max(u->xmit_interval, confirmed));
+  uint64_t timeout = neap_max(neap_max(estimate, u->params.tail_delay), p->out.backoff);
+  return neap_min(timeout, neap_max(u->params.xmit_interval, confirmed));
 }
 
 static bool needs_tail_timer(const struct unicast *u, const struct peer *p)
@@ -412,7 +412,7 @@ void neap_unicast_resend_tail(struct unicast *u, struct peer *p)
     resend(u, p, out->window.low + 1, true, &batch);
   resend(
     u, p, out->window.high, !out->confirmed && out->window.low + 1 == out->window.high, &batch);
-  u->tail_xmits += batch.count;
+  u->metrics.tail_xmits += batch.count;
   bool is_large = batch.bytes > batch.count * LARGE_MESSAGE_BYTES;
   neap_pacer_count(&p->pacer, &batch);
   neap_pass_down(&u->layer, &batch);
@@ -455,10 +455,10 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
 {
   struct send_conn *out = &p->out;
   struct neap_batch batch = {0};
-  u->first_seqno_rsps_sent++;
+  u->metrics.first_seqno_rsps_sent++;
   if (neap_unicast_has_unacked(out)) {
     resend(u, p, out->window.low + 1, true, &batch);
-    u->xmit_rsps_sent++;
+    u->metrics.xmit_rsps_sent++;
     neap_pacer_count(&p->pacer, &batch);
     neap_pass_down(&u->layer, &batch);
   } else if (neap_peer_is_neap(p->peer)) {
@@ -489,16 +489,16 @@ static void retransmit(struct unicast *u, struct peer *p, uint64_t seqno)
   resend(u, p, seqno, false, &batch);
   uint64_t position = neap_pacer_add_repair(&p->pacer, neap_batch_pop(&batch));
   *recent = (struct recent_xmit){seqno, now, position, slot, p->out.conn};
-  u->xmit_rsps_sent++;
+  u->metrics.xmit_rsps_sent++;
 }
 
 void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
   struct send_conn *out = &p->out;
   struct neap_seqnos it;
-  u->xmit_reqs_received++;
+  u->metrics.xmit_reqs_received++;
   if (!neap_seqnos_of(&it, m) || !it.bits) {
-    u->malformed++;
+    u->metrics.malformed++;
     return;
   }
   if (!out->open) { /* The peer has missed the close; send CLOSE so that its NAKs stop. */

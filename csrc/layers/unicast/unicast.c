@@ -61,183 +61,190 @@ static const struct neap_header unicast_headers[] = {
 
 #define AT(member) offsetof(struct unicast, member)
 static const struct neap_attr unicast_attrs[] = {
-  {NEAP_PARAM, "retransmission", AT(retransmission), "", NEAP_UNI_ACK_MODE, NEAP_UNI_ACK_MODE,
-    NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "ack nak",
+  {NEAP_PARAM, "retransmission", AT(params.retransmission), "", NEAP_UNI_ACK_MODE,
+    NEAP_UNI_ACK_MODE, NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW,
+    .choices = "ack nak",
     .doc = "Reliability mode for unicasts sent by this member. With the value `ack`, receivers "
            "ack promptly. With `nak`, they ack only when the sender pauses, once per "
            "`stable_interval`, or when a quarter of the send window is unacked. A change "
            "completes when all receivers have acked it. Connections to JGroups members always use "
            "`ack`."},
-  {NEAP_PARAM, "protocol", AT(protocol), "", 0, .type = NEAP_CHOICE, .choices = "UNICAST3 UNICAST4",
+  {NEAP_PARAM, "protocol", AT(params.protocol), "", 0, .type = NEAP_CHOICE,
+    .choices = "UNICAST3 UNICAST4",
     .doc = "JGroups protocol whose header this member sends. It must be the one that the JGroups "
            "members of the group use; Neap members accept both."},
-  {NEAP_PARAM, "mode_timeout", AT(mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
+  {NEAP_PARAM, "mode_timeout", AT(params.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all receivers to ack a change of the `retransmission` "
            "parameter (ack or nak mode). The mode changes even on timeout. 0 means no limit."},
-  {NEAP_PARAM, "sync", AT(sync), "", NEAP_UNI_TIMESTAMP, NEAP_UNI_TIMESTAMP, NEAP_UNI_HANDSHAKE,
-    .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "timestamp handshake",
+  {NEAP_PARAM, "sync", AT(params.sync), "", NEAP_UNI_TIMESTAMP, NEAP_UNI_TIMESTAMP,
+    NEAP_UNI_HANDSHAKE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "timestamp handshake",
     .doc = "How a receiver that has lost its connection state resynchronizes. With the value "
            "`timestamp`, it asks the sender for the first unacked seqno, as in UNICAST3. With "
            "`handshake`, it also negotiates a new connection id. Senders support both methods; "
            "`timestamp` is always used with JGroups members."},
-  {NEAP_PARAM, "window_messages", AT(window_messages), "messages", 8192, 1, NEAP_UNI_MESSAGES_MAX,
-    .live = NEAP_NOW,
+  {NEAP_PARAM, "window_messages", AT(params.window_messages), "messages", 8192, 1,
+    NEAP_UNI_MESSAGES_MAX, .live = NEAP_NOW,
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
            "not affect messages in flight. With UNICAST4, also the number of fragments that a "
            "JGroups member has room for."},
-  {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
+  {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
            "`auto` (0) selects 60 % of the socket receive buffer, up to 4MB."},
-  {NEAP_PARAM, "congestion", AT(congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
+  {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
            "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
            "the send window applies. There is no congestion control towards JGroups members."},
-  {NEAP_PARAM, "xmit_interval", AT(xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
-    .live = NEAP_TICK,
+  {NEAP_PARAM, "xmit_interval", AT(params.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
+    NEAP_S(60), .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
            "last unacked message. The latter are up to two round trips apart if congestion probes "
            "show that this is longer."},
-  {NEAP_PARAM, "gap_delay", AT(gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10), .live = NEAP_TICK,
+  {NEAP_PARAM, "gap_delay", AT(params.gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10),
+    .live = NEAP_TICK,
     .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
            "request. 0 sends it immediately."},
-  {NEAP_PARAM, "tail_delay", AT(tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
+  {NEAP_PARAM, "tail_delay", AT(params.tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
            "timeout grows with the round-trip time; see `xmit_interval` for its maximum. For "
            "a JGroups member, which acks once per interval, it is 1.25 times `xmit_interval`."},
-  {NEAP_PARAM, "ack_delay", AT(ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10), .live = NEAP_TICK,
+  {NEAP_PARAM, "ack_delay", AT(params.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10),
+    .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
            "disables the delay. In nak mode, a pause of this length prompts an ack."},
-  {NEAP_PARAM, "stable_interval", AT(stable_interval), "ns", NEAP_MS(500), NEAP_MS(1), NEAP_S(60),
-    .live = NEAP_TICK,
+  {NEAP_PARAM, "stable_interval", AT(params.stable_interval), "ns", NEAP_MS(500), NEAP_MS(1),
+    NEAP_S(60), .live = NEAP_TICK,
     .doc = "Interval between the acks for a continuous stream from a sender whose `retransmission` "
            "parameter is `nak`. A higher value saves acks, but the sender retains more messages."},
-  {NEAP_PARAM, "ack_threshold", AT(ack_threshold), "messages", 100, 1, 65536, .live = NEAP_NOW,
+  {NEAP_PARAM, "ack_threshold", AT(params.ack_threshold), "messages", 100, 1, 65536,
+    .live = NEAP_NOW,
     .doc = "Number of processed messages after which a receiver acks without delay. If the "
            "sender's `retransmission` parameter is `nak`, a quarter of `window_messages` is used "
            "instead."},
-  {NEAP_PARAM, "max_xmit_req_size", AT(max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 1,
+  {NEAP_PARAM, "max_xmit_req_size", AT(params.max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 1,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW,
     .doc = "Maximum seqno range covered by one NAK. The rest of a larger gap is requested one "
            "round trip later."},
-  {NEAP_PARAM, "sync_min_interval", AT(sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(60),
-    .live = NEAP_TICK,
+  {NEAP_PARAM, "sync_min_interval", AT(params.sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1),
+    NEAP_S(60), .live = NEAP_TICK,
     .doc = "Interval between repeated resynchronization requests to the same peer. A receiver "
            "sends such a request when it does not know at which seqno the peer's connection "
            "starts."},
-  {NEAP_PARAM, "max_buffered_early", AT(max_buffered_early), "messages", 64, 0, 65536,
+  {NEAP_PARAM, "max_buffered_early", AT(params.max_buffered_early), "messages", 64, 0, 65536,
     .live = NEAP_NOW,
     .doc = "Maximum number of incoming messages buffered per peer before its connection is "
            "established. Further messages are dropped and retransmitted later. 0 disables this "
            "buffer."},
-  {NEAP_PARAM, "first_seqno", AT(first_seqno), "seqno", 1, 1, UINT64_MAX / 4 * 3, .live = NEAP_TICK,
+  {NEAP_PARAM, "first_seqno", AT(params.first_seqno), "seqno", 1, 1, UINT64_MAX / 4 * 3,
+    .live = NEAP_TICK,
     .doc = "Seqno of the first message of a connection, for testing large seqnos."},
-  {NEAP_PARAM, "first_conn_id", AT(first_conn_id), "id", 0, 0, NEAP_UNI_CONNS - 1,
+  {NEAP_PARAM, "first_conn_id", AT(params.first_conn_id), "id", 0, 0, NEAP_UNI_CONNS - 1,
     .live = NEAP_TICK, .doc = "Id of the first connection to a peer, for testing id wraparound."},
-  {NEAP_PARAM, "first_timestamp", AT(first_timestamp), "timestamp", 1, 0, UINT32_MAX,
+  {NEAP_PARAM, "first_timestamp", AT(params.first_timestamp), "timestamp", 1, 0, UINT32_MAX,
     .live = NEAP_NEVER,
     .doc = "Initial value of the counter that timestamps acks and resynchronization requests. "
            "Set it only to test wraparound."},
-  {NEAP_PARAM, "conn_expiry_timeout", AT(conn_expiry_timeout), "ns", NEAP_S(120), 0, NEAP_S(86400),
-    .live = NEAP_TIMER,
+  {NEAP_PARAM, "conn_expiry_timeout", AT(params.conn_expiry_timeout), "ns", NEAP_S(120), 0,
+    NEAP_S(86400), .live = NEAP_TIMER,
     .doc = "Idle time after which a connection without unacked messages expires. It is closed "
            "`conn_close_timeout` later. 0 disables expiry."},
-  {NEAP_PARAM, "conn_close_timeout", AT(conn_close_timeout), "ns", NEAP_S(240), 0, NEAP_S(86400),
-    .live = NEAP_TIMER,
+  {NEAP_PARAM, "conn_close_timeout", AT(params.conn_close_timeout), "ns", NEAP_S(240), 0,
+    NEAP_S(86400), .live = NEAP_TIMER,
     .doc = "Time to keep the connections of the 512 peers that most recently left the view. If "
            "a peer returns later, the messages that it had not acked may be lost, but none is "
            "delivered twice. 0 means no time limit."},
-  {NEAP_PARAM, "max_retransmit_time", AT(max_retransmit_time), "ns", NEAP_S(60), 0, NEAP_S(86400),
-    .live = NEAP_TICK,
+  {NEAP_PARAM, "max_retransmit_time", AT(params.max_retransmit_time), "ns", NEAP_S(60), 0,
+    NEAP_S(86400), .live = NEAP_TICK,
     .doc = "Time for which messages to a non-member are retransmitted. 0 sends them only once."},
 
-  {NEAP_GAUGE, "unacked", AT(unacked), "messages",
+  {NEAP_GAUGE, "unacked", AT(metrics.unacked), "messages",
     .doc = "Number of messages sent and not yet acked, over all connections."},
-  {NEAP_GAUGE, "unacked_bytes", AT(unacked_bytes), "bytes",
+  {NEAP_GAUGE, "unacked_bytes", AT(metrics.unacked_bytes), "bytes",
     .doc = "Number of payload bytes sent and not yet acked, over all connections."},
-  {NEAP_GAUGE, "congestion_window", AT(congestion_window), "bytes",
+  {NEAP_GAUGE, "congestion_window", AT(metrics.congestion_window), "bytes",
     .doc = "Congestion window of the peer that last answered a congestion probe, or 0. The "
            "`windows` operation shows all peers."},
-  {NEAP_GAUGE, "rtt", AT(rtt), "ns",
+  {NEAP_GAUGE, "rtt", AT(metrics.rtt), "ns",
     .doc = "Recent round-trip time to the peer that last answered a congestion probe, or 0."},
-  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+  {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages",
     .doc = "Number of out-of-order messages waiting for an earlier, missing message."},
-  {NEAP_GAUGE, "buffered_early", AT(buffered_early), "messages",
+  {NEAP_GAUGE, "buffered_early", AT(metrics.buffered_early), "messages",
     .doc = "Number of messages buffered until their connection is established."},
-  {NEAP_GAUGE, "send_connections", AT(send_connections), "connections",
+  {NEAP_GAUGE, "send_connections", AT(metrics.send_connections), "connections",
     .doc = "Number of open outgoing connections."},
-  {NEAP_GAUGE, "receive_connections", AT(receive_connections), "connections",
+  {NEAP_GAUGE, "receive_connections", AT(metrics.receive_connections), "connections",
     .doc = "Number of open incoming connections."},
-  {NEAP_GAUGE, "mode_pending", AT(mode_pending), "connections",
+  {NEAP_GAUGE, "mode_pending", AT(metrics.mode_pending), "connections",
     .doc = "Number of connections whose receiver has not yet acked the latest change of the "
            "`retransmission` parameter."},
-  {NEAP_COUNTER, "sent", AT(sent), "messages",
+  {NEAP_COUNTER, "sent", AT(metrics.sent), "messages",
     .doc = "Number of unicasts sent, excluding retransmissions."},
-  {NEAP_COUNTER, "received", AT(received), "messages",
+  {NEAP_COUNTER, "received", AT(metrics.received), "messages",
     .doc = "Number of unicasts accepted from peers, excluding duplicates and dropped messages."},
-  {NEAP_COUNTER, "looped_back", AT(looped_back), "messages",
+  {NEAP_COUNTER, "looped_back", AT(metrics.looped_back), "messages",
     .doc = "Number of unicasts that this member sent to itself."},
-  {NEAP_COUNTER, "acks_sent", AT(acks_sent), "messages",
+  {NEAP_COUNTER, "acks_sent", AT(metrics.acks_sent), "messages",
     .doc = "Number of acks sent for processed unicasts."},
-  {NEAP_COUNTER, "acks_received", AT(acks_received), "messages",
+  {NEAP_COUNTER, "acks_received", AT(metrics.acks_received), "messages",
     .doc = "Number of acks received from peers."},
-  {NEAP_COUNTER, "xmit_rsps_sent", AT(xmit_rsps_sent), "messages",
+  {NEAP_COUNTER, "xmit_rsps_sent", AT(metrics.xmit_rsps_sent), "messages",
     .doc = "Number of messages retransmitted at a peer's request."},
-  {NEAP_COUNTER, "tail_xmits", AT(tail_xmits), "messages",
+  {NEAP_COUNTER, "tail_xmits", AT(metrics.tail_xmits), "messages",
     .doc = "Number of messages retransmitted because an ack was overdue or did not cover the "
            "last message."},
-  {NEAP_COUNTER, "xmit_reqs_sent", AT(xmit_reqs_sent), "messages",
+  {NEAP_COUNTER, "xmit_reqs_sent", AT(metrics.xmit_reqs_sent), "messages",
     .doc = "Number of retransmission requests (NAKs) sent."},
-  {NEAP_COUNTER, "xmit_reqs_received", AT(xmit_reqs_received), "messages",
+  {NEAP_COUNTER, "xmit_reqs_received", AT(metrics.xmit_reqs_received), "messages",
     .doc = "Number of retransmission requests (NAKs) received."},
-  {NEAP_COUNTER, "first_seqno_reqs_sent", AT(first_seqno_reqs_sent), "messages",
+  {NEAP_COUNTER, "first_seqno_reqs_sent", AT(metrics.first_seqno_reqs_sent), "messages",
     .doc = "Number of requests sent for the first seqno of a peer's connection."},
-  {NEAP_COUNTER, "first_seqno_reqs_received", AT(first_seqno_reqs_received), "messages",
+  {NEAP_COUNTER, "first_seqno_reqs_received", AT(metrics.first_seqno_reqs_received), "messages",
     .doc = "Number of requests received for the first seqno of a connection."},
-  {NEAP_COUNTER, "first_seqno_rsps_sent", AT(first_seqno_rsps_sent), "messages",
+  {NEAP_COUNTER, "first_seqno_rsps_sent", AT(metrics.first_seqno_rsps_sent), "messages",
     .doc = "Number of responses sent to inform a peer of the first seqno in the send window."},
-  {NEAP_COUNTER, "syncs_sent", AT(syncs_sent), "messages",
+  {NEAP_COUNTER, "syncs_sent", AT(metrics.syncs_sent), "messages",
     .doc = "Number of resynchronization handshake requests sent."},
-  {NEAP_COUNTER, "syncs_received", AT(syncs_received), "messages",
+  {NEAP_COUNTER, "syncs_received", AT(metrics.syncs_received), "messages",
     .doc = "Number of resynchronization handshake requests received."},
-  {NEAP_COUNTER, "mode_changes", AT(mode_changes), "changes",
+  {NEAP_COUNTER, "mode_changes", AT(metrics.mode_changes), "changes",
     .doc = "Number of times this member switched between ack and nak mode (the `retransmission` "
            "parameter), counted once per peer."},
-  {NEAP_COUNTER, "peer_mode_changes", AT(peer_mode_changes), "changes",
+  {NEAP_COUNTER, "peer_mode_changes", AT(metrics.peer_mode_changes), "changes",
     .doc = "Number of times a peer announced a switch between ack and nak mode."},
-  {NEAP_COUNTER, "mode_changes_completed", AT(mode_changes_completed), "changes",
+  {NEAP_COUNTER, "mode_changes_completed", AT(metrics.mode_changes_completed), "changes",
     .doc = "Number of changes of the `retransmission` parameter that were acked by all receivers "
            "or timed out."},
-  {NEAP_COUNTER, "duplicates", AT(duplicates), "messages",
+  {NEAP_COUNTER, "duplicates", AT(metrics.duplicates), "messages",
     .doc = "Number of duplicate unicasts dropped."},
-  {NEAP_COUNTER, "stale", AT(stale), "messages",
+  {NEAP_COUNTER, "stale", AT(metrics.stale), "messages",
     .doc = "Number of messages ignored as outdated, such as an ack that a newer one has overtaken "
            "or a message from an earlier connection."},
-  {NEAP_COUNTER, "dropped_backpressure", AT(dropped_backpressure), "messages",
+  {NEAP_COUNTER, "dropped_backpressure", AT(metrics.dropped_backpressure), "messages",
     .doc = "Number of unicasts dropped because the application was not keeping up. They are "
            "requested again later."},
-  {NEAP_COUNTER, "dropped_out_of_window", AT(dropped_out_of_window), "messages",
+  {NEAP_COUNTER, "dropped_out_of_window", AT(metrics.dropped_out_of_window), "messages",
     .doc = "Number of unicasts dropped because they were ahead of the next expected message by "
            "more than twice the window size. They are requested again later."},
-  {NEAP_COUNTER, "dropped_early", AT(dropped_early), "messages",
+  {NEAP_COUNTER, "dropped_early", AT(metrics.dropped_early), "messages",
     .doc = "Number of messages that arrived before their connection was established and were "
            "dropped, because the buffer was full or that connection never opened."},
-  {NEAP_COUNTER, "resets", AT(resets), "connections",
+  {NEAP_COUNTER, "resets", AT(metrics.resets), "connections",
     .doc = "Number of connections closed with unacked messages."},
-  {NEAP_COUNTER, "send_connections_closed", AT(send_connections_closed), "connections",
+  {NEAP_COUNTER, "send_connections_closed", AT(metrics.send_connections_closed), "connections",
     .doc = "Number of outgoing connections closed by a timeout, a manual request or a send "
            "window overflow."},
-  {NEAP_COUNTER, "receive_connections_closed", AT(receive_connections_closed), "connections",
+  {NEAP_COUNTER, "receive_connections_closed", AT(metrics.receive_connections_closed),
+    "connections",
     .doc = "Number of incoming connections closed. Their last seqno is remembered for "
            "`conn_close_timeout`."},
-  {NEAP_COUNTER, "window_skips", AT(window_skips), "times",
+  {NEAP_COUNTER, "window_skips", AT(metrics.window_skips), "times",
     .doc = "Number of times this member skipped missing unicasts that the sender no longer had. "
            "This happens when the member acks messages and then loses its connection state."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+  {NEAP_COUNTER, "malformed", AT(metrics.malformed), "messages",
     .doc = "Number of messages with an invalid header or NAK."},
   {NEAP_END},
 };
@@ -245,7 +252,7 @@ static const struct neap_attr unicast_attrs[] = {
 /* Resolves window_bytes = auto, assuming that peers have the same socket buffer size as we do. */
 static void resolve_window_bytes(struct unicast *u)
 {
-  u->max_bytes = u->window_bytes ? u->window_bytes : neap_window_auto(&u->layer);
+  u->max_bytes = u->params.window_bytes ? u->params.window_bytes : neap_window_auto(&u->layer);
 }
 
 /* ---- Mode changes ---- */
@@ -286,7 +293,7 @@ static void finish_mode_change(struct unicast *u, int code)
   struct neap_event event =
     NEAP_EVENT(reconfig_done, .code = code, .missing = list_mode_pending(u));
   snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", u->layer.name);
-  u->mode_changes_completed += u->reconfig_pending;
+  u->metrics.mode_changes_completed += u->reconfig_pending;
   u->reconfig_pending = false;
   neap_timer_stop(&u->mode_timer);
   neap_event_up(&u->layer, &event);
@@ -303,10 +310,10 @@ void neap_unicast_update_mode_pending(struct unicast *u)
   const struct peer *p;
   /* Acks can be missing after a result, following a timeout or a merge. A caller may wait for them
    * too, so their arrival is reported again. */
-  bool is_awaited = u->reconfig_pending || u->mode_pending;
-  u->mode_pending = 0;
-  neap_each_peer (&u->layer, p) u->mode_pending += awaits_mode_ack(p);
-  if (!u->mode_pending && is_awaited) finish_mode_change(u, NEAP_OK);
+  bool is_awaited = u->reconfig_pending || u->metrics.mode_pending;
+  u->metrics.mode_pending = 0;
+  neap_each_peer (&u->layer, p) u->metrics.mode_pending += awaits_mode_ack(p);
+  if (!u->metrics.mode_pending && is_awaited) finish_mode_change(u, NEAP_OK);
 }
 
 /* Tells the peer the connection's new mode (ack or nak) in a reliable, ordered MODE message. */
@@ -332,7 +339,7 @@ static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mo
   enum neap_uni_mode before = neap_unicast_send_mode(p);
   p->mode = (uint8_t)mode;
   if (neap_unicast_send_mode(p) == before) return;
-  u->mode_changes++;
+  u->metrics.mode_changes++;
   if (out->open) {
     out->mode = p->mode;
     out->epoch++;
@@ -353,9 +360,9 @@ static void change_all_modes(struct unicast *u)
 {
   struct peer *p;
   neap_each_peer (&u->layer, p)
-    if (p->peer) change_mode(u, p, (enum neap_uni_mode)u->retransmission);
+    if (p->peer) change_mode(u, p, (enum neap_uni_mode)u->params.retransmission);
   u->reconfig_pending = true;
-  if (u->mode_timeout) neap_timer_start(&u->layer, &u->mode_timer, u->mode_timeout);
+  if (u->params.mode_timeout) neap_timer_start(&u->layer, &u->mode_timer, u->params.mode_timeout);
   neap_unicast_update_mode_pending(u);
 }
 
@@ -378,11 +385,11 @@ void neap_unicast_adopt_mode(struct unicast *u, struct peer *p, uint32_t epoch, 
 {
   struct recv_conn *in = &p->in;
   if (mode > NEAP_UNI_NAK_MODE) {
-    u->malformed++;
+    u->metrics.malformed++;
   } else if ((int32_t)(epoch - in->epoch) > 0) {
     in->epoch = epoch;
     in->mode = mode;
-    u->peer_mode_changes++;
+    u->metrics.peer_mode_changes++;
     neap_timer_stop(&in->ack_timer); /* Reschedule any pending ack with the new mode's delay. */
     neap_unicast_on_applied(u, p);
   }
@@ -640,8 +647,8 @@ static const struct neap_op unicast_ops[] = {
 static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct unicast *u = (struct unicast *)layer;
-  neap_compat_set_protocol(layer, unicast_headers[u->protocol].protocol);
-  u->stamp = (uint32_t)u->first_timestamp - 1;
+  neap_compat_set_protocol(layer, unicast_headers[u->params.protocol].protocol);
+  u->stamp = (uint32_t)u->params.first_timestamp - 1;
   resolve_window_bytes(u);
   neap_timer_init(layer, &u->mode_timer, on_mode_timeout);
   u->placeholder = neap_msg_new_internal(layer, NULL, NEAP_OOB);
@@ -735,7 +742,7 @@ static void dispatch_ext(
     neap_unicast_on_sync_ack(u, p, ext);
     break;
   default:
-    u->malformed++;
+    u->metrics.malformed++;
   }
   neap_msg_free(m);
 }
@@ -746,7 +753,7 @@ static void on_close(struct unicast *u, struct peer *p, uint16_t conn)
   /* Ignore a CLOSE for an older connection. Accept one for a newer connection, because the sender
    * must have closed the current connection before it opened the newer one. */
   if (!in->open || (conn != in->conn && !conn_is_newer(conn, in->conn))) {
-    u->stale++;
+    u->metrics.stale++;
     return;
   }
   in->sender_closed = true;
@@ -776,7 +783,7 @@ static void dispatch(struct unicast *u, struct peer *p, struct neap_msg *m, stru
     on_close(u, p, (uint16_t)hdr->conn);
     break;
   default:
-    u->malformed++;
+    u->metrics.malformed++;
   }
   neap_msg_free(m);
 }
@@ -811,7 +818,7 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
     } else if (p->peer->self || m->receipts || !has_valid_start(layer, m)) {
       /* Only a forged message gets here: it claims to come from this member, is already tracked by
        * another reliability layer, or has an invalid first seqno. */
-      u->malformed++;
+      u->metrics.malformed++;
       neap_msg_free(m);
     } else if (hdr) {
       dispatch(u, p, m, &up);
@@ -848,7 +855,7 @@ static int unicast_validate(const struct neap_layer *layer, const struct neap_at
   const struct neap_value *value, char *reason, size_t size)
 {
   const struct peer *p;
-  if (attr->at != AT(retransmission)) return 0;
+  if (attr->at != AT(params.retransmission)) return 0;
   neap_each_peer (layer, p) {
     if (!p->peer || can_change_mode(p)) continue;
     char name[NEAP_ADDR_TEXT];
@@ -863,12 +870,12 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
 {
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
-  if (attr->at == AT(retransmission)) change_all_modes(u);
-  if (attr->at == AT(window_bytes)) resolve_window_bytes(u);
+  if (attr->at == AT(params.retransmission)) change_all_modes(u);
+  if (attr->at == AT(params.window_bytes)) resolve_window_bytes(u);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
-    if (attr->at == AT(window_messages) || attr->at == AT(window_bytes) ||
-        attr->at == AT(congestion))
+    if (attr->at == AT(params.window_messages) || attr->at == AT(params.window_bytes) ||
+        attr->at == AT(params.congestion))
       neap_unicast_update_limits(u, p);
     if (attr->live == NEAP_TIMER) neap_unicast_schedule_expiry(u, p);
   }
@@ -939,8 +946,9 @@ static void unicast_check(const struct neap_layer *layer)
     early += p->in.early.count;
     pending += p->is_member && p->out.open && p->out.mode_seqno;
   }
-  NEAP_ASSERT(unacked == u->unacked && buffered == u->buffered && early == u->buffered_early);
-  NEAP_ASSERT(pending == u->mode_pending && (pending || !u->reconfig_pending));
+  NEAP_ASSERT(unacked == u->metrics.unacked && buffered == u->metrics.buffered &&
+              early == u->metrics.buffered_early);
+  NEAP_ASSERT(pending == u->metrics.mode_pending && (pending || !u->reconfig_pending));
 }
 
 const struct neap_class neap_unicast = {

@@ -255,14 +255,17 @@ struct recent_xmit {
   uint16_t conn;
 };
 
-struct unicast {
-  struct neap_layer layer;
-  /* Parameters; unicast_attrs documents these and the metrics. */
+/* Parameters, described in the attribute table in unicast.c. */
+struct unicast_params {
   uint64_t protocol, retransmission, mode_timeout, sync, congestion;
   uint64_t window_messages, window_bytes, xmit_interval, gap_delay, tail_delay, ack_delay;
   uint64_t stable_interval, ack_threshold, max_xmit_req_size, sync_min_interval, max_buffered_early;
   uint64_t first_seqno, first_conn_id, first_timestamp;
   uint64_t conn_expiry_timeout, conn_close_timeout, max_retransmit_time;
+};
+
+/* Metrics, described in the attribute table in unicast.c. */
+struct unicast_metrics {
   /* Gauges. */
   uint64_t congestion_window, rtt;
   uint64_t unacked, unacked_bytes, buffered, buffered_early, send_connections, receive_connections,
@@ -274,6 +277,12 @@ struct unicast {
   uint64_t syncs_sent, syncs_received, mode_changes, peer_mode_changes, mode_changes_completed;
   uint64_t duplicates, stale, dropped_backpressure, dropped_out_of_window, dropped_early, resets,
     send_connections_closed, receive_connections_closed, window_skips, malformed;
+};
+
+struct unicast {
+  struct neap_layer layer;
+  struct unicast_params params;
+  struct unicast_metrics metrics;
 
   /* Maximum unacked payload bytes per peer. It equals the window_bytes parameter, or is derived
    * from the socket buffer size if that parameter is `auto`. */
@@ -553,7 +562,7 @@ neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_u
  * mode is always used for the local member and for JGroups members. */
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
 /* Counts the members that have not yet acked a switch between ack and nak mode, and stores the
- * count in u->mode_pending. If all have acked, reports to the channel that the pending change of
+ * count in u->metrics.mode_pending. If all have acked, reports to the channel that the pending change of
  * the `retransmission` parameter is complete. */
 void neap_unicast_update_mode_pending(struct unicast *u);
 /* Adds the header that a Neap receiver needs in order to open the connection at message `m`. The
