@@ -1386,7 +1386,7 @@ return {
       from = "p->relay_pending = true;",
       to = "" },
     { id = 922, specs = { "layers/transport/udp_spec" }, asserts = true,
-      from = "if (!p->known) t->cached_addresses++;",
+      from = "if (!p->known) t->metrics.cached_addresses++;",
       to = "" },
   },
   ["csrc/layers/transport/bundler.c"] = {
@@ -1394,22 +1394,24 @@ return {
       from = "if (p) p->bundle = 0;",
       to = "(void)p;" },
     { id = 923, specs = { "layers/transport/udp_spec" }, asserts = true,
-      from = "t->open |= (uint32_t)1 << (b - t->bundles);",
+      from = "t->bundler.open |= (uint32_t)1 << (b - t->bundler.bundles);",
       to = "" },
     { id = 924, specs = { "layers/transport/udp_spec" }, asserts = true,
       from = "neap_peer_unref(b->to); b->to = NULL;",
       to = "" },
     { id = 925, specs = { "layers/transport/udp_spec" }, asserts = true,
-      from = "while (t->open) bundle_release(t, &t->bundles[__builtin_ctz(t->open)]);",
-      to = [[if (t->open > 1) { struct neap_bundle *b = &t->bundles[__builtin_ctz(t->open &
+      from = [[while (t->bundler.open) bundle_release(t,
+        &t->bundler.bundles[__builtin_ctz(t->bundler.open)]);]],
+      to = [[if (t->bundler.open > 1) { struct neap_bundle *b =
+        &t->bundler.bundles[__builtin_ctz(t->bundler.open &
         ~1u)]; ((struct neap_addr_entry *)neap_peer_state_find(&t->layer, b->to))->bundle =
-        0; } else if (t->open) bundle_release(t, t->bundles);]] },
+        0; } else if (t->bundler.open) bundle_release(t, t->bundler.bundles);]] },
     { id = 926, specs = { "layers/transport/udp_spec" }, asserts = true,
-      from = "slab->size - slab->used >= SPARE_MIN) t->spare_slab",
-      to = "slab->size - slab->used >= 64) t->spare_slab" },
+      from = "slab->size - slab->used >= SPARE_MIN) t->bundler.spare_slab",
+      to = "slab->size - slab->used >= 64) t->bundler.spare_slab" },
     { id = 927, specs = { "layers/transport/udp_spec" }, asserts = true,
-      from = "while (t->open) bundle",
-      to = "while (t->open & 1) bundle" },
+      from = "while (t->bundler.open) bundle",
+      to = "while (t->bundler.open & 1) bundle" },
   },
   ["csrc/layers/transport/path.c"] = {
     { id = 1352, specs = { "layers/transport/path_spec" },

@@ -25,13 +25,13 @@ static void add_address(
   struct neap_transport *t, struct neap_peer *peer, const struct neap_addr *addr)
 {
   struct neap_addr_entry *p = neap_peer_state(&t->layer, peer);
-  if (!p->known) t->cached_addresses++;
+  if (!p->known) t->metrics.cached_addresses++;
   p->peer = peer;
   p->physical_addr = *addr;
   p->known = true;
   p->last_used = neap_now(&t->layer);
   neap_peer_hold(&t->layer, peer);
-  if (p->bundle) t->bundles[p->bundle].physical_addr = *addr;
+  if (p->bundle) t->bundler.bundles[p->bundle].physical_addr = *addr;
 }
 
 static void evict(struct neap_transport *t, struct neap_addr_entry *p)
@@ -39,7 +39,7 @@ static void evict(struct neap_transport *t, struct neap_addr_entry *p)
   NEAP_ASSERT(p->known);
   p->known = false;
   p->path = (struct neap_transport_path){0};
-  t->cached_addresses--;
+  t->metrics.cached_addresses--;
   neap_peer_release(&t->layer, p->peer);
 }
 
@@ -51,7 +51,7 @@ static bool is_lookup_due(const struct neap_transport *t, const struct neap_addr
 static void look_up(struct neap_transport *t, struct neap_addr_entry *p, struct neap_peer *peer)
 {
   p->last_lookup = neap_now(&t->layer);
-  t->address_lookups++;
+  t->metrics.address_lookups++;
   neap_event_up(
     &t->layer, &NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(peer), .refresh = p->known));
 }
@@ -120,7 +120,8 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {
     if (!event->add_physical_addr.peer->self)
       add_address(t, event->add_physical_addr.peer, &event->add_physical_addr.addr);
-    while (t->cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
+    while (
+      t->metrics.cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
       evict_oldest(t);
     return NEAP_STOP;
   }
@@ -209,7 +210,7 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p = state;
   neap_transport_flush_peer(t, p);
-  if (p->known) t->cached_addresses--;
+  if (p->known) t->metrics.cached_addresses--;
 }
 
 int neap_transport_list_addresses(

@@ -40,9 +40,9 @@ enum { DESTINATION = 1, SOURCE = 2 };
 /* Returns a buffer that is empty if `fresh`, and otherwise has at least SPARE_MIN bytes free. */
 static struct neap_slab *take_slab(struct neap_transport *t, bool fresh)
 {
-  struct neap_slab *slab = t->spare_slab;
+  struct neap_slab *slab = t->bundler.spare_slab;
   if (!slab || fresh) return neap_slab_new(neap_world_of(&t->layer), NEAP_SLAB_BYTES);
-  t->spare_slab = NULL;
+  t->bundler.spare_slab = NULL;
   return slab;
 }
 
@@ -51,8 +51,8 @@ static void recycle_slab(struct neap_transport *t, struct neap_slab *slab, const
 {
   slab->used = (uint32_t)(end - slab->at + 7) & ~7u;
   if (slab->used > slab->size) slab->used = slab->size;
-  if (!t->spare_slab && slab->size - slab->used >= SPARE_MIN)
-    t->spare_slab = slab;
+  if (!t->bundler.spare_slab && slab->size - slab->used >= SPARE_MIN)
+    t->bundler.spare_slab = slab;
   else
     neap_slab_free(neap_world_of(&t->layer), slab);
 }
@@ -63,7 +63,7 @@ static void packet_close(struct neap_transport *t, struct neap_bundle *b)
 {
   recycle_slab(t, b->slab, b->w.at);
   b->slab = NULL;
-  t->open &= ~((uint32_t)1 << (b - t->bundles));
+  t->bundler.open &= ~((uint32_t)1 << (b - t->bundler.bundles));
 }
 
 /* Starts a multi-message packet (a JGroups message list): copies the pre-encoded packet header into
@@ -71,8 +71,8 @@ static void packet_close(struct neap_transport *t, struct neap_bundle *b)
 static void open_list(struct neap_transport *t, struct neap_bundle *b)
 {
   struct neap_writer w = {b->begin + DEST_OFFSET, b->begin + DEST_OFFSET + ADDR_BYTES, false};
-  uint32_t len = b->to ? t->ucast_hdr_len : t->mcast_hdr_len;
-  memcpy(b->begin, b->to ? t->ucast_hdr : t->mcast_hdr, len);
+  uint32_t len = b->to ? t->bundler.ucast_hdr_len : t->bundler.mcast_hdr_len;
+  memcpy(b->begin, b->to ? t->bundler.ucast_hdr : t->bundler.mcast_hdr, len);
   if (b->to) neap_write_addr(&w, &b->to->addr);
   /* Even the smallest packet (NEAP_PACKET_MIN) has space for the header. */
   NEAP_ASSERT(len <= (size_t)(b->w.end - b->w.at));
@@ -84,7 +84,8 @@ static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fr
 {
   b->slab = take_slab(t, fresh);
   uint32_t capacity = b->slab->size - b->slab->used;
-  capacity = (uint32_t)neap_min(capacity, t->effective_max_packet - neap_transport_overhead(t));
+  capacity =
+    (uint32_t)neap_min(capacity, t->metrics.effective_max_packet - neap_transport_overhead(t));
   b->begin = b->slab->at + b->slab->used;
   b->w = (struct neap_writer){b->begin, b->begin + capacity, false};
   open_list(t, b);
@@ -92,7 +93,7 @@ static void packet_open(struct neap_transport *t, struct neap_bundle *b, bool fr
   b->count = 0;
   b->marks = 0;
   b->background = true;
-  t->open |= (uint32_t)1 << (b - t->bundles);
+  t->bundler.open |= (uint32_t)1 << (b - t->bundler.bundles);
 }
 
 /* Converts a list of one message to the single-message format. Returns the new start of the packet.
@@ -118,7 +119,7 @@ static uint8_t *make_single(struct neap_transport *t, struct neap_bundle *b)
   memcpy(begin + 3, type, sizeof type);
   begin[5] = b->to ? DESTINATION | SOURCE : SOURCE;
   memcpy(begin + 6, flags, sizeof flags);
-  t->single_message_packets++;
+  t->metrics.single_message_packets++;
   return begin;
 }
 
@@ -148,7 +149,7 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
     memcpy(at, body.at, body.len);
   else
     memset(at, 0, body.len);
-  t->messages_sent++;
+  t->metrics.messages_sent++;
   neap_transport_send(t, to ? &to->physical_addr : NULL, slab, begin, headers + body.len,
     background ? NEAP_BACKGROUND : 0);
   recycle_slab(t, slab, w.at);
@@ -157,7 +158,7 @@ void neap_transport_send_control(struct neap_transport *t, const struct neap_add
 /* Returns true if a packet of `len` bytes needs segments and all its receivers support them. */
 static bool should_segment(const struct neap_transport *t, const struct neap_peer *to, uint32_t len)
 {
-  if (!t->path_limit || len <= t->effective_max_packet) return false;
+  if (!t->path_limit || len <= t->metrics.effective_max_packet) return false;
   return to ? neap_peer_is_neap(to) : t->layer.view && neap_view_all_neap(t->layer.view);
 }
 
@@ -199,30 +200,30 @@ static void bundle_release(struct neap_transport *t, struct neap_bundle *b)
 
 void neap_transport_flush(struct neap_transport *t)
 {
-  while (t->open) bundle_release(t, &t->bundles[__builtin_ctz(t->open)]);
+  while (t->bundler.open) bundle_release(t, &t->bundler.bundles[__builtin_ctz(t->bundler.open)]);
 }
 
 void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p)
 {
-  if (p->bundle) bundle_release(t, &t->bundles[p->bundle]);
+  if (p->bundle) bundle_release(t, &t->bundler.bundles[p->bundle]);
 }
 
 /* Returns the bundle (packet under construction) for the destination of `m`, assigning one if
  * needed. Returns NULL if the destination's physical address is unknown. */
 static struct neap_bundle *bundle_for(struct neap_transport *t, const struct neap_msg *m)
 {
-  if (!m->to) return &t->bundles[0];
+  if (!m->to) return &t->bundler.bundles[0];
   struct neap_addr_entry *p = neap_transport_resolve(t, m->to);
   if (!p) return NULL;
   if (!p->bundle) {
-    t->last_assigned = t->last_assigned % (NEAP_BUNDLES - 1) + 1;
-    struct neap_bundle *b = &t->bundles[t->last_assigned];
+    t->bundler.last_assigned = t->bundler.last_assigned % (NEAP_BUNDLES - 1) + 1;
+    struct neap_bundle *b = &t->bundler.bundles[t->bundler.last_assigned];
     bundle_release(t, b);
     b->to = neap_peer_ref(m->to);
     b->physical_addr = p->physical_addr;
-    p->bundle = (uint8_t)t->last_assigned;
+    p->bundle = (uint8_t)t->bundler.last_assigned;
   }
-  return &t->bundles[p->bundle];
+  return &t->bundler.bundles[p->bundle];
 }
 
 static inline void count_message(
@@ -231,7 +232,7 @@ static inline void count_message(
   b->count++;
   b->marks |= m->marks;
   b->background &= (m->marks & NEAP_BACKGROUND) != 0;
-  t->messages_sent++;
+  t->metrics.messages_sent++;
 }
 
 /* Appends `m` to the packet in `b` by copying the cached headers of an earlier message. Returns
@@ -271,9 +272,9 @@ static void send_oversize(struct neap_transport *t, struct neap_bundle *b, struc
   uint32_t capacity = b->slab->size - b->slab->used;
   b->w.end = b->begin + neap_min(capacity, t->max_datagram - neap_transport_overhead(t));
   if (encode(t, b, m))
-    t->oversize++;
+    t->metrics.oversize++;
   else
-    t->dropped_too_big++;
+    t->metrics.dropped_too_big++;
   packet_send(t, b);
 }
 
@@ -281,7 +282,7 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
 {
   struct neap_bundle *b = bundle_for(t, m);
   if (!b) {
-    t->dropped_no_address++;
+    t->metrics.dropped_no_address++;
     return;
   }
   /* Other multicasts must not go to the seeds with one that is meant for them. */
@@ -292,10 +293,10 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
     packet_send(t, b);
     /* A spare buffer has SPARE_MIN bytes free. Larger packets and messages need a new buffer. */
     uint32_t size = neap_packet_size(&t->layer.stack->registry, m) + NEAP_PACKET_MIN;
-    packet_open(t, b, t->effective_max_packet > SPARE_MIN || size > SPARE_MIN);
+    packet_open(t, b, t->metrics.effective_max_packet > SPARE_MIN || size > SPARE_MIN);
     if (!encode_fast(t, b, m) && !encode(t, b, m)) send_oversize(t, b, m);
   }
-  if (m->flags & NEAP_DONT_BUNDLE) t->urgent = true;
+  if (m->flags & NEAP_DONT_BUNDLE) t->bundler.urgent = true;
   if (m->flags & NEAP_DONT_BUNDLE || alone || !b->slab) bundle_release(t, b);
 }
 
@@ -303,7 +304,7 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
  * is needed because a retransmission window may still refer to `m`. */
 static void loop_back(struct neap_transport *t, struct neap_msg *m, struct neap_batch *up)
 {
-  t->looped_back++;
+  t->metrics.looped_back++;
   neap_batch_push(up, neap_msg_clone(m));
 }
 
@@ -311,12 +312,12 @@ static void loop_back(struct neap_transport *t, struct neap_msg *m, struct neap_
  * can reuse the cached encoding of an earlier message's headers. */
 static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
 {
-  struct neap_bundle *b = &t->bundles[0];
+  struct neap_bundle *b = &t->bundler.bundles[0];
   const struct neap_msg *first = batch->first;
   if (!first || !b->slab || first->to || first->from != t->layer.stack->self || t->loopback) return;
   uint32_t count = neap_fastpath_write_batch(&t->tx_fastpath, &b->w, first, &b->background);
   b->count += count;
-  t->messages_sent += count;
+  t->metrics.messages_sent += count;
   neap_batch_free_first(batch, count);
 }
 
@@ -353,8 +354,8 @@ static uint32_t write_list_hdr(
 
 void neap_transport_bundler_open(struct neap_transport *t)
 {
-  t->mcast_hdr_len = write_list_hdr(t, t->mcast_hdr, NULL);
-  t->ucast_hdr_len = write_list_hdr(t, t->ucast_hdr, &t->layer.stack->self->addr);
+  t->bundler.mcast_hdr_len = write_list_hdr(t, t->bundler.mcast_hdr, NULL);
+  t->bundler.ucast_hdr_len = write_list_hdr(t, t->bundler.ucast_hdr, &t->layer.stack->self->addr);
   /* The transport header (the cluster name) is the same on all messages, so avoid attaching it to
    * each one. The fast path encoder writes an `implicit` header even if the message lacks it, and
    * the fast path decoder skips it. */
@@ -366,19 +367,20 @@ void neap_transport_bundler_open(struct neap_transport *t)
 void neap_transport_bundler_close(struct neap_transport *t)
 {
   neap_transport_flush(t);
-  if (t->spare_slab) neap_slab_free(neap_world_of(&t->layer), t->spare_slab);
-  t->spare_slab = NULL;
+  if (t->bundler.spare_slab) neap_slab_free(neap_world_of(&t->layer), t->bundler.spare_slab);
+  t->bundler.spare_slab = NULL;
 }
 
 void neap_transport_bundler_check(const struct neap_transport *t)
 {
   for (uint32_t i = 0; i < NEAP_BUNDLES; i++) {
-    const struct neap_bundle *b = &t->bundles[i];
-    NEAP_ASSERT(!b->slab == !(t->open >> i & 1));
+    const struct neap_bundle *b = &t->bundler.bundles[i];
+    NEAP_ASSERT(!b->slab == !(t->bundler.open >> i & 1));
     if (i) NEAP_ASSERT(!b->slab == !b->to);
     if (!b->to) continue;
     const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, b->to);
     NEAP_ASSERT(p && p->bundle == i);
   }
-  NEAP_ASSERT(!t->spare_slab || t->spare_slab->size - t->spare_slab->used >= SPARE_MIN);
+  NEAP_ASSERT(!t->bundler.spare_slab ||
+              t->bundler.spare_slab->size - t->bundler.spare_slab->used >= SPARE_MIN);
 }

@@ -73,7 +73,7 @@ int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
 void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr)
 {
   t->local_addr = t->physical_addr = *addr;
-  t->local_port = addr->port;
+  t->metrics.local_port = addr->port;
   if (*t->external_addr) neap_addr_parse_host(t->external_addr, &t->physical_addr);
   t->physical_addr.port = t->external_port ? (uint16_t)t->external_port : addr->port;
 }
@@ -101,7 +101,7 @@ void neap_transport_address_status(const struct neap_transport *t, struct neap_r
   neap_result_bool(result, "multicast", !t->fan_out);
   if (t->observed_addr.kind == NEAP_ADDR_IP && (!t->layer.view || t->layer.view->count == 1))
     neap_result_string(result, "observed_address", neap_addr_text(&t->observed_addr, text));
-  if (!t->bad[NEAP_FAULT_CLUSTER]) return;
+  if (!t->metrics.bad[NEAP_FAULT_CLUSTER]) return;
   neap_result_list(result, "other_clusters");
   for (size_t i = 0; i < sizeof t->other_clusters / sizeof *t->other_clusters; i++)
     if (*t->other_clusters[i].name) neap_result_string(result, NULL, t->other_clusters[i].name);

@@ -161,7 +161,7 @@ static void start_check(
   struct neap_transport *t, struct neap_addr_entry *p, struct neap_path_check check)
 {
   check.running = true;
-  check.id = (uint32_t)++t->path_checks;
+  check.id = (uint32_t)++t->metrics.path_checks;
   p->path.check = check;
   neap_timer_reduce(&t->layer, &t->round_timer, TICK);
 }
@@ -202,8 +202,8 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void check_sizes(struct neap_transport *t, struct neap_addr_entry *p)
 {
   const struct neap_view *view = t->layer.view;
-  uint32_t unicast = (uint32_t)neap_min(p->path.largest_sent, t->effective_max_packet);
-  uint32_t multicast = (uint32_t)neap_min(t->largest_multicast, t->effective_max_packet);
+  uint32_t unicast = (uint32_t)neap_min(p->path.largest_sent, t->metrics.effective_max_packet);
+  uint32_t multicast = (uint32_t)neap_min(t->largest_multicast, t->metrics.effective_max_packet);
   if (p->path.limit && neap_now(&t->layer) >= p->path.raise_at)
     unicast = multicast = t->local_limit;
   if (!neap_in_view(view, p->peer)) {

@@ -107,10 +107,10 @@ static inline void accept_msg(
   const struct neap_tp_hdr *hdr = neap_tp_hdr_get(m, &t->layer);
   if (hdr && hdr->flag) {
     neap_fastpath_reset(&t->rx_fastpath);
-    drop(m, &t->probes_ignored);
+    drop(m, &t->metrics.probes_ignored);
     return;
   }
-  t->messages_received++;
+  t->metrics.messages_received++;
   neap_batch_push(batch, m);
 }
 
@@ -120,9 +120,9 @@ void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault)
   bool is_normal =
     fault == NEAP_FAULT_CLUSTER || fault == NEAP_FAULT_TARGET || fault == NEAP_FAULT_SEALED;
   char from[NEAP_ADDR_TEXT], total[24];
-  t->bad[fault]++;
+  t->metrics.bad[fault]++;
   if (!neap_rate_limit_allow(&t->bad_logs[fault], neap_now(&t->layer), BAD_LOG_INTERVAL)) return;
-  snprintf(total, sizeof total, "%llu", (unsigned long long)t->bad[fault]);
+  snprintf(total, sizeof total, "%llu", (unsigned long long)t->metrics.bad[fault]);
   struct neap_record record = {is_normal ? NEAP_LEVEL_DEBUG : NEAP_LEVEL_WARNING, "bad_packet",
     "dropped a packet",
     .fields = {{"reason", neap_fault_text(fault)}, {"from", neap_addr_text(t->source, from)},
@@ -152,7 +152,7 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
 static void observe_headers(
   struct neap_transport *t, const struct neap_msg *m, const struct neap_decode_info *arrival)
 {
-  if (arrival->stray_protocol) t->strays[neap_compat_role(arrival->stray_protocol)]++;
+  if (arrival->stray_protocol) t->metrics.strays[neap_compat_role(arrival->stray_protocol)]++;
   if (neap_peer_is_neap(m->from)) return;
   for (unsigned i = 0; i < arrival->order_count; i++) {
     /* The fast path lists the transport's header, but leaves its slot uninitialized. */
@@ -208,11 +208,11 @@ static bool read_next(
     neap_transport_count_bad(t, NEAP_FAULT_ADDRESS);
     neap_msg_free(m);
   } else if (!from) {
-    drop(m, &t->dropped_peer_limit);
+    drop(m, &t->metrics.dropped_peer_limit);
     warn_peer_limit(t);
   } else if (from->self) {
     /* Another member retransmitted a message that this member sent and therefore already has. */
-    drop(m, &t->dropped_own);
+    drop(m, &t->metrics.dropped_own);
   } else {
     neap_msg_set_from(m, from);
     if (!(p->bits & NEAP_PACKET_LIST)) p->src = arrival.src;
@@ -255,7 +255,7 @@ static bool read_all(
   bool is_valid = p->left > 0;
   while (is_valid && p->left > 0) {
     uint32_t run = from ? neap_packet_read_batch(p, BATCH, &list, &batch) : 0;
-    t->messages_received += run;
+    t->metrics.messages_received += run;
     if (batch.count >= BATCH) pass_batch_up(t, &batch, slab);
     /* Use the general decoder below only for a message that the fast path could not decode. */
     if (run == BATCH || p->left <= 0) continue;
@@ -428,7 +428,7 @@ bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
   struct neap_slice packet = {at, len};
   struct neap_sealed_header header;
   if (neap_addr_equal(from, &t->physical_addr) || neap_addr_equal(from, &t->local_addr)) {
-    t->dropped_own++;
+    t->metrics.dropped_own++;
     return false;
   }
   t->source = from;
@@ -459,9 +459,9 @@ void neap_transport_update_max_packet(struct neap_transport *t)
   if (limit < NEAP_PACKET_MIN) limit = NEAP_PACKET_MIN;
   t->local_limit = (uint32_t)limit;
   if (t->path_limit && limit > t->path_limit) limit = t->path_limit;
-  if (t->layer.open && limit != t->effective_max_packet)
+  if (t->layer.open && limit != t->metrics.effective_max_packet)
     neap_event_up(&t->layer, &NEAP_EVENT(packet_size_changed, .bytes = (uint32_t)limit));
-  t->effective_max_packet = limit;
+  t->metrics.effective_max_packet = limit;
   t->layer.stack->packet_size = (uint32_t)limit;
   t->layer.stack->packet_body =
     (uint32_t)limit - HEADER_RESERVE - 2 * t->cluster.len - neap_transport_overhead(t);
@@ -503,10 +503,10 @@ void neap_transport_check(const struct neap_transport *t)
   neap_each_peer (&t->layer, p) {
     cached += p->known;
     NEAP_ASSERT(!p->path.check.running || t->round_timer.armed);
-    NEAP_ASSERT(!p->known || !p->path.limit || t->effective_max_packet <= p->path.limit);
-    NEAP_ASSERT(!p->bundle || t->bundles[p->bundle].to);
+    NEAP_ASSERT(!p->known || !p->path.limit || t->metrics.effective_max_packet <= p->path.limit);
+    NEAP_ASSERT(!p->bundle || t->bundler.bundles[p->bundle].to);
   }
-  NEAP_ASSERT(cached == t->cached_addresses);
+  NEAP_ASSERT(cached == t->metrics.cached_addresses);
   NEAP_ASSERT(!t->path_limit || t->check_timer.armed);
   neap_transport_bundler_check(t);
 }

@@ -30,15 +30,15 @@ static uint32_t packet_id(const uint8_t *at, uint32_t len)
 void neap_transport_send_segments(
   struct neap_transport *t, struct neap_addr_entry *to, struct neap_slice packet, bool background)
 {
-  uint32_t max_len = (uint32_t)t->effective_max_packet - NEAP_CONTROL_OVERHEAD - t->cluster.len -
-                     neap_transport_overhead(t);
+  uint32_t max_len = (uint32_t)t->metrics.effective_max_packet - NEAP_CONTROL_OVERHEAD -
+                     t->cluster.len - neap_transport_overhead(t);
   uint32_t count = divide_up(packet.len, max_len), step = divide_up(packet.len, count);
   NEAP_ASSERT(count <= UINT8_MAX);
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_SEGMENT,
     .id = packet_id(packet.at, packet.len),
     .count = (uint8_t)count,
     .size = (uint16_t)packet.len};
-  t->segmented++;
+  t->metrics.segmented++;
   for (uint32_t offset = 0; offset < packet.len; offset += step, hdr.index++) {
     struct neap_slice body = {packet.at + offset, (uint32_t)neap_min(step, packet.len - offset)};
     neap_transport_send_control(t, to, &hdr, body, background);

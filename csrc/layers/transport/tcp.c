@@ -169,7 +169,7 @@ static void tcp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   neap_transport_down(layer, batch);
-  if (t->urgent) tcp_flush(t);
+  if (t->bundler.urgent) tcp_flush(t);
 }
 
 static void tcp_end_turn(struct neap_layer *layer)
@@ -202,7 +202,7 @@ static void tcp_check(const struct neap_layer *layer)
   if (!tcp->port) return;
   neap_transport_check(&tcp->t);
   tcp_check_routes(tcp);
-  NEAP_ASSERT(layer->stack->pending || !tcp->t.open);
+  NEAP_ASSERT(layer->stack->pending || !tcp->t.bundler.open);
   NEAP_ASSERT(tcp->listener || tcp->port_timer.armed);
 }
 

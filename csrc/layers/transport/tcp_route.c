@@ -175,7 +175,7 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
   r->used_at = neap_now(&t->layer);
   mark_dirty(tcp, r);
   if (is_writable(r) && r->queued_bytes >= neap_min(FLUSH_BYTES, tcp->send_queue / 4))
-    t->urgent = true;
+    t->bundler.urgent = true;
 }
 
 static bool has_foreground_frame(const struct tcp_route *r)
@@ -308,7 +308,7 @@ void tcp_flush(struct neap_transport *t)
 {
   struct tcp *tcp = (struct tcp *)t;
   if (tcp->reading) return; /* A turn follows. */
-  t->urgent = false;
+  t->bundler.urgent = false;
   while (!neap_list_empty(&tcp->dirty)) {
     struct tcp_route *r = NEAP_CONTAINER_OF(tcp->dirty.next, struct tcp_route, dirty);
     neap_link_remove(&r->dirty);

@@ -152,6 +152,35 @@ struct neap_addr_entry {
   struct neap_transport_path path;
 };
 
+/* Gauges and counters, described in NEAP_TRANSPORT_ATTRS. */
+struct neap_transport_metrics {
+  uint64_t local_port, effective_max_packet, cached_addresses;
+  uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
+    dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
+    probes_ignored, path_checks, segmented;
+  uint64_t bad[NEAP_FAULTS];
+  uint64_t strays[NEAP_ROLES];
+};
+
+/* The packets that bundler.c is filling. */
+struct neap_bundler {
+  /* Outgoing packets being filled, one per destination. Entry 0 is reserved for multicasts. */
+  struct neap_bundle bundles[NEAP_BUNDLES];
+  /* Bit i is set while bundles[i] contains a packet that has not been sent yet. */
+  uint32_t open;
+  /* Index of the entry of `bundles` most recently assigned to a unicast destination. Entries are
+   * assigned round-robin. */
+  uint32_t last_assigned;
+  /* True if the current batch had a message flagged DONT_BUNDLE. Queued packets are then written to
+   * the socket right after the batch, instead of when the stack runs out of work. */
+  bool urgent;
+  struct neap_slab *spare_slab; /* Owned, or NULL. A buffer with space for another packet. */
+  /* Packet headers for multicasts and for unicasts. They are encoded once and copied to the start
+   * of each outgoing packet. */
+  uint8_t mcast_hdr[NEAP_PACKET_MIN], ucast_hdr[NEAP_PACKET_MIN];
+  uint32_t mcast_hdr_len, ucast_hdr_len;
+};
+
 struct neap_transport {
   struct neap_layer layer;
   /* Sends `len` bytes at `at`, inside the borrowed buffer `slab`. Multicasts them if `to` is NULL,
@@ -171,13 +200,8 @@ struct neap_transport {
   char *bind_addr, *interface, *external_addr, *version_text;
   uint64_t bind_port, port_range, external_port;
   uint64_t max_packet, cache_max_size, cache_expiration, lookup_interval;
-  /* gauges and counters */
-  uint64_t local_port, effective_max_packet, cached_addresses;
-  uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
-    dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
-    probes_ignored, path_checks, segmented;
-  uint64_t bad[NEAP_FAULTS];
-  uint64_t strays[NEAP_ROLES];
+
+  struct neap_transport_metrics metrics;
 
   /* The clusters whose packets were dropped most recently, for diagnosis. */
   struct neap_other_cluster {
@@ -210,25 +234,11 @@ struct neap_transport {
   struct neap_segments segments[NEAP_SEGMENT_SLOTS];
   struct neap_mismatch mismatches[NEAP_MISMATCHES];
   struct neap_slice cluster;
-  /* Outgoing packets being filled, one per destination. Entry 0 is reserved for multicasts. */
-  struct neap_bundle bundles[NEAP_BUNDLES];
-  /* Bit i is set while bundles[i] contains a packet that has not been sent yet. */
-  uint32_t open;
-  /* Index of the entry of `bundles` most recently assigned to a unicast destination. Entries are
-   * assigned round-robin. */
-  uint32_t last_assigned;
-  /* True if the current batch had a message flagged DONT_BUNDLE. Queued packets are then written to
-   * the socket right after the batch, instead of when the stack runs out of work. */
-  bool urgent;
-  struct neap_slab *spare_slab; /* Owned, or NULL. A buffer with space for another packet. */
+  struct neap_bundler bundler;
   /* Sender of the last received packet, cached to save a lookup in the peer table. Owned
    * reference. */
   struct neap_peer *sender;
   struct neap_fastpath rx_fastpath, tx_fastpath;
-  /* Packet headers for multicasts and for unicasts. They are encoded once and copied to the start
-   * of each outgoing packet. */
-  uint8_t mcast_hdr[NEAP_PACKET_MIN], ucast_hdr[NEAP_PACKET_MIN];
-  uint32_t mcast_hdr_len, ucast_hdr_len;
   struct neap_view *fan_out_view; /* Owned, or NULL. The members that receive multicasts. */
   struct neap_addr *destinations; /* Owned. Scratch space for the destinations of a multicast. */
   uint32_t destination_capacity;
@@ -258,12 +268,12 @@ extern const struct neap_header neap_transport_headers[];
 #define NEAP_TRANSPORT_AT(member) offsetof(struct neap_transport, member)
 #define NEAP_TRANSPORT_BAD(name, fault, reason)                                                    \
   {                                                                                                \
-    NEAP_COUNTER, "bad_" name, NEAP_TRANSPORT_AT(bad) + 8 * (fault), "packets",                    \
+    NEAP_COUNTER, "bad_" name, NEAP_TRANSPORT_AT(metrics.bad) + 8 * (fault), "packets",            \
       .doc = "Number of packets dropped, entirely or in part, because " reason "."                 \
   }
 #define NEAP_TRANSPORT_STRAY(name, role, protocols)                                                \
   {                                                                                                \
-    NEAP_COUNTER, "stray_" name, NEAP_TRANSPORT_AT(strays[role]), "messages",                      \
+    NEAP_COUNTER, "stray_" name, NEAP_TRANSPORT_AT(metrics.strays[role]), "messages",              \
       .doc = "Number of messages received for a layer that this stack lacks: " protocols "."       \
   }
 #define NEAP_TRANSPORT_ENDPOINT_ATTRS(default_port)                                                \
@@ -294,7 +304,7 @@ extern const struct neap_header neap_transport_headers[];
       .doc = "JGroups version written into each packet. Packets with a different major or minor "  \
              "version are dropped."},                                                              \
   {                                                                                                \
-    NEAP_GAUGE, "local_port", NEAP_TRANSPORT_AT(local_port), "port",                               \
+    NEAP_GAUGE, "local_port", NEAP_TRANSPORT_AT(metrics.local_port), "port",                       \
       .doc = "Port to which the transport is bound."                                               \
   }
 #define NEAP_TRANSPORT_ATTRS                                                                       \
@@ -315,39 +325,40 @@ extern const struct neap_header neap_transport_headers[];
     {NEAP_PARAM, "who_has_cache_timeout", NEAP_TRANSPORT_AT(lookup_interval), "ns", NEAP_S(2),     \
       NEAP_MS(1), NEAP_S(60), .live = NEAP_NOW,                                                    \
       .doc = "Minimum interval between lookups of the same unknown physical address."},            \
-    {NEAP_GAUGE, "effective_max_packet", NEAP_TRANSPORT_AT(effective_max_packet), "bytes",         \
+    {NEAP_GAUGE, "effective_max_packet", NEAP_TRANSPORT_AT(metrics.effective_max_packet), "bytes", \
       .doc = "Current packet size limit: the `max_packet` parameter, or the computed value if "    \
              "that is `auto`. It is lower while the path to a member drops large packets."},       \
-    {NEAP_COUNTER, "path_checks", NEAP_TRANSPORT_AT(path_checks), "checks",                        \
+    {NEAP_COUNTER, "path_checks", NEAP_TRANSPORT_AT(metrics.path_checks), "checks",                \
       .doc = "Number of checks whether the path to a member drops large packets or multicasts."},  \
-    {NEAP_COUNTER, "segmented", NEAP_TRANSPORT_AT(segmented), "packets",                           \
+    {NEAP_COUNTER, "segmented", NEAP_TRANSPORT_AT(metrics.segmented), "packets",                   \
       .doc = "Number of packets sent in segments because a path drops packets of their size."},    \
-    {NEAP_GAUGE, "cached_addresses", NEAP_TRANSPORT_AT(cached_addresses), "addresses",             \
+    {NEAP_GAUGE, "cached_addresses", NEAP_TRANSPORT_AT(metrics.cached_addresses), "addresses",     \
       .doc = "Number of physical addresses in the address cache."},                                \
-    {NEAP_COUNTER, "messages_sent", NEAP_TRANSPORT_AT(messages_sent), "messages",                  \
+    {NEAP_COUNTER, "messages_sent", NEAP_TRANSPORT_AT(metrics.messages_sent), "messages",          \
       .doc = "Number of messages written into outgoing packets."},                                 \
-    {NEAP_COUNTER, "messages_received", NEAP_TRANSPORT_AT(messages_received), "messages",          \
+    {NEAP_COUNTER, "messages_received", NEAP_TRANSPORT_AT(metrics.messages_received), "messages",  \
       .doc = "Number of messages decoded from packets and passed up the stack."},                  \
-    {NEAP_COUNTER, "looped_back", NEAP_TRANSPORT_AT(looped_back), "messages",                      \
+    {NEAP_COUNTER, "looped_back", NEAP_TRANSPORT_AT(metrics.looped_back), "messages",              \
       .doc = "Number of messages delivered to this member itself without using the network."},     \
-    {NEAP_COUNTER, "single_message_packets", NEAP_TRANSPORT_AT(single_message_packets), "packets", \
-      .doc = "Number of packets sent with only one message."},                                     \
-    {NEAP_COUNTER, "oversize", NEAP_TRANSPORT_AT(oversize), "messages",                            \
+    {NEAP_COUNTER, "single_message_packets", NEAP_TRANSPORT_AT(metrics.single_message_packets),    \
+      "packets", .doc = "Number of packets sent with only one message."},                          \
+    {NEAP_COUNTER, "oversize", NEAP_TRANSPORT_AT(metrics.oversize), "messages",                    \
       .doc = "Number of messages larger than `max_packet`, each sent in a packet of its own."},    \
-    {NEAP_COUNTER, "dropped_too_big", NEAP_TRANSPORT_AT(dropped_too_big), "messages",              \
+    {NEAP_COUNTER, "dropped_too_big", NEAP_TRANSPORT_AT(metrics.dropped_too_big), "messages",      \
       .doc = "Number of messages dropped because, with their headers, they exceed the maximum "    \
              "datagram size."},                                                                    \
-    {NEAP_COUNTER, "dropped_no_address", NEAP_TRANSPORT_AT(dropped_no_address), "messages",        \
+    {NEAP_COUNTER, "dropped_no_address", NEAP_TRANSPORT_AT(metrics.dropped_no_address),            \
+      "messages",                                                                                  \
       .doc = "Number of unicasts dropped because the destination's physical address is "           \
              "unknown."},                                                                          \
-    {NEAP_COUNTER, "address_lookups", NEAP_TRANSPORT_AT(address_lookups), "lookups",               \
+    {NEAP_COUNTER, "address_lookups", NEAP_TRANSPORT_AT(metrics.address_lookups), "lookups",       \
       .doc = "Number of lookups started for an unknown physical address."},                        \
-    {NEAP_COUNTER, "dropped_own", NEAP_TRANSPORT_AT(dropped_own), "packets",                       \
+    {NEAP_COUNTER, "dropped_own", NEAP_TRANSPORT_AT(metrics.dropped_own), "packets",               \
       .doc = "Number of this member's own packets, received back from the network and dropped."},  \
-    {NEAP_COUNTER, "dropped_peer_limit", NEAP_TRANSPORT_AT(dropped_peer_limit), "packets",         \
+    {NEAP_COUNTER, "dropped_peer_limit", NEAP_TRANSPORT_AT(metrics.dropped_peer_limit), "packets", \
       .doc = "Number of packets from unknown senders dropped because this member already "         \
              "tracks the maximum number of senders outside the view."},                            \
-    {NEAP_COUNTER, "probes_ignored", NEAP_TRANSPORT_AT(probes_ignored), "messages",                \
+    {NEAP_COUNTER, "probes_ignored", NEAP_TRANSPORT_AT(metrics.probes_ignored), "messages",        \
       .doc = "Number of round-trip time probes received from other programs. Neap does not "       \
              "answer them."},                                                                      \
     NEAP_TRANSPORT_STRAY("discovery", NEAP_ROLE_DISCOVERY, "another discovery protocol"),          \
@@ -491,7 +502,7 @@ void neap_transport_bundler_open(struct neap_transport *t);
 /* Sends all partly filled packets and frees the spare packet buffer. */
 void neap_transport_bundler_close(struct neap_transport *t);
 
-/* Asserts that the packets being filled agree with the t->open bit mask and with the address cache
+/* Asserts that the packets being filled agree with the t->bundler.open bit mask and with the address cache
  * entries of their destinations. */
 void neap_transport_bundler_check(const struct neap_transport *t);
 

@@ -197,7 +197,7 @@ static void send_packet(struct neap_transport *t, const struct neap_addr *to,
 static void flush_port(struct neap_transport *t)
 {
   neap_world_of(&t->layer)->class->port_flush(((struct udp *)t)->port);
-  t->urgent = false;
+  t->bundler.urgent = false;
 }
 
 static void on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
@@ -266,7 +266,7 @@ static void udp_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct udp *u = (struct udp *)layer;
   neap_transport_down(layer, batch);
-  if (u->t.urgent) flush_port(&u->t);
+  if (u->t.bundler.urgent) flush_port(&u->t);
 }
 
 static void udp_end_turn(struct neap_layer *layer)
@@ -298,7 +298,7 @@ static void udp_check(const struct neap_layer *layer)
 {
   const struct udp *u = (const struct udp *)layer;
   neap_transport_check(&u->t);
-  NEAP_ASSERT(!u->port || layer->stack->pending || !u->t.open);
+  NEAP_ASSERT(!u->port || layer->stack->pending || !u->t.bundler.open);
 }
 
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
