@@ -21,18 +21,20 @@
 --- declaration cannot be changed while the process runs.
 ---
 ---     events = {
----       congested = { doc = "A link is congested.", direction = "up", fields = {
----         { "peer", "peer", doc = "The member at the other end." },
----         { "backlog", "u64", doc = "Bytes waiting to be sent." },
----       } },
+---       congested = { doc = "A link is congested.", direction = "up",
+---         { "peer", "peer", "The member at the other end." },
+---         { "backlog", "u64", "Bytes waiting to be sent." },
+---       },
 ---     }
+---
+--- As in a header, the list part contains the fields, each as `{ name, type, description }`. Add
+--- `optional = true` for a reference that may be nil, `result = true` for a query's result, or
+--- `key = true` for the number shown in traces. The types are boolean, int, u32, u64, duration,
+--- text, address, peer, digest, members and message.
 ---@class neap.EventDeclaration
 ---@field doc string what the event means
 ---@field direction? string "up", "down" or "both" (the default); for documentation only
 ---@field query? boolean true if the event is a query
----@field fields? table[] each `{ name, type, doc = "..." }`, with `optional = true` for a reference
----  that may be nil, `result = true` for a query's result, or `key = true` for the number shown in
----  traces. Types: boolean, int, u32, u64, duration, text, address, peer, digest, members, message.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -348,27 +350,34 @@ end
 
 -- ---- Registration -------------------------------------------------------------------------------
 
-local DECLARATION_KEYS = { doc = "string", direction = "string", query = "boolean",
-  fields = "table" }
-local FIELD_KEYS = { "string", "string", doc = "string", optional = "boolean", result = "boolean",
+local DECLARATION_KEYS = { doc = "string", direction = "string", query = "boolean" }
+local FIELD_KEYS = { "string", "string", "string", optional = "boolean", result = "boolean",
   key = "boolean" }
 local DIRECTIONS = { up = C.NEAP_EVF_UP, down = C.NEAP_EVF_DOWN,
   both = C.NEAP_EVF_UP + C.NEAP_EVF_DOWN }
 
+-- Returns the named options of an event's declaration, which it checks, and its list of fields.
+local function split_declaration(context, declaration)
+  if type(declaration) ~= "table" then
+    errors.raise("%s: the declaration must be a table, got %s", context, type(declaration))
+  end
+  local options, fields = keys.copy(declaration), {}
+  for index, field in ipairs(declaration) do fields[index], options[index] = field, nil end
+  return Options.check(context, options, DECLARATION_KEYS), fields
+end
+
 -- Lays the fields out as a C compiler would, so that a plug-in can declare the same event.
 local function describe_fields(context, fields)
   local list, size = ffi.new("struct neap_event_field[?]", #fields + 1), 0
-  for _, index in ipairs(keys.sorted(fields)) do
-    local field = fields[index]
-    local in_list = type(index) == "number" and index >= 1 and index <= #fields
-    if not in_list or type(field) ~= "table" or #field ~= 2 then
-      errors.raise('%s: fields must be a list of { name, type, doc = "..." }', context)
+  for index, field in ipairs(fields) do
+    if type(field) ~= "table" or not (field[1] and field[2]) then
+      errors.raise("%s: field %d must be { name, type, description }", context, index)
     end
     Options.check(("%s: field '%s'"):format(context, tostring(field[1])), field, FIELD_KEYS)
     local info = events.types[field[2]] or errors.raise("%s: field '%s' has unknown type '%s'%s",
       context, field[1], field[2], suggest.choices(field[2], keys.sorted(parsers)))
     local c, alignment = list[index - 1], ffi.alignof(info.ctype)
-    c.name, c.type, c.doc = field[1], info.id, field.doc
+    c.name, c.type, c.doc = field[1], info.id, field[3]
     c.optional, c.is_result = field.optional == true, field.result == true
     c.is_key = field.key == true
     c.offset = math.ceil(size / alignment) * alignment
@@ -388,11 +397,11 @@ function event.register(layer, declarations)
         tostring(name))
     end
     local context = ("%s: event '%s'"):format(layer, name)
-    local declaration = Options.check(context, declarations[name], DECLARATION_KEYS)
+    local declaration, field_list = split_declaration(context, declarations[name])
     local flags = DIRECTIONS[declaration.direction or "both"] or errors.raise(
       "%s: direction must be 'up', 'down' or 'both', got '%s'", context, declaration.direction)
     if declaration.query then flags = flags + C.NEAP_EVF_QUERY end
-    local fields = describe_fields(context, declaration.fields or {})
+    local fields = describe_fields(context, field_list)
     local problem = C.neap_bind_event_register(name, flags, declaration.doc, fields)
     if problem ~= nil then errors.raise("%s: %s", layer, ffi.string(problem)) end
   end

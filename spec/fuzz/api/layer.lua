@@ -313,8 +313,7 @@ function layer.definition(f, index)
       neap.param { "rate", default = 0.5, live = "now", doc = "." },
       neap.gauge { "level", doc = "." },
     },
-    events = { fuzzed = { doc = "No layer handles this.", fields = { { "count", "u64",
-      doc = "." } } } },
+    events = { fuzzed = { doc = "No layer handles this.", { "count", "u64", "." } } },
     ops = { act = { doc = "Makes calls.", run = function(self) self.fuzz_act(self) end } },
     event = function(self, e) return on_event(f, self, e) end,
     peer = function(self)

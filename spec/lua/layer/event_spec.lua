@@ -39,12 +39,12 @@ end
 
 local function field(name, field_type, options)
   options = options or {}
-  options[1], options[2], options.doc = name, field_type, "A field."
+  options[1], options[2], options[3] = name, field_type, "A field."
   return options
 end
 
 local function declare(name, ...)
-  return { events = { [name] = { doc = "An event.", fields = { ... } } } }
+  return { events = { [name] = { doc = "An event.", ... } } }
 end
 
 describe("built-in events", function()
@@ -160,7 +160,7 @@ describe("an event declared by a Lua layer", function()
     rejects("the event is not a query", "bad", field("a", "int", { result = true }))
     rejects("its type must be u32 or u64", "bad", field("a", "text", { key = true }))
     rejects("unknown option 'optinal'", "bad", field("a", "peer", { optinal = true }))
-    rejects("fields must be a list of { name, type", "bad", "a")
+    rejects("field 1 must be { name, type, description }", "bad", "a")
     expect.fails("event 'bad' needs a description", define, { events = { bad = {} } })
     expect.fails("direction must be 'up', 'down' or 'both', got 'left'", define,
       { events = { bad = { direction = "left" } } })
@@ -173,11 +173,11 @@ describe("an event registered by a plug-in #once", function()
     local neap = require "neap"
     local client = neap.layer "client" {
       doc = "Sends one query.",
-      events = { get_double = { doc = "Doubles.", direction = "down", query = true, fields = {
-        { "input", "%s", doc = "A number." },
-        { "output", "u64", result = true, doc = "Twice the input." },
-        { "peer", "peer", result = true, doc = "The member that answered." },
-      } } },
+      events = { get_double = { doc = "Doubles.", direction = "down", query = true,
+        { "input", "%s", "A number." },
+        { "output", "u64", "Twice the input.", result = true },
+        { "peer", "peer", "The member that answered.", result = true },
+      } },
       open = function(self)
         self:after("1ms", function()
           self:event_down("get_double", { query = true, input = 21 })

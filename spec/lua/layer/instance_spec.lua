@@ -104,11 +104,11 @@ describe("events in a Lua layer", function()
       self:after("1ms", function(it) it:event_down("get_progress", { query = true }) end)
     end
     local below = layer {
-      events = { get_progress = { doc = "A query with three results.", query = true, fields = {
-        { "number", "u64", result = true, doc = "A number." },
-        { "text", "text", result = true, doc = "A text." },
-        { "members", "members", result = true, doc = "A member list." },
-      } } },
+      events = { get_progress = { doc = "A query with three results.", query = true,
+        { "number", "u64", "A number.", result = true },
+        { "text", "text", "A text.", result = true },
+        { "members", "members", "A member list.", result = true },
+      } },
       event = function(self, e, up)
         if e.kind == "get_progress" and not up then
           e.number, e.text = 2 ^ 40, "because"
