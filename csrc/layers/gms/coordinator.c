@@ -38,6 +38,8 @@ enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
  * one, the coordinator retries the view change after this delay. The value is a guess. */
 #define DIGEST_RETRY_DELAY NEAP_MS(100)
 
+static neap_timer_fn on_change_timer;
+
 /* ---- Holds ---- */
 
 /* Asks the lower layers not to purge multicasts with seqnos above `digest`, because a joiner may
@@ -62,14 +64,6 @@ static void release_hold(struct gms *g, struct gms_hold *hold)
   if (hold->digest) neap_digest_unref(hold->digest);
   *hold = (struct gms_hold){0};
   g->metrics.active_holds--;
-}
-
-void gms_free_holds(struct gms *g)
-{
-  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
-    if (g->coordinator.holds[i].digest) neap_digest_unref(g->coordinator.holds[i].digest);
-    g->coordinator.holds[i].digest = NULL;
-  }
 }
 
 /* Marks a joiner for exclusion from the next view. Called when multicasts are no longer retained
@@ -135,7 +129,11 @@ static void cancel_joins(struct gms *g, const struct gms_hold *hold)
     if (p->joined_in == hold->view && neap_in_view(gms_view(g), p->peer)) cancel_join(g, p, reason);
 }
 
-void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Timer callback for joins that are still incomplete because some member has not acked the new
+ * view. Renews the hold until both hold_timeout and the failure detection time have passed. After
+ * that, stops retaining multicasts for the joiners and schedules a view that excludes them, since
+ * they might never receive those multicasts. */
+static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
@@ -217,7 +215,9 @@ void gms_on_synced(struct gms *g, const struct neap_synced_event *event)
   gms_check_acks(g);
 }
 
-void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Timer callback that ends the wait for view acks. Resends the view by unicast to each member that
+ * has not acked it, unless that member is leaving or being excluded. */
+static void on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   const struct neap_view *view = gms_view(g);
@@ -265,7 +265,8 @@ static void remove_joiner(struct gms *g, struct gms_peer *p)
   neap_peer_release(&g->layer, p->peer);
 }
 
-void gms_clear_joiners(struct gms *g)
+/* Discards all queued join requests. The joiners time out and repeat discovery. */
+static void clear_joiners(struct gms *g)
 {
   while (!neap_list_empty(&g->coordinator.joiners))
     remove_joiner(g, NEAP_CONTAINER_OF(g->coordinator.joiners.next, struct gms_peer, join_link));
@@ -322,6 +323,12 @@ void gms_schedule_view_change(struct gms *g)
 {
   if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g))
     neap_timer_reduce(&g->layer, &g->coordinator.change_timer, 0);
+}
+
+void gms_renew_view(struct gms *g)
+{
+  g->coordinator.must_renumber = true;
+  gms_schedule_view_change(g);
 }
 
 /* ---- Member order ---- */
@@ -386,6 +393,14 @@ void gms_cancel_proposal(struct gms *g)
   g->policy.deadline = 0;
 }
 
+void gms_set_policy(struct gms *g, bool enabled)
+{
+  g->policy.enabled = enabled;
+  if (enabled || !g->policy.proposal) return;
+  gms_cancel_proposal(g);
+  gms_schedule_view_change(g);
+}
+
 static bool matches_proposal(const struct gms *g, struct neap_peer *const *members, uint32_t count)
 {
   if (g->policy.proposal->count != count) return false;
@@ -425,7 +440,7 @@ static void resume_view_change(struct gms *g)
 {
   g->policy.decided = true;
   neap_timer_stop(&g->policy.timer);
-  gms_on_change_timer(&g->layer, &g->coordinator.change_timer);
+  on_change_timer(&g->layer, &g->coordinator.change_timer);
 }
 
 void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event)
@@ -448,7 +463,10 @@ void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *ev
   resume_view_change(g);
 }
 
-void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Fires if the application's membership policy callback has not ordered the next view within
+ * policy_timeout. Raises a warning and resumes the view change. Existing members keep their order,
+ * and joiners are appended. */
+static void on_policy_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   struct neap_event event = NEAP_EVENT(warning);
@@ -645,7 +663,7 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   if (digest) answer_joiners(g, digest);
   /* If the membership policy made another member coordinator, drop the queued join requests. The
    * joiners must repeat them to the new coordinator. */
-  if (!gms_is_acting_coordinator(g)) gms_clear_joiners(g);
+  if (!gms_is_acting_coordinator(g)) clear_joiners(g);
   if (hold) {
     hold->view = number;
     hold->started_at = neap_now(&g->layer);
@@ -655,6 +673,32 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
   g->coordinator.sync_id = 0;
   if (g->params.view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);
   gms_await_acks(g);
+}
+
+/* Updates the record of view acks after installing another coordinator's view. Acks that arrived
+ * before the view itself now count. Also notes the view in which each new member joined, so that
+ * the member is not expected to ack earlier views. */
+static void reconcile_acks(struct gms *g)
+{
+  const struct neap_view *view = gms_view(g);
+  for (uint32_t i = 0; i < view->joined_count; i++)
+    gms_peer_state(g, view->joined[i])->joined_in = view->number;
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
+    if (!p || !p->early_ack || p->early_ack > view->number) continue;
+    if (p->early_ack > p->acked) p->acked = p->early_ack;
+    p->early_ack = 0;
+  }
+}
+
+void gms_yield_coordination(struct gms *g)
+{
+  struct gms_coordinator *c = &g->coordinator;
+  c->can_send_delta = c->awaiting_acks = c->must_renumber = false;
+  c->sync_id = 0;
+  neap_timer_stop(&c->ack_timer);
+  reconcile_acks(g);
+  if (!gms_is_acting_coordinator(g)) clear_joiners(g);
 }
 
 void gms_take_over_merged(struct gms *g)
@@ -672,7 +716,9 @@ void gms_take_over_merged(struct gms *g)
   g->policy.is_due = g->policy.enabled && g->is_coordinator;
 }
 
-void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Starts a view change if one is needed. Does nothing if another one is in progress or if this
+ * member is not acting as coordinator. */
+static void on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   if (g->state != GMS_MEMBER || g->coordinator.awaiting_digest || g->coordinator.awaiting_acks ||
@@ -725,4 +771,34 @@ void gms_on_digest(struct gms *g, struct neap_digest *digest)
   }
   send_hold(g, digest);
   commit_view(g, digest);
+}
+
+/* ---- Life cycle ---- */
+
+void gms_open_coordinator(struct gms *g)
+{
+  neap_link_init(&g->coordinator.joiners);
+  neap_timer_init(&g->layer, &g->coordinator.change_timer, on_change_timer);
+  neap_timer_init(&g->layer, &g->coordinator.ack_timer, on_ack_timer);
+  neap_timer_init_background(&g->layer, &g->coordinator.hold_timer, on_hold_timer);
+  neap_timer_init(&g->layer, &g->policy.timer, on_policy_timer);
+}
+
+void gms_stop_coordinator(struct gms *g)
+{
+  struct gms_coordinator *c = &g->coordinator;
+  neap_timer_stop(&c->change_timer);
+  neap_timer_stop(&c->ack_timer);
+  neap_timer_stop(&c->hold_timer);
+  c->awaiting_digest = c->awaiting_acks = false;
+  c->sync_id = 0;
+  gms_cancel_proposal(g);
+}
+
+void gms_close_coordinator(struct gms *g)
+{
+  for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {
+    neap_digest_unref(g->coordinator.holds[i].digest);
+    g->coordinator.holds[i].digest = NULL;
+  }
 }

@@ -262,16 +262,13 @@ void gms_send(struct gms *g, struct neap_msg *m)
 
 void gms_stop(struct gms *g)
 {
-  struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->coordinator.change_timer,
-    &g->coordinator.ack_timer, &g->coordinator.hold_timer, &g->leave.timer, &g->view_poll.timer,
-    &g->deferred.timer, &g->digest_poll.timer};
+  struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->leave.timer,
+    &g->view_poll.timer, &g->deferred.timer, &g->digest_poll.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
   gms_clear_exclusion(g);
   if (g->join.response) neap_msg_free(g->join.response);
   g->join.response = NULL;
-  g->coordinator.awaiting_digest = g->coordinator.awaiting_acks = false;
-  g->coordinator.sync_id = 0;
-  gms_cancel_proposal(g);
+  gms_stop_coordinator(g);
 }
 
 static void log_decision(struct gms *g, enum neap_level level, struct neap_peer *peer,
@@ -522,22 +519,18 @@ static const struct neap_op gms_ops[] = {
 static int gms_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct gms *g = (struct gms *)layer;
-  neap_link_init(&g->coordinator.joiners);
+  gms_open_coordinator(g);
   gms_update_bypass(g);
   g->metrics.view_text = g->metrics.view_buffer;
   g->metrics.coordinator_text = g->metrics.coordinator_buffer;
   neap_timer_init(layer, &g->join.timer, gms_on_join_timer);
   neap_timer_init(layer, &g->merge.timer, gms_on_merge_timer);
   neap_timer_init(layer, &g->last_merge.timer, gms_on_confirm_timer);
-  neap_timer_init(layer, &g->coordinator.change_timer, gms_on_change_timer);
-  neap_timer_init(layer, &g->coordinator.ack_timer, gms_on_ack_timer);
-  neap_timer_init_background(layer, &g->coordinator.hold_timer, gms_on_hold_timer);
   neap_timer_init(layer, &g->leave.timer, gms_on_leave_timer);
   neap_timer_init_background(layer, &g->view_poll.timer, gms_on_view_poll_timer);
   neap_timer_init_background(layer, &g->digest_poll.timer, gms_on_digest_poll_timer);
   neap_timer_init(layer, &g->exclusion.timer, gms_on_exclusion_timer);
   neap_timer_init(layer, &g->deferred.timer, gms_on_name_timer);
-  neap_timer_init(layer, &g->policy.timer, gms_on_policy_timer);
   return 0;
 }
 
@@ -626,16 +619,6 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
   gms_deliver_messages(g, &out);
 }
 
-/* Enables or disables the membership policy, the application's callback that orders the members of
- * a new view. If it is disabled while a view change awaits its answer, that change resumes. */
-static void set_policy(struct gms *g, bool enabled)
-{
-  g->policy.enabled = enabled;
-  if (enabled || !g->policy.proposal) return;
-  gms_cancel_proposal(g);
-  gms_schedule_view_change(g);
-}
-
 static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
 {
   switch (event->kind) {
@@ -649,7 +632,7 @@ static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
     gms_request_view(g, event->fetch_view.peer);
     return NEAP_PASS;
   case NEAP_EVENT_SET_POLICY:
-    set_policy(g, event->set_policy.enabled);
+    gms_set_policy(g, event->set_policy.enabled);
     return NEAP_STOP;
   case NEAP_EVENT_SYNCED:
     gms_on_synced(g, &event->synced);
@@ -658,8 +641,7 @@ static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
     gms_on_view_ordered(g, &event->view_ordered);
     return NEAP_STOP;
   case NEAP_EVENT_RENEW_VIEW:
-    g->coordinator.must_renumber |= g->state == GMS_MEMBER && gms_is_acting_coordinator(g);
-    gms_schedule_view_change(g);
+    if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g)) gms_renew_view(g);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:
     suspect(g, event->suspect.peer, event->suspect.reason);
@@ -742,7 +724,7 @@ static void gms_close(struct neap_layer *layer)
 {
   struct gms *g = (struct gms *)layer;
   gms_stop(g);
-  gms_free_holds(g);
+  gms_close_coordinator(g);
   gms_free_merge(g);
   neap_batch_free(&g->deferred.messages);
   gms_free_deferred_events(g);

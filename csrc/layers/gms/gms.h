@@ -10,7 +10,7 @@
  *   merge_leader.c leading a merge: dividing the members into parts and ranking these
  *   links.c        removing one end of each bad link
  *   names.c        delaying a view until its new members' names and physical addresses are known
- *   poll.c         asking JGroups members for their highest seqno
+ *   jgroups.c      workarounds for JGroups members
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
  * durations are in nanoseconds. */
@@ -333,7 +333,7 @@ struct gms {
   struct neap_addr last_remote_creator;
   bool has_delivered_view; /* At least one view has been passed up the stack. */
 
-  /* The state of each role. The file that is named is the only one to change it. */
+  /* The state of each role. Between opening and stopping, only the named file changes it. */
   struct gms_join join;               /* join.c */
   struct gms_leave leave;             /* leave.c */
   struct gms_coordinator coordinator; /* coordinator.c */
@@ -343,7 +343,7 @@ struct gms {
   struct gms_view_poll view_poll;     /* view.c */
   struct gms_exclusion exclusion;     /* view.c */
   struct gms_deferred deferred;       /* names.c */
-  struct gms_digest_poll digest_poll; /* poll.c */
+  struct gms_digest_poll digest_poll; /* jgroups.c */
 };
 
 /* Returns the installed view (borrowed), or NULL before this member has joined. */
@@ -442,6 +442,26 @@ struct gms_founding gms_founding_of(const struct gms *g, const struct neap_gms_e
 
 /* ---- coordinator.c ---- */
 
+/* Initializes the coordinator's state when the layer is opened. */
+void gms_open_coordinator(struct gms *g);
+
+/* Abandons any view change in progress. */
+void gms_stop_coordinator(struct gms *g);
+
+/* Frees the digests of the holds, without notifying the lower layers, when the layer is closed. */
+void gms_close_coordinator(struct gms *g);
+
+/* Schedules a view with a higher number, even if the membership does not change. */
+void gms_renew_view(struct gms *g);
+
+/* Call this after installing a view that this member has not created as coordinator. Stops waiting
+ * for the acks of its own view, and drops the join requests unless it is still responsible. */
+void gms_yield_coordination(struct gms *g);
+
+/* Enables or disables the membership policy, the application's callback that orders the members of
+ * a new view. If it is disabled while a view change awaits its answer, that change resumes. */
+void gms_set_policy(struct gms *g, bool enabled);
+
 /* Queues the sender of the JOIN_REQ `m` for admission in the next view, or rejects it if the group
  * is full. Ignores the request unless this member is acting as coordinator. */
 void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
@@ -458,16 +478,9 @@ void gms_await_acks(struct gms *g);
  * arranges for the membership policy to order the members. */
 void gms_take_over_merged(struct gms *g);
 
-/* Discards all queued join requests. The joiners time out and repeat discovery. */
-void gms_clear_joiners(struct gms *g);
-
 /* Schedules a view change, provided that this member is responsible for creating the next view. The
  * change starts from a zero-delay timer, so that requests that arrive together share one view. */
 void gms_schedule_view_change(struct gms *g);
-
-/* Starts a view change if one is needed. Does nothing if another one is in progress or if this
- * member is not acting as coordinator. */
-void gms_on_change_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Creates and sends the view that admits the queued joiners, now that the lower layers have
  * supplied `digest` for the join responses. If `digest` is NULL or lacks a member, retries the view
@@ -488,28 +501,9 @@ void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
  * the current view change if no ack is outstanding. */
 void gms_check_acks(struct gms *g);
 
-/* Timer callback that ends the wait for view acks. Resends the view by unicast to each member that
- * has not acked it, unless that member is leaving or being excluded. */
-void gms_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Timer callback for joins that are still incomplete because some member has not acked the new
- * view. Renews the hold until both hold_timeout and the failure detection time have passed. After
- * that, stops retaining multicasts for the joiners and schedules a view that excludes them, since
- * they might never receive those multicasts. */
-void gms_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Frees the digests that record which multicasts must be retained for joiners. The lower layers are
- * not notified, so call this only when the stack closes. */
-void gms_free_holds(struct gms *g);
-
 /* Resumes a view change with the member order that the application's membership policy callback
  * returned in `event`. Uses the default order if the callback failed. Ignores a late answer. */
 void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event);
-
-/* Fires if the application's membership policy callback has not ordered the next view within
- * policy_timeout. Raises a warning and resumes the view change. Existing members keep their order,
- * and joiners are appended. */
-void gms_on_policy_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* Stops waiting for the application's membership policy to choose the member order of the next
  * view. A late answer from the policy is ignored. */
@@ -593,9 +587,6 @@ void gms_send_ack(struct gms *g, struct neap_peer *to);
 /* Sends GET_VIEW to the member `to`. That member replies with its view, unless both members have
  * the same view. */
 void gms_request_view(struct gms *g, struct neap_peer *to);
-
-/* Multicasts at least `total` bytes that the gms of every member discards. */
-void gms_send_filler(struct gms *g, uint64_t total);
 
 /* Answers the GET_VIEW request `m` with the current view, unless the sender already has it. */
 void gms_on_get_view(struct gms *g, struct neap_msg *m);
@@ -761,7 +752,10 @@ void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer);
  * for those that are still unknown. After the last attempt, passes the view up without them. */
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* ---- poll.c ---- */
+/* ---- jgroups.c ---- */
+
+/* Multicasts at least `total` bytes that the gms of every member discards. */
+void gms_send_filler(struct gms *g, uint64_t total);
 
 /* Starts or stops polling JGroups members for their highest seqno, as the new view requires. */
 void gms_update_digest_poll(struct gms *g);

@@ -123,23 +123,6 @@ void gms_request_view(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
-/* Filler is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
- * than the one in the request, which therefore has the highest possible number. */
-void gms_send_filler(struct gms *g, uint64_t total)
-{
-  uint8_t bytes[NEAP_SLAB_BYTES / 8] = {0};
-  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  neap_write_u8(&w, 1); /* Presence flag: a view id follows. */
-  neap_write_view_id(&w, &gms_self(g)->addr, INT64_MAX);
-  uint32_t len = (uint32_t)neap_min(sizeof bytes, g->layer.stack->packet_body);
-  for (uint64_t sent = 0; sent < total; sent += len) {
-    struct neap_msg *m = gms_msg_new(
-      g, NULL, NEAP_NO_RELIABILITY | NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_GET_VIEW, NULL);
-    neap_msg_init_body(m, bytes, len);
-    gms_send(g, m);
-  }
-}
-
 void gms_on_get_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_addr creator;
@@ -325,8 +308,7 @@ static void on_newer_view(
     /* The received view was created by a member outside the local view. Supersede it by creating a
      * view with a higher number. */
     g->metrics.conflicts++;
-    g->coordinator.must_renumber = true;
-    gms_schedule_view_change(g);
+    gms_renew_view(g);
   } else {
     g->metrics.dropped_non_member++;
   }
@@ -355,8 +337,7 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
     /* The sender rejected this coordinator's view because it has a different one with the same
      * number. Supersede both with a higher-numbered view. */
     g->metrics.conflicts++;
-    g->coordinator.must_renumber = true;
-    gms_schedule_view_change(g);
+    gms_renew_view(g);
   }
 }
 
@@ -512,22 +493,6 @@ static void record_view(struct gms *g, const struct neap_view *view)
     g->former_members[g->former_count++ % GMS_MAX_FORMER_MEMBERS] = view->left[i]->addr;
 }
 
-/* Updates the record of view acks after installing another coordinator's view. Acks that arrived
- * before the view itself now count. Also notes the view in which each new member joined, so that
- * the member is not expected to ack earlier views. */
-static void reconcile_acks(struct gms *g)
-{
-  const struct neap_view *view = gms_view(g);
-  for (uint32_t i = 0; i < view->joined_count; i++)
-    gms_peer_state(g, view->joined[i])->joined_in = view->number;
-  for (uint32_t i = 0; i < view->count; i++) {
-    struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
-    if (!p || !p->early_ack || p->early_ack > view->number) continue;
-    if (p->early_ack > p->acked) p->acked = p->early_ack;
-    p->early_ack = 0;
-  }
-}
-
 /* Stores for the log why members are missing from `view`. A failure detector's reason is kept,
  * unless the member asked to leave. */
 static void explain_departures(const struct gms *g, const struct neap_view *view)
@@ -568,14 +533,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
   g->metrics.members = view->count;
   g->is_coordinator = view->members[0] == self;
   if (!created_by(view, self)) g->last_remote_creator = view->creator;
-  if (!created_by(view, self) || view->merged) {
-    g->coordinator.can_send_delta = g->coordinator.awaiting_acks = g->coordinator.must_renumber =
-      false;
-    g->coordinator.sync_id = 0;
-    neap_timer_stop(&g->coordinator.ack_timer);
-    reconcile_acks(g);
-    if (!gms_is_acting_coordinator(g)) gms_clear_joiners(g);
-  }
+  if (!created_by(view, self) || view->merged) gms_yield_coordination(g);
   record_view(g, view);
   neap_event_down(&g->layer, &NEAP_EVENT(view, .view = neap_view_ref(view)));
   gms_deliver_view(g, view);

@@ -1,4 +1,4 @@
-/* Polling of JGroups members for their highest sent seqno.
+/* Workarounds for JGroups members: polling them for their highest sent seqno, and sending filler.
  *
  * NAKACK2 announces its last multicast only once. If that announcement is lost with the message,
  * as happens when a socket buffer overflows, only a stability round reveals the loss, which takes
@@ -6,6 +6,7 @@
  * id, the request has no other effect. The members are asked in turn, so the cost does not grow
  * with the group. */
 
+#include "base/minmax.h"
 #include "layers/gms/gms.h"
 
 /* A guess: rare enough to be negligible, and comparable to the time that JGroups takes to repair a
@@ -47,4 +48,21 @@ void gms_on_polled_digest(struct gms *g, const struct neap_msg *m)
     neap_event_down(&g->layer,
       &NEAP_EVENT(highest_sent, .peer = neap_peer_ref(m->from), .seqno = entry->received));
   neap_digest_unref(digest);
+}
+
+/* Filler is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
+ * than the one in the request, which therefore has the highest possible number. */
+void gms_send_filler(struct gms *g, uint64_t total)
+{
+  uint8_t bytes[NEAP_SLAB_BYTES / 8] = {0};
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_u8(&w, 1); /* Presence flag: a view id follows. */
+  neap_write_view_id(&w, &gms_self(g)->addr, INT64_MAX);
+  uint32_t len = (uint32_t)neap_min(sizeof bytes, g->layer.stack->packet_body);
+  for (uint64_t sent = 0; sent < total; sent += len) {
+    struct neap_msg *m = gms_msg_new(
+      g, NULL, NEAP_NO_RELIABILITY | NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_GET_VIEW, NULL);
+    neap_msg_init_body(m, bytes, len);
+    gms_send(g, m);
+  }
 }
