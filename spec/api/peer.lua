@@ -14,11 +14,11 @@ end
 function roles.inspect()
   local reply
   local bob = join("lan", { message = function(msg) reply = msg.body end })
-  local _, code, detail = neap.call(bob, "ann", "nothing", nil, { timeout = "20s" })
+  local _, code, detail = bob:call("ann", "nothing", nil, { timeout = "20s" })
   assert(code == "refused" and detail:find "ann does not serve 'nothing'", detail)
-  assert(neap.call(bob, nil, "nothing", nil, { timeout = "20s" }).ann.code == "refused")
+  assert(bob:call(nil, "nothing", nil, { timeout = "20s" }).ann.code == "refused")
   local function inspect(path)
-    return assert(neap.call(bob, "ann", "neap.look", path, { timeout = "20s" }))
+    return assert(bob:call("ann", "neap.look", path, { timeout = "20s" }))
   end
   assert(inspect("view").members[2] == "bob")
   assert(tostring(inspect("gms").values.join_timeout) == "50ms")

@@ -229,7 +229,7 @@ describe("requests that a merge skips", function()
   it("end as split", group.modes(function()
     local g, results = overlapping "bob", nil
     local send = g.ann:send("x", { rsvp = true, wait = false, timeout = 0 })
-    g.sim:spawn(function() results = neap.call(g.ann, nil, "any", {}, { timeout = 0 }) end)
+    g.sim:spawn(function() results = g.ann:call(nil, "any", {}, { timeout = 0 }) end)
     g.sim:run "10ms"
     heal(g)
     local _, detail = g:call(function() return send:wait "1ms" end)
@@ -391,9 +391,9 @@ describe("a remote call across a merge", function()
     local g, answers = new_group { names = { "ann", "bob" } }, {}
     split(g, { "ann" }, { "bob" })
     for name, other in pairs { ann = "bob", bob = "ann" } do
-      neap.serve(g[name], "name", function() return name end)
+      g[name]:serve("name", function() return name end)
       g[name]:on("view", function(view)
-        if view.merged then answers[name] = neap.call(g[name], other, "name") end
+        if view.merged then answers[name] = g[name]:call(other, "name") end
       end)
     end
     for _, type in ipairs { "install_merge", "view" } do

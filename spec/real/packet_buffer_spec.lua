@@ -113,7 +113,7 @@ describe("the packet buffer #real", function()
         "off at ann bob cho; switch it on with packet_buffer%(true%)")
       assert.same({ { name = "cho", buffer = "off" } }, ann:packet_buffer(nil, { member = "cho" }))
       ann:packet_buffer(true)
-      neap.serve(cho, "neap.look", function() neap.sleep "1s" end)
+      cho:serve("neap.look", function() neap.sleep "1s" end)
       send(bob, "hello")
       local ladder = ann:ladder { timeout = "200ms" }
       assert_has(ladder, "<%-+o%-+%? +rsvp request[^\n]*nakack msg seqno=1")
@@ -258,14 +258,14 @@ describe("the packet buffer #real", function()
         end },
         { "\\x1b%[2J", function() error("\27[2J", 0) end },
       } do
-        neap.serve(cho, "neap.look", function(request)
+        cho:serve("neap.look", function(request)
           return case[2](request, remote.answer(cho, request))
         end)
         local ladder = ann:ladder { last = 1000 }
         assert_has(ladder, "nakack msg seqno=1.*no packets from cho: [^\n]*" .. case[1])
         assert.is_nil(ladder:find "\27")
       end
-      neap.serve(cho, "neap.look", function() return {} end)
+      cho:serve("neap.look", function() return {} end)
       assert_has(ann:packet_buffer(nil, { all = true })[3].buffer, "malformed")
     end)
   end)
@@ -273,7 +273,7 @@ describe("the packet buffer #real", function()
   it("gives up on a member that answers each request just in time", function()
     with_group("lan", "", function(ann, _, cho)
       ann:packet_buffer(true, { all = true })
-      neap.serve(cho, "neap.look", function(request)
+      cho:serve("neap.look", function(request)
         if request[1] == "select" then
           local excerpt = remote.answer(cho, request)
           excerpt.size = 32000 * 64
@@ -301,7 +301,7 @@ describe("the packet buffer #real", function()
     with_group("lan", "", function(ann, _, cho)
       ann:packet_buffer(true, { all = true })
       local requests, is_stuck = 0, true
-      neap.serve(cho, "neap.look", function(request)
+      cho:serve("neap.look", function(request)
         requests = requests + 1
         local is_first = requests == 1
         await(function() return not (is_first and is_stuck) end)

@@ -4,16 +4,16 @@
 local group = require "support.group"
 local neap = require "neap"
 
-describe("neap.call", function()
+describe("channel:call", function()
   for _, case in ipairs { { "request", "ann", "bob" }, { "response", "bob", "ann" } } do
     local lost, from, to = unpack(case)
     it("fails when a connection reset discards its " .. lost, group.modes(function()
       local g, results = group.new {}, {}
       local function call()
-        local price, code = neap.call(g.ann, "bob", "price", nil, { timeout = 0 })
+        local price, code = g.ann:call("bob", "price", nil, { timeout = 0 })
         table.insert(results, price or code)
       end
-      neap.serve(g.bob, "price", function() return 3 end)
+      g.bob:serve("price", function() return 3 end)
       g.sim:cut { from = from, to = to }
       g.sim:spawn(call)
       -- Reset twice: the second reset discards the message that tells the peer about the first.

@@ -353,6 +353,38 @@ function methods:flush(options)
   return flush.run(private_of(self, "flush"), options)
 end
 
+--- Calls a service at one member or at all members, and yields until they have replied.
+--- Arguments and results may be nil, booleans, numbers, strings, durations, sizes and tables of
+--- these, up to 1 MB. A request is delivered in order with the caller's other messages. Replies
+--- overtake messages that wait behind a callback, so a message callback may make calls too.
+---
+---     local price = ann:call("bob", "price", "tea", { timeout = "2s" })
+---@api channel:call
+---@param to string|nil member name or address; nil calls all members
+---@param name string service name, as given to channel:serve
+---@param args? any
+---@param options? neap.CallOptions
+---@return any result The result of the service, or nil on failure. If `to` is nil, a list of
+---  `{ member, value }` or `{ member, code, detail }` that can also be indexed by member name.
+---@return string? code "timeout", "left", "closed", "split" (the target was in another
+---  partition; the service may have run), "reset" (the connection was reset; the service may have
+---  run), "refused" (no such service), "error" (the service raised an error),
+---  "would block" (1024 calls are pending here, or 256 at the target), "too big", or another code
+---  of channel:send
+---@return string? detail
+function methods:call(to, name, args, options)
+  return private_of(self, "call").rpc:call(to, name, args, options)
+end
+
+--- Registers a service that members can invoke with channel:call.
+--- Each request runs in its own coroutine. If the function yields, the next request can start.
+---@api channel:serve
+---@param name string service name, 1 to 64 bytes
+---@param f function|nil called as `f(args, from)` and returns the result; nil removes the service
+function methods:serve(name, f)
+  return private_of(self, "serve").rpc:serve(name, f)
+end
+
 --- Fetches the application state from another member and passes it to the "state" handler.
 --- Yields until the transfer ends. Call it from a coroutine, but not from a message callback. With
 --- ordered delivery, as on "vsync" and "total", it is also refused in a view, block or unblock

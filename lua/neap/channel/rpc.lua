@@ -1,4 +1,4 @@
--- Remote procedure calls between members: the implementation of neap.call and neap.serve.
+-- Remote procedure calls between members: the implementation of channel:call and channel:serve.
 --
 -- Requests and replies are ordinary application messages whose body starts with PREFIX. Message
 -- callbacks never see them. The fields after the type character are encoded by base/serialize.lua:
@@ -44,7 +44,7 @@ local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT
 
---- Options of neap.call.
+--- Options of channel:call.
 ---@class neap.CallOptions
 ---@field timeout? string Time to wait for replies (default "5s"); 0 waits indefinitely.
 ---@field loopback? boolean If false, a call to all members omits the caller.
@@ -183,7 +183,7 @@ local function outcome(to, results)
   return nil, results[1].code, results[1].detail
 end
 
---- Implements neap.call, which documents the parameters and results.
+--- Implements channel:call, which documents the parameters and results.
 function Rpc:call(to, name, args, options)
   options = options or {}
   check(name, options)
@@ -210,13 +210,13 @@ function Rpc:call(to, name, args, options)
     call.inspects and "@" or "?", serialize.write(call.id), serialize.write(name), text),
     options.loopback)
   self.world:wait(call.waiter, limit > 0 and limit or nil)
-  fail_call(self, call, "no answer", "timed out after " .. tostring(options.timeout or TIMEOUT))
+  fail_call(self, call, "timeout", "timed out after " .. tostring(options.timeout or TIMEOUT))
   return outcome(to, results)
 end
 
 -- ---- Server -------------------------------------------------------------------------------------
 
---- Implements neap.serve, which documents the parameters.
+--- Implements channel:serve, which documents the parameters.
 function Rpc:serve(name, f)
   check(name, {})
   if f ~= nil and type(f) ~= "function" then

@@ -154,7 +154,7 @@ local function new_query(channel, name, limit)
     local value, code, detail = channel[PRIVATE].rpc:call(name, SERVICE, path,
       { timeout = timeout })
     if not code then return value end
-    if code == "no answer" or code == "timeout" then
+    if code == "timeout" then
       errors.raise("no answer in %s", tostring(quantity.time(quantity.ns(limit))))
     end
     errors.raise("%s", format.printable(tostring(detail or code), MAX_ERROR_BYTES))
@@ -252,7 +252,7 @@ end
 --- per string.
 ---
 --- Using the proxy yields, and raises an error if the member does not reply. A member can opt out
---- with `neap.serve(channel, "neap.look", nil)`.
+--- with `channel:serve("neap.look", nil)`.
 ---
 ---     local bob = require("neap.debug.remote").member(ann, "bob")
 ---     print(bob.nakack.sent, bob.nakack:windows())

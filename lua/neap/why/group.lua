@@ -138,7 +138,7 @@ end
 local function diagnose_group(snapshot, survey, reports, in_flight, focus)
   local answers = delivery.compare(snapshot, reports, focus, survey.earlier)
   for _, failure in ipairs(survey.failures) do
-    if failure.code == "no answer" and Snapshot.is_running(failure.channel) then
+    if failure.code == "timeout" and Snapshot.is_running(failure.channel) then
       answers[#answers + 1] = Answer.problem("%s did not answer within %s, so it may lack messages",
         failure.name, Survey.TIMEOUT):blame(failure.name):add_findings(
         member.findings(snapshot, failure.channel, failure.name, nil, failure.address))
@@ -161,7 +161,7 @@ end
 -- Notes the members whose reply to the survey was an error or could not be used.
 local function add_failures(answer, survey)
   for _, failure in ipairs(survey.failures) do
-    if failure.code ~= "no answer" then
+    if failure.code ~= "timeout" then
       answer:add("%s could not be examined: %s", failure.name, failure.detail or failure.code)
     end
   end

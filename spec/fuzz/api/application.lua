@@ -86,9 +86,6 @@ end
 application.calls = {
   ["neap.assert"] = function() return nil, "timeout", { missing = { "ann" } } end,
   ["neap.await"] = function() return function(resume) resume(1) end end,
-  ["neap.call"] = function(f)
-    return channel(f), maybe(f, name(f)), "echo", { 1, a = "b" }, { timeout = "1s" }
-  end,
   ["neap.counter"] = function() return { "count", unit = "messages", doc = "." } end,
   ["neap.gauge"] = function() return { "level", unit = "messages", doc = "." } end,
   ["neap.guarantee"] = function(f)
@@ -107,7 +104,6 @@ application.calls = {
     return { "size", unit = "bytes", default = "1kB", min = 0, max = "2kB", live = "now",
       doc = "." }
   end,
-  ["neap.serve"] = function(f) return channel(f), "echo", f.callback end,
   ["neap.sleep"] = function() return "10ms" end,
   ["neap.spawn"] = function(f) return f.callback end,
   ["neap.stack"] = function() return "lan" end,
@@ -122,6 +118,9 @@ application.calls = {
     return definition
   end,
 
+  ["channel:call"] = function(f)
+    return channel(f), maybe(f, name(f)), "echo", { 1, a = "b" }, { timeout = "1s" }
+  end,
   ["channel:close"] = channel,
   ["channel:flush"] = function(f) return channel(f), { timeout = "1s" } end,
   ["channel:flush_sent"] = function(f)
@@ -146,6 +145,7 @@ application.calls = {
   ["channel:send_batch"] = function(f)
     return channel(f), { "a", "b" }, { to = maybe(f, name(f)) }
   end,
+  ["channel:serve"] = function(f) return channel(f), "echo", f.callback end,
   ["channel:view"] = channel,
   ["handle:wait"] = function(f) return f:recall "handle", "1s" end,
 

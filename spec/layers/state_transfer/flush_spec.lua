@@ -173,8 +173,8 @@ describe("state transfer in mode flush", function()
   it("lets a state handler call another member", function()
     local c = new { filler = 0 }
     local ann = c.members.ann
-    neap.serve(c.members.bob, "ask", function() return "|" end)
-    ann:on("state_request", function() return (assert(neap.call(ann, "bob", "ask"))) end)
+    c.members.bob:serve("ask", function() return "|" end)
+    ann:on("state_request", function() return (assert(ann:call("bob", "ask"))) end)
     finish(c, c:get "dee")
   end)
 

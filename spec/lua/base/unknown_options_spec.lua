@@ -26,7 +26,7 @@ end
 
 -- These run in a coroutine of a simulation. None is a tail call, which would hide the caller.
 local CALLS = {
-  ["neap.call"] = function() neap.call(ann, "ann", "echo", {}, with {}) end,
+  ["channel:call"] = function() ann:call("ann", "echo", {}, with {}) end,
   ["neap.capture"] = function() neap.capture(PATH, with {}) end,
   ["neap.counter"] = function() neap.counter(with { "count", doc = "." }) end,
   ["neap.gauge"] = function() neap.gauge(with { "level", doc = "." }) end,

@@ -334,16 +334,16 @@ for _, stack in ipairs { "vsync", "total" } do
     it("serves calls to all members, also during a flush", function()
       local g, served, results = new_group(), {}, {}
       for _, name in ipairs(g.names) do
-        neap.serve(g[name], "who", function()
+        g[name]:serve("who", function()
           served[name] = (served[name] or 0) + 1
-          return neap.call(g[name], "ann", "echo", name)
+          return g[name]:call("ann", "echo", name)
         end)
       end
-      neap.serve(g.ann, "echo", function(text) return text end)
+      g.ann:serve("echo", function(text) return text end)
       stall_flush(g)
       for index, loopback in ipairs { true, false } do
         g.sim:spawn(function()
-          results[index] = neap.call(g.bob, nil, "who", nil, { loopback = loopback })
+          results[index] = g.bob:call(nil, "who", nil, { loopback = loopback })
         end)
       end
       g.sim:resume "cho"

@@ -107,9 +107,9 @@ describe("ordered delivery", function()
 
   it("passes a reply to the callback that holds up the messages before it", function()
     local g = new_group(function(g, text)
-      if text == "1" then table.insert(g.log, (neap.call(g.cho, "bob", "ask"))) end
+      if text == "1" then table.insert(g.log, (g.cho:call("bob", "ask"))) end
     end)
-    neap.serve(g.bob, "ask", function()
+    g.bob:serve("ask", function()
       g.bob:send("2", { to = "cho" })
       neap.sleep "10ms"
       g.ann:send("3", { to = "cho" })
@@ -124,9 +124,9 @@ describe("ordered delivery", function()
   it("ends a callback's call to a member that leaves, although the view is deferred", function()
     local g = new_group(function(g, text)
       if text ~= "1" then return end
-      table.insert(g.log, (select(2, neap.call(g.cho, "bob", "ask", nil, { timeout = "1h" }))))
+      table.insert(g.log, (select(2, g.cho:call("bob", "ask", nil, { timeout = "1h" }))))
     end)
-    neap.serve(g.bob, "ask", function() g.bob:leave() end)
+    g.bob:serve("ask", function() g.bob:leave() end)
     send(g, "ann", "1")
     g.sim:run "5s"
     assert.equal("1 left . view2 .", log_of(g))
@@ -180,9 +180,9 @@ describe("ordered delivery", function()
         function() return cho:send("x", { rsvp = true, to = "ann" }) end,
         function() return cho:send("x", { rsvp = true, to = "ann", wait = false }):wait() end,
         function() return cho:flush_sent() end,
-        function() return neap.call(cho, nil, "ask") end,
-        function() return neap.call(cho, "cho", "ask") end,
-        function() return neap.call(cho, "ann", "ask", nil, { timeout = 0 }) end,
+        function() return cho:call(nil, "ask") end,
+        function() return cho:call("cho", "ask") end,
+        function() return cho:call("ann", "ask", nil, { timeout = 0 }) end,
       } do table.insert(results, { f() }) end
     end)
     send(g, "ann", "1")

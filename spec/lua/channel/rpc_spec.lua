@@ -1,4 +1,4 @@
--- Remote procedure calls with neap.call and neap.serve: results, errors, ordering and limits.
+-- Remote procedure calls with channel:call and channel:serve: results, errors, ordering and limits.
 
 local PRIVATE = require "neap.runtime.private"
 local fails = require("support.expect").fails
@@ -29,13 +29,13 @@ local function summarize(responses)
   return table.concat(parts, " ")
 end
 
-describe("neap.call", function()
+describe("channel:call", function()
   local sim, m
   before_each(function()
     sim, m = members.group(NAMES)
     for _, name in ipairs(NAMES) do
-      neap.serve(m[name], "name", function(args, from) return { name, from, args } end)
-      neap.serve(m[name], "slow", function(time)
+      m[name]:serve("name", function(args, from) return { name, from, args } end)
+      m[name]:serve("slow", function(time)
         neap.sleep(time)
         return name
       end)
@@ -44,19 +44,19 @@ describe("neap.call", function()
 
   it("returns the result of the remote function", function()
     assert.same({ "bob", "ann", { a = 1 } }, in_sim(sim, function()
-      return neap.call(m.ann, "bob", "name", { a = 1 })
+      return m.ann:call("bob", "name", { a = 1 })
     end))
     assert.same({ "ann", "ann" }, in_sim(sim, function()
-      return neap.call(m.ann, m.ann.address, "name")
+      return m.ann:call(m.ann.address, "name")
     end))
-    neap.serve(m.bob, "nothing", function() end)
-    local value, code = in_sim(sim, function() return neap.call(m.ann, "bob", "nothing") end)
+    m.bob:serve("nothing", function() end)
+    local value, code = in_sim(sim, function() return m.ann:call("bob", "nothing") end)
     assert(value == nil and code == nil)
     assert.same({}, m.bob.received)
   end)
 
   it("returns one response per member, in view order, for a group call", function()
-    local responses = in_sim(sim, function() return neap.call(m.bob, nil, "slow", "10ms") end)
+    local responses = in_sim(sim, function() return m.bob:call(nil, "slow", "10ms") end)
     assert.equal("ann=ann bob=bob cho=cho", summarize(responses))
     assert.equal("cho", responses.cho.value)
     for index, name in ipairs(m.bob:view().members) do
@@ -64,7 +64,7 @@ describe("neap.call", function()
     end
     assert.is_nil(responses.dee)
     responses = in_sim(sim, function()
-      return neap.call(m.bob, nil, "slow", "10ms", { loopback = false })
+      return m.bob:call(nil, "slow", "10ms", { loopback = false })
     end)
     assert.equal("ann=ann cho=cho", summarize(responses))
   end)
@@ -73,7 +73,7 @@ describe("neap.call", function()
     sim:pause "bob"
     local started, ended = sim:now(), nil
     local responses = in_sim(sim, function()
-      local result = neap.call(m.ann, nil, "slow", "10ms", { timeout = "300ms" })
+      local result = m.ann:call(nil, "slow", "10ms", { timeout = "300ms" })
       ended = sim:now()
       return result
     end)
@@ -82,17 +82,17 @@ describe("neap.call", function()
     assert.equal("timed out after 300ms", responses.bob.detail)
     sim:resume "bob"
     local value, code = in_sim(sim, function()
-      return neap.call(m.ann, "bob", "slow", "2s", { timeout = "1s" })
+      return m.ann:call("bob", "slow", "2s", { timeout = "1s" })
     end)
     assert.is_nil(value)
-    assert.equal("no answer", code)
+    assert.equal("timeout", code)
   end)
 
   it("reports 'left' for a member that leaves during the call", function()
     local responses, code
-    sim:spawn(function() responses = neap.call(m.ann, nil, "slow", "1min", { timeout = 0 }) end)
+    sim:spawn(function() responses = m.ann:call(nil, "slow", "1min", { timeout = 0 }) end)
     sim:spawn(function()
-      code = select(2, neap.call(m.ann, "bob", "slow", "1h", { timeout = 0 }))
+      code = select(2, m.ann:call("bob", "slow", "1h", { timeout = 0 }))
     end)
     sim:run "1s"
     sim:spawn(function() m.bob:leave() end)
@@ -100,16 +100,16 @@ describe("neap.call", function()
     assert.equal("left", code)
     sim:run "40s"
     assert.equal("ann=ann bob=left cho=cho", summarize(responses))
-    code = select(2, in_sim(sim, function() return neap.call(m.ann, "bob", "name") end))
+    code = select(2, in_sim(sim, function() return m.ann:call("bob", "name") end))
     assert.equal("not a member", code)
   end)
 
   it("reports remote errors and unknown function names", function()
     local function call_bob(name, args)
-      return in_sim(sim, function() return neap.call(m.ann, "bob", name, args) end)
+      return in_sim(sim, function() return m.ann:call("bob", name, args) end)
     end
-    neap.serve(m.bob, "bad", function(args) error(args) end)
-    neap.serve(m.bob, "odd", function() return { at = { print } } end)
+    m.bob:serve("bad", function(args) error(args) end)
+    m.bob:serve("odd", function() return { at = { print } } end)
     local _, code, detail = call_bob("bad", "no tea")
     assert.equal("error", code)
     assert.truthy(detail:find("rpc_spec.lua:%d+: no tea$"), detail)
@@ -118,60 +118,60 @@ describe("neap.call", function()
     assert.equal("error: result.at.1: cannot serialize a function", code .. ": " .. detail)
     _, code, detail = call_bob "nam"
     assert.equal("refused: bob does not serve 'nam' (did you mean 'name'?)", code .. ": " .. detail)
-    neap.serve(m.bob, "bad", nil)
+    m.bob:serve("bad", nil)
     assert.equal("refused", (select(2, call_bob "bad")))
   end)
 
   it("is delivered in order with the caller's other unicasts", function()
     local seen = {}
     m.bob:on("message", function(msg) seen[#seen + 1] = msg.body end)
-    neap.serve(m.bob, "seen", function() return table.concat(seen, " ") end)
+    m.bob:serve("seen", function() return table.concat(seen, " ") end)
     assert.equal("1 2", in_sim(sim, function()
       m.ann:send("1", { to = "bob" })
       m.ann:send("2", { to = "bob" })
       sim.world:spawn(function() m.ann:send("3", { to = "bob" }) end)
-      return neap.call(m.ann, "bob", "seen")
+      return m.ann:call("bob", "seen")
     end):sub(1, 3))
     local bodies = {}
     m.bob:on("message", nil)
     m.bob:on("batch", function(list)
       for _, msg in ipairs(list) do bodies[#bodies + 1] = msg.body end
     end)
-    neap.serve(m.bob, "lists", function() return table.concat(bodies, " ") end)
+    m.bob:serve("lists", function() return table.concat(bodies, " ") end)
     assert.equal("a b", in_sim(sim, function()
       m.ann:send("a", { to = "bob" })
       m.ann:send("b", { to = "bob" })
-      return neap.call(m.ann, "bob", "lists")
+      return m.ann:call("bob", "lists")
     end))
   end)
 
   it("can call the sender of a message from the message callback", function()
     local answer
     m.ann:on("message", function(msg)
-      answer = neap.call(m.ann, msg.from, "name")[1] .. " " .. msg.body
+      answer = m.ann:call(msg.from, "name")[1] .. " " .. msg.body
     end)
     m.bob:send("first", { to = "ann" })
     m.bob:send("second, as long as an answer", { to = "ann" })
     sim:run "100ms"
     assert.equal("bob second, as long as an answer", answer)
     -- A served function can also call back to its caller.
-    neap.serve(m.bob, "back", function(_, from) return neap.call(m.bob, from, "name")[1] end)
-    assert.equal("ann", in_sim(sim, function() return neap.call(m.ann, "bob", "back") end))
+    m.bob:serve("back", function(_, from) return m.bob:call(from, "name")[1] end)
+    assert.equal("ann", in_sim(sim, function() return m.ann:call("bob", "back") end))
   end)
 
   it("works on members that have no message handler", function()
     local dee = sim:join("spec", { stack = members.grouped(), name = "dee" })
     sim:run "5s"
-    neap.serve(dee, "name", function() return "dee" end)
-    assert.equal("dee", in_sim(sim, function() return neap.call(m.ann, "dee", "name") end))
-    assert.equal("ann", in_sim(sim, function() return neap.call(dee, "ann", "name") end)[1])
+    dee:serve("name", function() return "dee" end)
+    assert.equal("dee", in_sim(sim, function() return m.ann:call("dee", "name") end))
+    assert.equal("ann", in_sim(sim, function() return dee:call("ann", "name") end)[1])
   end)
 
   it("limits concurrent calls at the caller and at the server", function()
     local codes = {}
     for _ = 1, 1200 do
       sim:spawn(function()
-        local _, code = neap.call(m.ann, "bob", "slow", "5s", { timeout = "10s" })
+        local _, code = m.ann:call("bob", "slow", "5s", { timeout = "10s" })
         codes[code or "ok"] = (codes[code or "ok"] or 0) + 1
       end)
     end
@@ -183,9 +183,9 @@ describe("neap.call", function()
   end)
 
   it("returns large results and reports oversized ones", function()
-    neap.serve(m.bob, "text", function(n) return ("x"):rep(n) end)
+    m.bob:serve("text", function(n) return ("x"):rep(n) end)
     local function length(n)
-      return in_sim(sim, function() return neap.call(m.ann, "bob", "text", n) end)
+      return in_sim(sim, function() return m.ann:call("bob", "text", n) end)
     end
     assert.equal(40000, #length(40000))
     assert.equal("too big", (select(2, length(900000)))) -- The stack cannot fragment.
@@ -196,7 +196,7 @@ describe("neap.call", function()
     local codes = {}
     for _, name in ipairs { "ann", "bob" } do
       sim:spawn(function()
-        codes[name] = select(2, neap.call(m[name], "cho", "slow", "1min", { timeout = 0 }))
+        codes[name] = select(2, m[name]:call("cho", "slow", "1min", { timeout = 0 }))
       end)
     end
     sim:run "1s"
@@ -204,18 +204,18 @@ describe("neap.call", function()
     sim:run "1s"
     assert.same({ ann = "closed" }, codes)
     assert.equal("closed", (select(2, in_sim(sim, function()
-      return neap.call(m.ann, nil, "name")
+      return m.ann:call(nil, "name")
     end))))
   end)
 
   it("completes despite packet loss and reordering", function()
     seeds.each(10, function(seed)
       local world, group = members.group({ "ann", "bob" }, { seed = seed, latency = "1ms" })
-      neap.serve(group.bob, "double", function(n) return 2 * n end)
+      group.bob:serve("double", function(n) return 2 * n end)
       world:set { loss = 0.2, reorder = 0.1 }
       assert.equal(2 * (20 * 21 / 2), in_sim(world, function()
         local sum = 0
-        for i = 1, 20 do sum = sum + assert(neap.call(group.ann, "bob", "double", i)) end
+        for i = 1, 20 do sum = sum + assert(group.ann:call("bob", "double", i)) end
         return sum
       end))
       world:close()
@@ -230,7 +230,7 @@ describe("neap.call", function()
     sim:run "1s"
     assert.equal(8, m.bob[PRIVATE].rpc.malformed)
     assert.same({}, m.bob.received)
-    assert.equal("bob", in_sim(sim, function() return neap.call(m.ann, "bob", "name") end)[1])
+    assert.equal("bob", in_sim(sim, function() return m.ann:call("bob", "name") end)[1])
   end)
 
   it("reserves its prefix, even for a send that would be queued", function()
@@ -248,12 +248,12 @@ describe("neap.call", function()
   end)
 
   it("validates its arguments", function()
-    fails("call: expected a channel", neap.call, "ann", "bob", "x")
-    fails("serve: expected a function or nil", neap.serve, m.ann, "x", 1)
-    fails("name must be a string of 1 to 64 bytes", neap.serve, m.ann, "", print)
-    fails("unknown option 'timout' (did you mean 'timeout'?)", neap.call, m.ann, "bob", "x", nil,
+    fails("call must be called with a colon", m.ann.call, "bob", "x")
+    fails("serve: expected a function or nil", m.ann.serve, m.ann, "x", 1)
+    fails("name must be a string of 1 to 64 bytes", m.ann.serve, m.ann, "", print)
+    fails("unknown option 'timout' (did you mean 'timeout'?)", m.ann.call, m.ann, "bob", "x", nil,
       { timout = "1s" })
-    fails("args.1: cannot serialize a function", neap.call, m.ann, "bob", "x", { print })
-    fails("call", neap.call, m.ann, "bob", "name") -- Raises because it is not in a coroutine.
+    fails("args.1: cannot serialize a function", m.ann.call, m.ann, "bob", "x", { print })
+    fails("call", m.ann.call, m.ann, "bob", "name") -- Raises because it is not in a coroutine.
   end)
 end)

@@ -87,7 +87,7 @@ describe("a remote member", function()
 
   it("can opt out of inspection", function()
     local g = group.new {}
-    neap.serve(g.bob, "neap.look", nil)
+    g.bob:serve("neap.look", nil)
     g:call(function()
       local bob = remote.member(g.ann, "bob")
       fails("bob does not serve 'neap.look'", function() return bob.nakack end)

@@ -96,10 +96,10 @@ describe("the scheduler on a real network #real", function()
       block(0.1)
       local ann = join("lan", "ann", function() neap.sleep "1h" end, "100ms")
       assert.is_true(neap.now() - start >= 200e6)
-      neap.serve(ann, "slow", function() neap.sleep "1h" end)
+      ann:serve("slow", function() neap.sleep "1h" end)
       assert.is_true(100e6 <= duration_after_blocking(function()
-        local _, code = neap.call(ann, "ann", "slow", 1, { timeout = "100ms" })
-        assert.equal("no answer", code)
+        local _, code = ann:call("ann", "slow", 1, { timeout = "100ms" })
+        assert.equal("timeout", code)
       end))
       assert.is_true(100e6 <= duration_after_blocking(function()
         assert.equal("timeout", select(2, ann:send("x", { rsvp = true, timeout = "100ms" })))
@@ -207,7 +207,7 @@ describe("the scheduler in a simulation", function()
           function() neap.sleep "1ms" end,
           function() neap.await(function() ann:send "x" end) end,
           function() ann:send("x", { rsvp = true }) end,
-          function() neap.call(ann, "ann", "service") end,
+          function() ann:call("ann", "service") end,
           function() ann:flush_sent() end,
           function() ann:leave() end,
         } do

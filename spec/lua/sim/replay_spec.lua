@@ -207,12 +207,12 @@ describe("a recording", function()
       }
       local ann, bob = join(sim, "zoe", state, "state"), join(sim, "bob", state, "state")
       sim:run "5s"
-      neap.serve(bob, "twice", function(n)
+      bob:serve("twice", function(n)
         neap.sleep "3ms"
         return n * 2
       end)
       local answer, received
-      sim:spawn(function() answer = assert(neap.call(ann, "bob", "twice", 21)) end)
+      sim:spawn(function() answer = assert(ann:call("bob", "twice", 21)) end)
       sim:spawn(function() received = bob:get_state { from = "zoe" } end)
       sim:run "1s"
       assert.equal(42, answer)

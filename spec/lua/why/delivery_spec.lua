@@ -152,7 +152,7 @@ describe("why with members in other processes", function()
     has(from_own_process(g, function(ann) return why(nil, ann) end),
       "no stall is visible from here, but bob and cho could not be examined")
     for _ = 1, 2 do assert.equal("nothing is stuck", tostring(from_own_process(g, why.group))) end
-    neap.serve(g.cho, "neap.look", nil)
+    g.cho:serve("neap.look", nil)
     has(from_own_process(g, why.group), "but cho could not be examined")
   end)
 
@@ -249,7 +249,7 @@ end)
 describe("why.group with a hostile member", function()
   -- Makes cho reply with the result of `forge`, or with the report that it has changed.
   local function ask(g, forge, options)
-    neap.serve(g.cho, "neap.look", function()
+    g.cho:serve("neap.look", function()
       local report = serialize.read(assert(serialize.write(why_group.report(g.cho))), 1)
       return forge(report) or report
     end)
