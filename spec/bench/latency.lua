@@ -179,7 +179,7 @@ function measure.confirmation(options)
   call(g, function()
     local start, packets_before = neap.now(), count_packets()
     assert(sender:send("now", { rsvp = options.by == "rsvp" }))
-    if options.by == "flush" then assert(sender:flush()) end
+    if options.by == "flush" then assert(sender:flush_group()) end
     result.round_trips = (neap.now() - start) / (2 * MS)
     neap.sleep "50ms" -- Long enough for the announcements of last messages, and their acks.
     result.packets = count_packets() - packets_before

@@ -325,7 +325,7 @@ end)
 describe("a query that a layer forwards with pass_event", function()
   it("returns to its sender", function()
     local g = group_with("vsync", "rsvp", { event = function(self) self:pass_event() end })
-    assert.is_true((g:call(function() return g.ann:flush() end)))
+    assert.is_true((g:call(function() return g.ann:flush_group() end)))
   end)
 end)
 
@@ -372,7 +372,7 @@ describe("the simulator names a layer that", function()
     g.ann:send(body or "#")
     local ok, problem = pcall(g.call, g, function()
       neap.sleep "10ms"
-      if expected:find "the event" then g.ann:flush() end
+      if expected:find "the event" then g.ann:flush_group() end
     end)
     assert.is_false(ok)
     expect.has(problem, "layer mine")
@@ -410,7 +410,7 @@ describe("the simulator names a layer that", function()
     g.sim.world.pointer.checking = false
     g.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)
     g.ann:send "x"
-    assert.is_true((g:call(function() return g.ann:flush { timeout = "20s" } end)))
+    assert.is_true((g:call(function() return g.ann:flush_group { timeout = "20s" } end)))
     g.sim:run "1s"
     expect.has(table.concat(warnings, "\n"), "mine: has kept the event end_of_view waiting")
   end)

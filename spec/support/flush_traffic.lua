@@ -19,7 +19,7 @@ function flush_traffic.run(prepare)
   if prepare then prepare(sim) end
   members.bob:send "first"
   sim:run "500ms"
-  sim:spawn(function() assert(members.bob:flush()) end)
+  sim:spawn(function() assert(members.bob:flush_group()) end)
   sim:run "100ms"
   sim:drop { from = "cho", to = "bob", body = "last" }
   members.cho:send("last", { rsvp = true, wait = false })

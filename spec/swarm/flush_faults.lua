@@ -17,7 +17,7 @@ local function call(scenario, name, what, f, ...)
   return ok
 end
 
---- Calls channel:flush, which must lead to a new view. Flushes may overlap.
+--- Calls channel:flush_group, which must lead to a new view. Flushes may overlap.
 function flush_faults.flushes(scenario, name)
   local channel = scenario.channels[name]
   if not channel:view() then return end
@@ -25,7 +25,7 @@ function flush_faults.flushes(scenario, name)
   scenario.sim:spawn(function()
     if not channel:is_open() then return end
     local before = channel.stack.flush:status().installed
-    if not call(scenario, name, "flush", channel.flush, channel, options) then return end
+    if not call(scenario, name, "flush", channel.flush_group, channel, options) then return end
     scenario:count "explicit flushes"
     if channel:is_open() and channel.stack.flush:status().installed == before then
       scenario.oracle:fail("flush: the call at %s returned before a new view", name)

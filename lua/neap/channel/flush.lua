@@ -1,5 +1,5 @@
--- Implements channel:flush. The C channel tracks the requests and applies their time limits; see
--- csrc/channel/flush.c.
+-- Implements channel:flush_group. The C channel tracks the requests and applies their time
+-- limits; see csrc/channel/flush.c.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -26,12 +26,12 @@ function flush.start(private, limit)
   return id, reason[0] ~= nil and ffi.string(reason[0]) or nil
 end
 
---- Implements channel:flush, which documents the options and results.
+--- Implements channel:flush_group, which documents the options and results.
 ---@param private table the channel's private state
 function flush.run(private, options)
-  options = Options.check("flush", options, OPTIONS)
+  options = Options.check("flush_group", options, OPTIONS)
   local limit = tonumber(quantity.ns(options.timeout or C.NEAP_FLUSH_TIMEOUT_SECONDS .. "s"))
-  private.world:check_can_wait "flush"
+  private.world:check_can_wait "flush_group"
   local refusal = private.dispatcher:wait_refusal "a flush"
   if refusal then return nil, "refused", refusal end
   -- A callback's send has reported success even if it is still queued, so the flush must follow it.
@@ -51,7 +51,7 @@ function flush.run(private, options)
   return private.world:wait(private.pending_flushes[id])
 end
 
---- Wakes the caller of channel:flush.
+--- Wakes the caller of channel:flush_group.
 ---@param private table the channel's private state
 ---@param payload ffi.cdata* of a flush_done event; borrowed
 function flush.on_done(private, payload)

@@ -172,14 +172,14 @@ function Channel.open(world, cluster, options)
     by_address = {}, addresses = {}, -- members of the current view, and their addresses by slot
     together_since = {}, -- by address, the number of the view in which each member joined or merged
     pending_sends = {}, -- synchronous sends, by request id
-    pending_flushes = {}, -- the waiters of channel:flush, by request id
+    pending_flushes = {}, -- the waiters of channel:flush_group, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
   }
   channel[PRIVATE].sender, channel[PRIVATE].rpc = Sender.new(channel), Rpc.new(channel)
   channel[PRIVATE].dispatcher = Dispatcher.new(channel)
   channel[PRIVATE].state = State.new(channel)
-  channel.stack = Stack.new(channel, { flush = methods.flush })
+  channel.stack = Stack.new(channel)
   refresh_address(channel)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.is_sim then world.descriptions[id] = prepared.description end
@@ -340,17 +340,15 @@ end
 --- those that this member sent before the call, even if they were still queued.
 --- The stack must contain the flush layer, as "vsync" and "total" do. Call it from a coroutine, but
 --- not from a callback. It does not wait for callbacks that have yielded, even at this member.
----
---- `channel.flush` is also the layer, as in `ann.flush:status()` and `ann.flush.timeout = "2s"`.
----@api channel:flush
+---@api channel:flush_group
 ---@param options? table `timeout`: time limit (default "30s"; 0 for none), after which the flush
 ---  continues in the background
 ---@return true|nil ok
 ---@return string? code "timeout", "refused", "not joined", "closed" or "reset"
 ---@return table|string|nil detail after a timeout, `{ missing }`: the names of the members for
 ---  which the flush waits
-function methods:flush(options)
-  return flush.run(private_of(self, "flush"), options)
+function methods:flush_group(options)
+  return flush.run(private_of(self, "flush_group"), options)
 end
 
 --- Calls a service at one member or at all members, and yields until they have replied.
@@ -777,10 +775,8 @@ end
 
 -- ---- Metamethods --------------------------------------------------------------------------------
 
--- Resolves channel.KEY. A channel method takes precedence over a layer of the same name, except
--- that the layer `flush` stands for both: calling its proxy calls the method.
+-- Resolves channel.KEY. A channel method takes precedence over a layer of the same name.
 function Channel.__index(channel, key)
-  if key == "flush" then return channel.stack[attribute.LAYER](key) or methods.flush end
   local method = methods[key] or Channel[key]
   if method ~= nil then return method end
   local stack = rawget(channel, "stack")

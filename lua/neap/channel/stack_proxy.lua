@@ -69,7 +69,7 @@ end
 
 local LayerProxy, StackProxy = {}, {}
 -- Unique table keys, which cannot clash with a layer's attribute names.
-local CHANNEL, LAYER_NAME, METHOD = {}, {}, {}
+local CHANNEL, LAYER_NAME = {}, {}
 
 -- Raises a usage error if an operation was called with a dot instead of a colon.
 local function check_self(value, name)
@@ -113,10 +113,7 @@ function LayerProxy.__newindex(self, name, given)
   reconfig.assign(self[CHANNEL], self[LAYER_NAME], name, given)
 end
 
-function LayerProxy.__call(self, ...)
-  if not self[METHOD] then errors.raise("%s is a layer, not a method", self[LAYER_NAME]) end
-  return self[METHOD](...)
-end
+function LayerProxy.__call(self) errors.raise("%s is a layer, not a method", self[LAYER_NAME]) end
 
 local WIDTH = 80 -- Line width of a printed layer.
 
@@ -353,13 +350,12 @@ end
 
 --- Creates the stack proxy of a channel, with one proxy per layer.
 ---@param channel neap.Channel
----@param channel_methods table by layer name, the channel method that a call of its proxy runs
 ---@return table stack
-function Stack.new(channel, channel_methods)
+function Stack.new(channel)
   local private, layers = channel[PRIVATE], {}
   local function proxy(name)
-    layers[name] = layers[name] or setmetatable({ [CHANNEL] = channel, [LAYER_NAME] = name,
-      [METHOD] = channel_methods[name] or false }, LayerProxy)
+    layers[name] = layers[name]
+      or setmetatable({ [CHANNEL] = channel, [LAYER_NAME] = name }, LayerProxy)
     return layers[name]
   end
   for _, layer in ipairs(private.description.layers) do proxy(layer.name) end

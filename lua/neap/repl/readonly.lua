@@ -26,7 +26,6 @@ local function new_proxy(value, label, reason, index, class)
     __newindex = function(_, name)
       readonly.refuse(("setting %s.%s"):format(label, tostring(name)), reason)
     end,
-    __call = function() readonly.refuse(label .. "()", reason) end, -- as in ann:flush()
     __tostring = function() return tostring(value) end,
     __metatable = false,
     help_topic = class,

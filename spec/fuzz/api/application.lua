@@ -122,7 +122,7 @@ application.calls = {
     return channel(f), maybe(f, name(f)), "echo", { 1, a = "b" }, { timeout = "1s" }
   end,
   ["channel:close"] = channel,
-  ["channel:flush"] = function(f) return channel(f), { timeout = "1s" } end,
+  ["channel:flush_group"] = function(f) return channel(f), { timeout = "1s" } end,
   ["channel:flush_sent"] = function(f)
     return channel(f), { to = maybe(f, name(f)), timeout = "1s" }
   end,

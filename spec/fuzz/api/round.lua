@@ -164,7 +164,7 @@ local ACTIVITIES = {
   function(channel) channel:send("unicast", { to = "bob" }) end,
   function(channel) channel:send("synchronous", { rsvp = true }) end,
   function(channel) channel:get_state() end,
-  function(channel) channel:flush() end,
+  function(channel) channel:flush_group() end,
   function(channel) channel:packet_buffer("128KiB", { all = true }) end,
   function(channel) channel.stack.fuzz1:act() end,
   function(channel) channel.stack:set({ fuzz1 = { rate = 0.25 } }, { all = true }) end,

@@ -206,7 +206,7 @@ describe("flush", function()
 
   it("blocks senders for one round trip if nothing is lost", function()
     g = form { "a", "b", "c", "d", "e", "f", "g", "h" }
-    g.sim:spawn(function() assert(g.d:flush()) end)
+    g.sim:spawn(function() assert(g.d:flush_group()) end)
     g:run "100ms"
     for _, name in ipairs { "a", "d", "h" } do
       assert.equal("{a b c d e f g h}", g:log(name))
@@ -340,7 +340,7 @@ describe("flush", function()
     it("does not blame a member that has missed the view of a crashed coordinator", function()
       g = form(THREE)
       g.sim:drop { from = "ann", to = "bob" }
-      g.sim:spawn(function() g.ann:flush() end)
+      g.sim:spawn(function() g.ann:flush_group() end)
       g:run "5ms"
       g.sim:kill("ann", { silent = true })
       assert.same({ "idle", "reporting" }, { g:phase "bob", g:phase "cho" })

@@ -239,7 +239,7 @@ describe("a group-wide change of layers", function()
     local g = new_group {}
     g.sim:stop_when { member = "ann", layer = "frag", direction = "down", header = "flush",
       times = 1 }
-    g.sim:spawn(function() g.flushed = g.bob:flush() end)
+    g.sim:spawn(function() g.flushed = g.bob:flush_group() end)
     assert.equal("stopped", select(2, g.sim:run "1s"))
     g.sim:held_edit(1, { body = g.sim:held()[1].body:sub(1, -2) .. "?" })
     g.sim:run "1s"

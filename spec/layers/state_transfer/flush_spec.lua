@@ -122,7 +122,7 @@ describe("state transfer in mode flush", function()
     assert.equal(2, c.members.dee.state_transfer.deferred)
     assert.equal(1, c.members.dee.state_transfer.deferred_views)
     local flushed
-    c.sim:spawn(function() flushed = c.members.dee:flush() and #logs.dee end)
+    c.sim:spawn(function() flushed = c.members.dee:flush_group() and #logs.dee end)
     finish(c, result)
     c.sim:run "1s"
     assert.equal("block view4 unblock block one view3 two view3 unblock",
@@ -150,7 +150,7 @@ describe("state transfer in mode flush", function()
     log = {}
     c.sim:spawn(function()
       c.members.bob:send "one"
-      c.members.bob:flush()
+      c.members.bob:flush_group()
       c.members.bob:send "two"
     end)
     finish(c, result)
@@ -220,7 +220,7 @@ describe("state transfer in mode flush", function()
       assert.equal("timeout", result.code)
       c.sim:run "50ms"
       assert(not c.members.ann.state_transfer.paused and not c.members.dee.state_transfer.paused)
-      c.sim:spawn(function() c.members.bob:flush() end)
+      c.sim:spawn(function() c.members.bob:flush_group() end)
       c.sim:run "50ms"
       assert(not c.members.ann.state_transfer.providing)
       check_exact(c, NAMES)
@@ -280,7 +280,7 @@ describe("state transfer in mode flush", function()
     await_reading(c, "dee")
     c.sim:spawn(function()
       for _ = 1, 300 do
-        assert(c.members.bob:flush())
+        assert(c.members.bob:flush_group())
         most = math.max(most, c.members.dee.state_transfer.deferred_views)
       end
     end)
@@ -354,7 +354,7 @@ describe("state transfer over the flush layer", function()
     local log = record(c, "ann")
     c.sim:spawn(function()
       c.members.ann:send "old"
-      c.members.ann:flush()
+      c.members.ann:flush_group()
       c.members.ann:send "new"
     end)
     c.sim:run "1s"
@@ -380,7 +380,7 @@ describe("state transfer over the flush layer", function()
           if action == 1 and #live > 3 then
             c.sim:kill(table.remove(live, index))
           elseif action <= 5 then
-            c.sim:spawn(function() channel:flush() end)
+            c.sim:spawn(function() channel:flush_group() end)
           elseif action <= 14 then
             assert(channel.stack:set { state_transfer = { mode = modes[pick(#modes)] } })
             table.insert(results, { channel, c:get(live[index]) })

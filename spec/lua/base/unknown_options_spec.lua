@@ -36,7 +36,7 @@ local CALLS = {
   ["neap.log.configure"] = function() neap.log.configure(with {}) end,
   ["neap.map"] = function() neap.map("m", with { name = "bob" }) end,
   ["neap.param"] = function() neap.param(with { "size", default = 1, doc = "." }) end,
-  ["channel:flush"] = function() ann:flush(with {}) end,
+  ["channel:flush_group"] = function() ann:flush_group(with {}) end,
   ["channel:flush_sent"] = function() ann:flush_sent(with {}) end,
   ["channel:get_state"] = function() map.channel:get_state(with {}) end,
   ["channel:leave"] = function() ann:leave(with {}) end,

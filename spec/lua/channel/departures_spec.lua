@@ -41,7 +41,7 @@ local OBSTACLES = {
   ["a flush"] = function(ann, sim)
     sim:heal()
     sim:drop { layer = "flush", to = "ann" }
-    assert.is_nil((ann:flush { timeout = "100ms" }))
+    assert.is_nil((ann:flush_group { timeout = "100ms" }))
     sim:partition({ "ann" }, { "bob", "cho" })
     assert.is_nil((ann:send("x", { block = false })))
   end,

@@ -1,4 +1,4 @@
--- The Lua API on the stacks with virtual synchrony: blocking, channel:flush, and leaving.
+-- The Lua API on the stacks with virtual synchrony: blocking, channel:flush_group, and leaving.
 
 local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
@@ -14,7 +14,7 @@ end
 -- Starts a flush that waits for cho until sim:resume.
 local function stall_flush(g)
   g.sim:pause "cho"
-  g.sim:spawn(function() g.flushed = { g.ann:flush() } end)
+  g.sim:spawn(function() g.flushed = { g.ann:flush_group() } end)
   g.sim:run "100ms"
 end
 
@@ -40,7 +40,7 @@ for _, stack in ipairs { "vsync", "total" } do
       local number = g.ann:view().number
       assert.is_true(g:call(function()
         for n = 1, 5 do g.bob:send(n) end
-        assert(g.bob:flush())
+        assert(g.bob:flush_group())
         assert.equal("1 2 3 4 5", g:received "bob")
         assert(g.bob:view().number > number)
         assert.same({ "ann", "bob", "cho" }, g.bob:view().transitional)
@@ -63,7 +63,7 @@ for _, stack in ipairs { "vsync", "total" } do
             g.bob:send "go"
           end
           g.sim:run "1s"
-          local result = { g:call(function() return g.bob:flush { timeout = "1s" } end) }
+          local result = { g:call(function() return g.bob:flush_group { timeout = "1s" } end) }
           assert.same({ nil, "timeout", { missing = { "cho" } } }, result)
           g.sim:run "11s"
           assert.same({ "ann", "bob" }, g.bob:view().members)
@@ -78,7 +78,7 @@ for _, stack in ipairs { "vsync", "total" } do
         for _, sender in ipairs { g.ann, g.bob } do sender:send(("x"):rep(1500)) end
         g.sim:run "10ms"
       end
-      assert.is_true(g:call(function() return g.ann:flush { timeout = "100ms" } end))
+      assert.is_true(g:call(function() return g.ann:flush_group { timeout = "100ms" } end))
       assert.same({ "ann", "bob", "cho" }, g.ann:view().members)
     end)
 
@@ -89,7 +89,7 @@ for _, stack in ipairs { "vsync", "total" } do
       g.ann:send "x"
       g:call(function()
         while #g.ann:view().members == 3 and flushes < 1100 do
-          assert(g.ann:flush())
+          assert(g.ann:flush_group())
           flushes = flushes + 1
         end
       end)
@@ -122,7 +122,7 @@ for _, stack in ipairs { "vsync", "total" } do
       for n = 1, 20 do
         g.sim:spawn(function()
           neap.sleep(n * 300 .. "us")
-          assert(g.bob:flush())
+          assert(g.bob:flush_group())
           done = done + 1
         end)
       end
@@ -161,7 +161,7 @@ for _, stack in ipairs { "vsync", "total" } do
       g.bob:on("view", function() table.insert(codes, try(g.bob, "x") or "sent") end)
       g.bob:on("warning", function(w) warning = w.text end)
       g.ann:send "1"
-      for _ = 1, 2 do assert(g:call(function() return g.bob:flush() end)) end
+      for _ = 1, 2 do assert(g:call(function() return g.bob:flush_group() end)) end
       assert.equal("would block", try(g.bob, "x"))
       g.sim:run "11s"
       assert.same({ "would block", "sent" }, codes)
@@ -179,7 +179,7 @@ for _, stack in ipairs { "vsync", "total" } do
         g.sim:spawn(function()
           for n = 1, 100 do
             try(g[name], g[name]:view().id)
-            if n % 25 == 0 then assert(g[name]:flush()) else neap.sleep "2ms" end
+            if n % 25 == 0 then assert(g[name]:flush_group()) else neap.sleep "2ms" end
           end
         end)
       end
@@ -192,7 +192,7 @@ for _, stack in ipairs { "vsync", "total" } do
       g.bob:on("warning", function(w) warning = warning or w end)
       g.sim:pause "cho"
       assert.same({ nil, "timeout", { missing = { "cho" } } },
-        { g:call(function() return g.bob:flush { timeout = "1s" } end) })
+        { g:call(function() return g.bob:flush_group { timeout = "1s" } end) })
       g.sim:spawn(function() g.bob:send "x" end)
       g.sim:run "5100ms"
       assert.same({ peer = "cho",
@@ -203,7 +203,7 @@ for _, stack in ipairs { "vsync", "total" } do
       local g = new_group()
       g.sim:pause "ann"
       assert.same({ nil, "timeout", { missing = { "ann" } } },
-        { g:call(function() return g.bob:flush { timeout = "1s" } end) })
+        { g:call(function() return g.bob:flush_group { timeout = "1s" } end) })
     end)
 
     it("lists the members that come from the previous view", function()
@@ -218,7 +218,7 @@ for _, stack in ipairs { "vsync", "total" } do
 
     it("refuses a flush in a callback", function()
       local g, result = new_group(), nil
-      g.bob:on("message", function() result = { g.bob:flush() } end)
+      g.bob:on("message", function() result = { g.bob:flush_group() } end)
       g.ann:send "1"
       g.sim:run "1s"
       assert.equal("refused", result[2])
@@ -229,7 +229,7 @@ for _, stack in ipairs { "vsync", "total" } do
       local g, result = new_group(), nil
       g.bob:on("state", function() end)
       g.bob:on("view", function() result = { g.bob:get_state() } end)
-      assert(g:call(function() return g.ann:flush() end))
+      assert(g:call(function() return g.ann:flush_group() end))
       g.sim:run "1s"
       assert.equal("refused", result[2])
       assert.matches("ordered delivery, a callback cannot wait for get_state.*spawn", result[3])
@@ -286,7 +286,7 @@ for _, stack in ipairs { "vsync", "total" } do
         g.bob:send "bye"
         assert.same({ true }, { g.bob:leave() })
       end)
-      assert(g:call(function() return g.ann:flush() end))
+      assert(g:call(function() return g.ann:flush_group() end))
       g.sim:run "5s"
       assert.same({ "bye", false }, { g:received "cho", g.bob:is_open() })
     end)
@@ -307,7 +307,7 @@ for _, stack in ipairs { "vsync", "total" } do
       g.ann:close()
       g.sim:run "1ms"
       assert.same({ { nil, "closed" }, { nil, "closed" } }, { g.flushed, result })
-      assert.equal("closed", select(2, g:call(function() return g.ann:flush() end)))
+      assert.equal("closed", select(2, g:call(function() return g.ann:flush_group() end)))
     end)
 
     it("fails the flush when it rejoins, and sends again afterwards", function()
@@ -320,7 +320,7 @@ for _, stack in ipairs { "vsync", "total" } do
         return s.extend(stack, { "Test.", s.before("rsvp", rejoins {}) })
       end) }, nil
       stall_flush(g)
-      g.sim:spawn(function() result = { g.bob:flush() } end)
+      g.sim:spawn(function() result = { g.bob:flush_group() } end)
       g.sim:run "1ms"
       assert(g.bob:send("rejoin", { to = "bob" }))
       g.sim:resume "cho"
@@ -385,7 +385,7 @@ for _, stack in ipairs { "vsync", "total" } do
         } })
         sim:run "3s"
       end
-      sim:spawn(function() for _ = 1, 3 do assert(members[2]:flush()) end end)
+      sim:spawn(function() for _ = 1, 3 do assert(members[2]:flush_group()) end end)
       sim:run "5s"
       sim:close()
       local player = replay.open(replay.read(path))
@@ -474,23 +474,23 @@ describe("a channel", function()
     end
   end)
 
-  it("has `flush` as both a method and a layer", function()
+  it("has the layer `flush` beside the method flush_group", function()
     local g = group.new { stack = "vsync" }
     g.ann.flush.timeout = "2s"
     assert.equal("2s", tostring(g.ann.stack.flush.timeout))
-    assert(g:call(function() return g.ann:flush { timeout = "1s" } end))
+    assert(g:call(function() return g.ann:flush_group { timeout = "1s" } end))
     local readonly = require("neap.repl.readonly").wrap(g.ann)
     assert.same({ "idle", "idle" }, { g.ann.flush:status().phase, readonly.flush:status().phase })
-    assert.error_matches(function() readonly:flush() end, "flush%(%) is not allowed")
-    assert.error_matches(function() g.ann.flush() end, "flush must be called with a colon")
+    assert.error_matches(function() readonly:flush_group() end, "flush_group%(%) is not allowed")
+    assert.error_matches(function() g.ann.flush_group() end, "must be called with a colon")
     assert.error_matches(function() g.ann:nakack() end, "nakack is a layer, not a method")
     g.ann:close()
-    assert.equal("closed", select(2, g:call(function() return g.ann:flush() end)))
+    assert.equal("closed", select(2, g:call(function() return g.ann:flush_group() end)))
   end)
 
   it("refuses a flush without the flush layer, and has no transitional set", function()
     local g = group.new {}
-    local _, code, detail = g:call(function() return g.ann:flush() end)
+    local _, code, detail = g:call(function() return g.ann:flush_group() end)
     assert.equal("refused", code)
     assert.matches("the stack has no flush layer", detail)
     assert.is_nil(g.ann:view().transitional)

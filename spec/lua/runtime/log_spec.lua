@@ -62,7 +62,7 @@ describe("the log", function()
       local sim, group = start("ann bob cho", "total")
       local views = #logged("view", "ann")
       sim:pause "cho"
-      sim:spawn(function() group.ann:flush() end)
+      sim:spawn(function() group.ann:flush_group() end)
       sim:run "20s"
       has(last("warning", "bob").text, "flush: cho has held up the flush of view ann|3")
       has(last("view", "ann").text, "cho left", "it has held up a flush")

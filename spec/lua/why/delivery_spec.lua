@@ -106,7 +106,7 @@ describe("why() with undelivered messages", function()
       g[a].stack:insert({ "delay", as = "top", down = "2s", declare_breaks = false },
         { above = "rsvp" })
     end,
-    function(g, a) g.sim:spawn(function() pcall(g[a].flush, g[a]) end) end,
+    function(g, a) g.sim:spawn(function() pcall(g[a].flush_group, g[a]) end) end,
   }
 
   it("says that nothing is stuck only if every member has every message", function()

@@ -25,7 +25,7 @@ describe("why, during a flush,", function()
   after_each(function() g.sim:close() end)
 
   local function start_flush(channel)
-    g.sim:spawn(function() channel:flush() end)
+    g.sim:spawn(function() channel:flush_group() end)
     g.sim:run "2s"
   end
 
@@ -87,7 +87,7 @@ describe("why, during a flush,", function()
   it("explains a multicast and a synchronous send that the flush holds", function()
     g.sim:pause "cho"
     g.sim:delay { from = "ann", to = "bob", layer = "gms", type = "view", by = "50ms" }
-    g.sim:spawn(function() g.ann:flush() end)
+    g.sim:spawn(function() g.ann:flush_group() end)
     g.sim:run "10ms"
     local handle = g.bob:send("held", { rsvp = true, wait = false })
     g.sim:run "1ms"
@@ -158,9 +158,9 @@ describe("why.flush", function()
       local cluster = "why-flush-" .. require("neap.core").pid()
       local ann = neap.assert(neap.join(cluster, { stack = stack, name = "ann" }))
       local bob = neap.assert(neap.join(cluster, { stack = stack, name = "bob" }))
-      neap.assert(ann:flush())
+      neap.assert(ann:flush_group())
       bob.discard.up = 1
-      assert.equal("timeout", select(2, ann:flush { timeout = "1500ms" }))
+      assert.equal("timeout", select(2, ann:flush_group { timeout = "1500ms" }))
       local answer = why.blocked(ann)
       ann:close()
       bob:close()

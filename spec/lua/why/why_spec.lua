@@ -437,7 +437,7 @@ describe("why.no_state", function()
     local handle = g.cho:send("now", { rsvp = true, wait = false, timeout = "60s" })
     g.sim:run "1s"
     has(why(handle), "ann delivers no multicasts until it has read its state for bob")
-    g.sim:spawn(function() g.cho:flush() end)
+    g.sim:spawn(function() g.cho:flush_group() end)
     g.sim:run "1s"
     has(why.no_state(g.bob), "ann delivers no multicasts until it has read its state for bob",
       "bob holds 1 multicast", "bob holds 1 view until then, and cannot multicast")
