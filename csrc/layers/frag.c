@@ -626,8 +626,8 @@ static struct neap_msg *concatenate(struct frag *f, const struct partial *t)
     if (whole->slab) slab->parent = neap_slab_ref(whole->slab);
     neap_msg_set_slice(whole, slab, slab->at, slab->used);
     if (hdr.type == NEAP_TYPE_NIO) whole->type = NEAP_TYPE_NIO;
-    neap_frag_hdr_drop(whole, &f->layer);
-    neap_frag3_hdr_drop(whole, &f->layer);
+    neap_frag_hdr_remove(whole, &f->layer);
+    neap_frag3_hdr_remove(whole, &f->layer);
   }
   neap_slab_free(world, slab); /* The message has its own reference to the slab. */
   return whole;

@@ -270,7 +270,7 @@ static void sequencer_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to) continue;
-    neap_sequencer_ext_hdr_drop(m, layer); /* The message may be a clone of a received one. */
+    neap_sequencer_ext_hdr_remove(m, layer); /* The message may be a clone of a received one. */
     if (!(m->marks & NEAP_NO_LOOPBACK) || m->flags & NEAP_NO_RELIABILITY) continue;
     m->marks &= (uint16_t)~NEAP_NO_LOOPBACK;
     *neap_sequencer_ext_hdr_put(m, layer) =

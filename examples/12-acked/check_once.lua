@@ -25,7 +25,8 @@ return neap.layer "check_once" {
   end,
   ops = { check_complete = { doc = "Reports the unicasts that are missing.", run = function(self)
     for other, name in self:others() do -- This layer at each of the other simulated members.
-      local sender, receiver = other:state_of(self:address()), self:state_of(name)
+      local sender = other:peer_state(self:address(), false)
+      local receiver = self:peer_state(name, false)
       for n = 1, sender and sender.sent or 0 do
         if not (receiver and receiver.received[n]) then
           self:violation("%s#%d was not delivered", name, n)

@@ -30,7 +30,7 @@ return neap.layer "check_reach" {
     for n = 1, self.sent do
       local reached, members = 1, 1 -- The sender counts as reached.
       for other in self:others() do
-        local p = other:state_of(self:address())
+        local p = other:peer_state(self:address(), false)
         reached, members = reached + (p and p.received[n] and 1 or 0), members + 1
       end
       if reached < members * self.min_fraction then

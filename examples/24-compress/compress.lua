@@ -56,7 +56,7 @@ return neap.layer "compress" {
     if not header then return self:pass_up(m) end
     local body = header.length <= self.max_size.bytes and convert(zlib.uncompress, m, header.length)
     if body and #body == header.length then
-      self:drop(m)
+      self:remove_header(m)
       self:pass_up(self:set_body(m, body))
     else
       self.malformed = self.malformed + 1

@@ -25,7 +25,7 @@ local counting = neap.layer "h36" {
   end,
   up = function(self, batch)
     for m in batch:each() do
-      local p, header = self:peer_of(m), self:get(m)
+      local p, header = self:peer_state(m), self:get(m)
       assert(header.seq == p.last + 1, "received a seqno out of order")
       p.last = header.seq
       self.passed_up = self.passed_up + 1

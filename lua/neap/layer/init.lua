@@ -202,7 +202,7 @@ end
 -- Wraps an `each_up` callback in a batch handler.
 local function wrap_each_up(f)
   return function(self, batch)
-    for m in batch:each() do f(self, m, self:peer_of(m)) end
+    for m in batch:each() do f(self, m, self:peer_state(m)) end
   end
 end
 

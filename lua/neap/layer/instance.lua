@@ -630,11 +630,11 @@ function Layer:get(box, name)
   return hdr.get(m, layer.slots[hdr.index], layer.at[hdr.index])
 end
 
---- Removes one of the layer's headers from a message. To drop the message itself, use self:free.
----@api self:drop
+--- Removes one of the layer's headers from a message.
+---@api self:remove_header
 ---@param m neap.Message
 ---@param name? string The header's name. Default: the layer's first header.
-function Layer:drop(box, name)
+function Layer:remove_header(box, name)
   local instance = instance_of(self)
   local m, slot = unbox(instance, box), instance.c.layer.slots[find_header(instance, name).index]
   m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, slot)))
@@ -653,14 +653,16 @@ local function create_state(instance, peer)
   return state
 end
 
---- Returns the layer's state for the sender of a message, creating it if necessary.
----@api self:peer_of
----@param m neap.Message
----@return table state
-function Layer:peer_of(box)
+--- Returns the layer's state for a member, or for the sender of a message.
+---@api self:peer_state
+---@param member string|neap.Message
+---@param create? boolean If false, do not create the state of a member that has none yet.
+---@return table|nil state nil if the member is unknown, or has no state and `create` is false.
+function Layer:peer_state(member, create)
   local instance = instance_of(self)
-  local peer = unbox(instance, box).from
-  return instance.states[peer.slot] or create_state(instance, peer)
+  local peer = find_peer(instance, member, true)
+  if not peer then return nil end
+  return instance.states[peer.slot] or (create ~= false and create_state(instance, peer)) or nil
 end
 
 local function next_state(instance, slot)
@@ -792,18 +794,6 @@ function Layer:rank(member)
   local peer = find_peer(instance, member, true)
   local rank = peer and C.neap_bind_rank(pointer(instance), peer) or -1
   return rank >= 0 and rank + 1 or nil
-end
-
---- Returns the layer's state for a member.
----@api self:state_of
----@param member string|neap.Message
----@param create? boolean Create the state if the member has none yet.
----@return table|nil state nil if the member is unknown or has no state.
-function Layer:state_of(member, create)
-  local instance = instance_of(self)
-  local peer = find_peer(instance, member, true)
-  if not peer then return nil end
-  return instance.states[peer.slot] or (create and create_state(instance, peer)) or nil
 end
 
 --- Keeps a member's state after it leaves the view, until self:release_member is called. Raises

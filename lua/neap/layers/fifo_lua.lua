@@ -123,7 +123,7 @@ return neap.layer "fifo_lua" {
   -- Orders incoming multicasts. A message without this layer's header passes through.
   up = function(self, batch)
     for m in batch:each() do
-      local p = self:peer_of(m)
+      local p = self:peer_state(m)
       local hdr = self:get(m)
 
       if not hdr then

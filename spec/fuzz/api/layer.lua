@@ -159,7 +159,7 @@ layer.calls = {
   ["self:done"] = function(f, self)
     return self, message(f, self), number(f.random), number(f.random)
   end,
-  ["self:drop"] = with_header,
+  ["self:remove_header"] = with_header,
   ["self:event_down"] = event,
   ["self:event_up"] = event,
   ["self:free"] = with_message,
@@ -177,7 +177,6 @@ layer.calls = {
   ["self:pass_down"] = with_message,
   ["self:pass_event"] = plain,
   ["self:pass_up"] = with_message,
-  ["self:peer_of"] = with_message,
   ["self:peers"] = plain,
   ["self:pending_value"] = function(f, self) return self, f.random:pick { "size", "rate" } end,
   ["self:put"] = function(f, self) return self, message(f, self), header(f, self) end,
@@ -193,7 +192,7 @@ layer.calls = {
     return self, number(f.random), number(f.random), f.random:pick { false, member(f, self) }
   end,
   ["self:shared"] = plain,
-  ["self:state_of"] = function(f, self) return self, member(f, self), f.random:chance(0.5) end,
+  ["self:peer_state"] = function(f, self) return self, member(f, self), f.random:chance(0.5) end,
   ["self:timer"] = function(f, self) return self, on_timer, timer_options(f) end,
   ["self:unpack"] = function(f, self)
     return self, f:recall "packed" or "", flags(f, { from = member(f, self) })

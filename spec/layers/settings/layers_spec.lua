@@ -30,7 +30,7 @@ local wrap = neap.layer "wrap" {
       self:violation("key %d received a message with key %s", self.key, hdr and hdr.key or "none")
     end
     self.checked = self.checked + 1
-    self:drop(m)
+    self:remove_header(m)
     self:pass_up(m)
   end,
 }

@@ -47,7 +47,7 @@ describe("the headers of a Lua layer", function()
         seen = { query.key, query.raw, query.who == m.from_address, query.both[2], #query.more,
           query.more[2] == m.from_address, reply.view.number, reply.view.creator == m.from_address,
           reply.state[1].delivered, reply.state[1].received, reply.n }
-        self:drop(m, "reply")
+        self:remove_header(m, "reply")
         seen[#seen + 1] = self:get(m, "reply") == nil and self:get(m) ~= nil
         self:pass_up(m)
       end,

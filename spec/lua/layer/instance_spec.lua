@@ -366,11 +366,11 @@ describe("a Lua layer", function()
           return { self:rank(who), self:rank(address), self:name_of(address), self:rank "zoe" }
         end },
         hold = { doc = "Holds a member.", run = function(self, who)
-          seen.state = self:state_of(who, true)
+          seen.state = self:peer_state(who)
           self:hold_member(who)
         end },
         release = { doc = "Releases a member.", run = function(self, who)
-          seen.same = self:state_of(who) == seen.state
+          seen.same = self:peer_state(who, false) == seen.state
           self:release_member(who)
         end },
       },
