@@ -94,9 +94,8 @@ describe("packet capture", function()
 
   it("reports an unwritable file and invalid options", function()
     local sim = neap.sim {}
-    local ok, err = sim:capture "/nowhere/at/all.pcapng"
-    assert.is_nil(ok)
-    assert.equal("/nowhere/at/all.pcapng: No such file or directory", err)
+    assert.same({ nil, "system", "/nowhere/at/all.pcapng: No such file or directory" },
+      { sim:capture "/nowhere/at/all.pcapng" })
     assert.error_matches(function() sim:capture() end, "capture: expected a file name")
     assert.error_matches(function() sim:capture("x", { size = 1 }) end, "unknown option 'size'")
     assert.error_matches(function() sim:capture("x", { bytes = "100B" }) end,
@@ -169,8 +168,8 @@ describe("a full disk", function()
     local output = build.run(("(trap '' XFSZ; ulimit -f 1; %s run %s 2>&1) | cat")
       :format(build.neap, script))
     assert.matches("recording stopped: cannot write /dev/full", output)
-    assert.matches("nil\t/dev/full: No space", output)
-    assert.matches("nil\tthe capture file is incomplete", output)
+    assert.matches("nil\tsystem\t/dev/full: No space", output)
+    assert.matches("nil\tsystem\tthe capture file is incomplete", output)
     assert.matches("neap: the capture file is incomplete", output)
   end)
 end)

@@ -31,7 +31,7 @@ end
 return function(world, path, options)
   if path == false then
     local frames, bytes, dropped, problem = core.capture_stop(world.handle)
-    if problem then return nil, "the capture file is incomplete: " .. problem end
+    if problem then return nil, "system", "the capture file is incomplete: " .. problem end
     return frames and { frames = frames, bytes = bytes, dropped = dropped } or nil
   end
   if type(path) ~= "string" or path == "" then
@@ -42,6 +42,6 @@ return function(world, path, options)
   local seconds = wall_clock and math.floor(wall_clock()) or 0
   local ok, problem = core.capture(world.handle, path, bytes, seconds,
     not world.is_sim)
-  if not ok then return nil, ("%s: %s"):format(path, problem) end
+  if not ok then return nil, "system", ("%s: %s"):format(path, problem) end
   return true
 end

@@ -190,7 +190,7 @@ function World:finish()
   if self.recorder then self.recorder:finish() end
   self.finished, self.ended_at = true, self:now()
   for _, channel in ipairs(self:list_channels()) do channel:abandon() end
-  local _, lost = capture(self, false)
+  local _, _, lost = capture(self, false)
   if lost then io.stderr:write("neap: ", lost, "\n") end
   core.finish(self.handle)
   self.pointer, self.armed = nil, false

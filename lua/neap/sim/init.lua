@@ -741,7 +741,8 @@ end
 ---@param path string|false file to write, or false to stop
 ---@param options? neap.CaptureOptions
 ---@return true|table|nil result true when starting, `{ frames, bytes, dropped }` when stopping
----@return string? problem why the file could not be written
+---@return string? code "system" if the file cannot be written
+---@return string? detail
 function Sim:capture(path, options) return capture(self.world, path, options) end
 
 --- Closes all channels, completes the recording and frees the simulation.
