@@ -6,7 +6,6 @@
 --     neap run examples/03-retransmission.lua
 
 local neap = require "neap"
-local ladder = require "neap.debug.ladder"
 
 local sim = neap.sim { seed = 3, latency = "1ms", log = 1000 }
 local received = {}
@@ -30,7 +29,7 @@ for n = 1, 4 do
 end
 sim:run "100ms"
 
-print(ladder.text(sim:log(), { "ann", "bob", "cho" }, { layer = "nakack", last = 14 }))
+print(sim:ladder { layer = "nakack", last = 14 })
 for _, name in ipairs { "ann", "bob", "cho" } do
   print(("%s received: %s"):format(name, table.concat(received[name], ", ")))
 end

@@ -330,7 +330,7 @@ static inline bool neap_batch_has(
  *   hdr_put_variant(m, layer, v)  Adds the header as variant `v` and returns it uninitialized.
  *   hdr_get(m, layer)             Returns the header, or NULL if `m` does not carry it.
  *   hdr_variant(m, layer)         Returns the variant of a header that is present.
- *   hdr_remove(m, layer)            Removes the header. */
+ *   hdr_remove(m, layer)          Removes the header. */
 #define NEAP_HEADER_ACCESSORS(hdr, n)                                                              \
   __attribute__((unused)) static inline struct hdr *hdr##_put_variant(                             \
     struct neap_msg *m, const struct neap_layer *layer, uint8_t variant)                           \

@@ -3,7 +3,6 @@
 --
 --     make && neap run main.lua
 
-local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 
 local directory = arg[0]:match "^.*/" or ""
@@ -15,5 +14,5 @@ sim:run "3s"
 sim:set { from = "ann", to = "bob", latency = "40ms" }
 ann:send "sample"
 sim:run "41ms"
-print(ladder.text(sim:log(), { "ann", "bob" }, { last = 5, layer = "transit" }))
+print(sim:ladder { last = 5, layer = "transit" })
 print(bob.transit)

@@ -3,7 +3,6 @@
 --
 --     neap run examples/12-acked/main.lua [REPORT.html]
 
-local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 
 -- s.acked and s.check_once are loaded from the directory of this file.
@@ -28,7 +27,7 @@ sim:drop { from = "bob", to = "ann", layer = "acked", times = 4 }
 for n = 1, 4 do members.ann:send("to bob " .. n, { to = "bob" }) end
 sim:run "1s"
 
-print(ladder.text(sim:log(), { "ann", "bob" }, { layer = "acked", member = "bob", last = 14 }))
+print(sim:ladder { layer = "acked", member = "bob", last = 14 })
 print(("%d of 4 delivered, in a view of %d"):format(received, #members.ann:view().members))
 for _, name in ipairs { "ann", "bob", "cho" } do members[name].check_once:check_complete() end
 print(#sim:violations() == 0 and "no violations"

@@ -3,7 +3,6 @@
 --
 --     neap run examples/13-gossip/main.lua [REPORT.html]
 
-local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 
 -- s.gossip and s.check_reach are loaded from the directory of this file.
@@ -16,10 +15,9 @@ local stack = neap.stack(function(s)
 end)
 
 local sim = neap.sim { seed = 4, latency = "1ms", jitter = "1ms", log = 5000, report = true }
-local members, names, deliveries = {}, {}, {}
+local members, deliveries = {}, {}
 for n = 1, 12 do
   local name = ("m%02d"):format(n)
-  names[n] = name
   members[n] = sim:join("group", { stack = stack, name = name,
     on = { message = function(msg) deliveries[msg.body] = (deliveries[msg.body] or 0) + 1 end } })
   sim:run "2s"
@@ -35,7 +33,7 @@ local function broadcast(text, fanout)
 end
 
 broadcast("first", 3)
-print(ladder.text(sim:log(), names, { layer = "gossip", last = 12 }))
+print(sim:ladder { layer = "gossip", last = 12 })
 members[1].check_reach:check_complete()
 print(#sim:violations() .. " violations")
 broadcast("second", 1)

@@ -46,13 +46,13 @@ end
 --- A member that cannot reach the coordinator warns, and after gms.max_join_attempts founds a group
 --- of its own, which merges with the other once the link works.
 ---@api neap.join
----@param cluster string group name, 1 to 63 bytes
+---@param group string group name, 1 to 63 bytes
 ---@param options neap.JoinOptions
 ---@return neap.Channel|nil channel
 ---@return string? code for example "system" if a socket cannot be opened, or "refused"
 ---@return string? detail
-function neap.join(cluster, options)
-  return Channel.join(world_for "join", cluster, options)
+function neap.join(group, options)
+  return Channel.join(world_for "join", group, options)
 end
 
 --- Joins a group as a replica of a map from strings to strings.

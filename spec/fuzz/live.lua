@@ -380,7 +380,9 @@ end
 
 function Round:request_flush()
   local channel = self.g[pick(self.random, self.g.names)]
-  self.g.sim:spawn(function() if channel:is_open() then channel:flush_group { timeout = "1s" } end end)
+  self.g.sim:spawn(function()
+    if channel:is_open() then channel:flush_group { timeout = "1s" } end
+  end)
   self:diagnose()
 end
 

@@ -2,7 +2,6 @@
 -- a timeout used to wait forever; it must fail with "reset", and the next call must succeed.
 
 local group = require "support.group"
-local neap = require "neap"
 
 describe("channel:call", function()
   for _, case in ipairs { { "request", "ann", "bob" }, { "response", "bob", "ann" } } do

@@ -14,7 +14,8 @@ describe("a view response that a newer view has overtaken", function()
     g.sim:heal()
     local requests = g.ann.merge.checks
     while g.ann.merge.checks == requests do g.sim:run "10ms" end
-    g.sim:spawn(function() g.ann:flush_group() end) -- Installs a view while the response is under way.
+    -- Installs a view while the response is under way.
+    g.sim:spawn(function() g.ann:flush_group() end)
     g.sim:run "30s"
     assert.same({}, left)
     assert.equal(3, #g.ann:view().members)
@@ -30,7 +31,8 @@ describe("a view response that a newer view has overtaken", function()
     local requests = g.cho.merge.checks
     while g.cho.merge.checks == requests do g.sim:run "10ms" end
     g.sim:run "30ms"
-    g.sim:spawn(function() g.ann:flush_group() end) -- bob has answered with the old view, ann has not.
+    -- bob has answered with the old view, ann has not.
+    g.sim:spawn(function() g.ann:flush_group() end)
     g.sim:run "30s"
     assert.same({}, left)
     assert.equal(3, #g.ann:view().members)

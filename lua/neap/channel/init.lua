@@ -42,7 +42,7 @@ local view_of = require "neap.runtime.view"
 --- sends return "not joined" and attributes cannot be read.
 ---@class neap.Channel
 ---@field name string Member name.
----@field cluster string Group name.
+---@field group string Group name.
 ---@field address string Unique logical address; it changes when the member rejoins.
 ---@field stack table The running stack; see stack:set.
 local Channel = {}
@@ -132,15 +132,15 @@ end
 
 --- Opens a channel without yielding. The join proceeds when the event loop next runs.
 ---@param world table
----@param cluster string group name
+---@param group string group name
 ---@param options neap.JoinOptions
 ---@return neap.Channel|nil channel
 ---@return string? code "system" if a layer cannot be opened
 ---@return string? detail
-function Channel.open(world, cluster, options)
-  if type(cluster) ~= "string" or cluster == "" or #cluster >= C.NEAP_NAME_MAX then
+function Channel.open(world, group, options)
+  if type(group) ~= "string" or group == "" or #group >= C.NEAP_NAME_MAX then
     errors.raise("join: the group name must be a string of 1 to %d bytes, got %s",
-      C.NEAP_NAME_MAX - 1, type(cluster) == "string" and #cluster .. " bytes" or type(cluster))
+      C.NEAP_NAME_MAX - 1, type(group) == "string" and #group .. " bytes" or type(group))
   end
   check_options(options)
   local buffer_setting = not world.is_sim and packet_buffer.from_environment()
@@ -156,11 +156,11 @@ function Channel.open(world, cluster, options)
   if prepared.description.hidden then world:hide_layers(prepared.description.hidden) end
   local name = options.name or world:default_name()
   local recorded = world.tracks_input
-    and world:input { "join", name, cluster, prepared.description }
-  local pointer, id = core.open(world.handle, prepared.spec, cluster, name)
+    and world:input { "join", name, group, prepared.description }
+  local pointer, id = core.open(world.handle, prepared.spec, group, name)
   if not pointer then return nil, "system", id end
 
-  local channel = setmetatable({ name = name, cluster = cluster }, Channel)
+  local channel = setmetatable({ name = name, group = group }, Channel)
   channel[PRIVATE] = {
     world = world, id = id, description = prepared.description, handlers = {},
     label = recorded and recorded[2] or name, -- identifies the channel in a recording
@@ -193,9 +193,9 @@ function Channel.open(world, cluster, options)
 end
 
 --- Like Channel.open, but yields until the first view is installed or joining fails.
-function Channel.join(world, cluster, options)
+function Channel.join(world, group, options)
   world:check_can_wait "join"
-  local channel, code, detail = Channel.open(world, cluster, options)
+  local channel, code, detail = Channel.open(world, group, options)
   if not channel then return nil, code, detail end
   local waiter = world:waiter()
   table.insert(channel[PRIVATE].joiners, waiter)
@@ -785,7 +785,7 @@ end
 
 function Channel.__tostring(channel)
   local view = channel[PRIVATE].view
-  return ("channel %s in %s, %s"):format(channel.name, channel.cluster,
+  return ("channel %s in %s, %s"):format(channel.name, channel.group,
     channel[PRIVATE].closed and "closed" or "view " .. (view and view.id or "none yet"))
 end
 

@@ -55,7 +55,7 @@ local function hint_at_group(self, channel)
   while channel:is_open() and #(channel:view() or { members = {} }).members < 2 do
     if channel:view() and Snapshot.is_running(channel) then
       say(("%s is alone in the default group '%s'; to join another, pass --group NAME")
-        :format(channel.name, channel.cluster))
+        :format(channel.name, channel.group))
       for _, other in ipairs(Snapshot.of(world):transport_status(channel).other_clusters or {}) do
         say(("group '%s' is running on this network; to join it, pass --group %s")
           :format(other, other))

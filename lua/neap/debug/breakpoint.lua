@@ -20,6 +20,7 @@ local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
 local keys = require "neap.base.keys"
+local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
 local trace = require "neap.debug.trace"
 local wire_format = require "neap.wire.format"
@@ -313,7 +314,7 @@ end
 --- Lets a paused member finish its interrupted work, or process one packet or expired timer. Time
 --- and all other members stay frozen. The call is recorded for replay and affects sim:hash.
 --- sim:step does the same and also returns the trace events.
----@api sim:step_paused
+---@package
 ---@param member string|neap.Channel
 ---@return boolean|nil progressed false if nothing was pending; nil on failure
 ---@return string? code set if the member is unknown or not paused
@@ -352,7 +353,7 @@ end
 
 --- Advances the simulation by one step. A step is a packet, a timer, the pending application
 --- callbacks, or a turn (one stack processing its queued messages). With `member`, runs until that
---- member has had a turn. If the member is paused, it alone takes a step (see sim:step_paused).
+--- member has had a turn. If the member is paused, it alone takes a step.
 --- Raises an error if the member gets no turn within ten virtual minutes while the others run.
 ---@api sim:step
 ---@param member? string|neap.Channel
@@ -390,7 +391,7 @@ function Sim:run_until(f, limit)
 end
 
 --- Returns how far the simulation has progressed (its time and step count), for sim:run_to.
----@api sim:position
+---@package
 ---@return table position plain data that is valid in every run with the same seed and inputs
 function Sim:position()
   local steps, items = core.sim_position(self.handle)
@@ -404,7 +405,7 @@ end
 
 --- Advances to a point that sim:position returned in another simulation. Both must have the same
 --- seed and inputs. Ignores breakpoints.
----@api sim:run_to
+---@package
 ---@param position table result of sim:position
 ---@return true|nil ok
 ---@return string? code "timeout" if the run does not reach the position
@@ -487,20 +488,20 @@ local function change_held(sim, action, index, ...)
 end
 
 --- Drops a message that is held at a breakpoint. Raises an error if there is no such message.
----@api sim:held_drop
+---@package
 ---@param index integer position in sim:held()
 ---@return true ok
 function Sim:held_drop(index) return change_held(self, "drop", index) end
 
 --- Duplicates a message that is held at a breakpoint. Raises an error if there is no such message.
----@api sim:held_duplicate
+---@package
 ---@param index integer position in sim:held()
 ---@return true ok
 function Sim:held_duplicate(index) return change_held(self, "duplicate", index) end
 
 --- Delays a message that is held at a breakpoint: the same layer receives it after `time`.
 --- Raises an error if there is no such message.
----@api sim:held_delay
+---@package
 ---@param index integer position in sim:held()
 ---@param time string|neap.Duration
 ---@return true ok
@@ -524,7 +525,7 @@ end
 --- or field does not exist.
 ---
 ---     sim:held_edit(1, { body = "x", nakack = { seqno = 7, type = "xmit_rsp" } })
----@api sim:held_edit
+---@package
 ---@param index integer position in sim:held()
 ---@param changes table `body`, and tables of new field values by header name
 ---@return true ok
@@ -559,14 +560,24 @@ function Sim:trace(options) return trace.new(self.world, options) end
 
 --- Returns the timeline of one message across all members.
 --- It covers fragmentation, loss, retransmission, delivery, acks and stability. The simulation
---- needs the option `log`. To see arrivals, deliveries and the layers that hold or recover the
---- message, call follow.prepare before sending. If the sender has restarted, a seqno selects the
---- latest message that has it.
+--- needs the option `follow`. With only `log`, the timeline lacks arrivals, deliveries and the
+--- layers that hold or recover the message. If the sender has restarted, a seqno selects the latest
+--- message that has it.
 ---@api sim:follow
 ---@param message table|neap.Message `{ from = "ann", seqno = 5 }`, with `to` for a unicast. `body`
 ---  in place of `seqno` selects the last message with that body.
 ---@return table[] timeline entries with `time`, `member` and `text`; `tostring` gives one line each
 function Sim:follow(message) return follow.message(self, message) end
+
+--- Draws the packet log as a ladder diagram, with one lane per member and one line per packet.
+--- With more than 8 members, the least recently active ones share a lane. The simulation needs the
+--- option `log`.
+---
+---     print(sim:ladder { layer = "nakack", last = 20 })
+---@api sim:ladder
+---@param options? neap.LadderOptions
+---@return string diagram
+function Sim:ladder(options) return ladder.text(self:log(), self.hosts, options) end
 
 --- Adds the methods of this module to the simulation class.
 ---@param class table

@@ -55,13 +55,8 @@ local function remember_sends(world)
 end
 
 --- Starts retaining trace events, so that sim:follow can show what happened inside the stacks.
---- The module is "neap.debug.follow". The REPL calls this function automatically.
----@api follow.prepare
 ---@param sim neap.Sim
 function follow.prepare(sim)
-  if type(sim) ~= "table" or type(rawget(sim, "handle")) ~= "userdata" then
-    argument.reject("follow.prepare", "the argument", "a simulation", sim)
-  end
   core.trace_ring(sim.handle, RING_SIZE)
   remember_sends(sim.world)
 end

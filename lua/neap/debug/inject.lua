@@ -132,7 +132,7 @@ function inject.packet(world, from, to, options)
     end
   end
   headers[#headers + 1] =
-    build_header("tp", options.tp or { cluster = channels[from].cluster }, addresses)
+    build_header("tp", options.tp or { cluster = channels[from].group }, addresses)
   local wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free)
   local ok, result = pcall(dissect.encode, { version = C.NEAP_WIRE_VERSION, messages = { {
     type = options.body and "bytes" or "empty", flags = 0, src = addresses[from],

@@ -335,9 +335,6 @@ local function is_name(value) return type(value) == "string" end
 
 --- Draws a packet log as a ladder diagram, with one lane per member and one line per packet.
 --- With more than 8 members, the least recently active ones share a lane.
----
----     print(require("neap.debug.ladder").text(sim:log(), { "ann", "bob" }, { last = 20 }))
----@api ladder.text
 ---@param log neap.LoggedPacket[] result of sim:log
 ---@param members string[] member names in lane order
 ---@param options? neap.LadderOptions

@@ -365,7 +365,7 @@ local function render_report(channel, options)
     warnings[index] = note:gsub("^%l", string.upper) .. "."
   end
   return require("neap.report").html(require("neap.report.observed").source(run, { kind = "live",
-    title = rest.title or "Group " .. channel.cluster, members = members, warnings = warnings }))
+    title = rest.title or "Group " .. channel.group, members = members, warnings = warnings }))
 end
 
 local is_busy = setmetatable({}, { __mode = "k" }) -- The worlds in which a command is running.

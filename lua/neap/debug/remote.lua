@@ -7,7 +7,7 @@
 -- it wants, to the RPC service "neap.look" of the other member. The request overtakes messages that
 -- wait behind a blocked callback, so a stuck member can still be inspected. The paths are:
 --
---     name address cluster view layers params metrics applied journal why progress
+--     name address group view layers params metrics applied journal why progress
 --     LAYER               the layer's attribute values, operation names and description
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
@@ -46,7 +46,7 @@ local handlers = {} -- Functions that answer inspection requests, by the name of
 
 function handlers.name(channel) return channel.name end
 function handlers.address(channel) return channel.address end
-function handlers.cluster(channel) return channel.cluster end
+function handlers.group(channel) return channel.group end
 function handlers.view(channel) return channel:view() end
 function handlers.layers(channel) return channel.stack:layers() end
 function handlers.metrics(channel) return channel.stack:metrics() end
@@ -236,7 +236,7 @@ function Member.view(self) return queries[self] "view" end
 function Member.why(self) return queries[self] "why" end
 function Member.params(self) return queries[self] "params" end
 
-local FIELDS = keys.set { "name", "address", "cluster" }
+local FIELDS = keys.set { "name", "address", "group" }
 
 function Member.__index(self, key)
   if Member[key] then return Member[key] end
@@ -245,7 +245,7 @@ function Member.__index(self, key)
 end
 
 --- Returns a read-only proxy for another member of the group.
---- The proxy has `name`, `address`, `cluster`, the methods `view`, `why` and `params`, a `stack`
+--- The proxy has `name`, `address`, `group`, the methods `view`, `why` and `params`, a `stack`
 --- with the methods `layers`, `metrics`, `applied` and `journal`, and each layer with its
 --- attributes and read-only operations. A layer's attributes are fetched once, on first access.
 --- The state of a Lua layer is fetched on each access, truncated to 2000 values and to 200 bytes

@@ -70,7 +70,7 @@ return function(sim)
     self.run_due = function() if World.current() ~= world then sim:run(0) end end
     self.join = function(name)
       local first = self.members[self.names()[1]]
-      return sim:join(first.cluster, { stack = first[PRIVATE].description,
+      return sim:join(first.group, { stack = first[PRIVATE].description,
         name = name })
     end
   end

@@ -79,7 +79,7 @@ function readonly.deep_copy(value)
 end
 
 local GETTERS = { view = true, is_open = true }
-local FIELDS = { name = true, address = true, cluster = true }
+local FIELDS = { name = true, address = true, group = true }
 
 --- Returns a read-only proxy for a channel.
 ---@param channel any a value that is not a channel is returned unchanged

@@ -113,12 +113,12 @@ end
 ---@param level string
 ---@param event string
 ---@param text string
----@param origin? { name: string, cluster: string } the channel that the record concerns
+---@param origin? { name: string, group: string } the channel that the record concerns
 ---@param fields? table<string, any>
 function Logger:write(level, event, text, origin, fields)
   if LEVELS[level] > self.level then return end
   core.log(self.handle, LEVELS[level], event, without_nul(text), origin and origin.name,
-    origin and origin.cluster, encode_fields(fields))
+    origin and origin.group, encode_fields(fields))
 end
 
 --- Logs a warning if this LuaJIT has compiler bugs that slow the application down. Does so once.

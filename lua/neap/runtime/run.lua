@@ -181,7 +181,7 @@ end
 local function report_leave_timeout(self)
   local names = {}
   for index, channel in ipairs(self.world:list_channels()) do
-    names[index] = channel.cluster .. "/" .. channel.name
+    names[index] = channel.group .. "/" .. channel.name
   end
   report_timeout(self, "could not leave within shutdown_timeout: " .. table.concat(names, ", "))
 end

@@ -19,6 +19,7 @@ local core = require "neap.core"
 local decode_result = require("neap.runtime.result").decode
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
+local follow = require "neap.debug.follow"
 local inject = require "neap.debug.inject"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -35,7 +36,7 @@ Sim.__index = Sim
 local SETTLE_LIMIT_NS = 3600e9
 local MAX_LOG = 10000000 -- Maximum size of the packet log, in packets.
 local LINK_OPTIONS = { from = "any", to = "any" }
-local REPORT_LOG = 20000 -- Default size of the packet log when `report` is set.
+local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` needs one.
 
 --- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
 Sim.default_seed = 1
@@ -113,7 +114,7 @@ end
 
 -- Options of neap.sim other than network settings. If one affects the simulation's behaviour,
 -- Recorder.new must write it to the recording.
-local SIM_OPTIONS = keys.set { "seed", "log", "checking", "direct", "report", "record" }
+local SIM_OPTIONS = keys.set { "seed", "log", "checking", "direct", "report", "record", "follow" }
 
 local function check_report(report)
   if report == nil or type(report) == "boolean" then return end
@@ -128,7 +129,9 @@ end
 --- Options of neap.sim. The fields of neap.NetworkOptions go in the same table.
 ---@class neap.SimOptions
 ---@field seed? integer default 1, or the current seed of `neap sim FILE --seeds A..B`
----@field log? integer number of recent packets to retain (default 0, or 20000 with `report`)
+---@field log? integer number of recent packets to retain (default 0, or 20000 with `report`
+---  or `follow`)
+---@field follow? boolean Retain trace events for sim:follow. Does not change the run.
 ---@field record? string|true File to record the run to, for `neap replay`. With true, the recording
 ---  stays in memory until sim:record saves it.
 ---@field report? boolean|string[] Collect events and metrics for sim:report. A list names extra
@@ -147,7 +150,7 @@ function Sim.new(options)
   World.check_not_in_stack_file()
   options = Options.check("sim", options, { ["*"] = "any" })
   local seed, settings = options.seed or Sim.default_seed, {}
-  local log = options.log or options.report and REPORT_LOG or 0
+  local log = options.log or (options.report or options.follow) and DEFAULT_LOG or 0
   if type(seed) ~= "number" or not argument.is_integer(seed, 0, 2 ^ 63) then
     errors.raise("sim: option 'seed' must be a non-negative integer, got %s", tostring(seed))
   end
@@ -157,6 +160,9 @@ function Sim.new(options)
   end
   if options.record ~= nil and options.record ~= true and type(options.record) ~= "string" then
     errors.raise("sim: option 'record' must be a path or true, got %s", tostring(options.record))
+  end
+  if options.follow ~= nil then
+    argument.typed("sim", "option 'follow'", options.follow, "boolean")
   end
   check_report(options.report)
   for _, name in ipairs(keys.sorted(options)) do
@@ -186,6 +192,7 @@ function Sim.new(options)
   sim.settings, sim.initial_hash = settings, sim:hash()
   if type(options.record) == "string" then sim:record(options.record) end
   if options.report then require("neap.report.collector").new(sim, options.report) end
+  if options.follow then follow.prepare(sim) end
   return sim
 end
 
@@ -199,13 +206,13 @@ end
 
 --- Adds a member. Unlike neap.join, it returns at once; the member joins as time advances.
 ---@api sim:join
----@param cluster string group name
+---@param group string group name
 ---@param options neap.JoinOptions
 ---@return neap.Channel|nil channel
 ---@return string? code
 ---@return string? detail
-function Sim:join(cluster, options)
-  local channel, code, detail = Channel.open(self.world, cluster, options)
+function Sim:join(group, options)
+  local channel, code, detail = Channel.open(self.world, group, options)
   if channel then add_host(self, channel.name) end
   return channel, code, detail
 end

@@ -130,7 +130,7 @@ function actions.stack(self, entry)
 end
 
 function actions.join(self, entry)
-  local channel = self.sim:join(entry.cluster, { stack = self.stacks[entry.stack],
+  local channel = self.sim:join(entry.group, { stack = self.stacks[entry.stack],
     name = entry.name })
   if not channel then return end
   self.channels[entry[2]] = channel

@@ -73,7 +73,7 @@ function discovery.explain(answer, snapshot, channel)
   add_seeds(answer, snapshot, channel, class)
   discovery.add_problems(answer, snapshot, channel)
   for _, other in ipairs(snapshot.channels) do
-    local other_class = other.cluster == channel.cluster and layer_of(snapshot, other)
+    local other_class = other.group == channel.group and layer_of(snapshot, other)
     if other_class and other_class ~= class then
       answer:add("%s uses %s, but %s uses %s", other.name, other_class, channel.name, class)
       answer:suggest "use the same discovery layer at all members"

@@ -34,7 +34,7 @@ end
 
 -- Explains that `other` does not take part in a flush because it lacks the view `id`.
 local function find_missing_view(snapshot, other, id)
-  local creator = snapshot:member(id:match "^(.*)|", other.cluster)
+  local creator = snapshot:member(id:match "^(.*)|", other.group)
   local findings = creator and member.findings(snapshot, creator, other.name, nil, other.address)
     or {}
   table.insert(findings, 1, { text = ("%s is not flushing view %s"):format(other.name, id) })
@@ -52,7 +52,7 @@ local function follow(answer, snapshot, channel, causes, visited)
   for index, name in ipairs(status.waiting_for) do
     local address = status.waiting_for_addresses[index]
     local findings = member.findings(snapshot, channel, name, nil, address)
-    local other = not snapshot:stopped(name) and snapshot:member(name, channel.cluster, address)
+    local other = not snapshot:stopped(name) and snapshot:member(name, channel.group, address)
     local theirs = other and status_of(snapshot, other)
     local phase = theirs and theirs.view == status.view and PHASES[theirs.phase]
     if phase and phase.rank < PHASES[status.phase].rank and not visited[other] then
@@ -93,7 +93,7 @@ function flush.requested(snapshot, channel)
     channel.name, view.coordinator)
   local findings = member.findings(snapshot, channel, view.coordinator, nil, view.addresses[1])
   answer:blame(view.coordinator):add_findings(findings)
-  local coordinator = snapshot:member(view.coordinator, channel.cluster, view.addresses[1])
+  local coordinator = snapshot:member(view.coordinator, channel.group, view.addresses[1])
   if coordinator and snapshot:inspect(coordinator, "gms", "status").awaiting_view_acks then
     answer:add("%s is still waiting for the acks of the current view", view.coordinator)
   end

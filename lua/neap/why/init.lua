@@ -61,7 +61,7 @@ function why.blocked(channel) return query("why.blocked", send.blocked, channel)
 ---@return neap.Answer answer
 function why.not_purged(channel) return query("why.not_purged", purge.explain, channel) end
 
---- Explains why a member has no view, or a view without the other members of its cluster.
+--- Explains why a member has no view, or a view without the other members of its group.
 ---@api why.not_joined
 ---@param channel neap.Channel
 ---@return neap.Answer answer
@@ -102,7 +102,7 @@ end
 --- Reports which members suspect or have excluded a member, and for what reason.
 ---@api why.suspected
 ---@param name string|neap.Channel the member in question
----@param channel? neap.Channel any channel of its cluster; required if `name` is a string
+---@param channel? neap.Channel any channel of its group; required if `name` is a string
 ---@return neap.Answer answer
 function why.suspected(name, channel)
   if is_channel(name) then name, channel = name.name, channel or name end
@@ -110,7 +110,7 @@ function why.suspected(name, channel)
     errors.raise("why.suspected: expected a member name or a channel, got %s", type(name))
   end
   local snapshot = take_snapshot("why.suspected", channel)
-  return suspect.explain(snapshot, channel.cluster, name)
+  return suspect.explain(snapshot, channel.group, name)
 end
 
 --- Like `why` for all channels, but also compares the windows of the members in other processes,

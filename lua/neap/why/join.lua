@@ -1,7 +1,7 @@
--- Explains why a member has no view, or a view that lacks other members of its cluster.
+-- Explains why a member has no view, or a view that lacks other members of its group.
 --
 -- The evidence comes from the state of gms, the counters of discovery and the transport, and a
--- comparison with the cluster names and multicast addresses of the other local channels.
+-- comparison with the group names and multicast addresses of the other local channels.
 
 local Answer = require "neap.why.answer"
 local PRIVATE = require "neap.runtime.private"
@@ -16,7 +16,7 @@ local join = {}
 
 -- Transport counters that indicate a configuration mismatch.
 local MISMATCHES = {
-  { counter = "bad_cluster", description = "from another cluster on the same port" },
+  { counter = "bad_cluster", description = "from another group on the same port" },
   { counter = "bad_version", description = "with a different wire version" },
   { counter = "bad_header", description = "with headers that its stack does not know" },
 }
@@ -49,45 +49,45 @@ local function group_address(snapshot, channel)
   return snapshot:read(channel, "udp", "group")
 end
 
--- Reports other clusters on the same multicast address, which suggest a mistyped cluster name.
-local function add_other_clusters(answer, snapshot, channel)
+-- Reports other groups on the same multicast address, which suggest a mistyped group name.
+local function add_other_groups(answer, snapshot, channel)
   local members, address = {}, group_address(snapshot, channel)
   if not address then return end
   for _, other in ipairs(snapshot.channels) do
-    if other.cluster ~= channel.cluster and group_address(snapshot, other) == address then
-      members[other.cluster] = members[other.cluster] or {}
-      table.insert(members[other.cluster], other.name)
+    if other.group ~= channel.group and group_address(snapshot, other) == address then
+      members[other.group] = members[other.group] or {}
+      table.insert(members[other.group], other.name)
       answer:blame(other.name)
     end
   end
-  for _, cluster in ipairs(keys.sorted(members)) do
-    answer:add("cluster %q (%s) uses the same address", cluster, text.names(members[cluster]))
-    add_dropped_packets(answer, snapshot, snapshot:member(members[cluster][1], cluster))
-    answer:suggest("join cluster %q instead, or give each cluster its own udp.group", cluster)
+  for _, group in ipairs(keys.sorted(members)) do
+    answer:add("group %q (%s) uses the same address", group, text.names(members[group]))
+    add_dropped_packets(answer, snapshot, snapshot:member(members[group][1], group))
+    answer:suggest("join group %q instead, or give each group its own udp.group", group)
   end
 end
 
--- Reports the clusters of other processes whose packets arrive.
-local function add_heard_clusters(answer, snapshot, channel)
+-- Reports the groups of other processes whose packets arrive.
+local function add_heard_groups(answer, snapshot, channel)
   local is_local = {}
-  for _, other in ipairs(snapshot.channels) do is_local[other.cluster] = true end
-  for _, cluster in ipairs(snapshot:transport_status(channel).other_clusters or {}) do
-    if not is_local[cluster] then
-      answer:add("%s hears another group, %q", channel.name, cluster)
-      answer:suggest("join group %q instead; neap repl --live takes it as --group", cluster)
+  for _, other in ipairs(snapshot.channels) do is_local[other.group] = true end
+  for _, group in ipairs(snapshot:transport_status(channel).other_clusters or {}) do
+    if not is_local[group] then
+      answer:add("%s hears another group, %q", channel.name, group)
+      answer:suggest("join group %q instead; neap repl --live takes it as --group", group)
     end
   end
 end
 
-local function add_same_cluster(answer, snapshot, channel)
+local function add_same_group(answer, snapshot, channel)
   for _, other in ipairs(snapshot.channels) do
-    if other ~= channel and other.cluster == channel.cluster then
+    if other ~= channel and other.group == channel.group then
       local address, own = group_address(snapshot, other), group_address(snapshot, channel)
       if snapshot:transport(other) ~= snapshot:transport(channel) or not address ~= not own then
-        answer:add("%s uses the same cluster name but another transport", other.name)
+        answer:add("%s uses the same group name but another transport", other.name)
         answer:suggest "use the same transport, and the same udp.multicast, at all members"
       elseif address ~= own then
-        answer:add("%s uses the same cluster name but the address %s", other.name, address)
+        answer:add("%s uses the same group name but the address %s", other.name, address)
         answer:suggest "set the same udp.group at all members"
       end
       answer:blame(other.name):add_findings(member.findings(snapshot, channel, other.name))
@@ -116,7 +116,7 @@ local function add_network_hints(answer, snapshot, channel)
     if not is_loopback then
       answer:suggest("check that firewalls allow %s to %s.bind_port", transport:upper(), transport)
     end
-    answer:suggest "check that all members use the same cluster name"
+    answer:suggest "check that all members use the same group name"
     return
   end
   if not is_loopback then
@@ -124,7 +124,7 @@ local function add_network_hints(answer, snapshot, channel)
     answer:suggest "check that firewalls allow IGMP, and UDP to udp.group and udp.bind_port"
     answer:suggest "check udp.interface at the other members; the default is loopback"
   end
-  answer:suggest "check that all members use the same cluster name and udp.group"
+  answer:suggest "check that all members use the same group name and udp.group"
 end
 
 local function summary(snapshot, channel)
@@ -146,11 +146,11 @@ local function summary(snapshot, channel)
   return table.concat(parts)
 end
 
--- Returns the names of the local channels of the same cluster that are not in the view.
+-- Returns the names of the local channels of the same group that are not in the view.
 local function missing_members(snapshot, channel)
   local names, in_view = {}, keys.set(member.view_members(channel))
   for _, other in ipairs(snapshot.channels) do
-    if other ~= channel and other.cluster == channel.cluster and not in_view[other.name] then
+    if other ~= channel and other.group == channel.group and not in_view[other.name] then
       names[#names + 1] = other.name
     end
   end
@@ -158,7 +158,7 @@ local function missing_members(snapshot, channel)
 end
 
 --- Returns true if the channel has finished joining: its view contains every channel of the same
---- cluster in this process, or its stack has no gms. A member that is alone in its view counts as
+--- group in this process, or its stack has no gms. A member that is alone in its view counts as
 --- joined only if it is the only channel in the process and its network works. No merge may be
 --- pending.
 function join.is_complete(snapshot, channel)
@@ -174,8 +174,8 @@ end
 --- Describes a member that is alone in its view, with the settings that may keep it so.
 ---@return neap.Answer answer not `stuck`, because the member may be the first of its group
 function join.alone(snapshot, channel)
-  local answer = Answer.ok("%s is alone in group %q", channel.name, channel.cluster)
-  add_heard_clusters(answer, snapshot, channel)
+  local answer = Answer.ok("%s is alone in group %q", channel.name, channel.group)
+  add_heard_groups(answer, snapshot, channel)
   add_loopback(answer, snapshot, channel)
   return answer:suggest("why.not_joined(%s)", channel.name)
 end
@@ -210,19 +210,19 @@ function join.explain(snapshot, channel)
   end
 
   local address, missing = group_address(snapshot, channel), missing_members(snapshot, channel)
-  if address then answer:add("%s uses cluster %q at %s", channel.name, channel.cluster, address) end
+  if address then answer:add("%s uses group %q at %s", channel.name, channel.group, address) end
   if channel:view() and #missing > 0 then
     answer:add("its view does not include %s", text.names(missing))
   end
   if channel:view() then merge.explain(answer, snapshot, channel) end
   local merge_hints = #answer.try
   answer:add_findings(member.findings(snapshot, channel, channel.name))
-  add_other_clusters(answer, snapshot, channel)
-  add_same_cluster(answer, snapshot, channel)
+  add_other_groups(answer, snapshot, channel)
+  add_same_group(answer, snapshot, channel)
   discovery.explain(answer, snapshot, channel)
   add_dropped_packets(answer, snapshot, channel)
   local has_cause = #answer.try > merge_hints or merge.is_pending(snapshot, channel)
-  add_heard_clusters(answer, snapshot, channel)
+  add_heard_groups(answer, snapshot, channel)
   if not snapshot.sim and not has_cause then add_network_hints(answer, snapshot, channel) end
   if #member.view_members(channel) < 2 then add_loopback(answer, snapshot, channel) end
   return answer

@@ -35,8 +35,8 @@ local REJECTIONS = {
     try = "use a stack with the encrypt layer at all members" },
   unknown_key = { text = "they are sealed with key %s, which it has not loaded",
     try = "give all members the same key file, then call encrypt:reload() or restart them" },
-  bad_tag = { text = "they are forged, damaged or for another cluster with key %s",
-    try = "check that all members use the same cluster name" },
+  bad_tag = { text = "they are forged, damaged or for another group with key %s",
+    try = "check that all members use the same group name" },
 }
 
 -- Appends an observation about a member to `findings`. If a suggested remedy is given, the
@@ -417,9 +417,9 @@ end
 function member.findings(snapshot, observer, name, expected_seqno, address)
   local findings = {}
   local channel = not address and name == observer.name and observer:is_open() and observer
-    or snapshot:member(name, observer.cluster, address)
+    or snapshot:member(name, observer.group, address)
   local is_replaced = address and (snapshot:address_of(observer, name) or address) ~= address
-  if not channel and (is_replaced or snapshot:member(name, observer.cluster)) then
+  if not channel and (is_replaced or snapshot:member(name, observer.group)) then
     add(findings, suggest_exclusion(snapshot, observer),
       "%s (%s) is not the running member of that name; it has probably restarted", name, address)
     return findings
@@ -476,7 +476,7 @@ function member.has_fault(findings)
 end
 
 --- Returns the names of the other members of the channel's view, followed by those of the other
---- local channels of its cluster.
+--- local channels of its group.
 ---@return string[] names without duplicates
 function member.peers(snapshot, channel)
   local names, seen = {}, { [channel.name] = true }
@@ -486,7 +486,7 @@ function member.peers(snapshot, channel)
   end
   for _, name in ipairs(member.view_members(channel)) do include(name) end
   for _, other in ipairs(snapshot.channels) do
-    if other.cluster == channel.cluster then include(other.name) end
+    if other.group == channel.group then include(other.name) end
   end
   return names
 end

@@ -1,4 +1,4 @@
--- Explains why a member has not merged with another subgroup of its cluster.
+-- Explains why a member has not merged with another subgroup of its group.
 --
 -- The merge layer knows why no merge has started, and gms knows why one has not completed.
 

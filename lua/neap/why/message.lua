@@ -15,7 +15,7 @@ local KINDS = { msg = "sent", xmit_rsp = "retransmitted" } -- By the type of the
 -- Checks whether member `name` has finished processing the sender's multicast `seqno`. If not, adds
 -- that member's progress and the likely causes to the diagnosis `answer`, and returns true.
 local function check_receiver(answer, snapshot, sender, name, address, seqno)
-  local receiver = snapshot:member(name, sender.cluster, address)
+  local receiver = snapshot:member(name, sender.group, address)
   local window = receiver and snapshot:window(receiver, sender.address)
   local held
   if not window then

@@ -38,7 +38,7 @@ local function explain_stability(answer, snapshot, channel)
     snapshot:read(channel, "stable", "bytes_since_vote"))
   add_blockers(answer, snapshot, channel)
   local view = channel:view()
-  local coordinator = view and snapshot:member(view.coordinator, channel.cluster)
+  local coordinator = view and snapshot:member(view.coordinator, channel.group)
   if coordinator then
     add_blockers(answer, snapshot, coordinator)
   elseif view then
@@ -57,7 +57,7 @@ end
 -- is always named as a cause. In nak mode a missing ack is normal between stability rounds, so the
 -- receiver is named only if it lags, has another problem, or cannot be checked from this process.
 local function explain_receiver(answer, snapshot, channel, own, window)
-  local receiver = snapshot:member(window.member, channel.cluster, window.member_address)
+  local receiver = snapshot:member(window.member, channel.group, window.member_address)
   local actual = receiver and snapshot:window(receiver, channel.address)
   local is_remote = not receiver and not snapshot.sim
   local is_behind = actual and actual.applied < own.received

@@ -59,7 +59,7 @@ function send.explain(snapshot, channel, request)
       address)
     has_fault = has_fault or member.has_fault(findings)
     local held = not request.to
-      and flush.held_multicasts(snapshot, snapshot:member(name, channel.cluster, address))
+      and flush.held_multicasts(snapshot, snapshot:member(name, channel.group, address))
     if held then answer:include(held) else answer:blame(name) end
     has_fault = has_fault or held and held.stuck
     answer:add_findings(findings)
@@ -116,7 +116,7 @@ local function explain_credits(answer, snapshot, channel, to, class)
   answer:add("%s: %dB of %s in credits left for %s", class, lowest.remaining, max_credits, name)
   -- Check for unequal max_credits. A receiver grants new credits only after consuming a fraction of
   -- its own max_credits, so a sender with a smaller max_credits may run out before then.
-  local receiver = snapshot:member(name, channel.cluster, lowest.member_address)
+  local receiver = snapshot:member(name, channel.group, lowest.member_address)
   local receiver_max = receiver and snapshot:read(receiver, class, "max_credits")
   if not receiver then
     answer:suggest("diff(%s, %q) -- check that max_credits is the same", channel.name, name)

@@ -56,7 +56,7 @@ local function explain_group_change(snapshot, channel)
   local answer = Answer.problem("%s has %s pending (coordinator: %s)", channel.name,
     text.count(pending, "group-wide change"), view and view.coordinator or "unknown")
   if explain_flush(snapshot, channel, answer) then return answer end
-  local coordinator = view and snapshot:member(view.coordinator, channel.cluster)
+  local coordinator = view and snapshot:member(view.coordinator, channel.group)
   if not coordinator then return answer end
 
   local missing = snapshot:number(coordinator, "settings", "missing_responses")

@@ -35,18 +35,18 @@ function Snapshot.of(world)
   for _, channel in ipairs(world:list_channels()) do
     if Snapshot.is_running(channel) then
       table.insert(self.channels, channel)
-      self.by_name[channel.cluster .. "\0" .. channel.name] = channel -- The newest wins.
+      self.by_name[channel.group .. "\0" .. channel.name] = channel -- The newest wins.
       self.by_address[channel.address] = channel
     end
   end
   return self
 end
 
---- Returns the channel of the named member of a cluster, or nil if it is not in this process.
+--- Returns the channel of the named member of a group, or nil if it is not in this process.
 ---@param address? string distinguishes a restarted member from its predecessor of the same name
-function Snapshot:member(name, cluster, address)
+function Snapshot:member(name, group, address)
   if address then return self.by_address[address] end
-  return self.by_name[cluster .. "\0" .. name]
+  return self.by_name[group .. "\0" .. name]
 end
 
 --- Returns the address that a name means in the channel's view, or nil if no member has it.

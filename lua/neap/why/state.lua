@@ -9,7 +9,7 @@ local text = require "neap.why.text"
 local state = {}
 
 local function check_provider(answer, snapshot, channel, name)
-  local provider = snapshot:member(name, channel.cluster)
+  local provider = snapshot:member(name, channel.group)
   if not provider then return end
   answer:blame(name):add_findings(member.findings(snapshot, channel, name))
   if not provider[PRIVATE].handlers.state_request then

@@ -69,7 +69,7 @@ local function add_decisions(answer, snapshot, observers, name)
     end
   end
   -- A coordinator with bad links removes itself, so only its own log has the reason.
-  local own = observers[1] and snapshot:member(name, observers[1].cluster)
+  local own = observers[1] and snapshot:member(name, observers[1].group)
   local last = own and table.remove(snapshot:decisions(own, name))
   if last and last.action == "cut_off" then
     answer:add("%s", text.decision(name, last))
@@ -90,7 +90,7 @@ local function add_absence(answer, snapshot, observer, name, reason)
   if reason then return reason end
   local view, age = snapshot:view_change(observer, "left", name)
   if not view then return "no recent view or decision mentions it" end
-  if not snapshot:member(view.coordinator, observer.cluster) then
+  if not snapshot:member(view.coordinator, observer.group) then
     answer:suggest("run why.suspected %q at %s, the coordinator of that view, for the reason", name,
       view.coordinator)
   end
@@ -105,13 +105,13 @@ local function is_absent_everywhere(observers, name)
 end
 
 --- Reports which members suspect or have excluded a member, and why (why.suspected).
----@param cluster string
+---@param group string
 ---@param name string the member in question
 ---@return neap.Answer answer
-function suspect.explain(snapshot, cluster, name)
+function suspect.explain(snapshot, group, name)
   local observers = {}
   for _, other in ipairs(snapshot.channels) do
-    if other.cluster == cluster and other.name ~= name and not snapshot:stopped(other.name) then
+    if other.group == group and other.name ~= name and not snapshot:stopped(other.name) then
       observers[#observers + 1] = other
     end
   end

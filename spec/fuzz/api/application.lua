@@ -1,8 +1,6 @@
 -- Generators of calls to the application API, in the format of layer.lua. Functions that end or
 -- block the process by design, such as neap.run, neap.repl and neap.read_line, are left out.
 
-local follow = require "neap.debug.follow"
-local ladder = require "neap.debug.ladder"
 local layer = require "fuzz.api.layer"
 local neap = require "neap"
 local remote = require "neap.debug.remote"
@@ -206,6 +204,7 @@ application.calls = {
   end,
   ["sim:join"] = function(f) return f.sim, "g", join_options(f) end,
   ["sim:kill"] = function(f) return f.sim, name(f), { silent = maybe(f, true) } end,
+  ["sim:ladder"] = function(f) return f.sim, ladder_options(f, {}) end,
   ["sim:log"] = sim,
   ["sim:now"] = sim,
   ["sim:partition"] = function(f) return f.sim, { name(f) }, { name(f), name(f) } end,
@@ -239,10 +238,6 @@ application.calls = {
   ["sim:violations"] = sim,
   ["sim:write_file"] = function(f) return f.sim, "path", "content" end,
   ["trace:stop"] = function(f) return f:recall "trace" end,
-  ["ladder.text"] = function(f)
-    return f:recall "log" or {}, { "ann", "bob" }, ladder_options(f, {})
-  end,
-  ["follow.prepare"] = sim,
 
   ["scenario.at"] = function() return "1s" end,
   ["scenario.compare"] = function(f)
@@ -279,7 +274,7 @@ application.calls = {
 
 application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel", ["neap.map"] = "map",
   ["channel:send"] = "handle", ["sim:trace"] = "trace", ["map:each"] = "iterator",
-  ["sim:position"] = "position", ["sim:log"] = "log" }
+  ["sim:position"] = "position" }
 
 --- The functions to call on a real network too.
 application.live = { "channel:follow", "channel:ladder", "channel:packet_buffer", "channel:report",
@@ -292,7 +287,7 @@ application.rarely = { ["sim:close"] = 0.05, ["channel:close"] = 0.3, ["channel:
 
 --- Where to find the functions that are not methods, by the first part of their name.
 application.modules = { neap = neap, why = why, scenario = scenario, replay = replay,
-  remote = remote, ladder = ladder, follow = follow }
+  remote = remote }
 
 -- Tests whether an option may be valid, but would make a call slow.
 local function is_large(options, key, limit)

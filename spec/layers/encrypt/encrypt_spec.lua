@@ -193,7 +193,7 @@ describe("encrypt", function()
     local other = g.sim:join("other", { name = "dee", stack = "secure" })
     g.sim:run "3s"
     assert.equal(0, other.encrypt.accepted + other.encrypt.unconfirmed_sessions)
-    expect.has(tostring(why(other)), "forged, damaged or for another cluster with key 00000000")
+    expect.has(tostring(why(other)), "forged, damaged or for another group with key 00000000")
   end)
 
   it("merges members that have never met about as fast as without encryption", function()

@@ -5,7 +5,6 @@ local build = require "support.build"
 local expect = require "support.expect"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
-local ladder = require "neap.debug.ladder"
 local neap = require "neap"
 local remote = require "neap.debug.remote"
 local replay = require "neap.sim.replay"
@@ -60,12 +59,12 @@ local CALLS = {
   ["sim:interface"] = function() sim:interface("ann", with {}) end,
   ["sim:join"] = function() sim:join("g", with { name = "bob", stack = "lan" }) end,
   ["sim:kill"] = function() sim:kill("ann", with {}) end,
+  ["sim:ladder"] = function() sim:ladder(with {}) end,
   ["sim:report"] = function() sim:report(PATH, with {}) end,
   ["sim:reset"] = function() sim:reset(with { from = "ann", to = "cho" }) end,
   ["sim:set"] = function() sim:set(with {}) end,
   ["sim:stop_when"] = function() sim:stop_when(with {}) end,
   ["sim:trace"] = function() sim:trace(with {}) end,
-  ["ladder.text"] = function() ladder.text({}, {}, with {}) end,
   ["remote.member"] = function() remote.member(ann, "ann", with {}) end,
   ["why.group"] = function() why.group(ann, with {}) end,
 }

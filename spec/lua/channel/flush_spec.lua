@@ -100,7 +100,7 @@ for _, stack in ipairs { "vsync", "total" } do
     it("tells the group when it leaves during its first flush", function()
       local g = new_group()
       g.sim:drop { layer = "flush", type = "report", to = "dan" }
-      local dan = g.sim:join(g.ann.cluster, { stack = stack, name = "dan" })
+      local dan = g.sim:join(g.ann.group, { stack = stack, name = "dan" })
       assert(g.sim:run_until(function() return dan.stack.flush:status().phase == "reporting" end))
       local requests = g.sim:delay { layer = "gms", type = "leave_req", by = "1us" }
       assert.is_true(g:call(function() return dan:leave() end))

@@ -69,7 +69,7 @@ describe("channel:call", function()
     assert.equal("ann=ann cho=cho", summarize(responses))
   end)
 
-  it("reports 'no answer' for a member when the timeout expires", function()
+  it("reports 'timeout' for a member when the timeout expires", function()
     sim:pause "bob"
     local started, ended = sim:now(), nil
     local responses = in_sim(sim, function()
@@ -77,7 +77,7 @@ describe("channel:call", function()
       ended = sim:now()
       return result
     end)
-    assert.equal("ann=ann bob=no answer cho=cho", summarize(responses))
+    assert.equal("ann=ann bob=timeout cho=cho", summarize(responses))
     assert.equal(300e6, ended - started)
     assert.equal("timed out after 300ms", responses.bob.detail)
     sim:resume "bob"

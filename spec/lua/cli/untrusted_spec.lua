@@ -179,7 +179,7 @@ sim:close()
     local name = ("udp {}, (function() local io = require 'io' %s end)(), s.udp")
       :format(payload "injected")
     add_entry(('{ "stack", 1, "s", "A stack.", { { %q, {} } }, after = 0, by = "ann", call = 1 }\n'
-      .. '{ "join", "bob", name = "bob", cluster = "g", stack = 1, after = 0, by = "ann", '
+      .. '{ "join", "bob", name = "bob", group = "g", stack = 1, after = 0, by = "ann", '
       .. "call = 1 }"):format(name), '"send"[^\n]*\n')
     assert_refused "no layer called"
   end)

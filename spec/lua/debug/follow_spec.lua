@@ -1,7 +1,6 @@
 -- sim:follow: the timeline of one message, built from the packet log and the trace ring.
 
 local fails = require("support.expect").fails
-local follow = require "neap.debug.follow"
 local neap = require "neap"
 
 local function has(timeline, ...)
@@ -15,14 +14,13 @@ end
 
 -- Creates a group of ann, bob and cho. `first` is the seqno of ann's next multicast.
 local function group(with, stack)
-  local sim = neap.sim { seed = 3, latency = "1ms", log = 1000 }
+  local sim = neap.sim { seed = 3, latency = "1ms", log = 1000, follow = true }
   local m = { sim = sim }
   for _, name in ipairs { "ann", "bob", "cho" } do
     m[name] = sim:join("g", { stack = stack or "lan", name = name, with = with })
     m[name]:on("message", function(msg) m.last = m.hook and m.hook(name, msg) or m.last end)
   end
   sim:run "3s"
-  follow.prepare(sim)
   m.first = m.ann.nakack.current_seqno + 1
   return m
 end

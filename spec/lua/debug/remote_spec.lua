@@ -44,7 +44,7 @@ describe("a remote member", function()
     g.sim:run "100ms"
     g:call(function()
       local bob = remote.member(g.ann, "bob")
-      assert.same({ "bob", g.bob.address, "chat" }, { bob.name, bob.address, bob.cluster })
+      assert.same({ "bob", g.bob.address, "chat" }, { bob.name, bob.address, bob.group })
       assert.same(g.bob:view(), bob:view())
       assert.equal(g.bob.nakack.gap_delay, bob.nakack.gap_delay)
       assert.equal(g.bob.nakack.received, bob.stack.nakack.received)

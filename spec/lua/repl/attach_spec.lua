@@ -88,7 +88,7 @@ describe("an attached REPL #real", function()
     local time = assert(text:match "(%d+%-%d+%-%d+T[%d:]+)Z bob, undo", text)
     assert(time > os.date("!%FT%T", os.time() - 60) and time <= os.date "!%FT%T", time)
     member:expect "bob got\tone"
-    text = attach("bob --write", "ann = neap.join(bob.cluster, { stack = 'lan', name = 'ann' })\n"
+    text = attach("bob --write", "ann = neap.join(bob.group, { stack = 'lan', name = 'ann' })\n"
       .. "drop { to = bob, body = 'lost' }\nann:send('lost', { reliable = false })\n"
       .. "neap.sleep '50ms'\nprint('hits', hits(1))\nrules()\nclear(1)\nrules()\n"
       .. "ann:send 'kept'\nann:leave()\n")

@@ -249,14 +249,14 @@ describe("why.not_joined", function()
     has(why(nil, g.ann).summary, "ann has not merged with cho: the link between bob and cho")
   end)
 
-  it("detects two clusters on one multicast address", function()
+  it("detects two groups on one multicast address", function()
     local g = group.new {}
     g.sim:join("caht", { stack = "lan", name = "dee" })
     g.sim:run "3s"
     local dee = Snapshot.of(g.sim.world):member("dee", "caht")
     local answer = why.not_joined(dee)
-    has(answer, "dee is alone", "cluster \"chat\" (ann, bob and cho) uses the same address",
-      "from another cluster on the same port (udp.bad_cluster)", "join cluster \"chat\" instead")
+    has(answer, "dee is alone", "group \"chat\" (ann, bob and cho) uses the same address",
+      "from another group on the same port (udp.bad_cluster)", "join group \"chat\" instead")
     assert.is_true(why.not_joined(g.ann).stuck == false)
   end)
 
@@ -266,7 +266,7 @@ describe("why.not_joined", function()
       with = { udp = { group = "239.7.7.7:7601" } } })
     g.sim:run "3s"
     local dee = Snapshot.of(g.sim.world):member("dee", "chat")
-    has(why.not_joined(dee), "ann uses the same cluster name but the address 239.7.7.7:7600",
+    has(why.not_joined(dee), "ann uses the same group name but the address 239.7.7.7:7600",
       "set the same udp.group at all members")
     g.sim:partition({ "ann", "bob", "cho" }, { "eve" })
     local eve = g.sim:join("chat", { stack = "lan", name = "eve" })

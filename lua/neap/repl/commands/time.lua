@@ -64,7 +64,6 @@ local function register_stop(session, define)
     end
     return sim:stop_when(session.guarded(options))
   end
-  stop.list = function() return list_breakpoints(session) end
   stop.clear = function(id)
     if not sim:stop_clear(id) and id ~= nil then
       errors.raise("stop.clear: no breakpoint has id %s; see stop()", tostring(id))
