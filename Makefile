@@ -46,6 +46,7 @@ all: $(BUILD)/lib/neap/core.so $(BUILD)/lib/libneap.so $(BUILD)/neap
 $(BUILD)/obj/%.o: csrc/%.c | check-libraries
 	@mkdir -p $(@D)
 	$(call brief,CC $<)$(COMPILE) -MMD -MP -c -o $@ $<
+	@$(if $(WERROR),touch $(@:.o=.checked))
 
 $(BUILD)/obj/channel/metrics.o: csrc/neap.h # For NEAP_BUILD_VERSION.
 
@@ -192,21 +193,35 @@ built-for-tests:
 built-with-sanitizers: built-for-tests
 	+@$(SUBMAKE) WERROR=1 BUILD=$(BUILD)/san SAN=1 CC=gcc OPT="-O1 -g" all
 
-## test: run the linters and every spec, with three seeds per scenario
-test: lint
-	@$(WITH_BUILD) luajit spec/support/run_specs.lua $(JOBS) quick
+RUN_SPECS = $(WITH_BUILD) luajit spec/support/run_specs.lua $(JOBS)
 
-## test-full: the same, then all seeds, sanitizers, the Lua interpreter and valgrind
-test-full: test built-with-sanitizers
+## test: run the linters and every spec, with three seeds per scenario (or ALL_SEEDS=1)
+test: lint
+	@$(RUN_SPECS) $(if $(ALL_SEEDS),all-seeds,quick)
+
+## test-san: run the specs under ASan and UBSan
+test-san: built-with-sanitizers
+	@SANITIZER_ENV="$(WITH_SANITIZERS)" $(RUN_SPECS) sanitizers
+
+## test-full: before a release: linters, all seeds, sanitizers, the Lua interpreter and valgrind
+test-full: lint built-with-sanitizers
 	@$(DEPS) valgrind
-	@$(WITH_BUILD) SANITIZER_ENV="$(WITH_SANITIZERS)" luajit spec/support/run_specs.lua $(JOBS) \
-	  all-seeds sanitizers interpreter valgrind
+	@SANITIZER_ENV="$(WITH_SANITIZERS)" $(RUN_SPECS) all-seeds sanitizers interpreter valgrind
 
 ## lint: check compiler warnings, C formatting and Lua style
 lint: built-for-tests
-	@$(COMPILE) -Werror -fsyntax-only -Ispec $(SRC) $(API_SRC) $(shell find spec/bench -name '*.c')
-	@clang-format --dry-run -Werror $(C_FILES)
+	+@$(SUBMAKE) lint-lua lint-c $(patsubst %.o,%.checked,$(OBJ) $(API_OBJ))
+
+lint-lua:
 	@luacheck -q lua spec stacks examples
+
+lint-c:
+	@$(COMPILE) -Werror -fsyntax-only -Ispec $(shell find spec/bench -name '*.c')
+	@clang-format --dry-run -Werror $(C_FILES)
+
+# Checks an object's source for warnings, unless it was compiled with WERROR=1.
+$(BUILD)/obj/%.checked: $(BUILD)/obj/%.o
+	@$(COMPILE) -Werror -fsyntax-only csrc/$*.c && touch $@
 
 ## format: reformat the C sources
 format:
@@ -248,9 +263,9 @@ interop: built-for-tests
 	@$(WITH_BUILD) NEAP_CONFIGS="$(CONFIGS)" NEAP_ROLES="$(ROLES)" NEAP_VERSIONS="$(VERSIONS)" \
 	  luajit spec/interop/main.lua $(JOBS) $(if $(SHORT),--short) $(SPECS)
 
-## mutants: check that the specs detect each deliberate bug (N="301 302" selects some)
+## mutants: check that the specs detect each deliberate bug (N="301 302" or TENTH=0..9 for some)
 mutants: built-for-tests
-	@luajit spec/mutation/main.lua $(BUILD) $(N)
+	@luajit spec/mutation/main.lua $(BUILD) $(if $(TENTH),--tenth $(TENTH),$(N))
 
 ## shrink: check that the failures caused by three mutants shrink to a few steps
 shrink: built-for-tests
@@ -361,5 +376,6 @@ help:
 -include $(wildcard $(sort $(OBJ:.o=.d) $(API_OBJ:.o=.d) $(BENCH_OBJ:.o=.d)))
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
-  conformance deps doc equivalence format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help install \
-  install-lua interop lint mutant mutants repl run shrink sim soak test test-full uninstall FORCE
+  conformance deps doc equivalence format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help \
+  install install-lua interop lint lint-c lint-lua mutant mutants repl run shrink sim soak test \
+  test-full test-san uninstall FORCE

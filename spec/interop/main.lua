@@ -77,14 +77,15 @@ local function report_job(job, text)
   end
 end
 
--- Waits for SAMPLE_SECONDS, and returns the share of that time for which the processors were idle.
+-- Waits for SAMPLE_SECONDS, and returns the share of that time for which the processors were idle,
+-- or ran processes of low priority.
 local function idle_share()
   local function ticks()
     local total, fields = 0, {}
     for field in read_file("/proc/stat"):match("[^\n]*"):gmatch "%d+" do
       total, fields[#fields + 1] = total + field, tonumber(field)
     end
-    return fields[4], total
+    return fields[2] + fields[4], total
   end
   local idle_before, total_before = ticks()
   netns.sleep(SAMPLE_SECONDS)

@@ -1,16 +1,19 @@
 -- Mutation testing: builds each mutant of mutants.lua and verifies that its specs detect it.
 --
 --     luajit spec/mutation/main.lua [BUILD_DIR [ID...]]     run all mutants, or the given ones
+--     luajit spec/mutation/main.lua BUILD_DIR --tenth N     run every tenth, from the Nth (0 to 9)
 --     luajit spec/mutation/main.lua --check [PATH_PREFIX]   only check that they apply and compile
 --
--- The specs first run against the unmodified build, where they must pass. A run of all mutants ends
--- by listing the assertions in `check` functions that no mutant triggered.
+-- The specs first run against the unmodified build, where they must pass. `--tenth` skips this,
+-- because CI has just run them. A run of all mutants ends by listing the assertions in `check`
+-- functions that no mutant triggered.
 --
 -- For parallelism the script runs itself through xargs as `main.lua --job KIND BUILD_DIR ITEM`.
 
 package.path = "spec/?.lua;" .. package.path
 
 local mutator = require "mutation.mutator"
+local namespace = require "support.namespace"
 
 local JOBS = 2
 local TIMEOUT_SECONDS = 120
@@ -19,9 +22,11 @@ local TIMEOUT_STATUS = 124 -- see timeout(1)
 local run = mutator.run
 local all_mutants, by_id = mutator.load()
 
+-- Jobs run in parallel, so each has its own scratch directory and, if possible, its own ports.
 local function run_specs(build_dir, specs, keep_going)
-  return run(("NEAP_LIB=$(realpath %s)/lib timeout %d luajit $(command -v busted) --ignore-lua "
-    .. "-o TAP %s spec/%s.lua"):format(build_dir, TIMEOUT_SECONDS,
+  return run(("NEAP_LIB=$(realpath %s)/lib NEAP_SCRATCH=spec-$SLOT %s timeout %d "
+    .. "luajit $(command -v busted) --ignore-lua -o TAP %s spec/%s.lua"):format(build_dir,
+    namespace.command_prefix() or "", TIMEOUT_SECONDS,
     keep_going and "" or "--no-keep-going", table.concat(specs, ".lua spec/")))
 end
 
@@ -72,7 +77,8 @@ end
 
 -- Runs one job per item and calls on_result(item, ok, detail, location) as each one finishes.
 local function run_jobs(kind, build_dir, items, on_result)
-  local pipe = assert(io.popen(("echo %s | xargs -r -n1 -P%d luajit %s --job %s %s")
+  local pipe = assert(io.popen((
+    "echo %s | xargs -r -n1 -P%d --process-slot-var=SLOT luajit %s --job %s %s")
     :format(table.concat(items, " "), JOBS, arg[0], kind, build_dir)))
   for line in pipe:lines() do
     local item, ok, detail, location = line:match "^(.-)\t(.-)\t(.-)\t(.*)"
@@ -82,9 +88,11 @@ local function run_jobs(kind, build_dir, items, on_result)
 end
 
 local function run_job(kind, build_dir, item)
+  local started = os.time()
   local ok, detail, location = jobs[kind](build_dir, item)
+  detail = ("%3d s  %s"):format(os.time() - started, (detail or ""):gsub("%s+", " "):sub(1, 1000))
   -- One short line, so that the write to the shared pipe is atomic.
-  print(item, ok, (detail or ""):gsub("%s+", " "):sub(1, 1000), location or "")
+  print(item, ok, detail, location or "")
   return true
 end
 
@@ -110,7 +118,15 @@ local function print_assertion_coverage(triggered)
   print(("%d of %d assertions in check functions were triggered"):format(covered, total))
 end
 
-local function run_mutants(build_dir, ids)
+-- Returns the ids of every tenth mutant, starting at `offset` (0 to 9).
+local function tenth(offset)
+  assert(offset and offset >= 0 and offset <= 9, "TENTH must be a number from 0 to 9")
+  local ids = {}
+  for i = offset + 1, #all_mutants, 10 do ids[#ids + 1] = all_mutants[i].id end
+  return ids
+end
+
+local function run_mutants(build_dir, ids, skip_baseline)
   local run_all = #ids == 0
   if run_all then
     for i, mutant in ipairs(all_mutants) do ids[i] = mutant.id end
@@ -118,10 +134,12 @@ local function run_mutants(build_dir, ids)
   local specs, passes = {}, {}
   for _, id in ipairs(ids) do
     for _, spec in ipairs(assert(by_id[tonumber(id)], "unknown mutant id " .. id).specs) do
-      if passes[spec] == nil then specs[#specs + 1], passes[spec] = spec, false end
+      if passes[spec] == nil then specs[#specs + 1], passes[spec] = spec, true end
     end
   end
-  run_jobs("baseline", build_dir, specs, function(spec, ok) passes[spec] = ok end)
+  if not skip_baseline then
+    run_jobs("baseline", build_dir, specs, function(spec, ok) passes[spec] = ok end)
+  end
 
   local killed, triggered = 0, {}
   run_jobs("mutant", build_dir, ids, function(id, ok, detail, location)
@@ -166,6 +184,9 @@ if arg[1] == "--job" then
   ok = run_job(unpack(arg, 2))
 elseif arg[1] == "--check" then
   ok = check_mutants(arg[2] or "")
+elseif arg[2] == "--tenth" then
+  print("Running a tenth of the mutants; repeat with: make mutants TENTH=" .. arg[3])
+  ok = run_mutants(arg[1], tenth(tonumber(arg[3])), true)
 else
   ok = run_mutants(arg[1] or "build", { unpack(arg, 2) })
 end

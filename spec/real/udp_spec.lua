@@ -285,7 +285,7 @@ describe("udp receiving untrusted packets #real", function()
   end)
 end)
 
-describe("the real clock #real", function()
+describe("the real clock #real #serial", function()
   it("ends a 1 ms sleep in under 1.5 ms (median), and never early", function()
     local elapsed = {}
     neap.run(function()

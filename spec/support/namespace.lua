@@ -4,6 +4,7 @@
 --
 -- Child processes inherit the namespace.
 
+local build = require "support.build"
 local ffi = require "ffi"
 local processes = require "support.processes"
 
@@ -57,6 +58,13 @@ function namespace.enter()
   assert(switch_to(created), "setns: cannot enter namespace")
   created:close()
   if not processes.shell "ip link set lo up" then namespace.leave() end
+end
+
+--- Returns a prefix by which a shell command runs in a new network namespace.
+---@return string|nil prefix nil without the necessary privileges
+function namespace.command_prefix()
+  local prefix = [[unshare --net sh -c 'ip link set lo up && exec "$@"' sh ]]
+  return select(2, build.run(prefix .. "true")) == 0 and prefix or nil
 end
 
 return namespace
