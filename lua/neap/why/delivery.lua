@@ -166,7 +166,7 @@ local function explain_lag(snapshot, lag, from, to, focus)
     answer:add_findings(member.findings(snapshot, sender, to.name, nil, to.address))
   end
   if sender and not lag.is_unicast then
-    answer:suggest("why.message(%s, %s)", from.name, text.seqno(lag.first))
+    answer:suggest("why.message(%s, %s)", text.variable(from.name), text.seqno(lag.first))
   end
   return answer
 end

@@ -58,7 +58,8 @@ local function collect_stalls(answers, snapshot, channel)
   for _, answer in ipairs(delivery.queued(snapshot, channel)) do answers[#answers + 1] = answer end
   for _, finding in ipairs(member.injected_faults(snapshot, channel)) do
     if finding.is_fault then
-      add(Answer.problem("%s", finding.text):blame(channel.name):suggest("%s", finding.try))
+      local answer = Answer.problem("%s", finding.text):blame(channel.name)
+      add(finding.try and answer:suggest("%s", finding.try) or answer)
     end
   end
   return answers
@@ -76,7 +77,7 @@ local function add_faults(answer, snapshot, channel)
     if #channel:view().members == 1 and discovery.has_fault(snapshot, channel) then
       discovery.add_hosts(answer, snapshot, channel)
     end
-    answer:suggest("why.not_joined(%s)", channel.name)
+    answer:suggest("why.not_joined(%s)", text.variable(channel.name))
   end
   for _, name in ipairs(member.peers(snapshot, channel)) do
     local heard = snapshot:last_heard(channel, name)
@@ -200,7 +201,9 @@ local function explain_quiet(snapshot, survey)
   if unseen[1] then
     local answer = Answer.ok("no stall is visible from here, but %s could not be examined",
       text.names(unseen))
-    if survey == Survey.NONE then answer:suggest "why.group(channel) -- queries them" end
+    if survey == Survey.NONE and not snapshot.sim then
+      answer:suggest "why.group(channel) -- queries them"
+    end
     return answer
   end
   for _, channel in ipairs(snapshot.channels) do
@@ -228,7 +231,8 @@ function group.explain_all(snapshot, survey)
   end
   answer:include(diagnose_group(snapshot, survey, reports, in_flight))
   for _, violation in ipairs(snapshot.sim and snapshot.sim:violations() or {}) do
-    answer:add("guarantee violated: %s", violation):suggest "ladder()"
+    answer:add("guarantee violated: %s", violation)
+    if snapshot.world.log_size > 0 then answer:suggest "ladder()" end
   end
   local losses = departed.compare(reports)
   answer = summarize(answer) or in_flight_answer(in_flight) or losses or lone[1]

@@ -46,7 +46,11 @@ local function query(operation, explain, channel, ...)
   if snapshot:stopped(channel.name) == "killed" then answer:add "it was killed" end
   local failure = channel[PRIVATE].join_failure
   if failure then answer:add("its join failed: %s", failure.reason) end
-  return answer:suggest("join %q", channel.name)
+  if snapshot:member(channel.name, channel.group) then
+    return answer:add "a newer channel has the same name"
+  end
+  if snapshot.sim then return answer:suggest("join %q", channel.name) end
+  return answer:suggest "join again with neap.join"
 end
 
 --- Explains why sends block: which layer has reached its limit, and which receiver is slow.

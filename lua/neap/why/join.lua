@@ -177,7 +177,7 @@ function join.alone(snapshot, channel)
   local answer = Answer.ok("%s is alone in group %q", channel.name, channel.group)
   add_heard_groups(answer, snapshot, channel)
   add_loopback(answer, snapshot, channel)
-  return answer:suggest("why.not_joined(%s)", channel.name)
+  return answer:suggest("why.not_joined(%s)", text.variable(channel.name))
 end
 
 --- Explains why a member has no view, or a view that lacks other members (why.not_joined).

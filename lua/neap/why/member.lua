@@ -68,9 +68,11 @@ local function check_connections(findings, snapshot, channel, name)
     local peer = entry.member or entry.advertised_by
     local is_relevant = peer and (name == channel.name or name == peer)
     if is_relevant and entry.error then
-      add(findings, "check that it is running, that firewalls allow TCP to that port, and its "
-        .. "tcp.external_addr", "%s cannot connect to %s at %s: %s (for %s)", channel.name, peer,
+      local try = not snapshot.sim and "check that it is running, that firewalls allow TCP to that "
+        .. "port, and its tcp.external_addr" or nil
+      add(findings, try, "%s cannot connect to %s at %s: %s (for %s)", channel.name, peer,
         entry.address, entry.error, text.elapsed(entry.failing_for))
+      findings[#findings].is_fault = true
     elseif is_relevant and entry.blocked_for then
       local is_stalled = entry.blocked_for.ns >= STALLED_CONNECTION_NS
       add(findings, is_stalled and ("check whether %s is paused or cut off"):format(peer) or nil,
@@ -251,9 +253,15 @@ local function check_handler(findings, snapshot, channel)
     count, bytes = count + inbox.count, bytes + inbox.bytes
   end
   if count == 0 then return end
-  add(findings, ('%s:on("message", f)'):format(channel.name),
+  add(findings, ('%s:on("message", f)'):format(text.variable(channel.name)),
     "%s has no message handler: %s queued (%s)", channel.name, text.count(count, "message"),
     quantity.size(bytes))
+end
+
+-- Returns the command that clears the fault rule for which the REPL has inserted a layer, or nil.
+local function suggest_clear(snapshot, channel, layer)
+  local id = snapshot:live_rule(channel, layer)
+  return id and ("clear(%d)"):format(id)
 end
 
 --- Reports the channel's drop and delay layers that are interfering with its messages.
@@ -261,9 +269,11 @@ end
 function member.injected_faults(snapshot, channel, findings)
   findings = findings or {}
   for _, layer in ipairs(snapshot:instances(channel, "drop")) do
-    local dropped = layer.read "dropped"
-    if dropped > 0 and (layer.read "rules" > 0 or not layer.is_repaired) then
-      add(findings, "rules() -- and clear() to remove them", "layer %s of %s has dropped %s%s",
+    local dropped, has_rules = layer.read "dropped", layer.read "rules" > 0
+    if dropped > 0 and (has_rules or not layer.is_repaired) then
+      local try = suggest_clear(snapshot, channel, layer)
+        or has_rules and ("%s.%s:clear()"):format(text.variable(channel.name), layer.name) or nil
+      add(findings, try, "layer %s of %s has dropped %s%s",
         layer.name, channel.name, text.count(dropped, "message"),
         layer.is_repaired and "" or ", which no layer retransmits")
       findings[#findings].is_fault = not layer.is_repaired
@@ -272,7 +282,7 @@ function member.injected_faults(snapshot, channel, findings)
   for _, layer in ipairs(snapshot:instances(channel, "delay")) do
     local held = layer.read "buffered_up" + layer.read "buffered_down"
     if held > 0 then
-      add(findings, "rules() -- and clear() to remove them", "layer %s of %s holds %s", layer.name,
+      add(findings, suggest_clear(snapshot, channel, layer), "layer %s of %s holds %s", layer.name,
         channel.name, text.count(held, "message"))
       findings[#findings].is_fault = false
     end
@@ -282,7 +292,8 @@ end
 
 local function check_layers(findings, snapshot, channel)
   if snapshot:read(channel, "barrier", "closed") then
-    add(findings, ("%s.%s:open()"):format(channel.name, snapshot:layer_name(channel, "barrier")),
+    local barrier = snapshot:layer_name(channel, "barrier")
+    add(findings, ("%s.%s:open()"):format(text.variable(channel.name), barrier),
       "the barrier of %s is closed and holds %s", channel.name,
       text.count(snapshot:number(channel, "barrier", "buffered"), "message"))
   end
@@ -301,7 +312,7 @@ local function check_window(findings, snapshot, channel, observer, expected_seqn
   if not window then
     add(findings, nil, "%s has no receive window for %s", channel.name, sender)
   elseif window.unrecoverable then
-    add(findings, ("%s:close() -- then join again"):format(channel.name),
+    add(findings, ("%s:close() -- then join again"):format(text.variable(channel.name)),
       "%s is missing %s#%d, which was purged and cannot be retransmitted", channel.name, sender,
       window.received + 1)
   elseif window.received < expected_seqno or window.missing > 0 then

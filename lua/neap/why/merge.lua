@@ -39,8 +39,11 @@ local function add_subgroup(answer, snapshot, channel, subgroup)
       subgroup.other or channel.name)
   end
   if subgroup.obstacle == "backoff" then answer:suggest "lower merge.max_backoff" end
-  if subgroup.obstacle == "not_coordinator" then
+  if subgroup.obstacle ~= "not_coordinator" then return end
+  if snapshot:member(subgroup.member, channel.group) then
     answer:suggest("why.not_joined %q", subgroup.member)
+  elseif not snapshot.sim then
+    answer:suggest('on(%q, "why")', subgroup.member)
   end
 end
 

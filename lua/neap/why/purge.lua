@@ -50,7 +50,7 @@ local function explain_stability(answer, snapshot, channel)
         .. "desired_avg_gossip; a blocked sender multicasts filler to reach max_bytes")
     end
   end
-  answer:suggest("%s.%s:gossip_now()", channel.name, layer)
+  answer:suggest("%s.%s:gossip_now()", text.variable(channel.name), layer)
 end
 
 -- Describes a receiver that has not acked yet in the diagnosis `answer`. In ack mode the receiver

@@ -118,12 +118,14 @@ local function explain_credits(answer, snapshot, channel, to, class)
   -- its own max_credits, so a sender with a smaller max_credits may run out before then.
   local receiver = snapshot:member(name, channel.group, lowest.member_address)
   local receiver_max = receiver and snapshot:read(receiver, class, "max_credits")
-  if not receiver then
-    answer:suggest("diff(%s, %q) -- check that max_credits is the same", channel.name, name)
+  if not receiver and not snapshot.sim and not snapshot:is_jgroups(channel, name) then
+    answer:suggest("diff(%s, %q) -- check that max_credits is the same",
+      text.variable(channel.name), name)
   elseif receiver_max and receiver_max ~= max_credits then
     answer:add("%s.max_credits is %s at %s but %s at %s; unequal values delay replenishment",
       class, receiver_max, name, max_credits, channel.name)
-    answer:suggest('%s.%s.max_credits = "%s"', name, class, max_credits)
+    answer:suggest('%s.%s.max_credits = "%s"', text.variable(name),
+      snapshot:layer_name(receiver, class), max_credits)
   end
   answer:add_findings(member.findings(snapshot, channel, name,
     not to and snapshot:number(channel, "nakack", "current_seqno"), lowest.member_address))
@@ -224,7 +226,7 @@ function send.blockages(snapshot, channel)
   local max_pending = snapshot:number(channel, "rsvp", "max_pending")
   if max_pending > 0 and pending >= max_pending then
     answers[#answers + 1] = Answer.problem("%s has reached rsvp.max_pending with %s", channel.name,
-      text.count(pending, "synchronous send")):suggest("why(%s)", channel.name)
+      text.count(pending, "synchronous send")):suggest("why(%s)", text.variable(channel.name))
   end
   return answers
 end
@@ -234,7 +236,7 @@ end
 function send.blocked(snapshot, channel)
   if not channel:view() then
     return Answer.problem("%s cannot send because it has not joined", channel.name)
-      :suggest("why.not_joined(%s)", channel.name)
+      :suggest("why.not_joined(%s)", text.variable(channel.name))
   end
   local answers = send.blockages(snapshot, channel)
   if #answers > 0 then return Answer.merge(answers) end

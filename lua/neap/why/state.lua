@@ -14,7 +14,7 @@ local function check_provider(answer, snapshot, channel, name)
   answer:blame(name):add_findings(member.findings(snapshot, channel, name))
   if not provider[PRIVATE].handlers.state_request then
     answer:add('%s has no "state_request" handler', name)
-    answer:suggest('%s:on("state_request", function() return state end)', name)
+    answer:suggest('%s:on("state_request", function() return state end)', text.variable(name))
   end
   local status = snapshot:inspect(provider, "state_transfer", "status")
   if status.awaits_callbacks then
@@ -88,7 +88,8 @@ function state.explain(snapshot, channel)
   end
   answer = Answer.ok("%s has no state request in progress", channel.name)
   if not channel[PRIVATE].handlers.state then
-    answer:add('it has no "state" handler'):suggest('%s:on("state", f)', channel.name)
+    answer:add('it has no "state" handler')
+    answer:suggest('%s:on("state", f)', text.variable(channel.name))
   end
   return answer
 end

@@ -84,13 +84,13 @@ local function add_absence(answer, snapshot, observer, name, reason)
   for _, subgroup in ipairs(snapshot:inspect(observer, "merge", "subgroups")) do
     if keys.set(subgroup.members)[name] then
       answer:add("%s hears of %s in another subgroup", observer.name, name)
-      answer:suggest("why.not_joined(%s)", observer.name)
+      answer:suggest("why.not_joined(%s)", text.variable(observer.name))
     end
   end
   if reason then return reason end
   local view, age = snapshot:view_change(observer, "left", name)
   if not view then return "no recent view or decision mentions it" end
-  if not snapshot:member(view.coordinator, observer.group) then
+  if not snapshot.sim and not snapshot:member(view.coordinator, observer.group) then
     answer:suggest("run why.suspected %q at %s, the coordinator of that view, for the reason", name,
       view.coordinator)
   end

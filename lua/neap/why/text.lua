@@ -1,5 +1,6 @@
 -- Formats values for the text of a `why` diagnosis.
 
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
 local text = {}
@@ -42,6 +43,11 @@ function text.names(names)
   end
   return table.concat(names, ", ", 1, #names - 1) .. " and " .. names[#names]
 end
+
+--- Returns the expression for a local member in REPL input. Its name may not be an identifier.
+---@param name string
+---@return string code
+function text.variable(name) return keys.is_name(name) and name or ("_G[%q]"):format(name) end
 
 --- Formats a view, such as "view ann|2 { ann bob }".
 ---@param view neap.View
