@@ -8,8 +8,9 @@
  *
  * A find_members event starts a discovery round, which spreads num_discovery_runs requests over its
  * timeout and ends with members_found. It normally ends early, soon after a coordinator responds.
- * Its timeout does not start before the source has finished its first refresh. A seed is only a
- * place to ask, so stale seeds never appear in the result.
+ * Its timeout does not start before the source has finished its first "refresh", which is one
+ * attempt to find seeds, for example in DNS. A seed is only a place to ask, so stale seeds never
+ * appear in the result.
  *
  * A resolve_peer event starts a lookup: a request that lists specific members, and that only they
  * answer. The response raises peer_resolved. Lookups are not retried here.

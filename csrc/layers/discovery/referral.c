@@ -1,4 +1,5 @@
-/* Passes the records of other members on, where there is no IP multicast.
+/* Passes the records of other members on, where there is no IP multicast. A discovery
+ * response that describes members other than its sender is a "referral".
  *
  * A member may know only one seed, yet it needs the physical address of every member, and they
  * need its address. Four rules spread the addresses, all with ordinary discovery responses:

@@ -70,6 +70,7 @@ enum tcp_fault {
   TCP_FAULTS,
 };
 
+/* An accepted connection is unidentified until a valid packet has arrived on it. */
 enum tcp_state { TCP_CONNECTING, TCP_UNIDENTIFIED, TCP_ESTABLISHED };
 
 struct tcp_connection {
