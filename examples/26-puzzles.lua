@@ -4,7 +4,7 @@
 --     neap run examples/26-puzzles.lua       lists the symptoms
 --     neap run examples/26-puzzles.lua 1     starts the first exercise
 --
--- The code below gives the answers away. Solutions are in spec/puzzles/.
+-- The code below gives the answers away. Solutions are in guides/solutions.md.
 
 local neap = require "neap"
 

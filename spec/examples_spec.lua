@@ -1,6 +1,6 @@
 -- Runs the programs in examples/ and checks their output. install_spec.lua covers 11-plugin,
--- real/kv_service_spec.lua covers 19-kv, and demo_spec.lua covers demo.lua. The guide to live
--- groups, which guides_spec.lua runs, covers 21.
+-- real/kv_service_spec.lua covers 19-kv, and demo_spec.lua covers demo.lua. The guides,
+-- which guides_spec.lua runs, cover 21 and 26.
 
 local build = require "support.build"
 local dkjson = require "dkjson"
@@ -254,5 +254,9 @@ describe("examples", function()
     local ledger = text:match "\nbob (length=2 [^\n]* alice=0 bruno=130 carla=100 dmitri=170 .-\n)"
     assert(ledger, text)
     assert.equal(("ann %sbob %scho %s"):format(ledger, ledger, ledger), text:match "merged\n(.*)")
+  end)
+
+  it("26 lists the puzzles unless one is chosen", function()
+    assert_matches(example("26-puzzles.lua", "6"), "^1  ann sends large.*\n5  eve and fay")
   end)
 end)

@@ -8,7 +8,7 @@
 --                  runs until the end of the guide.
 --                  A block with prompts such as `ann$ ` runs on hosts; see guide.run.
 --
--- Blocks in other languages are not run. The directory has a link to examples/.
+-- Blocks in other languages are not run. The directory has links to examples/ and build/.
 
 local build = require "support.build"
 local fs = require "neap.base.fs"
@@ -114,6 +114,7 @@ function guide.run(path, check, hosts)
   local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {}, hosts = hosts,
     lua_blocks = 0, commands = 0, sessions = 0 }
   build.run(("ln -s $PWD/examples %s/examples"):format(run.dir))
+  build.run(("ln -s $(realpath %s) %s/build"):format(build.dir, run.dir))
   local ok, err = pcall(function()
     for language, body, after in text:gmatch "\n```(%l*)\n(.-)\n```()" do
       if language == "lua" then
