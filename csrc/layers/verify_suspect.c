@@ -1,7 +1,7 @@
 /* Verifies suspicions before they reach the membership layer.
  *
  * A suspect event from a failure detector below is held back, and the suspect is sent unreliable
- * ARE_YOU_DEAD requests, num_msgs per timeout. There are three outcomes:
+ * ARE_YOU_DEAD requests, NUM_REQUESTS per timeout. There are three outcomes:
  *
  *   the suspect responds                 an unsuspect event goes up and down the stack
  *   no response within the timeout       the suspect event goes up
@@ -10,7 +10,7 @@
  * Hosts limit the rate of refusals (ICMP port unreachable), and other traffic may have exhausted
  * the limit. The refusal then arrived shortly before the suspicion, or at another member on this
  * host, which relays it. It might also come from a firewall that lets the requests through. Such a
- * refusal therefore only speeds up verification: num_msgs requests must still go unanswered. On a
+ * refusal therefore only speeds up verification: as many requests must still go unanswered. On a
  * stack with encryption that applies to every refusal, because anyone can forge one.
  *
  * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
@@ -36,6 +36,10 @@ enum { VERIFY_HEADER_CLASS = 94 };
 
 /* Values of the header's type field. */
 enum { ARE_YOU_DEAD = 1, I_AM_NOT_DEAD = 2 };
+
+/* Requests per timeout. Even with 20 % loss in each direction, the probability that all of them go
+ * unanswered is only about 1e-9. */
+enum { NUM_REQUESTS = 20 };
 
 /* Requests are sent this many times faster after a refusal of other traffic. By default, that
  * leaves the suspect 100 ms to respond. */
@@ -67,7 +71,7 @@ struct verify_suspect {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in verify_suspect_attrs. */
-  uint64_t timeout, num_msgs;
+  uint64_t timeout;
   uint64_t pending_verifications, requests_sent, responses_sent;
   uint64_t confirmed, confirmed_port_closed, unsuspected, local_pauses;
 
@@ -84,9 +88,6 @@ static const struct neap_attr verify_suspect_attrs[] = {
            "a suspicion can take twice this long to be confirmed. Changing this parameter does "
            "not restart a running timer."},
   /* At 30% packet loss, 20 requests all go unanswered about once in a million verifications. */
-  {NEAP_PARAM, "num_msgs", AT(num_msgs), "messages", 20, 1, 100, .live = NEAP_NOW,
-    .doc = "Number of ARE_YOU_DEAD requests per `timeout`. They are sent at equal intervals until "
-           "the suspect responds."},
   {NEAP_GAUGE, "pending_verifications", AT(pending_verifications), "members",
     .doc = "Number of suspected members currently being verified."},
   {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages",
@@ -117,7 +118,7 @@ static void send_request(struct verify_suspect *v, struct verification *entry)
 {
   send_message(v, entry->peer, ARE_YOU_DEAD);
   v->requests_sent++;
-  uint64_t interval = (v->timeout + v->num_msgs - 1) / v->num_msgs;
+  uint64_t interval = (v->timeout + NUM_REQUESTS - 1) / NUM_REQUESTS;
   if (entry->started_at < entry->refused_until) {
     interval /= REFUSAL_SPEEDUP;
     entry->fast_requests++;
@@ -181,7 +182,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct verification *entry = NEAP_CONTAINER_OF(timer, struct verification, request_timer);
-  if (entry->fast_requests >= v->num_msgs)
+  if (entry->fast_requests >= NUM_REQUESTS)
     confirm_port_closed(v, entry);
   else
     send_request(v, entry);

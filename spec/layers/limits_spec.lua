@@ -51,7 +51,7 @@ describe("a value that only one member has", function()
     { "unicast", window_messages = 1, window_bytes = "1000B", ack_delay = "10s",
       max_retransmit_time = 0, conn_expiry_timeout = "1ms", conn_close_timeout = "1ms" },
     { "state_transfer", chunk_size = "1MB", window_bytes = "1000B" },
-    { "udp", max_packet = "512B", logical_addr_cache_expiration = "1s" },
+    { "udp", max_packet = "512B" },
   } do
     local layer = table.remove(case)
     it("allows messages, state transfer and a merge: " .. layer, group.seeds(function()
@@ -112,17 +112,6 @@ describe("a limit", function()
     g.cho.fd_all.timeout = "2s"
     g.sim:run "3min"
     assert.equal(0, views)
-  end))
-
-  it("on the address cache does not delay a merge", group.seeds(function()
-    local g = group.new { names = { "ann", "bob", "cho", "dan", "eve", "fay" },
-      with = { udp = { logical_addr_cache_max_size = 1 } } }
-    g.sim:partition({ "ann", "bob", "cho" }, { "dan", "eve", "fay" })
-    g.sim:run "3min"
-    assert.equal(3, g.ann.udp.cached_addresses)
-    g.sim:heal()
-    g.sim:run "25s"
-    assert.equal(6, #g.ann:view().members)
   end))
 
   it("on blocking cannot be disabled, because differing credits depend on it", function()

@@ -150,13 +150,12 @@ describe("verify_suspect", function()
     group:close()
   end)
 
-  it("sends num_msgs requests to a suspect", function()
+  it("sends 20 requests to a suspect", function()
     local group = membership.group { latency = "1ms" }
     group:form { "ann", "bob" }
-    verify(group, "ann").num_msgs = 3
     group:kill "bob"
     group:wait({ "ann" }, 10e9)
-    assert.equal(3, verify(group, "ann").requests_sent)
+    assert.equal(20, verify(group, "ann").requests_sent)
     group:close()
   end)
 

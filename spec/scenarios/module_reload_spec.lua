@@ -34,7 +34,7 @@ local function run_scenario(neap)
     end,
   }
   local stack = neap.stack(function(s)
-    return s.stack "h40" { "Test stack.", once {}, s.udp {} }
+    return s.stack "h40" { "Test stack.", once {}, s.fifo {}, s.udp {} }
   end)
   local sim = neap.sim { seed = 1, latency = "1ms" }
   local ann = sim:join("g", { stack = stack, name = "ann" })
@@ -43,7 +43,7 @@ local function run_scenario(neap)
   sim:run "1ms"
   ann:send "x"
   sim:settle()
-  assert(tostring(ann.udp.who_has_cache_timeout * 2) == "4s")
+  assert(tostring(ann.fifo.gap_timeout * 2) == "100ms")
   return received, sim:hash()
 end
 
@@ -80,14 +80,14 @@ describe("reloading the modules", function()
         local build = require "support.build"
         local neap = require "neap"
         local sim = neap.sim { seed = 1, latency = "1ms" }
-        local ann = sim:join("g", { stack = "bare", name = "ann" })
+        local ann = sim:join("g", { stack = "teaching", name = "ann" })
         local received
         ann:on("message", function(msg) received = msg.from_address .. msg.body end)
         sim:run "1ms"
         ann:send "x"
         sim:settle()
         assert(received:match "x$")
-        assert(tostring(ann.udp.who_has_cache_timeout + "1s") == "3s")
+        assert(tostring(ann.fifo.gap_timeout + "10ms") == "30ms")
         local layer = neap.layer "again" {
           doc = "x", headers = { id = 2071, { "seq", "clong", "x" } },
         }

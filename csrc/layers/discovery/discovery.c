@@ -306,7 +306,7 @@ static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
   uint16_t count = 0;
   neap_each_peer (layer, entry) {
     if (!entry->lookup_queued) continue;
-    if (count == d->max_lookup_members || w.end - w.at < 2 * NEAP_ADDR_TEXT) {
+    if (count == DISCOVERY_MAX_LOOKUP_MEMBERS || w.end - w.at < 2 * NEAP_ADDR_TEXT) {
       neap_timer_start(layer, timer, 0);
       break;
     }

@@ -102,7 +102,7 @@ struct discovery {
   const struct discovery_source *source;
 
   /* Parameters and metrics, described in DISCOVERY_ATTRS. */
-  uint64_t num_runs, linger, max_lookup_members;
+  uint64_t num_runs, linger;
   bool break_on_coord;
   uint64_t requests_sent, requests_received, responses_sent, responses_received;
   uint64_t discoveries, ended_early, local_pauses, late_responses, dropped_wrong_cluster, malformed;
@@ -163,10 +163,6 @@ struct discovery {
       .doc = "Maximum time to wait for further discovery responses after a coordinator has "       \
              "responded. The wait is shorter if the coordinator responded quickly. 0 ends "        \
              "discovery immediately."},                                                            \
-    {NEAP_PARAM, "max_members_in_discovery_request", DISCOVERY_AT(max_lookup_members), "members",  \
-      500, 1, DISCOVERY_MAX_LOOKUP_MEMBERS, .live = NEAP_NOW,                                      \
-      .doc = "Maximum number of members whose address is looked up in one request. The rest go "   \
-             "into the next request."},                                                            \
     {NEAP_COUNTER, "discoveries", DISCOVERY_AT(discoveries), "rounds",                             \
       .doc = "Number of discovery rounds started."},                                               \
     {NEAP_COUNTER, "ended_early", DISCOVERY_AT(ended_early), "rounds",                             \

@@ -10,6 +10,8 @@
 
 /* Delay before the first repetition of a suspicion. On a LAN, the new view arrives well before. */
 #define FIRST_SUSPECT_DELAY NEAP_MS(250)
+/* The delay doubles up to this value, which is JGroups' suspect_msg_interval. */
+#define MAX_SUSPECT_DELAY NEAP_S(5)
 
 /* In a view of two, a JGroups member gets this long to open the shared connection. If both members
  * connect at once, it may discard its own attempt and suspect this member. */
@@ -49,10 +51,6 @@ static const struct neap_attr fd_sock_attrs[] = {
     .live = NEAP_TICK,
     .doc = "Time that the other side of a new connection has to identify itself as a member. A "
            "change applies to the next connection."},
-  {NEAP_PARAM, "suspect_msg_interval", AT(suspect_msg_interval), "ns", NEAP_S(5),
-    FIRST_SUSPECT_DELAY, NEAP_S(3600), .live = NEAP_TICK,
-    .doc = "Maximum interval at which a suspicion is repeated. The interval doubles from 250ms up "
-           "to this value. A change applies after the next repetition."},
   {NEAP_GAUGE, "local_port", AT(local_port), "port",
     .doc = "TCP port on which this member listens, or 0 if it could not bind one."},
   {NEAP_GAUGE, "connected", AT(connected), "members",
@@ -255,7 +253,7 @@ static void on_suspect_timer(struct neap_layer *layer, struct neap_timer *timer)
     if (p->first_hand) multicast(f, FD_SOCK_SUSPECT, p->peer);
     if (p->suspicion) pass_up_suspicion(f, p);
   }
-  f->suspect_delay = neap_min(2 * f->suspect_delay, f->suspect_msg_interval);
+  f->suspect_delay = neap_min(2 * f->suspect_delay, MAX_SUSPECT_DELAY);
   neap_timer_start(layer, timer, f->suspect_delay);
 }
 

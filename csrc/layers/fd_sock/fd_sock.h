@@ -63,7 +63,7 @@ struct fd_sock {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in fd_sock_attrs. */
-  uint64_t offset, port_range, connect_timeout, suspect_msg_interval;
+  uint64_t offset, port_range, connect_timeout;
   uint64_t local_port, open_connections, connected, suspects;
   uint64_t connects, connect_failures, suspected, unsuspected, malformed;
 

@@ -58,10 +58,6 @@ static const struct neap_attr gms_attrs[] = {
            "means no limit. If members of a group respond but their coordinator does not, attempts "
            "count only once failure detection has had time to replace it (three times "
            "fd_all.timeout). The joiner warns of a coordinator that does not respond."},
-  {NEAP_PARAM, "all_clients_retry_timeout", AT(params.retry_timeout), "ns", NEAP_MS(100),
-    NEAP_MS(1), NEAP_S(600), .live = NEAP_NOW,
-    .doc = "Delay before repeating discovery when none of the members that responded can accept "
-           "a join request, for example because they are all still joining."},
   {NEAP_PARAM, "leave_timeout", AT(params.leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
     .doc = "Time to wait for the response to a leave request before leaving anyway. Before it "
@@ -108,13 +104,6 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Send only membership changes instead of full views. A coordinator's first view and "
            "views that reorder members are always sent in full."},
-  {NEAP_PARAM, "num_prev_mbrs", AT(params.num_prev_mbrs), "members", 50, 0, GMS_MAX_FORMER_MEMBERS,
-    .live = NEAP_NOW,
-    .doc = "Number of former members to remember. If one of them keeps sending, it is told again "
-           "that it has been excluded from the group. With 0, it is told only once."},
-  {NEAP_PARAM, "num_prev_views", AT(params.num_prev_views), "views", 10, 0, GMS_MAX_PAST_VIEWS,
-    .live = NEAP_NOW,
-    .doc = "Number of recent views shown by the `history` operation; 0 shows none."},
   {NEAP_GAUGE, "view", AT(metrics.view_text), "", .type = NEAP_TEXT,
     .doc = "Id of the current view: its creator and number."},
   {NEAP_GAUGE, "coordinator", AT(metrics.coordinator_text), "", .type = NEAP_TEXT,
@@ -397,7 +386,7 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 {
   const struct gms *g = (const struct gms *)layer;
   neap_result_list(result, NULL);
-  for (uint64_t i = g->metrics.views - neap_min(g->metrics.views, g->params.num_prev_views);
+  for (uint64_t i = g->metrics.views - neap_min(g->metrics.views, GMS_MAX_PAST_VIEWS);
        i < g->metrics.views; i++) {
     const struct gms_past_view *view = &g->history[i % GMS_MAX_PAST_VIEWS];
     neap_result_record(result, NULL);

@@ -29,10 +29,11 @@ enum {
   /* After admitting joiners, the coordinator retains multicasts for them until all members have
    * acked the new view. It can do so for this many views at once. Further joiners must wait. */
   GMS_MAX_HOLDS = 8,
-  /* Upper limit of the num_prev_mbrs parameter, the number of former members to remember. */
+  /* Number of former members to remember, so that they can be told of their exclusion. A guess;
+   * JGroups remembers 50. */
   GMS_MAX_FORMER_MEMBERS = 64,
-  /* Upper limit of the num_prev_views parameter, the length of the view history. */
-  GMS_MAX_PAST_VIEWS = 32,
+  /* Number of views that the `history` operation shows, as in JGroups. */
+  GMS_MAX_PAST_VIEWS = 10,
   /* Number of recent membership decisions, such as exclusions, that are kept for diagnostics. */
   GMS_MAX_DECISIONS = 32,
   GMS_TEXT_SIZE = 192, /* Size of a text field in the view history and the decision log. */
@@ -159,9 +160,9 @@ struct gms_decision {
 
 /* The parameters; gms_attrs describes them. */
 struct gms_params {
-  uint64_t join_timeout, max_join_attempts, retry_timeout, leave_timeout, ack_timeout;
+  uint64_t join_timeout, max_join_attempts, leave_timeout, ack_timeout;
   uint64_t hold_timeout, name_timeout, policy_timeout, merge_timeout;
-  uint64_t max_members, num_prev_mbrs, num_prev_views, view_ack;
+  uint64_t max_members, view_ack;
   bool use_delta_views;
 };
 
@@ -599,7 +600,7 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to);
 void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_view *view);
 
 /* Tells a former member that it has been excluded (see gms_send_excluded()). Returns false, and
- * sends nothing, if `peer` is not among the last num_prev_mbrs members that were removed. */
+ * sends nothing, if `peer` is not one of the remembered former members. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
 
 /* Acts on a notice that a view has excluded this member. See gms_on_view_without_self(). A member

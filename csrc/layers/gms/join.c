@@ -26,6 +26,10 @@
  * it, and that may be queued at another socket. The value is a guess. */
 #define VIEW_MULTICAST_WAIT NEAP_MS(50)
 
+/* Delay before discovery is repeated if no member that responded can accept a join. It only
+ * prevents a busy loop. The value is JGroups' all_clients_retry_timeout. */
+#define DISCOVERY_RETRY_DELAY NEAP_MS(100)
+
 /* Number of attempts without an answer from the coordinator after which a joiner that keeps trying
  * warns. A guess: more than packet loss or a crashed process causes. */
 enum { WARNING_ATTEMPTS = 10 };
@@ -233,7 +237,7 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
     return;
   }
   if (group_exists) on_coordinator_missing(g, event->coordinator);
-  retry_join(g, g->params.retry_timeout, group_exists);
+  retry_join(g, DISCOVERY_RETRY_DELAY, group_exists);
 }
 
 /* ---- Join responses ---- */

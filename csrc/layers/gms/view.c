@@ -156,18 +156,17 @@ void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_
   gms_send(g, m);
 }
 
-/* Returns true if `peer` is among the last `count` members that were removed. */
-static bool is_former_member(const struct gms *g, const struct neap_peer *peer, uint64_t count)
+/* Returns true if `peer` is among the members that were removed most recently. */
+static bool is_former_member(const struct gms *g, const struct neap_peer *peer)
 {
-  for (uint64_t i = g->former_count - neap_min(count, g->former_count); i < g->former_count; i++)
-    if (neap_addr_equal(&g->former_members[i % GMS_MAX_FORMER_MEMBERS], &peer->addr)) return true;
+  for (uint64_t i = 0; i < neap_min(g->former_count, GMS_MAX_FORMER_MEMBERS); i++)
+    if (neap_addr_equal(&g->former_members[i], &peer->addr)) return true;
   return false;
 }
 
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
 {
-  if (neap_in_view(gms_view(g), peer) || !is_former_member(g, peer, g->params.num_prev_mbrs))
-    return false;
+  if (neap_in_view(gms_view(g), peer) || !is_former_member(g, peer)) return false;
   gms_send_excluded(g, peer, gms_view(g));
   return true;
 }
@@ -279,7 +278,7 @@ static bool object_to_former_members(
   for (uint32_t i = 0; i < view->joined_count; i++) {
     const struct neap_peer *peer = view->joined[i];
     /* A JGroups member repeats a failed join under the same address. */
-    if (neap_peer_is_jgroups(peer) || !is_former_member(g, peer, GMS_MAX_FORMER_MEMBERS)) continue;
+    if (neap_peer_is_jgroups(peer) || !is_former_member(g, peer)) continue;
     /* A retransmission of this request could arrive after a merge has made it obsolete. */
     gms_send(
       g, gms_msg_new(g, from, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_REQ, &peer->addr));

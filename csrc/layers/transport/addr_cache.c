@@ -6,10 +6,9 @@
  * multicast from an unexpected source starts a lookup too, because its sender may have moved.
  *
  * An address is needed before its member joins and after it leaves, so each entry keeps its struct
- * neap_peer alive. Once a minute, the expired entries of non-members are evicted, and so are the
- * least recently used beyond logical_addr_cache_max_size. Entries used within that minute stay,
- * because a merge needs the addresses of a whole subgroup at once. Beyond NEAP_NONMEMBERS_MAX,
- * entries are evicted immediately, to leave space in the peer table for joiners.
+ * neap_peer alive. Once a minute, the expired entries of non-members are evicted. Beyond
+ * NEAP_NONMEMBERS_MAX, the least recently used are evicted immediately, to leave space in the peer
+ * table for joiners.
  *
  * Invariant: cached_addresses is the number of entries with `known` set. */
 
@@ -17,8 +16,12 @@
 
 #include <stdio.h>
 
-/* Interval between scans of the address cache for expired entries. Entries expire after several
- * minutes by default, so one scan per minute is enough. */
+/* Minimum interval between lookups of one address. The value is JGroups' who_has_cache_timeout. */
+#define LOOKUP_INTERVAL NEAP_S(2)
+/* Time after which the unused address of a non-member expires. An address that is needed later is
+ * looked up again. The value is JGroups' logical_addr_cache_expiration. */
+#define EXPIRATION NEAP_S(360)
+/* Interval between scans of the address cache for expired entries. */
 #define REAP_INTERVAL NEAP_S(60)
 
 static void add_address(
@@ -45,7 +48,7 @@ static void evict(struct neap_transport *t, struct neap_addr_entry *p)
 
 static bool is_lookup_due(const struct neap_transport *t, const struct neap_addr_entry *p)
 {
-  return !p->last_lookup || neap_now(&t->layer) - p->last_lookup >= t->lookup_interval;
+  return !p->last_lookup || neap_now(&t->layer) - p->last_lookup >= LOOKUP_INTERVAL;
 }
 
 static void look_up(struct neap_transport *t, struct neap_addr_entry *p, struct neap_peer *peer)
@@ -90,17 +93,8 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
   struct neap_addr_entry *p;
-  uint64_t now = neap_now(layer), non_members = 0, idle = 0;
-  neap_each_peer (layer, p) {
-    if (!is_non_member(t, p)) continue;
-    if (now - p->last_used >= t->cache_expiration) {
-      evict(t, p);
-      continue;
-    }
-    non_members++;
-    idle += now - p->last_used >= REAP_INTERVAL;
-  }
-  for (; idle && non_members > t->cache_max_size; idle--, non_members--) evict_oldest(t);
+  neap_each_peer (layer, p)
+    if (is_non_member(t, p) && neap_now(layer) - p->last_used >= EXPIRATION) evict(t, p);
   neap_transport_discard_segments(t);
   neap_timer_start(layer, timer, REAP_INTERVAL);
 }

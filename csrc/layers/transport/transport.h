@@ -198,8 +198,7 @@ struct neap_transport {
 
   /* params */
   char *bind_addr, *interface, *external_addr, *version_text;
-  uint64_t bind_port, port_range, external_port;
-  uint64_t max_packet, cache_max_size, cache_expiration, lookup_interval;
+  uint64_t bind_port, port_range, external_port, max_packet;
 
   struct neap_transport_metrics metrics;
 
@@ -313,18 +312,6 @@ extern const struct neap_header neap_transport_headers[];
     .doc = "Maximum size of a packet of bundled messages, at least 512 bytes. A larger "           \
            "message is sent alone and may be fragmented by IP. auto (0): the largest size "        \
            "that fits the interface MTU, up to 61440. A change applies to the next packet."},      \
-    {NEAP_PARAM, "logical_addr_cache_max_size", NEAP_TRANSPORT_AT(cache_max_size), "members",      \
-      NEAP_NONMEMBERS_MAX, 1, NEAP_NONMEMBERS_MAX, .live = NEAP_TICK,                              \
-      .doc = "Maximum number of cached physical addresses of non-members. Excess addresses are "   \
-             "evicted once a minute, least recently used first, unless they were used in that "    \
-             "minute."},                                                                           \
-    {NEAP_PARAM, "logical_addr_cache_expiration", NEAP_TRANSPORT_AT(cache_expiration), "ns",       \
-      NEAP_S(360), NEAP_S(1), NEAP_S(86400), .live = NEAP_TICK,                                    \
-      .doc = "Time after which the unused physical address of a non-member is evicted from the "   \
-             "cache."},                                                                            \
-    {NEAP_PARAM, "who_has_cache_timeout", NEAP_TRANSPORT_AT(lookup_interval), "ns", NEAP_S(2),     \
-      NEAP_MS(1), NEAP_S(60), .live = NEAP_NOW,                                                    \
-      .doc = "Minimum interval between lookups of the same unknown physical address."},            \
     {NEAP_GAUGE, "effective_max_packet", NEAP_TRANSPORT_AT(metrics.effective_max_packet), "bytes", \
       .doc = "Current packet size limit: the `max_packet` parameter, or the computed value if "    \
              "that is `auto`. It is lower while the path to a member drops large packets."},       \
@@ -580,10 +567,10 @@ void neap_transport_on_relayed_refusal(
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
 
 /* Returns the cache entry of `to` (borrowed). If the address is unknown, returns NULL and asks the
- * discovery layer for it, at most once per who_has_cache_timeout. */
+ * discovery layer for it, unless it has recently done so. */
 struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to);
 
-/* Asks the discovery layer to confirm a cached address, at most once per who_has_cache_timeout. */
+/* Asks the discovery layer to confirm a cached address, unless it has recently done so. */
 void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p);
 
 /* Implements the `list_addresses` operation: adds each peer with a known physical address, and that

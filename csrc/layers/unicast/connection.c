@@ -56,10 +56,11 @@ enum {
   /* Maximum number of times to ask a non-member or JGroups member for its connection's first seqno.
    * Such a peer may never respond, so its buffered messages are then dropped. A guess. */
   MAX_SYNC_ATTEMPTS = 5,
-  /* A message that arrives before its connection is open is buffered, up to max_buffered_early per
-   * peer. Forged source addresses could exhaust memory, so the total over all peers is limited to
-   * this multiple of max_buffered_early. */
-  EARLY_TOTAL_FACTOR = 16,
+  /* Messages per peer that are buffered until their connection is open. Further ones are dropped
+   * and retransmitted later, so the value only saves traffic. A guess. */
+  MAX_EARLY = 64,
+  /* The same for all peers together. Without it, forged source addresses could exhaust memory. */
+  MAX_EARLY_TOTAL = 16 * MAX_EARLY,
   /* A resynchronization handshake increments the connection id, to invalidate old acks. Ids wrap
    * around and would compare wrongly after too many increments, so a connection gets at most this
    * many. After that the id stays the same, and old acks are recognized by their timestamps. */
@@ -534,8 +535,7 @@ static void schedule_sync(struct unicast *u, struct peer *p, uint64_t wait)
 void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_msg *m)
 {
   struct recv_conn *in = &p->in;
-  if (in->early.count >= u->params.max_buffered_early ||
-      u->metrics.buffered_early >= EARLY_TOTAL_FACTOR * u->params.max_buffered_early) {
+  if (in->early.count >= MAX_EARLY || u->metrics.buffered_early >= MAX_EARLY_TOTAL) {
     u->metrics.dropped_early++;
     in->syncing = true; /* Ask for the sender's first seqno even if nothing is buffered. */
     neap_msg_free(m);

@@ -249,7 +249,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
 /* ---- NAKs ---- */
 
 /* Sends one NAK for the messages missing between `from` and `to` inclusive, if any. Returns the
- * highest seqno covered. That is lower than `to` if the range exceeds max_xmit_req_size. */
+ * highest seqno covered. That is lower than `to` if the range does not fit into one NAK. */
 static uint64_t send_nak(struct unicast *u, struct peer *p, uint64_t from, uint64_t to)
 {
   struct recv_conn *in = &p->in;
@@ -257,7 +257,7 @@ static uint64_t send_nak(struct unicast *u, struct peer *p, uint64_t from, uint6
   uint64_t first = neap_window_missing(&in->window, from, to);
   if (!first) return to;
   struct neap_msg *m = neap_unicast_new_control(u, p, hdr, NEAP_OOB | NEAP_NO_FC);
-  to = neap_seqnos_write_missing(m, &in->window, first, to, (uint32_t)u->params.max_xmit_req_size);
+  to = neap_seqnos_write_missing(m, &in->window, first, to, NEAP_SEQNOS_MAX);
   u->metrics.xmit_reqs_sent++;
   if (!in->rtt_seqno) {
     in->rtt_seqno = first;

@@ -125,20 +125,11 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Number of processed messages after which a receiver acks without delay. If the "
            "sender's `retransmission` parameter is `nak`, a quarter of `window_messages` is used "
            "instead."},
-  {NEAP_PARAM, "max_xmit_req_size", AT(params.max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 1,
-    NEAP_SEQNOS_MAX, .live = NEAP_NOW,
-    .doc = "Maximum seqno range covered by one NAK. The rest of a larger gap is requested one "
-           "round trip later."},
   {NEAP_PARAM, "sync_min_interval", AT(params.sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
     .doc = "Interval between repeated resynchronization requests to the same peer. A receiver "
            "sends such a request when it does not know at which seqno the peer's connection "
            "starts."},
-  {NEAP_PARAM, "max_buffered_early", AT(params.max_buffered_early), "messages", 64, 0, 65536,
-    .live = NEAP_NOW,
-    .doc = "Maximum number of incoming messages buffered per peer before its connection is "
-           "established. Further messages are dropped and retransmitted later. 0 disables this "
-           "buffer."},
   {NEAP_PARAM, "first_seqno", AT(params.first_seqno), "seqno", 1, 1, UINT64_MAX / 4 * 3,
     .live = NEAP_TICK,
     .doc = "Seqno of the first message of a connection, for testing large seqnos."},

@@ -259,7 +259,7 @@ struct recent_xmit {
 struct unicast_params {
   uint64_t protocol, retransmission, mode_timeout, sync, congestion;
   uint64_t window_messages, window_bytes, xmit_interval, gap_delay, tail_delay, ack_delay;
-  uint64_t stable_interval, ack_threshold, max_xmit_req_size, sync_min_interval, max_buffered_early;
+  uint64_t stable_interval, ack_threshold, sync_min_interval;
   uint64_t first_seqno, first_conn_id, first_timestamp;
   uint64_t conn_expiry_timeout, conn_close_timeout, max_retransmit_time;
 };

@@ -214,10 +214,10 @@ protocols.SUPPORTED = {
     params = { { "min_interval", "time", "1s" }, { "max_interval", "time", "10s" } },
     ignored = "check_interval max_participants_in_merge" },
   FD_SOCK2 = { layer = "fd_sock",
-    params = { { "offset", "integer" }, { "port_range", "integer" }, { "connect_timeout", "time" },
-      { "suspect_msg_interval", "time" } },
+    params = { { "offset", "integer" }, { "port_range", "integer" },
+      { "connect_timeout", "time" } },
     only_with = { min_port = "1024", max_port = "65536", external_port = "0" },
-    ignored = "bind_addr client_bind_port external_addr linger" },
+    ignored = "bind_addr client_bind_port external_addr linger suspect_msg_interval" },
   FD_ALL3 = { layer = "fd_all",
     params = { { "timeout", "time", "40s" }, { "interval", "time", "8s" } } },
   VERIFY_SUSPECT2 = { layer = "verify_suspect", params = { { "timeout", "time" } },
@@ -233,12 +233,12 @@ protocols.SUPPORTED = {
     { "desired_avg_gossip", "time", "20s", as = "interval" }, { "max_bytes", "size", "2M" } } },
   ["pbcast.GMS"] = { layer = "gms",
     params = { { "join_timeout", "time", "2s" }, { "max_join_attempts", "integer" },
-      { "all_clients_retry_timeout", "time" }, { "leave_timeout", "time" },
-      { "merge_timeout", "time" }, { "view_ack_collection_timeout", "time" },
-      { "use_delta_views", "boolean" } },
+      { "leave_timeout", "time" }, { "merge_timeout", "time" },
+      { "view_ack_collection_timeout", "time" }, { "use_delta_views", "boolean" } },
     ignored = [[
-      log_collect_msgs log_view_warnings max_leave_attempts membership_change_policy num_prev_mbrs
-      num_prev_views print_local_addr print_physical_addrs print_view_details ]] },
+      all_clients_retry_timeout log_collect_msgs log_view_warnings max_leave_attempts
+      membership_change_policy num_prev_mbrs num_prev_views print_local_addr print_physical_addrs
+      print_view_details ]] },
   MFC = flow_control "mfc", UFC = flow_control "ufc",
   FRAG2 = frag "FRAG2", FRAG3 = frag "FRAG3", FRAG4 = frag "FRAG4",
   RSVP = RSVP,

@@ -379,7 +379,7 @@ describe("fd_sock with encrypt", function()
     g.sim:kill "bob"
     g.sim:run "1s"
     assert.same({ "ann", "cho" }, g.ann:view().members)
-    assert.is_true(g.ann.verify_suspect.requests_sent - requests >= g.ann.verify_suspect.num_msgs)
+    assert.is_true(g.ann.verify_suspect.requests_sent - requests >= 20)
   end)
 end)
 

@@ -132,11 +132,10 @@ describe("gms leave", function()
   end)
 
   it("is confirmed by the successor when the response is lost and the coordinator dies", function()
-    local group = membership.group {
-      latency = "1ms", with = { gms = { leave_timeout = "30s", num_prev_mbrs = 0 } },
-    }
+    local group = membership.group { latency = "1ms", with = { gms = { leave_timeout = "30s" } } }
     group:form { "ann", "bob", "cho" }
-    -- The coordinator removes cho, but cho receives neither the leave response nor the new view.
+    -- The coordinator removes cho, but cho receives no leave response, view or exclusion notice.
+    group.sim:drop { layer = "gms", type = "excluded" }
     group.sim:drop { layer = "gms", type = "leave_rsp", times = 1 }
     group.sim:drop { layer = "gms", type = "view", to = "cho" }
     group:leave "cho":wait({ "ann", "bob" }, 1e9)

@@ -182,11 +182,10 @@ describe("udp address cache", function()
   end)
 
   it("evicts the address of a former member when it expires", function()
-    local sim, m = members.group({ "ann", "bob" }, { seed = 1 },
-      { udp = { logical_addr_cache_expiration = "30s" } })
+    local sim, m = members.group({ "ann", "bob" }, { seed = 1 })
     assert.equal(1, m.ann.udp.cached_addresses)
     sim:spawn(function() m.bob:leave() end)
-    sim:run "20s"
+    sim:run "5min"
     assert.equal(1, #m.ann:view().members)
     assert.equal(1, m.ann.udp.cached_addresses)
     sim:run "3min"

@@ -65,21 +65,23 @@ for _, method in ipairs(METHODS) do
       assert_drained(g)
     end)
 
-    it("starts even if early messages are not buffered", function()
+    it("starts even if not all early messages are buffered", function()
+      local dropped = 0
       group.each_seed(20, function(seed)
-        local g = new_group(method,
-          { seed = seed, loss = 0.1, with = { unicast = { max_buffered_early = 0 } } })
+        local g = new_group(method, { seed = seed, loss = 0.1 })
         send(g, "ann", "bob", 1, 3)
         g.sim:settle()
         g.bodies.bob = {}
         g.bob:on("message", function(msg) table.insert(g.bodies.bob, msg.body) end)
         unicast(g, "bob"):drop_receiver "ann"
-        send(g, "ann", "bob", 1, 10)
+        send(g, "ann", "bob", 1, 200)
         g.sim:settle()
-        assert.equal(ONE_TO_TEN, g:received "bob")
+        assert.equal(group.sequence(200), g:received "bob")
         assert_drained(g)
+        dropped = dropped + unicast(g, "bob").dropped_early
         g.sim:close()
       end)
+      assert.is_true(dropped > 0)
     end)
 
     it("sends one request per sync_min_interval regardless of traffic",

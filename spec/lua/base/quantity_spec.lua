@@ -76,11 +76,11 @@ describe("quantity", function()
 
   it("is accepted as an argument and as a parameter value", function()
     local sim = neap.sim { seed = 1 }
-    local ann = sim:join("g", { stack = "bare", name = "ann" })
+    local ann = sim:join("g", { stack = "teaching", name = "ann" })
     sim:run(time "5ms")
     assert.equal(5e6, sim:now())
-    ann.udp.who_has_cache_timeout = ann.udp.who_has_cache_timeout * 2
-    assert.equal("4s", tostring(ann.udp.who_has_cache_timeout))
+    ann.fifo.gap_timeout = ann.fifo.gap_timeout * 2
+    assert.equal("40ms", tostring(ann.fifo.gap_timeout))
   end)
 end)
 

@@ -91,6 +91,21 @@ return stack "in" {
     assert.same({ "", 0 }, { messages, code })
   end)
 
+  it("leaves out the attributes that Neap lacks or has as constants", function()
+    local source, messages, code = import(config('<UDP who_has_cache_timeout="1s"/><PING/>',
+      '<FD_SOCK2 suspect_msg_interval="1s"/><FD_ALL3/><VERIFY_SUSPECT2 num_msgs="2"/>',
+      '<pbcast.NAKACK2 xmit_from_random_member="true"/><UNICAST3/><pbcast.STABLE/>',
+      '<pbcast.GMS all_clients_retry_timeout="1s" num_prev_mbrs="5"/>'))
+    has(source, [[
+--   UDP: who_has_cache_timeout
+--   FD_SOCK2: suspect_msg_interval
+--   VERIFY_SUSPECT2: num_msgs
+--   pbcast.NAKACK2: xmit_from_random_member
+--   pbcast.GMS: all_clients_retry_timeout, num_prev_mbrs
+]])
+    assert.same({ "", 0 }, { messages, code })
+  end)
+
   it("uses the defaults of JGroups, not those of Neap", function()
     local layers = parameters(config(UDP, "<FD_ALL3/><NAKACK4/><UNICAST4/><pbcast.GMS/><MFC/>"))
     assert.equal("239.8.8.8:7600", layers.udp.group)
