@@ -76,7 +76,7 @@ static void on_begin(struct neap_member *member, const struct neap_peer *provide
   char name[NEAP_ADDR_TEXT];
   member->fetch.bytes = 0;
   /* If this fails, the transfer has ended, and a later event says why. */
-  if (reply_as_requester(member, NEAP_EVENT_STATE_READY) < 0) return;
+  if (reply_as_requester(member, NEAP_EVENT_STATE_CONSUMED) < 0) return;
   member->fetch.has_begun = true;
   if (member->on.state_begin)
     member->on.state_begin(member, neap_peer_text(provider, name), member->context);
@@ -171,7 +171,7 @@ int neap_state_end(struct neap_member *member)
   if (code < 0) return code;
   end_reading(member);
   member->provide.is_active = false;
-  return reply_as_provider(member, NEAP_EVENT_STATE_WRITE_END) < 0 ? fail_ended(__func__) : 0;
+  return reply_as_provider(member, NEAP_EVENT_STATE_WRITE) < 0 ? fail_ended(__func__) : 0;
 }
 
 int neap_state_refuse(struct neap_member *member, const char *reason)
@@ -183,7 +183,7 @@ int neap_state_refuse(struct neap_member *member, const char *reason)
   struct neap_state_args args = {.request_id = member->provide.id,
     .data = reason,
     .len = (uint32_t)strnlen(reason, NEAP_EVENT_TEXT)};
-  return reply(member, NEAP_EVENT_STATE_REFUSE, args) < 0 ? fail_ended(__func__) : 0;
+  return reply(member, NEAP_EVENT_STATE_STOP, args) < 0 ? fail_ended(__func__) : 0;
 }
 
 static void stop_providing(struct neap_member *member)

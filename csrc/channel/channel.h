@@ -377,15 +377,15 @@ int neap_channel_order_view(
  *
  * The requester calls neap_channel_get_state, and answers the events with neap_channel_send_state:
  *
- *     state_begin     let running message callbacks return, then state_ready
+ *     state_begin     let running message callbacks return, then state_consumed with 0 bytes
  *     state_chunk     state_consumed
  *     state_end       state_installed, which ends the fetch
  *     state_aborted   discard the chunks; state_begin or state_failed follows
  *     state_failed    no reply; the fetch has ended
  *
  * It can end the fetch early with state_cancel. The provider answers state_request with
- * state_refuse, or with state_read_begin, neap_channel_write_state, state_read_end and
- * state_write_end. Chunks may also follow state_read_end. A state_stop event cancels the transfer.
+ * state_read_begin, neap_channel_write_state, state_read_end and a state_write without data. Chunks
+ * may also follow state_read_end. A state_stop event in either direction cancels the transfer.
  * A rejoin or closed event ends the transfers in both directions. */
 
 /* Returns a digest of the multicasts that the application has processed. The caller must unref it.
@@ -415,7 +415,7 @@ int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_
 /* The arguments of neap_channel_send_state. */
 struct neap_state_args {
   uint32_t request_id;
-  const void *data; /* For state_refuse: the reason, of `len` bytes; borrowed. */
+  const void *data; /* For state_stop: the reason, of `len` bytes; borrowed. */
   uint32_t len;
   uint64_t consumed_bytes; /* For state_consumed: the bytes processed since state_begin. */
 };

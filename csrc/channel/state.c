@@ -237,7 +237,7 @@ static int reply_as_provider(struct neap_channel *channel, struct neap_event *ev
     neap_event_release(event);
     return NEAP_CLOSED;
   }
-  if (event->kind == NEAP_EVENT_STATE_WRITE_END || event->kind == NEAP_EVENT_STATE_REFUSE)
+  if (event->kind == NEAP_EVENT_STATE_WRITE || event->kind == NEAP_EVENT_STATE_STOP)
     channel->provide.is_active = false;
   neap_stack_event_down(channel->stack, event);
   return 0;
@@ -248,12 +248,10 @@ int neap_channel_send_state(
 {
   if (!channel->stack || channel->state != NEAP_CHANNEL_JOINED) return NEAP_CLOSED;
   uint32_t id = args->request_id;
-  struct neap_event refuse = NEAP_EVENT(state_refuse, .request_id = id);
+  struct neap_event stop = NEAP_EVENT(state_stop, .request_id = id);
   switch (kind) {
   case NEAP_EVENT_STATE_CANCEL:
     return reply_as_requester(channel, &NEAP_EVENT(state_cancel, .request_id = id));
-  case NEAP_EVENT_STATE_READY:
-    return reply_as_requester(channel, &NEAP_EVENT(state_ready, .request_id = id));
   case NEAP_EVENT_STATE_CONSUMED:
     return reply_as_requester(
       channel, &NEAP_EVENT(state_consumed, .request_id = id, .bytes = args->consumed_bytes));
@@ -266,12 +264,12 @@ int neap_channel_send_state(
     return reply_as_provider(
       channel, &NEAP_EVENT(state_read_end, .request_id = id,
                  .digest = include_taken(channel, neap_channel_get_digest(channel, false))));
-  case NEAP_EVENT_STATE_WRITE_END:
-    return reply_as_provider(channel, &NEAP_EVENT(state_write_end, .request_id = id));
-  case NEAP_EVENT_STATE_REFUSE:
-    snprintf(refuse.state_refuse.reason, sizeof refuse.state_refuse.reason, "%.*s", (int)args->len,
+  case NEAP_EVENT_STATE_WRITE:
+    return reply_as_provider(channel, &NEAP_EVENT(state_write, .request_id = id));
+  case NEAP_EVENT_STATE_STOP:
+    snprintf(stop.state_stop.reason, sizeof stop.state_stop.reason, "%.*s", (int)args->len,
       (const char *)args->data);
-    return reply_as_provider(channel, &refuse);
+    return reply_as_provider(channel, &stop);
   default:
     return NEAP_REFUSED;
   }

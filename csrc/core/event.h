@@ -165,6 +165,16 @@ enum neap_event_kind {
   NEAP_EVENTS /* Number of built-in kinds. Registered kinds are numbered from here. */
 };
 
+/* Values of replay.action and replay_status.phase, which events.def describes. */
+enum neap_replay_action { NEAP_REPLAY_START, NEAP_REPLAY_COMMIT, NEAP_REPLAY_ABORT };
+enum neap_replay_phase {
+  NEAP_REPLAY_BEGUN,
+  NEAP_REPLAY_ADVANCED,
+  NEAP_REPLAY_CAUGHT_UP,
+  NEAP_REPLAY_FAILED,
+  NEAP_REPLAY_ENDED,
+};
+
 /* Generate from events.def each event's payload struct, and a lower-case alias of its kind for use
  * by NEAP_EVENT(). */
 #define X(TYPE, name, ctype) typedef __typeof__(ctype) neap_evt_##TYPE;

@@ -4,10 +4,10 @@
  *
  * On close_barrier the layer starts to buffer incoming messages and sends a drain event up. The
  * application replies when it has processed all earlier messages, or, with suspend_delivery, as
- * soon as its running callbacks have returned. The layer then sends barrier_closed. That event is
- * sent with an error if drain_timeout or max_close_time expires, and the layer that closed the
- * barrier must then open it. Opening delivers the buffered messages in order. renew_barrier
- * restarts max_close_time, so an operation that makes progress can take any time.
+ * soon as its running callbacks have returned. The layer then sends the reply, drained, back up.
+ * It sends that event with an error if drain_timeout or max_close_time expires, and the layer that
+ * closed the barrier must then open it. Opening delivers the buffered messages in order. Repeating
+ * close_barrier restarts max_close_time, so an operation that makes progress can take any time.
  *
  * Only reliable messages are buffered. They do not count as processed, so their senders' windows
  * fill. Above max_buffered_bytes, the layer sends a HOLD event that stops all of this member's
@@ -54,12 +54,13 @@ struct barrier {
    * lack them. When the barrier opens, they are passed up before new_msgs. */
   struct neap_batch replayed_msgs;
   struct neap_batch new_msgs; /* All other messages that wait for the barrier to open. */
-  /* True if the closed barrier has deferred a replay_caught_up event until it opens. With that
+  /* True if the closed barrier has deferred a replay_status event until it opens. With that
    * event, nakack reports that it has refetched the multicasts that a transferred state lacks. */
   bool caught_up_pending;
-  /* True if the closed barrier has deferred a replay_end event until it opens. With that event,
+  /* True if the closed barrier has deferred a replay_status event until it opens. With that event,
    * nakack reports that it has stopped redelivering old multicasts for a state transfer. */
   bool replay_end_pending;
+  uint32_t replay_id; /* From the last replay event. */
   /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
    * stability votes then stop advancing, so senders block when their windows fill. */
   bool backpressure;
@@ -169,7 +170,7 @@ static void buffer_message(struct barrier *b, struct neap_msg *m)
 
 static void send_close_result(struct barrier *b, int code)
 {
-  struct neap_event event = NEAP_EVENT(barrier_closed, .barrier_id = b->barrier_id, .code = code);
+  struct neap_event event = NEAP_EVENT(drained, .barrier_id = b->barrier_id, .code = code);
   neap_timer_stop(&b->drain_timer);
   if (!(b->barrier_id & MANUAL_CLOSE)) neap_event_up(&b->layer, &event);
 }
@@ -194,8 +195,7 @@ static void renew_barrier(struct barrier *b)
     neap_timer_start(&b->layer, &b->max_close_timer, b->max_close_time);
   else
     neap_timer_stop(&b->max_close_timer);
-  if (b->backpressure)
-    neap_event_down(&b->layer, &NEAP_EVENT(renew_hold, .hold_id = BACKPRESSURE_HOLD));
+  if (b->backpressure) neap_event_down(&b->layer, &NEAP_EVENT(hold, .hold_id = BACKPRESSURE_HOLD));
 }
 
 static void open_barrier(struct barrier *b)
@@ -212,8 +212,10 @@ static void open_barrier(struct barrier *b)
   b->exempt_peer = NULL;
   neap_pass_up(&b->layer, &replayed_msgs);
   neap_pass_up(&b->layer, &new_msgs);
-  if (b->caught_up_pending) neap_event_up(&b->layer, &NEAP_EVENT(replay_caught_up));
-  if (b->replay_end_pending) neap_event_up(&b->layer, &NEAP_EVENT(replay_end));
+  if (b->caught_up_pending)
+    neap_event_up(&b->layer, &NEAP_EVENT(replay_status, b->replay_id, NEAP_REPLAY_CAUGHT_UP));
+  if (b->replay_end_pending)
+    neap_event_up(&b->layer, &NEAP_EVENT(replay_status, b->replay_id, NEAP_REPLAY_ENDED));
   b->caught_up_pending = b->replay_end_pending = false;
   neap_event_up(&b->layer, &NEAP_EVENT(resume_delivery));
   set_backpressure(b, false);
@@ -280,37 +282,35 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
   switch (event->kind) {
   case NEAP_EVENT_CLOSE_BARRIER:
     if (up) return NEAP_PASS;
-    if (b->closed) {
+    if (!b->closed)
+      close_barrier(b, &event->close_barrier);
+    else if (event->close_barrier.barrier_id == b->barrier_id)
+      renew_barrier(b);
+    else
       event->close_barrier.code = NEAP_REFUSED;
-      return NEAP_ANSWER;
-    }
-    close_barrier(b, &event->close_barrier);
     return NEAP_ANSWER;
-  case NEAP_EVENT_RENEW_BARRIER:
-    if (b->closed && event->renew_barrier.barrier_id == b->barrier_id) renew_barrier(b);
-    return NEAP_STOP;
   case NEAP_EVENT_OPEN_BARRIER:
     if (b->closed && event->open_barrier.barrier_id == b->barrier_id) open_barrier(b);
     return NEAP_STOP;
   case NEAP_EVENT_DRAINED:
-    if (!b->closed || event->drained.barrier_id != b->barrier_id) return NEAP_PASS;
+    if (up || !b->closed || event->drained.barrier_id != b->barrier_id) return NEAP_PASS;
     if (event->drained.code >= 0) b->drained = true;
     send_close_result(b, event->drained.code);
     return NEAP_STOP;
-  case NEAP_EVENT_ABORT_DIGEST:
+  case NEAP_EVENT_REPLAY:
     b->caught_up_pending = false;
+    b->replay_id = event->replay.replay_id;
     return NEAP_PASS;
-  case NEAP_EVENT_REPLAY_CAUGHT_UP:
-    if (!b->closed || !(b->barrier_id & MANUAL_CLOSE) || event->replay_caught_up.code < 0)
-      return NEAP_PASS;
-    /* This event tells the layers above that they now have the multicasts that a fetched state
-     * lacks. Some of those may still be buffered here, so defer the event until the barrier
-     * opens. */
-    b->caught_up_pending = true;
-    return NEAP_STOP;
-  case NEAP_EVENT_REPLAY_END:
+  case NEAP_EVENT_REPLAY_STATUS:
+    /* These two phases tell the layers above that they have all replayed multicasts. Some of those
+     * may still be buffered here, so defer the event until the barrier opens. */
     if (!b->closed) return NEAP_PASS;
-    b->replay_end_pending = true;
+    if (event->replay_status.phase == NEAP_REPLAY_CAUGHT_UP && b->barrier_id & MANUAL_CLOSE)
+      b->caught_up_pending = true;
+    else if (event->replay_status.phase == NEAP_REPLAY_ENDED)
+      b->replay_end_pending = true;
+    else
+      return NEAP_PASS;
     return NEAP_STOP;
   default:
     return NEAP_PASS;

@@ -788,7 +788,8 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   if (event->kind == NEAP_EVENT_PACKET_SIZE_CHANGED) update_frag_size(f);
   if (event->kind == NEAP_EVENT_SKIPPED) on_skipped(f, &event->skipped);
   if (event->kind == NEAP_EVENT_UNICASTS_SKIPPED) on_unicasts_skipped(f, &event->unicasts_skipped);
-  if (event->kind == NEAP_EVENT_REPLAY_END) on_replay_end(f);
+  if (event->kind == NEAP_EVENT_REPLAY_STATUS && event->replay_status.phase == NEAP_REPLAY_ENDED)
+    on_replay_end(f);
   if (event->kind == NEAP_EVENT_CONNECTION_OPENED)
     on_connection_ended(f, event->connection_opened.peer);
   if (event->kind == NEAP_EVENT_CONNECTION_EXPIRED)

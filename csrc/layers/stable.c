@@ -819,20 +819,16 @@ static void remove_hold(
 
 /* Keeps the multicasts after the digest in the HOLD `event` from being purged. Until a RELEASE
  * event or hold_timeout, this member reports none of them as processed. A second event with the
- * same hold_id replaces the digest and restarts the timeout. */
+ * same hold_id restarts the timeout, and replaces the digest if it has one. */
 static void on_hold(struct stable *s, const struct neap_event *event)
 {
   struct hold *h = find_or_add_hold(s, event->origin, event->hold.hold_id, false);
-  neap_digest_unref(h->digest);
-  h->digest = neap_digest_ref(event->hold.digest);
+  if (event->hold.digest) {
+    neap_digest_unref(h->digest);
+    h->digest = neap_digest_ref(event->hold.digest);
+  }
   set_expiry(s, h, s->hold_timeout);
   resume_voting(s);
-}
-
-static void renew_hold(struct stable *s, const struct neap_layer *origin, uint64_t id)
-{
-  for (struct hold *h = s->hold_list; h; h = h->next)
-    if (h->id == id && h->origin == origin && !h->suspends) set_expiry(s, h, s->hold_timeout);
 }
 
 /* ---- Operations ---- */
@@ -1142,9 +1138,6 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_REQUEST_STABLE:
     request_round(s, REQUEST_SPACE);
     return NEAP_STOP;
-  case NEAP_EVENT_RENEW_HOLD:
-    renew_hold(s, event->origin, event->renew_hold.hold_id);
-    return NEAP_PASS;
   case NEAP_EVENT_HOLD:
     on_hold(s, event);
     return NEAP_PASS;

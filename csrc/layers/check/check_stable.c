@@ -189,6 +189,8 @@ static void remove_hold(struct check_stable *c, const struct neap_layer *origin,
 /* Records a request to retain multicasts, and checks that they have not been purged already. */
 static void add_hold(struct check_stable *c, const struct neap_event *event)
 {
+  for (const struct hold *p = c->first; p && !event->hold.digest; p = p->next)
+    if (p->origin == event->origin && p->hold_id == event->hold.hold_id) return; /* A renewal. */
   remove_hold(c, event->origin, event->hold.hold_id);
   struct hold *p = calloc(1, sizeof *p);
   NEAP_ASSERT(p);
@@ -232,13 +234,14 @@ static void exempt_pending(struct peer *p)
   for (struct pending *b = p->pending; b; b = b->next) b->exempt = true;
 }
 
-/* Called when this member starts to fetch a state. During a state transfer, a member may ack
- * multicasts before its application has processed them. Marks the unprocessed multicasts as exempt,
- * so that the checker does not report them when they become stable. */
-static void on_state_fetch(struct check_stable *c)
+/* During a state transfer, a member may ack multicasts before its application has processed them.
+ * At its start, marks the unprocessed multicasts as exempt, so that the checker does not report
+ * them when they become stable. */
+static void on_replay(struct check_stable *c, const struct neap_replay_event *event)
 {
   struct peer *p;
-  c->awaiting_state = true;
+  c->awaiting_state = event->action == NEAP_REPLAY_START;
+  if (!c->awaiting_state) return;
   neap_each_peer (&c->layer, p) exempt_pending(p);
 }
 
@@ -250,10 +253,7 @@ static enum neap_verdict check_stable_event(
     on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_OVERWRITE_DIGEST && event->overwrite_digest.replay)
-    on_state_fetch(c);
-  if (event->kind == NEAP_EVENT_COMMIT_DIGEST || event->kind == NEAP_EVENT_ABORT_DIGEST)
-    c->awaiting_state = false;
+  if (event->kind == NEAP_EVENT_REPLAY) on_replay(c, &event->replay);
   if (event->kind == NEAP_EVENT_VIEW && layer->view->reunited_count && c->purged_attr)
     c->purged_before_merge = neap_attr_get(c->purging_layer, c->purged_attr).number;
   if (event->kind == NEAP_EVENT_SKIPPED)

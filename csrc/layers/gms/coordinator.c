@@ -140,7 +140,7 @@ static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
     struct gms_hold *hold = &g->coordinator.holds[i];
     if (!hold->id || hold->deadline > neap_now(layer)) continue;
     if (can_renew(g, hold)) {
-      neap_event_down(layer, &NEAP_EVENT(renew_hold, .hold_id = hold->id));
+      neap_event_down(layer, &NEAP_EVENT(hold, .hold_id = hold->id));
       set_hold_deadline(g, hold);
     } else {
       cancel_joins(g, hold);

@@ -697,12 +697,10 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   case NEAP_EVENT_CONNECTION_OPENED:
     gms_on_connection_opened(g, event->connection_opened.peer);
     return NEAP_PASS;
-  case NEAP_EVENT_REPLAY_BEGIN:
-  case NEAP_EVENT_REPLAY_CAUGHT_UP:
-  case NEAP_EVENT_REPLAY_END:
+  case NEAP_EVENT_REPLAY_STATUS:
     /* Messages are queued while a new view waits for its members' names. Pass them up first, so
      * that these state transfer events do not overtake them. */
-    gms_flush_deferred(g);
+    if (event->replay_status.phase != NEAP_REPLAY_ADVANCED) gms_flush_deferred(g);
     return NEAP_PASS;
   default:
     return NEAP_PASS;

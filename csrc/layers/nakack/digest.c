@@ -4,19 +4,18 @@
  * merges and state transfers use it to tell a member where to start each stream. The events
  * correspond to those of JGroups' NAKACK2:
  *
- *     GET_DIGEST        returns the local digest
- *     SET_DIGEST        opens the streams that do not exist yet
- *     MERGE_DIGEST      also advances the streams of reunited members
- *     OVERWRITE_DIGEST  restarts every listed stream, and redelivers later local messages
+ *     GET_DIGEST    returns the local digest
+ *     SET_DIGEST    opens the streams that do not exist yet
+ *     MERGE_DIGEST  also advances the streams of reunited members
  *
- * OVERWRITE_DIGEST with `replay` starts a state transfer and leaves the streams where they are. A
- * higher layer queues messages until COMMIT_DIGEST or ABORT_DIGEST and omits those that the state
- * covers. Messages already delivered that the state does not cover are replayed (delivered again).
- * REPLAY_CAUGHT_UP reports that all of them have arrived.
+ * A state transfer uses REPLAY, which unlike OVERWRITE_DIGEST leaves the streams where they are. A
+ * higher layer queues messages until it commits or aborts the replay, and omits those that the
+ * state covers. Messages already delivered that the state does not cover are replayed (delivered
+ * again). The replay has caught up when all of them have arrived.
  *
  * A hold keeps a member from acking the messages after a digest, so their senders cannot purge
  * them. The state provider's hold protects the messages to be replayed. It ends with the transfer,
- * so the transfer must not complete before REPLAY_CAUGHT_UP.
+ * so the transfer must not complete before the replay has caught up.
  *
  * Invariant: a digest never has a lower seqno than an earlier ack or digest of this member. */
 
@@ -213,58 +212,11 @@ bool nakack_can_provide_state(const struct nakack *n)
 
 /* ---- Installing a digest ---- */
 
-/* Discards the receive window for another member's multicasts, and opens a new one that expects
- * seqno at + 1. Keeps what is known about the member, such as its acks and its ack or nak mode. */
-static void restart_stream(struct nakack *n, struct stream *s, uint64_t at)
-{
-  struct neap_peer *peer = s->peer;
-  struct stream old = *s;
-  nakack_stream_close(n, s);
-  nakack_stream_open(n, s, peer, at);
-  s->remote = old.remote;
-  s->highest_published = neap_max(s->highest_published, old.highest_published);
-  s->epoch = old.epoch;
-  s->mode = old.mode;
-  nakack_update_limits(n);
-}
-
-/* Redelivers the local member's multicasts after seqno `at` that are still in the send window. */
-static void rewind_own(struct nakack *n, uint64_t at)
-{
-  struct stream *s = n->own;
-  struct neap_batch out = {0};
-  if (!neap_seqno_after(at, s->win.low)) at = s->win.low;
-  if (!neap_seqno_after(s->win.high, at)) return;
-  neap_receipts_close(s->receipts);
-  s->receipts = neap_receipts_new(&n->layer, s->peer, at);
-  for (uint64_t seqno = at + 1; !neap_seqno_after(seqno, s->win.high); seqno++) {
-    struct neap_msg *m = neap_window_get(&s->win, seqno);
-    if (m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)) {
-      neap_receipt_release(s->receipts, seqno);
-      continue;
-    }
-    struct neap_msg *copy = neap_msg_clone(m);
-    copy->marks |= NEAP_REPLAYED;
-    neap_receipt_attach(s->receipts, copy, seqno);
-    neap_batch_push(&out, copy);
-  }
-  neap_pass_up(&n->layer, &out);
-}
-
-static void install_entry(
-  struct nakack *n, const struct neap_digest_entry *entry, unsigned kind, bool for_state)
+static void install_entry(struct nakack *n, const struct neap_digest_entry *entry)
 {
   struct stream *s = neap_peer_state(&n->layer, entry->peer);
-  bool overwrite = kind == NEAP_EVENT_OVERWRITE_DIGEST;
-  if (for_state && s->is_open) start_replay(n, s, entry->delivered);
-  if (s == n->own) {
-    if (overwrite && !for_state) rewind_own(n, entry->delivered);
-    return;
-  }
-  if (!s->is_open)
-    nakack_resume_stream(n, s, entry->peer, entry->delivered);
-  else if (overwrite && !for_state)
-    restart_stream(n, s, entry->delivered);
+  if (s == n->own) return;
+  if (!s->is_open) nakack_resume_stream(n, s, entry->peer, entry->delivered);
   if ((int32_t)(entry->epoch - s->epoch) > 0) {
     s->epoch = entry->epoch;
     s->mode = entry->mode;
@@ -274,21 +226,9 @@ static void install_entry(
   nakack_learn_seqno(n, s, neap_max(entry->received, s->win.hd), false);
 }
 
-void nakack_set_digest(
-  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool for_state)
+void nakack_set_digest(struct nakack *n, const struct neap_digest *digest)
 {
-  if (for_state) neap_event_up(&n->layer, &NEAP_EVENT(replay_begin));
-  for (uint32_t i = 0; i < digest->count; i++)
-    install_entry(n, &digest->entries[i], kind, for_state);
-  if (!for_state) return;
-  n->awaiting_state = true;
-  n->replay_caught_up = false;
-  struct stream *s;
-  neap_each_peer (&n->layer, s)
-    /* Setting awaiting_state may allow a higher ack: during a state transfer, messages are acked
-     * once they have been passed up, without waiting for the application. */
-    if (s->is_open) nakack_on_progress(n, s);
-  nakack_notify_if_caught_up(n);
+  for (uint32_t i = 0; i < digest->count; i++) install_entry(n, &digest->entries[i]);
 }
 
 /* ---- Merges ----
@@ -483,12 +423,17 @@ void nakack_merge_digest(
         nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4 &&
         neap_is_reunited(view, entry->peer))
       s->merge_purge = PURGE_IN_PROGRESS;
-    install_entry(n, entry, NEAP_EVENT_SET_DIGEST, false);
+    install_entry(n, entry);
     await_jgroups_repair(n, s);
   }
 }
 
 /* ---- State transfer ---- */
+
+void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase)
+{
+  neap_event_up(&n->layer, &NEAP_EVENT(replay_status, .replay_id = n->replay_id, .phase = phase));
+}
 
 void nakack_notify_if_caught_up(struct nakack *n)
 {
@@ -497,7 +442,7 @@ void nakack_notify_if_caught_up(struct nakack *n)
   neap_each_peer (&n->layer, s)
     if (s->is_open && s->replay && nakack_has_gap(s->replay)) return;
   n->replay_caught_up = true;
-  neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up));
+  nakack_report_replay(n, NEAP_REPLAY_CAUGHT_UP);
 }
 
 void nakack_on_transfer_progress(struct nakack *n)
@@ -505,12 +450,32 @@ void nakack_on_transfer_progress(struct nakack *n)
   struct stream *s;
   neap_each_peer (&n->layer, s)
     if (s->is_open && s != n->own) nakack_on_progress(n, s);
-  if (n->replay_advanced) neap_event_up(&n->layer, &NEAP_EVENT(replay_progress));
+  if (n->replay_advanced) nakack_report_replay(n, NEAP_REPLAY_ADVANCED);
   n->replay_advanced = false;
   nakack_notify_if_caught_up(n);
 }
 
-void nakack_end_state_transfer(struct nakack *n, bool aborted)
+static void begin_state_transfer(struct nakack *n, uint32_t id, const struct neap_digest *digest)
+{
+  struct stream *s;
+  n->replay_id = id;
+  nakack_report_replay(n, NEAP_REPLAY_BEGUN);
+  for (uint32_t i = 0; i < digest->count; i++) {
+    s = neap_peer_state(&n->layer, digest->entries[i].peer);
+    if (s->is_open) start_replay(n, s, digest->entries[i].delivered);
+    install_entry(n, &digest->entries[i]);
+  }
+  n->awaiting_state = true;
+  n->replay_caught_up = false;
+  neap_each_peer (&n->layer, s)
+    /* Setting awaiting_state may allow a higher ack: during a state transfer, messages are acked
+     * once they have been passed up, without waiting for the application. */
+    if (s->is_open) nakack_on_progress(n, s);
+  nakack_notify_if_caught_up(n);
+}
+
+/* From now on, messages are again acked only after the application has processed them. */
+static void end_state_transfer(struct nakack *n, bool aborted)
 {
   struct stream *s;
   if (!n->awaiting_state) return;
@@ -522,7 +487,15 @@ void nakack_end_state_transfer(struct nakack *n, bool aborted)
     if (s != n->own) nakack_schedule_nak(n, s, false);
     nakack_on_progress(n, s);
   }
-  neap_event_up(&n->layer, &NEAP_EVENT(replay_end));
+  nakack_report_replay(n, NEAP_REPLAY_ENDED);
+}
+
+void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event)
+{
+  if (event->action != NEAP_REPLAY_START)
+    end_state_transfer(n, event->action != NEAP_REPLAY_COMMIT);
+  else if (event->digest)
+    begin_state_transfer(n, event->replay_id, event->digest);
 }
 
 /* ---- Holds ----
@@ -564,6 +537,7 @@ void nakack_hold(
   for (unsigned i = 0; i < n->hold_capacity; i++) {
     struct hold *h = &n->holds[i];
     if (h->digest && h->origin == origin && h->id == id) {
+      if (!digest) return;
       neap_digest_unref(h->digest);
       h->digest = NULL;
     }
@@ -574,7 +548,7 @@ void nakack_hold(
     NEAP_ARRAY_RESERVE(n->holds, n->hold_capacity, used + 1);
     slot = &n->holds[used];
   }
-  *slot = (struct hold){origin, id, digest};
+  *slot = (struct hold){origin, id, digest ? digest : nakack_get_digest(n, NULL)};
   update_hold_limits(n);
 }
 

@@ -527,7 +527,7 @@ void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
   /* A state transfer must redeliver the multicasts that the state does not include. If the sender
    * has purged some of them, the transfer has to restart. */
   if (s->replay && nakack_has_gap(s->replay) && mark_unrecoverable(s->replay, low))
-    neap_event_up(&n->layer, &NEAP_EVENT(replay_caught_up, .code = NEAP_RESET));
+    nakack_report_replay(n, NEAP_REPLAY_FAILED);
   if (!excluded) nakack_skip_purged(n, s, low);
   if (!mark_unrecoverable(s, low)) return;
   if (n->awaiting_state) return; /* The awaited state may cover the purged messages. */

@@ -648,7 +648,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     event->get_digest.can_provide_state = nakack_can_provide_state(n);
     return NEAP_ANSWER;
   case NEAP_EVENT_SET_DIGEST:
-    nakack_set_digest(n, event->kind, event->set_digest.digest, false);
+    nakack_set_digest(n, event->set_digest.digest);
     return NEAP_STOP;
   case NEAP_EVENT_PREPARE_MERGE:
     event->prepare_merge.digest =
@@ -657,17 +657,11 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_MERGE_DIGEST:
     nakack_merge_digest(n, event->merge_digest.digest, event->merge_digest.view);
     return NEAP_STOP;
-  case NEAP_EVENT_OVERWRITE_DIGEST:
-    nakack_set_digest(
-      n, event->kind, event->overwrite_digest.digest, event->overwrite_digest.replay);
-    return NEAP_STOP;
-  case NEAP_EVENT_COMMIT_DIGEST:
-  case NEAP_EVENT_ABORT_DIGEST:
-    nakack_end_state_transfer(n, event->kind == NEAP_EVENT_ABORT_DIGEST);
+  case NEAP_EVENT_REPLAY:
+    nakack_on_replay(n, &event->replay);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
-    nakack_hold(n, event->origin, event->hold.hold_id,
-      event->hold.digest ? neap_digest_ref(event->hold.digest) : nakack_get_digest(n, NULL));
+    nakack_hold(n, event->origin, event->hold.hold_id, neap_digest_ref(event->hold.digest));
     return NEAP_PASS;
   case NEAP_EVENT_RELEASE:
     nakack_release(n, event->origin, event->release.hold_id);

@@ -369,10 +369,11 @@ struct nakack {
   bool all_neap;
   bool awaiting_state; /* A state transfer to this member is in progress. */
   /* During a state transfer, delivered multicasts that the new state lacks are passed up again.
-   * This flag is set once the REPLAY_CAUGHT_UP event has reported that all of them were passed up,
-   * so that the event is not repeated. */
+   * This flag is set once a replay_status event has reported that all of them were passed up, so
+   * that the event is not repeated. */
   bool replay_caught_up;
-  bool replay_advanced; /* A replay_progress event is due at the end of the current batch. */
+  bool replay_advanced; /* A replay_status event is due at the end of the current batch. */
+  uint32_t replay_id;   /* From the replay event that started the transfer. */
 
   struct nakack_sender sender;
   struct neap_pacer pacer;
@@ -636,15 +637,8 @@ neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
  * sender before the first view. The caller owns the digest. */
 struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member);
 
-/* Adjusts the receive windows to a digest. `kind` is one of:
- *
- *     NEAP_EVENT_SET_DIGEST        creates the windows that do not exist yet
- *     NEAP_EVENT_OVERWRITE_DIGEST  restarts delivery after the seqnos of the digest
- *
- * With `for_state`, the digest describes an application state that is about to arrive. The
- * multicasts that this state does not include are then delivered again. */
-void nakack_set_digest(
-  struct nakack *n, unsigned kind, const struct neap_digest *digest, bool for_state);
+/* Creates the receive windows that do not exist yet, at the seqnos of `digest`. */
+void nakack_set_digest(struct nakack *n, const struct neap_digest *digest);
 
 /* Returns a new digest with this member's entry for a merge, and retains the multicasts that follow
  * it until nakack_release() is called with `hold_id`. The caller owns the digest. */
@@ -677,8 +671,8 @@ bool nakack_can_provide_state(const struct nakack *n);
 
 /* Retains the multicasts with seqnos above `digest` for a joiner or state requester: this member
  * neither acks nor purges them until nakack_release() is called with the same `origin` and
- * `id`. A second call
- * with that `id` replaces the digest. Takes ownership of `digest`. */
+ * `id`. A second call with that `id` replaces the digest. Takes ownership of `digest`. If that is
+ * NULL, a new hold uses the current digest, and an existing one keeps its own. */
 void nakack_hold(
   struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest);
 
@@ -702,7 +696,7 @@ bool nakack_replay_accept(
 void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
 
 /* During a state transfer, delivered multicasts that the new state lacks are fetched and passed up
- * again. If none is missing any more, this function sends the REPLAY_CAUGHT_UP event, which allows
+ * again. If none is missing any more, this function reports NEAP_REPLAY_CAUGHT_UP, which allows
  * the transfer to complete. It does so only once per transfer. */
 void nakack_notify_if_caught_up(struct nakack *n);
 
@@ -711,9 +705,10 @@ void nakack_notify_if_caught_up(struct nakack *n);
  * messages. */
 void nakack_on_transfer_progress(struct nakack *n);
 
-/* Called when a state transfer to this member has completed or was `aborted`. Stops fetching old
- * multicasts for redelivery, and tells the higher layers with a REPLAY_END event. From then on,
- * messages are again acked only after the application has processed them. */
-void nakack_end_state_transfer(struct nakack *n, bool aborted);
+/* Starts, commits or aborts the replay for a state transfer to this member. */
+void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event);
+
+/* Sends a replay_status event up. */
+void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
 
 #endif

@@ -235,12 +235,8 @@ static enum neap_verdict on_event_down(struct rsvp *r, struct neap_event *event)
   case NEAP_EVENT_FLUSH_SENT:
     neap_rsvp_flush(r, &event->flush_sent);
     return NEAP_STOP;
-  case NEAP_EVENT_OVERWRITE_DIGEST:
-    if (event->overwrite_digest.replay) neap_rsvp_set_awaiting_state(r, true);
-    return NEAP_PASS;
-  case NEAP_EVENT_COMMIT_DIGEST:
-  case NEAP_EVENT_ABORT_DIGEST:
-    neap_rsvp_set_awaiting_state(r, false);
+  case NEAP_EVENT_REPLAY:
+    neap_rsvp_set_awaiting_state(r, event->replay.action == NEAP_REPLAY_START);
     return NEAP_PASS;
   default:
     return NEAP_PASS;

@@ -47,7 +47,7 @@ static void set_hold(struct state_transfer *s, struct neap_digest *digest)
 static void renew_hold(struct state_transfer *s)
 {
   neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
-  neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = s->hold_id));
+  neap_event_down(&s->layer, &NEAP_EVENT(hold, .hold_id = s->hold_id));
 }
 
 static void release_hold(struct state_transfer *s)
@@ -580,8 +580,8 @@ void state_provide_on_event(struct state_transfer *s, struct neap_event *event)
   if (!s->provide_step || neap_event_key(event) != s->provide_id) return;
   if (event->kind == NEAP_EVENT_STATE_READ_BEGIN && s->provide_step == PROVIDE_AWAIT_APP) {
     on_read_begin(s, event->state_read_begin.digest);
-  } else if (event->kind == NEAP_EVENT_STATE_REFUSE) {
-    refuse_current(s, NEAP_REFUSED, event->state_refuse.reason);
+  } else if (event->kind == NEAP_EVENT_STATE_STOP) {
+    refuse_current(s, NEAP_REFUSED, event->state_stop.reason);
   } else if (s->provide_step != PROVIDE_READING) {
     return;
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
@@ -589,12 +589,12 @@ void state_provide_on_event(struct state_transfer *s, struct neap_event *event)
     if (s->provided_digest && event->state_read_end.digest && neap_peer_is_neap(s->current.peer))
       on_read_end(s, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
-    if (neap_peer_is_neap(s->current.peer))
+    if (!event->state_write.msg)
+      send_end(s);
+    else if (neap_peer_is_neap(s->current.peer))
       send_chunk(s, &event->state_write);
     else
       collect_chunk(s, event->state_write.msg);
-  } else if (event->kind == NEAP_EVENT_STATE_WRITE_END) {
-    send_end(s);
   }
 }
 

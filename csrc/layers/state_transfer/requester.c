@@ -204,7 +204,8 @@ static void commit_rewind(struct state_transfer *s)
 {
   record_digests(s);
   flush_buffers(s);
-  neap_event_down(&s->layer, &NEAP_EVENT(commit_digest));
+  neap_event_down(
+    &s->layer, &NEAP_EVENT(replay, .replay_id = s->number, .action = NEAP_REPLAY_COMMIT));
 }
 
 /* Tells nakack to stop redelivering old multicasts, because the state transfer is aborted. Drops
@@ -213,10 +214,19 @@ static void abort_rewind(struct state_transfer *s)
 {
   s->aborted = true;
   flush_buffers(s);
-  neap_event_down(&s->layer, &NEAP_EVENT(abort_digest));
+  neap_event_down(
+    &s->layer, &NEAP_EVENT(replay, .replay_id = s->number, .action = NEAP_REPLAY_ABORT));
 }
 
 /* ---- Abort and restart ---- */
+
+/* Closes the barrier, or restarts its time limit if this transfer has closed it already. */
+static void close_barrier(struct state_transfer *s)
+{
+  neap_query_down(
+    &s->layer, &NEAP_EVENT(close_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number,
+                 .peer = neap_peer_ref(s->provider), .timeout = s->drain_timeout));
+}
 
 static void reopen_barrier(struct state_transfer *s)
 {
@@ -410,12 +420,10 @@ static void record_progress(struct state_transfer *s)
   s->progress_at = neap_now(&s->layer);
   neap_timer_start(&s->layer, &s->progress_timer, s->stall_timeout);
   if (s->backpressure)
-    neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = STATE_BACKPRESSURE_HOLD));
-  if (s->held_digest)
-    neap_event_down(&s->layer, &NEAP_EVENT(renew_hold, .hold_id = STATE_REQUESTER_HOLD));
-  if (s->fetch_mode == STATE_BARRIER && s->fetch_step > FETCH_CLOSING)
-    neap_event_down(
-      &s->layer, &NEAP_EVENT(renew_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number));
+    neap_event_down(&s->layer, &NEAP_EVENT(hold, .hold_id = STATE_BACKPRESSURE_HOLD));
+  if (s->held_digest && !s->caught_up)
+    neap_event_down(&s->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD));
+  if (s->fetch_mode == STATE_BARRIER && s->fetch_step > FETCH_CLOSING) close_barrier(s);
 }
 
 /* True if the local application must act next, so that another provider would not help. */
@@ -532,8 +540,8 @@ static void rewind_streams(struct state_transfer *s)
   s->fetch_step = FETCH_REWIND;
   s->replaying = true;
   struct neap_digest *from = s->held_digest ? s->held_digest : s->start_digest;
-  neap_event_down(
-    &s->layer, &NEAP_EVENT(overwrite_digest, .digest = neap_digest_ref(from), .replay = true));
+  neap_event_down(&s->layer, &NEAP_EVENT(replay, .replay_id = s->number,
+                               .action = NEAP_REPLAY_START, .digest = neap_digest_ref(from)));
 }
 
 /* Prepares to rewind nakack, that is, to make it redeliver the multicasts after the provider's
@@ -549,9 +557,7 @@ static void prepare_rewind(struct state_transfer *s)
     neap_event_down(&s->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(s->provider)));
   } else if (s->fetch_mode == STATE_BARRIER) {
     s->fetch_step = FETCH_CLOSING;
-    neap_query_down(
-      &s->layer, &NEAP_EVENT(close_barrier, .barrier_id = STATE_REQUESTER_BARRIER | s->number,
-                   .peer = neap_peer_ref(s->provider), .timeout = s->drain_timeout));
+    close_barrier(s);
   } else {
     rewind_streams(s);
   }
@@ -694,7 +700,9 @@ static void begin_reading(struct state_transfer *s)
   install_if_complete(s);
 }
 
-void state_fetch_on_rewound(struct state_transfer *s)
+/* Starts passing chunks of state to the application. Restarts the transfer instead if the view has
+ * changed since the provider began to read its state. */
+static void on_replay_begun(struct state_transfer *s)
 {
   if (s->fetch_step != FETCH_REWIND) return;
   if (s->layer.view->number > s->provider_view) {
@@ -717,10 +725,10 @@ static void on_state_read(struct state_transfer *s, const struct neap_state_ext_
   begin_reading(s);
 }
 
-void state_fetch_on_replay_progress(struct state_transfer *s)
+/* Asks the provider to renew its hold. */
+static void on_replay_advanced(struct state_transfer *s)
 {
   uint64_t now = neap_now(&s->layer);
-  if (s->fetch_step != FETCH_READING || !s->rewound) return;
   record_progress(s);
   if (now - s->renewed_at < state_keepalive_interval(s->hold_timeout)) return;
   s->renewed_at = now;
@@ -728,13 +736,9 @@ void state_fetch_on_replay_progress(struct state_transfer *s)
     s, s->provider, (struct neap_state_ext_hdr){.type = NEAP_STATE_RENEW, .number = s->number});
 }
 
-void state_fetch_on_caught_up(struct state_transfer *s, int code)
+/* Sends STORED, so that the provider lets the senders purge the replayed multicasts. */
+static void on_replay_caught_up(struct state_transfer *s)
 {
-  if (s->fetch_step != FETCH_READING || !s->rewound) return;
-  if (code < 0) {
-    restart(s, "multicasts that follow the state are no longer available", code);
-    return;
-  }
   s->caught_up = true;
   release_own_hold(s);
   state_send(
@@ -742,18 +746,29 @@ void state_fetch_on_caught_up(struct state_transfer *s, int code)
   install_if_complete(s);
 }
 
-void state_fetch_on_ready(struct state_transfer *s, uint32_t request_id)
+void state_fetch_on_replay_status(
+  struct state_transfer *s, const struct neap_replay_status_event *event)
 {
-  if (!s->begin_sent || request_id != s->request_id) return;
-  s->app_ready = true;
-  install_if_complete(s);
+  if (event->phase == NEAP_REPLAY_ENDED) s->replaying = s->aborted = false;
+  if (event->replay_id != s->number) return;
+  if (event->phase == NEAP_REPLAY_BEGUN) on_replay_begun(s);
+  if (s->fetch_step != FETCH_READING || !s->rewound) return;
+  if (event->phase == NEAP_REPLAY_ADVANCED) on_replay_advanced(s);
+  if (event->phase == NEAP_REPLAY_CAUGHT_UP) on_replay_caught_up(s);
+  if (event->phase == NEAP_REPLAY_FAILED)
+    restart(s, "multicasts that follow the state are no longer available", NEAP_RESET);
 }
 
 void state_fetch_on_consumed(
   struct state_transfer *s, const struct neap_state_consumed_event *event)
 {
-  if (!s->begin_sent || event->request_id != s->request_id || event->bytes <= s->bytes_consumed)
+  if (!s->begin_sent || event->request_id != s->request_id) return;
+  if (!event->bytes) {
+    s->app_ready = true;
+    install_if_complete(s);
     return;
+  }
+  if (event->bytes <= s->bytes_consumed) return;
   s->bytes_consumed = event->bytes;
   record_progress(s);
   state_send(s, s->provider,

@@ -394,9 +394,6 @@ static enum neap_verdict state_transfer_event(
   case NEAP_EVENT_STATE_CANCEL:
     state_fetch_cancel(s, event->state_cancel.request_id);
     break;
-  case NEAP_EVENT_STATE_READY:
-    state_fetch_on_ready(s, event->state_ready.request_id);
-    break;
   case NEAP_EVENT_STATE_CONSUMED:
     state_fetch_on_consumed(s, &event->state_consumed);
     break;
@@ -406,8 +403,7 @@ static enum neap_verdict state_transfer_event(
   case NEAP_EVENT_STATE_READ_BEGIN:
   case NEAP_EVENT_STATE_READ_END:
   case NEAP_EVENT_STATE_WRITE:
-  case NEAP_EVENT_STATE_WRITE_END:
-  case NEAP_EVENT_STATE_REFUSE:
+  case NEAP_EVENT_STATE_STOP:
     state_provide_on_event(s, event);
     break;
   case NEAP_EVENT_GET_DIGEST:
@@ -438,8 +434,11 @@ static enum neap_verdict state_transfer_event(
     state_defer_event(s, event);
     break;
   case NEAP_EVENT_DRAINED:
-    if (!(event->drained.barrier_id & STATE_PROVIDER_DRAIN)) return NEAP_PASS;
-    if (event->drained.barrier_id == (STATE_PROVIDER_DRAIN | s->provide_id))
+    if (up)
+      on_barrier_closed(s, event->drained.barrier_id, event->drained.code);
+    else if (!(event->drained.barrier_id & STATE_PROVIDER_DRAIN))
+      return NEAP_PASS;
+    else if (event->drained.barrier_id == (STATE_PROVIDER_DRAIN | s->provide_id))
       state_provide_on_drained(s, event->drained.code);
     break;
   case NEAP_EVENT_CONNECTION_RESET:
@@ -459,24 +458,12 @@ static enum neap_verdict state_transfer_event(
   case NEAP_EVENT_SKIPPED:
     state_fetch_on_skipped(s, &event->skipped);
     return NEAP_PASS;
-  case NEAP_EVENT_REPLAY_BEGIN:
-    state_fetch_on_rewound(s);
-    break;
-  case NEAP_EVENT_REPLAY_PROGRESS:
-    state_fetch_on_replay_progress(s);
-    break;
-  case NEAP_EVENT_REPLAY_END:
-    s->replaying = s->aborted = false;
-    break;
-  case NEAP_EVENT_REPLAY_CAUGHT_UP:
-    state_fetch_on_caught_up(s, event->replay_caught_up.code);
+  case NEAP_EVENT_REPLAY_STATUS:
+    state_fetch_on_replay_status(s, &event->replay_status);
     break;
   case NEAP_EVENT_CLOSE_BARRIER:
     if (event->unhandled || event->close_barrier.code < 0)
       on_barrier_closed(s, event->close_barrier.barrier_id, NEAP_REFUSED);
-    break;
-  case NEAP_EVENT_BARRIER_CLOSED:
-    on_barrier_closed(s, event->barrier_closed.barrier_id, event->barrier_closed.code);
     break;
   default:
     return NEAP_PASS;

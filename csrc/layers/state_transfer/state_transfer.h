@@ -375,13 +375,8 @@ void state_fetch_start(struct state_transfer *s, const struct neap_get_state_eve
  * stop sending. Does nothing unless `request_id` identifies the current get_state call. */
 void state_fetch_cancel(struct state_transfer *s, uint32_t request_id);
 
-/* Records that the application has processed all messages delivered before the state transfer. If
- * the whole state and the multicasts that it lacks have arrived, tells the application to install
- * the state. */
-void state_fetch_on_ready(struct state_transfer *s, uint32_t request_id);
-
-/* Called when the application has processed more of the incoming state. Acks the total byte count
- * to the provider, which can then send more chunks. */
+/* Called when the application has processed the messages that preceded the transfer, or more of the
+ * incoming state. Acks the total byte count to the provider, which can then send more chunks. */
 void state_fetch_on_consumed(
   struct state_transfer *s, const struct neap_state_consumed_event *event);
 
@@ -428,19 +423,9 @@ void state_fetch_on_reset(struct state_transfer *s, struct neap_peer *peer);
  * sending its state, restarts the transfer, because chunks may have been lost or repeated. */
 void state_fetch_on_connection(struct state_transfer *s, const struct neap_peer *peer);
 
-/* Called when nakack confirms that it will redeliver the multicasts that the provider's state
- * lacks. Starts passing chunks of state to the application. Restarts the transfer instead if the
- * view has changed since the provider began to read its state. */
-void state_fetch_on_rewound(struct state_transfer *s);
-
-/* Called when nakack has refetched the multicasts that the provider's state lacks. Sends a STORED
- * message, so that the provider lets their senders purge them. A negative `code` means that some
- * multicasts were no longer available; the transfer then restarts instead. */
-void state_fetch_on_caught_up(struct state_transfer *s, int code);
-
-/* Called when nakack has refetched some of the multicasts that the provider's state lacks. Asks the
- * provider to renew its hold. */
-void state_fetch_on_replay_progress(struct state_transfer *s);
+/* Follows nakack's replay of the multicasts that the provider's state lacks. */
+void state_fetch_on_replay_status(
+  struct state_transfer *s, const struct neap_replay_status_event *event);
 
 /* Turns to another provider if the transfer is stuck and the link with the current one is
  * reported as silent. */
@@ -519,8 +504,8 @@ void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer);
 void state_provide_on_barrier(struct state_transfer *s, int code);
 
 /* Turns an event from the provider's application into a message to the state requester.
- * state_read_begin sends the digest, state_write a chunk, state_write_end the END message, and
- * state_refuse a refusal. state_read_end only records the digest that END will carry. If a chunk is
+ * state_read_begin sends the digest, state_write a chunk or the END message, and
+ * state_stop a refusal. state_read_end only records the digest that END will carry. If a chunk is
  * sent, takes ownership of the event's message. */
 void state_provide_on_event(struct state_transfer *s, struct neap_event *event);
 

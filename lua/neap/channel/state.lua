@@ -4,7 +4,7 @@
 -- The requester processes the layer's events in order:
 --
 --     event           action                                        reply to the layer
---     state_begin     wait for message callbacks, then `begin`      state_ready
+--     state_begin     wait for message callbacks, then `begin`      state_consumed
 --     state_chunk     `chunk`                                       state_consumed
 --     state_end       `commit`                                      state_installed
 --     state_aborted   `abort`; the transfer restarts or fails
@@ -60,7 +60,7 @@ end
 --- Sends a reply to the state_transfer layer.
 ---@param name string event name
 ---@param request_id integer
----@param reason? string the reason for a refusal (state_refuse)
+---@param reason? string the reason for a refusal (state_stop)
 ---@param bytes? number bytes read so far (state_consumed)
 ---@return integer code 0 or a negative error code
 function State:send_event(name, request_id, reason, bytes)
@@ -137,13 +137,13 @@ local function serve(self, session, handler)
   if self.private.closed or session.stopped then return end
   if not ok then
     self.private.dispatcher:report(result)
-    self:send_event("state_refuse", session.request_id, "the state_request handler raised an error")
+    self:send_event("state_stop", session.request_id, "the state_request handler raised an error")
     return
   end
   if result ~= nil and type(result) ~= "string" then
     self.private.dispatcher:report(
       ("the state_request handler must return a string or nil, got %s"):format(type(result)))
-    self:send_event("state_refuse", session.request_id,
+    self:send_event("state_stop", session.request_id,
       "the state_request handler did not return a string")
     return
   end
@@ -152,14 +152,15 @@ local function serve(self, session, handler)
     session.total = #result
     write(self, session, result)
   end
-  if not session.stopped then self:send_event("state_write_end", session.request_id) end
+  -- A write without data ends the state.
+  if not session.stopped then self:send_event("state_write", session.request_id) end
 end
 
 local function on_request(self, payload)
   if self.private.pointer.stack == nil then return end -- It closed while the request was queued.
   local handler = self.private.handlers.state_request
   if not handler then
-    self:send_event("state_refuse", payload.request_id,
+    self:send_event("state_stop", payload.request_id,
       ("the provider %s has no state_request handler"):format(self.channel.name))
     return
   end
@@ -218,7 +219,7 @@ function steps.state_begin(self, fetch, item)
   if not drained then
     return fail_fetch(self, fetch, "messages are waiting for a handler; set one before get_state")
   end
-  self:send_event("state_ready", fetch.request_id)
+  self:send_event("state_consumed", fetch.request_id, nil, 0)
   fetch.begun = true
   if not call(self, "begin", item.from) then fail_fetch(self, fetch) end
 end

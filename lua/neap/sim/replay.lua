@@ -235,7 +235,7 @@ function actions.state(self, entry)
   local name = entry[3]
   if name == "get_state" then
     private.state:start(peer_of(self, private, entry.to), entry.time or 0)
-  elseif name == "state_write" then
+  elseif name == "state_write" and entry.bytes then
     private.state:try_write(entry[4], entry.bytes, 0, entry.time or 0)
   else
     private.state:send_event(name, entry[4], entry.bytes, entry.time)

@@ -10,7 +10,7 @@ local function run(command)
 end
 
 describe("nakack digest events", function()
-  it("open, advance, restart or replay streams according to their kind", function()
+  it("open, advance or replay streams according to their kind", function()
     local dir, program = build.dir, build.dir .. "/digest_events"
     local sanitizers = os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or ""
     -- The list comes from the sources, because the build keeps the objects of files that are gone.
