@@ -5,7 +5,6 @@
 -- `nil, code, detail`, where `code` is a short fixed string such as "timeout".
 
 local Channel = require "neap.channel"
-local PRIVATE = require "neap.runtime.private"
 local Run = require "neap.runtime.run"
 local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
@@ -13,6 +12,7 @@ local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local guarantees = require "neap.runtime.guarantees"
+local introspect = require "neap.runtime.introspect"
 local layer = require "neap.layer"
 local log = require "neap.runtime.log"
 local map = require "neap.blocks.map"
@@ -192,12 +192,10 @@ neap.metrics = {}
 ---@return string text
 function neap.metrics.text(channel)
   if channel == nil then return core.metrics_text(world_for("metrics.text").handle) end
-  local private = type(channel) == "table" and channel[PRIVATE]
-  if not (private and private.world) then
-    errors.raise("metrics.text: expected a channel, got %s", type(channel))
-  end
+  introspect.check_channel("metrics.text", channel)
   if not channel:is_open() then errors.raise("metrics.text: %s is closed", channel.name) end
-  return core.metrics_text(private.world.handle, private.id)
+  local world, id = introspect.world(channel)
+  return core.metrics_text(world.handle, id)
 end
 
 --- Serves neap.metrics.text() over HTTP at the path /metrics, without authentication.

@@ -86,6 +86,16 @@ describe("dependencies between Lua modules #once", function()
     assert.same({}, cycles(graph))
   end)
 
+  it("keep the private state of a channel from the tools", function()
+    local readers = {}
+    for _, module in ipairs(graph) do
+      local is_reader = require("neap.base.keys").set(graph[module])["neap.runtime.private"]
+      if is_reader and not module:find "^neap%.channel" then readers[#readers + 1] = module end
+    end
+    assert.same({ "neap.blocks.map", "neap.blocks.map_sync", "neap.embed",
+      "neap.runtime.introspect", "neap.sim.replay", "neap.why.snapshot" }, readers)
+  end)
+
   it("include a require inside a function", function()
     local faulty = {
       "neap.base.a", "neap.sim",

@@ -15,6 +15,7 @@ local Sync = require "neap.blocks.map_sync"
 local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 
 local Map = {}
@@ -134,7 +135,7 @@ end
 ---@return string? detail
 function Map:refresh(progress)
   local replica = self[REPLICA]
-  local world = replica.channel[PRIVATE].world
+  local world = introspect.world(replica.channel)
   local ok, code, detail
   for _ = 1, MAX_ATTEMPTS do
     ok, code, detail = replica.channel:get_state { progress = progress }

@@ -19,6 +19,7 @@ local core = require "neap.core"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
@@ -39,15 +40,11 @@ local TIME_LIMIT = "1h"
 
 -- ---- Breakpoints --------------------------------------------------------------------------------
 
-local function name_of(member)
-  return type(member) == "table" and member.name or member
-end
-
 -- Returns the member, layer and attribute that a counter breakpoint watches. The options give them
 -- either separately or as counter = "bob.nakack.missing".
 local function parse_counter(options)
   local member, layer, counter = tostring(options.counter):match "^([^.]+)%.([^.]+)%.([^.]+)$"
-  member, layer = member or name_of(options.member), layer or options.layer
+  member, layer = member or introspect.name_of(options.member), layer or options.layer
   counter = counter or options.counter
   if type(member) ~= "string" or type(layer) ~= "string" then
     errors.raise("stop_when: option 'counter' must have the form MEMBER.LAYER.NAME, got '%s'",
@@ -319,7 +316,7 @@ end
 ---@return boolean|nil progressed false if nothing was pending; nil on failure
 ---@return string? code set if the member is unknown or not paused
 function Sim:step_paused(member)
-  local name = name_of(member)
+  local name = introspect.name_of(member)
   if type(name) ~= "string" then
     errors.raise("step_paused: expected a member name or channel, got %s", type(name))
   end
@@ -361,7 +358,7 @@ end
 function Sim:step(member)
   self:check_not_inside "step"
   local events = collect_events(self, function(events)
-    if member ~= nil then return step_member(self, name_of(member), events) end
+    if member ~= nil then return step_member(self, introspect.name_of(member), events) end
     if run_steps(self) == "idle" then events.empty = "the simulation has no pending work" end
   end)
   self.world:raise_errors()
@@ -514,7 +511,7 @@ local function edit_header(sim, index, header, fields)
   for _, name in ipairs(keys.sorted(fields)) do
     local value = fields[name]
     if type(value) == "boolean" then value = value and 1 or 0 end
-    if type(value) ~= "number" then value = tostring(name_of(value)) end
+    if type(value) ~= "number" then value = tostring(introspect.name_of(value)) end
     change_held(sim, "edit", index, tostring(header), tostring(name), value)
   end
 end

@@ -10,10 +10,10 @@
 -- for a terminal. Its functions take `ask`, which sends one request and returns the answer.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local packet_buffer = require "neap.channel.packet_buffer"
 local time_slice = require "neap.base.time_slice"
@@ -48,7 +48,7 @@ local function free_copy(copies, copy)
 end
 
 local function add_copy(channel, bytes)
-  local world, copies = channel[PRIVATE].world, copies_of[channel] or {}
+  local world, copies = introspect.world(channel), copies_of[channel] or {}
   copies_of[channel], last_id = copies, last_id + 1
   if #copies == MAX_COPIES then free_copy(copies, copies[1]) end
   local copy = { id = last_id, bytes = bytes, freed = world:waiter() }
@@ -63,7 +63,7 @@ end
 -- Returns the member's physical address, the names that it knows by address of either kind, and the
 -- group's address if it uses IP multicast.
 local function describe_addresses(channel)
-  local layers, view, names = channel.stack:layers(), channel[PRIVATE].view, {}
+  local layers, view, names = channel.stack:layers(), introspect.newest_view(channel), {}
   for index, address in ipairs(view and view.addresses or {}) do
     names[address] = view.members[index]
   end
@@ -83,14 +83,14 @@ function handlers.switch(channel, setting)
 end
 
 function handlers.select(channel, request)
-  local private = channel[PRIVATE]
+  local world, view = introspect.world(channel), introspect.newest_view(channel)
   request.history = math.max(1, math.min(request.history, buffer_transfer.MAX_HISTORY))
-  local excerpt = time_slice.run(private.world, packet_buffer.excerpt, channel, request)
+  local excerpt = time_slice.run(world, packet_buffer.excerpt, channel, request)
   if not excerpt then return false end
   excerpt.id, excerpt.size, excerpt.bytes = add_copy(channel, excerpt.bytes), #excerpt.bytes, nil
   excerpt.address, excerpt.names, excerpt.group = describe_addresses(channel)
-  excerpt.stack, excerpt.layers = private.description.name, channel.stack:layers()
-  excerpt.view = private.view and private.view.id
+  excerpt.stack, excerpt.layers = introspect.description(channel).name, channel.stack:layers()
+  excerpt.view = view and view.id
   return excerpt
 end
 

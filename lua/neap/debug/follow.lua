@@ -23,6 +23,7 @@ local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local new_box = require("neap.runtime.message").box
 local time_slice = require "neap.base.time_slice"
 
@@ -76,7 +77,7 @@ function follow.parse_query(query)
   end
   Options.check("follow", query, QUERY_KEYS)
   local function name(value)
-    local found = type(value) == "table" and value.name or value
+    local found = introspect.name_of(value)
     if found == nil or type(found) == "string" then return found end
     errors.raise("follow: 'from' and 'to' must be member names or channels, got %s", type(found))
   end

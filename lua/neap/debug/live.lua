@@ -11,11 +11,11 @@
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
 local Options = require "neap.base.options"
-local PRIVATE = require "neap.runtime.private"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local packet_buffer = require "neap.channel.packet_buffer"
 local quantity = require "neap.base.quantity"
@@ -53,7 +53,7 @@ local FETCH_OPTIONS = { "history", "ago", "timeout" }
 -- ---- Asking the members -------------------------------------------------------------------------
 
 local function check_channel(what, channel)
-  local world = channel[PRIVATE].world
+  local world = introspect.world(channel)
   if world.is_sim then
     errors.raise("%s: this method is for a real network; a simulation has sim:log, sim:follow and "
       .. "sim:report", what)
@@ -64,7 +64,7 @@ end
 
 -- Returns the names of the members of the view, or only the local one before the first view.
 local function member_names(channel)
-  local view = channel[PRIVATE].view
+  local view = introspect.newest_view(channel)
   return view and { unpack(view.members) } or { channel.name }
 end
 
@@ -113,7 +113,7 @@ end
 
 -- Returns the `ask` of buffer_transfer for one member. Its calls share a deadline.
 local function new_ask(channel, name, fetch)
-  local world = channel[PRIVATE].world
+  local world = introspect.world(channel)
   local limit = tonumber(quantity.ns(fetch.timeout)) * TIMEOUTS_PER_MEMBER
   local deadline = world:now() + limit
   return function(request)
@@ -128,7 +128,7 @@ end
 -- Fetches the same excerpt of the history from all members. The member `lead` chooses it, around
 -- `anchor` if that is given. Returns the results of for_each_member, the local member's first.
 local function fetch_excerpts(channel, fetch, lead, anchor)
-  local world, names = channel[PRIVATE].world, { channel.name }
+  local world, names = introspect.world(channel), { channel.name }
   for _, name in ipairs(member_names(channel)) do
     if name ~= channel.name then names[#names + 1] = name end
   end
@@ -328,7 +328,7 @@ local function follow_message(channel, query, options)
   local follow = require "neap.debug.follow"
   local fetch, rest = split_options("follow", options)
   Options.check("follow", rest, {})
-  local target, view = follow.parse_query(query), channel[PRIVATE].view
+  local target, view = follow.parse_query(query), introspect.newest_view(channel)
   local address, lead = nil, channel.name
   for index, name in ipairs(view and view.members or {}) do
     if name == target.from then address = view.addresses[index] end

@@ -18,13 +18,12 @@
 -- but its packet buffer.
 
 local Options = require "neap.base.options"
-local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
-local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
 local quantity = require "neap.base.quantity"
@@ -93,9 +92,7 @@ local function run_operation(channel, name, op, argument)
     local proxy = channel.stack[name]
     value, code, detail = proxy[op](proxy, argument ~= "" and argument or nil)
   else
-    local private = channel[PRIVATE]
-    value, code, detail = result.decode(
-      core.inspect(private.world.handle, private.id, name, op, argument))
+    value, code, detail = introspect.inspect(channel, name, op, argument)
   end
   return { value = value, order = result.field_order(value), code = code, detail = detail }
 end
@@ -136,7 +133,7 @@ end
 -- ---- Client -------------------------------------------------------------------------------------
 
 -- The RPC query function and the cached replies of each proxy. They are not fields of the proxy,
--- where a read-only REPL could find them and send requests that change a packet buffer.
+-- whose keys are the names of layers and attributes.
 local queries, caches = setmetatable({}, { __mode = "k" }), setmetatable({}, { __mode = "k" })
 
 local function new_proxy(fields, class, query, cache)
@@ -147,12 +144,11 @@ end
 -- Returns a function that sends an inspection request to member `name` and waits for the reply. All
 -- its calls share one deadline, which is `limit` from now.
 local function new_query(channel, name, limit)
-  local world = channel[PRIVATE].world
+  local world = introspect.world(channel)
   local deadline = world:now() + quantity.ns(limit)
   return function(path)
     local timeout = quantity.time(math.max(tonumber(deadline) - world:now(), 1))
-    local value, code, detail = channel[PRIVATE].rpc:call(name, SERVICE, path,
-      { timeout = timeout })
+    local value, code, detail = channel:call(name, SERVICE, path, { timeout = timeout })
     if not code then return value end
     if code == "timeout" then
       errors.raise("no answer in %s", tostring(quantity.time(quantity.ns(limit))))
@@ -262,9 +258,8 @@ end
 ---@param options? table `timeout`: deadline for all uses of the proxy, from now (default "2s")
 ---@return table proxy
 function remote.member(channel, name, options)
-  if type(channel) ~= "table" or not rawget(channel, PRIVATE) then
-    errors.raise("remote.member: expected a channel, got %s", type(channel))
-  elseif type(name) ~= "string" then
+  introspect.check_channel("remote.member", channel)
+  if type(name) ~= "string" then
     errors.raise("remote.member: expected a member name, got %s", type(name))
   end
   options = Options.check("remote.member", options, { timeout = "any" })
@@ -275,7 +270,7 @@ end
 rpc.default_services[SERVICE] = function(channel, path)
   if path == "why" or path == "progress" then
     -- Let the channel free this request first, or it would count as a message in flight.
-    local world = channel[PRIVATE].world
+    local world = introspect.world(channel)
     world:wait(world:waiter(), 0)
   end
   return remote.answer(channel, path)

@@ -6,6 +6,7 @@
 
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local reference = require "neap.doc.reference"
 local stack_proxy = require "neap.channel.stack_proxy"
@@ -125,14 +126,9 @@ local function value_of(session, name)
   return value
 end
 
-local function is_channel(value)
-  return type(value) == "table" and type(rawget(value, "stack")) == "table"
-    and stack_proxy.is_stack(rawget(value, "stack"))
-end
-
 -- Returns value[name], or nil if it cannot be looked up without calling user code.
 local function field_of(value, name)
-  if is_channel(value) then
+  if introspect.is_channel(value) then
     if name == "stack" then return rawget(value, "stack") end
     return rawget(value, "stack")[attribute.LAYER](name)
   elseif stack_proxy.is_stack(value) then
@@ -147,7 +143,7 @@ local function field_of(value, name)
 end
 
 local function add_fields(found, value, methods)
-  if is_channel(value) then
+  if introspect.is_channel(value) then
     found:add_all(CHANNEL_FIELDS)
     if not methods then found:add_all(rawget(value, "stack"):layers()) end
   elseif stack_proxy.is_stack(value) then

@@ -5,9 +5,9 @@
 -- caller's locals.
 -- Inside neap.run, only the calling coroutine is suspended and the group keeps running.
 
-local PRIVATE = require "neap.runtime.private"
 local World = require "neap.runtime.world"
 local core = require "neap.core"
+local introspect = require "neap.runtime.introspect"
 local reader = require "neap.repl.reader"
 local scope_of = require "neap.repl.scope"
 local session = require "neap.repl.session"
@@ -70,7 +70,7 @@ return function(sim)
     self.run_due = function() if World.current() ~= world then sim:run(0) end end
     self.join = function(name)
       local first = self.members[self.names()[1]]
-      return sim:join(first.group, { stack = first[PRIVATE].description,
+      return sim:join(first.group, { stack = introspect.description(first),
         name = name })
     end
   end

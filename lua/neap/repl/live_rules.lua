@@ -8,10 +8,10 @@
 -- A name does not identify a layer: another one can take it, even through a change by another
 -- member. A rule therefore ends as soon as the journal shows an edit of its layer.
 
-local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_edit = require "neap.channel.layer_edit"
 local stack_proxy = require "neap.channel.stack_proxy"
@@ -31,11 +31,9 @@ local HITS = {
 
 local function has_layer(member, name) return keys.set(member.stack:layers())[name] end
 
--- Returns true between two attempts of an open member to rejoin.
-local function lacks_stack(member) return member[PRIVATE].pointer.stack == nil end
-
 local function require_stack(what, member)
-  if lacks_stack(member) then errors.raise("%s: %s is rejoining; try again", what, member.name) end
+  if introspect.has_stack(member) then return end
+  errors.raise("%s: %s is rejoining; try again", what, member.name)
 end
 
 -- Takes the results of a stack method, and raises an error if it failed.
@@ -105,7 +103,7 @@ local function is_in_effect(site, action)
     if entry.set > site.entry.set and edits_layer(entry, site.layer) then return false end
   end
   local is_journal_complete = not journal[1] or journal[1].set <= site.entry.set
-  if is_journal_complete or lacks_stack(member) then return true end
+  if is_journal_complete or not introspect.has_stack(member) then return true end
   -- The journal has discarded entries that may matter, so compare the class and the rule instead.
   return has_layer(member, site.layer) and stack_proxy.class_of(member.stack[site.layer]) == action
     and member.stack[site.layer].when == site.when
@@ -188,7 +186,7 @@ end
 function live_rules.hits(rule)
   local hits = 0
   for _, site in ipairs(rule.sites) do
-    if not lacks_stack(site.member) then
+    if introspect.has_stack(site.member) then
       hits = hits + HITS[rule.action](site.member.stack[site.layer])
     end
   end

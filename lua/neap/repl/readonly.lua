@@ -3,6 +3,7 @@
 -- A proxy exposes views, attributes and the operations that a layer declares `readonly`. Any other
 -- method, and any assignment, raises an error. A proxy never returns the object that it wraps.
 
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local stack_proxy = require "neap.channel.stack_proxy"
 local reference = require "neap.doc.reference"
@@ -86,7 +87,7 @@ local FIELDS = { name = true, address = true, group = true }
 ---@param reason? string the explanation to give when the proxy rejects an action
 ---@return any
 function readonly.wrap(channel, reason)
-  if type(channel) ~= "table" or not channel.stack then return channel end
+  if not introspect.is_channel(channel) then return channel end
   return new_proxy(channel, channel.name, reason, function(_, key)
     if FIELDS[key] then return channel[key] end
     if GETTERS[key] then return function() return readonly.deep_copy(channel[key](channel)) end end

@@ -15,11 +15,11 @@
 -- when it exceeds the session's time limit. The JIT compiler is off meanwhile, because compiled
 -- code does not call hooks.
 
-local PRIVATE = require "neap.runtime.private"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local layers = require "neap.repl.layers"
 local readonly = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
@@ -87,7 +87,7 @@ local function resolve_member(self, member)
   if member == nil then
     return default_member(self) or errors.raise "this REPL session has no members"
   end
-  if type(member) == "table" and rawget(member, PRIVATE) then return member end
+  if introspect.is_channel(member) then return member end
   if type(member) ~= "string" then
     errors.raise("expected a member or its name, got %s; see members()", type(member))
   end

@@ -10,12 +10,12 @@
 --
 -- Invariant: the collector only observes, so it changes neither the run nor its hash.
 
-local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
+local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local reconfig = require "neap.channel.reconfig"
@@ -76,23 +76,9 @@ function Collector:mark(kind, member, text, label)
     text = (text or ""):sub(1, MAX_TEXT_BYTES), label = label })
 end
 
--- Formats a value in Lua syntax, except that a channel is shown as its member name.
-local function format_value(value)
-  if type(value) ~= "table" then
-    return type(value) == "string" and ("%q"):format(value) or tostring(value)
-  end
-  if value.name and value.stack then return value.name end
-  local parts = {}
-  for index, item in ipairs(value) do parts[index] = format_value(item) end
-  for _, key in ipairs(keys.sorted(value)) do
-    if type(key) == "string" then parts[#parts + 1] = key .. " = " .. format_value(value[key]) end
-  end
-  return "{ " .. table.concat(parts, ", ") .. " }"
-end
-
 local function format_arguments(args)
   local parts = {}
-  for index = 1, args.n do parts[index] = format_value(args[index]) end
+  for index = 1, args.n do parts[index] = Recorder.text(Recorder.plain(args[index])) end
   return table.concat(parts, ", ")
 end
 
@@ -104,7 +90,7 @@ end
 function Collector:on_sim_call(method, args, result, code, ...)
   if result ~= nil or code == nil then
     local first = args[1]
-    local name = MEMBER_METHODS[method] and (type(first) == "table" and first.name or first) or nil
+    local name = MEMBER_METHODS[method] and introspect.name_of(first) or nil
     local member = method == "kill" and self.by_name[name]
     -- Keep on_close from adding a second timeline event for a killed member.
     if member and member.channel then member.killed = true end
@@ -185,16 +171,16 @@ end
 function Collector:on_open(channel)
   local member = member_record(self, channel.name)
   member.channel, member.sources = channel, find_sources(self, channel)
-  local private, layers = channel[PRIVATE], {}
-  for index, layer in ipairs(private.description.layers) do layers[index] = layer.name end
-  member.stack, member.layers = private.description.name, layers
+  local description, layers = introspect.description(channel), {}
+  for index, layer in ipairs(description.layers) do layers[index] = layer.name end
+  member.stack, member.layers = description.name, layers
 end
 
 local function sum_attributes(channel, sources)
   local sum = 0
   for _, source in ipairs(sources) do
-    local layer = C.neap_bind_layer_of(channel[PRIVATE].pointer, source.layer)
-    local attr = layer ~= nil and attribute.find(layer, source.attr) or nil
+    local layer = introspect.layer(channel, source.layer)
+    local attr = layer and attribute.find(layer, source.attr)
     if attr ~= nil then
       local value = attribute.read(layer, attr)
       sum = sum + (type(value) == "cdata" and tonumber(value.number) or tonumber(value) or 0)
@@ -203,10 +189,7 @@ local function sum_attributes(channel, sources)
   return sum
 end
 
-local function has_stack(channel)
-  local pointer = channel and channel[PRIVATE].pointer
-  return pointer and pointer.stack ~= nil
-end
+local function has_stack(channel) return channel and introspect.has_stack(channel) end
 
 -- Returns a member's current value of the metric at `index`, or false if it has none.
 local function metric_value(collector, member, index)
@@ -230,7 +213,7 @@ function Collector:on_close(channel)
     end
   end
   self:read_journal(channel)
-  if not member.killed then self:mark("end", channel.name, channel[PRIVATE].layer_error or "") end
+  if not member.killed then self:mark("end", channel.name, (introspect.layer_error(channel))) end
   member.channel, member.killed = nil, nil
 end
 

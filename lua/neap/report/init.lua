@@ -15,7 +15,6 @@
 -- escapes HTML metacharacters, and the scripts never insert them as markup.
 
 local Options = require "neap.base.options"
-local PRIVATE = require "neap.runtime.private"
 local assets = require "neap.report.assets"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
@@ -23,6 +22,7 @@ local delays = require "neap.report.delays"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local packets = require "neap.report.packets"
@@ -93,7 +93,7 @@ local function describe_members(sim)
     return list
   end
   for _, channel in ipairs(open_channels(sim)) do
-    local description, layers = channel[PRIVATE].description, {}
+    local description, layers = introspect.description(channel), {}
     for index, layer in ipairs(description.layers) do layers[index] = layer.name end
     add(channel.name, description.name, layers)
   end

@@ -1,9 +1,9 @@
 -- Converts the attributes of running layers between C and Lua values.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 
 local attribute = {}
@@ -24,15 +24,12 @@ local reading, error_text = ffi.new "struct neap_reading", ffi.new "char[512]"
 ---@param name string
 ---@return ffi.cdata* layer struct neap_layer, valid until the stack closes
 function attribute.layer(channel, name)
-  local private = channel[PRIVATE]
-  if not private.pointer or private.pointer.stack == nil then
-    local rejoining = private.pointer and channel:is_open()
+  if not introspect.has_stack(channel) then
+    local rejoining = channel:is_open()
     errors.raise(rejoining and "%s has no stack while it is trying to rejoin" or "%s is closed",
       channel.name)
   end
-  local layer = C.neap_bind_layer_of(private.pointer, name)
-  if layer == nil then errors.raise("%s has no layer '%s'", channel.name, name) end
-  return layer
+  return introspect.layer(channel, name) or errors.raise("%s has no layer '%s'", channel.name, name)
 end
 
 -- Converts the attribute value that C last stored in the `reading` buffer to a Lua value. Also
@@ -113,9 +110,8 @@ local parsed = ffi.new "struct neap_value"
 ---@param text string
 ---@return any value `text` itself if the layer no longer exists or the text cannot be parsed
 function attribute.from_text(channel, layer_name, name, text)
-  local private = channel[PRIVATE]
-  local layer = private.pointer and C.neap_bind_layer_of(private.pointer, layer_name) or nil
-  local attr = layer ~= nil and C.neap_bind_attr_find(layer.class, name) or nil
+  local layer = introspect.layer(channel, layer_name)
+  local attr = layer and C.neap_bind_attr_find(layer.class, name)
   if attr == nil or attribute.parse(attr, text, parsed) then return text end
   C.neap_bind_attr_value(attr, parsed, reading)
   return (convert_reading())

@@ -23,6 +23,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
@@ -93,7 +94,7 @@ function Recorder.text(value) return literal(value) end
 local function plain(value, depth)
   if quantity.is(value) then return tostring(value) end
   if type(value) ~= "table" then return value end
-  if value.name and value.stack then return value.name end
+  if introspect.is_channel(value) then return value.name end
   local copy = {}
   for _, key in ipairs(keys.sorted(value)) do copy[key] = plain(value[key], descend(depth)) end
   return copy

@@ -10,8 +10,8 @@
 -- transferred state may take the place of messages.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local argument = require "neap.base.argument"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 
 local Deliveries = {}
@@ -29,7 +29,7 @@ end
 local function key_of(from, kind, body) return from .. kind .. (body or "") end
 
 local function is_reliable(channel, kind)
-  local top = C.neap_bind_layer_at(channel[PRIVATE].pointer, 0)
+  local top = introspect.layers(channel)[1]
   return top ~= nil and C.neap_bind_provides(top, GUARANTEES[kind])
 end
 
@@ -110,9 +110,11 @@ end
 -- Tests whether a channel is in a group, and still has the handlers that report to this observer.
 local function is_observed(self, channel)
   if not view_id(channel) then return false end
-  local given, current = self.members[channel.name].handlers, channel[PRIVATE].handlers
-  return current.message == given.message and current.batch == given.batch
-    and current.view == given.view
+  for _, event in ipairs { "message", "batch", "view" } do
+    local given = self.members[channel.name].handlers[event]
+    if introspect.handler(channel, event) ~= given then return false end
+  end
+  return true
 end
 
 --- Describes the oldest message that is still due, if any.
@@ -121,7 +123,7 @@ end
 function Deliveries:first_missing()
   for _, entry in ipairs(self.messages) do
     if entry.is_accepted and not entry.is_settled and is_observed(self, entry.sender)
-      and is_observed(self, entry.receiver) and not entry.receiver[PRIVATE].handlers.state then
+      and is_observed(self, entry.receiver) and not introspect.handler(entry.receiver, "state") then
       return entry.kind, ("%s has not received %s's %s %s, although the stack provides %s"):format(
         entry.receiver.name, entry.sender.name, entry.kind, argument.describe(entry.body),
         GUARANTEES[entry.kind])

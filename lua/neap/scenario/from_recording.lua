@@ -9,11 +9,10 @@
 -- messages at a breakpoint, single steps of paused members and layer reloads.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local classes = require "neap.stack.classes"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local message = require "neap.runtime.message"
 local replay = require "neap.sim.replay"
 local schedule = require "neap.sim.schedule"
 
@@ -30,9 +29,10 @@ local ACK_ON = {
 -- Returns the name of the member with `address`, or nil if it is not in the channel's view. `label`
 -- identifies the channel in the recording.
 local function name_of(player, label, address)
-  local private = player.channels[label][PRIVATE]
-  local peer = address and private.by_address[address]
-  return peer and message.name(peer)
+  local view = introspect.newest_view(player.channels[label])
+  for index, other in ipairs(view and view.addresses or {}) do
+    if other == address then return view.members[index] end
+  end
 end
 
 -- Returns the member name in a channel label: "bob#2" (the second channel named bob) gives "bob".

@@ -13,8 +13,8 @@
 -- Invariant: the meter only observes, so it does not change the run.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 
 local Meter = {}
@@ -113,17 +113,15 @@ end
 -- Reads the layers that a member has now, because a schedule can insert, replace and remove them.
 -- Returns the bytes that the member retains.
 local function read_member(meter, member)
-  local pointer, retained, index = member.channel[PRIVATE].pointer, 0, 0
-  local layer = C.neap_bind_layer_at(pointer, 0)
-  while layer ~= nil do
-    local name, below = ffi.string(layer.name), C.neap_bind_layer_at(pointer, index + 1)
+  local layers, retained = introspect.layers(member.channel), 0
+  for index, layer in ipairs(layers) do
+    local name = ffi.string(layer.name)
     local source = member.sources[name]
     if not source or source.class ~= layer.class then
-      source = new_source(meter, name, layer.class, below == nil)
+      source = new_source(meter, name, layer.class, index == #layers)
       member.sources[name] = source
     end
     retained = retained + read_layer(layer, source, meter.totals)
-    layer, index = below, index + 1
   end
   return retained
 end

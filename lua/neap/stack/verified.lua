@@ -1,23 +1,22 @@
 -- Tells which guarantees the checkers of a simulation have verified.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local checkers = require "neap.stack.checkers"
 local core = require "neap.core"
 local ffi = require "ffi"
 local guarantees = require "neap.runtime.guarantees"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local stacks = require "neap.stack"
 
 local verified = {}
 
 -- Returns the running layers of a channel as { name, class, pointer }, or nil if it has no stack.
-local function running_layers(pointer)
+local function running_layers(channel)
   local layers = {}
-  while pointer and C.neap_bind_layer_at(pointer, #layers) ~= nil do
-    local layer = C.neap_bind_layer_at(pointer, #layers)
-    layers[#layers + 1] = { name = ffi.string(layer.name), pointer = layer,
+  for index, layer in ipairs(introspect.layers(channel)) do
+    layers[index] = { name = ffi.string(layer.name), pointer = layer,
       class = { name = ffi.string(layer.class.name), class = layer.class } }
   end
   return layers[1] and layers
@@ -68,7 +67,7 @@ function verified.results(world, violations)
   for _, violation in ipairs(violations) do violated[violation.layer] = true end
   for _, id in ipairs(keys.sorted(world.descriptions)) do
     local description, channel = world.descriptions[id], world.channels[id]
-    local layers = running_layers(channel and channel[PRIVATE].pointer)
+    local layers = channel and running_layers(channel)
     for _, name in ipairs(keys.sorted(provided_by(description, layers))) do
       by_name[name] = by_name[name] or { name = name }
       add_member(by_name[name], layers or description.layers, violated)

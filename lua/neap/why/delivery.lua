@@ -9,7 +9,6 @@
 -- acknowledged anything for a while.
 
 local Answer = require "neap.why.answer"
-local PRIVATE = require "neap.runtime.private"
 local departed = require "neap.why.departed"
 local flush = require "neap.why.flush"
 local member = require "neap.why.member"
@@ -220,7 +219,7 @@ function delivery.queued(snapshot, channel)
       end
     end
   end
-  if channel[PRIVATE].pointer.stack.backlog > 0 then
+  if snapshot:has_backlog(channel) then
     answers[#answers + 1] = Answer.ok("%s has sends that its stack has not processed", channel.name)
   end
   local count = 0

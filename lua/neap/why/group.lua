@@ -4,13 +4,13 @@
 -- lagging receivers, which are usually their symptoms.
 
 local Answer = require "neap.why.answer"
-local PRIVATE = require "neap.runtime.private"
 local Snapshot = require "neap.why.snapshot"
 local Survey = require "neap.why.survey"
 local delivery = require "neap.why.delivery"
 local departed = require "neap.why.departed"
 local discovery = require "neap.why.discovery"
 local flush = require "neap.why.flush"
+local introspect = require "neap.runtime.introspect"
 local join = require "neap.why.join"
 local member = require "neap.why.member"
 local merge = require "neap.why.merge"
@@ -40,7 +40,7 @@ local function collect_stalls(answers, snapshot, channel)
   local function add(answer)
     if answer and answer.stuck then answers[#answers + 1] = answer end
   end
-  if channel[PRIVATE].layer_error or not channel:view() then
+  if snapshot:layer_error(channel) or not channel:view() then
     add(join.explain(snapshot, channel))
   end
   answers[#answers + 1] = flush.held_multicasts(snapshot, channel)
@@ -253,7 +253,7 @@ end
 ---@param channel neap.Channel
 ---@return SurveyReply reply
 function group.report(channel)
-  local snapshot = Snapshot.of(channel[PRIVATE].world)
+  local snapshot = Snapshot.of(introspect.world(channel))
   local report = delivery.report(snapshot, channel)
   report.in_flight, report.faults = {}, member.injected_faults(snapshot, channel)
   local problem = diagnose_member(snapshot, channel, report.in_flight)

@@ -9,13 +9,13 @@
 
 local Answer = require "neap.why.answer"
 local Options = require "neap.base.options"
-local PRIVATE = require "neap.runtime.private"
 local PendingSend = require "neap.channel.pending_send"
 local Snapshot = require "neap.why.snapshot"
 local Survey = require "neap.why.survey"
 local errors = require "neap.base.errors"
 local flush = require "neap.why.flush"
 local group = require "neap.why.group"
+local introspect = require "neap.runtime.introspect"
 local join = require "neap.why.join"
 local message = require "neap.why.message"
 local purge = require "neap.why.purge"
@@ -26,15 +26,9 @@ local suspect = require "neap.why.suspect"
 
 local why = {}
 
-local function is_channel(value)
-  return type(value) == "table" and rawget(value, PRIVATE) ~= nil
-end
-
 local function take_snapshot(operation, channel)
-  if not is_channel(channel) then
-    errors.raise("%s: expected a channel, got %s", operation, type(channel))
-  end
-  return Snapshot.of(channel[PRIVATE].world)
+  introspect.check_channel(operation, channel)
+  return Snapshot.of(introspect.world(channel))
 end
 
 -- Runs a `why` query: returns explain(snapshot, channel, ...) for a new snapshot of the members'
@@ -44,7 +38,7 @@ local function query(operation, explain, channel, ...)
   if Snapshot.is_running(channel) then return explain(snapshot, channel, ...) end
   local answer = Answer.problem("%s is closed", channel.name)
   if snapshot:stopped(channel.name) == "killed" then answer:add "it was killed" end
-  local failure = channel[PRIVATE].join_failure
+  local failure = snapshot:join_failure(channel)
   if failure then answer:add("its join failed: %s", failure.reason) end
   if snapshot:member(channel.name, channel.group) then
     return answer:add "a newer channel has the same name"
@@ -109,7 +103,7 @@ end
 ---@param channel? neap.Channel any channel of its group; required if `name` is a string
 ---@return neap.Answer answer
 function why.suspected(name, channel)
-  if is_channel(name) then name, channel = name.name, channel or name end
+  if introspect.is_channel(name) then name, channel = name.name, channel or name end
   if type(name) ~= "string" then
     errors.raise("why.suspected: expected a member name or a channel, got %s", type(name))
   end
@@ -148,7 +142,9 @@ end
 ---@return neap.Answer answer
 local function explain(_, subject, channel)
   if subject == nil then return group.explain_all(take_snapshot("why", channel), Survey.NONE) end
-  if is_channel(subject) then return query("why", group.explain_member, subject, Survey.NONE) end
+  if introspect.is_channel(subject) then
+    return query("why", group.explain_member, subject, Survey.NONE)
+  end
   if getmetatable(subject) ~= PendingSend then
     errors.raise("why: expected a channel or a send handle, got %s", type(subject))
   end

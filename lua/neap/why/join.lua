@@ -4,7 +4,6 @@
 -- comparison with the group names and multicast addresses of the other local channels.
 
 local Answer = require "neap.why.answer"
-local PRIVATE = require "neap.runtime.private"
 local discovery = require "neap.why.discovery"
 local flush = require "neap.why.flush"
 local keys = require "neap.base.keys"
@@ -187,7 +186,7 @@ function join.explain(snapshot, channel)
     return Answer.ok("%s does not need to join: its stack has no gms layer", channel.name)
   end
   local answer = Answer.ok("%s", summary(snapshot, channel))
-  local failure = channel[PRIVATE].join_failure
+  local failure = snapshot:join_failure(channel)
   if failure then answer:add("the join failed: %s (%s)", failure.code, failure.reason) end
   local silent = snapshot:inspect(channel, "gms", "status").silent_coordinator
   if silent then

@@ -6,10 +6,8 @@
 -- local channel that is waiting for the member. For a member in another process, only the
 -- observer's failure detector and membership decisions are available.
 
-local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local format_arguments = require("neap.base.format").arguments
-local new_box = require("neap.runtime.message").box
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
 
@@ -230,24 +228,21 @@ local function describe_message(message)
 end
 
 local function check_callbacks(findings, snapshot, channel)
-  local dispatcher = channel[PRIVATE].dispatcher
-  for slot = 0, dispatcher.max_slot do
-    local worker = dispatcher.workers[slot]
-    local in_flight = worker and worker.busy and worker.in_flight
-    local age = in_flight and in_flight.batch.first ~= nil
-      and snapshot.world:now() - tonumber(in_flight.taken_at)
-    if age and age >= SLOW_CALLBACK_NS then
-      local message, location = new_box(in_flight.batch.first), application_frame(worker.co)
+  for _, callback in ipairs(snapshot:running_callbacks(channel)) do
+    if callback.age >= SLOW_CALLBACK_NS then
+      local location = application_frame(callback.co)
       add(findings, ("move slow work out of %s's callback with neap.spawn"):format(channel.name),
-        "%s's callback for %s has not returned for %s%s", channel.name, describe_message(message),
-        text.elapsed(age), location and "; it is suspended at " .. location or "")
+        "%s's callback for %s has not returned for %s%s", channel.name,
+        describe_message(callback.message), text.elapsed(callback.age),
+        location and "; it is suspended at " .. location or "")
     end
   end
 end
 
 local function check_handler(findings, snapshot, channel)
-  local handlers = channel[PRIVATE].handlers
-  if handlers.message or handlers.batch then return end
+  if snapshot:has_handler(channel, "message") or snapshot:has_handler(channel, "batch") then
+    return
+  end
   local count, bytes = 0, 0
   for _, inbox in ipairs(snapshot:inboxes(channel)) do
     count, bytes = count + inbox.count, bytes + inbox.bytes
@@ -404,11 +399,11 @@ end
 ---@return Finding[] findings
 function member.local_findings(snapshot, channel, findings)
   findings = findings or {}
-  local private = channel[PRIVATE]
-  if private.layer_error then
-    local cause = private.failed_layer and "layer " .. private.failed_layer or "the cause"
+  local layer_error, layer = snapshot:layer_error(channel)
+  if layer_error then
+    local cause = layer and "layer " .. layer or "the cause"
     add(findings, ("fix %s, then close %s and join again"):format(cause, channel.name),
-      "%s has stopped: %s", channel.name, private.layer_error:match "^[^\n]*")
+      "%s has stopped: %s", channel.name, layer_error:match "^[^\n]*")
     return findings
   end
   check_interface(findings, snapshot, channel)

@@ -5,7 +5,6 @@
 -- and that layer's state names the slow receiver.
 
 local Answer = require "neap.why.answer"
-local PRIVATE = require "neap.runtime.private"
 local flush = require "neap.why.flush"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
@@ -85,7 +84,7 @@ end
 function send.explain_handle(snapshot, handle)
   local channel = handle.channel
   for _, request in ipairs(snapshot:pending_sends(channel)) do
-    if channel[PRIVATE].pending_sends[request.request_id] == handle then
+    if snapshot:send_handle(channel, request.request_id) == handle then
       return send.explain(snapshot, channel, request)
     end
   end
@@ -172,12 +171,6 @@ local function blocking_layers(gate)
   return #exhausted > 0 and exhausted or gate.wanted and low or {}
 end
 
-local function queued_sends(channel, to)
-  local sender = channel[PRIVATE].sender
-  local queue = sender.queues[to or "all"]
-  return queue and queue.last - queue.first + 1 or 0
-end
-
 -- Explains why sends to the address `to` (nil for multicasts) block. Returns nil if they do not.
 local function explain_gate(snapshot, channel, to, name)
   local gate = snapshot:gate(channel, to) or {}
@@ -194,14 +187,14 @@ local function explain_gate(snapshot, channel, to, name)
     end
   end
   if not to then answer:include(flush.held_multicasts(snapshot, channel)) end
-  local queued = queued_sends(channel, to)
+  local queued = snapshot:queued_sends(channel, to)
   if queued > 1 then answer:add("%d sends are queued", queued) end
   return answer
 end
 
 -- Explains why a flush blocks the channel's multicasts. Returns nil if none does.
 local function explain_flush(snapshot, channel)
-  if not (channel:view() and channel[PRIVATE].pointer.is_blocked) then return nil end
+  if not (channel:view() and snapshot:is_blocked(channel)) then return nil end
   local answer = Answer.problem("%s cannot multicast: blocked by a flush", channel.name)
   local cause = flush.running(snapshot, channel)
   if cause then

@@ -2,6 +2,7 @@
 --
 -- A snapshot covers the channels of this process. In a simulation these are all members, and the
 -- injected faults are visible too. Layers are selected by class name, so a renamed layer is found.
+-- The other modules of this directory read the private state of a channel only through it.
 --
 -- Invariant: no method sends a message, lets a stack process its queues, or yields. Results can
 -- therefore be cached, and a query does not change the hash of a simulated run.
@@ -11,6 +12,7 @@ local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
 local message = require "neap.runtime.message"
@@ -22,7 +24,7 @@ Snapshot.__index = Snapshot
 
 --- Returns true if the channel is open and has a stack.
 function Snapshot.is_running(channel)
-  return not channel[PRIVATE].closed and channel[PRIVATE].pointer.stack ~= nil
+  return not channel[PRIVATE].closed and introspect.has_stack(channel)
 end
 
 --- Creates read-only access to the state of a world's channels, for one `why` query. It caches
@@ -62,18 +64,8 @@ function Snapshot.is_jgroups(_, channel, name)
   return peer ~= nil and peer.generation == 0
 end
 
--- Iterates over the `struct neap_layer` pointers of a channel.
-local function layers(channel)
-  local pointer, index = channel[PRIVATE].pointer, -1
-  return function()
-    index = index + 1
-    local layer = pointer and C.neap_bind_layer_at(pointer, index)
-    return layer ~= nil and layer or nil
-  end
-end
-
 local function find_layer(channel, class)
-  for layer in layers(channel) do
+  for _, layer in ipairs(introspect.layers(channel)) do
     if ffi.string(layer.class.name) == class then return layer end
   end
 end
@@ -95,7 +87,7 @@ end
 --- Returns `{ name, instance }` for each of the channel's layers that is written in Lua.
 function Snapshot.lua_layers(_, channel)
   local list = {}
-  for layer in layers(channel) do
+  for _, layer in ipairs(introspect.layers(channel)) do
     local instance = lua_layer.instance(layer)
     if instance then list[#list + 1] = { name = ffi.string(layer.name), instance = instance } end
   end
@@ -117,7 +109,7 @@ end
 ---  the layer is below nakack
 function Snapshot.instances(_, channel, class)
   local list, is_repaired = {}, false
-  for layer in layers(channel) do
+  for _, layer in ipairs(introspect.layers(channel)) do
     local name = ffi.string(layer.class.name)
     is_repaired = is_repaired or name == "nakack"
     if name == class and not lua_layer.instance(layer) then
@@ -141,12 +133,10 @@ end
 --- Runs a read-only operation of a C layer.
 ---@return neap.Result result empty if the stack has no such layer or the operation fails
 function Snapshot:inspect(channel, class, operation)
-  local id = channel[PRIVATE].id
-  local key = ("%d %s %s"):format(id, class, operation)
+  local key = ("%d %s %s"):format(channel[PRIVATE].id, class, operation)
   if not self.cache[key] then
     local name = self:layer_name(channel, class)
-    self.cache[key] = name and result.decode(core.inspect(self.world.handle, id, name, operation))
-      or result.wrap {}
+    self.cache[key] = name and introspect.inspect(channel, name, operation) or result.wrap {}
   end
   return self.cache[key]
 end
@@ -205,6 +195,51 @@ end
 
 --- Returns the channel's per-sender delivery queues, each with `count` and `bytes`.
 function Snapshot:inboxes(channel) return core.inboxes(self.world.handle, channel[PRIVATE].id) end
+
+--- Returns the error that has stopped the channel's stack, if any, and the layer that raised it.
+function Snapshot.layer_error(_, channel) return introspect.layer_error(channel) end
+
+--- Returns `{ code, reason }` if the channel's join has failed.
+function Snapshot.join_failure(_, channel) return channel[PRIVATE].join_failure end
+
+--- Returns true if the application has a handler for an event.
+function Snapshot.has_handler(_, channel, event)
+  return introspect.handler(channel, event) ~= nil
+end
+
+--- Returns `{ message, age, co }` for each message callback that has not returned. `message` is the
+--- first of its batch, and `age` is in nanoseconds.
+function Snapshot:running_callbacks(channel)
+  local list, dispatcher = {}, channel[PRIVATE].dispatcher
+  for slot = 0, dispatcher.max_slot do
+    local worker = dispatcher.workers[slot]
+    local in_flight = worker and worker.busy and worker.in_flight
+    if in_flight and in_flight.batch.first ~= nil then
+      list[#list + 1] = { message = message.box(in_flight.batch.first), co = worker.co,
+        age = self.world:now() - tonumber(in_flight.taken_at) }
+    end
+  end
+  return list
+end
+
+--- Returns the handle of the synchronous send with a request id, or nil.
+function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].pending_sends[id] end
+
+--- Returns the number of sends that wait for capacity.
+---@param to? string the address of the destination; nil for multicasts
+function Snapshot.queued_sends(_, channel, to)
+  local queue = channel[PRIVATE].sender.queues[to or "all"]
+  return queue and queue.last - queue.first + 1 or 0
+end
+
+--- Returns true if the stack has accepted sends that it has not processed yet.
+function Snapshot.has_backlog(_, channel) return channel[PRIVATE].pointer.stack.backlog > 0 end
+
+--- Returns true if a flush blocks the channel's multicasts.
+function Snapshot.is_blocked(_, channel) return channel[PRIVATE].pointer.is_blocked end
+
+--- Returns `{ from, bytes }` while channel:get_state runs; both are nil until the state arrives.
+function Snapshot.state_fetch(_, channel) return channel[PRIVATE].state.fetch end
 
 --- Returns "paused" or "killed" if the simulator has stopped the named member, otherwise nil.
 function Snapshot:stopped(name)

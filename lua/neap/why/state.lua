@@ -1,7 +1,6 @@
 -- Explains why a state transfer has not completed, by checking the provider and the requester.
 
 local Answer = require "neap.why.answer"
-local PRIVATE = require "neap.runtime.private"
 local member = require "neap.why.member"
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
@@ -12,7 +11,7 @@ local function check_provider(answer, snapshot, channel, name)
   local provider = snapshot:member(name, channel.group)
   if not provider then return end
   answer:blame(name):add_findings(member.findings(snapshot, channel, name))
-  if not provider[PRIVATE].handlers.state_request then
+  if not snapshot:has_handler(provider, "state_request") then
     answer:add('%s has no "state_request" handler', name)
     answer:suggest('%s:on("state_request", function() return state end)', text.variable(name))
   end
@@ -38,7 +37,7 @@ end
 --- Explains what the channel's pending state request is waiting for.
 ---@return neap.Answer|nil answer nil if no transfer is in progress
 function state.pending(snapshot, channel)
-  local fetch = channel[PRIVATE].state.fetch
+  local fetch = snapshot:state_fetch(channel)
   local status = snapshot:inspect(channel, "state_transfer", "status")
   if not fetch and not status.provider then return nil end
   -- Lua does not see the request of a C program, or the bytes that it has received.
@@ -87,7 +86,7 @@ function state.explain(snapshot, channel)
       channel.name):suggest 'join with stack = "state"'
   end
   answer = Answer.ok("%s has no state request in progress", channel.name)
-  if not channel[PRIVATE].handlers.state then
+  if not snapshot:has_handler(channel, "state") then
     answer:add('it has no "state" handler')
     answer:suggest('%s:on("state", f)', text.variable(channel.name))
   end

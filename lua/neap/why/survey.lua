@@ -4,7 +4,6 @@
 -- passed on, with bounded lists and printable strings. Other modules can use it like local data.
 
 local C = require "neap.base.cdef"
-local PRIVATE = require "neap.runtime.private"
 local Rpc = require "neap.channel.rpc"
 local argument = require "neap.base.argument"
 local delivery = require "neap.why.delivery"
@@ -144,8 +143,8 @@ end
 
 -- Returns the SurveyReply of a member, or nil, a code and perhaps a detail. Yields.
 local function query(other)
-  local reply, code, detail = other.channel[PRIVATE].rpc:call(other.address, Rpc.INSPECT_SERVICE,
-    "progress", { timeout = Survey.TIMEOUT })
+  local reply, code, detail = other.channel:call(other.address, Rpc.INSPECT_SERVICE, "progress",
+    { timeout = Survey.TIMEOUT })
   if reply == nil and code then
     return nil, format.printable(tostring(code), MAX_TEXT),
       detail and format.printable(tostring(detail), MAX_TEXT)

@@ -5,6 +5,7 @@
 
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local live_rules = require "neap.repl.live_rules"
 
@@ -125,7 +126,7 @@ local function check_name(session, name)
   local existing = rawget(session.globals, name)
   if not keys.is_name(name) then
     errors.raise("join: invalid member name %q: must be a Lua identifier", name)
-  elseif existing ~= nil and not (type(existing) == "table" and existing.stack) then
+  elseif existing ~= nil and not introspect.is_channel(existing) then
     errors.raise("join: invalid member name %q: already used by a command or variable", name)
   end
 end

@@ -8,6 +8,7 @@ local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local inspector = require "neap.debug.remote"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
@@ -38,7 +39,6 @@ end
 -- Returns the channel of a local member. For a remote member, returns nil and the local channel
 -- through which to query it.
 local function locate(session, target)
-  if type(target) == "table" and target.stack then return target end
   if type(target) ~= "string" then raise_not_member(target) end
   if session.members[target] then return session.members[target] end
   local first = session.member()
@@ -134,7 +134,7 @@ end
 -- ---- on and all ---------------------------------------------------------------------------------
 
 local function on(session, target, f, options)
-  local name = type(target) == "table" and target.name or target
+  local name = introspect.name_of(target)
   if name == nil then raise_not_member(target) end
   local result = gather(session, { name }, f, timeout_of(options))[1]
   if result.ok then return result.value end
@@ -269,7 +269,7 @@ local function diff(session, ...)
   for index = 1, select("#", ...) do
     local target = select(index, ...)
     if target == nil then raise_not_member(target) end
-    names[index] = type(target) == "table" and target.name or target
+    names[index] = introspect.name_of(target)
   end
   if #names == 0 then names = open_names(session) end
   if #names == 1 then errors.raise("diff: expected at least two members, as in diff(ann, bob)") end

@@ -4,6 +4,7 @@
 local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local live = require "neap.debug.live"
@@ -43,10 +44,10 @@ local function expand_shorthand(session, options)
   if type(options) == "number" then return { last = options } end
   if type(options) == "string" then return { member = options } end
   if type(options) ~= "table" then return nil end
-  if options.stack then return { member = options.name } end
+  if introspect.is_channel(options) then return { member = options.name } end
   if session.sim then Options.check("ladder", options, LADDER_OPTIONS) end
   options = keys.copy(options)
-  if type(options.member) == "table" then options.member = options.member.name end
+  options.member = introspect.name_of(options.member)
   return options
 end
 
@@ -97,7 +98,7 @@ local function register_trace(session, define)
   define("trace", function(options)
     if type(options) == "function" then options = { where = options } end
     if options ~= nil and type(options) ~= "table" then return trace.new(world, options) end
-    if options and options.stack then options = { member = options.name } end
+    if introspect.is_channel(options) then options = { member = options.name } end
     local t, hint = trace.new(world, guard_callbacks(session, options or {}))
     owned[t] = true
     return t, hint
@@ -127,7 +128,7 @@ local function switch_buffers(session, setting, options)
   end
   local member = Options.check("packet_buffer", options, { member = "any" }).member
   return task.run(session, "packet_buffer", live.packet_buffer, session.member(), setting,
-    { all = true, member = type(member) == "table" and member.name or member })
+    { all = true, member = introspect.name_of(member) })
 end
 
 local function register_live(session, define)

@@ -1,6 +1,6 @@
 -- The REPL command `why`. It wraps neap.why, and accepts a member's name in place of a channel.
 
-local PRIVATE = require "neap.runtime.private"
+local introspect = require "neap.runtime.introspect"
 local why = require "neap.why"
 
 local group = { title = "Diagnose" }
@@ -31,7 +31,7 @@ function group.register(session, define)
   end
   define("why", function(value)
     local subject, channel = resolve(value), default_member()
-    local is_member = type(subject) == "table" and rawget(subject, PRIVATE) ~= nil
+    local is_member = introspect.is_channel(subject)
     if session.sim or subject ~= nil and not is_member or not session.world:can_wait() then
       return why(subject, channel)
     end
@@ -55,7 +55,7 @@ function group.register(session, define)
   end
   queries.message = function(value, seqno) return why.message(resolve(value), seqno) end
   queries.suspected = function(value)
-    return why.suspected(type(value) == "table" and value.name or value, default_member())
+    return why.suspected(introspect.name_of(value), default_member())
   end
 end
 

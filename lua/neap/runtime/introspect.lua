@@ -1,0 +1,84 @@
+-- Read-only access to the private state of a channel, for the tools that examine channels: the
+-- REPL, why, reports and scenarios. channel/init.lua describes that state.
+
+local C = require "neap.base.cdef"
+local PRIVATE = require "neap.runtime.private"
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local result = require "neap.runtime.result"
+
+local introspect = {}
+
+--- Tests whether a value is a channel. A proxy for one is not. Calls no metamethods.
+---@param value any
+---@return boolean
+function introspect.is_channel(value)
+  return type(value) == "table" and rawget(value, PRIVATE) ~= nil
+end
+
+--- Raises a usage error unless `value`, an argument of `operation`, is a channel.
+function introspect.check_channel(operation, value)
+  if introspect.is_channel(value) then return end
+  errors.raise("%s: expected a channel, got %s", operation, type(value))
+end
+
+--- Converts an argument that stands for a member to its name.
+---@param value any a channel or a proxy for one; anything else is returned unchanged
+---@return any name
+function introspect.name_of(value) return type(value) == "table" and value.name or value end
+
+--- Returns the channel's world (runtime/world.lua) and its id there.
+function introspect.world(channel) return channel[PRIVATE].world, channel[PRIVATE].id end
+
+--- Returns the description of the stack with which the channel was opened.
+function introspect.description(channel) return channel[PRIVATE].description end
+
+--- Returns the newest view in the stack, or nil. With ordered delivery, channel:view can be older.
+---@return neap.View|nil view
+function introspect.newest_view(channel) return channel[PRIVATE].view end
+
+--- Returns the application's handler for an event, or nil.
+function introspect.handler(channel, event) return channel[PRIVATE].handlers[event] end
+
+--- Returns the error that has stopped the channel's stack, if any, and the layer that raised it.
+---@return string|nil text
+---@return string|nil layer
+function introspect.layer_error(channel)
+  return channel[PRIVATE].layer_error, channel[PRIVATE].failed_layer
+end
+
+--- Tests whether the channel has a stack. It has none once closed, or between attempts to rejoin.
+---@return boolean
+function introspect.has_stack(channel)
+  local pointer = channel[PRIVATE].pointer
+  return pointer ~= nil and pointer.stack ~= nil
+end
+
+--- Returns the `struct neap_layer *` with a name, or nil. It is valid until the stack changes.
+function introspect.layer(channel, name)
+  local pointer = channel[PRIVATE].pointer
+  local layer = pointer and C.neap_bind_layer_of(pointer, name)
+  return layer ~= nil and layer or nil
+end
+
+--- Lists the layers from top to bottom, like introspect.layer. The list is empty without a stack.
+---@return ffi.cdata*[] layers
+function introspect.layers(channel)
+  local pointer, layers = channel[PRIVATE].pointer, {}
+  while pointer and C.neap_bind_layer_at(pointer, #layers) ~= nil do
+    layers[#layers + 1] = C.neap_bind_layer_at(pointer, #layers)
+  end
+  return layers
+end
+
+--- Runs a read-only operation of a C layer, without letting the stack process its queues.
+---@param layer string the layer's name
+---@param operation string
+---@param text? string the operation's argument
+---@return any ... as for result.decode
+function introspect.inspect(channel, layer, operation, text)
+  local private = channel[PRIVATE]
+  return result.decode(core.inspect(private.world.handle, private.id, layer, operation, text))
+end
+
+return introspect
