@@ -245,7 +245,8 @@ local function apply_encrypted(layers, edit, problems)
   local encrypt, key_file = copy_layer(edit.layer), os.getenv "NEAP_KEY_FILE" or ""
   encrypt.settings = { { name = "key_file", value = key_file, at = edit.at } }
   merge_settings(encrypt, edit.layer.settings)
-  table.insert(layers, math.max(#layers, 1), encrypt)
+  local bottom = math.max(#layers, 1)
+  table.insert(layers, bottom, encrypt)
 end
 
 local function apply_edit(description, edit, problems)
