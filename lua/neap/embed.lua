@@ -140,10 +140,10 @@ end
 ---@return string|nil error
 function embed.set_all(id, path, value)
   local channel = world.channels[id]
-  local ok, result, detail = channel.stack:set(add_change({}, path, value),
+  local request, code, detail = channel.stack:set(add_change({}, path, value),
     { all = true, wait = false })
-  if not ok then return result, tostring(detail or result) end
-  return result.id
+  if not request then return code, tostring(detail or code) end
+  return request.id
 end
 
 --- Raises the error that Lua code gets for reading an unknown attribute, which suggests a name.

@@ -86,7 +86,7 @@ local function group_wide(attr, value)
   local bob = assert(sim:join("g", { stack = stack, name = "bob" }))
   sim:run "3s"
   local ok, problem = pcall(function()
-    return assert(ann.stack:set({ h42 = { [attr] = value } }, { all = true }))
+    return assert(ann.stack:set({ h42 = { [attr] = value } }, { all = true, wait = false }))
   end)
   sim:run "1s"
   return ok and readers[attr](bob), not ok and problem

@@ -298,7 +298,7 @@ end
 ---@api channel:send
 ---@param body string|nil
 ---@param options? neap.SendOptions
----@return true|neap.PendingSend|nil ok a handle if `wait` is false
+---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.SendResult|string|nil result Details of a synchronous send, or an error code:
 ---  "would block", "not joined", "not a member", "too big", "refused" or "closed". A synchronous
 ---  send can also fail with "timeout", "left" (the destination left), "split" (it is in another

@@ -101,6 +101,9 @@ end
 -- Applies an edit. `options` has those of stack:insert, and `undo` and `undoes` as in reconfig.lua.
 local function submit(channel, edit, options)
   local private = channel[PRIVATE]
+  if options.all and options.wait ~= false then
+    private.world:check_can_wait(options.undo and "undo" or edit.op .. " with all = true")
+  end
   if not private.pointer then return nil, "closed" end
   if private.layer_error and options.all then return nil, "closed", private.layer_error end
   if private.world.tracks_input then record(private, edit, options) end

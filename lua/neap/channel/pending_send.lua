@@ -1,5 +1,6 @@
 -- Tracks the acknowledgements and the result of one synchronous send.
 
+local Handle = require "neap.channel.handle"
 local errors = require "neap.base.errors"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
@@ -16,13 +17,7 @@ local quantity = require "neap.base.quantity"
 ---  requested one, if any: non-Neap members, and all targets of a multicast that may reach one.
 ---@field sent? boolean False if the send timed out before the stack had capacity for it.
 
---- The handle of a synchronous send made with `wait = false`.
----@class neap.PendingSend
----@field missing string[] Names of the targets that have not acknowledged yet.
----@field acked table The time each acknowledgement took, by member name. A member whose name
----  means a newer incarnation is listed by address.
-local PendingSend = {}
-PendingSend.__index = PendingSend
+local PendingSend = Handle.subclass()
 
 -- Returns a copy of `list` without one occurrence of `name`, which several members may have.
 local function without(list, name)
@@ -71,7 +66,7 @@ end
 ---@param sender table the channel's sender (send.lua)
 ---@param entry table the sender's record of the send
 ---@param sent_in integer identifies the message callback that made the send; 0 if none did
----@return neap.PendingSend handle
+---@return neap.Handle handle
 ---@package
 function PendingSend.new(sender, entry, sent_in)
   local world = sender.world
@@ -117,15 +112,6 @@ function PendingSend:on_acked(name, time, key)
   self.missing = without(self.missing, name)
 end
 
---- Completes the send and wakes its waiters. Only the first call has an effect.
---- The arguments are the results for handle:wait.
----@package
-function PendingSend:finish(ok, result, detail)
-  if self.result then return end
-  self.result = { ok, result, detail }
-  for _, waiter in ipairs(self.waiters) do waiter.wake() end
-end
-
 --- Completes the send with the stack's result. Members that left do not count as missing.
 ---@param code integer 0 or a negative error code
 ---@param outcomes table[] per-member outcomes
@@ -162,29 +148,10 @@ function PendingSend:on_done(code, outcomes)
     is_unsupported and "flush_sent cannot ask a JGroups member for a confirmation" or result)
 end
 
---- Yields until the send completes. May be called more than once.
----@api handle:wait
----@param limit? string|neap.Duration maximum time to wait; the send continues after it expires
----@return true|nil ok
----@return neap.SendResult|string result or an error code, as for a synchronous channel:send
----@return neap.SendResult|string|nil detail
-function PendingSend:wait(limit)
-  if getmetatable(self) ~= PendingSend then
-    errors.raise "wait: must be called with a colon: handle:wait(...)"
-  end
-  limit = limit ~= nil and quantity.ns(limit) or nil
-  if not self.result then
-    self.world:check_can_wait "wait"
-    local reason = self.sender:deadlock_reason(self.entry, self.sent_in, limit)
-    if reason then return nil, "refused", reason end
-    local waiter = self.world:waiter()
-    table.insert(self.waiters, waiter)
-    local _, code = self.world:wait(waiter, limit)
-    if not self.result then return nil, code or "timeout", self:progress() end
-  end
-  local result = self.result
-  if result[1] then return true, result[2] end
-  return nil, result[2], result[3]
+--- Returns why waiting for the send would deadlock, or nil.
+---@package
+function PendingSend:refusal(limit)
+  return self.sender:deadlock_reason(self.entry, self.sent_in, limit)
 end
 
 function PendingSend:__tostring()

@@ -9,6 +9,7 @@
 -- waits for that if the caller can yield.
 
 local C = require "neap.base.cdef"
+local Handle = require "neap.channel.handle"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
@@ -313,22 +314,16 @@ end
 -- ---- Group-wide changes -------------------------------------------------------------------------
 
 -- The handle of a parameter change that is being applied at all members.
-local Request = {}
-Request.__index = Request
+local Request = Handle.subclass()
 
---- Yields until the group-wide parameter change has succeeded or failed.
----@return any ... the results of stack:set
-function Request:wait()
-  self.world:check_can_wait "wait"
-  self.world:wait(self.waiter)
-  if self.ok then return true, self.entry end
-  return nil, self.code, self.detail
+function Request.new(world, id, undoes)
+  return setmetatable({ world = world, waiters = {}, id = id, undoes = undoes }, Request)
 end
 
 function Request.__tostring(request)
-  if not request.ended then return "group-wide change in progress" end
-  return request.ok and tostring(request.entry)
-    or ("%s: %s"):format(request.code, tostring(request.detail))
+  if not request.result then return "group-wide change in progress" end
+  local ok, result, detail = unpack(request.result, 1, 3)
+  return ok and tostring(result or "no change") or ("%s: %s"):format(result, tostring(detail))
 end
 
 local TimeoutDetail = {
@@ -344,18 +339,16 @@ local function timeout_detail(text, committed)
 end
 
 local function finish(channel, request, code, epoch, text)
-  request.ended, request.ok = true, code >= 0
-  if request.ok then
-    request.entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
-      or setmetatable({ time = channel[PRIVATE].world:now(), by = channel.name, all = true,
-        epoch = epoch }, Entry)
-    if request.undoes then mark_undone(channel, request.undoes) end
-  else
-    request.code = errors.code_name(code)
-    request.detail = text ~= "" and text or nil
-    if request.code == "timeout" then request.detail = timeout_detail(text, epoch > 0) end
+  if code == C.NEAP_TIMEOUT then
+    return request:finish(nil, "timeout", timeout_detail(text, epoch > 0))
+  elseif code < 0 then
+    return request:finish(nil, errors.code_name(code), text ~= "" and text or nil)
   end
-  request.waiter.wake()
+  local entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
+    or setmetatable({ time = channel[PRIVATE].world:now(), by = channel.name, all = true,
+      epoch = epoch }, Entry)
+  if request.undoes then mark_undone(channel, request.undoes) end
+  request:finish(true, entry)
 end
 
 --- Completes a group-wide parameter change with the result that the settings layer reported.
@@ -379,13 +372,11 @@ function reconfig.reset(channel, code)
   for _, request_id in ipairs(keys.sorted(private.pending_changes)) do
     local request = private.pending_changes[request_id]
     private.pending_changes[request_id] = nil
-    request.ended, request.code = true, code
-    request.waiter.wake()
+    request:finish(nil, code)
   end
 end
 
---- Waits for a group-wide change that was submitted to C, unless `options.wait` is false or the
---- caller cannot yield.
+--- Waits for a group-wide change that was submitted to C, unless `options.wait` is false.
 ---@param channel neap.Channel
 ---@param options table `wait` and `undoes`
 ---@param request_id integer or a negative error code
@@ -396,18 +387,20 @@ function reconfig.track_request(channel, options, request_id, problem)
   if request_id < 0 then
     return nil, errors.code_name(request_id), problem ~= "" and problem or nil
   end
-  local request = setmetatable({ world = private.world, waiter = private.world:waiter(),
-    id = request_id, undoes = options.undoes }, Request)
+  local request = Request.new(private.world, request_id, options.undoes)
   private.pending_changes[request_id] = request
-  if options.wait == false or not private.world:can_wait() then return true, request end
+  if options.wait == false then return request end
   return request:wait()
 end
 
 local function apply_to_group(channel, plans, options)
+  if options.wait == false then
+    return reconfig.track_request(channel, options, submit(channel, plans, options))
+  end
+  channel[PRIVATE].world:check_can_wait(options.undo and "undo" or "set with all = true")
   local ok, result, detail = reconfig.track_request(channel, options,
     submit(channel, plans, options))
   if not ok then return nil, result, detail end
-  if getmetatable(result) == Request then return true, result end
   local switched, code, missing = await_mode_switch(channel, plans)
   if not switched then return nil, code, missing end
   return true, result
@@ -473,8 +466,11 @@ function reconfig.set(channel, values, options)
     end
   end
   local plans = plans_of(channel, values)
-  if #plans == 0 then return true end
-  return apply(channel, plans, options)
+  if #plans > 0 then return apply(channel, plans, options) end
+  if options.wait ~= false then return true end
+  local request = Request.new(channel[PRIVATE].world)
+  request:finish(true)
+  return request
 end
 
 -- Checks that the parameter change `item` can still be undone. Returns an error message if the

@@ -69,7 +69,7 @@ local OOB, NO_RELIABILITY, WOULD_BLOCK = C.NEAP_OOB, C.NEAP_NO_RELIABILITY, C.NE
 ---  the stream) or "delivery" (its callbacks for all of these have returned). `true` uses the
 ---  parameter rsvp.ack_on.
 ---@field timeout? string With `rsvp`: time limit from the call; 0 for none. Default: rsvp.timeout.
----@field wait? boolean With `rsvp`: if false, return a neap.PendingSend instead of waiting.
+---@field wait? boolean With `rsvp`: if false, return a neap.Handle instead of waiting.
 
 --- Creates the object that sends a channel's messages and queues those that are blocked.
 ---@param channel neap.Channel
@@ -480,7 +480,7 @@ end
 
 -- Sends a message. If it cannot be sent now, queues it behind earlier sends to the same destination
 -- and may yield; if `may_block` is false, fails with "would block" instead. Returns true, a
--- neap.PendingSend for a synchronous send, or nil, code, detail.
+-- neap.Handle for a synchronous send, or nil, code, detail.
 function Sender:push(entry, may_block)
   local queue, code = self.queues[entry.stream], WOULD_BLOCK
   if queue and queue.is_paused and not would_yield(self, may_block) then

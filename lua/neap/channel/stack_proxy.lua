@@ -188,8 +188,8 @@ end
 ---@class neap.SetOptions
 ---@field all? boolean Apply the change at every member of the view, or at none.
 ---@field timeout? string With `all`: time limit for the members to confirm.
----@field wait? boolean With `all`: if false, return `true, handle` at once; `handle:wait()` returns
----  the result. This is also the behaviour outside a coroutine.
+---@field wait? boolean With `all`: if false, return a neap.Handle at once instead of yielding.
+---  Outside a coroutine, `all` requires this.
 
 --- Changes several parameters of a running stack atomically.
 --- Values are validated as in a stack file. If any is invalid, all problems are raised together and
@@ -207,7 +207,7 @@ end
 ---@api stack:set
 ---@param values table new values, by layer name and parameter name
 ---@param options? neap.SetOptions
----@return true|nil ok
+---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|string entry Or an error code: "refused" (also if a member is not Neap
 ---  or has no settings layer), "timeout", "reset" (the view changed and nothing was applied; try
 ---  again), "too big", "would block", "not joined" or "closed".
@@ -237,7 +237,7 @@ end
 ---@param layer string|table A name, a table with a name and parameters, or a layer defined with
 ---  neap.layer, as in `my_layer { limit = 3 }`. The parameter `as` gives it another name.
 ---@param options neap.EditOptions
----@return true|nil ok
+---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|string entry Or an error code: "refused" if the resulting stack would
 ---  be invalid or the change needs `all`, "closed", the code of a layer that cannot open or, with
 ---  `all`, a code of stack:set. The layers are then unchanged.
@@ -251,7 +251,7 @@ end
 ---@api stack:remove
 ---@param name string
 ---@param options? neap.EditOptions
----@return true|nil ok
+---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|string entry
 ---@return any detail
 function methods:remove(name, options)
@@ -264,7 +264,7 @@ end
 ---@param name string The existing layer.
 ---@param layer string|table The new layer, as for stack:insert.
 ---@param options? neap.EditOptions
----@return true|nil ok
+---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|string entry
 ---@return any detail
 function methods:replace(name, layer, options)
@@ -274,7 +274,7 @@ end
 --- Reverts this member's most recent change of parameters or layers that has not been reverted yet.
 --- A removed layer returns with the parameters that it had, but without its state.
 --- A group-wide change is reverted at all members. They return to the previous group-wide value or,
---- if there was none, each to its own previous value. Yields like stack:set.
+--- if there was none, each to its own previous value. That needs a coroutine, and yields.
 ---@api stack:undo
 ---@return true|nil ok
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is

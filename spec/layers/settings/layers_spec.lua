@@ -12,6 +12,8 @@ local settings_group = require "support.settings_group"
 local why = require "neap.why"
 
 local ALL, ABOVE_FLUSH = { all = true }, { above = "flush", all = true }
+local START = { all = true, wait = false }
+local START_ABOVE_FLUSH = { above = "flush", all = true, wait = false }
 local FOUR = { "ann", "bob", "cho", "dee" }
 
 -- Marks every message with `key`, and reports a violation if one arrives with another key or none.
@@ -203,7 +205,7 @@ describe("a group-wide change of layers", function()
   it("does not blame a member that waits for the report of a crashed one", function()
     local g = new_group { with = { flush = { timeout = "1s" } } }
     g.sim:drop { layer = "flush", type = "report", from = "bob", to = "cho" }
-    g.ann.stack:insert("sequencer", ABOVE_FLUSH)
+    g.ann.stack:insert("sequencer", START_ABOVE_FLUSH)
     assert(g.sim:run_until(function() return g.ann.stack.flush:status().phase == "quiescing" end))
     g.sim:kill("bob", { silent = true })
     local excluded = {}
@@ -228,7 +230,7 @@ describe("a group-wide change of layers", function()
     local g, bodies = new_group {}, {}
     g.cho:on("message", function(msg) table.insert(bodies, msg.body or "no body") end)
     g.bob:send "x"
-    g.ann.stack:replace("rsvp", "rsvp", ALL)
+    g.ann.stack:replace("rsvp", "rsvp", START)
     assert(g.sim:run_until(function() return g.bob.stack.flush:status().phase == "reporting" end))
     g.sim:spawn(function() g.bob:flush_sent() end)
     g.sim:run "20s"
@@ -252,7 +254,7 @@ describe("a group-wide change of layers", function()
     assert(change(g, "ann", "insert", wrap { key = 1 }, ABOVE_FLUSH))
     local rule = g.sim:drop { from = "bob", to = "cho", body = "late" }
     g.bob:send("late", { to = "cho" })
-    local _, request = g.ann.stack:replace("wrap", wrap { key = 2 }, ALL)
+    local request = g.ann.stack:replace("wrap", wrap { key = 2 }, START)
     g.sim:run "1s"
     assert.same({ "bob" }, { unpack(g.cho.stack.flush:status().waiting_for) })
     assert.equal(1, g.ann.wrap.key)
@@ -477,7 +479,7 @@ describe("a group-wide change of layers is refused", function()
 
   it("if a member has another source for a Lua layer", function()
     local g = new_group {}
-    local _, request = g.bob.stack:insert(define(1) {}, ABOVE_FLUSH)
+    local request = g.bob.stack:insert(define(1) {}, START_ABOVE_FLUSH)
     define(2)
     assert_refused(g, "cho: the source of layer 'versioned' differs",
       g:call(function() return request:wait() end))
@@ -485,7 +487,7 @@ describe("a group-wide change of layers is refused", function()
 
   it("if a member has not loaded the layer", function()
     local g = new_group {}
-    local _, request = g.bob.stack:insert(define(1) {}, ABOVE_FLUSH)
+    local request = g.bob.stack:insert(define(1) {}, START_ABOVE_FLUSH)
     classes.remove "versioned"
     assert_refused(g, "cho: no layer called 'versioned' is loaded",
       g:call(function() return request:wait() end))
@@ -516,7 +518,7 @@ describe("concurrent changes", function()
   it("exclude a local change between the vote and the flush", function()
     local g = new_group {}
     g.sim:delay { from = "cho", layer = "settings", type = "vote", by = "100ms" }
-    g.ann.stack:insert("sequencer", ABOVE_FLUSH)
+    g.ann.stack:insert("sequencer", START_ABOVE_FLUSH)
     g.sim:run "50ms"
     local ok, code, reason = g.bob.stack:insert("discard", { above = "udp" })
     assert.same({ nil, "refused" }, { ok, code })
@@ -531,7 +533,7 @@ describe("a crash during a change of layers", function()
     local g = new_group { seed = seed, names = FOUR, loss = seed % 4 == 0 and 0.1 or 0 }
     assert(change(g, "ann", "insert", wrap { key = 1 }, ABOVE_FLUSH))
     settings_group.traffic(g, 30, "1ms")
-    local _, request = g[requester].stack:replace("wrap", wrap { key = 2 }, ALL)
+    local request = g[requester].stack:replace("wrap", wrap { key = 2 }, START)
     g.sim:run(seed * 500 .. "us") -- The change takes 11 ms, and each message 1 ms.
     settings_group.kill(g, victim)
     settings_group.await_view(g)
@@ -565,7 +567,7 @@ describe("a crash during a change of layers", function()
     local g = new_group { names = FOUR }
     for _, name in ipairs { "bob", "cho" } do g.sim:drop { from = "ann", to = name, type = "commit",
       layer = "settings" } end
-    local _, request = g.cho.stack:insert("sequencer", ABOVE_FLUSH)
+    local request = g.cho.stack:insert("sequencer", START_ABOVE_FLUSH)
     while g.dee.settings.epoch == 0 do g.sim:run "100us" end
     settings_group.kill(g, "ann")
     assert(g:call(function() return request:wait() end))
@@ -576,7 +578,7 @@ describe("a crash during a change of layers", function()
   it("completes it at a member that missed the last READY", function()
     local g = new_group { names = FOUR }
     g.sim:drop { from = "dee", to = "cho", layer = "flush", type = "ready" }
-    g.bob.stack:insert(wrap { key = 1 }, ABOVE_FLUSH)
+    g.bob.stack:insert(wrap { key = 1 }, START_ABOVE_FLUSH)
     g.sim:run "100ms"
     assert.same({ PLAIN .. " wrap", PLAIN }, { upper(g.bob), upper(g.cho) })
     g.bob:send "multicast"
@@ -591,7 +593,7 @@ end)
 describe("a member that hangs during a change of layers", function()
   local function hang(options)
     local g = new_group { stack = "vsync" }
-    local _, request = g.bob.stack:insert("sequencer", options)
+    local request = g.bob.stack:insert("sequencer", options)
     g.sim:run_until(function() return g.cho.stack.flush:status().phase == "reporting" end, "5s")
     g.sim:run "1us"
     g.sim:pause "cho"
@@ -599,14 +601,14 @@ describe("a member that hangs during a change of layers", function()
   end
 
   it("is excluded after flush.timeout", function()
-    local g = hang(ABOVE_FLUSH)
+    local g = hang(START_ABOVE_FLUSH)
     g.sim:run "20s"
     assert.same({ "ann", "bob" }, g.ann:view().members)
     assert.equal(ORDERED, upper(g.bob))
   end)
 
   it("is the only one that the requester's timeout names", function()
-    local g, request = hang { above = "flush", all = true, timeout = "1s" }
+    local g, request = hang { above = "flush", all = true, wait = false, timeout = "1s" }
     local _, code, detail = g:call(function() return request:wait() end)
     assert.same({ "timeout", { "cho" }, true }, { code, detail.missing, detail.committed })
   end)
@@ -632,7 +634,7 @@ describe("a joiner", function()
   it("can arrive at any point of a change", function()
     seeds.each(24, function(seed)
       local g = new_group { seed = seed }
-      local _, request = g.bob.stack:insert(wrap { key = 1 }, ABOVE_FLUSH)
+      local request = g.bob.stack:insert(wrap { key = 1 }, START_ABOVE_FLUSH)
       g.sim:run(seed * 400 .. "us")
       add_member(g, "dee")
       local ok = g:call(function() return request:wait() end)
@@ -843,11 +845,12 @@ describe("random changes of layers, with partitions, joins and crashes", functio
     local name = ({ "wrap", "sequencer" })[random(2)]
     local new = name == "wrap" and wrap { key = key } or name
     if not table.concat(stack:layers(), " "):find(name) then
-      stack:insert(new, ({ ABOVE_FLUSH, { below = "rsvp", all = true } })[random(2)])
+      local below_rsvp = { below = "rsvp", all = true, wait = false }
+      stack:insert(new, ({ START_ABOVE_FLUSH, below_rsvp })[random(2)])
     elseif random(2) == 1 then
-      stack:replace(name, new, ALL)
+      stack:replace(name, new, START)
     else
-      stack:remove(name, ALL)
+      stack:remove(name, START)
     end
   end
 

@@ -413,7 +413,7 @@ describe("settings refuses a change", function()
   it("before the member has joined", function()
     local sim = neap.sim { seed = 1 }
     local ann = sim:join("g", { stack = "lan", name = "ann" })
-    local ok, code = ann.stack:set(ACK, { all = true })
+    local ok, code = ann.stack:set(ACK, { all = true, wait = false })
     assert.same({ nil, "not joined" }, { ok, code })
   end)
 end)

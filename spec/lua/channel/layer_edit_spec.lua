@@ -96,10 +96,11 @@ describe("changing the layers of one member", function()
       start "vsync"
       assert_refused("use all = true", ann, "insert", "sequencer", { above = "flush" })
       assert_refused("neither above flush nor a failure detector", ann, "remove", "mfc",
-        { all = true })
+        { all = true, wait = false })
       assert_refused("sequencer needs flush below it", ann, "insert", "sequencer",
-        { below = "flush", all = true })
-      assert_refused("flush cannot be changed", ann, "remove", "flush", { all = true })
+        { below = "flush", all = true, wait = false })
+      assert_refused("flush cannot be changed", ann, "remove", "flush",
+        { all = true, wait = false })
     end)
 
     it("for the transport, an unknown neighbor and a name that is taken", function()
@@ -413,7 +414,7 @@ return neap.layer "edit_third" {
       local count = stack == "lan" and #choices - 1 or #choices -- check_sync needs flush.
       start(stack, seed)
       math.randomseed(seed)
-      assert(ann.stack:set({ stable = { interval = "100ms" } }, { all = true }))
+      assert(ann.stack:set({ stable = { interval = "100ms" } }, { all = true, wait = false }))
       local original, cho = ann.stack:layers(), nil
       sim:spawn(function()
         for n = 1, 600 do
@@ -536,7 +537,7 @@ describe("a layer that all members change", function()
 
   it("cannot be undone after another member has changed it again", function()
     assert(at_all("insert", "sequencer", { above = "flush", all = true }))
-    assert(g.bob.stack:replace("sequencer", "sequencer", { all = true }))
+    assert(g.bob.stack:replace("sequencer", "sequencer", { all = true, wait = false }))
     g:run "1s"
     assert.same({ nil, "refused", "bob has since replaced sequencer {} by sequencer {}" },
       { at_all "undo" })
@@ -549,7 +550,8 @@ describe("a layer that all members change", function()
       return s.extend("vsync", { s.replace("fd_all", stand_in {}) })
     end) })
     g:drop("ready", "cho", "bob")
-    assert(g.ann.stack:insert({ "fd_all", interval = "100ms" }, { above = "fd_sock", all = true }))
+    assert(g.ann.stack:insert({ "fd_all", interval = "100ms" },
+      { above = "fd_sock", all = true, wait = false }))
     g:run "1s"
     assert.is_true(g.ann.fd_all ~= nil and g.bob.fd_all == nil)
     g.sim:kill "cho" -- This restarts bob's flush.

@@ -188,14 +188,30 @@ describe("stack:set", function()
     assert.equal("applies per stream as receivers switch", entry[1].effect)
   end)
 
-  it("with all = true returns a pending request outside a coroutine", function()
-    local ok, request = m.ann.stack:set({ stable = { interval = "5s" } }, { all = true })
-    assert.is_true(ok)
-    assert.is_nil(request.ended)
-    assert.equal("20s", tostring(m.bob.stable.interval))
+  it("with all = true raises outside a coroutine, and changes nothing", function()
+    local stack = m.ann.stack
+    fails("set with all = true may yield", stack.set, stack, { stable = { interval = "5s" } },
+      { all = true })
+    fails("insert with all = true may yield", stack.insert, stack, "discard",
+      { above = "udp", all = true })
     sim:run "1s"
-    assert.is_true(request.ended and request.ok)
-    assert.equal(1, request.entry.epoch)
+    assert.equal(0, #stack:journal())
+    assert(stack:set({ stable = { interval = "5s" } }, { all = true, wait = false }))
+    sim:run "1s"
+    fails("undo may yield", stack.undo, stack)
+  end)
+
+  it("with wait = false returns a handle, like a send", function()
+    local options, result = { all = true, wait = false }, nil
+    assert.is_true(m.ann.stack:set({}, options):wait())
+    local handle = m.ann.stack:set({ stable = { interval = "5s" } }, options)
+    fails("wait may yield", handle.wait, handle)
+    assert.equal("20s", tostring(m.bob.stable.interval))
+    sim:spawn(function() result = { handle:wait "1us" } end)
+    sim:run "1s"
+    assert.same({ nil, "timeout" }, result)
+    local ok, entry = handle:wait()
+    assert.same({ true, 1 }, { ok, entry.epoch })
     assert.equal("5s", tostring(m.bob.stable.interval))
     fails("'timeout' requires all = true", m.ann.stack.set, m.ann.stack, {}, { timeout = "1s" })
   end)
@@ -203,7 +219,7 @@ describe("stack:set", function()
   it("with all = true is refused if the stack has no settings layer", function()
     local _, pair = members.group({ "ann", "bob" })
     local ok, code, detail = pair.ann.stack:set({ nakack = { retransmission = "ack" } },
-      { all = true })
+      { all = true, wait = false })
     assert.is_nil(ok)
     assert.equal("refused", code)
     assert.truthy(detail:find("settings {} above gms", 1, true), detail)

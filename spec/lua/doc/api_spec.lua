@@ -41,7 +41,7 @@ local function public_tables()
     ["why."] = require "neap.why",
     ["channel:"] = methods_of(channel, "send"),
     ["stack:"] = methods_of(channel.stack, "undo"),
-    ["handle:"] = methods_of(channel:send("x", { rsvp = true, wait = false }), "wait"),
+    ["handle:"] = require "neap.channel.handle",
     ["sim:"] = methods_of(sim, "run"),
     ["trace:"] = methods_of(sim:trace {}, "stop"),
     ["map:"] = methods_of(map, "put"),

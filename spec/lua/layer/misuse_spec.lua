@@ -90,7 +90,7 @@ describe("misuse of the Lua API", function()
           ffi.fill(reused[n], ffi.sizeof(reused[n]), 255)
         end
       end }
-    assert(ann.stack:set({ misuse = { level = 2 } }, { all = true }))
+    assert(ann.stack:set({ misuse = { level = 2 } }, { all = true, wait = false }))
     sim:run "1s"
     assert.equal(2, ann.misuse.level)
   end)

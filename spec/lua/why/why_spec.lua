@@ -396,7 +396,7 @@ describe("why.settings", function()
     g.sim:run "1s"
     has(why.settings(g.ann), "ann has no pending configuration changes")
     g.sim:pause "cho"
-    g.ann.stack:set({ stable = { interval = "5s" } }, { all = true })
+    g.ann.stack:set({ stable = { interval = "5s" } }, { all = true, wait = false })
     g.sim:run "100ms"
     answer = why.settings(g.ann)
     has(answer, "ann has 1 group-wide change pending", "cho is paused")

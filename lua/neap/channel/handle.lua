@@ -1,0 +1,65 @@
+-- The handle of an operation that was started with `wait = false`.
+
+local errors = require "neap.base.errors"
+local quantity = require "neap.base.quantity"
+
+--- An operation in progress: a synchronous send or a group-wide change, made with `wait = false`.
+---@class neap.Handle
+---@field missing? string[] For a send: names of the targets that have not acknowledged yet.
+---@field acked? table For a send: the time each acknowledgement took, by member name. A member
+---  whose name means a newer incarnation is listed by address.
+local Handle = {}
+Handle.__index = Handle
+
+--- Creates a class of handles. Each of its objects needs the fields `world` and `waiters = {}`.
+---@return table class may override refusal and progress
+---@package
+function Handle.subclass()
+  local class = setmetatable({}, Handle)
+  class.__index = class
+  return class
+end
+
+--- Returns why the caller must not wait for `limit` nanoseconds (nil: forever), or nil if it may.
+---@package
+function Handle.refusal(_, _) return nil end
+
+--- Returns the detail for a wait that has timed out.
+---@package
+function Handle.progress(_) return nil end
+
+--- Completes the operation and wakes its waiters. Only the first call has an effect.
+--- The arguments are the results for handle:wait.
+---@package
+function Handle:finish(ok, result, detail)
+  if self.result then return end
+  self.result = { ok, result, detail }
+  for _, waiter in ipairs(self.waiters) do waiter.wake() end
+end
+
+--- Yields until the operation completes. May be called more than once.
+---@api handle:wait
+---@param limit? string|neap.Duration maximum time to wait; the operation continues after it expires
+---@return true|nil ok
+---@return any result what the operation returns without `wait = false`, or an error code
+---@return any detail
+function Handle:wait(limit)
+  if type(self) ~= "table" or getmetatable(getmetatable(self)) ~= Handle then
+    errors.raise "wait: must be called with a colon: handle:wait(...)"
+  end
+  limit = limit ~= nil and quantity.ns(limit) or nil
+  if not self.result then
+    self.world:check_can_wait "wait"
+    local reason = self:refusal(limit)
+    if reason then return nil, "refused", reason end
+    local waiter = self.world:waiter()
+    table.insert(self.waiters, waiter)
+    local _, code = self.world:wait(waiter, limit)
+    if not self.result then return nil, code or "timeout", self:progress() end
+  end
+  local result = self.result
+  if result[1] then return true, result[2] end
+  return nil, result[2], result[3]
+end
+
+return Handle
