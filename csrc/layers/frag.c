@@ -439,7 +439,7 @@ static void on_skipped(struct frag *f, const struct neap_skipped_event *event)
   abandon_cut_off(f);
 }
 
-static void on_unicasts_skipped(struct frag *f, const struct neap_unicasts_skipped_event *event)
+static void on_unicasts_skipped(struct frag *f, const struct neap_skipped_event *event)
 {
   struct peer *p = neap_peer_state_find(&f->layer, event->peer);
   for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
@@ -786,14 +786,12 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
   if (event->kind == NEAP_EVENT_VIEW || event->kind == NEAP_EVENT_RESUME_DELIVERY)
     abandon_cut_off(f);
   if (event->kind == NEAP_EVENT_PACKET_SIZE_CHANGED) update_frag_size(f);
-  if (event->kind == NEAP_EVENT_SKIPPED) on_skipped(f, &event->skipped);
-  if (event->kind == NEAP_EVENT_UNICASTS_SKIPPED) on_unicasts_skipped(f, &event->unicasts_skipped);
+  if (event->kind == NEAP_EVENT_SKIPPED)
+    (event->skipped.is_unicast ? on_unicasts_skipped : on_skipped)(f, &event->skipped);
   if (event->kind == NEAP_EVENT_REPLAY_STATUS && event->replay_status.phase == NEAP_REPLAY_ENDED)
     on_replay_end(f);
-  if (event->kind == NEAP_EVENT_CONNECTION_OPENED)
-    on_connection_ended(f, event->connection_opened.peer);
-  if (event->kind == NEAP_EVENT_CONNECTION_EXPIRED)
-    on_connection_ended(f, event->connection_expired.peer);
+  if (event->kind == NEAP_EVENT_CONNECTION_CHANGED)
+    on_connection_ended(f, event->connection_changed.peer);
   if (event->kind != NEAP_EVENT_SENT && event->kind != NEAP_EVENT_STORED) return NEAP_PASS;
   struct neap_msg *m = event->kind == NEAP_EVENT_SENT ? event->sent.msg : event->stored.msg;
   if (!is_fragment(f, m)) return NEAP_PASS;

@@ -529,11 +529,8 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
   case NEAP_EVENT_PURGED:
     on_purged(f, &event->purged);
     return NEAP_STOP;
-  case NEAP_EVENT_CONNECTION_OPENED:
-    on_connection_ended(f, event->connection_opened.peer);
-    return NEAP_PASS;
-  case NEAP_EVENT_CONNECTION_EXPIRED:
-    on_connection_ended(f, event->connection_expired.peer);
+  case NEAP_EVENT_CONNECTION_CHANGED:
+    on_connection_ended(f, event->connection_changed.peer);
     return NEAP_PASS;
   default:
     return flush_layers_event(f, event);

@@ -694,8 +694,8 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   case NEAP_EVENT_CONNECTION_RESET:
     gms_on_connection_reset(g, event->connection_reset.peer);
     return NEAP_PASS;
-  case NEAP_EVENT_CONNECTION_OPENED:
-    gms_on_connection_opened(g, event->connection_opened.peer);
+  case NEAP_EVENT_CONNECTION_CHANGED:
+    gms_on_connection_opened(g, event->connection_changed.peer);
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_STATUS:
     /* Messages are queued while a new view waits for its members' names. Pass them up first, so

@@ -746,7 +746,7 @@ void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
 
 /* Called when `peer` opens a new unicast connection. Unicasts from its old connection may be queued
  * behind a view that is waiting for member names. If so, passes up the view and the queue now,
- * because upper layers must get those unicasts before the connection_opened event. */
+ * because upper layers must get those unicasts before the connection_changed event. */
 void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer);
 
 /* Runs while a view waits for the names or physical addresses of its new members. Asks discovery

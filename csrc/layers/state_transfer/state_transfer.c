@@ -447,8 +447,8 @@ static enum neap_verdict state_transfer_event(
     state_provide_on_reset(s, event->connection_reset.peer);
     verdict = NEAP_PASS;
     break;
-  case NEAP_EVENT_CONNECTION_OPENED:
-    state_fetch_on_connection(s, event->connection_opened.peer);
+  case NEAP_EVENT_CONNECTION_CHANGED:
+    state_fetch_on_connection(s, event->connection_changed.peer);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_SILENT_LINKS:
@@ -456,7 +456,7 @@ static enum neap_verdict state_transfer_event(
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_SKIPPED:
-    state_fetch_on_skipped(s, &event->skipped);
+    if (!event->skipped.is_unicast) state_fetch_on_skipped(s, &event->skipped);
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_STATUS:
     state_fetch_on_replay_status(s, &event->replay_status);

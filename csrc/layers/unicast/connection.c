@@ -239,8 +239,8 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   if (in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, low)) in->ack_at_seqno = low + 1;
   if (neap_seqno_after(low, in->highest_known)) in->highest_known = low;
   if (neap_seqno_after(low, in->highest_requested)) in->highest_requested = low;
-  neap_event_up(
-    &u->layer, &NEAP_EVENT(unicasts_skipped, .peer = neap_peer_ref(p->peer), .seqno = low));
+  neap_event_up(&u->layer,
+    &NEAP_EVENT(skipped, .peer = neap_peer_ref(p->peer), .seqno = low, .is_unicast = true));
 }
 
 bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn)
@@ -276,7 +276,7 @@ void neap_unicast_on_window_start(
     open_recv(u, p, &start);
     neap_pass_up(&u->layer, up);
     if (!is_resumed)
-      neap_event_up(&u->layer, &NEAP_EVENT(connection_opened, .peer = neap_peer_ref(p->peer)));
+      neap_event_up(&u->layer, &NEAP_EVENT(connection_changed, .peer = neap_peer_ref(p->peer)));
   }
   neap_unicast_adopt_mode(u, p, start.epoch, start.mode);
   /* Acks are normally infrequent in nak mode. Ack the first message of a new connection promptly
@@ -479,7 +479,7 @@ void neap_unicast_expire(struct unicast *u, struct peer *p)
 static void emit_expired(struct unicast *u, struct peer *p)
 {
   if (p->is_member || !p->in.open || !p->in.receipts->completion.outstanding) return;
-  neap_event_up(&u->layer, &NEAP_EVENT(connection_expired, .peer = neap_peer_ref(p->peer)));
+  neap_event_up(&u->layer, &NEAP_EVENT(connection_changed, .peer = neap_peer_ref(p->peer)));
 }
 
 static void release_peer(struct unicast *u, struct peer *p)
