@@ -42,7 +42,7 @@ struct neap_member_info {
   bool has_joined, is_coordinator;
 
   /* The next three flags explain why a member did not ack a synchronous send as requested. The
-   * rsvp_done and synced events use them. If all are false, the ack simply has not arrived. */
+   * rsvp_done event uses them. If all are false, the ack simply has not arrived. */
   bool left;  /* The member left the group before it acknowledged. */
   bool split; /* The member is in another partition. */
   /* The member acked, but ignored the send's `ack_on` option, which selects when to ack (for

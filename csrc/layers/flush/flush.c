@@ -533,7 +533,7 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     on_connection_ended(f, event->connection_changed.peer);
     return NEAP_PASS;
   default:
-    return flush_layers_event(f, event);
+    return flush_layers_event(f, event, up);
   }
 }
 

@@ -252,7 +252,7 @@ void flush_transition_free(struct flush_transition *transition);
 void flush_layers_open(struct flush *f);
 
 /* Handles the events that concern changes of layers, and passes all others. */
-enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event);
+enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event, bool up);
 
 /* Sets the annotation for this member's next REPORT. */
 void flush_layers_annotate(struct flush *f);

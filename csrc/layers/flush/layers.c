@@ -172,8 +172,8 @@ static enum neap_verdict on_event_while_leaving(struct flush *f, const struct ne
   memcpy(failed.connect_failed.reason, f->failure, sizeof f->failure);
   if (event->kind == NEAP_EVENT_DISCONNECTED || event->kind == NEAP_EVENT_REJOIN)
     neap_event_up(&f->layer, &failed);
-  else if (event->kind == NEAP_EVENT_SYNC)
-    neap_event_down(&f->layer, &NEAP_EVENT(synced, .sync_id = event->sync.sync_id));
+  else if (event->kind == NEAP_EVENT_FLUSH_SENT)
+    neap_event_down(&f->layer, &NEAP_EVENT(rsvp_done, .request_id = event->flush_sent.request_id));
   else
     return NEAP_PASS;
   return NEAP_STOP;
@@ -309,7 +309,7 @@ void flush_layers_open(struct flush *f)
   neap_cork_above(&f->layer);
 }
 
-enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event)
+enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event, bool up)
 {
   switch (event->kind) {
   case NEAP_EVENT_LAYOUT_COMMITTED:
@@ -328,6 +328,6 @@ enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *e
     flush_layers_send_quiesced(f);
     return NEAP_PASS;
   default:
-    return f->phase == FLUSH_LEAVING ? on_event_while_leaving(f, event) : NEAP_PASS;
+    return f->phase == FLUSH_LEAVING && up ? on_event_while_leaving(f, event) : NEAP_PASS;
   }
 }

@@ -198,19 +198,18 @@ void gms_await_acks(struct gms *g)
  * the new view. The result arrives in gms_on_synced(). */
 static void start_sync(struct gms *g)
 {
-  struct neap_event event = NEAP_EVENT(sync, .sync_id = gms_view(g)->number,
-    .timeout = g->params.ack_timeout, .view = neap_view_ref(gms_view(g)));
-  g->coordinator.sync_id = event.sync.sync_id;
-  neap_event_up(&g->layer, &event);
+  g->coordinator.sync_id = gms_view(g)->number;
+  neap_event_up(&g->layer, &NEAP_EVENT(flush_sent, .request_id = (uint32_t)g->coordinator.sync_id,
+                             .timeout = g->params.ack_timeout, .view = neap_view_ref(gms_view(g))));
 }
 
 /* Records that the synchronous (RSVP) multicast after a new view has finished, successfully or not.
  * The coordinator needs the view acks in both cases. Success proves only that the view message
  * arrived; a member may still be unable to install it if it is a delta. */
-void gms_on_synced(struct gms *g, const struct neap_synced_event *event)
+void gms_on_synced(struct gms *g, const struct neap_rsvp_done_event *event)
 {
   /* Ignore the result of a synchronous send that was started for an earlier view. */
-  if (!g->coordinator.sync_id || event->sync_id != g->coordinator.sync_id) return;
+  if (!g->coordinator.sync_id || event->request_id != (uint32_t)g->coordinator.sync_id) return;
   g->coordinator.sync_id = 0;
   gms_check_acks(g);
 }

@@ -623,8 +623,8 @@ static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
   case NEAP_EVENT_SET_POLICY:
     gms_set_policy(g, event->set_policy.enabled);
     return NEAP_STOP;
-  case NEAP_EVENT_SYNCED:
-    gms_on_synced(g, &event->synced);
+  case NEAP_EVENT_RSVP_DONE:
+    gms_on_synced(g, &event->rsvp_done);
     return NEAP_STOP;
   case NEAP_EVENT_VIEW_ORDERED:
     gms_on_view_ordered(g, &event->view_ordered);

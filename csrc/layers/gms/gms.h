@@ -495,7 +495,7 @@ void gms_on_view_ack(struct gms *g, struct neap_msg *m);
 /* With view_ack = "rsvp", the coordinator follows each view with a synchronous multicast. This
  * function records that the multicast has finished. It completes the view change if all view acks
  * have arrived too. */
-void gms_on_synced(struct gms *g, const struct neap_synced_event *event);
+void gms_on_synced(struct gms *g, const struct neap_rsvp_done_event *event);
 
 /* Call this when a view ack arrives or is no longer required. Once all members have acked the view
  * that admitted a joiner, allows the multicasts retained for that joiner to be purged. Completes

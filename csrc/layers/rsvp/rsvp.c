@@ -204,8 +204,8 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
     if (!event->answered) return NEAP_PASS;
     neap_rsvp_on_xmit_mode(r, event);
     return NEAP_STOP;
-  case NEAP_EVENT_SYNC:
-    neap_rsvp_sync(r, &event->sync);
+  case NEAP_EVENT_FLUSH_SENT:
+    neap_rsvp_flush_from_below(r, &event->flush_sent);
     return NEAP_STOP;
   case NEAP_EVENT_XMIT_MODE_CHANGED:
     neap_rsvp_on_mode_changed(r, event->xmit_mode_changed.peer);

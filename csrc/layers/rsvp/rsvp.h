@@ -61,9 +61,10 @@ struct request {
   uint64_t deadline;  /* Time at which the request fails; 0 for no timeout. */
   uint64_t beacon_at; /* Time of the next beacon (reminder to ack); 0 if disabled. */
   uint64_t interval;  /* Current interval between reminders to ack. */
-  /* The membership layer (gms) can make a request to confirm that all members have received a view.
-   * This is the number of that view, or 0 for a request from the application. */
-  uint64_t sync_id;
+  /* A lower layer made the request, as gms does to confirm that all members have received a view.
+   * Its id is kept apart from the channel's ids, and request_id is 0. */
+  bool from_below;
+  uint32_t lower_id;
   /* Id assigned by the channel. The event that reports the result carries it, so that the channel
    * can find the waiting caller. */
   uint32_t request_id;
@@ -164,9 +165,8 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m);
  * member's earlier unicasts or multicasts, respectively. The result is sent up in an rsvp_done
  * event. */
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event);
-/* Starts a request that completes when the members of event->view have received all earlier
- * multicasts from this member. The result is sent down to gms in a `synced` event. */
-void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event);
+/* The same for a lower layer, which may know a newer view. The result is sent down. */
+void neap_rsvp_flush_from_below(struct rsvp *r, const struct neap_flush_sent_event *event);
 /* Records an ack from `peer` for the synchronous send `id`, or counts it as stale if no send waits
  * for it. The 16-bit ids are reused, so an ack with Neap's extension header (`ext`, or NULL) must
  * also match the send's 64-bit `number`. */

@@ -125,13 +125,10 @@ static struct neap_member_list *list_exceptions(const struct request *req)
  * mistaken for that of a newer send with the same id, `req` is kept to reserve the id. */
 static void finish_request(struct rsvp *r, struct request *req, int code)
 {
-  struct neap_member_list *members = list_exceptions(req);
-  if (req->sync_id)
-    neap_event_down(
-      &r->layer, &NEAP_EVENT(synced, .sync_id = req->sync_id, .code = code, .members = members));
-  else
-    neap_event_up(&r->layer,
-      &NEAP_EVENT(rsvp_done, .request_id = req->request_id, .code = code, .members = members));
+  struct neap_event done =
+    NEAP_EVENT(rsvp_done, .request_id = req->from_below ? req->lower_id : req->request_id,
+      .code = code, .members = list_exceptions(req));
+  (req->from_below ? neap_event_down : neap_event_up)(&r->layer, &done);
   r->completed++;
   r->pending--;
   r->lingering++;
@@ -148,7 +145,7 @@ static void resolve_target(struct rsvp *r, struct request *req, struct target *t
 {
   t->state = (uint8_t)state;
   req->waiting--;
-  if (state == ACKED && !req->finished && !req->sync_id) {
+  if (state == ACKED && !req->finished && !req->from_below) {
     neap_event_up(&r->layer,
       &NEAP_EVENT(rsvp_ack, .request_id = req->request_id, .peer = neap_peer_ref(t->peer),
         .elapsed = neap_now(&r->layer) - req->started_at));
@@ -382,13 +379,14 @@ void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
   start_beacon_request(r, req);
 }
 
-void neap_rsvp_sync(struct rsvp *r, const struct neap_sync_event *event)
+void neap_rsvp_flush_from_below(struct rsvp *r, const struct neap_flush_sent_event *event)
 {
   struct neap_rsvp_request_event request = {
     .ack_on = NEAP_ACK_ON_COMPLETION, .timeout = event->timeout};
   struct request *req = request_new(r, &request);
-  req->sync_id = event->sync_id;
-  set_targets(r, req, event->view, NULL, true);
+  req->from_below = true;
+  req->lower_id = event->request_id;
+  set_targets(r, req, event->view ? event->view : r->layer.view, event->peer, true);
   start_beacon_request(r, req);
 }
 
@@ -400,9 +398,9 @@ void neap_rsvp_on_view(struct rsvp *r)
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
     struct request *req = request_of(at);
     next = at->next;
-    /* If gms made this request to confirm a new view, sync_id is that view's number. Ignore older
-     * views: they lack the joiners, which would wrongly count as having left. */
-    if (!req->in_flight || view->number < req->sync_id) continue;
+    /* A request from gms can be for a view that has yet to get here. Ignore older views: they lack
+     * the joiners, which would wrongly count as having left. */
+    if (!req->in_flight || (req->from_below && view->number < req->view_number)) continue;
     /* Count down in a local variable, because resolve_target() frees `req` when no more acks are
      * awaited. */
     uint32_t unvisited = req->waiting;

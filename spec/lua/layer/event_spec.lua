@@ -76,7 +76,7 @@ describe("built-in events", function()
       local function rejects(text, ...) expect.fails(text, self.event_down, self, ...) end
       local address = self:address()
       rejects("field 'hold_id' must be an unsigned integer", "release", { hold_id = 2 ^ 64 })
-      rejects("field 'members' must be a list", "synced",
+      rejects("field 'members' must be a list", "rsvp_done",
         { members = { { address = address, seqno = -1 } } })
       rejects("field 'digest' must be a list", "stable",
         { digest = { { address = address, delivered = 0, received = 2 ^ 63 } } })
@@ -86,7 +86,7 @@ describe("built-in events", function()
   it("accept a member list", function()
     local member
     run({}, { event = function(_, e) member = e.members[1] end }, function(self)
-      self:event_down("synced",
+      self:event_down("rsvp_done",
         { members = { { address = self:address(), seqno = 4, stalled_for = 5 } } })
     end)
     assert.same({ 4, 5 }, { member.seqno, member.stalled_for })
