@@ -312,11 +312,6 @@ void flush_layers_open(struct flush *f)
 enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event, bool up)
 {
   switch (event->kind) {
-  case NEAP_EVENT_LAYOUT_COMMITTED:
-    /* One report with the layout is enough. If its creator crashes, a flush follows anyway. */
-    if (neap_addr_equal(&layouts_of(f)->newest.creator, &neap_self(&f->layer)->addr))
-      flush_request(f, 0);
-    return NEAP_STOP;
   case NEAP_EVENT_SETTINGS_DONE:
     return on_settings_done(f, event);
   case NEAP_EVENT_QUIESCE:

@@ -43,7 +43,7 @@ static void serve_requests(struct flush *f)
     neap_pass_down_msg(&f->layer, flush_control_new(f, coordinator, f->installed,
                                     (struct neap_flush_control_hdr){.type = NEAP_FLUSH_REQUEST}));
   if (coordinator->self && (f->has_request || f->wanted_view_number == f->installed->number + 1))
-    neap_event_down(&f->layer, &NEAP_EVENT(renew_view));
+    neap_event_down(&f->layer, &NEAP_EVENT(flush_request));
   if (f->has_request) start_retry_timer(f);
 }
 

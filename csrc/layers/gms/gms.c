@@ -629,7 +629,7 @@ static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
   case NEAP_EVENT_VIEW_ORDERED:
     gms_on_view_ordered(g, &event->view_ordered);
     return NEAP_STOP;
-  case NEAP_EVENT_RENEW_VIEW:
+  case NEAP_EVENT_FLUSH_REQUEST:
     if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g)) gms_renew_view(g);
     return NEAP_STOP;
   case NEAP_EVENT_SUSPECT:

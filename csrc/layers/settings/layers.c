@@ -75,7 +75,9 @@ void settings_commit_layout(
   }
   if (order > 0) {
     layouts->newest = *layout;
-    neap_event_up(&s->layer, &NEAP_EVENT(layout_committed, .epoch = layout->epoch));
+    /* One report with the layout is enough. If its creator crashes, a flush follows anyway. */
+    if (neap_addr_equal(&layout->creator, &neap_self(&s->layer)->addr))
+      neap_event_up(&s->layer, &NEAP_EVENT(flush_request));
   }
   if (settings_compare(table, &s->current) > 0) {
     /* The table only drops the settings of a layer that is about to go. Restore none of them. */
