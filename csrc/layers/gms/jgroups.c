@@ -44,9 +44,11 @@ void gms_on_polled_digest(struct gms *g, const struct neap_msg *m)
   neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
   struct neap_digest *digest = gms_read_digest(g, &payload, gms_view(g));
   const struct neap_digest_entry *entry = neap_digest_find(digest, m->from);
-  if (entry)
-    neap_event_down(&g->layer,
-      &NEAP_EVENT(highest_sent, .peer = neap_peer_ref(m->from), .seqno = entry->received));
+  if (entry) { /* The response says nothing about what the other members have processed. */
+    struct neap_digest *report = neap_digest_new(1);
+    neap_digest_add(report, (struct neap_digest_entry){m->from, .received = entry->received});
+    neap_event_down(&g->layer, &NEAP_EVENT(stable, .digest = report));
+  }
   neap_digest_unref(digest);
 }
 

@@ -669,9 +669,6 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_STABLE:
     nakack_on_stable(n, event->stable.digest);
     return NEAP_PASS;
-  case NEAP_EVENT_HIGHEST_SENT:
-    nakack_on_highest_sent(n, event->highest_sent.peer, event->highest_sent.seqno);
-    return NEAP_STOP;
   case NEAP_EVENT_SEND_BLOCKED:
     if (!event->send_blocked.peer) nakack_request_jgroups_votes(n);
     return NEAP_PASS;

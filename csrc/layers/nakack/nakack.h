@@ -568,10 +568,6 @@ void nakack_on_progress(struct nakack *n, struct stream *s);
  * members and `received` is the maximum. */
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 
-/* Records that `peer` has sent its multicasts up to `seqno`. Those that do not arrive within
- * xmit_interval are requested. */
-void nakack_on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint64_t seqno);
-
 /* Timer callbacks. The ack timer sends a delayed ack. The backpressure timer requests dropped
  * messages again once the application's queue has space. The stability timer schedules NAKs for
  * missing messages that a stability round has revealed. */

@@ -618,7 +618,9 @@ void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *time
   }
 }
 
-void nakack_on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint64_t seqno)
+/* Records that `peer` has sent its multicasts up to `seqno`. Those that do not arrive within
+ * xmit_interval are requested. */
+static void on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint64_t seqno)
 {
   struct stream *s = stream_of(n, peer);
   if (!s || !s->is_open || s == n->own) return;
@@ -638,6 +640,6 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
       nakack_on_acked_by_all(n, entry->delivered);
       continue;
     }
-    nakack_on_highest_sent(n, entry->peer, entry->received);
+    on_highest_sent(n, entry->peer, entry->received);
   }
 }

@@ -20,7 +20,7 @@
  * ack again. This layer cannot see messages that are buffered behind a gap, so the reliability
  * layers report them with `stored` events.
  *
- * The `flush_sent` and `sync` events start a request that consists only of a beacon. It completes
+ * The `flush_sent` event starts a request that consists only of a beacon. It completes
  * when the targets have received everything sent before it; gms can use this to install views.
  *
  * Invariants: request.waiting equals the number of targets in state WAITING, and the timer is
